@@ -100,3 +100,29 @@ namespaceSelector:
   resources: [events]
   verbs: [create, patch]
 {{- end }}
+
+{{- /*
+Waits for the definition of a kind that discovery did not list; prints nothing.
+
+Helm reads discovery once before it renders, and does not wait for definitions that somebody else has just made. After rendering it
+reads discovery again for kinds that it does not know, so it is enough to be late: until the definition is established, and a second or
+two more. A template cannot sleep, and a `lookup` of a kind that is not served is an error; so the definition is read again and again.
+*/}}
+{{- define "undb.awaitDefinition" }}
+{{- /* Without a cluster, as in `helm template`, every lookup is empty. */}}
+{{- if lookup "v1" "Namespace" "" "kube-system" }}
+  {{- $name := printf "%ss.undb.io" (lower .) }}
+  {{- $deadline := add (now | unixEpoch) 15 }}
+  {{- range until 10000 }}
+    {{- $definition := lookup "apiextensions.k8s.io/v1" "CustomResourceDefinition" "" $name }}
+    {{- if not $definition }}
+      {{- fail (printf "the resource definition %s is missing: run `helm upgrade --install undb-crds charts/undb-crds --take-ownership --wait`, then this again" $name) }}
+    {{- end }}
+    {{- $now := now | unixEpoch | int64 }}
+    {{- range dig "status" "conditions" list $definition }}
+      {{- if and (eq .type "Established") (eq .status "True") }}{{ $deadline = min $deadline (add $now 2) }}{{ end }}
+    {{- end }}
+    {{- if ge $now $deadline }}{{ break }}{{ end }}
+  {{- end }}
+{{- end }}
+{{- end }}

@@ -1,7 +1,4 @@
 {{- $first := or .Values.controlPlane.create .Values.storeCluster.create .Values.router.create .Values.table.create }}
-{{- if and $first (lookup "v1" "Namespace" "" "kube-system") (not (.Capabilities.APIVersions.Has "undb.io/v1alpha1/ControlPlane")) }}
-{{- fail "the resource definitions are missing, or the API server does not serve them yet: run `helm upgrade --install undb-crds charts/undb-crds --take-ownership --wait`, then this again" }}
-{{- end }}
 {{- $ns := .Release.Namespace }}
 {{- $watched := include "undb.watched" . | fromJsonArray }}
 {{- if and $first $watched (not (has $ns $watched)) }}
@@ -15,6 +12,9 @@
   (dict "kind" "Table" "of" .Values.table "add" (merge (dict "storeCluster" .Values.storeCluster.name) $ref)) }}
 {{- range $objects }}
 {{- if .of.create }}
+{{- if not ($.Capabilities.APIVersions.Has (print "undb.io/v1alpha1/" .kind)) }}
+{{- include "undb.awaitDefinition" .kind }}
+{{- end }}
 ---
 apiVersion: undb.io/v1alpha1
 kind: {{ .kind }}
