@@ -127,7 +127,7 @@ async fn one_store_after_the_other_may_be_restarted_and_never_two() {
     cluster.start_store(first).await;
     cluster.released(&lease).await;
     assert_eq!(cluster.admin.list_disruptions().await.expect("an answer"), []);
-    let ready = cluster.stores[first].as_ref().expect("it runs").readiness();
+    let ready = cluster.stores[first].as_ref().expect("it runs").readiness.check();
     assert_eq!(ready, Ok(()), "a store that is proven up is ready");
 
     // Now the next; its holder goes away, and its store counts as down for all that.

@@ -93,6 +93,11 @@ impl Readiness {
         self.report().into_iter().filter_map(|(name, result)| Some((name, result.err()?))).collect()
     }
 
+    /// All checks as one: `Err` has the reason of the first that does not pass.
+    pub fn check(&self) -> Result<(), String> {
+        self.report().into_iter().try_for_each(|(_, result)| result)
+    }
+
     fn report(&self) -> Vec<(String, Result<(), String>)> {
         let checks: Vec<(String, Check)> =
             self.checks.lock().iter().map(|(name, check)| (name.clone(), check.clone())).collect();

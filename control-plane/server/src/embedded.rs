@@ -42,7 +42,7 @@ impl Default for Config {
     }
 }
 
-/// Starts all four roles. Stores are given `Running::address` as that of cluster control.
+/// Starts all four roles. Stores are given its `address` as that of cluster control.
 pub async fn start(config: Config, shutdown: Shutdown) -> Result<Running, ServerError> {
     config.tuning.validate()?;
     let tokens = [&config.token_file, &config.admin_token_file];

@@ -25,4 +25,4 @@ mod running;
 mod sealed;
 
 pub use error::ServerError;
-pub use running::Running;
+pub use running::{Running, ServerRole};

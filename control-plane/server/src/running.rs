@@ -4,33 +4,28 @@ use crate::ServerError;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use undb_runtime::admin::Readiness;
-use undb_runtime::{CallCheck, Checks, Credentials, RoleTokens, Shutdown, TaskFailure};
-use undb_runtime::{TaskFailure as Failure, Tasks, Tls, TlsFiles, rpc};
+use undb_runtime::{CallCheck, Checks, Credentials, Role, RoleTokens, Shutdown, TaskFailure};
+use undb_runtime::{Tasks, Tls, TlsFiles, rpc};
 
 /// What clients ask in one message: names of tables, and what they know of them. Decoded it takes many times as much
 /// memory, so it is far below what processes of the cluster send each other.
 pub(crate) const QUESTION_BYTES_MAX: usize = 1 << 20;
 
-/// A role that serves. It ends when the shutdown it was given begins, or a critical task fails.
+/// A role of the control plane that serves.
+pub type Running = undb_runtime::Running<ServerRole>;
+
+/// What its handle shows.
 #[derive(Debug)]
-pub struct Running {
+pub struct ServerRole {
     /// Where it listens; the port is the real one when 0 was asked for.
     pub address: SocketAddr,
-    pub tasks: Tasks,
-    /// Its readiness checks, for `/readyz`.
-    pub readiness: Readiness,
 }
 
-impl Running {
-    /// Waits until all has ended; the first failure by name.
-    pub async fn join(self) -> Result<(), TaskFailure> {
-        self.tasks.join().await
-    }
+impl Role for ServerRole {
+    type Error = TaskFailure;
 
-    /// Begins the end and waits for it.
-    pub async fn stop(self) -> Result<(), Failure> {
-        self.tasks.shutdown().begin();
-        self.tasks.join().await
+    fn outcome(&self, tasks: Result<(), TaskFailure>) -> Result<(), TaskFailure> {
+        tasks
     }
 }
 
@@ -97,7 +92,7 @@ impl Bound {
         let tls = shell.credentials.tls.clone();
         let serving = rpc::serve_over(listener, tls, routes, shell.tasks.shutdown().clone());
         shell.tasks.spawn_critical("rpc", serving);
-        Running { address, tasks: shell.tasks, readiness: shell.readiness }
+        Running::new(ServerRole { address }, shell.tasks, shell.readiness)
     }
 }
 

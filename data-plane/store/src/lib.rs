@@ -54,4 +54,4 @@ mod zone;
 
 pub use config::{Config, EngineConfig, LimitConfig, LogConfig, RaftConfig, ReadBarrier};
 pub use error::StoreError;
-pub use start::{Env, Running, identity_of, start, start_with};
+pub use start::{Env, Running, StoreRole, identity_of, start, start_with};

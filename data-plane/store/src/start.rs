@@ -30,8 +30,9 @@ use undb_engine::{Engine, EngineError, EngineOptions};
 use undb_log::{Log, LogError, LogOptions};
 use undb_proto::v1::store_server::StoreServer;
 use undb_raft::{Host, HostOptions, Timing};
+use undb_runtime::admin::Readiness;
 use undb_runtime::rpc::{self, Routes};
-use undb_runtime::{Checks, Clock, Credentials, RuntimeError, Shutdown, Tls};
+use undb_runtime::{Checks, Clock, Credentials, Role, RuntimeError, Shutdown, TaskFailure, Tls};
 use undb_vfs::{Fs, OsFs};
 
 /// Scans that read at once: each may hold a page of 8 MiB and one record more.
@@ -54,8 +55,11 @@ impl Default for Env {
     }
 }
 
-/// A store that serves.
-pub struct Running {
+/// A store that serves. To stop it ends this store alone.
+pub type Running = undb_runtime::Running<StoreRole>;
+
+/// What its handle shows.
+pub struct StoreRole {
     /// HOST:PORT that others dial.
     pub address: String,
     /// Given by metadata.
@@ -63,37 +67,23 @@ pub struct Running {
     store: Arc<Store>,
 }
 
-impl Running {
-    /// `Err` says in a person's words what keeps it from being ready.
-    pub fn readiness(&self) -> Result<(), String> {
-        self.store.readiness()
-    }
-
-    /// The same as a check that outlives this handle.
-    pub fn readiness_check(&self) -> impl Fn() -> Result<(), String> + Send + Sync + 'static {
-        let store = self.store.clone();
-        move || store.readiness()
-    }
-
+impl StoreRole {
     /// What each replica here says of itself, as a JSON array: for people, and for tests that look at a
     /// cluster from outside.
     pub fn replicas_page(&self) -> impl Fn() -> String + Send + Sync + 'static {
         let store = self.store.clone();
         move || crate::report::page(&store)
     }
+}
 
-    /// Begins the end of this store alone.
-    pub fn begin_stop(&self) {
-        self.store.life.shutdown.begin();
-    }
+impl Role for StoreRole {
+    type Error = StoreError;
 
-    /// Waits for the end; the error says why it ended, if not because it was asked to.
-    pub async fn join(self) -> Result<(), StoreError> {
-        let ended = self.store.life.tasks.join().await;
+    fn outcome(&self, tasks: Result<(), TaskFailure>) -> Result<(), StoreError> {
         if let Some(fatal) = self.store.life.fatal.lock().take() {
             return Err(fatal);
         }
-        ended.map_err(|failure| StoreError::Internal(failure.to_string()))
+        tasks.map_err(|failure| StoreError::Internal(failure.to_string()))
     }
 }
 
@@ -153,7 +143,15 @@ pub async fn start_with(mut config: Config, env: Env, shutdown: Shutdown) -> Res
         replicas = store.shards.replicas.read().len(),
         "store serves"
     );
-    Ok(Running { address: store.who.address.clone(), store_id: store.who.store_id, store })
+    Ok(running(store))
+}
+
+fn running(store: Arc<Store>) -> Running {
+    let role =
+        StoreRole { address: store.who.address.clone(), store_id: store.who.store_id, store: store.clone() };
+    let (tasks, readiness) = (store.life.tasks.clone(), Readiness::default());
+    readiness.register("store", move || store.readiness());
+    Running::new(role, tasks, readiness)
 }
 
 async fn open_disk(config: &Config, env: &Env) -> Result<(Directory, Log, Arc<Engine>), StoreError> {

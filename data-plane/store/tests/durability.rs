@@ -28,7 +28,10 @@ async fn everything_acknowledged_is_there_after_all_stores_restarted() {
         assert_eq!(caller.get(&format!("k{i}")).await.expect("there").value, vec![i; 3000]);
     }
     for node in &cluster.nodes {
-        cluster.control.wait("readiness", |_| node.running.as_ref().and_then(|r| r.readiness().ok())).await;
+        cluster
+            .control
+            .wait("readiness", |_| node.running.as_ref().and_then(|r| r.readiness.check().ok()))
+            .await;
     }
 }
 
@@ -42,7 +45,7 @@ async fn a_store_that_starts_is_ready_only_after_a_leader_said_how_far_its_shard
         cluster.down(i).await;
     }
     cluster.up(0).await.expect("it starts again");
-    let readiness = |cluster: &Cluster| cluster.nodes[0].running.as_ref().expect("it runs").readiness();
+    let readiness = |cluster: &Cluster| cluster.nodes[0].running.as_ref().expect("it runs").readiness.check();
     let why = readiness(&cluster).expect_err("nobody leads its shard");
     assert_eq!(why, "1 of 1 replicas have not caught up yet");
     cluster.up(1).await.expect("it starts again");

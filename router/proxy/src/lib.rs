@@ -1,4 +1,4 @@
-//! The doors: the Redis protocol and HTTP in front of the SDK.
+//! The Redis protocol and HTTP in front of the SDK.
 //!
 //! **What it does.** Lets Redis clients use tables (strings, hashes, expiry, SCAN; `command` has the
 //! list), and HTTP clients read and write keys. It keeps no data: any number of proxies can stand
@@ -54,18 +54,27 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use undb_runtime::admin::{self, Readiness};
 use undb_runtime::listen::{self, Listener, Speaks};
-use undb_runtime::{Shutdown, Tasks, Tls, TokenCheck, Tokens, rpc};
+use undb_runtime::{Role, Shutdown, TaskFailure, Tasks, Tls, TokenCheck, Tokens, rpc};
 use undb_sdk::{Client, Options, TlsOptions};
 
 /// A proxy that runs.
+pub type Running = undb_runtime::Running<ProxyRole>;
+
+/// What its handle shows.
 #[derive(Debug)]
-pub struct Running {
+pub struct ProxyRole {
     /// Where Redis clients connect.
     pub resp: String,
     /// Where HTTP clients connect.
     pub http: String,
-    /// Ends when everything of the proxy has ended.
-    pub tasks: Tasks,
+}
+
+impl Role for ProxyRole {
+    type Error = TaskFailure;
+
+    fn outcome(&self, tasks: Result<(), TaskFailure>) -> Result<(), TaskFailure> {
+        tasks
+    }
 }
 
 /// Binds both ports, finds the cluster (for as long as that takes) and serves.
@@ -93,12 +102,12 @@ pub async fn start(config: Config, readiness: Readiness, shutdown: Shutdown) -> 
     let shared = Arc::new(server::Shared::new(check, tables, config.connections_max, room, opener(client)));
 
     let tasks = Tasks::new(shutdown.clone());
-    let router = http::router(shared.clone(), admin::router(readiness));
+    let router = http::router(shared.clone(), admin::router(readiness.clone()));
     let resp = Listener::new(resp, tls.clone(), Speaks::Resp);
     let http = Listener::new(http, tls, Speaks::Http);
     tasks.spawn_lasting("proxy resp", server::serve(resp, shared, tasks.clone()));
     tasks.spawn_critical("proxy http", listen::http::serve(http, router, shutdown));
-    Ok(Running { resp: resp_address, http: http_address, tasks })
+    Ok(Running::new(ProxyRole { resp: resp_address, http: http_address }, tasks, readiness))
 }
 
 /// What clients of the proxy are shown; none: they speak plain.

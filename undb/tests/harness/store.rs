@@ -56,8 +56,7 @@ pub async fn start_store(dir: &Path, api: &str) -> undb_store::Running {
 }
 
 pub async fn stop(store: undb_store::Running) {
-    store.begin_stop();
-    store.join().await.expect("an orderly end");
+    store.stop().await.expect("an orderly end");
 }
 
 /// Asks until it is so; `Err` says what is missing.

@@ -3,6 +3,8 @@
 //! ```text
 //! configured members, in turn ── does not lead, names who does ──> that one, until it fails ──> in turn
 //! ```
+//! For callers that know only a list of addresses. Access and routing follow metadata, so they read who holds the
+//! control lease and search for nobody. The SDK's admin calls go to any access process; none of those leads.
 
 use super::{AuthChannel, auth_channel};
 use crate::{Credentials, RuntimeError};

@@ -87,9 +87,9 @@ pub async fn start(args: &Args, addresses: &Addresses, directory: &Directory) ->
         ..undb_proxy::Config::default()
     };
     let proxy = undb_proxy::start(config, readiness, shutdown.clone()).await.map_err(proxy_failed)?;
-    let (resp, http, tasks) = (proxy.resp, proxy.http, proxy.tasks);
+    let (resp, http) = (proxy.resp.clone(), proxy.http.clone());
     let proxy =
-        Part::new("proxy".into(), shutdown, async move { tasks.join().await.map_err(Failure::local) });
+        Part::new("proxy".into(), shutdown, async move { proxy.join().await.map_err(Failure::local) });
     Ok(Cluster { api, resp, http, proxy, stores, control })
 }
 
@@ -173,7 +173,8 @@ async fn start_store(
     config.raft.election_min_ms = 2_000;
     config.raft.election_max_ms = 3_000;
     let running = undb_store::start(config, shutdown.child()).await.map_err(store_failed)?;
-    readiness.register(name.clone(), running.readiness_check());
+    let checks = running.readiness.clone();
+    readiness.register(name.clone(), move || checks.check());
     let (part, dir, end) = (name.clone(), directory.path.clone(), shutdown.clone());
     let join = async move {
         match running.join().await {

@@ -99,7 +99,8 @@ async fn store(
     let running = undb_store::start(config, shutdown.clone()).await.map_err(store_failed)?;
     tracing::info!(role = "store", address = running.address, store = running.store_id, "role serves");
     started(readiness);
-    readiness.register("store", running.readiness_check());
+    let checks = running.readiness.clone();
+    readiness.register("store", move || checks.check());
     pages.register("/replicas", running.replicas_page());
     running.join().await.map_err(store_failed)
 }
@@ -109,7 +110,7 @@ async fn proxy(config: undb_proxy::Config, readiness: &Readiness, shutdown: &Shu
         undb_proxy::start(config, readiness.clone(), shutdown.clone()).await.map_err(proxy_failed)?;
     tracing::info!(role = "proxy", resp = running.resp, http = running.http, "role serves");
     started(readiness);
-    running.tasks.join().await.map_err(Failure::local)
+    running.join().await.map_err(Failure::local)
 }
 
 /// A server that did not start.
