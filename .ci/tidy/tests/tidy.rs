@@ -126,35 +126,99 @@ fn files_stay_short_and_begin_with_what_they_are() {
     }
 }
 
+/// The lines of a source, with those of items under `#[cfg(test)]` left empty. It relies on rustfmt's indentation.
+fn product_lines(source: &str) -> Vec<&str> {
+    let (mut lines, mut test_indent) = (Vec::new(), None);
+    for line in source.lines() {
+        let (indent, line) = (line.len() - line.trim_start().len(), line.trim());
+        if line == "#[cfg(test)]" {
+            test_indent.get_or_insert(indent);
+        }
+        lines.push(if test_indent.is_some() { "" } else { line });
+        if test_indent == Some(indent) && code(line).ends_with([';', ',', '}']) {
+            test_indent = None;
+        }
+    }
+    lines
+}
+
+/// A line without its comment.
+fn code(line: &str) -> &str {
+    if line.starts_with("//") { "" } else { line.split(" // ").next().unwrap_or_default() }
+}
+
+fn words(code: &str) -> impl Iterator<Item = &str> {
+    code.split(|c: char| !c.is_alphanumeric() && c != '_')
+}
+
+/// The modules that a file declares for tests only, as paths without `.rs`.
+fn test_modules(path: &Path) -> Vec<PathBuf> {
+    let source = std::fs::read_to_string(path).expect("readable source");
+    let is_root = ["lib.rs", "main.rs", "mod.rs"].iter().any(|name| path.ends_with(name));
+    let folder = if is_root { path.with_file_name("") } else { path.with_extension("") };
+    let of_tests = source.lines().zip(product_lines(&source)).filter(|(_, product)| product.is_empty());
+    of_tests
+        .filter_map(|(line, _)| Some(folder.join(line.split_once("mod ")?.1.strip_suffix(';')?)))
+        .collect()
+}
+
+/// Numbers of the lines that spawn without an owner and without a reason. It knows what is allowed, not what is
+/// forbidden: so an import, an alias and a runtime's handle are found too.
+fn unowned_spawns(source: &str) -> Vec<usize> {
+    let lines = product_lines(source);
+    let is_set = |line: &&str| words(line).any(|word| word == "JoinSet" || word == "TaskTracker");
+    let sets =
+        lines.iter().map(|line| code(line)).filter(is_set).flat_map(words).filter(|word| !word.is_empty());
+    // What `self.spawn` does is looked at where it is defined; a `scope` has threads.
+    let owners: Vec<&str> = sets.chain(["tasks", "self", "scope"]).collect();
+    let is_unowned = |at: &usize| {
+        let mut spawns = words(code(lines[*at])).filter(|word| ["spawn", "spawn_local"].contains(word));
+        let Some(spawn) = spawns.next() else { return false };
+        // A chain of calls may begin some lines above.
+        let first = (0..=*at).rfind(|n| !lines[*n].starts_with('.')).unwrap_or(0);
+        let chain: String = lines[first..=*at].iter().map(|line| code(line)).collect();
+        let (before, after) = chain.rsplit_once(spawn).expect("found above");
+        let receiver = before.strip_suffix('.').and_then(|before| words(before).last());
+        let is_owned = receiver.is_some_and(|name| owners.contains(&name)) && spawns.next().is_none();
+        // A definition, a thread, a process.
+        let is_no_task = before.ends_with("fn ") || before.contains("thread::") || after.starts_with("()");
+        let mut comment = lines[..first].iter().rev().take_while(|line| line.starts_with("//"));
+        !is_owned && !is_no_task && !comment.any(|line| line.starts_with("// Detached: "))
+    };
+    (0..lines.len()).filter(is_unowned).map(|at| at + 1).collect()
+}
+
 /// `Tasks` reports a panic, and joins what it spawned; what `tokio::spawn` starts is lost in silence.
 #[test]
 fn a_task_outside_of_tasks_says_why() {
     let files = files("rs");
-    let is_product = |path: &&PathBuf| {
-        let path = path.strip_prefix(root()).expect("of the workspace");
-        let part = |name: &str| path.components().any(|c| c.as_os_str() == name);
-        !part("tests")
-            && !part("e2e")
-            && !part("bench")
-            && !part("tidy")
-            && !part("scenarios")
-            && !path.ends_with("tests.rs")
-    };
-    for path in files.iter().filter(is_product) {
-        let text = std::fs::read_to_string(path).expect("readable source");
-        // Some files are tests as a whole.
-        let is_test = text.contains("use crate::testing::");
-        let product = text.split("#[cfg(test)]").next().filter(|_| !is_test).unwrap_or_default();
-        let lines: Vec<&str> = product.lines().map(str::trim).collect();
-        for (at, _) in lines.iter().enumerate().filter(|(_, line)| line.contains("tokio::spawn(")) {
-            let comment = lines[..at].iter().rev().take_while(|line| line.starts_with("//"));
-            assert!(
-                comment.into_iter().any(|line| line.starts_with("// Detached: ")),
-                "{}:{}: take `Tasks::spawn`, or say `// Detached: WHY` above",
-                path.display(),
-                at + 1
-            );
+    let mut exempt: Vec<PathBuf> = files.iter().flat_map(|path| test_modules(path)).collect();
+    exempt.extend(["e2e", "bench"].map(|name| root().join(name)));
+    let mut found = Vec::new();
+    for path in &files {
+        let (module, name) = (path.with_extension(""), path.strip_prefix(root()).expect("of the workspace"));
+        if name.iter().any(|part| part == "tests") || exempt.iter().any(|exempt| module.starts_with(exempt)) {
+            continue;
         }
+        let source = std::fs::read_to_string(path).expect("readable source");
+        found.extend(unowned_spawns(&source).iter().map(|line| format!("{}:{line}", name.display())));
+    }
+    assert!(found.is_empty(), "take `Tasks::spawn`, or say `// Detached: WHY` above: {found:#?}");
+}
+
+#[test]
+fn a_spawn_is_found_however_it_is_spelled_and_also_below_tests() {
+    for source in [
+        "tokio::task::spawn(work);",
+        "tokio::task::spawn_local(work);",
+        "use tokio::{select, spawn as start};",
+        "all.map(tokio::spawn);",
+        "runtime.spawn(work);",
+        "Handle::current()\n    .spawn(work);",
+        "#[cfg(test)]\nmod memory;\ntokio::spawn(work);",
+        "#[cfg(test)]\nfn example() {\n    one();\n    tokio::spawn(work);\n}\ntokio::spawn(work);",
+    ] {
+        assert_eq!(unowned_spawns(source), [source.lines().count()], "{source}");
     }
 }
 

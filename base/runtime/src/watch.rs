@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// short command, nothing is watched.
 pub(crate) fn keep<T: Send + Sync + 'static>(files: &Arc<T>, look: fn(Arc<T>)) {
     if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-        // Ends with the last clone.
+        // Detached: it ends with the last clone.
         runtime.spawn(again(Arc::downgrade(files), look));
     }
 }
