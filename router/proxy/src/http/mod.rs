@@ -227,9 +227,10 @@ async fn read(
     if wanted.is_known(version) {
         return Ok((StatusCode::NOT_MODIFIED, described).into_response());
     }
+    let content_type = content_type::content_type(record.kind);
     // What users have stored must not run with the rights of this address.
     let shown = [
-        ("content-type", content_type::content_type(record.kind)),
+        ("content-type", content_type.as_str()),
         ("x-content-type-options", "nosniff"),
         ("content-security-policy", "sandbox"),
         ("accept-ranges", "none"),
