@@ -4,7 +4,7 @@
 //! ```text
 //! watch --name--> read anew --> its ControlPlane --> resolve --> observe --> plan --> first --> act --> status
 //!                  |                                              (reads)                     (writes)
-//!                  '-- gone: nothing    a conflict: somebody wrote, look again    a failure: told, then again
+//!                  '-- gone: nothing    a conflict: somebody wrote, look again    a failure: reported, then again
 //! ```
 //! A pass begins with nothing but a name, and all its state is in objects, leases and fences: one that is cut off
 //! anywhere is gone on with by the next.
@@ -106,9 +106,30 @@ pub trait Reconcile: Sized + Send + Sync + 'static {
         status: &Self::Status,
     ) -> bool;
 
-    /// Events and measures of what has changed.
-    fn tell(_: &Ctx, _: &Seen<'_, Self>, _: &Self::Status) -> impl Future<Output = ()> + Send {
-        async {}
+    /// What has changed between the status that was read and this one. The driver publishes it.
+    fn events(_: &Seen<'_, Self>, _: &Self::Status) -> Vec<Event> {
+        Vec::new()
+    }
+
+    /// Sets the gauges, in this process's memory, that follow from the status.
+    fn measure(_: &Seen<'_, Self>, _: &Self::Status) {}
+}
+
+/// A Kubernetes event about the object of a pass.
+#[derive(Debug)]
+pub struct Event {
+    type_: EventType,
+    reason: String,
+    note: String,
+}
+
+impl Event {
+    pub fn normal(reason: &str, note: impl Into<String>) -> Self {
+        Self { type_: EventType::Normal, reason: reason.into(), note: note.into() }
+    }
+
+    pub fn warning(reason: &str, note: impl Into<String>) -> Self {
+        Self { type_: EventType::Warning, reason: reason.into(), note: note.into() }
     }
 }
 
@@ -300,7 +321,10 @@ async fn pass<R: Reconcile>(ctx: &Ctx, subject: &mut Subject<R::Kind>) -> Result
         Err(error) if error.is_not_found() || error.is_conflict() => {}
         written => written.map(|_| ())?,
     }
-    R::tell(ctx, &seen, &status).await;
+    for event in R::events(&seen, &status) {
+        ctx.event(&subject.object, event.type_, &event.reason, event.note).await;
+    }
+    R::measure(&seen, &status);
     let is_settled = R::is_settled(&seen, &plan, &acted, &status);
     match acted.failure {
         Some(error) if !error.is_too_many_requests() => Err(Failed { error, is_told: true }),

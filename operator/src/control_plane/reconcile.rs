@@ -13,7 +13,7 @@ use crate::conditions;
 use crate::config;
 use crate::control::{ControlApi, MetaMember};
 use crate::ctx::{Ctx, Settings};
-use crate::driver::{Acted, Reconcile, Seen, Subject, Watched};
+use crate::driver::{Acted, Event, Reconcile, Seen, Subject, Watched};
 use crate::error::{Error, Result};
 use crate::read::{self, Named};
 use crate::scope::Scope;
@@ -247,13 +247,13 @@ impl Reconcile for ControlPlanes {
         is_ready && acted.done == Step::Done && plan.of_control.is_done && plan.of_access.is_done
     }
 
-    async fn tell(ctx: &Ctx, seen: &Seen<'_, Self>, status: &ControlPlaneStatus) {
+    fn events(seen: &Seen<'_, Self>, status: &ControlPlaneStatus) -> Vec<Event> {
         let parent = &seen.subject.object;
         let was_ready = parent.status.as_ref().is_some_and(|s| conditions::is_true(&s.conditions, "Ready"));
         if conditions::is_true(&status.conditions, "Ready") && !was_ready {
-            let note = "all members and processes are ready";
-            ctx.event(parent, EventType::Normal, "ControlPlaneReady", note).await;
+            return vec![Event::normal("ControlPlaneReady", "all members and processes are ready")];
         }
+        Vec::new()
     }
 }
 

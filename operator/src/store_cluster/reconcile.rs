@@ -15,7 +15,7 @@ use crate::conditions;
 use crate::config::{self, Place, StoreSettings};
 use crate::control::ControlApi;
 use crate::ctx::{Ctx, Settings};
-use crate::driver::{Acted, Reconcile, Seen, Subject, Watched};
+use crate::driver::{Acted, Event, Reconcile, Seen, Subject, Watched};
 use crate::error::{Error, Result};
 use crate::read::{Named, Newer};
 use crate::scope::Scope;
@@ -129,7 +129,7 @@ impl Reconcile for StoreClusters {
             spread: spread(&scene.children, &parent.spec.topology.spread),
         };
         let (effects, failure) = perform(&world, &scene.observed.cluster.uid, &plan.actions, failure).await;
-        tell(ctx, parent, &effects).await;
+        publish_effects(ctx, parent, &effects).await;
         let acted = Acted { failure, ..Acted::new(effects) };
         report_stores(ctx, seen, &pass_of(seen, plan, &acted)).await?;
         Ok(acted)
@@ -153,9 +153,11 @@ impl Reconcile for StoreClusters {
         plan.actions.is_empty() && plan.waits.is_empty() && seen.observed.answers.is_some()
     }
 
-    async fn tell(ctx: &Ctx, seen: &Seen<'_, Self>, status: &StoreClusterStatus) {
-        let before = seen.subject.object.status.clone().unwrap_or_default();
-        announce(ctx, &seen.subject.object, &before, status).await;
+    fn events(seen: &Seen<'_, Self>, status: &StoreClusterStatus) -> Vec<Event> {
+        events_between(&seen.subject.object.status.clone().unwrap_or_default(), status)
+    }
+
+    fn measure(seen: &Seen<'_, Self>, status: &StoreClusterStatus) {
         measure(seen, &status.conditions);
     }
 }
@@ -331,7 +333,7 @@ fn count(effect: &Effect) {
     }
 }
 
-async fn tell(ctx: &Ctx, parent: &StoreCluster, effects: &[Effect]) {
+async fn publish_effects(ctx: &Ctx, parent: &StoreCluster, effects: &[Effect]) {
     for (reason, note) in effects.iter().flat_map(|e| &e.events) {
         tracing::info!(store_cluster = parent.name_any(), reason, note, "step done");
         let is_loss = ["StoreLost", "StoreReplaced"].contains(reason);
@@ -369,37 +371,34 @@ fn measure(seen: &Seen<'_, StoreClusters>, conditions: &[undb_spec::k8s::Conditi
     telemetry::observed(namespace, control_plane, since("Available", "Unknown"));
 }
 
-async fn announce(
-    ctx: &Ctx,
-    parent: &StoreCluster,
-    before: &undb_spec::k8s::StoreClusterStatus,
-    now: &undb_spec::k8s::StoreClusterStatus,
-) {
+fn events_between(before: &StoreClusterStatus, now: &StoreClusterStatus) -> Vec<Event> {
+    let mut events = Vec::new();
     let was = |type_: &str| conditions::is_true(&before.conditions, type_);
     let is = |type_: &str| conditions::is_true(&now.conditions, type_);
     let text = |type_: &str| conditions::find(&now.conditions, type_).map_or("", |c| c.message.as_str());
     if now.update_revision != before.update_revision && before.update_revision.is_some() {
         let note = format!("template {}", now.update_revision.as_deref().unwrap_or_default());
-        ctx.event(parent, EventType::Normal, "RollingUpdateStarted", note).await;
+        events.push(Event::normal("RollingUpdateStarted", note));
     }
-    let is_rolled = |s: &undb_spec::k8s::StoreClusterStatus| s.current_revision == s.update_revision;
+    let is_rolled = |s: &StoreClusterStatus| s.current_revision == s.update_revision;
     if is_rolled(now) && !is_rolled(before) && before.update_revision == now.update_revision {
-        ctx.event(parent, EventType::Normal, "RollingUpdateCompleted", "every store has its template").await;
+        events.push(Event::normal("RollingUpdateCompleted", "every store has its template"));
     }
     // By the reason only: the message counts what is left, and would be an event with each pass.
     if now.blocked_by.first().map(|b| &b.reason) != before.blocked_by.first().map(|b| &b.reason)
         && let Some(blocked) = now.blocked_by.first()
     {
-        ctx.event(parent, EventType::Warning, "DisruptionBlocked", blocked.message.clone()).await;
+        events.push(Event::warning("DisruptionBlocked", blocked.message.clone()));
     }
     if is("Stalled") && !was("Stalled") {
         let reason = conditions::find(&now.conditions, "Stalled").map_or("Stalled", |c| c.reason.as_str());
-        ctx.event(parent, EventType::Warning, reason, text("Stalled")).await;
+        events.push(Event::warning(reason, text("Stalled")));
     }
-    let is_known = |s: &undb_spec::k8s::StoreClusterStatus| {
+    let is_known = |s: &StoreClusterStatus| {
         conditions::find(&s.conditions, "Available").is_some_and(|c| c.status != "Unknown")
     };
     if !is_known(now) && is_known(before) {
-        ctx.event(parent, EventType::Warning, "ControlPlaneUnreachable", text("Available")).await;
+        events.push(Event::warning("ControlPlaneUnreachable", text("Available")));
     }
+    events
 }
