@@ -49,9 +49,9 @@ async fn run_tool(tool: Tool) -> ExitCode {
     let result = match tool {
         Tool::Load(args) => load::run(args).await,
         Tool::LoadStop(args) => load::stop(args).await.map(|()| true),
-        Tool::Place(args) => said(tool::place(args).await),
-        Tool::Spread(args) => said(tool::spread(args).await),
-        Tool::RespCompare(args) => said(tool::compare(args).await),
+        Tool::Place(args) => print_result(tool::place(args).await),
+        Tool::Spread(args) => print_result(tool::spread(args).await),
+        Tool::RespCompare(args) => print_result(tool::compare(args).await),
         Tool::Wait => {
             tool::wait().await;
             Ok(true)
@@ -67,7 +67,7 @@ async fn run_tool(tool: Tool) -> ExitCode {
     }
 }
 
-fn said(result: Result<String, String>) -> Result<bool, String> {
+fn print_result(result: Result<String, String>) -> Result<bool, String> {
     println!("{}", result?);
     Ok(true)
 }

@@ -183,8 +183,13 @@ pub trait Reported: Clone + Default + PartialEq + Serialize + Send + Sync {
     fn conditions_mut(&mut self) -> &mut Vec<ApiCondition>;
     fn set_observed_generation(&mut self, generation: Option<i64>);
 
-    /// Writes what is said of it; conditions of other types stay as they are.
-    fn say(&mut self, conditions: impl IntoIterator<Item = Condition>, generation: Option<i64>, now_ms: u64) {
+    /// Conditions of other types stay as they are.
+    fn set_conditions(
+        &mut self,
+        conditions: impl IntoIterator<Item = Condition>,
+        generation: Option<i64>,
+        now_ms: u64,
+    ) {
         self.set_observed_generation(generation);
         for condition in conditions {
             conditions::set(self.conditions_mut(), condition, generation, now_ms);
@@ -255,8 +260,8 @@ pub async fn reconcile<R: Reconcile>(named: Arc<Named<R::Kind>>, ctx: Arc<Ctx>) 
         Ok(requeue) => Ok(requeue),
         // Somebody else wrote: look again, which is no failure.
         Err(Failed { error, .. }) if error.is_conflict() => Ok(Requeue::requeue(R::BUSY)),
-        Err(Failed { error, is_told }) => {
-            if !is_told {
+        Err(Failed { error, is_reported }) => {
+            if !is_reported {
                 report_failure::<R>(&ctx, &subject, &error).await;
             }
             match error.needs_a_person() {
@@ -272,7 +277,7 @@ pub async fn reconcile<R: Reconcile>(named: Arc<Named<R::Kind>>, ctx: Arc<Ctx>) 
 pub struct Failed {
     pub error: Error,
     /// Its status says so already, with all that was seen.
-    is_told: bool,
+    is_reported: bool,
 }
 
 impl AsRef<Error> for Failed {
@@ -283,7 +288,7 @@ impl AsRef<Error> for Failed {
 
 impl From<Error> for Failed {
     fn from(error: Error) -> Self {
-        Self { error, is_told: false }
+        Self { error, is_reported: false }
     }
 }
 
@@ -327,7 +332,7 @@ async fn pass<R: Reconcile>(ctx: &Ctx, subject: &mut Subject<R::Kind>) -> Result
     R::measure(&seen, &status);
     let is_settled = R::is_settled(&seen, &plan, &acted, &status);
     match acted.failure {
-        Some(error) if !error.is_too_many_requests() => Err(Failed { error, is_told: true }),
+        Some(error) if !error.is_too_many_requests() => Err(Failed { error, is_reported: true }),
         _ => Ok(Requeue::requeue(if is_settled { R::IDLE } else { R::BUSY })),
     }
 }
@@ -338,7 +343,7 @@ async fn report_failure<R: Reconcile>(ctx: &Ctx, subject: &Subject<R::Kind>, err
     let before = read.cloned().unwrap_or_default();
     let mut status = before.clone();
     let condition = conditions::failure(error, R::KNOWN_BY_CONTROL_PLANE);
-    status.say(condition, subject.object.meta().generation, ctx.clock.now_ms());
+    status.set_conditions(condition, subject.object.meta().generation, ctx.clock.now_ms());
     let message =
         |status: &R::Status| conditions::find(status.conditions(), "Stalled").map(|c| c.message.clone());
     if error.needs_a_person() && message(&status) != message(&before) {

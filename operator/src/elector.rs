@@ -356,7 +356,7 @@ pub async fn run(
     name: String,
     mut elector: Elector,
     end: CancellationToken,
-    told: watch::Sender<Leadership>,
+    leadership_tx: watch::Sender<Leadership>,
 ) {
     let origin = Instant::now();
     let now = || Now { monotonic: origin.elapsed(), wall: Timestamp::now() };
@@ -387,15 +387,15 @@ pub async fn run(
                 }
                 Effect::Lead { transitions } => {
                     tracing::info!(lease = name, transitions, "this process leads now");
-                    told.send_replace(Leadership::Leading { transitions });
+                    leadership_tx.send_replace(Leadership::Leading { transitions });
                 }
                 Effect::Lost { reason } => {
                     tracing::error!(lease = name, reason, "leadership lost");
-                    told.send_replace(Leadership::Lost { reason });
+                    leadership_tx.send_replace(Leadership::Lost { reason });
                     return;
                 }
                 Effect::Over => {
-                    told.send_replace(Leadership::Over);
+                    leadership_tx.send_replace(Leadership::Over);
                     return;
                 }
             }

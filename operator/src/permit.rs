@@ -13,7 +13,7 @@ use async_trait::async_trait;
 
 /// The fence of one store.
 #[async_trait]
-pub trait Door: Send + Sync {
+pub trait FenceApi: Send + Sync {
     /// None: there is none yet.
     async fn read(&self) -> Result<Option<Fence>>;
     /// Fails with a conflict when it was written since it had this version.
@@ -23,7 +23,7 @@ pub trait Door: Send + Sync {
 
 /// What came of asking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Word {
+pub enum Permit {
     /// Its Pod may go now.
     Yes,
     No,
@@ -33,15 +33,15 @@ pub enum Word {
 
 /// Asks, and does with the fence what the answer says. None: there is no fence, so nobody was asked.
 pub async fn ask<T>(
-    door: &dyn Door,
-    question: impl AsyncFnOnce(Fence) -> Result<(Word, T)>,
+    fence_api: &dyn FenceApi,
+    question: impl AsyncFnOnce(Fence) -> Result<(Permit, T)>,
 ) -> Result<Option<T>> {
-    let Some(fence) = door.read().await? else { return Ok(None) };
-    let (word, answer) = question(fence.clone()).await?;
-    match word {
-        Word::Yes if !fence.is_open => door.open(&fence.resource_version).await?,
-        Word::No if fence.is_open => door.close().await?,
-        Word::Yes | Word::No | Word::Neither => {}
+    let Some(fence) = fence_api.read().await? else { return Ok(None) };
+    let (permit, answer) = question(fence.clone()).await?;
+    match permit {
+        Permit::Yes if !fence.is_open => fence_api.open(&fence.resource_version).await?,
+        Permit::No if fence.is_open => fence_api.close().await?,
+        Permit::Yes | Permit::No | Permit::Neither => {}
     }
     Ok(Some(answer))
 }

@@ -43,7 +43,7 @@ pub async fn read<K: Object>(ctx: &Ctx, namespace: &str, name: &str) -> Result<O
     match serde_json::from_value::<K>(raw.clone()) {
         Ok(object) => {
             if !newer.is_empty() && is_changed(&raw) {
-                tell(ctx, &object, &newer).await;
+                warn_of_newer(ctx, &object, &newer).await;
             }
             Ok(Some(Read { object, newer }))
         }
@@ -63,7 +63,7 @@ fn is_changed(raw: &Value) -> bool {
     raw["metadata"]["generation"] != raw["status"]["observedGeneration"]
 }
 
-async fn tell<K: Object>(ctx: &Ctx, object: &K, newer: &Newer) {
+async fn warn_of_newer<K: Object>(ctx: &Ctx, object: &K, newer: &Newer) {
     let names: Vec<String> = newer.iter().map(|(path, _)| path.join(".")).collect();
     let note = format!(
         "{}: not known to this version of the operator; kept, and without effect until it is upgraded",

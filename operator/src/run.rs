@@ -93,16 +93,16 @@ pub async fn run(options: Run) -> Result<End, Failure> {
     tasks.spawn_critical("admin", admin::serve(admin_listener, page, shutdown.clone()));
     check_definitions(&client).await?;
 
-    let (told, heard) = watch::channel(Leadership::Following);
+    let (leadership_tx, leadership_rx) = watch::channel(Leadership::Following);
     let end = CancellationToken::new();
-    serve_webhook(&tasks, &ctx, webhook_listener, &readiness, heard.clone());
+    serve_webhook(&tasks, &ctx, webhook_listener, &readiness, leadership_rx.clone());
     let identity = format!("{}_{:08x}", ctx.settings.pod_name, rand::random::<u32>());
     let leases: Api<Lease> = Api::namespaced(client, &ctx.settings.namespace);
     let elector = Elector::new(identity, options.terms());
-    let election = elector::run(leases, options.lease.clone(), elector, end.clone(), told);
+    let election = elector::run(leases, options.lease.clone(), elector, end.clone(), leadership_tx);
     tasks.spawn_lasting("elector", election);
 
-    let ended = lead(heard, end, &shutdown, |shutdown| controllers(&ctx, shutdown)).await;
+    let ended = lead(leadership_rx, end, &shutdown, |shutdown| controllers(&ctx, shutdown)).await;
     if let Ok(End::LeadershipLost { .. }) = ended {
         return ended;
     }
@@ -120,7 +120,7 @@ fn serve_webhook(
     ctx: &Arc<Ctx>,
     listener: tokio::net::TcpListener,
     readiness: &Readiness,
-    heard: watch::Receiver<Leadership>,
+    leadership_rx: watch::Receiver<Leadership>,
 ) {
     let shutdown = tasks.shutdown().clone();
     let identity = webhook::Identity::default();
@@ -128,14 +128,14 @@ fn serve_webhook(
     readiness.register("webhook", move || ready.ready());
     let router = webhook::router(ctx.clone(), identity.clone());
     tasks.spawn_critical("webhook", webhook::serve(listener, identity.clone(), router, shutdown.clone()));
-    let leads = move || matches!(*heard.borrow(), Leadership::Leading { .. });
+    let leads = move || matches!(*leadership_rx.borrow(), Leadership::Leading { .. });
     let maintained = webhook::maintain(ctx.clone(), identity, leads, shutdown);
     tasks.spawn_critical("webhook certificate", maintained);
 }
 
 /// Starts controllers while this process leads; on an orderly end they stop before the Lease is given back.
 async fn lead(
-    mut heard: watch::Receiver<Leadership>,
+    mut leadership_rx: watch::Receiver<Leadership>,
     end: CancellationToken,
     shutdown: &Shutdown,
     controllers: impl Fn(&Shutdown) -> Vec<Controller>,
@@ -143,7 +143,7 @@ async fn lead(
     telemetry::leads(telemetry::Leads::No);
     let led = tokio::select! {
         () = shutdown.begun() => false,
-        led = heard.wait_for(|now| *now != Leadership::Following) => led.is_ok(),
+        led = leadership_rx.wait_for(|now| *now != Leadership::Following) => led.is_ok(),
     };
     let mut outcome = Ok(End::Orderly);
     if led {
@@ -152,7 +152,7 @@ async fn lead(
         for (name, controller) in controllers(running.shutdown()) {
             running.spawn_critical(name, controller);
         }
-        let lost = heard.wait_for(|now| matches!(now, Leadership::Lost { .. }));
+        let lost = leadership_rx.wait_for(|now| matches!(now, Leadership::Lost { .. }));
         tokio::select! {
             biased;
             Ok(lost) = lost => {
@@ -172,7 +172,7 @@ async fn lead(
         }
     }
     end.cancel();
-    let over = heard.wait_for(|now| matches!(now, Leadership::Over | Leadership::Lost { .. }));
+    let over = leadership_rx.wait_for(|now| matches!(now, Leadership::Over | Leadership::Lost { .. }));
     let _late = tokio::time::timeout(RELEASE, over).await;
     telemetry::leads(telemetry::Leads::No);
     outcome
@@ -246,7 +246,7 @@ mod tests {
     }
 
     struct Leading {
-        told: watch::Sender<Leadership>,
+        leadership_tx: watch::Sender<Leadership>,
         end: CancellationToken,
         shutdown: Shutdown,
         notes: Arc<Mutex<Vec<&'static str>>>,
@@ -254,15 +254,15 @@ mod tests {
     }
 
     fn start() -> Leading {
-        let (told, heard) = watch::channel(Leadership::Following);
+        let (leadership_tx, leadership_rx) = watch::channel(Leadership::Following);
         let end = CancellationToken::new();
         let shutdown = Shutdown::new(Duration::from_secs(25));
         let notes: Arc<Mutex<Vec<&'static str>>> = Arc::default();
         let ended = {
             let (end, shutdown, notes) = (end.clone(), shutdown.clone(), notes.clone());
-            tokio::spawn(async move { lead(heard, end, &shutdown, |s| noted(&notes, s)).await })
+            tokio::spawn(async move { lead(leadership_rx, end, &shutdown, |s| noted(&notes, s)).await })
         };
-        Leading { told, end, shutdown, notes, ended }
+        Leading { leadership_tx, end, shutdown, notes, ended }
     }
 
     #[tokio::test(start_paused = true)]
@@ -271,7 +271,7 @@ mod tests {
         tokio::time::sleep(Duration::from_secs(100)).await;
         leading.shutdown.begin();
         leading.end.cancelled().await;
-        leading.told.send_replace(Leadership::Over);
+        leading.leadership_tx.send_replace(Leadership::Over);
         assert_eq!(leading.ended.await.expect("joined").expect("no failure"), End::Orderly);
         assert!(leading.notes.lock().is_empty());
     }
@@ -279,7 +279,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_lease_is_given_back_only_after_the_controllers_have_stopped() {
         let leading = start();
-        leading.told.send_replace(Leadership::Leading { transitions: 1 });
+        leading.leadership_tx.send_replace(Leadership::Leading { transitions: 1 });
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert_eq!(*leading.notes.lock(), ["started"]);
         leading.shutdown.begin();
@@ -287,17 +287,17 @@ mod tests {
         assert!(!leading.end.is_cancelled(), "the controllers still run");
         leading.end.cancelled().await;
         assert_eq!(*leading.notes.lock(), ["started", "stopped"]);
-        leading.told.send_replace(Leadership::Over);
+        leading.leadership_tx.send_replace(Leadership::Over);
         assert_eq!(leading.ended.await.expect("joined").expect("no failure"), End::Orderly);
     }
 
     #[tokio::test(start_paused = true)]
     async fn losing_the_lease_ends_at_once_and_waits_for_nobody() {
         let leading = start();
-        leading.told.send_replace(Leadership::Leading { transitions: 1 });
+        leading.leadership_tx.send_replace(Leadership::Leading { transitions: 1 });
         tokio::time::sleep(Duration::from_secs(1)).await;
         let before = tokio::time::Instant::now();
-        leading.told.send_replace(Leadership::Lost { reason: "asleep".into() });
+        leading.leadership_tx.send_replace(Leadership::Lost { reason: "asleep".into() });
         let ended = leading.ended.await.expect("joined").expect("no failure");
         assert_eq!(ended, End::LeadershipLost { reason: "asleep".into() });
         assert_eq!(before.elapsed(), Duration::ZERO);

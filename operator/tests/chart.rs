@@ -144,11 +144,11 @@ fn what_tables_are_on_is_not_deleted_by_a_slip() {
     let on = |store_cluster: &str| object("Table", "orders", json!({"storeCluster": store_cluster}));
     let (stores, control_plane) =
         (object("StoreCluster", "fast", json!({})), object("ControlPlane", "undb", json!({})));
-    let told = refusals("alice", "storeclusters", &stores, &on("fast"));
-    assert!(told.len() == 1 && told[0].contains("kubectl delete table orders"), "{told:?}");
+    let messages = refusals("alice", "storeclusters", &stores, &on("fast"));
+    assert!(messages.len() == 1 && messages[0].contains("kubectl delete table orders"), "{messages:?}");
     assert_eq!(refusals("alice", "storeclusters", &stores, &on("slow")), Vec::<String>::new());
-    let told = refusals("alice", "controlplanes", &control_plane, &on("fast"));
-    assert!(told.len() == 1 && told[0].contains("Delete the Table first"), "{told:?}");
+    let messages = refusals("alice", "controlplanes", &control_plane, &on("fast"));
+    assert!(messages.len() == 1 && messages[0].contains("Delete the Table first"), "{messages:?}");
     let mut elsewhere = on("fast");
     elsewhere["spec"]["controlPlaneRef"] = json!({"name": "other"});
     assert!(refusals("alice", "controlplanes", &control_plane, &elsewhere).is_empty());
@@ -165,10 +165,10 @@ fn what_tables_are_on_is_not_deleted_by_a_slip() {
 
     // Tables of `undb apply` have no object; the operator's word is read.
     let mut stores = stores;
-    let word = undb_operator::store_cluster::status::TABLES_WITHOUT_OBJECT;
-    stores["status"] = json!({"conditions": [{"type": "InUse", "status": "True", "reason": word}]});
-    let told = refusals("alice", "storeclusters", &stores, &on("slow"));
-    assert!(told.len() == 1 && told[0].contains("undb delete table"), "{told:?}");
+    let reason = undb_operator::store_cluster::status::TABLES_WITHOUT_OBJECT;
+    stores["status"] = json!({"conditions": [{"type": "InUse", "status": "True", "reason": reason}]});
+    let messages = refusals("alice", "storeclusters", &stores, &on("slow"));
+    assert!(messages.len() == 1 && messages[0].contains("undb delete table"), "{messages:?}");
     stores["status"] = json!({"conditions": [{"type": "InUse", "status": "False", "reason": "NoTables"}]});
     assert!(refusals("alice", "storeclusters", &stores, &on("slow")).is_empty());
 }

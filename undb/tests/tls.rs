@@ -167,12 +167,12 @@ async fn six_roles_with_tls_are_used_and_change_their_certificates() {
 
     let expected = "+OK\r\n$5\r\nhello\r\n+OK\r\n+OK\r\n";
     // A write whose fate was not known in time may be sent again: it says the same.
-    let said = async |c: &Cluster| match c.redis("GET greeting\r\nSET more words\r\n").await {
+    let proxy_answers = async |c: &Cluster| match c.redis("GET greeting\r\nSET more words\r\n").await {
         Ok(answers) if answers == expected => Ok(()),
         Ok(answers) => Err(std::io::Error::other(answers)),
         Err(error) => Err(error),
     };
-    cluster.until("the proxy", said).await;
+    cluster.until("the proxy", proxy_answers).await;
     let more = table.get("more").await.expect("read").expect("written by the proxy");
     assert_eq!(&more.value[..], b"words");
 

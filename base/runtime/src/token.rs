@@ -74,7 +74,7 @@ impl Tokens {
     pub fn open(path: impl Into<PathBuf>) -> Result<Self, RuntimeError> {
         let path = path.into();
         let tokens = Self::new(read(&path)?, Some(path));
-        watch::keep(&tokens.0, |inner| inner.watch.tell(inner.reload()));
+        watch::keep(&tokens.0, |inner| inner.watch.report(inner.reload()));
         Ok(tokens)
     }
 

@@ -49,7 +49,7 @@ impl Watch {
     }
 
     /// `Ok(true)`: it has changed.
-    pub fn tell(&self, looked: Result<bool, RuntimeError>) {
+    pub fn report(&self, looked: Result<bool, RuntimeError>) {
         let mut problem = self.problem.lock();
         match looked {
             Ok(changed) => {

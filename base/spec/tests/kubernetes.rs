@@ -91,21 +91,21 @@ fn every_rule_refuses_something_with_its_sentence() {
         if let Some(before) = before {
             assert_eq!(refused(before, None), BTreeSet::new(), "{file}: the first object is fine");
         }
-        let said = refused(last, before);
+        let errors = refused(last, before);
         let by_rule = all
             .iter()
             .any(|(kind, message)| Some(kind.as_str()) == last["kind"].as_str() && want.ends_with(message));
         // Types and bounds of the schema refuse the others; no rule is asked then.
         if by_rule {
-            assert!(said.iter().any(|(_, message)| want.ends_with(message)), "{file}: {said:?}");
-            assert_eq!(said.len(), 1, "{file}: one thing is wrong in it: {said:?}");
-            seen.extend(said);
+            assert!(errors.iter().any(|(_, message)| want.ends_with(message)), "{file}: {errors:?}");
+            assert_eq!(errors.len(), 1, "{file}: one thing is wrong in it: {errors:?}");
+            seen.extend(errors);
         }
     }
     for (before, after) in more() {
-        let said = refused(&after, before.as_ref());
-        assert_eq!(said.len(), 1, "{after}: {said:?}");
-        seen.extend(said);
+        let errors = refused(&after, before.as_ref());
+        assert_eq!(errors.len(), 1, "{after}: {errors:?}");
+        seen.extend(errors);
     }
     let silent: Vec<_> = all.difference(&seen).collect();
     assert!(silent.is_empty(), "rules that no test breaks: {silent:?}");

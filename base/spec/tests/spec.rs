@@ -170,29 +170,45 @@ fn a_missing_field_is_named_as_what_it_is_and_what_to_write() {
         ),
         (table("  controlPlaneRef: {}\n"), "spec.controlPlaneRef.name: is missing"),
     ] {
-        let told = refused(&text);
-        let (_, about) = told.split_once(": ").expect("the place comes first");
+        let message = refused(&text);
+        let (_, about) = message.split_once(": ").expect("the place comes first");
         assert_eq!(about, want, "{text}");
     }
 }
 
 #[test]
 fn broken_yaml_is_told_what_to_do_about_it() {
-    let told = |spec: &str, place: &str, advice: &str| {
+    let assert_advice = |spec: &str, place: &str, advice: &str| {
         let text = refused(&table(spec));
         assert!(text.starts_with(&format!("t.yaml:{place}: ")) && text.contains(advice), "{spec:?}: {text}");
         assert_eq!(text.lines().count(), 1, "{text}");
     };
-    told("  partitioning: {}\n  partitioning: {}\n", "6:3", "`partitioning` is written twice; keep one");
-    told("\tpartitioning: {}\n", "5:2", "; indent with spaces");
-    told("  partitioning:\n    type: hash\n   shards: 4\n", "7:4", "; indent the fields of one object alike");
-    told("  partitioning:\n    type: hash\n      shards: 4\n", "7:13", "; indent the fields of one object");
-    told("  partitioning:\n    type:hash\n    shards: 4\n", "7:11", "write a blank behind every `:`");
-    told("  partitioning: {splitKeys: [a, b}\n", "5:29", "; close every `{` and `[`");
-    told("  partitioning:\n    type: \"hash\n", "6:11", "unclosed quote; close it");
-    told("  partitioning: @hash\n", "5:17", "; put the text in quotes");
-    told("  partitioning: *x\n", "5:17", "; put text that begins with `*` in quotes");
-    told("  partitioning:\n    type hash\n", "6:5", "; write fields here, each as `name: value`");
+    assert_advice(
+        "  partitioning: {}\n  partitioning: {}\n",
+        "6:3",
+        "`partitioning` is written twice; keep one",
+    );
+    assert_advice("\tpartitioning: {}\n", "5:2", "; indent with spaces");
+    assert_advice(
+        "  partitioning:\n    type: hash\n   shards: 4\n",
+        "7:4",
+        "; indent the fields of one object alike",
+    );
+    assert_advice(
+        "  partitioning:\n    type: hash\n      shards: 4\n",
+        "7:13",
+        "; indent the fields of one object",
+    );
+    assert_advice(
+        "  partitioning:\n    type:hash\n    shards: 4\n",
+        "7:11",
+        "write a blank behind every `:`",
+    );
+    assert_advice("  partitioning: {splitKeys: [a, b}\n", "5:29", "; close every `{` and `[`");
+    assert_advice("  partitioning:\n    type: \"hash\n", "6:11", "unclosed quote; close it");
+    assert_advice("  partitioning: @hash\n", "5:17", "; put the text in quotes");
+    assert_advice("  partitioning: *x\n", "5:17", "; put text that begins with `*` in quotes");
+    assert_advice("  partitioning:\n    type hash\n", "6:5", "; write fields here, each as `name: value`");
 }
 
 #[test]

@@ -67,13 +67,13 @@ pub enum StoreHolds {
 }
 
 impl StoreHolds {
-    /// `said`: the replica ids of its last word, if it has spoken.
-    pub fn of(state: &State, store_id: u64, said: Option<BTreeSet<u64>>) -> Self {
+    /// `reported`: the replica ids of its last report, if there was one.
+    pub fn of(state: &State, store_id: u64, reported: Option<BTreeSet<u64>>) -> Self {
         let all = state.shards().flat_map(replicas).filter(|r| r.store_id == store_id);
         let mut held: BTreeSet<u64> = all.map(|r| r.replica_id).collect();
         let emptied = state.store(store_id).is_some_and(|s| s.emptied);
-        let known = said.is_some() || emptied;
-        held.extend(said.unwrap_or_default());
+        let known = reported.is_some() || emptied;
+        held.extend(reported.unwrap_or_default());
         match held.len() {
             0 if known => Self::Nothing,
             0 => Self::Unknown,

@@ -668,8 +668,8 @@ fn a_drained_store_is_emptied_only_by_its_own_word() {
     run.settle(100);
     assert_eq!(run.store(victim).replicas.len(), 1, "all that metadata knows of has left");
     assert!(!run.state.store(victim).expect("known").emptied);
-    let said = View::new(&run.state, &run.seen, &run.settings, run.now()).held(victim);
-    assert_eq!(StoreHolds::of(&run.state, victim, said), StoreHolds::Replicas(1));
+    let reported = View::new(&run.state, &run.seen, &run.settings, run.now()).held(victim);
+    assert_eq!(StoreHolds::of(&run.state, victim, reported), StoreHolds::Replicas(1));
     run.store(victim).replicas.clear();
     run.settle(3);
     assert!(run.state.store(victim).expect("known").emptied);

@@ -302,8 +302,8 @@ async fn a_first_member_that_lost_its_disk_leads_nobody_while_its_group_goes_on(
     let first = member(dir.path(), &addresses[..1], 1).await;
     eventually("it steps back", || async {
         let waits = first.readiness.not_ready();
-        let said = waits.iter().any(|(_, why)| why.contains("goes on without it"));
-        if said { Ok(()) } else { Err(format!("{waits:?}")) }
+        let is_reported = waits.iter().any(|(_, why)| why.contains("goes on without it"));
+        if is_reported { Ok(()) } else { Err(format!("{waits:?}")) }
     })
     .await;
     control.stop().await.expect("an orderly end");

@@ -166,10 +166,10 @@ async fn a_table_is_applied_described_routed_deleted_and_brought_back() {
     .await;
     let why = get(&mut client, "tables", "packages").await.expect_err("deleted");
     assert!(why.code() == ErrorCode::TableNotFound && why.message.contains("undelete"), "{why:?}");
-    for said in ["table packages is back", "table packages is not deleted; there was nothing to do"] {
+    for expected in ["table packages is back", "table packages is not deleted; there was nothing to do"] {
         let request = v1::UndeleteTableRequest { name: "packages".into() };
         let answer = client.undelete(request).await.expect("an answer").into_inner();
-        assert!(answer.error.is_none() && answer.message == said, "{answer:?}");
+        assert!(answer.error.is_none() && answer.message == expected, "{answer:?}");
     }
     let again = eventually("the table again", || resolve(running.address, "packages")).await;
     assert_eq!(again.table_id, route.table_id);
@@ -383,13 +383,13 @@ async fn a_subscriber_gets_a_snapshot_then_what_changes() {
     let stream = tokio_stream::wrappers::ReceiverStream::new(outgoing);
     let mut router = RouterClient::new(channel(running.address));
     let mut updates = router.subscribe(stream).await.expect("subscribed").into_inner();
-    let (mut version, mut told) = (None, false);
-    while version.is_none() || !told {
+    let (mut version, mut has_error) = (None, false);
+    while version.is_none() || !has_error {
         match updates.message().await.expect("open").expect("an update") {
             v1::RouteUpdate { update: Some(Update::Snapshot(route)), .. } => version = route.version,
             v1::RouteUpdate { update: Some(Update::Error(error)), table } => {
                 assert_eq!((error.code(), &table[..]), (ErrorCode::TableNotFound, "nope"));
-                told = true;
+                has_error = true;
             }
             _ => {}
         }

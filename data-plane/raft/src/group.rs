@@ -208,12 +208,12 @@ impl Group {
             return status.quorum_age;
         }
         // Who leads renews its vote with each message.
-        let heard = |state: &openraft::RaftState<Kinds>| match state.vote_ref().is_committed() {
+        let last_contact = |state: &openraft::RaftState<Kinds>| match state.vote_ref().is_committed() {
             true => state.vote_last_modified(),
             false => None,
         };
-        let heard = self.inner.raft.with_raft_state(heard).await.ok()??;
-        Some(heard.elapsed())
+        let last_contact = self.inner.raft.with_raft_state(last_contact).await.ok()??;
+        Some(last_contact.elapsed())
     }
 
     /// Follows the status.

@@ -36,11 +36,11 @@ pub(crate) struct Neighbours {
     /// Some store has said that its disk is scarce: only then is it worth to look closer.
     any_scarce: AtomicBool,
     // Leaf lock.
-    heard: Mutex<HashMap<u64, Heard>>,
+    reports: Mutex<HashMap<u64, Report>>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Heard {
+struct Report {
     /// Its wall clock less our monotonic one, in ms: both go on while it is silent.
     offset_ms: i64,
     disk_scarce: bool,
@@ -53,7 +53,7 @@ fn signed(ms: u64) -> i64 {
 impl Neighbours {
     pub fn new(store: u64, clock: Clock) -> Self {
         let (disk, any_scarce) = (AtomicU8::new(DiskRoom::Enough as u8), AtomicBool::new(false));
-        Self { store, clock, disk, any_scarce, heard: Mutex::default() }
+        Self { store, clock, disk, any_scarce, reports: Mutex::default() }
     }
 
     fn monotonic_ms(&self) -> i64 {
@@ -70,9 +70,9 @@ impl Neighbours {
     pub fn hear(&self, news: Option<&StoreNews>) {
         let Some(news) = news.filter(|news| news.store != self.store && news.now_ms != 0) else { return };
         let offset_ms = signed(news.now_ms).saturating_sub(self.monotonic_ms());
-        let mut heard = self.heard.lock();
-        heard.insert(news.store, Heard { offset_ms, disk_scarce: news.disk_scarce });
-        self.any_scarce.store(heard.values().any(|store| store.disk_scarce), Ordering::Relaxed);
+        let mut reports = self.reports.lock();
+        reports.insert(news.store, Report { offset_ms, disk_scarce: news.disk_scarce });
+        self.any_scarce.store(reports.values().any(|store| store.disk_scarce), Ordering::Relaxed);
     }
 
     /// The time that a majority agrees has come, in ms since 1970.
@@ -80,8 +80,8 @@ impl Neighbours {
         let monotonic_ms = self.monotonic_ms();
         let own = signed(self.clock.now_ms());
         let mut says: Vec<i64> = {
-            let heard = self.heard.lock();
-            heard.values().map(|store| store.offset_ms.saturating_add(monotonic_ms)).chain([own]).collect()
+            let reports = self.reports.lock();
+            reports.values().map(|store| store.offset_ms.saturating_add(monotonic_ms)).chain([own]).collect()
         };
         // Descending: so many stores, and one more, say that it is at least as late.
         let majority = says.len() / 2;
@@ -107,8 +107,8 @@ impl Neighbours {
         if !self.any_scarce.load(Ordering::Relaxed) {
             return true;
         }
-        let heard = self.heard.lock();
-        let scarce = |store: &u64| heard.get(store).is_some_and(|heard| heard.disk_scarce);
+        let reports = self.reports.lock();
+        let scarce = |store: &u64| reports.get(store).is_some_and(|report| report.disk_scarce);
         let (without, with): (Vec<u64>, Vec<u64>) = stores().into_iter().partition(scarce);
         with.len() > without.len()
     }

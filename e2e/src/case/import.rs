@@ -140,9 +140,9 @@ impl Case {
         command
             .args(["verify", "--table", TABLE, "--endpoint", self.dev.endpoint(), "--part", &part])
             .arg(index);
-        let said = output(&mut command).await?;
-        let said = String::from_utf8_lossy(&said);
-        say(CASE, said.trim().lines().last().unwrap_or("verified"));
+        let stdout = output(&mut command).await?;
+        let stdout = String::from_utf8_lossy(&stdout);
+        say(CASE, stdout.trim().lines().last().unwrap_or("verified"));
         Ok(())
     }
 }

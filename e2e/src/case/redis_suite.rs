@@ -22,7 +22,7 @@ const UNIT_WITHIN: Duration = Duration::from_secs(600);
 const SHOWN_MAX: usize = 12;
 const REASON_MAX: usize = 200;
 /// Tests that fail only after they have gone on without what is not there: a part of their names, and what they want.
-const UNSAID: [(&str, &str); 3] =
+const IMPLICIT_NEEDS: [(&str, &str); 3] =
     [("script timeout", "EVAL"), ("MULTI with config error", "CONFIG SET"), ("sanitize dump", "DUMP")];
 
 /// Runs the case. It takes as long as the tests do, whatever the duration.
@@ -120,7 +120,7 @@ fn lacks(text: &str) -> Option<String> {
         let (_, rest) = text.split_once(mark)?;
         rest.split('\'').next().map(|word| word.to_uppercase())
     };
-    if let Some((_, what)) = UNSAID.iter().find(|(name, _)| text.contains(name)) {
+    if let Some((_, what)) = IMPLICIT_NEEDS.iter().find(|(name, _)| text.contains(name)) {
         return Some((*what).to_owned());
     }
     if text.contains("CROSSSLOT") {

@@ -3,7 +3,7 @@
 use super::Stage;
 use super::kube::must;
 use super::objects::{self, Caller};
-use super::phases::{Heard, Met, Phase, problems};
+use super::phases::{LoadOutput, Met, Phase, problems};
 use crate::harness::{HarnessError, Result};
 use crate::load::report::{Verdict, wall_ms};
 use parking_lot::Mutex;
@@ -37,7 +37,7 @@ pub struct LoadShape {
 /// A running load.
 pub struct LoadPod {
     name: &'static str,
-    heard: Arc<Mutex<Heard>>,
+    output: Arc<Mutex<LoadOutput>>,
     phases: Mutex<Vec<Phase>>,
     following: JoinHandle<()>,
 }
@@ -61,19 +61,19 @@ impl LoadPod {
         }
         let pod = objects::client_pod(shape.name, &stage.client_image(), node, Caller::Client, &args);
         stage.restart_pod(shape.name, &pod).await?;
-        let heard = Arc::new(Mutex::new(Heard::default()));
-        let following = tokio::spawn(follow(stage.kube.clone(), shape.name, heard.clone()));
-        let load = LoadPod { name: shape.name, heard, phases: Mutex::default(), following };
-        let heard = load.heard.clone();
+        let output = Arc::new(Mutex::new(LoadOutput::default()));
+        let following = tokio::spawn(follow(stage.kube.clone(), shape.name, output.clone()));
+        let load = LoadPod { name: shape.name, output, phases: Mutex::default(), following };
+        let output = load.output.clone();
         let begun = move || {
-            let heard = heard.clone();
+            let output = output.clone();
             async move {
-                let heard = heard.lock();
-                let ok = heard.seconds.last().is_some_and(|second| second.sdk.ok > 0);
+                let output = output.lock();
+                let ok = output.seconds.last().is_some_and(|second| second.sdk.ok > 0);
                 Ok(if ok {
                     Ok(())
                 } else {
-                    Err(format!("{} seconds heard, none with an answer", heard.seconds.len()))
+                    Err(format!("{} seconds heard, none with an answer", output.seconds.len()))
                 })
             }
         };
@@ -95,23 +95,23 @@ impl LoadPod {
     }
 
     /// What was heard so far.
-    pub fn heard(&self) -> Heard {
-        self.heard.lock().clone()
+    pub fn output(&self) -> LoadOutput {
+        self.output.lock().clone()
     }
 
     /// What it met in the phase of this name.
     pub fn met(&self, name: &str) -> Met {
         let phases = self.phases.lock();
         let phase = phases.iter().find(|phase| phase.name == name);
-        phase.map(|phase| self.heard.lock().met(phase)).unwrap_or_default()
+        phase.map(|phase| self.output.lock().met(phase)).unwrap_or_default()
     }
 
     /// Waits until the stores themselves say that every replica is available, `stores` of them.
     pub async fn calm(&self, stage: &Stage, stores: usize) -> Result<()> {
         let from = wall_ms() + 2000;
         let calm = || async {
-            let heard = self.heard.lock();
-            let Some(last) = heard.seconds.last() else { return Ok(Err("nothing heard".into())) };
+            let output = self.output.lock();
+            let Some(last) = output.seconds.last() else { return Ok(Err("nothing heard".into())) };
             let fine = last.t > from && last.unavailable == 0 && last.stores == stores;
             let word = || {
                 let age = wall_ms().saturating_sub(last.t) / 1000;
@@ -130,9 +130,9 @@ impl LoadPod {
         let args = ["-n", &stage.kube.namespace, "exec", self.name, "--", "/e2e", "load-stop"];
         let ended = stage.kube.try_run("kubectl", &args, None, STOP_WAIT).await?;
         let text = must("kubectl", &args, ended)?;
-        let mut heard = self.heard.lock();
-        heard.hear(text.trim());
-        heard
+        let mut output = self.output.lock();
+        output.add_line(text.trim());
+        output
             .verdict
             .clone()
             .ok_or_else(|| HarnessError::Other(format!("the load ended without a verdict: {text}")))
@@ -140,15 +140,15 @@ impl LoadPod {
 
     /// Latencies and failures of every phase.
     pub fn table(&self) -> String {
-        self.heard.lock().table(&self.phases.lock())
+        self.output.lock().table(&self.phases.lock())
     }
 
     /// What is wrong with its verdict, and the first failures with their phase.
     pub fn problems(&self, verdict: &Verdict, failed_allowed: bool, unavailable_max: usize) -> Vec<String> {
         let mut found = problems(verdict, failed_allowed, unavailable_max);
-        let (heard, phases) = (self.heard.lock(), self.phases.lock());
+        let (output, phases) = (self.output.lock(), self.phases.lock());
         if !found.is_empty() {
-            for failed in heard.failures.iter().take(5) {
+            for failed in output.failures.iter().take(5) {
                 let phase = phases.iter().find(|phase| failed.t > phase.from && failed.t <= phase.to);
                 let phase = phase.map(|phase| phase.name.as_str()).unwrap_or("between phases");
                 found.push(format!(
@@ -162,7 +162,7 @@ impl LoadPod {
 }
 
 /// Reads its log for as long as there is one; begins again where it was cut off.
-async fn follow(kube: super::Kube, name: &'static str, heard: Arc<Mutex<Heard>>) {
+async fn follow(kube: super::Kube, name: &'static str, output: Arc<Mutex<LoadOutput>>) {
     loop {
         let mut command = kube.command("kubectl");
         command.args(["-n", &kube.namespace, "logs", "-f", name]);
@@ -171,7 +171,7 @@ async fn follow(kube: super::Kube, name: &'static str, heard: Arc<Mutex<Heard>>)
             if let Some(out) = child.stdout.take() {
                 let mut lines = BufReader::new(out).lines();
                 while let Ok(Some(line)) = lines.next_line().await {
-                    heard.lock().hear(&line);
+                    output.lock().add_line(&line);
                 }
             }
             // Whether it ended well says nothing: the log is asked for again.

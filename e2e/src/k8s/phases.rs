@@ -28,9 +28,9 @@ pub struct Met {
     pub unavailable: usize,
 }
 
-/// Everything a load said.
+/// Everything a load printed.
 #[derive(Clone, Debug, Default)]
-pub struct Heard {
+pub struct LoadOutput {
     /// In the order of time.
     pub seconds: Vec<Second>,
     /// The first failures.
@@ -39,9 +39,9 @@ pub struct Heard {
     pub verdict: Option<Verdict>,
 }
 
-impl Heard {
-    /// One line of its log; lines that are none of ours, and those heard twice, are left out.
-    pub fn hear(&mut self, line: &str) {
+impl LoadOutput {
+    /// One line of its log; lines that are none of ours, and those read twice, are left out.
+    pub fn add_line(&mut self, line: &str) {
         match serde_json::from_str::<Line>(line) {
             Ok(Line::Second(second)) if self.seconds.last().is_none_or(|last| last.t < second.t) => {
                 self.seconds.push(second);
@@ -154,17 +154,17 @@ mod tests {
 
     #[test]
     fn a_phase_has_the_seconds_that_end_in_it_and_none_twice() {
-        let mut heard = Heard::default();
+        let mut output = LoadOutput::default();
         for s in [second(1000, 5, 0, 1), second(2000, 6, 1, 50), second(3000, 7, 0, 2)] {
             let line = serde_json::to_string(&Line::Second(s)).expect("JSON");
-            heard.hear(&line);
-            heard.hear(&line);
+            output.add_line(&line);
+            output.add_line(&line);
         }
-        heard.hear("kubectl: lost the connection");
-        let met = heard.met(&Phase { name: "roll".into(), from: 1000, to: 2999 });
+        output.add_line("kubectl: lost the connection");
+        let met = output.met(&Phase { name: "roll".into(), from: 1000, to: 2999 });
         assert_eq!((met.counts.ok, met.counts.bad(), met.unavailable), (6, 1, 1));
         assert_eq!(met.worst, Duration::from_millis(50));
-        assert!(heard.table(&[Phase { name: "all".into(), from: 0, to: 3000 }]).contains("19"));
+        assert!(output.table(&[Phase { name: "all".into(), from: 0, to: 3000 }]).contains("19"));
     }
 
     #[test]

@@ -127,7 +127,7 @@ pub enum Line {
     /// The last.
     Verdict(Box<Verdict>),
     /// Anything for people.
-    Said(String),
+    Message(String),
 }
 
 impl Line {

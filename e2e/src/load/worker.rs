@@ -91,7 +91,7 @@ pub async fn work(args: LoadArgs, mut stopped: watch::Receiver<bool>) -> Result<
         waiting: AtomicU64::new(0),
         sampled,
     });
-    Line::Said(format!("loading {} requests a second", args.rate)).print();
+    Line::Message(format!("loading {} requests a second", args.rate)).print();
     let started = Instant::now();
     let printing = tokio::spawn(print_seconds(load.clone()));
     dispatch(&load, &args, &mut stopped).await;

@@ -56,7 +56,7 @@ fn member_pod(pod: &Pod) -> MemberPod {
         is_ending: pod.metadata.deletion_timestamp.is_some(),
         is_running,
         is_stopped: state.is_some_and(|state| state.running.is_none() && state.waiting.is_some()),
-        trouble: kubelet_trouble(pod).map(|(word, _)| word),
+        trouble: kubelet_trouble(pod).map(|(reason, _)| reason),
         is_disk_gone: exit_code == Some(EXIT_DAMAGED),
         exit_code,
         unschedulable: scheduled

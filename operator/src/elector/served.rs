@@ -9,21 +9,21 @@ const NAME: &str = "undb-operator";
 struct Candidate {
     link: Link,
     end: CancellationToken,
-    told: watch::Receiver<Leadership>,
+    leadership_rx: watch::Receiver<Leadership>,
 }
 
 fn candidate(server: &ApiServer, identity: &str) -> Candidate {
     let (client, link) = server.client(NS);
-    let (told, heard) = watch::channel(Leadership::Following);
+    let (leadership_tx, leadership_rx) = watch::channel(Leadership::Following);
     let end = CancellationToken::new();
     let elector = Elector::new(identity, Terms::default());
-    tokio::spawn(run(Api::namespaced(client, NS), NAME.into(), elector, end.clone(), told));
-    Candidate { link, end, told: heard }
+    tokio::spawn(run(Api::namespaced(client, NS), NAME.into(), elector, end.clone(), leadership_tx));
+    Candidate { link, end, leadership_rx }
 }
 
 impl Candidate {
     async fn until(&mut self, wanted: impl Fn(&Leadership) -> bool) -> Leadership {
-        self.told.wait_for(|now| wanted(now)).await.expect("the elector runs").clone()
+        self.leadership_rx.wait_for(|now| wanted(now)).await.expect("the elector runs").clone()
     }
 
     async fn leads(&mut self) -> u64 {
@@ -47,7 +47,7 @@ async fn one_leads_and_the_other_follows_at_once_when_it_gives_the_lease_back() 
     assert_eq!(first.leads().await, 0);
     let mut second = candidate(&server, "second");
     tokio::time::sleep(Duration::from_secs(120)).await;
-    assert_eq!(*second.told.borrow(), Leadership::Following);
+    assert_eq!(*second.leadership_rx.borrow(), Leadership::Following);
     assert_eq!(stored_holder(&server), "first");
     let before = Instant::now();
     first.end.cancel();
@@ -86,7 +86,11 @@ async fn a_holder_survives_conflicts_errors_and_lost_answers_within_its_deadline
     for fault in [conflict, busy, Fault::Unreachable, Fault::AnswerLost, Fault::Hang] {
         first.link.fail_once(fault, |call| call.verb == Verb::Update);
         tokio::time::sleep(Duration::from_secs(20)).await;
-        assert!(matches!(*first.told.borrow(), Leadership::Leading { .. }), "{:?}", first.told.borrow());
+        assert!(
+            matches!(*first.leadership_rx.borrow(), Leadership::Leading { .. }),
+            "{:?}",
+            first.leadership_rx.borrow()
+        );
     }
 }
 

@@ -131,7 +131,11 @@ impl Reconcile for Routers {
         status.routing_ready_replicas = routing.ready;
         status.proxy_ready_replicas = proxy.ready;
         status.selector = Some(text(&selector(&seen.desired.instance, Role::Proxy)));
-        status.say(conditions_of(seen, plan), seen.subject.object.metadata.generation, seen.now_ms);
+        status.set_conditions(
+            conditions_of(seen, plan),
+            seen.subject.object.metadata.generation,
+            seen.now_ms,
+        );
     }
 
     fn is_settled(_: &Seen<'_, Self>, plan: &Plan, _: &Acted<()>, _: &RouterStatus) -> bool {
@@ -195,7 +199,7 @@ async fn trouble(ctx: &Ctx, namespace: &str, desired: &Desired) -> Result<Option
         let params = ListParams::default().labels(&text(&selector(&desired.instance, role)));
         let pods = api::<Pod>(ctx, namespace).list(&params).await?.items;
         let mut all = pods.iter().filter_map(kubelet_trouble);
-        if let Some(found) = all.find(|(word, _)| KUBELET_STALLING.contains(&word.as_str())) {
+        if let Some(found) = all.find(|(reason, _)| KUBELET_STALLING.contains(&reason.as_str())) {
             return Ok(Some(found));
         }
     }
@@ -221,9 +225,9 @@ fn conditions_of(seen: &Seen<'_, Routers>, plan: &Plan) -> [Condition; 3] {
     let trouble = seen.observed.trouble.as_ref().filter(|_| !is_done);
     let goes_on = !is_done && !spec.paused && trouble.is_none();
     let (ready, stalled) = match trouble {
-        Some((word, sentence)) => (
-            Condition::new("Ready", false, word.clone(), format!("{message}; {sentence}")),
-            Condition::new("Stalled", true, word.clone(), sentence.clone()),
+        Some((reason, sentence)) => (
+            Condition::new("Ready", false, reason.clone(), format!("{message}; {sentence}")),
+            Condition::new("Stalled", true, reason.clone(), sentence.clone()),
         ),
         None => (
             Condition::new("Ready", is_done || is_serving, reason, message.clone()),

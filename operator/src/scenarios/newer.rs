@@ -20,8 +20,8 @@ async fn fields_of_a_newer_version_stop_nothing_and_restart_nobody() {
     let cluster = world.server.get(CLUSTER, NS, "main").expect("the StoreCluster");
     assert_eq!(cluster["spec"]["tieringPolicy"]["mode"], "Off", "it is kept");
     let applied = world.gate.state.lock().applied.clone();
-    let told = applied.iter().any(|object| object.contains(r#""compaction":{"style":"lazy"}"#));
-    assert!(told, "a newer control plane knows it: {applied:?}");
+    let is_passed_on = applied.iter().any(|object| object.contains(r#""compaction":{"style":"lazy"}"#));
+    assert!(is_passed_on, "a newer control plane knows it: {applied:?}");
 }
 
 #[tokio::test(start_paused = true)]

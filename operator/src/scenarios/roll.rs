@@ -41,7 +41,7 @@ async fn what_needs_no_restart_restarts_nobody() {
 #[tokio::test(start_paused = true)]
 async fn the_next_store_waits_until_others_have_heard_of_the_last_one() {
     let (mut world, operator) = World::started().await;
-    world.gate.state.lock().is_return_unheard = true;
+    world.gate.state.lock().is_return_unnoticed = true;
     world.change_spec(|spec| spec["image"] = json!("undb:2"));
     world.until("the first eviction", |_| operator.evictions() == 1).await;
     // Its Pod is ready again within seconds, and says so.
@@ -50,7 +50,7 @@ async fn the_next_store_waits_until_others_have_heard_of_the_last_one() {
         world.check();
     }
     assert_eq!(operator.evictions(), 1);
-    world.gate.state.lock().is_return_unheard = false;
+    world.gate.state.lock().is_return_unnoticed = false;
     world.until("rolled", |w| w.is_settled(3, "undb:2")).await;
     assert_eq!(operator.evictions(), 3);
 }
@@ -75,7 +75,7 @@ async fn a_store_that_leaves_while_it_still_starts_goes_as_an_empty_one() {
 #[tokio::test(start_paused = true)]
 async fn a_store_that_leaves_while_it_catches_up_gives_its_data_away_first() {
     let (mut world, operator) = World::started().await;
-    world.gate.state.lock().is_return_unheard = true;
+    world.gate.state.lock().is_return_unnoticed = true;
     world.change_spec(|spec| spec["replicas"] = json!(4));
     world.until("a fourth store", |w| w.gate.state.lock().stores.len() == 4).await;
     world.change_spec(|spec| spec["replicas"] = json!(3));
@@ -85,7 +85,7 @@ async fn a_store_that_leaves_while_it_catches_up_gives_its_data_away_first() {
         restarts.extend(world.pod_uids().remove("main-3"));
     }
     assert!(restarts.len() <= 1, "a restart loop: {restarts:?}");
-    world.gate.state.lock().is_return_unheard = false;
+    world.gate.state.lock().is_return_unnoticed = false;
     // A removal of a store with replicas would be a violation of the gate's.
     world.until("three again", |w| w.is_settled(3, "undb:1")).await;
     assert!(operator.evictions() <= 1);

@@ -48,6 +48,6 @@ async fn without_a_control_plane_nothing_is_stopped() {
     }
     assert_eq!(operator.evictions(), 0);
     assert_eq!(world.server.names("stores.undb.io", NS).len(), 3);
-    let said = world.condition("DisruptionAllowed");
-    assert_eq!(said["reason"], "ControlPlaneUnreachable", "{said}");
+    let condition = world.condition("DisruptionAllowed");
+    assert_eq!(condition["reason"], "ControlPlaneUnreachable", "{condition}");
 }

@@ -12,7 +12,7 @@ use crate::control::ControlApi;
 use crate::error::{Error, Result};
 use crate::fence::Fence;
 use crate::gate::{self, Answer, Ask, Denial, Finished, Holder};
-use crate::permit::{self, Door, Word};
+use crate::permit::{self, FenceApi, Permit};
 use crate::telemetry::Source;
 use async_trait::async_trait;
 use undb_proto::v1::{DisruptionKind, DisruptionPhase as Phase, StoreAction, StoreState};
@@ -213,7 +213,7 @@ struct OfStore<'a> {
 }
 
 #[async_trait]
-impl Door for OfStore<'_> {
+impl FenceApi for OfStore<'_> {
     async fn read(&self) -> Result<Option<Fence>> {
         self.world.fence(self.store).await
     }
@@ -234,11 +234,11 @@ async fn stop(
     kind: DisruptionKind,
     holder: Holder,
 ) -> Result<Option<Waiting>> {
-    let door = OfStore { world, store: &target.store };
-    let answer = permit::ask(&door, async |fence: Fence| {
+    let fence_api = OfStore { world, store: &target.store };
+    let answer = permit::ask(&fence_api, async |fence: Fence| {
         let answer = may_stop(world, target, kind, holder, &fence).await?;
-        let word = if matches!(answer, Answer::Safe(_)) { Word::Yes } else { Word::No };
-        Ok((word, answer))
+        let permit = if matches!(answer, Answer::Safe(_)) { Permit::Yes } else { Permit::No };
+        Ok((permit, answer))
     });
     match answer.await? {
         None => {
@@ -286,13 +286,13 @@ async fn may_stop(
 
 /// Its process does not run and nobody knows its address: nothing is on it.
 async fn evict_unregistered(world: &dyn World, store: &str, pod_uid: &str) -> Result<Effect> {
-    let door = OfStore { world, store };
-    let is_empty = permit::ask(&door, async |_: Fence| {
+    let fence_api = OfStore { world, store };
+    let is_empty = permit::ask(&fence_api, async |_: Fence| {
         let address = world.address(store);
         let status = control(world)?.status().await?;
         let is_known = status.stores.iter().filter_map(|s| s.store.as_ref()).any(|s| s.address == address);
         let is_empty = !is_known && world.pod_runs(store, pod_uid).await? == Some(false);
-        Ok((if is_empty { Word::Yes } else { Word::Neither }, is_empty))
+        Ok((if is_empty { Permit::Yes } else { Permit::Neither }, is_empty))
     });
     if is_empty.await? != Some(true) {
         return Ok(Effect::default());

@@ -50,7 +50,7 @@ pub fn of_table(shown: Option<&Shown>, status: &mut TableStatus, generation: Opt
             Condition::new("Reconciling", true, "Pending", message),
             Condition::new("Stalled", false, "NotStalled", ""),
         ];
-        return status.say(conditions, generation, now_ms);
+        return status.set_conditions(conditions, generation, now_ms);
     };
     let (word, sentence) = split(&shown.reason);
     let is_whole = shown.shards.total > 0 && shown.shards.degraded == 0 && shown.is_ready;
@@ -74,7 +74,7 @@ pub fn of_table(shown: Option<&Shown>, status: &mut TableStatus, generation: Opt
         Condition::new("Reconciling", !shown.is_ready, whole.0, whole.1),
         Condition::new("Stalled", false, "NotStalled", ""),
     ];
-    status.say(conditions, generation, now_ms);
+    status.set_conditions(conditions, generation, now_ms);
 }
 
 /// Of one that is leaving.
@@ -85,7 +85,7 @@ pub fn leaving(message: &str, status: &mut TableStatus, generation: Option<i64>,
         Condition::new("Reconciling", true, "Deleting", message),
         Condition::new("Stalled", false, "NotStalled", ""),
     ];
-    status.say(conditions, generation, now_ms);
+    status.set_conditions(conditions, generation, now_ms);
 }
 
 /// `Word: sentence`, as the control plane writes reasons. The word becomes a reason of the API.

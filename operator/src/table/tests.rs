@@ -183,7 +183,7 @@ async fn what_only_a_newer_control_plane_knows_is_handed_on() {
 fn a_refusal_is_stalled_and_silence_is_unknown() {
     let report = |error: &Error| {
         let mut status = TableStatus::default();
-        status.say(conditions::failure(error, &["Ready", "FullyReplicated"]), Some(1), 1000);
+        status.set_conditions(conditions::failure(error, &["Ready", "FullyReplicated"]), Some(1), 1000);
         let of = |type_: &str| {
             let found = conditions::find(&status.conditions, type_).expect("said");
             (found.status.clone(), found.message.clone())

@@ -40,7 +40,7 @@ pub struct State {
     /// No leader leaves a store that drains.
     pub are_leaders_stuck: bool,
     /// Nobody has heard yet of a store that restarts, whatever it says of itself.
-    pub is_return_unheard: bool,
+    pub is_return_unnoticed: bool,
     /// What must never happen, and did.
     pub violations: Vec<String>,
     next: u64,
@@ -137,13 +137,13 @@ impl FakeGate {
                 state.stores.insert(id, store);
             }
         }
-        let is_return_unheard = state.is_return_unheard;
+        let is_return_unnoticed = state.is_return_unnoticed;
         let now_ms = self.clock.now_ms();
         for store in state.stores.values_mut() {
             let ready =
                 pods.get(&store.address).is_some_and(|(uid, ready)| *ready && *uid == store.claim_uid);
-            let is_unheard = is_return_unheard && store.ready_ticks == 0;
-            store.ready_ticks = if ready && !is_unheard { store.ready_ticks + 1 } else { 0 };
+            let is_unnoticed = is_return_unnoticed && store.ready_ticks == 0;
+            store.ready_ticks = if ready && !is_unnoticed { store.ready_ticks + 1 } else { 0 };
             if store.state == StoreState::StoreDraining && ready {
                 store.replicas = store.replicas.saturating_sub(1);
             }

@@ -6,7 +6,7 @@ use crate::ctx::Ctx;
 use crate::error::{Error, Result};
 use crate::fence::{self, Fence};
 use crate::gate::{self, Answer, Ask, Denial, Holder};
-use crate::permit::{self, Door, Word};
+use crate::permit::{self, FenceApi, Permit};
 use crate::telemetry::{Decision, Source, decided};
 use crate::workload::{self, names};
 use async_trait::async_trait;
@@ -156,21 +156,21 @@ async fn store_verdict(ctx: &Ctx, store: &StorePod, request: &Review) -> Result<
     if let Some(second) = within(API_TIMEOUT, "the API server", second).await? {
         return Ok(Verdict::Deny(Denied::because(fence::two_budgets(&second))));
     }
-    let door = OfStore { ctx, store };
-    let asked = permit::ask(&door, async |fence: Fence| {
+    let fence_api = OfStore { ctx, store };
+    let asked = permit::ask(&fence_api, async |fence: Fence| {
         let asked = within(CONTROL_PLANE_TIMEOUT, "the control plane", ask(ctx, store, &fence, request));
         let asked = match asked.await {
             // It never registered, so it keeps nothing; whoever opened its budget has seen that.
             Err(Error::Missing { what: NO_RECORD, .. }) if fence.is_open => Asked::Unregistered,
             asked => asked?,
         };
-        let word = match &asked {
-            _ if request.dry_run => Word::Neither,
-            Asked::Safe => Word::Yes,
-            Asked::Wait { .. } => Word::No,
-            Asked::SafeByAnother { .. } | Asked::Unregistered => Word::Neither,
+        let permit = match &asked {
+            _ if request.dry_run => Permit::Neither,
+            Asked::Safe => Permit::Yes,
+            Asked::Wait { .. } => Permit::No,
+            Asked::SafeByAnother { .. } | Asked::Unregistered => Permit::Neither,
         };
-        Ok((word, asked))
+        Ok((permit, asked))
     });
     let asked = match asked.await {
         Err(error) if error.is_conflict() => {
@@ -199,7 +199,7 @@ struct OfStore<'a> {
 }
 
 #[async_trait]
-impl Door for OfStore<'_> {
+impl FenceApi for OfStore<'_> {
     async fn read(&self) -> Result<Option<Fence>> {
         let reading = fence::state(self.ctx, &self.store.namespace, &self.store.name);
         within(API_TIMEOUT, "the API server", reading).await

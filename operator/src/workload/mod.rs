@@ -60,8 +60,10 @@ pub const KUBELET_STALLING: [&str; 7] = [
 pub fn kubelet_trouble(pod: &Pod) -> Option<(String, String)> {
     let containers = pod.status.as_ref()?.container_statuses.as_ref()?;
     let waiting = containers.iter().find_map(|container| container.state.as_ref()?.waiting.as_ref())?;
-    let word =
-        waiting.reason.clone().filter(|word| word != "ContainerCreating" && word != "PodInitializing")?;
+    let reason = waiting
+        .reason
+        .clone()
+        .filter(|reason| reason != "ContainerCreating" && reason != "PodInitializing")?;
     let message = waiting.message.clone().unwrap_or_default();
-    Some((word.clone(), format!("Pod {} does not run: {word} {message}", pod.name_any())))
+    Some((reason.clone(), format!("Pod {} does not run: {reason} {message}", pod.name_any())))
 }

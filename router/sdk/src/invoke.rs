@@ -201,11 +201,11 @@ impl Call<'_> {
             }
             Step::Other => progress.asked.push(store),
             Step::Learn => {
-                let told = match trouble {
+                let reported = match trouble {
                     Trouble::Wire(error) => &error.shards[..],
                     _ => &[],
                 };
-                if self.route.learn_shards(told) {
+                if self.route.learn_shards(reported) {
                     // After a split the keys may be in another shard on the same stores, so these are asked
                     // again. This cannot go on for ever: only a higher epoch is news.
                     progress.asked.clear();

@@ -236,7 +236,7 @@ impl Session {
                     Ok(Some(message)) => {
                         for response in message.responses {
                             // First: whoever gets the answer may tell lifetimes by its time.
-                            time.hear(response.now_ms);
+                            time.observe(response.now_ms);
                             deliver(&readers, response);
                         }
                     }

@@ -32,9 +32,11 @@ impl ClusterTime {
     }
 
     /// Takes what an answer says; 0: nothing.
-    pub fn hear(&self, now_ms: u64) {
-        let Some(said_ms) = i64::try_from(now_ms).ok().filter(|said_ms| *said_ms > 0) else { return };
-        let new = said_ms.saturating_sub(self.monotonic_ms());
+    pub fn observe(&self, now_ms: u64) {
+        let Some(reported_ms) = i64::try_from(now_ms).ok().filter(|reported_ms| *reported_ms > 0) else {
+            return;
+        };
+        let new = reported_ms.saturating_sub(self.monotonic_ms());
         let old = self.offset_ms.load(Ordering::Relaxed);
         if old == UNKNOWN || new > old || old.saturating_sub(new) >= DELAY_MS_MAX {
             self.offset_ms.store(new, Ordering::Relaxed);
@@ -65,15 +67,15 @@ mod tests {
     fn the_stores_say_the_time_and_a_wall_clock_that_jumps_changes_nothing() {
         let clock = Clock::manual(NOW + YEAR);
         let time = ClusterTime::new(clock.clone());
-        time.hear(0);
+        time.observe(0);
         assert_eq!(time.now_ms(), None, "older stores do not say it");
-        time.hear(NOW);
+        time.observe(NOW);
         clock.set_wall_ms(5);
         clock.advance(Duration::from_secs(10));
         assert_eq!(time.now_ms(), Some(NOW + 10_000));
-        time.hear(NOW + 9_900);
+        time.observe(NOW + 9_900);
         assert_eq!(time.now_ms(), Some(NOW + 10_000), "a slow answer");
-        time.hear(NOW + 9_000);
+        time.observe(NOW + 9_000);
         assert_eq!(time.now_ms(), Some(NOW + 9_000), "the stores' clocks were set");
     }
 
@@ -82,7 +84,7 @@ mod tests {
         let clock = Clock::manual(NOW - YEAR);
         let time = ClusterTime::new(clock.clone());
         assert_eq!(time.stamp_ms(), NOW - YEAR);
-        time.hear(NOW);
+        time.observe(NOW);
         assert_eq!(time.stamp_ms(), NOW);
         clock.set_wall_ms(NOW + YEAR);
         assert_eq!(time.stamp_ms(), NOW, "the clock here is its own problem");

@@ -114,7 +114,7 @@ pub(super) async fn wait_until_usable(connect: &Connect, tables: &[String], limi
     }
     let (admin, client) = (connect.admin()?, connect.client().await?);
     let begun = Instant::now();
-    let mut told = String::new();
+    let mut last_reason = String::new();
     for table in tables {
         while let Some(reason) = not_usable(&admin, &client, table).await? {
             if begun.elapsed() >= limit {
@@ -123,9 +123,9 @@ pub(super) async fn wait_until_usable(connect: &Connect, tables: &[String], limi
                 );
                 return Err(Failure::new(Exit::Unhealthy, message));
             }
-            if begun.elapsed() >= FIRST_NOTE_AFTER && reason != told {
+            if begun.elapsed() >= FIRST_NOTE_AFTER && reason != last_reason {
                 output::note(format_args!("waiting: {reason} (table/{table})"));
-                told = reason;
+                last_reason = reason;
             }
             tokio::time::sleep(ASK_INTERVAL).await;
         }

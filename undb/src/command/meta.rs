@@ -129,10 +129,10 @@ fn row(found: &v1::MetaMembersResponse, m: &v1::MetaMember) -> Vec<String> {
         m if m.voter => "follower",
         _ => "joining",
     };
-    let heard = match m.silent_ms {
+    let last_contact = match m.silent_ms {
         u64::MAX => "never".into(),
         ms => format!("{} ago", span(ms as f64 / 1000.0)),
     };
     let behind = if m.behind_entries == u64::MAX { "-".into() } else { m.behind_entries.to_string() };
-    vec![m.member_id.to_string(), role.into(), behind, heard, m.address.clone()]
+    vec![m.member_id.to_string(), role.into(), behind, last_contact, m.address.clone()]
 }

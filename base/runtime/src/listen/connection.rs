@@ -117,7 +117,7 @@ pub struct Connection {
     stalled_since: Option<Instant>,
     reading: Waiting,
     writing: Waiting,
-    hearing: Hearing,
+    read_limit: ReadLimit,
     // IMPORTANT: last, so that the place is free only when the socket is closed.
     _slot: Slot,
 }
@@ -142,14 +142,14 @@ fn stranger_bytes_max(speaks: Speaks) -> usize {
 
 /// How much a stranger has said since when, and what wakes us to go on listening.
 #[derive(Default)]
-struct Hearing {
+struct ReadLimit {
     bytes: usize,
     since: Option<Instant>,
     pause: Option<Pin<Box<Sleep>>>,
 }
 
-impl Hearing {
-    fn heard(&mut self, len: usize, now: Instant) {
+impl ReadLimit {
+    fn count(&mut self, len: usize, now: Instant) {
         if self.since.is_none_or(|since| now - since >= STRANGER_TIME) {
             (self.bytes, self.since) = (0, Some(now));
         }
@@ -195,7 +195,7 @@ impl Connection {
             stalled_since: None,
             reading: Waiting::default(),
             writing: Waiting::default(),
-            hearing: Hearing::default(),
+            read_limit: ReadLimit::default(),
             _slot: slot,
         }
     }
@@ -278,7 +278,7 @@ impl AsyncRead for Connection {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        if this.hearing.poll(cx, &this.peer).is_pending() {
+        if this.read_limit.poll(cx, &this.peer).is_pending() {
             return this.reading.poll(cx, &this.peer, None).map(Err);
         }
         let before = buf.filled().len();
@@ -291,7 +291,7 @@ impl AsyncRead for Connection {
                 }
                 this.has_spoken = true;
                 this.moved = Instant::now();
-                this.hearing.heard(buf.filled().len() - before, this.moved);
+                this.read_limit.count(buf.filled().len() - before, this.moved);
             }
             return read;
         }

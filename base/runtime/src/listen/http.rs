@@ -100,8 +100,8 @@ pub fn is_for_this_machine(headers: &HeaderMap) -> bool {
 /// Such a page cannot read the answer, but it learns whether there is one, and it can ask for much. Browsers say who asks.
 /// Following a link is no such call.
 fn is_of_other_site(headers: &HeaderMap) -> bool {
-    let says = |name: &str, value: &str| headers.get(name).is_some_and(|said| said == value);
-    says("sec-fetch-site", "cross-site") && !says("sec-fetch-dest", "document")
+    let has_header = |name: &str, value: &str| headers.get(name).is_some_and(|sent| sent == value);
+    has_header("sec-fetch-site", "cross-site") && !has_header("sec-fetch-dest", "document")
 }
 
 /// An address cannot be made to lead elsewhere, so any is right.

@@ -247,17 +247,17 @@ mod tests {
         let (mut ours, mut connection) = connect(&mut listener, address).await;
         tokio::spawn(async move { ours.write_all(&vec![0; 1 << 20]).await });
         let mut part = vec![0; 8 << 10];
-        let mut heard = connection.read(&mut part).await.expect("open");
+        let mut received = connection.read(&mut part).await.expect("open");
         // From now on only being held back takes time.
         let mut began = Instant::now();
         while began.elapsed() < Duration::from_secs(10) {
-            heard += connection.read(&mut part).await.expect("open");
+            received += connection.read(&mut part).await.expect("open");
         }
-        assert!((80 << 10..300 << 10).contains(&heard), "{heard} bytes in 10 s");
+        assert!((80 << 10..300 << 10).contains(&received), "{received} bytes in 10 s");
         let peer = connection.peer().clone();
         let rest = async {
-            while heard < 1 << 20 {
-                heard += connection.read(&mut part).await.expect("open");
+            while received < 1 << 20 {
+                received += connection.read(&mut part).await.expect("open");
             }
         };
         let lets_in = async {

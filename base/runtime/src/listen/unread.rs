@@ -116,13 +116,13 @@ mod tests {
     #[test]
     fn only_hypers_own_refusals_get_a_body() {
         let head = "HTTP/1.1 414 URI Too Long\r\nconnection: close\r\n";
-        let told =
+        let response =
             explained(format!("{head}content-length: 0\r\ndate: now\r\n\r\n").as_bytes()).expect("hyper's");
-        let told = String::from_utf8_lossy(&told);
-        let (head, body) = told.split_once("\r\n\r\n").expect("a head and a body");
+        let response = String::from_utf8_lossy(&response);
+        let (head, body) = response.split_once("\r\n\r\n").expect("a head and a body");
         assert!(
             head.contains(&format!("\r\ncontent-length: {}\r\n", body.len())) && body.contains("64 KiB"),
-            "{told}"
+            "{response}"
         );
         for ours in [
             "HTTP/1.1 204 No Content\r\ncontent-length: 0\r\n\r\n",
@@ -145,11 +145,11 @@ mod tests {
             ours.write_all(refusal.as_bytes()).await?;
             ours.flush().await
         };
-        let mut heard = String::new();
-        let (written, read) = tokio::join!(writing, theirs.read_to_string(&mut heard));
+        let mut received = String::new();
+        let (written, read) = tokio::join!(writing, theirs.read_to_string(&mut received));
         written.expect("taken");
         read.expect("text");
-        let (value, refused) = heard.split_at(head.len() + refusal.len());
-        assert!(value.ends_with(refusal) && refused.contains("INVALID_ARGUMENT"), "{heard}");
+        let (value, refused) = received.split_at(head.len() + refusal.len());
+        assert!(value.ends_with(refusal) && refused.contains("INVALID_ARGUMENT"), "{received}");
     }
 }

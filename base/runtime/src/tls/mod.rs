@@ -111,7 +111,7 @@ impl Tls {
         if is_in_files {
             watch::keep(&tls.0, |inner| {
                 let tls = Tls(inner);
-                tls.0.watch.tell(tls.reload());
+                tls.0.watch.report(tls.reload());
             });
         }
         Ok(tls)

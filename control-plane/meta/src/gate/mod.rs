@@ -328,13 +328,13 @@ impl<'a> Gate<'a> {
         if self.question.kind != DisruptionKind::Remove || self.question.step == Step::Acquire {
             return None;
         }
-        let said = |id: u64| {
+        let reported = |id: u64| {
             let seen = self.seen.store(id).filter(|s| s.serving && !self.is_old(s.at_ms, 0));
             seen.map(|s| s.held.clone())
         };
         self.question.stores.iter().find_map(|id| {
             let store = self.state.store(*id);
-            let refusal = StoreHolds::of(self.state, *id, said(*id)).refusal(*id);
+            let refusal = StoreHolds::of(self.state, *id, reported(*id)).refusal(*id);
             // Written down first: its word ends with its process, and nobody could remove it after that.
             let is_unwritten = store.is_some_and(|s| s.state() == StoreState::StoreDraining && !s.emptied);
             refusal.or_else(|| {

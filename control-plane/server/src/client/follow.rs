@@ -14,9 +14,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(6);
 pub(super) async fn follow(client: MetaClient) {
     let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_CAP);
     loop {
-        let heard = watch_once(&client).await;
+        let has_received = watch_once(&client).await;
         client.note(|seen| seen.following = false);
-        if heard {
+        if has_received {
             backoff.reset();
         }
         tokio::time::sleep(backoff.next_delay()).await;
@@ -49,15 +49,15 @@ async fn watch_once(client: &MetaClient) -> bool {
             return false;
         }
     };
-    let mut heard = false;
+    let mut has_received = false;
     loop {
         let event = match tokio::time::timeout(SILENCE_MAX, stream.message()).await {
             Ok(Ok(Some(event))) => event,
-            Ok(Ok(None)) => return heard,
+            Ok(Ok(None)) => return has_received,
             Ok(Err(_)) | Err(_) => {
                 let error = client.failed(&address, "the watch broke");
                 tracing::debug!(%error, "metadata watch ended");
-                return heard;
+                return has_received;
             }
         };
         if let Some(error) = &event.error {
@@ -68,13 +68,13 @@ async fn watch_once(client: &MetaClient) -> bool {
                     let _turned_to_the_next = client.failed(&address, &error.message);
                 }
             }
-            return heard;
+            return has_received;
         }
         if !client.take(event) {
             let _turned_to_the_next = client.failed(&address, "its metadata cannot be followed");
-            return heard;
+            return has_received;
         }
-        heard = true;
+        has_received = true;
     }
 }
 

@@ -247,13 +247,13 @@ mod tests {
 
     #[test]
     fn there_is_nothing_to_do_only_where_nothing_waits() {
-        let said = |waits: &[&str]| {
+        let explained = |waits: &[&str]| {
             let mut lines = Vec::new();
             ahead(&mut lines, &Plan::default(), |_| true, waits.iter().map(ToString::to_string).collect());
             lines
         };
-        assert_eq!(said(&[]), ["next: nothing to do"]);
-        assert_eq!(said(&["shard 1: no other store"]), ["waits: shard 1: no other store"]);
+        assert_eq!(explained(&[]), ["next: nothing to do"]);
+        assert_eq!(explained(&["shard 1: no other store"]), ["waits: shard 1: no other store"]);
     }
 
     #[test]

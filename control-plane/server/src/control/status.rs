@@ -197,16 +197,16 @@ mod tests {
         let state = State::from_image(image).expect("whole");
         let mut observations = Observations::new(0);
         let settings = Settings::default();
-        let told = |observations: &Observations| {
+        let reported = |observations: &Observations| {
             let view = View::new(&state, observations, &settings, Now { monotonic_ms: 1, wall_ms: 1 });
             let mut problems = Vec::new();
             status_of(&view, &mut problems);
             (store_condition(&view, &store).1, problems)
         };
         observations.note_report(3, 1, settings.disconnected_ms, Vec::new());
-        assert_eq!(told(&observations), (String::new(), Vec::new()));
+        assert_eq!(reported(&observations), (String::new(), Vec::new()));
         observations.note_report(3, 1, settings.disconnected_ms, Vec::new()).stats.disk_full = true;
-        let (reason, problems) = told(&observations);
+        let (reason, problems) = reported(&observations);
         assert!(reason.starts_with("DiskFull: "), "{reason}");
         assert_eq!(problems, [format!("store 3 at s:7400: Up, {reason}")]);
     }

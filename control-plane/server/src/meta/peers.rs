@@ -37,7 +37,7 @@ impl Peers {
     }
 
     /// Somebody has seen this incarnation of this cluster.
-    pub fn hear(&self, incarnation: u32) {
+    pub fn note_incarnation(&self, incarnation: u32) {
         self.incarnation.fetch_max(incarnation, Ordering::Relaxed);
     }
 
@@ -48,7 +48,7 @@ impl Peers {
             Ok(Ok(status)) => {
                 let status = status.into_inner();
                 if status.cluster_id == self.cluster_id {
-                    self.hear(status.incarnation);
+                    self.note_incarnation(status.incarnation);
                 }
                 Ok(status)
             }

@@ -156,7 +156,7 @@ impl MetaService {
         if let Some(v1::meta_command::Op::RaiseIncarnation(seen)) = &command.op
             && !self.machine().read(undb_meta::State::is_blank)
         {
-            self.0.peers.hear(seen.seen_incarnation);
+            self.0.peers.note_incarnation(seen.seen_incarnation);
         }
         let group = self.group()?;
         let status = group.status();
@@ -272,7 +272,7 @@ impl MetaService {
             );
             return Err(wire_error(ErrorCode::Conflict, message));
         }
-        self.0.peers.hear(seen_incarnation);
+        self.0.peers.note_incarnation(seen_incarnation);
         if self.is_given_up() {
             return Err(wire_error(ErrorCode::Conflict, GIVEN_UP));
         }

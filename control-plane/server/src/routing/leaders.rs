@@ -80,7 +80,7 @@ async fn watch_once(
     let mut client = ControlClient::new(channel).max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
     let opened = tokio::time::timeout(CONNECT_WITHIN, client.watch_leaders(v1::Empty {})).await;
     let mut stream = opened.map_err(|_| None)?.map_err(|_| None)?.into_inner();
-    let mut heard = false;
+    let mut has_received = false;
     // The channel's keep-alive ends the stream when the owner is gone without a word.
     while let Ok(Some(event)) = stream.message().await {
         if let Some(error) = &event.error {
@@ -89,9 +89,9 @@ async fn watch_once(
             return Err(owner);
         }
         routing.0.leaders.learn(event.leaders);
-        heard = true;
+        has_received = true;
     }
-    if heard { Ok(()) } else { Err(None) }
+    if has_received { Ok(()) } else { Err(None) }
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ enum Has {
     /// It was sent this, with this flag.
     Sent(Arc<v1::TableRoute>, bool),
     /// It was told why there is none.
-    Told(ErrorCode),
+    Error(ErrorCode),
 }
 
 pub(super) struct Subscriber {
@@ -155,10 +155,12 @@ impl Subscriber {
                 Err(error) => {
                     let code = error.code();
                     // Only that a table is gone is news; that it is not ready yet is not.
-                    if code != ErrorCode::TableNotFound || matches!(has, Has::Told(told) if told == code) {
+                    if code != ErrorCode::TableNotFound
+                        || matches!(has, Has::Error(sent_code) if sent_code == code)
+                    {
                         continue;
                     }
-                    (Update::Error(error), Has::Told(code))
+                    (Update::Error(error), Has::Error(code))
                 }
             };
             self.tables.insert(name.clone(), next);
@@ -208,6 +210,6 @@ fn due(now: &Published, has: &Has, route: &Arc<v1::TableRoute>) -> Option<Update
             Some(delta) => Update::Delta(delta),
             None => Update::Snapshot(now.as_sent(route)),
         }),
-        Has::Version(_) | Has::Nothing | Has::Told(_) => Some(Update::Snapshot(now.as_sent(route))),
+        Has::Version(_) | Has::Nothing | Has::Error(_) => Some(Update::Snapshot(now.as_sent(route))),
     }
 }

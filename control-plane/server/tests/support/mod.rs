@@ -151,7 +151,7 @@ impl FakeStore {
         let (uuid, address) = (self.uuid.clone(), self.address.clone());
         tokio::spawn(async move {
             let mut target = control;
-            let (mut heard, mut at) = (v1::HeartbeatResponse::default(), std::time::Instant::now());
+            let (mut last_response, mut at) = (v1::HeartbeatResponse::default(), std::time::Instant::now());
             while !ended.is_begun() {
                 let replicas = world.lock().reports(id);
                 let request = v1::HeartbeatRequest {
@@ -160,8 +160,8 @@ impl FakeStore {
                     uuid: uuid.clone(),
                     replicas,
                     address: address.clone(),
-                    echo_lease: if UNDATED.load(Ordering::Relaxed) { 0 } else { heard.control_lease },
-                    echo_ms: heard.now_ms,
+                    echo_lease: if UNDATED.load(Ordering::Relaxed) { 0 } else { last_response.control_lease },
+                    echo_ms: last_response.now_ms,
                     echo_ms_ago: at.elapsed().as_millis() as u64,
                     ..Default::default()
                 };
@@ -169,7 +169,7 @@ impl FakeStore {
                 match answer.map(Response::into_inner) {
                     Ok(answer) if !answer.owner_address.is_empty() => target = answer.owner_address,
                     Ok(answer) if answer.error.is_none() => {
-                        (heard, at) = (answer, std::time::Instant::now());
+                        (last_response, at) = (answer, std::time::Instant::now());
                     }
                     _ => {}
                 }

@@ -79,8 +79,8 @@ async fn paused(stage: &Stage) -> Result<(), Failure> {
     says_paused(stage).await?;
     let image = json!({"spec": {"image": stage.image(NEXT)}});
     stage.kube.patch("storecluster", STORES, &image).await?;
-    let said = says_paused(stage).await?;
-    stage.steps.say(said);
+    let message = says_paused(stage).await?;
+    stage.steps.say(message);
     tokio::time::sleep(QUIET).await;
     same(&before, &everything(stage).await?, "a new image of a paused StoreCluster")?;
     says_paused(stage).await.map(|_| ()).map_err(Failure::from)
@@ -89,9 +89,9 @@ async fn paused(stage: &Stage) -> Result<(), Failure> {
 async fn says_paused(stage: &Stage) -> Result<String> {
     let ask = || async {
         let stores = stage.kube.get(&["storecluster", STORES]).await?;
-        let said = state::shown(&stores);
-        let is_said = state::is_observed(&stores) && said.contains("ReconcilePaused");
-        Ok(if is_said { Ok(said) } else { Err(said) })
+        let message = state::shown(&stores);
+        let is_reported = state::is_observed(&stores) && message.contains("ReconcilePaused");
+        Ok(if is_reported { Ok(message) } else { Err(message) })
     };
     stage.kube.until("the StoreCluster says that it is paused", QUIET * 3, ask).await
 }
@@ -276,7 +276,10 @@ mod tests {
     fn a_restart_is_named_with_what_caused_it() {
         let (before, after) = (runs_of(&[pod("a", "True"), pod("b", "True")]), runs_of(&[pod("a", "True")]));
         assert!(same(&before, &before, "nothing").is_ok());
-        let said = same(&before, &after, "a label").expect_err("b is gone").to_string();
-        assert!(said.contains("a label") && said.contains("b-1") && !said.contains("a-1"), "{said}");
+        let message = same(&before, &after, "a label").expect_err("b is gone").to_string();
+        assert!(
+            message.contains("a label") && message.contains("b-1") && !message.contains("a-1"),
+            "{message}"
+        );
     }
 }

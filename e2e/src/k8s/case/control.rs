@@ -71,10 +71,14 @@ async fn away(stage: &Stage, nodes: &[String]) -> Result<String, Failure> {
         )));
     }
     let stores = stage.kube.get(&["storecluster", STORES]).await?;
-    let said = state::shown(&stores);
-    stage.steps.say(&said);
-    let says = ["ontrolPlane", "ontrol plane", "nreachable"].iter().any(|word| said.contains(word));
-    if says { Ok(said) } else { Err(found(format!("the roll waits and does not say why: {said}"))) }
+    let message = state::shown(&stores);
+    stage.steps.say(&message);
+    let has_reason = ["ontrolPlane", "ontrol plane", "nreachable"].iter().any(|word| message.contains(word));
+    if has_reason {
+        Ok(message)
+    } else {
+        Err(found(format!("the roll waits and does not say why: {message}")))
+    }
 }
 
 async fn rolled(stage: &Stage, load: &LoadPod) -> Result<()> {

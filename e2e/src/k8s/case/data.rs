@@ -36,14 +36,14 @@ async fn play(stage: &Stage, run: Run) -> Result<String, Failure> {
     stage.steps.step("import", piped(stage, &client, &import, &rows)).await?;
     let rate = count as f64 / began.elapsed().as_secs_f64();
     let verify = ["/debian-packages", "verify", "--table", TABLE, "/dev/stdin"];
-    let said = stage.steps.step("read back through the SDK", piped(stage, &client, &verify, index)).await?;
-    stage.steps.say(said.trim().lines().last().unwrap_or_default());
+    let output = stage.steps.step("read back through the SDK", piped(stage, &client, &verify, index)).await?;
+    stage.steps.say(output.trim().lines().last().unwrap_or_default());
     let proxy = format!("{}-proxy.{}.svc:6379", objects::ROUTER, stage.kube.namespace);
     // `SELECT 1` is the table of the import, by the suite's own values.
     let compare = format!("/e2e resp-compare {} --resp {proxy} --db 1", objects::CLIENTS_TOKEN);
     let compare: Vec<&str> = compare.split(' ').collect();
-    let said = stage.steps.step("read back through RESP", piped(stage, &client, &compare, &rows)).await?;
-    stage.steps.say(said.trim().lines().last().unwrap_or_default());
+    let output = stage.steps.step("read back through RESP", piped(stage, &client, &compare, &rows)).await?;
+    stage.steps.say(output.trim().lines().last().unwrap_or_default());
     Ok(format!(
         "{count} stanzas imported from a Pod at {rate:.0} a second, each equal to its source through SDK and RESP"
     ))

@@ -100,9 +100,9 @@ impl Set {
         for (table, stores) in TABLES.iter().zip([[&set.a, &set.c, &set.e], [&set.b, &set.d, &set.e]]) {
             let ids: Vec<String> =
                 stores.iter().filter_map(|pod| ids.get(*pod)).map(u64::to_string).collect();
-            let said =
+            let output =
                 client.exec(stage, &["/e2e", "place", "--table", table, "--stores", &ids.join(",")]).await?;
-            stage.steps.say(format_args!("{table}: {}", said.trim()));
+            stage.steps.say(format_args!("{table}: {}", output.trim()));
         }
         Ok(set)
     }

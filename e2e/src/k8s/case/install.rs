@@ -23,8 +23,8 @@ pub(super) async fn play(stage: &Stage) -> Result<String, Failure> {
     stage.steps.step("helm install", stage.install(&[])).await?;
     stage.steps.step("ready", stage.settled(SETTLE_WAIT)).await?;
     let test = ["test", "undb", "--logs", "--timeout", "120s"];
-    let said = stage.steps.step("helm test", stage.kube.helm(&test)).await?;
-    stage.steps.say(said.lines().last().unwrap_or_default());
+    let output = stage.steps.step("helm test", stage.kube.helm(&test)).await?;
+    stage.steps.say(output.lines().last().unwrap_or_default());
     let seconds = stage.steps.seconds("helm install") + stage.steps.seconds("ready");
     Ok(format!(
         "from `helm install` to ready {seconds:.1} s; helm test {:.1} s",

@@ -65,8 +65,8 @@ pub(super) async fn scale(stage: &Stage, load: &LoadPod, to: usize, wait: Durati
 /// New stores are empty until something is moved onto them.
 async fn spread(stage: &Stage, node: &str) -> Result<()> {
     let client = Client::start(stage, node).await?;
-    let said = client.exec(stage, &["/e2e", "spread", "--table", "load"]).await?;
-    stage.steps.say(said.trim().lines().last().unwrap_or_default());
+    let output = client.exec(stage, &["/e2e", "spread", "--table", "load"]).await?;
+    stage.steps.say(output.trim().lines().last().unwrap_or_default());
     Ok(())
 }
 
@@ -118,13 +118,13 @@ async fn broken(stage: &Stage, wait: Duration) -> Result<(), Failure> {
     if with.len() > 1 {
         return Err(found(format!("{with:?} were given an image that cannot start; one had to be enough")));
     }
-    let told = || async {
+    let is_stalled = || async {
         let stores = stage.kube.get(&["storecluster", STORES]).await?;
-        let said = state::shown(&stores);
-        Ok(if state::condition(&stores, "Stalled") == Some("True") { Ok(said) } else { Err(said) })
+        let output = state::shown(&stores);
+        Ok(if state::condition(&stores, "Stalled") == Some("True") { Ok(output) } else { Err(output) })
     };
-    let said = stage.kube.until("the StoreCluster says that it is stalled", wait, told).await?;
-    stage.steps.say(format_args!("{} waits with it: {said}", with.join(", ")));
+    let output = stage.kube.until("the StoreCluster says that it is stalled", wait, is_stalled).await?;
+    stage.steps.say(format_args!("{} waits with it: {output}", with.join(", ")));
     Ok(())
 }
 

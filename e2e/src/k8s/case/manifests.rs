@@ -56,7 +56,7 @@ async fn refusals(stage: &Stage, kube: &Kube) -> Result<usize, Failure> {
             None => count += 1,
             Some(problem) => problems.push(problem),
         }
-        quoted += usize::from(docs.contains(manifest.said_by_us()));
+        quoted += usize::from(docs.contains(manifest.own_message()));
     }
     stage.steps.say(format_args!(
         "{count} of {} refused as they say; the docs quote {quoted} messages",
@@ -121,9 +121,9 @@ impl Wrong {
     }
 
     /// The message without what the API server puts before it: path and value.
-    fn said_by_us(&self) -> &str {
+    fn own_message(&self) -> &str {
         let rest = self.message.split_once("Invalid value: ").map_or(self.message.as_str(), |(_, rest)| rest);
-        rest.rsplit_once("\": ").map_or(rest, |(_, said)| said)
+        rest.rsplit_once("\": ").map_or(rest, |(_, output)| output)
     }
 
     /// What went otherwise.
@@ -142,9 +142,10 @@ impl Wrong {
         if ended.ok {
             return Ok(Some(format!("{}: was accepted; expected: {}", self.name, self.message)));
         }
-        let said = ended.text();
-        let as_said = said.contains(&self.message);
-        Ok((!as_said).then(|| format!("{}: expected {:?}, got {:?}", self.name, self.message, said.trim())))
+        let output = ended.text();
+        let is_expected = output.contains(&self.message);
+        Ok((!is_expected)
+            .then(|| format!("{}: expected {:?}, got {:?}", self.name, self.message, output.trim())))
     }
 }
 
@@ -157,7 +158,7 @@ mod tests {
         let text = "# refused: spec.replicas: Invalid value: 9: write less\nkind: A\n---\nkind: B\n";
         let wrong = Wrong::read(Path::new("x/01-a.yaml"), text).expect("a wrong manifest");
         assert_eq!((wrong.before.len(), wrong.last.as_str()), (1, "kind: B\n"));
-        assert_eq!((wrong.said_by_us(), wrong.name.as_str()), ("9: write less", "01-a.yaml"));
+        assert_eq!((wrong.own_message(), wrong.name.as_str()), ("9: write less", "01-a.yaml"));
         assert!(Wrong::read(Path::new("x"), "kind: A\n").is_err());
     }
 

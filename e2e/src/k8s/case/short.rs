@@ -58,15 +58,15 @@ async fn play(stage: &Stage, run: Run) -> Result<String, Failure> {
 async fn write(stage: &Stage, node: &str) -> Result<(), Failure> {
     let client = Client::start(stage, node).await?;
     client.exec(stage, &["/undb", "kv", "put", "greeting", "hello", "--table", TABLE]).await?;
-    let said = client.exec(stage, &["/undb", "kv", "get", "greeting", "--table", TABLE]).await?;
-    if said.trim() != "hello" {
-        return Err(found(format!("`undb kv get` said {said:?} instead of hello")));
+    let output = client.exec(stage, &["/undb", "kv", "get", "greeting", "--table", TABLE]).await?;
+    if output.trim() != "hello" {
+        return Err(found(format!("`undb kv get` said {output:?} instead of hello")));
     }
     let proxy = format!("{ROUTER}-proxy.{}.svc:6379", stage.kube.namespace);
     let resp = format!("/undb resp --plain {CLIENTS_TOKEN} --proxy {proxy} --table {TABLE} GET greeting");
-    let said = client.exec(stage, &resp.split(' ').collect::<Vec<_>>()).await?;
-    if said.trim() != "hello" {
-        return Err(found(format!("the proxy said {said:?} instead of hello")));
+    let output = client.exec(stage, &resp.split(' ').collect::<Vec<_>>()).await?;
+    if output.trim() != "hello" {
+        return Err(found(format!("the proxy said {output:?} instead of hello")));
     }
     Ok(())
 }

@@ -120,8 +120,8 @@ mod tests {
     async fn half_an_upload_counts_and_is_not_waited_for_for_ever() {
         let shared = Client::new(None).shared;
         let half = stream::iter([Ok::<_, std::io::Error>(vec![0u8; LARGE])]).chain(stream::pending());
-        let door = super::super::router(shared.clone(), Router::new());
-        let mut asking = Box::pin(door.oneshot(request("PUT", Body::from_stream(half))));
+        let router = super::super::router(shared.clone(), Router::new());
+        let mut asking = Box::pin(router.oneshot(request("PUT", Body::from_stream(half))));
         assert!((&mut asking).now_or_never().is_none());
         assert_eq!(shared.room.bytes(), LARGE);
         let (began, answer) = (Instant::now(), asking.await.expect("it always answers"));
@@ -134,12 +134,12 @@ mod tests {
     async fn many_large_values_come_in_one_after_the_other_while_room_is_short() {
         let shared = Client::new(None).shared;
         shared.room.hold(Held { commands: 3 << 30, kept: 0 }, Held::default());
-        let door = super::super::router(shared.clone(), Router::new());
+        let router = super::super::router(shared.clone(), Router::new());
         let half = stream::iter([Ok::<_, std::io::Error>(vec![0u8; LARGE])]).chain(stream::pending());
-        let silent = door.clone().oneshot(request("PUT", Body::from_stream(half)));
+        let silent = router.clone().oneshot(request("PUT", Body::from_stream(half)));
         let whole = |_| {
             let parts = (0..LARGE >> 18).map(|_| Ok::<_, std::io::Error>(vec![0u8; 1 << 18]));
-            door.clone().oneshot(request("PUT", Body::from_stream(stream::iter(parts))))
+            router.clone().oneshot(request("PUT", Body::from_stream(stream::iter(parts))))
         };
         let (silent, answers) = tokio::join!(silent, futures::future::join_all((0..16).map(whole)));
         assert_eq!(silent.expect("it always answers").status(), 408);
@@ -153,10 +153,10 @@ mod tests {
     async fn an_answer_counts_until_it_is_taken() {
         let mut client = Client::new(None);
         client.ask(&format!("SETRANGE k {} x", LARGE - 1)).await;
-        let door = super::super::router(client.shared.clone(), Router::new());
+        let router = super::super::router(client.shared.clone(), Router::new());
         for path in [K, "/v1/tables/default/scan"] {
             let request = Request::builder().uri(path).body(Body::empty()).expect("valid");
-            let answer = door.clone().oneshot(request).await.expect("it always answers");
+            let answer = router.clone().oneshot(request).await.expect("it always answers");
             assert!(client.shared.room.bytes() >= LARGE, "{path}");
             drop(answer);
             assert_eq!(client.shared.room.bytes(), 0, "{path}");

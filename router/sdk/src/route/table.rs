@@ -150,9 +150,9 @@ impl RouteTable {
 
     /// With shards that a store says it knows. `None`: they bring nothing new.
     pub fn with_shards(&self, shards: &[v1::Shard]) -> Option<Self> {
-        let told = shards.iter().filter(|s| s.table_id == self.table_id || s.table_id == 0);
-        let told: Vec<_> = told.map(|s| Arc::new(ShardRoute::new(s.clone(), 0, 0))).collect();
-        self.overlay(told)
+        let reported = shards.iter().filter(|s| s.table_id == self.table_id || s.table_id == 0);
+        let reported: Vec<_> = reported.map(|s| Arc::new(ShardRoute::new(s.clone(), 0, 0))).collect();
+        self.overlay(reported)
     }
 
     /// With this leader. `None`: known already, or older than what is known.
@@ -201,13 +201,13 @@ impl RouteTable {
         }
     }
 
-    /// Replaces what `told` covers, if that is newer and leaves no hole.
-    fn overlay(&self, told: Vec<Arc<ShardRoute>>) -> Option<Self> {
+    /// Replaces what `reported` covers, if that is newer and leaves no hole.
+    fn overlay(&self, reported: Vec<Arc<ShardRoute>>) -> Option<Self> {
         let is_news = |t: &Arc<ShardRoute>| {
             let mut over = self.shards.iter().filter(|s| s.id == t.id || overlaps(&s.range, &t.range));
             over.all(|s| if s.id == t.id { t.is_newer_than(s) } else { t.epoch.version > s.epoch.version })
         };
-        let news: Vec<_> = told.into_iter().filter(is_news).collect();
+        let news: Vec<_> = reported.into_iter().filter(is_news).collect();
         if news.is_empty() {
             return None;
         }

@@ -4,20 +4,20 @@ use std::time::{Duration, Instant};
 
 /// Silence of this length is told.
 const FIRST_NOTE_AFTER: Duration = Duration::from_secs(3);
-const TOLD_EVERY: Duration = Duration::from_secs(15);
+const NOTE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The time since the last batch went through.
 #[derive(Debug)]
 pub struct Stall {
     limit: Duration,
     since: Instant,
-    next_word: Instant,
+    next_note: Instant,
 }
 
 impl Stall {
     /// Given up after `limit`.
     pub fn new(limit: Duration, now: Instant) -> Self {
-        Self { limit, since: now, next_word: now + FIRST_NOTE_AFTER }
+        Self { limit, since: now, next_note: now + FIRST_NOTE_AFTER }
     }
 
     /// A batch went through, or the first one is under way.
@@ -27,7 +27,7 @@ impl Stall {
 
     /// When to look again.
     pub fn next(&self) -> Instant {
-        self.next_word.min(self.since + self.limit)
+        self.next_note.min(self.since + self.limit)
     }
 
     /// It has lasted as long as it may.
@@ -37,7 +37,7 @@ impl Stall {
 
     /// What to say now; `last`: what an attempt ran into.
     pub fn words(&mut self, now: Instant, last: Option<&str>) -> String {
-        self.next_word = now + TOLD_EVERY;
+        self.next_note = now + NOTE_INTERVAL;
         let lasted_s = now.saturating_duration_since(self.since).as_secs();
         let left_s = self.limit.as_secs().saturating_sub(lasted_s);
         let last = last.unwrap_or("nobody answers");

@@ -186,7 +186,7 @@ fn a_store_is_proven_up_only_by_words_from_after_its_return() {
     step(&mut state, 900_000, &lease, Phase::SafeToStop).expect_err("over");
     let lease = step(&mut state, 900_000, &lease, Phase::CatchingUp).expect("told");
     // The lease's phase began at 900_000; with the skew, words count from 902_000, here 102_000.
-    let seen = |reports: [u64; 2], match_index: u64, heard: u64, serving: bool| {
+    let seen = |reports: [u64; 2], match_index: u64, heartbeat_ms: u64, serving: bool| {
         let mut seen = Observations::new(50_000);
         for at_ms in reports {
             let mut report = healthy(&state, shard, 2, at_ms);
@@ -194,7 +194,7 @@ fn a_store_is_proven_up_only_by_words_from_after_its_return() {
             report.peers.insert(first, Progress { match_index, ack_ms_ago: 10 });
             seen.note_leader(shard, report, &settings());
         }
-        seen.note_store(1, store_seen(heard, serving));
+        seen.note_store(1, store_seen(heartbeat_ms, serving));
         seen
     };
     let now = Now { monotonic_ms: 104_000, wall_ms: 904_000 };

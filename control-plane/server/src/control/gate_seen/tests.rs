@@ -81,13 +81,13 @@ fn another_lease_begins_anew() {
 fn a_store_that_registers_is_unknown_until_its_new_process_speaks() {
     let (state, settings) = (cluster(), Settings::default());
     let leader = v1::ReplicaReport { is_leader: true, ..report(7, 1) };
-    let said = beat(Some((LEASE, 1_000, 900)), vec![leader]);
-    let mut seen = seen(2_000, &said);
+    let request = beat(Some((LEASE, 1_000, 900)), vec![leader]);
+    let mut seen = seen(2_000, &request);
     seen.registered(1, 2_500);
     assert_eq!(seen.observations.store(1), None);
     assert_eq!(seen.observations.shard(7).and_then(|s| s.leader.clone()), None, "it led before");
     // The last words of the process that died, late.
-    seen.heartbeat(&state, &said, &settings, 2_600);
+    seen.heartbeat(&state, &request, &settings, 2_600);
     assert_eq!(seen.observations.store(1), None);
     seen.heartbeat(&state, &beat(Some((LEASE, 2_600, 900)), Vec::new()), &settings, 3_600);
     assert_eq!(seen.observations.store(1).map(|s| s.at_ms), Some(3_500));
@@ -141,8 +141,8 @@ fn a_store_is_out_when_somebody_sees_it_stopped_and_it_is_silent_too() {
     let asked = BTreeSet::from([1, 2]);
     let seen = seen(10_000, &beat(Some((LEASE, 9_000, 900)), Vec::new()));
     let serving = |stopped: &[u64], now_ms| {
-        let told = seen.with_stopped(stopped, &asked, now_ms);
-        told.store(1).map(|s| s.serving)
+        let merged = seen.with_stopped(stopped, &asked, now_ms);
+        merged.store(1).map(|s| s.serving)
     };
     assert_eq!(serving(&[1], 10_000 + STOPPED_SILENT_MS - 1), Some(true), "it speaks");
     assert_eq!(serving(&[], 20_000), Some(true), "silence alone says nothing");

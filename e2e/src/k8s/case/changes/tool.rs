@@ -11,7 +11,7 @@ use std::time::Duration;
 const TABLE: &str = "changes";
 const LOADED: &str = "load";
 /// Until the control plane has heard of what the stores do.
-const HEARD_WAIT: Duration = Duration::from_secs(60);
+const OUTPUT_WAIT: Duration = Duration::from_secs(60);
 const SETTLED_WAIT: Duration = Duration::from_secs(120);
 
 /// A shard and its leader's store are explained; the store is cordoned, and takes replicas again.
@@ -26,12 +26,12 @@ pub(super) async fn cordon(stage: &Stage, client: &Client) -> Result<(), Failure
     let explain = format!("explain store {store}");
     until_says(stage, client, &explain, &["StoreCluster default", "is Up", " leaders", "next: "]).await?;
 
-    let said = tell(stage, client, &format!("cordon store {store}")).await?;
-    contains_all("cordon", &said, &[&format!("store {store} is cordoned"), "gets nothing new"])?;
+    let output = run_logged(stage, client, &format!("cordon store {store}")).await?;
+    contains_all("cordon", &output, &[&format!("store {store} is cordoned"), "gets nothing new"])?;
     until_says(stage, client, &explain, &["is Cordoned", "it takes no new replicas now"]).await?;
     until_says(stage, client, "get stores", &["Cordoned"]).await?;
-    let said = tell(stage, client, &format!("uncordon store {store}")).await?;
-    contains_all("uncordon", &said, &[&format!("store {store} takes replicas and leaders")])?;
+    let output = run_logged(stage, client, &format!("uncordon store {store}")).await?;
+    contains_all("uncordon", &output, &[&format!("store {store} takes replicas and leaders")])?;
     until_says(stage, client, &explain, &["is Up"]).await?;
     Ok(())
 }
@@ -40,12 +40,12 @@ pub(super) async fn cordon(stage: &Stage, client: &Client) -> Result<(), Failure
 pub(super) async fn drain(stage: &Stage, client: &Client) -> Result<(), Failure> {
     let (_, _, store) = shard_and_store(stage, client).await?;
     let explain = format!("explain store {store}");
-    let said = tell(stage, client, &format!("drain store {store}")).await;
+    let output = run_logged(stage, client, &format!("drain store {store}")).await;
     let explained = until_says(stage, client, &explain, &["is Draining", "still to move", "waits: "]).await;
     // Whatever was said, it must not stay so.
-    let undone = tell(stage, client, &format!("uncordon store {store}")).await?;
+    let undone = run_logged(stage, client, &format!("uncordon store {store}")).await?;
     let draining = format!("store {store} is being drained");
-    contains_all("drain", &said?, &[&draining, "are to move", "start more stores"])?;
+    contains_all("drain", &output?, &[&draining, "are to move", "start more stores"])?;
     explained?;
     contains_all("uncordon", &undone, &[&format!("the drain of store {store} is cancelled")])?;
     until_says(stage, client, &explain, &["is Up"]).await?;
@@ -55,7 +55,7 @@ pub(super) async fn drain(stage: &Stage, client: &Client) -> Result<(), Failure>
 /// A quota is kept, what was written stays; with `deletionPolicy: Delete` the table is gone for the tool, too.
 pub(super) async fn table(stage: &Stage, client: &Client) -> Result<(), Failure> {
     stage.table(TABLE, STORES, 2).await?;
-    tell(stage, client, &format!("kv put greeting hello --table {TABLE}")).await?;
+    run_logged(stage, client, &format!("kv put greeting hello --table {TABLE}")).await?;
     let quota = json!({"bytes": "10Gi", "requestsPerSecond": 100_000});
     stage.kube.patch("table", TABLE, &json!({"spec": {"quota": quota}})).await?;
     stage.object_settled("table", TABLE, SETTLED_WAIT).await?;
@@ -66,8 +66,8 @@ pub(super) async fn table(stage: &Stage, client: &Client) -> Result<(), Failure>
             "the quota that was set is not what `undb get tables` has: {found_quota:?}"
         )));
     }
-    let said = tell(stage, client, &format!("kv get greeting --table {TABLE}")).await?;
-    contains_all("kv get", &said, &["hello"])?;
+    let output = run_logged(stage, client, &format!("kv get greeting --table {TABLE}")).await?;
+    contains_all("kv get", &output, &["hello"])?;
     let args = ["delete", "table", TABLE, "--wait", "--timeout=100s"];
     stage.kube.kubectl(&args).await?;
     let gone = || async {
@@ -76,7 +76,7 @@ pub(super) async fn table(stage: &Stage, client: &Client) -> Result<(), Failure>
         let is_there = left.iter().any(|name| name == TABLE);
         Ok(if is_there { Err(format!("tables {left:?}")) } else { Ok(left) })
     };
-    let left = stage.kube.until(&format!("`undb get tables` without {TABLE}"), HEARD_WAIT, gone).await?;
+    let left = stage.kube.until(&format!("`undb get tables` without {TABLE}"), OUTPUT_WAIT, gone).await?;
     stage.steps.say(format_args!("{TABLE} is deleted; `undb get tables` has {left:?}"));
     Ok(())
 }
@@ -98,10 +98,10 @@ async fn shard_and_store(stage: &Stage, client: &Client) -> Result<(String, Vec<
 }
 
 /// Runs `undb COMMAND` and prints what it said.
-async fn tell(stage: &Stage, client: &Client, command: &str) -> Result<String> {
-    let said = quietly(stage, client, command).await?;
-    stage.steps.say(format_args!("undb {command}: {}", said.trim()));
-    Ok(said)
+async fn run_logged(stage: &Stage, client: &Client, command: &str) -> Result<String> {
+    let output = quietly(stage, client, command).await?;
+    stage.steps.say(format_args!("undb {command}: {}", output.trim()));
+    Ok(output)
 }
 
 async fn quietly(stage: &Stage, client: &Client, command: &str) -> Result<String> {
@@ -110,9 +110,9 @@ async fn quietly(stage: &Stage, client: &Client, command: &str) -> Result<String
 }
 
 async fn objects(stage: &Stage, client: &Client, command: &str) -> Result<Vec<Value>> {
-    let said = quietly(stage, client, command).await?;
-    let parsed: serde_json::Result<Value> = serde_json::from_str(&said);
-    Ok(items(parsed.map_err(|e| HarnessError::Other(format!("undb {command}: {e}: {said}")))?))
+    let output = quietly(stage, client, command).await?;
+    let parsed: serde_json::Result<Value> = serde_json::from_str(&output);
+    Ok(items(parsed.map_err(|e| HarnessError::Other(format!("undb {command}: {e}: {output}")))?))
 }
 
 /// One object is printed alone, several as a list.
@@ -126,26 +126,30 @@ fn items(printed: Value) -> Vec<Value> {
 /// Asks until all words are said; the answer is printed.
 async fn until_says(stage: &Stage, client: &Client, command: &str, words: &[&str]) -> Result<String> {
     let ask = || async {
-        let said = quietly(stage, client, command).await?;
-        let missing = missing(&said, words);
-        Ok(if missing.is_empty() { Ok(said) } else { Err(format!("without {missing:?}: {}", said.trim())) })
+        let output = quietly(stage, client, command).await?;
+        let missing = missing(&output, words);
+        Ok(if missing.is_empty() {
+            Ok(output)
+        } else {
+            Err(format!("without {missing:?}: {}", output.trim()))
+        })
     };
     let what = format!("`undb {command}` says what a person needs");
-    let said = stage.kube.until(&what, HEARD_WAIT, ask).await?;
-    stage.steps.say(format_args!("undb {command}:\n{}", said.trim()));
-    Ok(said)
+    let output = stage.kube.until(&what, OUTPUT_WAIT, ask).await?;
+    stage.steps.say(format_args!("undb {command}:\n{}", output.trim()));
+    Ok(output)
 }
 
-fn contains_all(command: &str, said: &str, words: &[&str]) -> Result<(), Failure> {
-    let missing = missing(said, words);
+fn contains_all(command: &str, output: &str, words: &[&str]) -> Result<(), Failure> {
+    let missing = missing(output, words);
     if missing.is_empty() {
         return Ok(());
     }
-    Err(found(format!("`undb {command}` does not say {missing:?}: {}", said.trim())))
+    Err(found(format!("`undb {command}` does not say {missing:?}: {}", output.trim())))
 }
 
-fn missing<'a>(said: &str, words: &[&'a str]) -> Vec<&'a str> {
-    words.iter().filter(|word| !said.contains(**word)).copied().collect()
+fn missing<'a>(output: &str, words: &[&'a str]) -> Vec<&'a str> {
+    words.iter().filter(|word| !output.contains(**word)).copied().collect()
 }
 
 #[cfg(test)]
