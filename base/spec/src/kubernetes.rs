@@ -147,7 +147,7 @@ pub struct UpdateStrategySpec {
     /// evicts its Pod.
     #[serde(default, rename = "type")]
     pub kind: UpdateStrategyType,
-    /// What happens when a store may not be restarted for a long time: it waits.
+    /// Has one value and changes nothing: a roll has no timeout, and waits until the gate lets a store restart.
     #[serde(default)]
     pub on_timeout: OnTimeout,
 }

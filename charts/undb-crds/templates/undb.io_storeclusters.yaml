@@ -305,7 +305,7 @@ spec:
                 properties:
                   onTimeout:
                     default: Block
-                    description: "What happens when a store may not be restarted for a long time: it waits."
+                    description: "Has one value and changes nothing: a roll has no timeout, and waits until the gate lets a store restart."
                     enum:
                     - Block
                     type: string
