@@ -9,15 +9,16 @@
 //! **Invariants.** Answers go out in the order of the commands. A write waits for the reads that were sent before it,
 //! and a read for the writes; how writes wait for each other is said in `writes`. `input` and `output` are bounded:
 //! while one is full, nothing is added to it. How long a client may be silent or not read is the listener's business. A
-//! large command that has begun comes in at last, however many others do, if its client sends it.
+//! large command that has begun comes in at last, however many others do, if its client sends it: while room is short, at the
+//! `Pace` that all ports demand.
 
 use crate::resp::{Parser, Protocol, Reply, bytes_of};
-use crate::room::{Held, Precedence, SMALL_BYTES_MAX, Unwritten};
+use crate::room::{Held, Precedence, Room, SMALL_BYTES_MAX, Unwritten, too_slow_for_others};
 use crate::server::{Counted, Shared};
 use crate::session::{Found, Session, Step};
 use crate::writes::Write;
 use bytes::{Buf, BufMut, BytesMut};
-use futures::future::{BoxFuture, FutureExt};
+use futures::future::{BoxFuture, FutureExt, OptionFuture};
 use futures::stream::{FuturesOrdered, StreamExt};
 use std::io;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use undb_runtime::Shutdown;
-use undb_runtime::listen::{Peer, Standing};
+use undb_runtime::listen::{Pace, Peer, Standing};
 use undb_types::VALUE_BYTES_MAX;
 
 const IN_FLIGHT_MAX: usize = 256;
@@ -43,8 +44,9 @@ const ANSWER_BYTES_GUESS: usize = VALUE_BYTES_MAX;
 /// Commands taken before others of this thread have their turn.
 const TURN: usize = 256;
 const CHECK_EVERY: Duration = Duration::from_secs(5);
-/// For the rest of a large command.
+/// Of silence in a large command, though nobody waits for its room.
 const PATIENCE: Duration = Duration::from_secs(30);
+const HALF_COMMANDS: &str = "undb_proxy_half_commands_total";
 
 /// First byte of a client that tries TLS; no command begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -104,11 +106,16 @@ pub struct Connection<S> {
     counted: Option<Counted>,
     /// Of the large command that comes in or runs.
     precedence: Option<Precedence>,
+    /// Its place in the queue for that, which is lost when this is dropped.
+    entering: Option<BoxFuture<'static, Option<Precedence>>>,
+    /// Of the large command that comes in.
+    pace: Option<Pace>,
     /// Why nobody will read the answers any more.
     lost: Option<io::Error>,
     last_read: Instant,
-    /// A little is read although there is no room: it shows that the client still sends.
-    may_sip: bool,
+    /// So much is read although there is no room. Clients that trickle are found out by it all at once, and not each in
+    /// its turn.
+    sip_bytes: usize,
 }
 
 impl<S: Stream> Connection<S> {
@@ -139,9 +146,11 @@ impl<S: Stream> Connection<S> {
             held: Held::default(),
             counted: None,
             precedence: None,
+            entering: None,
+            pace: None,
             lost: None,
             last_read: Instant::now(),
-            may_sip: false,
+            sip_bytes: 0,
         }
     }
 
@@ -151,6 +160,7 @@ impl<S: Stream> Connection<S> {
         loop {
             self.take_commands();
             self.count_held();
+            self.follow_large_command();
             if self.is_over() {
                 return match self.lost.take() {
                     Some(error) => Err(error),
@@ -162,20 +172,30 @@ impl<S: Stream> Connection<S> {
                 self.input.reserve(READ_BYTES);
             }
             let must_write = !self.output.is_empty() || !self.is_flushed;
-            let must_enter = self.must_enter();
+            let held_back = self.pace.filter(|_| !may_read).map(|_| Instant::now());
+            let goes_on = self.has_more && self.may_take();
+            let reading = read_some(&mut self.reader, &mut self.input, self.pace, &self.shared.room);
             tokio::select! {
-                read = read_some(&mut self.reader, &mut self.input), if may_read => self.read(read),
-                precedence = self.shared.room.enter(), if must_enter => self.precedence = precedence,
+                read = reading, if may_read => match read {
+                    Some(read) => self.read(read),
+                    None => self.end_as_too_slow(),
+                },
+                Some(precedence) = OptionFuture::from(self.entering.as_mut()) => {
+                    (self.precedence, self.entering) = (precedence, None);
+                }
                 written = write_some(&mut self.writer, &self.output), if must_write => self.wrote(written),
                 Some(done) = self.running.next(), if !self.running.is_empty() => self.finish(done),
-                () = tokio::task::yield_now(), if self.has_more && self.may_take() => {}
+                () = tokio::task::yield_now(), if goes_on => {}
                 () = shutdown.begun(), if !self.is_ending => self.is_ending = true,
                 _ = check.tick() => {
                     if self.is_given_up() {
                         return Ok(());
                     }
-                    self.may_sip = true;
+                    self.sip_bytes = READ_BYTES;
                 }
+            }
+            if let (Some(pace), Some(since)) = (&mut self.pace, held_back) {
+                pace.excuse(since.elapsed());
             }
         }
     }
@@ -200,7 +220,7 @@ impl<S: Stream> Connection<S> {
     }
 
     fn may_read(&self) -> bool {
-        let may_go_on = self.precedence.is_some() || self.may_sip || !self.shared.room.is_short();
+        let may_go_on = self.precedence.is_some() || self.sip_bytes > 0 || !self.shared.room.is_short();
         let room = self.input.len() < self.waiting_max() || (self.is_partial() && may_go_on);
         room && !self.is_ending && !self.is_read_to_end
     }
@@ -210,11 +230,28 @@ impl<S: Stream> Connection<S> {
         !self.has_more && self.session.is_authenticated()
     }
 
-    /// The rest of a command waits for room.
-    fn must_enter(&self) -> bool {
+    /// A large command has a pace while it comes in, and a place in the queue while its rest waits for room.
+    fn follow_large_command(&mut self) {
         let is_large = self.is_partial() && self.input.len() >= SMALL_BYTES_MAX;
         let comes = is_large && !self.is_ending && !self.is_read_to_end;
-        comes && self.precedence.is_none() && self.shared.room.is_short()
+        self.pace = comes.then(|| self.pace.unwrap_or_else(Pace::begin));
+        if !comes && self.running.is_empty() {
+            // Also where it only waits for its client to read earlier answers: that takes as long as the client likes.
+            self.precedence = None;
+        }
+        if !comes || self.precedence.is_some() || !self.shared.room.is_short() {
+            self.entering = None;
+        } else if self.entering.is_none() {
+            let room = self.shared.room.clone();
+            self.entering = Some(Box::pin(async move { room.enter().await }));
+        }
+    }
+
+    fn end_as_too_slow(&mut self) {
+        metrics::counter!(HALF_COMMANDS).increment(1);
+        // At once: the client may be as slow to take its last answers.
+        self.input = BytesMut::new();
+        self.end_with(Reply::error(format!("ERR {}", too_slow_for_others())));
     }
 
     fn may_take(&self) -> bool {
@@ -230,9 +267,13 @@ impl<S: Stream> Connection<S> {
     }
 
     fn read(&mut self, read: io::Result<usize>) {
-        (self.has_more, self.may_sip, self.last_read) = (true, false, Instant::now());
+        (self.has_more, self.last_read) = (true, Instant::now());
         match read {
-            Ok(len) => self.is_read_to_end = len == 0,
+            Ok(len) => {
+                self.is_read_to_end = len == 0;
+                self.sip_bytes = self.sip_bytes.saturating_sub(len);
+                self.pace.iter_mut().for_each(|pace| pace.received(len));
+            }
             Err(error) => {
                 self.is_read_to_end = true;
                 self.lose(error);
@@ -253,9 +294,6 @@ impl<S: Stream> Connection<S> {
         self.start_next();
         self.take_turn();
         self.start_writes();
-        if self.running.is_empty() && self.input.len() < SMALL_BYTES_MAX {
-            self.precedence = None;
-        }
     }
 
     fn take_turn(&mut self) {
@@ -452,7 +490,7 @@ impl<S: Stream> Connection<S> {
         let is_half = self.input.len() >= SMALL_BYTES_MAX;
         let given_up = waits && (is_half || self.lost.is_some());
         if given_up && is_half {
-            metrics::counter!("undb_proxy_half_commands_total").increment(1);
+            metrics::counter!(HALF_COMMANDS).increment(1);
         }
         given_up
     }
@@ -464,9 +502,19 @@ impl<S> Drop for Connection<S> {
     }
 }
 
-/// Reads a little. Nothing is lost when it is dropped.
-async fn read_some(reader: &mut (impl AsyncRead + Unpin), input: &mut BytesMut) -> io::Result<usize> {
-    reader.read_buf(&mut input.limit(READ_BYTES)).await
+/// Reads a little. Nothing is lost when it is dropped. None: the client does not keep its pace, and room is short.
+async fn read_some(
+    reader: &mut (impl AsyncRead + Unpin),
+    input: &mut BytesMut,
+    pace: Option<Pace>,
+    room: &Room,
+) -> Option<io::Result<usize>> {
+    let mut input = input.limit(READ_BYTES);
+    let reading = reader.read_buf(&mut input);
+    match pace {
+        Some(pace) => pace.wait(reading, || room.is_short()).await,
+        None => Some(reading.await),
+    }
 }
 
 /// Writes what it can of the output, or flushes when there is none. Nothing is lost when it is dropped.

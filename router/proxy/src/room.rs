@@ -4,6 +4,7 @@ use crate::Failure;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::{Mutex, Notify, OwnedMutexGuard};
+use undb_runtime::listen::Pace;
 use undb_sdk::ErrorCode;
 use undb_types::VALUE_BYTES_MAX;
 
@@ -28,6 +29,14 @@ pub struct Held {
 /// The right to come in whole while room is short. One large command at a time has it, until it has ended: if all waited
 /// for room, each with half a command, there would never be any.
 pub type Precedence = OwnedMutexGuard<()>;
+
+/// What a client is told that has not kept its `Pace`.
+pub fn too_slow_for_others() -> String {
+    let rule = Pace::RULE;
+    format!(
+        "while this proxy is short of memory, large values must come at {rule}; send this one again later"
+    )
+}
 
 /// The counts of all connections.
 #[derive(Debug)]
@@ -170,12 +179,17 @@ impl Incoming {
         Self { room: room.clone(), held: Held::default(), precedence: None }
     }
 
+    /// True while it is large, and room is short.
+    pub fn holds_up_others(&self) -> bool {
+        self.held.commands > SMALL_BYTES_MAX && self.room.is_short()
+    }
+
     /// It has so many bytes now. Waits while there is no room for more of it.
     pub async fn grow_to(&mut self, bytes: usize) {
         let now = Held { commands: bytes, kept: 0 };
         self.room.hold(now, self.held);
         self.held = now;
-        if bytes > SMALL_BYTES_MAX && self.precedence.is_none() && self.room.is_short() {
+        if self.precedence.is_none() && self.holds_up_others() {
             self.precedence = self.room.enter().await;
         }
     }

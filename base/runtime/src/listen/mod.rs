@@ -13,13 +13,14 @@
 //! Invariants: connections and the files of the process together never need more descriptors than there
 //! are; a listener with TLS never hands on a connection without it.
 //!
-//! Where to look: how many -> `slots`; how long -> `connection`; HTTP -> `http`.
+//! Where to look: how many -> `slots`; how long -> `connection`; how fast -> `pace`; HTTP -> `http`.
 
 mod connection;
 mod descriptors;
 mod handshake;
 pub mod http;
 mod listener;
+mod pace;
 mod plain;
 mod slots;
 mod unread;
@@ -28,6 +29,7 @@ mod unused;
 pub use connection::{Connection, Peer};
 pub use descriptors::raise_descriptor_limit;
 pub use listener::Listener;
+pub use pace::Pace;
 pub use slots::{Full, Standing};
 pub use unused::unused_address;
 

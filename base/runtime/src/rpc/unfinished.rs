@@ -12,7 +12,7 @@
 //! their own, so that no client stops replication. Small ones never wait: their number is bounded by calls.
 
 use super::MESSAGE_BYTES_MAX;
-use crate::listen::{Peer, Standing};
+use crate::listen::{Pace, Peer, Standing};
 use crate::memory_bytes;
 use axum::Error;
 use axum::body::BodyDataStream;
@@ -22,7 +22,7 @@ use futures::{StreamExt, stream};
 use std::sync::LazyLock;
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -35,11 +35,6 @@ const ROOM_PARTS: u64 = 8;
 const SMALL_BYTES: usize = 256 << 10;
 /// Longer than one that is slow may hold up others.
 const WAITS_FOR: Duration = Duration::from_secs(60);
-/// While others wait, a large message may be silent so long, and no slower than the SDK reckons with. A few that trickle
-/// would stop everybody's writes otherwise.
-const SILENT_MAX: Duration = Duration::from_secs(3);
-const BYTES_PER_SECOND: f64 = 1048576.0;
-const LOOKS_EVERY: Duration = Duration::from_secs(1);
 /// Room is counted in KiB: a semaphore takes at most `u32::MAX` at a time.
 const UNIT_BYTES: usize = 1 << 10;
 /// Whether it is compressed, and its length.
@@ -120,8 +115,7 @@ struct Incoming {
 struct Held {
     room: &'static Semaphore,
     _permit: SemaphorePermit<'static>,
-    /// Then it has been too slow for others to wait.
-    slow_at: Instant,
+    pace: Pace,
 }
 
 impl Held {
@@ -129,12 +123,7 @@ impl Held {
     async fn take(room: &'static Semaphore, len: usize) -> Option<Self> {
         let units = u32::try_from(len.div_ceil(UNIT_BYTES)).ok()?;
         let permit = timeout(WAITS_FOR, room.acquire_many(units)).await.ok()?.ok()?;
-        Some(Self { room, _permit: permit, slow_at: Instant::now() + SILENT_MAX })
-    }
-
-    fn received(&mut self, len: usize) {
-        let earned = Duration::from_secs_f64(len as f64 / BYTES_PER_SECOND);
-        self.slow_at = (self.slow_at + earned).min(Instant::now() + SILENT_MAX);
+        Some(Self { room, _permit: permit, pace: Pace::begin() })
     }
 }
 
@@ -156,7 +145,7 @@ impl Incoming {
             Err(error) => return Some(Err(error)),
         };
         match self.place.pass(&piece) {
-            After::Same => self.held.iter_mut().for_each(|held| held.received(piece.len())),
+            After::Same => self.held.iter_mut().for_each(|held| held.pace.received(piece.len())),
             After::Whole => self.held = None,
             After::Begun(len) => {
                 self.held = None;
@@ -168,17 +157,10 @@ impl Incoming {
     }
 
     async fn piece(&mut self) -> Option<Result<Bytes, Error>> {
-        let Some((room, mut until)) = self.held.as_ref().map(|held| (held.room, held.slow_at)) else {
-            return self.pieces.next().await;
-        };
-        loop {
-            match timeout_at(until, self.pieces.next()).await {
-                Ok(piece) => return piece,
-                // Who waits for more than there is takes all there is: so nothing is left exactly when it is short.
-                Err(_) if room.available_permits() == 0 => return Some(Err(refuse("slow", TOO_SLOW))),
-                Err(_) => until = Instant::now() + LOOKS_EVERY,
-            }
-        }
+        let Some(Held { room, pace, .. }) = self.held else { return self.pieces.next().await };
+        // Who waits for more than there is takes all there is: so nothing is left exactly when it is short.
+        let piece = pace.wait(self.pieces.next(), || room.available_permits() == 0).await;
+        piece.unwrap_or_else(|| Some(Err(refuse("slow", TOO_SLOW))))
     }
 }
 
@@ -233,6 +215,7 @@ impl Place {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tokio::time::Instant;
 
     fn head(len: usize) -> Vec<u8> {
         [&[0][..], &(len as u32).to_be_bytes()].concat()

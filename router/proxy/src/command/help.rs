@@ -187,6 +187,10 @@ fn tables() -> String {
             "64 MiB, 32 MiB a word, and 1,048,576 words; before AUTH 64 KiB and 10 words".to_owned(),
         ),
         (
+            "the time for a command of over 1 MiB, while the proxy is short of memory",
+            format!("what it takes at {}; then the connection ends", undb_runtime::listen::Pace::RULE),
+        ),
+        (
             "answers that wait for a client that does not read",
             "64 MiB; after 60 s the connection ends".to_owned(),
         ),

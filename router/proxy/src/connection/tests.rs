@@ -337,3 +337,76 @@ async fn guessing_the_token_becomes_slower_and_ends() {
     assert_eq!(answers.lines().count(), 10);
     assert!(began.elapsed() > Duration::from_secs(20));
 }
+
+/// A proxy whose room is short, and stays so.
+fn short_of_room() -> Arc<Shared> {
+    let shared = Client::new(None).shared;
+    shared.room.hold(Held { commands: 3 << 30, kept: 0 }, Held::default());
+    shared
+}
+
+/// Sends the first MiB of a command at once, and then `step` bytes a second. Returns what it is told.
+async fn send_slowly(shared: &Arc<Shared>, command: &str, step: usize) -> String {
+    let (mut reading, mut writing) = tokio::io::split(come(shared));
+    let (first, rest) = command.as_bytes().split_at(SMALL_BYTES_MAX);
+    let sending = async {
+        writing.write_all(first).await?;
+        for part in rest.chunks(step) {
+            writing.write_all(part).await?;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        writing.shutdown().await
+    };
+    let mut told = String::new();
+    let both = futures::future::join(sending, reading.read_to_string(&mut told));
+    let _cut_or_not = tokio::time::timeout(Duration::from_secs(600), both).await.expect("it ends");
+    told
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_that_trickle_do_not_stop_the_large_writes_of_others() {
+    let (shared, command) = (short_of_room(), set("k", &"x".repeat(2 << 20)));
+    let trickling = futures::future::join_all((0..8).map(|_| send_slowly(&shared, &command, 1)));
+    let other = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        send_slowly(&shared, &command, usize::MAX).await
+    };
+    let began = Instant::now();
+    let (told, other) = tokio::join!(trickling, other);
+    assert!(told.iter().all(|told| told.contains(Pace::RULE)), "{told:?}");
+    assert_eq!(other, "+OK\r\n");
+    assert!(began.elapsed() < 3 * CHECK_EVERY, "not one after the other: {:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_may_be_slow_while_there_is_room() {
+    let command = set("k", &"x".repeat(2 << 20));
+    assert_eq!(send_slowly(&Client::new(None).shared, &command, 10_000).await, "+OK\r\n");
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_for_room_costs_a_client_neither_its_time_nor_its_place() {
+    let (shared, command) = (short_of_room(), set("k", &"x".repeat(6 << 20)));
+    let before = shared.room.enter().await;
+    let behind = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let ends = tokio::time::sleep(2 * PATIENCE).map(|()| drop(before));
+        // It keeps its turn, so a client that has fallen behind it never has one.
+        tokio::join!(shared.room.enter(), ends)
+    };
+    let (told, _turn) = tokio::join!(send_slowly(&shared, &command, 1 << 20), behind);
+    assert_eq!(told, "+OK\r\n");
+}
+
+#[tokio::test]
+async fn a_large_command_has_no_precedence_while_it_waits_for_its_client_to_read() {
+    let (mut connection, client) = sent("");
+    client.shared.room.hold(Held { commands: 3 << 30, kept: 0 }, Held::default());
+    connection.precedence = client.shared.room.enter().await;
+    connection.output = BytesMut::zeroed(WAITING_BYTES_MAX);
+    connection.input.extend_from_slice(set("k", &"x".repeat(2 << 20)).as_bytes());
+    connection.has_more = true;
+    connection.take_commands();
+    connection.follow_large_command();
+    assert!(client.shared.room.enter().now_or_never().is_some());
+}

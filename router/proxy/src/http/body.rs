@@ -3,7 +3,7 @@
 
 use super::{Refused, bad, problem};
 use crate::Failure;
-use crate::room::{Incoming, Unwritten};
+use crate::room::{Incoming, Unwritten, too_slow_for_others};
 use axum::body::{Body, BodyDataStream};
 use axum::http::StatusCode;
 use bytes::{Bytes, BytesMut};
@@ -11,6 +11,7 @@ use futures::StreamExt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
+use undb_runtime::listen::Pace;
 use undb_sdk::ErrorCode;
 use undb_types::VALUE_BYTES_MAX;
 
@@ -27,10 +28,12 @@ const REST_WITHIN: Duration = Duration::from_secs(10);
 /// All of a value that a client sends.
 pub async fn received(body: Body, counted: &mut Incoming) -> Result<Bytes, Refused> {
     let (mut parts, mut value, mut began) = (body.into_data_stream(), BytesMut::new(), Instant::now());
+    let mut pace = Pace::begin();
     loop {
         let more = Duration::from_secs((value.len() / BYTES_A_SECOND) as u64);
         let until = (began + WITHIN + more).min(Instant::now() + SILENCE);
-        let part = match timeout_at(until, parts.next()).await {
+        let next = pace.wait(timeout_at(until, parts.next()), || counted.holds_up_others()).await;
+        let part = match next.ok_or_else(|| timed_out(&too_slow_for_others()))? {
             Ok(Some(Ok(part))) => part,
             Ok(Some(Err(error))) => {
                 return Err(bad(&format!("the value could not be read to its end: {error}")));
@@ -44,6 +47,7 @@ pub async fn received(body: Body, counted: &mut Incoming) -> Result<Bytes, Refus
             return Err(too_large());
         }
         value.extend_from_slice(&part);
+        pace.received(part.len());
         let waited = Instant::now();
         if timeout(ROOM_WITHIN, counted.grow_to(value.len())).await.is_err() {
             drop(value);
@@ -52,6 +56,7 @@ pub async fn received(body: Body, counted: &mut Incoming) -> Result<Bytes, Refus
         }
         // Its client cannot send meanwhile.
         began += waited.elapsed();
+        pace.excuse(waited.elapsed());
     }
 }
 
@@ -79,7 +84,11 @@ fn too_slow() -> Refused {
         BYTES_A_SECOND >> 10,
         SILENCE.as_secs()
     );
-    Refused(Box::new(problem(StatusCode::REQUEST_TIMEOUT, "DEADLINE_EXCEEDED", &message)))
+    timed_out(&message)
+}
+
+fn timed_out(message: &str) -> Refused {
+    Refused(Box::new(problem(StatusCode::REQUEST_TIMEOUT, "DEADLINE_EXCEEDED", message)))
 }
 
 /// An answer that counts until its client has taken it.
@@ -141,8 +150,10 @@ mod tests {
             let parts = (0..LARGE >> 18).map(|_| Ok::<_, std::io::Error>(vec![0u8; 1 << 18]));
             router.clone().oneshot(request("PUT", Body::from_stream(stream::iter(parts))))
         };
+        let began = Instant::now();
         let (silent, answers) = tokio::join!(silent, futures::future::join_all((0..16).map(whole)));
         assert_eq!(silent.expect("it always answers").status(), 408);
+        assert!(began.elapsed() < Duration::from_secs(5), "the silent one holds up nobody for long");
         for answer in answers {
             assert_eq!(answer.expect("it always answers").status(), 204);
         }
