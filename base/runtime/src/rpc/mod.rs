@@ -2,6 +2,7 @@
 //! keep-alives that notice a peer that went away without a word.
 
 mod channel;
+mod halves;
 mod leader;
 mod serve;
 mod unfinished;
