@@ -62,9 +62,9 @@ fn libraries_stay_where_the_architecture_puts_them() {
         ("lsm-tree", &["undb-engine"]),
         ("sled", &["undb-engine", "undb-sdk", "undb-bench"]),
         ("clap", &["undb", "undb-bench", "undb-e2e", "undb-operator"]),
-        // Others take connections from the shell; the webhook has a server of its own.
+        // Others take connections from the shell; the webhook has certificates of its own.
         ("rustls", &["undb-runtime", "undb-operator"]),
-        ("tokio-rustls", &["undb-runtime", "undb-operator"]),
+        ("tokio-rustls", &["undb-runtime"]),
         ("rcgen", &["undb-operator"]),
         ("rustix", &["undb-vfs", "undb-raft", "undb-runtime"]),
     ];

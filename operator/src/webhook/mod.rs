@@ -36,6 +36,7 @@ use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use std::sync::Arc;
+use undb_runtime::listen::{Peer, Standing};
 
 /// `POST /evict/SECRET`, as the operator writes it into the ValidatingWebhookConfiguration.
 pub fn router(ctx: Arc<Ctx>, identity: Identity) -> axum::Router {
@@ -52,8 +53,9 @@ async fn evict(State((ctx, identity)): State<(Arc<Ctx>, Identity)>, request: Req
         telemetry::eviction_answered("stranger");
         return (StatusCode::FORBIDDEN, "only the API server is answered here\n").into_response();
     }
-    if let Some(guest) = request.extensions().get::<Arc<listen::Guest>>() {
-        guest.let_in();
+    if let Some(peer) = request.extensions().get::<Peer>() {
+        // From now on no stranger pushes it out.
+        let _peers_always_have_room = peer.let_in(Standing::Peer);
     }
     let Ok(body) = axum::body::to_bytes(request.into_body(), BODY_BYTES_MAX).await else {
         return (StatusCode::BAD_REQUEST, "the body is cut off, or too large\n").into_response();

@@ -492,9 +492,10 @@ async fn the_api_server_trusts_what_is_served_before_and_after_a_rotation() {
     served.await.expect("joined").expect("served");
 }
 
-/// As many as there is room for say nothing; the API server comes after them.
+/// More than there is room for say nothing; the API server connects before them, and after them.
 #[tokio::test]
-async fn strangers_that_say_nothing_make_room_for_the_api_server() {
+async fn strangers_push_out_their_own_and_not_the_api_server_and_are_counted() {
+    let metrics = undb_runtime::admin::install_metrics();
     let world = world();
     let material = certificate::issue(&identity::names("ops"), None, Timestamp::now()).expect("issued");
     let identity = Identity::default();
@@ -504,11 +505,18 @@ async fn strangers_that_say_nothing_make_room_for_the_api_server() {
     let shutdown = undb_runtime::Shutdown::new(Duration::from_secs(1));
     let router = router(world.ctx.clone(), identity.clone());
     let served = tokio::spawn(serve(listener, identity, router, shutdown.clone()));
+    let early = tokio::net::TcpStream::connect(address).await.expect("connected");
     let mut silent = Vec::new();
-    for _ in 0..listen::CONNECTIONS_MAX + 10 {
-        silent.push(tokio::net::TcpStream::connect(address).await.expect("connected"));
+    for _ in 0..listen::STRANGERS_MAX + 10 {
+        let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+        socket.bind(([127, 0, 0, 66], 0).into()).expect("an address of loopback");
+        silent.push(socket.connect(address).await.expect("connected"));
     }
     assert!(handshake(address, &material.ca_pem).await);
+    assert!(handshake_over(early, &material.ca_pem).await, "the oldest, but of another source");
+    let metrics = metrics.render();
+    let is_pushed_out = |line: &&str| line.contains("connections_refused") && line.contains("pushed_out");
+    assert!(metrics.lines().filter(is_pushed_out).any(|line| !line.ends_with(" 0")), "{metrics}");
     // The first of them was closed for it.
     let mut byte = [0];
     let read = tokio::io::AsyncReadExt::read(&mut silent[0], &mut byte).await;
@@ -519,6 +527,10 @@ async fn strangers_that_say_nothing_make_room_for_the_api_server() {
 
 /// Whether a client that trusts this bundle accepts what is served under the Service's name.
 async fn handshake(address: std::net::SocketAddr, bundle: &str) -> bool {
+    handshake_over(tokio::net::TcpStream::connect(address).await.expect("connected"), bundle).await
+}
+
+async fn handshake_over(stream: tokio::net::TcpStream, bundle: &str) -> bool {
     use rustls::pki_types::pem::PemObject;
     let mut roots = rustls::RootCertStore::empty();
     for cert in rustls::pki_types::CertificateDer::pem_slice_iter(bundle.as_bytes()) {
@@ -530,7 +542,6 @@ async fn handshake(address: std::net::SocketAddr, bundle: &str) -> bool {
         .expect("versions")
         .with_root_certificates(roots)
         .with_no_client_auth();
-    let stream = tokio::net::TcpStream::connect(address).await.expect("connected");
     let name = rustls::pki_types::ServerName::try_from("undb-operator-webhook.ops.svc").expect("a name");
     tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await.is_ok()
 }

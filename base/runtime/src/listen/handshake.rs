@@ -7,6 +7,7 @@
 use super::connection::Io;
 use super::{Speaks, plain};
 use crate::tls::Tls;
+use rustls::ServerConfig;
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
@@ -30,13 +31,33 @@ static TURNS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| {
     Arc::new(Semaphore::new((cores / 2).max(1)))
 });
 
+/// What a listener shows.
+#[derive(Clone, Debug)]
+pub(super) enum Certificates {
+    /// The newest of the process.
+    Process(Tls),
+    /// Those of one port.
+    Own(Arc<ServerConfig>),
+}
+
+impl Certificates {
+    fn config(&self, speaks: Speaks) -> Option<Arc<ServerConfig>> {
+        let now = match self {
+            Self::Process(tls) => tls.now(),
+            Self::Own(config) => return Some(config.clone()),
+        };
+        let servers = now.server.as_ref()?;
+        Some(if speaks == Speaks::Rpc { servers.rpc.clone() } else { servers.public.clone() })
+    }
+}
+
 enum Failed {
     Plain,
     Tls(io::Error),
 }
 
 /// `None`: there is no connection; it was counted and logged why.
-pub(super) async fn handshake(stream: TcpStream, tls: &Tls, speaks: Speaks) -> Option<Io> {
+pub(super) async fn handshake(stream: TcpStream, tls: &Certificates, speaks: Speaks) -> Option<Io> {
     let (reason, problem) = match timeout(HANDSHAKE_WITHIN, shake(stream, tls, speaks)).await {
         Ok(Ok(stream)) => return Some(stream),
         Ok(Err(Failed::Plain)) => ("plain", "it does not speak TLS".to_owned()),
@@ -48,19 +69,17 @@ pub(super) async fn handshake(stream: TcpStream, tls: &Tls, speaks: Speaks) -> O
     None
 }
 
-async fn shake(stream: TcpStream, tls: &Tls, speaks: Speaks) -> Result<Io, Failed> {
+async fn shake(stream: TcpStream, tls: &Certificates, speaks: Speaks) -> Result<Io, Failed> {
     let mut first = [0];
     let seen = stream.peek(&mut first).await.map_err(Failed::Tls)?;
     if seen == 1 && first[0] != HANDSHAKE_RECORD {
         plain::answer(stream, speaks).await;
         return Err(Failed::Plain);
     }
-    let now = tls.now();
-    let Some(servers) = &now.server else {
+    let Some(config) = tls.config(speaks) else {
         return Err(Failed::Tls(io::Error::other("there is no certificate to show")));
     };
-    let config = if speaks == Speaks::Rpc { &servers.rpc } else { &servers.public };
-    let accepting = TlsAcceptor::from(config.clone()).accept(stream);
+    let accepting = TlsAcceptor::from(config).accept(stream);
     let inner = in_turns(TURNS.clone(), accepting).await.map_err(Failed::Tls)?;
     Ok(Io::Tls(Box::new(inner)))
 }

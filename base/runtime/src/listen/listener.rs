@@ -2,10 +2,11 @@
 //! peer holds up nobody.
 
 use super::connection::{Connection, Io};
-use super::handshake::handshake;
-use super::slots::{Slot, Slots};
+use super::handshake::{Certificates, handshake};
+use super::slots::{Limits, Slot, Slots};
 use super::{Reason, Speaks, count};
 use crate::tls::Tls;
+use rustls::ServerConfig;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ const KEEP_ALIVE_PROBES: u32 = 4;
 #[derive(Debug)]
 pub struct Listener {
     tcp: TcpListener,
-    tls: Option<Tls>,
+    tls: Option<Certificates>,
     speaks: Speaks,
     slots: Arc<Slots>,
     handshakes: JoinSet<Option<Connection>>,
@@ -35,10 +36,22 @@ pub struct Listener {
 impl Listener {
     /// With `tls` only connections with it are handed on, each with the newest certificates.
     pub fn new(tcp: TcpListener, tls: Option<Tls>, speaks: Speaks) -> Self {
-        Self::within(Slots::of_process(), tcp, tls, speaks)
+        Self::within(Slots::of_process(), tcp, tls.map(Certificates::Process), speaks)
     }
 
-    pub(super) fn within(slots: Arc<Slots>, tcp: TcpListener, tls: Option<Tls>, speaks: Speaks) -> Self {
+    /// For HTTPS with certificates that are not those of the cluster, and few callers. It has room of its own, for
+    /// `strangers_max` and as many that were let in; their descriptors are among those kept for files.
+    pub fn apart(tcp: TcpListener, tls: ServerConfig, strangers_max: usize) -> Self {
+        let limits = Limits { open: 2 * strangers_max, new: strangers_max, clients: strangers_max };
+        Self::within(Slots::new(limits), tcp, Some(Certificates::Own(Arc::new(tls))), Speaks::Http)
+    }
+
+    pub(super) fn within(
+        slots: Arc<Slots>,
+        tcp: TcpListener,
+        tls: Option<Certificates>,
+        speaks: Speaks,
+    ) -> Self {
         for reason in Reason::ALL {
             // A metric that is never counted is not shown, and an alert on it would never be seen to work.
             count(speaks, reason, 0);
@@ -108,7 +121,7 @@ impl Listener {
 async fn secured(
     stream: TcpStream,
     from: SocketAddr,
-    tls: Tls,
+    tls: Certificates,
     speaks: Speaks,
     slot: Slot,
 ) -> Option<Connection> {
@@ -145,7 +158,6 @@ fn is_out_of_descriptors(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::super::Standing;
-    use super::super::slots::Limits;
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

@@ -13,7 +13,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
 const RPC: &str = "this port speaks TLS and the call came without; give --ca-file FILE (undb), Options.tls (SDK), or [tls] in the configuration (a role)";
-const HTTP: &str = "this port speaks TLS: use https:// and the CA of this proxy\n";
+const HTTP: &str = "this port speaks TLS: use https:// and the CA of this server\n";
 const RESP: &[u8] =
     b"-ERR this port speaks TLS: connect with rediss:// or `redis-cli --tls --cacert FILE`\r\n";
 
