@@ -62,10 +62,10 @@ fn libraries_stay_where_the_architecture_puts_them() {
         ("lsm-tree", &["undb-engine"]),
         ("sled", &["undb-engine", "undb-sdk", "undb-bench"]),
         ("clap", &["undb", "undb-bench", "undb-e2e", "undb-operator"]),
-        // Others take connections from the shell; the webhook has certificates of its own.
+        // Others take connections from the shell; the webhook has certificates of its own, and e2e plays strangers.
         ("rustls", &["undb-runtime", "undb-operator"]),
-        ("tokio-rustls", &["undb-runtime"]),
-        ("rcgen", &["undb-operator"]),
+        ("tokio-rustls", &["undb-runtime", "undb-e2e"]),
+        ("rcgen", &["undb-operator", "undb-e2e"]),
         ("rustix", &["undb-vfs", "undb-raft", "undb-runtime"]),
     ];
     for package in packages() {

@@ -2,7 +2,7 @@
 
 use super::process::{Env, Process, Ready};
 use super::roles::{self, Addresses, Port, Role, Tokens};
-use super::{HarnessError, Result, binary};
+use super::{Certificates, HarnessError, Result, binary};
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
@@ -36,6 +36,19 @@ impl Cluster {
 
     /// The same, with environment variables for each process by its name.
     pub async fn start_with(shape: Shape, env: impl Fn(&str) -> Result<Env>) -> Result<Cluster> {
+        Self::launch(shape, None, env).await
+    }
+
+    /// The same, with TLS at every port but those of `--admin`.
+    pub async fn start_with_tls(shape: Shape, certificates: &Certificates) -> Result<Cluster> {
+        Self::launch(shape, Some(certificates), |_| Ok(Env::new())).await
+    }
+
+    async fn launch(
+        shape: Shape,
+        tls: Option<&Certificates>,
+        env: impl Fn(&str) -> Result<Env>,
+    ) -> Result<Cluster> {
         let program = binary()?;
         let dir = tempfile::Builder::new().prefix("undb-e2e-").tempdir();
         let dir = dir.map_err(HarnessError::io("making a directory"))?;
@@ -50,7 +63,12 @@ impl Cluster {
         for number in 1..=shape.stores {
             all.push(roles::store(&to, dir.path(), number)?);
         }
-        all.push(roles::proxy(&to)?);
+        if let Some(certificates) = tls {
+            all.push(roles::proxy_with_tls(&to)?);
+            certificates.add_to(&mut all, dir.path())?;
+        } else {
+            all.push(roles::proxy(&to)?);
+        }
         if let Some(tokens) = &shape.tokens {
             tokens.write(dir.path()).map_err(HarnessError::io("writing the tokens"))?;
             all.iter_mut().for_each(|role| tokens.add_to(role, dir.path()));
@@ -96,7 +114,7 @@ impl Cluster {
         &self.addresses.http
     }
 
-    /// Every port of every process.
+    /// Of every process: where it serves, and where it can be asked whether it is ready.
     pub fn ports(&self) -> &[Port] {
         &self.ports
     }

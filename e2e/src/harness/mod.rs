@@ -1,12 +1,14 @@
 //! Real processes: a cluster of separate roles, or `undb dev`, in a directory of its own; killed and
 //! started at will; gone when the harness is.
 
+mod certificates;
 mod cluster;
 mod dev;
 mod process;
 mod roles;
 mod table;
 
+pub use certificates::Certificates;
 pub use cluster::{Cluster, Shape};
 pub use dev::Dev;
 pub use process::{Env, Process, Ready};

@@ -86,10 +86,18 @@ impl Process {
         let asked = async {
             match &self.ready {
                 Ready::Accepts(address) => TcpStream::connect(address).await.is_ok(),
-                Ready::Http(address) => readyz(address).await.unwrap_or(false),
+                Ready::Http(address) => get(address, "/readyz").await.is_some(),
             }
         };
         tokio::time::timeout(Duration::from_secs(2), asked).await.unwrap_or(false)
+    }
+
+    /// The sum of a counter over all its labels. None: the process does not answer.
+    pub async fn counter(&self, name: &str) -> Option<u64> {
+        let Ready::Http(address) = &self.ready else { return None };
+        let page = tokio::time::timeout(READY_WAIT, get(address, "/metrics")).await.ok()??;
+        let lines = page.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
+        lines.map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum()
     }
 
     /// True while the process runs.
@@ -135,13 +143,14 @@ impl Drop for Process {
     }
 }
 
-async fn readyz(address: &str) -> std::io::Result<bool> {
-    let mut stream = TcpStream::connect(address).await?;
-    let request = format!("GET /readyz HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).await?;
-    Ok(answer.starts_with(b"HTTP/1.1 200"))
+/// The whole answer, if its status is 200.
+async fn get(address: &str, path: &str) -> Option<String> {
+    let mut stream = TcpStream::connect(address).await.ok()?;
+    let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.ok()?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).await.ok()?;
+    answer.starts_with("HTTP/1.1 200").then_some(answer)
 }
 
 fn tail(path: &Path) -> std::io::Result<String> {

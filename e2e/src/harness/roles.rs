@@ -164,3 +164,9 @@ pub fn proxy(to: &Addresses) -> Result<Role> {
     let (listen, admin) = (to.resp.clone(), to.http.clone());
     Ok(Role { role: "proxy", name: "proxy".into(), config: own, listen, admin, flags: Vec::new() })
 }
+
+/// Both of its ports speak TLS, so it is asked whether it is ready at a third.
+pub fn proxy_with_tls(to: &Addresses) -> Result<Role> {
+    let plain = proxy(to)?;
+    role(plain.role, plain.name, &plain.listen, plain.config + "resp_tls = true\n")
+}

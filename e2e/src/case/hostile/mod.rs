@@ -1,10 +1,14 @@
 //! Strangers do what they can at every port of a cluster of separate processes, without a token: thousands of
 //! connections that say nothing, little or half of something, bytes that mean nothing, and floods of what makes work.
 //! Then somebody with the clients' token is greedy within the rules. Meanwhile another client works: it is served
-//! throughout, no process takes more memory than it may, and afterwards all is as it was.
+//! throughout, no process takes more memory than it may, and afterwards all is as it was. At last strangers come to
+//! a second cluster, which has TLS.
 
+mod costly;
 mod flood;
 mod greedy;
+mod handshakes;
+mod refusals;
 mod strangers;
 mod uploads;
 mod vitals;
@@ -12,13 +16,17 @@ mod witness;
 mod writers;
 
 use super::{Failure, Run, say};
-use crate::harness::{Cluster, HarnessError, Shape, Tokens, wait_for_table};
+use crate::harness::{Certificates, Cluster, HarnessError, Shape, Speaks, Tokens, wait_for_table};
+use costly::Costly;
+use handshakes::Handshake;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use refusals::Refusals;
 use std::fmt::Display;
 use std::pin::pin;
 use std::time::Duration;
 use strangers::Crowd;
+use undb_runtime::TlsPem;
 use undb_sdk::{Admin, Options};
 use vitals::Vitals;
 use witness::Witness;
@@ -45,23 +53,29 @@ pub async fn run(run: Run) -> Result<String, Failure> {
     undb_runtime::listen::raise_descriptor_limit();
     say(CASE, format_args!("starting {} stores and the other roles", SHAPE.stores));
     let mut cluster = Cluster::start(SHAPE).await?;
-    let found = trial(&mut cluster, run).await;
+    let plain = end(without_tls(&mut cluster, run).await, cluster)?;
+    say(CASE, format_args!("starting the same with TLS"));
+    let certificates = Certificates::issue()?;
+    let mut cluster = Cluster::start_with_tls(SHAPE, &certificates).await?;
+    let secured = end(with_tls(&mut cluster, &certificates.ca, run).await, cluster)?;
+    Ok(format!("{plain}; with TLS {secured}"))
+}
+
+fn end(found: Result<String, Failure>, cluster: Cluster) -> Result<String, Failure> {
     if found.is_err() {
         say(CASE, format_args!("logs and data are kept in {}", cluster.keep().display()));
     }
     found
 }
 
-async fn trial(cluster: &mut Cluster, run: Run) -> Result<String, Failure> {
+async fn without_tls(cluster: &mut Cluster, run: Run) -> Result<String, Failure> {
     let options = Options::new([cluster.endpoint()]).token(Some(TOKENS.client.into()));
-    let table = wait_for_table(&options, TABLE).await?;
-    one_token_is_not_the_other(&options).await?;
     let (ports, resp, http) =
         (cluster.ports().to_vec(), cluster.resp().to_owned(), cluster.http().to_owned());
-    let witness = Witness::start(table, options.clone(), &resp);
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    let mut trial = Trial::begin(cluster, &options).await?;
+    one_token_is_not_the_other(&options).await?;
 
-    let mut trial = Trial { witness, before: Vitals::of(cluster)?, cluster, peak: 0 };
+    let refusals = Refusals::of(trial.cluster).await?;
     let started = tokio::time::Instant::now();
     let mut random = StdRng::seed_from_u64(run.seed);
     let mut met = 0;
@@ -76,16 +90,37 @@ async fn trial(cluster: &mut Cluster, run: Run) -> Result<String, Failure> {
             break;
         }
     }
+    let refused = refusals.risen(trial.cluster).await?;
+
+    let costly = Costly::prepare(&options, run).await?;
+    trial.watch("patterns", CLIENT_BYTES_MAX, costly.patterns(&resp)).await?;
+    trial.watch("gets", CLIENT_BYTES_MAX, costly.gets(&resp)).await?;
+    trial.watch("scanners", CLIENT_BYTES_MAX, costly.scanners(&options)).await?;
     trial.watch("greedy", CLIENT_BYTES_MAX, greedy::come(&resp, &options, run)).await?;
     trial.watch("uploads", CLIENT_BYTES_MAX, uploads::come(&http)).await?;
     if run.duration >= LONG {
         trial.watch("writers", CLIENT_BYTES_MAX, writers::come(&options)).await?;
     }
+    Ok(format!("{met} hostile connections, {refused} refusals counted, {}", trial.end().await?))
+}
 
-    trial.witness.enters("afterwards");
-    Vitals::wait_until_as(trial.cluster, &trial.before).await?;
-    let (served, peak) = (trial.witness.stop().await?, trial.peak >> 20);
-    Ok(format!("{met} hostile connections, {served}, at most {peak} MiB more in a process"))
+async fn with_tls(cluster: &mut Cluster, ca: &str, run: Run) -> Result<String, Failure> {
+    let tls = TlsPem { ca: ca.into(), cert: None, key: None };
+    let options = Options::new([cluster.endpoint()]).token(Some(TOKENS.client.into())).tls(Some(tls.into()));
+    // Of the ports for HTTP only the one for the proxy's clients has TLS.
+    let ports = cluster.ports().iter().filter(|port| port.speaks != Speaks::Http);
+    let addresses: Vec<_> =
+        ports.map(|port| port.address.clone()).chain([cluster.http().to_owned()]).collect();
+    let mut trial = Trial::begin(cluster, &options).await?;
+
+    let refusals = Refusals::of(trial.cluster).await?;
+    let mut met = 0;
+    for crowd in Handshake::ALL {
+        met +=
+            trial.watch(crowd.name(), STRANGERS_BYTES_MAX, crowd.come(&addresses, ca, run)).await?.connected;
+    }
+    let refused = refusals.risen(trial.cluster).await?;
+    Ok(format!("{met} hostile connections, {refused} refusals counted, {}", trial.end().await?))
 }
 
 /// A cluster that is tried, and what is seen of it.
@@ -97,7 +132,22 @@ struct Trial<'a> {
     peak: u64,
 }
 
-impl Trial<'_> {
+impl<'a> Trial<'a> {
+    async fn begin(cluster: &'a mut Cluster, options: &Options) -> Result<Self, Failure> {
+        let table = wait_for_table(options, TABLE).await?;
+        let witness = Witness::start(table, options.clone(), cluster.resp());
+        // What the witness costs belongs to how it was before.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        Ok(Self { witness, before: Vitals::of(cluster)?, cluster, peak: 0 })
+    }
+
+    /// Waits until all is as it was, and says how others have fared.
+    async fn end(self) -> Result<String, Failure> {
+        self.witness.enters("afterwards");
+        Vitals::wait_until_as(self.cluster, &self.before).await?;
+        Ok(format!("{}, at most {} MiB more in a process", self.witness.stop().await?, self.peak >> 20))
+    }
+
     /// Lets somebody come, and looks at the processes all the while: what they hold is gone with their guests.
     async fn watch<T: Display>(
         &mut self,

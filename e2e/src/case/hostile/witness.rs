@@ -3,9 +3,13 @@
 
 use super::{Failure, TABLE, TOKENS};
 use parking_lot::Mutex;
+use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
+use undb_runtime::tls::{self, Tls, TlsOptions};
 use undb_sdk::{Client, Options, Table};
 
 const EVERY: Duration = Duration::from_millis(50);
@@ -57,7 +61,7 @@ impl Witness {
     /// Begins.
     pub fn start(table: Table, options: Options, resp: &str) -> Self {
         let seen = Arc::new(Mutex::new(Seen::default()));
-        let url = format!("redis://:{}@{resp}/", TOKENS.client);
+        let (resp, tls) = (resp.to_owned(), options.tls.clone());
         let first = again(seen.clone(), Way::Sdk, move |n| {
             let table = table.clone();
             async move { round(&table, "witness", n).await }
@@ -71,8 +75,8 @@ impl Witness {
             }
         });
         let third = again(seen.clone(), Way::NewResp, move |n| {
-            let url = url.clone();
-            async move { redis_round(&url, n).await.map_err(|e| e.to_string()) }
+            let (resp, tls) = (resp.clone(), tls.clone());
+            async move { redis_round(&resp, tls, n).await.map_err(|e| e.to_string()) }
         });
         let mut work = JoinSet::new();
         work.spawn(first);
@@ -131,14 +135,24 @@ async fn round(table: &Table, key: &str, n: u64) -> Result<(), String> {
     }
 }
 
-async fn redis_round(url: &str, n: u64) -> redis::RedisResult<()> {
-    let client = redis::Client::open(url)?;
-    // Its own patience is half a second, which says more about this machine than about the cluster.
-    let config = redis::AsyncConnectionConfig::new()
-        .set_connection_timeout(Some(SERVED_WITHIN))
-        .set_response_timeout(Some(SERVED_WITHIN));
-    let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
-    redis::cmd("SET").arg("redis witness").arg(n).exec_async(&mut connection).await?;
-    let found: u64 = redis::cmd("GET").arg("redis witness").query_async(&mut connection).await?;
-    if found == n { Ok(()) } else { Err((redis::ErrorKind::Client, "another value than was written").into()) }
+async fn redis_round(
+    resp: &str,
+    tls: Option<TlsOptions>,
+    n: u64,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let said = format!("AUTH {}\r\nSET redis-witness {n}\r\nGET redis-witness\r\nQUIT\r\n", TOKENS.client);
+    let heard = match tls.map(Tls::open).transpose()? {
+        Some(tls) => exchange(tls::connect(resp, &tls).await?, &said).await?,
+        None => exchange(TcpStream::connect(resp).await?, &said).await?,
+    };
+    let wanted = format!("+OK\r\n+OK\r\n${}\r\n{n}\r\n+OK\r\n", n.to_string().len());
+    if heard == wanted { Ok(()) } else { Err(format!("{heard:?} for {n}").into()) }
+}
+
+async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, said: &str) -> std::io::Result<String> {
+    stream.write_all(said.as_bytes()).await?;
+    stream.flush().await?;
+    let mut heard = String::new();
+    stream.read_to_string(&mut heard).await?;
+    Ok(heard)
 }

@@ -9,29 +9,42 @@ use undb_sdk::{Client, Options};
 use undb_types::VALUE_BYTES_MAX;
 
 const WRITERS: usize = 64;
-const WRITING: Duration = Duration::from_secs(30);
+/// A collapse begins after the first few writes, when their retries queue up: so each period is judged by itself.
+const PERIOD: Duration = Duration::from_secs(10);
+const PERIODS: usize = 3;
+/// In a period: what the SDK has under way to one store at a time, or 6.4 MiB a second.
+const WRITTEN_MIN: usize = 4;
 
-/// All of them write until the time is over. Most writes may be refused; that none gets through is a finding.
+/// All of them write until the time is over. Most writes may be refused, but some get through all the time, and so does
+/// the next one afterwards.
 pub async fn come(options: &Options) -> Result<String, Failure> {
     let client = Client::connect(options.clone()).await.map_err(HarnessError::client("connecting"))?;
     let table = client.table(TABLE).await.map_err(HarnessError::client("opening the table"))?;
     let value = Bytes::from(vec![0; VALUE_BYTES_MAX]);
-    let until = Instant::now() + WRITING;
+    let began = Instant::now();
+    let period = || (began.elapsed().as_secs() / PERIOD.as_secs()) as usize;
     let writers = (0..WRITERS).map(|n| {
-        let (table, value) = (table.clone(), value.clone());
+        let (table, value) = (&table, &value);
         async move {
-            let (mut written, mut refused) = (0, 0);
-            while Instant::now() < until {
-                match table.put(format!("largest {n}"), value.clone()).await {
-                    Ok(_) => written += 1,
-                    Err(_) => refused += 1,
-                }
+            let mut acknowledged_in = Vec::new();
+            while period() < PERIODS {
+                let written = table.put(format!("largest {n}"), value.clone()).await;
+                acknowledged_in.push(written.is_ok().then(period));
             }
-            (written, refused)
+            acknowledged_in
         }
     });
-    let counts: Vec<(usize, usize)> = futures::future::join_all(writers).await;
-    let (written, refused) = counts.iter().fold((0, 0), |sum, count| (sum.0 + count.0, sum.1 + count.1));
-    let found = format!("{WRITERS} writers of 16 MiB: {written} writes acknowledged, {refused} not");
-    if written == 0 { Err(Failure::Found(found)) } else { Ok(found) }
+    let all = futures::future::join_all(writers).await.concat();
+    let count = |wanted| all.iter().filter(|period| **period == wanted).count();
+    let (written, refused): ([usize; PERIODS], _) = (std::array::from_fn(|n| count(Some(n))), count(None));
+    let found = format!(
+        "{WRITERS} writers of 16 MiB: {written:?} writes acknowledged in {PERIOD:?} each, {refused} not"
+    );
+    if written.iter().any(|written| *written < WRITTEN_MIN) {
+        return Err(Failure::Found(format!("{found}; it must be {WRITTEN_MIN} each time")));
+    }
+    match table.put("largest 0", value).await {
+        Ok(_) => Ok(found),
+        Err(error) => Err(Failure::Found(format!("{found}; nor was one write afterwards: {error}"))),
+    }
 }
