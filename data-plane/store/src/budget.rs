@@ -118,6 +118,11 @@ impl Permit {
         fits
     }
 
+    /// What it has taken.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     /// Counts what is really held, be it more than the limit: it is there.
     pub fn settle(&mut self, bytes: u64) {
         for level in self.budget.levels() {

@@ -23,6 +23,9 @@ use undb_proto::{v1, wire_error};
 use undb_types::KeyRange;
 use v1::kv_response::Result as Answer;
 
+/// Every full page ends a little behind what was paid for; that alone must not get it refused.
+const UNPAID_BYTES_MAX: u64 = 1 << 20;
+
 /// The gets of one message, by shard: one barrier and one turn of a thread serve all of a shard.
 #[derive(Default)]
 pub struct Reads {
@@ -165,13 +168,26 @@ pub async fn serve_scan(
     open: Arc<Open>,
     scan: v1::ScanRequest,
     deadline: Instant,
-    reply: Reply,
+    mut reply: Reply,
 ) {
-    let answer = scan_page(&store, &replica, &open, scan, deadline).await;
+    let page = scan_page(&store, &replica, &open, scan, deadline).await;
+    let answer = page.and_then(|page| pay(page_to_wire(page), &mut reply.bytes));
     reply.send(match answer {
-        Ok(page) => Ok(Answer::Scan(page_to_wire(page))),
+        Ok(page) => Ok(Answer::Scan(page)),
         Err(failure) => Err(store.read_failed(&replica, failure)),
     });
+}
+
+/// The last record of a page may be many times what the scan was counted as. Unpaid, a hundred scans that meet one of the
+/// largest values would leave no memory for anybody's requests.
+fn pay(page: v1::ScanResponse, paid: &mut Permit) -> Result<v1::ScanResponse, Failure> {
+    let bytes: usize = page.records.iter().map(|record| record.key.len() + record.value.len()).sum();
+    let unpaid = (bytes as u64).saturating_sub(paid.bytes());
+    if unpaid > UNPAID_BYTES_MAX && !paid.add(unpaid) {
+        // Later than a get: this page was read in vain.
+        return Err(Failure::Wire(busy("the store's memory for requests is in use", 500)));
+    }
+    Ok(page)
 }
 
 async fn scan_page(
@@ -277,5 +293,25 @@ impl Store {
             _ => self.quarantine(replica, &why),
         }
         wire_error(ErrorCode::Unavailable, why)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_that_ends_with_a_large_value_is_held_to_the_memory_for_requests() {
+        let page = |len: usize| {
+            let record = v1::Record { value: vec![0; len].into(), ..Default::default() };
+            v1::ScanResponse { records: vec![record], next: Bytes::new() }
+        };
+        let budget = Budget::new(17 << 20);
+        let [mut first, mut second] = [(); 2].map(|()| budget.take(1 << 20).expect("room"));
+        assert!(pay(page(16 << 20), &mut first).is_ok());
+        assert!(pay(page(16 << 20), &mut second).is_err());
+        assert!(pay(page((1 << 20) + 100), &mut second).is_ok(), "an ordinary full page");
+        drop(first);
+        assert!(pay(page(16 << 20), &mut second).is_ok());
     }
 }
