@@ -85,7 +85,7 @@ impl Resp {
         let mut sent = 0;
         loop {
             let left = until.saturating_duration_since(Instant::now());
-            match tokio::time::timeout(left, self.attempt(command)).await {
+            match tokio::time::timeout(left, self.attempt(command, sent)).await {
                 Err(_) => {
                     // Once sent and never answered, a write may have happened.
                     let text = format!("no reply within {:?}", self.deadline);
@@ -107,14 +107,17 @@ impl Resp {
         }
     }
 
-    /// The flag of an error: the command was sent.
+    /// The flag of an error: the command was sent. `sent`: how often it was before.
     async fn attempt<T: redis::FromRedisValue>(
         &self,
         command: &redis::Cmd,
+        sent: usize,
     ) -> Result<T, (redis::RedisError, bool)> {
         // It is never closed.
         let _slot = self.slots.acquire().await;
-        let pooled = self.idle.lock().pop();
+        // The one repetition takes a new connection. A proxy that ends gives its last answers and closes, so the pool may get
+        // dead connections back after it was cleared.
+        let pooled = if sent == 0 { self.idle.lock().pop() } else { None };
         let mut connection = match pooled {
             Some(connection) => connection,
             None => self.connect().await.map_err(|e| (e, false))?,
