@@ -157,6 +157,13 @@ pub fn store(place: &Place<'_>, settings: &StoreSettings<'_>) -> String {
         "log": { "cache_bytes": memory.log },
     });
     set(&mut fields, "capacity_bytes", settings.capacity_bytes);
+    // Only where they are set: the image may be older than these settings.
+    set(&mut fields["engine"], "cache", settings.engine.cache.map(|mode| mode.as_str()));
+    set(
+        &mut fields["engine"],
+        "disk_bytes_per_s",
+        settings.engine.disk_bytes_per_second.map(|rate| rate.bytes()),
+    );
     finish(place, Role::Store, fields)
 }
 

@@ -91,6 +91,10 @@ fn store_cluster(diff: &mut Diff, old: &StoreClusterSpec, new: &StoreClusterSpec
     let threshold = |spec: &StoreClusterSpec| spec.engine.separation.threshold;
     diff.allow("spec.engine.separation.threshold", threshold(old), threshold(new));
     diff.allow("spec.engine.memory", or_unset(old.engine.memory), or_unset(new.engine.memory));
+    let cache = |spec: &StoreClusterSpec| or_unset(spec.engine.cache.map(|mode| mode.as_str()));
+    diff.allow("spec.engine.cache", cache(old), cache(new));
+    let rate = |spec: &StoreClusterSpec| or_unset(spec.engine.disk_bytes_per_second);
+    diff.allow("spec.engine.diskBytesPerSecond", rate(old), rate(new));
     let size = |spec: &StoreClusterSpec| spec.storage.as_ref().and_then(|s| s.size);
     match (size(old), size(new)) {
         (Some(from), Some(to)) if to < from => {

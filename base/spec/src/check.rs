@@ -11,6 +11,7 @@ const REPLICAS_MAX: u32 = 1000;
 const SHARDS_MAX: u32 = 1024;
 const SPLIT_KEY_BYTES_MAX: usize = 64 * 1024;
 const THRESHOLD_BYTES_MAX: u64 = 1 << 20;
+const DISK_BYTES_PER_S_MIN: u64 = 8 << 20;
 const MEMORY_BYTES_MIN: u64 = 16 << 20;
 const STORAGE_BYTES_MIN: u64 = 256 << 20;
 // A hundred years: milliseconds of it and of any wall clock add up without overflow.
@@ -78,6 +79,11 @@ fn store_cluster(rules: &mut Rules, spec: &StoreClusterSpec) {
     if let Some(memory) = spec.engine.memory {
         rules.require(memory.0 >= MEMORY_BYTES_MIN, "spec.engine.memory", || {
             format!("{memory} is too little for a store to run; write 16Mi or more")
+        });
+    }
+    if let Some(rate) = spec.engine.disk_bytes_per_second {
+        rules.require(rate.0 >= DISK_BYTES_PER_S_MIN, "spec.engine.diskBytesPerSecond", || {
+            format!("at {rate} a large value would not be written in time; write 8Mi or more")
         });
     }
     if let Some(size) = spec.storage.as_ref().and_then(|s| s.size) {
@@ -226,10 +232,12 @@ fn kubernetes_metadata(m: &Metadata) -> [(&'static str, bool); 9] {
     ]
 }
 
-fn kubernetes_store_cluster(s: &StoreClusterSpec) -> [(&'static str, bool); 13] {
+fn kubernetes_store_cluster(s: &StoreClusterSpec) -> [(&'static str, bool); 15] {
     [
         // Elsewhere a store's own configuration says how much it may use.
         ("spec.engine.memory", s.engine.memory.is_some()),
+        ("spec.engine.cache", s.engine.cache.is_some()),
+        ("spec.engine.diskBytesPerSecond", s.engine.disk_bytes_per_second.is_some()),
         ("spec.storage.size", s.storage.as_ref().is_some_and(|s| s.size.is_some())),
         ("spec.storage.class", s.storage.as_ref().is_some_and(|s| s.class.is_some())),
         ("spec.controlPlaneRef", s.control_plane_ref.is_some()),

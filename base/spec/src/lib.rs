@@ -39,7 +39,7 @@ pub use manifest::{API_VERSION, Manifest, Metadata, Object, Parsed};
 pub use parse::{parse_json, parse_stored, parse_yaml};
 pub use quantity::{ByteSize, QuantityError};
 pub use store_cluster::{
-    EngineSpec, EngineType, SeparationSpec, StorageSpec, StoreCluster, StoreClusterSpec,
+    CacheMode, EngineSpec, EngineType, SeparationSpec, StorageSpec, StoreCluster, StoreClusterSpec,
 };
 pub use table::{
     DeletionPolicy, PartitioningSpec, PartitioningType, QuotaSpec, ReplicationSpec, Table, TableSpec,

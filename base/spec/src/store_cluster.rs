@@ -100,6 +100,37 @@ pub struct EngineSpec {
     /// or 256Mi without a limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<ByteSize>,
+    /// Kubernetes only: where values are cached. `page`: in the kernel's page cache only; `direct`: in the engine's
+    /// memory only; unset or `block`: in both.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cache: Option<CacheMode>,
+    /// Kubernetes only: what a store may read from its disk and write to it together, for disks that it shares with
+    /// others; at least 8Mi; unset: no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_bytes_per_second: Option<ByteSize>,
+}
+
+/// Where values are cached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum CacheMode {
+    /// In the kernel's page cache only.
+    Page,
+    /// In the engine's memory, and behind it in the page cache.
+    Block,
+    /// In the engine's memory only.
+    Direct,
+}
+
+impl CacheMode {
+    /// As it is written.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Page => "page",
+            Self::Block => "block",
+            Self::Direct => "direct",
+        }
+    }
 }
 
 /// The engines.

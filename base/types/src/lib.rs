@@ -6,6 +6,7 @@ mod id;
 mod key;
 mod limit;
 mod log_id;
+mod rate_limit;
 
 pub use id::{ReplicaId, ShardId, StoreId, TableId};
 pub use key::{
@@ -14,3 +15,4 @@ pub use key::{
 };
 pub use limit::{BATCH_BYTES_MAX, BATCH_LEN_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 pub use log_id::{Epoch, GroupId, LogId};
+pub use rate_limit::RateLimit;

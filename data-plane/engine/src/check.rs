@@ -75,7 +75,8 @@ impl Engine {
         depth: Depth,
         report: &mut CheckReport,
     ) -> Result<()> {
-        let log_ids: BTreeSet<u64> = self.shared.log.all().into_iter().map(|(id, _)| id).collect();
+        let log_ids: BTreeSet<u64> =
+            self.shared.log.segments().into_iter().map(|segment| segment.id).collect();
         let mut problems = Vec::new();
         let mut dangling = BTreeMap::<SegmentRef, u64>::new();
         let mut pointers = 0;

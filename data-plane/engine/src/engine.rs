@@ -29,7 +29,7 @@ use crate::manifest::{MANIFEST_FORMAT, Manifest, TreeRecord};
 pub use crate::options::EngineOptions;
 use crate::store_log::StoreLog;
 use crate::tree::health::{Damage, Health};
-use crate::tree::index::{Content, Live, convert, prepare};
+use crate::tree::index::{Content, convert, prepare};
 use crate::tree::separated::IndexTree;
 use crate::tree::shared::{
     DATA_DIR, INDEX_DIR, MANIFEST_FILE, Shared, TRASH_DIR, TREES_DIR, damage, side_by_side, trash, tree_name,
@@ -40,6 +40,7 @@ use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use undb_index::{DamagedTable, LIST_FILE};
 use undb_log::Log;
 use undb_types::GroupId;
@@ -56,6 +57,8 @@ pub struct Engine {
     admin: Mutex<()>,
     /// Serialises garbage collection; taken before any tree's locks.
     pub(crate) gc: Mutex<GcState>,
+    /// What may still be written to the disk, as its owner said last.
+    pub(crate) free_bytes: AtomicU64,
 }
 
 /// A tree of either make.
@@ -151,6 +154,7 @@ impl Engine {
             damaged: Mutex::new(damaged),
             admin: Mutex::default(),
             gc: Mutex::default(),
+            free_bytes: AtomicU64::new(u64::MAX),
         }))
     }
 
@@ -245,16 +249,6 @@ impl Engine {
         self.trees.read().iter().map(|(group, handle)| (*group, handle.clone())).collect()
     }
 
-    /// Live bytes of all trees by segment.
-    pub(crate) fn live(&self) -> Live {
-        let mut live = Live::default();
-        self.handles()
-            .iter()
-            .filter_map(|(_, handle)| handle.index())
-            .for_each(|tree| tree.add_live(&mut live));
-        live
-    }
-
     /// The trees that background work is for. One that cannot be flushed must not hide the others.
     fn usable(&self) -> impl Iterator<Item = (GroupId, Handle)> {
         self.handles().into_iter().filter(|(_, handle)| handle.health().damage().is_none())
@@ -286,7 +280,7 @@ impl Engine {
             }
         });
         let Some(first) = behind.min() else { return 0 };
-        self.shared.log.all().into_iter().filter(|(id, _)| *id > first).map(|(_, bytes)| bytes).sum()
+        self.shared.log.segments().into_iter().filter(|s| s.id > first).map(|s| s.bytes).sum()
     }
 
     /// A damaged table costs the trees whose keys cannot be read there.

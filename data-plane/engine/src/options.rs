@@ -15,7 +15,7 @@ pub struct EngineOptions {
     pub index_files_open_max: usize,
     /// A data file is closed at this size. Default 64 MiB.
     pub data_file_bytes: u64,
-    /// Bytes of value files allowed per live byte, before live values are moved out of them. Default 1.5.
+    /// The cap: bytes on the disk per byte of live values (`gc/budget.rs`). Default 1.6.
     pub space_amplification_max: f64,
     /// Live bytes that one garbage collection job moves at most. Default 128 MiB.
     pub relocate_bytes_max: u64,
@@ -32,7 +32,7 @@ impl Default for EngineOptions {
             sled_cache_bytes: 32 << 20,
             index_files_open_max: 256,
             data_file_bytes: 64 << 20,
-            space_amplification_max: 1.5,
+            space_amplification_max: 1.6,
             relocate_bytes_max: 128 << 20,
             log_tail_bytes_max: 512 << 20,
         }

@@ -3,21 +3,12 @@
 use crate::error::{EngineError, Result};
 use bytes::Bytes;
 use std::collections::BTreeSet;
-use undb_log::{Log, LogError};
+use std::ops::Range;
+use undb_log::{Log, LogError, SegmentInfo};
 use undb_types::{GroupId, LogId};
 
-/// A sealed segment of the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LogSegment {
-    /// Its id.
-    pub id: u64,
-    /// Bytes of its file.
-    pub bytes: u64,
-    /// Every group in it is past it.
-    pub purgeable: bool,
-    /// How long ago it was opened.
-    pub age_ms: u64,
-}
+/// Entries that begin within one such part of a segment are read together.
+const READ_BYTES: u64 = 1 << 20;
 
 /// The log, as the engine sees it.
 #[derive(Clone)]
@@ -64,20 +55,48 @@ impl StoreLog {
         }
     }
 
-    /// The sealed segments.
-    pub fn sealed(&self) -> Vec<LogSegment> {
-        let segment = |s: undb_log::SegmentInfo| LogSegment {
-            id: s.id,
-            bytes: s.bytes,
-            purgeable: s.purgeable,
-            age_ms: u64::try_from(s.age.as_millis()).unwrap_or(u64::MAX),
-        };
-        self.0.segments().into_iter().filter(|s| s.sealed).map(segment).collect()
+    /// These bytes are read soon.
+    pub fn prefetch(&self, segment: u64, part: Range<u64>) {
+        self.0.prefetch(segment, part);
     }
 
-    /// All segments: id, bytes.
-    pub fn all(&self) -> Vec<(u64, u64)> {
-        self.0.segments().into_iter().map(|s| (s.id, s.bytes)).collect()
+    /// Gives every entry of a sealed segment to `visit`: whose it is, where its payload begins, and that. Not verified.
+    pub fn payloads(&self, segment: u64, mut visit: impl FnMut(GroupId, u64, &Bytes)) -> Result<()> {
+        let entries = self.0.entries_in(segment).map_err(read_error)?;
+        for near in entries.chunk_by(|a, b| a.at.offset / READ_BYTES == b.at.offset / READ_BYTES) {
+            let (start, last) = (near[0].at.offset, &near[near.len() - 1]);
+            let bytes = self.read(segment, start, (last.at.offset - start) as u32 + last.len)?;
+            for entry in near {
+                let from = (entry.at.offset - start) as usize;
+                visit(entry.group, entry.at.offset, &bytes.slice(from..from + entry.len as usize));
+            }
+        }
+        Ok(())
+    }
+
+    /// All segments, ascending.
+    pub fn segments(&self) -> Vec<SegmentInfo> {
+        self.0.segments()
+    }
+
+    /// Bytes of all entries since it was opened.
+    pub fn payload_bytes(&self) -> u64 {
+        self.0.counters().payload_bytes
+    }
+
+    /// The size at which a segment ends.
+    pub fn segment_bytes(&self) -> u64 {
+        self.0.segment_bytes()
+    }
+
+    /// The files of so many deleted segments are kept to be written again.
+    pub fn keep_spares(&self, count: usize) {
+        self.0.keep_spares(count);
+    }
+
+    /// Bytes of those.
+    pub fn spare_bytes(&self) -> u64 {
+        self.0.spare_bytes()
     }
 
     /// The groups that have records in a sealed segment, whether they still count or not.

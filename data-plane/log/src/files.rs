@@ -14,6 +14,8 @@ use crate::LogError;
 const SUFFIX: &str = ".seg";
 /// Digits of the id in a file name; names sort as ids do.
 const DIGITS: usize = 16;
+/// So much is allocated for a read without a look at the length of the file, which would be a second system call.
+const UNCHECKED_LEN_MAX: usize = 1 << 20;
 
 /// The file of a segment.
 pub(crate) fn segment_path(dir: &Path, segment: u64) -> PathBuf {
@@ -36,6 +38,12 @@ pub(crate) struct Files {
     pub fs: Arc<dyn Fs>,
     pub dir: PathBuf,
     open: RwLock<HashMap<u64, Slot>>,
+    /// The segment that is written, if its file may be read through the writer's handle only.
+    overwritten: RwLock<Option<(u64, Arc<dyn File>)>>,
+    /// Read while a file is opened, written while one is renamed: no handle of a spare file gets into `open`.
+    names: RwLock<()>,
+    /// How many files have become spare ones.
+    recycled: AtomicU64,
     clock: AtomicU64,
     open_max: usize,
     /// The segment that is written, and how much of it is in the file: what lies behind is in memory.
@@ -49,6 +57,9 @@ impl Files {
             fs,
             dir,
             open: RwLock::default(),
+            overwritten: RwLock::default(),
+            names: RwLock::default(),
+            recycled: AtomicU64::default(),
             clock: AtomicU64::default(),
             open_max: open_max.max(2),
             tail_segment: AtomicU64::default(),
@@ -62,7 +73,8 @@ impl Files {
 
     /// The writer begins with a segment. IMPORTANT: the length is cleared first, so that a reader never
     /// takes the old length for the new segment's.
-    pub fn begin_tail(&self, segment: u64, written: u64) {
+    pub fn begin_tail(&self, segment: u64, written: u64, overwritten: Option<Arc<dyn File>>) {
+        *self.overwritten.write() = overwritten.map(|file| (segment, file));
         self.tail_written.store(0, Ordering::Release);
         self.tail_segment.store(segment, Ordering::Release);
         self.tail_written.store(written, Ordering::Release);
@@ -79,11 +91,15 @@ impl Files {
     }
 
     pub fn get(&self, segment: u64) -> Result<Arc<dyn File>, LogError> {
+        if let Some((_, file)) = self.overwritten.read().as_ref().filter(|(id, _)| *id == segment) {
+            return Ok(file.clone());
+        }
         let now = self.clock.fetch_add(1, Ordering::Relaxed);
         if let Some(slot) = self.open.read().get(&segment) {
             slot.used.store(now, Ordering::Relaxed);
             return Ok(slot.file.clone());
         }
+        let _named = self.names.read();
         let path = self.path(segment);
         let file = self.fs.open(&path, OpenHow::Read).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => LogError::SegmentGone { segment },
@@ -109,8 +125,29 @@ impl Files {
         self.open.write().remove(&segment);
     }
 
+    /// Makes a spare file of a segment.
+    pub fn recycle(&self, segment: u64, spare: &Path) -> io::Result<()> {
+        let _nobody_opens = self.names.write();
+        self.fs.rename(&self.path(segment), spare)?;
+        self.forget(segment);
+        self.recycled.fetch_add(1, Ordering::SeqCst);
+        Ok(())
+    }
+
     /// Bytes of a segment file.
     pub fn read(&self, segment: u64, offset: u64, len: usize) -> Result<Vec<u8>, LogError> {
+        loop {
+            // IMPORTANT: a reader without a pin may be so slow that its file has become another segment meanwhile, with a
+            // good record of the same key at the same place. The second try finds its own segment gone.
+            let before = self.recycled.load(Ordering::SeqCst);
+            let bytes = self.read_once(segment, offset, len)?;
+            if self.recycled.load(Ordering::SeqCst) == before {
+                return Ok(bytes);
+            }
+        }
+    }
+
+    fn read_once(&self, segment: u64, offset: u64, len: usize) -> Result<Vec<u8>, LogError> {
         let file = self.get(segment)?;
         let failed = |error: io::Error| match error.kind() {
             io::ErrorKind::UnexpectedEof => {
@@ -119,7 +156,7 @@ impl Files {
             _ => LogError::io("read", self.path(segment))(error),
         };
         // Bounds the allocation by the file, for an offset and length from a damaged pointer.
-        let have = file.len().map_err(failed)?;
+        let have = if len > UNCHECKED_LEN_MAX { file.len().map_err(failed)? } else { i64::MAX as u64 };
         if offset.checked_add(len as u64).is_none_or(|end| end > have) {
             return Err(failed(io::ErrorKind::UnexpectedEof.into()));
         }

@@ -31,8 +31,10 @@
 //! ## Files, and how they die
 //! - `LOCK`: held while a process runs, names it. Never deleted.
 //! - `0000000000000042.seg`: segment 42; preallocated while it is written, cut to size when it is sealed. It
-//!   goes with [`Log::delete_segment`]: unlinked, then the directory is synced. At open a newest segment goes
+//!   goes with [`Log::delete_segment`]: unlinked or renamed, then the directory is synced. At open a newest segment goes
 //!   whose beginning never reached the disk, and those that never held an entry.
+//! - `42.spare`: the file of a deleted segment, kept to become a new one (`spares.rs`). Deleted when fewer are wanted, on a
+//!   full disk, and at open.
 //! - `reserve`: space held back (`reserve.rs`). Removed when a write finds no room; made again when there is
 //!   room for it and two frames more.
 //! - `UNCONFIRMED`, `FORGOTTEN`: groups whose log may have lost something (`unconfirmed.rs`).
@@ -67,6 +69,7 @@ mod salvage;
 mod scan;
 mod segment_io;
 mod shared;
+mod spares;
 mod state;
 mod unconfirmed;
 mod writer;

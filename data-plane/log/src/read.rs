@@ -1,17 +1,19 @@
 //! Reading entries and bytes, and the life of segments.
 
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::time::Duration;
 
 use bytes::Bytes;
 use undb_types::GroupId;
+use undb_vfs::Advice;
 
 use crate::LogError;
 use crate::entry::{Entry, SegmentInfo};
 use crate::files::Files;
 use crate::group::Location;
+use crate::inspect::{EntryReport, FrameReport};
 use crate::log::Log;
-use crate::scan::SegmentFile;
+use crate::scan::{Bodies, ScannedFrame, SegmentFile};
 use crate::state::State;
 
 /// An entry that was asked for: its payload, or where it lies.
@@ -108,6 +110,29 @@ impl Log {
         shared.files.read(segment, offset, len).map(Bytes::from)
     }
 
+    /// These bytes of a segment are read soon: the disk may begin.
+    pub fn prefetch(&self, segment: u64, part: Range<u64>) {
+        let files = &self.shared().files;
+        if files.is_written(segment, part.end)
+            && let Ok(file) = files.get(segment)
+        {
+            file.advise(part, Advice::WillNeed);
+        }
+    }
+
+    /// The entries of a sealed segment up to its first bad frame, whether they still count or not.
+    pub fn entries_in(&self, segment: u64) -> Result<Vec<EntryReport>, LogError> {
+        let Files { fs, dir, .. } = &self.shared().files;
+        let file = SegmentFile::open(&**fs, dir, segment)?;
+        let head = file.header.map_err(|what| file.corrupt(0, what))?;
+        let mut entries = Vec::new();
+        file.frames(&head, file.len, Bodies::Skip, |ScannedFrame { header, records }| {
+            entries.extend(FrameReport { header, records }.entries());
+            ControlFlow::Continue(())
+        })?;
+        Ok(entries)
+    }
+
     /// The segments that are there, ascending.
     pub fn segments(&self) -> Vec<SegmentInfo> {
         let state = self.shared().state.lock();
@@ -149,7 +174,7 @@ impl Log {
     /// it (or what says that none does is not durable yet), or it is pinned. True: it is gone, durably.
     pub fn delete_segment(&self, id: u64) -> Result<bool, LogError> {
         let shared = self.shared();
-        {
+        let bytes = {
             let mut state = shared.state.lock();
             if let Some(why) = &state.poisoned {
                 return Err(LogError::Poisoned(why.clone()));
@@ -160,12 +185,20 @@ impl Log {
                 return Ok(false);
             }
             segment.deleting = true;
-        }
+            segment.bytes
+        };
+        // A short file would have to grow with every sync, which is slower than a new one.
+        let is_full_size = bytes.abs_diff(self.segment_bytes()) <= self.segment_bytes() / 8;
+        let spare = shared.spares.name_for(id).filter(|_| is_full_size);
         // Without the lock: a large file takes long to go. Whoever would pin it sees `deleting`.
         let files = &shared.files;
         files.forget(id);
         let path = files.path(id);
-        if let Err(error) = files.fs.remove_file(&path) {
+        // A new name may need room on the disk; an unlink never does.
+        let spare = spare.filter(|spare| files.recycle(id, spare).is_ok());
+        if spare.is_none()
+            && let Err(error) = files.fs.remove_file(&path)
+        {
             if let Some(segment) = shared.state.lock().segments.get_mut(&id) {
                 segment.deleting = false;
             }
@@ -174,7 +207,25 @@ impl Log {
         shared.state.lock().segments.remove(&id);
         shared.work.notify_one();
         files.fs.sync_dir(&files.dir).map_err(LogError::io("sync", &files.dir))?;
+        if let Some(spare) = spare {
+            shared.spares.add(spare);
+        }
         Ok(true)
+    }
+
+    /// From now on the files of so many deleted segments are kept, to become new segments. At open: none.
+    pub fn keep_spares(&self, count: usize) {
+        self.shared().spares.keep(count);
+    }
+
+    /// Bytes of the spare files, about.
+    pub fn spare_bytes(&self) -> u64 {
+        self.shared().spares.count() as u64 * self.segment_bytes()
+    }
+
+    /// The size at which a segment ends.
+    pub fn segment_bytes(&self) -> u64 {
+        self.shared().options.segment_bytes
     }
 
     /// Payload bytes of the group's entries that are not purged.

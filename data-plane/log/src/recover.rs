@@ -323,7 +323,7 @@ fn read_last(fs: &dyn Fs, dir: &Path, last: &Known, durable: Option<u64>) -> Res
         found.bad.retain(|bad| *bad != at);
         found.bad.push(at);
     }
-    Ok(Tail { found, cut: !file.is_zero_from(at)?, is_spoilt })
+    Ok(Tail { found, cut: !file.ends_at(at, header.log_id)?, is_spoilt })
 }
 
 #[derive(Default)]

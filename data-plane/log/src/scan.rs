@@ -11,7 +11,7 @@ use crate::LogError;
 use crate::files::segment_path;
 use crate::format::{
     FOOTER_TRAILER_LEN, FRAME_HEADER_LEN, FRAME_MAGIC, Footer, FrameHeader, HeaderError, Record,
-    SEGMENT_HEADER_LEN, SegmentHeader, durable_seq_of_plausible, salt,
+    SEGMENT_HEADER_LEN, SegmentHeader, durable_seq_of_plausible, end_marker, salt,
 };
 
 const READ_AHEAD: usize = 64 * 1024;
@@ -269,8 +269,18 @@ impl SegmentFile {
         Ok(())
     }
 
-    /// True when every byte from `from` on is zero.
-    pub fn is_zero_from(&self, from: u64) -> Result<bool, LogError> {
+    /// True when no frame was begun at `from`: the last end marker stands there, or nothing but zeros.
+    pub fn ends_at(&self, from: u64, log_id: u64) -> Result<bool, LogError> {
+        let marker = end_marker(log_id, self.id, from);
+        if from + marker.len() as u64 <= self.len && self.read(from, marker.len())? == marker {
+            // A frame that has lost its first sector leaves the marker before it standing, and its own further on.
+            let mut is_last = true;
+            self.search(from + 1, self.len, |bytes, offset| {
+                is_last = !bytes.starts_with(&end_marker(log_id, self.id, offset));
+                if is_last { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            })?;
+            return Ok(is_last);
+        }
         let mut at = from;
         while at < self.len {
             let take = (self.len - at).min(SEARCH_CHUNK as u64) as usize;

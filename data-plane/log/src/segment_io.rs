@@ -3,6 +3,7 @@
 //! ```text
 //! old segment: footer, sync
 //! new segment: header and checkpoint, sync; the mark (an empty frame), sync; sync of the directory
+//! or, recycled: header, checkpoint and mark, sync; rename; sync of the directory
 //! ```
 //! The mark's durable_seq names the checkpoint, so it proves that the beginning had reached the disk. Only
 //! when the new segment has come this far may the old one be deleted. A footer is written only after all
@@ -10,14 +11,15 @@
 
 use std::io;
 use std::ops::Range;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use undb_vfs::{File, OpenHow};
+use undb_vfs::{Advice, File, OpenHow};
 
 use crate::counters::Counters;
 use crate::files::Files;
-use crate::format::Footer;
+use crate::format::{Footer, end_marker};
 use crate::state::Begin;
 
 /// Writes the footer, gives back the space behind it and syncs. All frames must be synced before, since the
@@ -33,6 +35,7 @@ pub(crate) fn seal(file: &dyn File, footer: &[u8], at: u64, counters: &Counters)
 
 /// What of a segment's beginning is ready to write.
 pub(crate) struct FirstBytes {
+    log_id: u64,
     pub segment: u64,
     /// Header and checkpoint.
     head: Vec<u8>,
@@ -55,7 +58,14 @@ impl FirstBytes {
         let mut head = begin.header.encode().to_vec();
         head.extend_from_slice(&checkpoint.bytes);
         let (end, mark_seq) = (mark.end(), mark.place.seq);
-        FirstBytes { segment: begin.header.segment, head, mark: mark.bytes, end, mark_seq }
+        FirstBytes {
+            log_id: begin.header.log_id,
+            segment: begin.header.segment,
+            head,
+            mark: mark.bytes,
+            end,
+            mark_seq,
+        }
     }
 
     /// Creates the file and makes it durable. May be tried again after the disk was full.
@@ -79,12 +89,28 @@ impl FirstBytes {
         let mark_at = self.head.len() as u64;
         file.write_all_at(&self.mark, mark_at)?;
         sync(&*file, counters)?;
+        self.publish(files, counters)?;
+        Ok(file)
+    }
+
+    /// The same in a spare file. One sync is enough: it is no segment before it has the name of one.
+    pub fn write_over(&self, spare: &Path, files: &Files, counters: &Counters) -> io::Result<Arc<dyn File>> {
+        let file = files.fs.open(spare, OpenHow::Overwrite)?;
+        file.advise(0..file.len()?, Advice::DontNeed);
+        file.write_parts_at(&[&self.head, &self.mark, &end_marker(self.log_id, self.segment, self.end)], 0)?;
+        sync(&*file, counters)?;
+        files.fs.rename(spare, &files.path(self.segment))?;
+        self.publish(files, counters)?;
+        Ok(file)
+    }
+
+    fn publish(&self, files: &Files, counters: &Counters) -> io::Result<()> {
         let began = Instant::now();
         files.fs.sync_dir(&files.dir)?;
         counters.synced(began.elapsed());
         counters.wrote(self.head.len() + self.mark.len());
         counters.segment();
-        Ok(file)
+        Ok(())
     }
 }
 

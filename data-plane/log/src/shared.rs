@@ -16,6 +16,7 @@ use crate::lock::{Condvar, Mutex};
 use crate::recover::{Recovered, recover};
 use crate::reserve::Reserve;
 use crate::segment_io::{FirstBytes, footer_bytes, seal, sync, write_again};
+use crate::spares::Spares;
 use crate::state::{Limits, Segment, State};
 use crate::unconfirmed::Unconfirmed;
 use crate::{LogError, LogOptions};
@@ -37,6 +38,7 @@ pub(crate) struct Shared {
     pub room: Condvar,
     pub files: Files,
     pub reserve: Reserve,
+    pub spares: Spares,
     pub counters: Counters,
     pub options: LogOptions,
     /// Leaf lock; now and then held while a small file is written.
@@ -62,6 +64,7 @@ impl Shared {
         let lock = take_lock(&*fs, dir)?;
         // IMPORTANT: nothing is changed before all of this has succeeded.
         let found = recover(&*fs, dir)?;
+        let spares = Spares::open(fs.clone(), dir).map_err(LogError::io("delete the spare files of", dir))?;
         let counters = Counters::new(&options.store);
         let files = Files::new(fs.clone(), dir.to_owned(), options.open_files_max);
         let margin = 2 * options.frame_bytes_max as u64;
@@ -78,6 +81,7 @@ impl Shared {
             room: Condvar::new(),
             files,
             reserve,
+            spares,
             counters,
             options,
             unconfirmed: Mutex::new(unconfirmed),
@@ -169,7 +173,7 @@ impl Opening {
             first.write(&this.files, preallocate, &this.counters)
         })?;
         state.durable_seq = first.mark_seq;
-        self.files.begin_tail(first.segment, first.end);
+        self.files.begin_tail(first.segment, first.end, None);
         self.remove(&empty)?;
         state.segments.retain(|id, _| !empty.contains(id));
         let held = self.reserve.hold().map_err(LogError::io("reserve space in", &self.files.dir))?;

@@ -4,7 +4,7 @@
 //! - A failed sync, or a failed write other than for want of room, poisons the log for ever: nothing that
 //!   waits or comes later is acknowledged.
 //! - Want of file descriptors is no failure of what was written: the writer waits until there are some.
-//! - Want of room releases the reserve and tries again. If there is still none the writer waits until there
+//! - Want of room gives up the spare files, then the reserve, and tries again. If there is still none the writer waits until there
 //!   is. Appends are refused meanwhile and change nothing; votes, purges, drops and deletes go on. Appends
 //!   are taken again as soon as there is room.
 
@@ -15,6 +15,7 @@ use std::time::Duration;
 use undb_vfs::{File, is_disk_full, is_out_of_descriptors};
 
 use crate::LogError;
+use crate::format::end_marker;
 use crate::frame::{Answer, Frame};
 use crate::lock::MutexGuard;
 use crate::segment_io::{FirstBytes, footer_bytes, seal, sync};
@@ -28,6 +29,8 @@ pub(crate) struct Writer {
     pub shared: Arc<Shared>,
     pub segment: u64,
     pub file: Arc<dyn File>,
+    /// The file has the bytes of an older segment behind its frames.
+    pub is_recycled: bool,
 }
 
 /// What is written and not synced, and who waits for it.
@@ -137,8 +140,11 @@ impl Writer {
     }
 
     fn write(&mut self, frame: &Frame) -> io::Result<()> {
-        let file = self.file.clone();
-        self.with_room(|| file.write_all_at(&frame.bytes, frame.place.offset))?;
+        let marker = end_marker(self.shared.log_id, self.segment, frame.end());
+        self.with_room(|| match self.is_recycled {
+            true => self.file.write_parts_at(&[&frame.bytes, &marker], frame.place.offset),
+            false => self.file.write_all_at(&frame.bytes, frame.place.offset),
+        })?;
         self.shared.files.tail_is_written(frame.end());
         self.shared.counters.wrote(frame.bytes.len());
         self.shared.counters.frame(frame.entries, frame.payload_bytes);
@@ -168,8 +174,14 @@ impl Writer {
         let first = FirstBytes::new(roll.begin);
         let shared = self.shared.clone();
         let preallocate = shared.preallocate_bytes();
-        let file = self.with_room(|| first.write(&shared.files, preallocate, &shared.counters))?;
-        shared.files.begin_tail(first.segment, first.end);
+        let (file, is_recycled) = self.with_room(|| match shared.spares.take() {
+            Some(spare) => {
+                let written = first.write_over(&spare, &shared.files, &shared.counters);
+                Ok((written.inspect_err(|_| shared.spares.delete(&spare))?, true))
+            }
+            None => Ok((first.write(&shared.files, preallocate, &shared.counters)?, false)),
+        })?;
+        shared.files.begin_tail(first.segment, first.end, is_recycled.then(|| file.clone()));
         shared.files.forget(self.segment);
         let mut state = shared.state.lock();
         // IMPORTANT: only now may the old segment be deleted: the new one's checkpoint stands for it.
@@ -180,7 +192,7 @@ impl Writer {
         state.synced(first.mark_seq, Vec::new());
         drop(state);
         tracing::debug!(segment = first.segment, "log segment begun");
-        (self.segment, self.file) = (first.segment, file);
+        (self.segment, self.file, self.is_recycled) = (first.segment, file, is_recycled);
         Ok(())
     }
 
@@ -211,6 +223,9 @@ impl Writer {
                 }
                 result => return result,
             };
+            if self.shared.spares.keep(0) {
+                continue;
+            }
             let mut state = self.shared.state.lock();
             if !state.full {
                 tracing::warn!("disk full, appends are refused until there is room");

@@ -48,6 +48,9 @@ fn script() -> Vec<Op> {
         Collect,
         Append { group: 1, count: 4, len: 0 },
         Flush,
+        Append { group: 2, count: 20, len: 900 },
+        Vote { group: 3 },
+        Flush,
     ]
 }
 
@@ -85,6 +88,8 @@ fn every_acknowledged_thing_survives_a_crash_at_every_file_operation() {
     let mut model = run(&fs, dir.path(), Pace::OneByOne);
     assert!(!fs.crashed(), "this run is the one that ends");
     assert!(model.deleted.len() >= 2, "the script deletes segments");
+    let recycles = |line: &String| line.contains("Write") && line.contains(".spare");
+    assert!(fs.history().iter().any(recycles), "the script writes into recycled files");
     let ops = fs.ops();
     assert!(ops > 80, "{ops} operations");
     drop(fs);

@@ -89,7 +89,7 @@ pub struct Config {
     pub label: String,
 }
 
-/// Memory of the engine.
+/// How the engine uses memory and the disk.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct EngineConfig {
@@ -98,6 +98,23 @@ pub struct EngineConfig {
     pub memory_bytes: u64,
     /// Time between two maintenance passes, in ms.
     pub maintain_ms: u64,
+    /// Where values are cached.
+    pub cache: CacheMode,
+    /// What the store may read from its disk and write to it together, in bytes a second; 0: no limit. For disks that it
+    /// shares with others.
+    pub disk_bytes_per_s: u64,
+}
+
+/// Where values are cached. The answers are the same.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CacheMode {
+    /// In the kernel's page cache only.
+    Page,
+    /// In the engine's cache, and behind it in the page cache.
+    Block,
+    /// In the engine's cache only: files are read past the page cache.
+    Direct,
 }
 
 /// The shared log.
@@ -167,7 +184,7 @@ pub struct LimitConfig {
 
 impl Default for EngineConfig {
     fn default() -> Self {
-        Self { memory_bytes: 256 * MIB, maintain_ms: 200 }
+        Self { memory_bytes: 256 * MIB, maintain_ms: 200, cache: CacheMode::Block, disk_bytes_per_s: 0 }
     }
 }
 
@@ -267,6 +284,11 @@ impl Config {
         }
         if self.store_cluster.is_empty() {
             return refuse("store_cluster: must not be empty");
+        }
+        if (1..8 * MIB).contains(&self.engine.disk_bytes_per_s) {
+            return refuse(
+                "engine.disk_bytes_per_s: a large value would not be written in time; write 8388608 or more, or 0",
+            );
         }
         let raft = &self.raft;
         if raft.heartbeat_ms == 0 || raft.election_min_ms < 2 * raft.heartbeat_ms {

@@ -33,6 +33,7 @@ mod batcher;
 mod budget;
 mod check;
 mod chunk;
+mod collect;
 mod config;
 pub mod directory;
 mod disk;
@@ -52,6 +53,6 @@ mod wire;
 mod writer;
 mod zone;
 
-pub use config::{Config, EngineConfig, LimitConfig, LogConfig, RaftConfig, ReadBarrier};
+pub use config::{CacheMode, Config, EngineConfig, LimitConfig, LogConfig, RaftConfig, ReadBarrier};
 pub use error::StoreError;
 pub use start::{Env, Running, StoreRole, identity_of, start, start_with};

@@ -1,9 +1,10 @@
-//! What a store does without being asked, in three loops that do not wait for each other:
+//! What a store does without being asked, in four loops that do not wait for each other:
 //!
 //! ```text
 //! watch   free space, a poisoned log or engine                             (a tenth of a second)
 //! tend    faults, who has started, log purge, expiry sweeps                (all replicas at once)
-//! upkeep  flushes by memtable and by retained log, compaction, GC          (blocking, may take long)
+//! upkeep  flushes by memtable and by retained log, compaction              (blocking, may take long)
+//! collect garbage, in `collect.rs`                                         (likewise)
 //! ```
 
 use crate::directory::ReplicaState;
@@ -13,13 +14,11 @@ use crate::replica::{Open, Replica};
 use crate::retention::{Pressure, Retained, Window, purge_target, to_flush};
 use crate::stats::measure;
 use crate::store::{Store, log_is_empty, may_pass};
-use bytes::Bytes;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 use undb_engine::EngineError;
@@ -29,11 +28,9 @@ use undb_types::{GroupId, LogId};
 
 /// Between looks at the log and the disk.
 const WATCH_EVERY: Duration = Duration::from_millis(100);
-/// Between steps of garbage collection that found nothing to do.
-const GC_EVERY: Duration = Duration::from_secs(1);
 /// Free space is measured at least this often.
 const MEASURE_EVERY: Duration = Duration::from_secs(1);
-/// The index is merged for so long in one pass, then flushes and garbage collection have their turn.
+/// The index is merged for so long in one pass, then flushes have their turn.
 const MERGE_MAX: Duration = Duration::from_secs(2);
 /// Sweeps of one shard in one pass.
 const SWEEPS_MAX: usize = 16;
@@ -110,6 +107,7 @@ impl Store {
             Err(error) => return tracing::warn!(%error, "free space is not known"),
         };
         let reserve = self.config.reserve_bytes(measured.capacity);
+        self.engine.set_free_bytes(measured.free.saturating_sub(reserve));
         metrics::gauge!("undb_store_disk_free_bytes", "store" => self.who.label.clone())
             .set(measured.free as f64);
         metrics::gauge!("undb_store_request_memory_bytes", "store" => self.who.label.clone())
@@ -258,7 +256,6 @@ impl Store {
 
     /// The slow loop.
     pub(crate) async fn upkeep(self: Arc<Self>) {
-        let mut gc_at: Option<Instant> = None;
         let mut every = tokio::time::interval(Duration::from_millis(self.config.engine.maintain_ms));
         every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -266,25 +263,30 @@ impl Store {
                 _ = every.tick() => {}
                 () = self.life.closing.cancelled() => return,
             }
-            let store = self.clone();
-            let gc = gc_at.is_none_or(|at| at.elapsed() >= GC_EVERY);
-            match tokio::task::spawn_blocking(move || store.upkeep_pass(gc)).await {
-                Ok(more) if gc => gc_at = (!more).then(Instant::now),
-                Ok(_) => {}
-                // IMPORTANT: work on one replica catches its own panics, so this one came from what all shards share.
-                // It may have held a lock of theirs half way through a change, and our locks do not poison: the only
-                // state that can be trusted is what a restart reads from the disk.
-                Err(error) if error.is_panic() => {
-                    tracing::error!(%error, "upkeep of the whole store panicked: the process ends");
-                    std::process::abort()
-                }
-                Err(error) => tracing::error!(%error, "upkeep pass failed"),
-            }
+            self.on_thread(Store::upkeep_pass).await;
         }
     }
 
-    /// One pass; true when garbage collection has more to do at once.
-    fn upkeep_pass(self: &Arc<Self>, gc: bool) -> bool {
+    /// Does blocking work on what all shards share.
+    pub(crate) async fn on_thread<T: Default + Send + 'static>(
+        self: &Arc<Self>,
+        work: fn(&Arc<Self>) -> T,
+    ) -> T {
+        let store = self.clone();
+        tokio::task::spawn_blocking(move || work(&store)).await.unwrap_or_else(|error| {
+            // IMPORTANT: work on one replica catches its own panics, so this one came from what all shards share.
+            // It may have held a lock of theirs half way through a change, and our locks do not poison: the only
+            // state that can be trusted is what a restart reads from the disk.
+            if error.is_panic() {
+                tracing::error!(%error, "upkeep of the whole store panicked: the process ends");
+                std::process::abort()
+            }
+            // The runtime ends.
+            T::default()
+        })
+    }
+
+    fn upkeep_pass(self: &Arc<Self>) {
         let open: Vec<(Arc<Replica>, Arc<Open>)> =
             self.all().into_iter().filter_map(|r| r.serving().ok().map(|open| (r, open))).collect();
         let retained: Vec<Retained> =
@@ -295,7 +297,7 @@ impl Store {
         });
         for (replica, open, applied) in due.collect::<Vec<_>>() {
             if self.life.closing.is_cancelled() {
-                return false;
+                return;
             }
             // Trees that share an index are flushed together: the first takes the others along.
             if open.machine.shard().durable() < applied
@@ -308,19 +310,6 @@ impl Store {
         for (id, why) in self.engine.damaged() {
             if let Some((replica, _)) = open.iter().find(|(replica, _)| replica.id == id) {
                 self.quarantine(replica, &why);
-            }
-        }
-        if !gc {
-            return false;
-        }
-        match self.engine.gc_step(self.clock.now_ms()) {
-            Ok(report) => {
-                self.take_gc_report(&report);
-                report.moved_bytes > 0 || !report.deleted.is_empty()
-            }
-            Err(error) => {
-                tracing::warn!(store = self.who.store_id, %error, "garbage collection step failed");
-                false
             }
         }
     }
@@ -340,46 +329,6 @@ impl Store {
                     return tracing::warn!(store = self.who.store_id, %error, "engine upkeep failed");
                 }
             }
-        }
-    }
-
-    fn take_gc_report(self: &Arc<Self>, report: &undb_engine::GcReport) {
-        self.meters.relocated_bytes.fetch_add(report.moved_bytes, Ordering::Relaxed);
-        let label = || self.who.label.clone();
-        metrics::counter!("undb_store_gc_moved_bytes_total", "store" => label())
-            .increment(report.moved_bytes);
-        metrics::counter!("undb_store_gc_deleted_bytes_total", "store" => label())
-            .increment(report.deleted_bytes);
-        metrics::gauge!("undb_store_space_amplification_ratio", "store" => label())
-            .set(report.space_amplification);
-        if report.unreadable_values > 0 {
-            let values = report.unreadable_values;
-            metrics::counter!("undb_store_gc_unreadable_values_total", "store" => label()).increment(values);
-            tracing::error!(
-                store = self.who.store_id,
-                values,
-                "values cannot be read: asking other replicas"
-            );
-            self.mend_later(&report.unreadable);
-        }
-        // All of it: what is still wanted is asked for again.
-        *self.shards.purge_wanted.lock() = report.purge_wanted.iter().copied().collect();
-    }
-
-    fn mend_later(self: &Arc<Self>, unreadable: &[(GroupId, Bytes)]) {
-        let mut by_group = BTreeMap::<GroupId, Vec<Bytes>>::new();
-        for (group, key) in unreadable {
-            by_group.entry(*group).or_default().push(key.clone());
-        }
-        for (group, keys) in by_group {
-            let Some(replica) = self.replica(group.shard.0).filter(|replica| replica.id == group) else {
-                continue;
-            };
-            let Ok(open) = replica.serving() else { continue };
-            let store = self.clone();
-            self.life.tasks.spawn("mend", async move {
-                store.mend(&replica, &open, keys).await;
-            });
         }
     }
 

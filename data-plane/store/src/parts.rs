@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::CancellationToken;
+use undb_engine::gc::Throttle;
 use undb_proto::v1::ErrorCode;
 use undb_proto::{v1, wire_error};
 use undb_runtime::{Shutdown, Tasks};
@@ -73,6 +74,8 @@ pub struct Intake {
     pub large: Large,
     /// Whether there is room for data.
     pub disk: Arc<DiskGate>,
+    /// How fast it may come while garbage collection is behind.
+    pub throttle: Arc<Throttle>,
 }
 
 /// The replicas that are here, and those that were.

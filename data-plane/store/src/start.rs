@@ -7,7 +7,7 @@
 use crate::addresses::Addresses;
 use crate::admin::AdminService;
 use crate::budget::Budget;
-use crate::config::Config;
+use crate::config::{CacheMode, Config, EngineConfig};
 use crate::control::{Control, registration};
 use crate::directory::{Descriptors, Directory, Identity, ReplicaState};
 use crate::error::StoreError;
@@ -33,7 +33,7 @@ use undb_raft::{Host, HostOptions, Timing};
 use undb_runtime::admin::Readiness;
 use undb_runtime::rpc::{self, Routes};
 use undb_runtime::{Checks, Clock, Credentials, Role, RuntimeError, Shutdown, TaskFailure, Tls};
-use undb_vfs::{Fs, OsFs};
+use undb_vfs::{Fs, OsFs, OsOptions, PageCache};
 
 /// Scans that read at once: each may hold a page of 8 MiB and one record more.
 const SCANS_MAX: usize = 16;
@@ -156,7 +156,14 @@ fn running(store: Arc<Store>) -> Running {
 
 async fn open_disk(config: &Config, env: &Env) -> Result<(Directory, Log, Arc<Engine>), StoreError> {
     let (config, fs) = (config.clone(), env.fs.clone());
-    let fs = fs.unwrap_or_else(|| Arc::new(OsFs::new(&config.dir)));
+    let EngineConfig { cache, disk_bytes_per_s, memory_bytes, .. } = config.engine;
+    let page_cache = match cache {
+        CacheMode::Page => PageCache::Always,
+        CacheMode::Block => PageCache::ExceptOverwrites,
+        CacheMode::Direct => PageCache::Never,
+    };
+    let options = OsOptions { page_cache, bytes_per_s: disk_bytes_per_s };
+    let fs = fs.unwrap_or_else(|| Arc::new(OsFs::with(&config.dir, options)));
     let opened = tokio::task::spawn_blocking(move || {
         let directory = Directory::open(fs.clone(), &config.dir)?;
         let space =
@@ -173,9 +180,11 @@ async fn open_disk(config: &Config, env: &Env) -> Result<(Directory, Log, Arc<En
         };
         let log =
             Log::open(fs.clone(), &directory.log(), log_options).map_err(|e| log_failed(&config.dir, e))?;
+        let sized = EngineOptions::within_memory(memory_bytes);
         let options = EngineOptions {
+            value_cache_bytes: if cache == CacheMode::Page { 0 } else { sized.value_cache_bytes },
             log_tail_bytes_max: config.log.retained_bytes / 2,
-            ..EngineOptions::within_memory(config.engine.memory_bytes)
+            ..sized
         };
         let engine = Engine::open(fs, &directory.engine(), log.clone(), options)
             .map_err(|e| engine_failed(&config.dir, e))?;
@@ -274,6 +283,7 @@ fn assemble(
             scans: Semaphore::new(SCANS_MAX),
             large: Large::default(),
             disk: Arc::default(),
+            throttle: Arc::default(),
         },
         home: Home {
             dir: directory.path.clone(),
@@ -340,11 +350,12 @@ fn serve(
     // The server outlives the beginning of the end: leaders move away while it serves.
     let ended = Shutdown::new(Duration::from_millis(store.config.stop_deadline_ms));
     store.life.tasks.spawn_critical("rpc", rpc::serve_over(listener, tls, routes, ended.clone()));
-    let loops: [(&str, BoxFuture<'static, ()>); 5] = [
+    let loops: [(&str, BoxFuture<'static, ()>); 6] = [
         ("heartbeats", store.clone().heartbeats(control, identity, ended.clone()).boxed()),
         ("watch", store.clone().watch().boxed()),
         ("tend", store.clone().tend().boxed()),
         ("upkeep", store.clone().upkeep().boxed()),
+        ("collect", store.clone().collect().boxed()),
         ("stop", store.clone().stop_in_order(ended).boxed()),
     ];
     for (name, run) in loops {

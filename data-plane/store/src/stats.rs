@@ -19,7 +19,7 @@ pub fn measure(store: &Store) -> std::io::Result<Measured> {
 /// Allocated by the log and the engine.
 fn disk_bytes(store: &Store) -> u64 {
     let engine = store.engine.stats();
-    store.log.total_bytes() + engine.data_bytes + engine.index_bytes
+    store.log.total_bytes() + store.log.spare_bytes() + engine.data_bytes + engine.index_bytes
 }
 
 /// The counters of a heartbeat. Blocks on the file system.

@@ -128,6 +128,7 @@ impl Store {
             host: self.host.clone(),
             tasks: self.life.tasks.clone(),
             disk: self.intake.disk.clone(),
+            throttle: self.intake.throttle.clone(),
             large: self.intake.large.clone(),
             budget: self.intake.budget.clone(),
             meters: self.meters.clone(),

@@ -20,8 +20,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::Instant;
 use undb_engine::command::{Action, Command, EntryHeader, Op, Outcome, decode_outcomes, encode};
+use undb_engine::gc::Throttle;
 use undb_proto::v1::ErrorCode;
 use undb_proto::{v1, wire_error};
 use undb_raft::{Group, Host, RaftError};
@@ -54,6 +56,7 @@ struct Inner {
     host: Host,
     tasks: Tasks,
     disk: Arc<DiskGate>,
+    throttle: Arc<Throttle>,
     large: Large,
     budget: Budget,
     meters: Arc<Meters>,
@@ -79,6 +82,8 @@ pub struct WriterParts {
     pub tasks: Tasks,
     /// Whether there is room.
     pub disk: Arc<DiskGate>,
+    /// How fast data may come.
+    pub throttle: Arc<Throttle>,
     /// Whose turn it is, of large entries of all shards.
     pub large: Large,
     /// What requests hold in memory.
@@ -134,6 +139,7 @@ impl Writer {
                 host: parts.host,
                 tasks: parts.tasks,
                 disk: parts.disk,
+                throttle: parts.throttle,
                 large: parts.large,
                 budget: parts.budget,
                 meters: parts.meters,
@@ -154,6 +160,10 @@ impl Writer {
             return joined.push(ticket);
         }
         if ticket.grows {
+            if inner.throttle.backlog(Instant::now().into_std()) > THROTTLED_MAX {
+                let why = "garbage collection is behind, so writes are slowed; write less, or add stores";
+                return (ticket.answer)(Err(busy(why, 200)));
+            }
             match inner.disk.admit(undb_engine::command::encoded_len(&command) as u64) {
                 Admission::Let if inner.group.quorum_has_room() => {}
                 Admission::Let => return (ticket.answer)(Err(disk_full("most replicas"))),
@@ -234,6 +244,13 @@ impl Writer {
 impl Inner {
     async fn send(&self, batch: Batch<Ticket>, place: &InFlight) {
         let until = batch.tokens.iter().map(|t| t.deadline).max().unwrap_or_else(Instant::now);
+        // Deletes are never slowed. What comes meanwhile makes the next entries larger.
+        if batch.tokens.iter().any(|ticket| ticket.grows) {
+            let wait = self.throttle.reserve(batch.bytes as u64, Instant::now().into_std());
+            if !wait.is_zero() {
+                tokio::time::sleep(wait.min(THROTTLED_MAX)).await;
+            }
+        }
         let Some(turn) = self.large.turn(batch.bytes, until).await else {
             let joined = place.joined().into_iter().map(|(_, ticket)| ticket);
             for ticket in batch.tokens.into_iter().chain(joined) {
@@ -321,6 +338,8 @@ impl Inner {
     }
 }
 
+/// A write waits so long for garbage collection at most. Beyond that new ones are refused, with the reason.
+const THROTTLED_MAX: Duration = Duration::from_secs(1);
 /// After a refusal for want of time: about what a large entry takes.
 const LARGE_RETRY_MS: u32 = 500;
 

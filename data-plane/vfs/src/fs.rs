@@ -2,6 +2,7 @@
 
 use std::fmt::Debug;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -16,6 +17,18 @@ pub enum OpenHow {
     Write,
     /// A file that must not exist yet, to read and write.
     CreateNew,
+    /// An existing file that is written anew from front to back, past the page cache where that is possible. A write may put
+    /// zeros into the 4 KiB behind it. While it is written, read it through this handle only.
+    Overwrite,
+}
+
+/// What will happen to a part of a file. It changes how long reads and syncs take, never what they give.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Advice {
+    /// It is read soon: the disk begins now, beside its other reads.
+    WillNeed,
+    /// Nobody reads it soon: it may leave the page cache, and what is not written yet begins its way to the disk.
+    DontNeed,
 }
 
 /// Room on the disk below a directory.
@@ -81,6 +94,12 @@ pub trait File: Send + Sync + Debug {
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()>;
     /// Writes all of `bytes` at `offset`.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
+    /// Writes `parts` back to back, as one write.
+    fn write_parts_at(&self, parts: &[&[u8]], offset: u64) -> io::Result<()> {
+        self.write_all_at(&parts.concat(), offset)
+    }
+    /// Says what will happen to a part, without waiting for it.
+    fn advise(&self, _part: Range<u64>, _advice: Advice) {}
     /// Makes the contents and the length durable.
     fn sync_data(&self) -> io::Result<()>;
     /// Length in bytes.

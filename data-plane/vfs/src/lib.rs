@@ -7,7 +7,8 @@
 //!
 //! ```text
 //!   log, engine ──> dyn Fs ──┬── OsFs   pread, pwrite, fdatasync, sync of a directory, fallocate,
-//!                              │          statvfs, a lock whose file names the holder's process
+//!                              │          statvfs, a lock whose file names the holder's process;
+//!                              │          past the page cache, and within a rate, where it is asked to
 //!                            └── SimFs  over a real directory: unsynced writes wait in memory,
 //!                                       unsynced directory entries can be taken back
 //! ```
@@ -27,8 +28,8 @@ mod twice;
 mod whole_file;
 
 pub use counters::{ClassCounters, Counters};
-pub use fs::{File, Fs, Locked, OpenHow, Space, is_disk_full, is_out_of_descriptors, is_unreadable};
-pub use os::OsFs;
+pub use fs::{Advice, File, Fs, Locked, OpenHow, Space, is_disk_full, is_out_of_descriptors, is_unreadable};
+pub use os::{OsFs, OsOptions, PageCache};
 pub use sim::{Crashed, Fault, OpKind, SimFs};
 pub use twice::{Found, Lacks, copy_path, read_file_twice, write_file_twice};
 pub use whole_file::{create_dir, read_file, write_file_atomic};

@@ -81,6 +81,7 @@ pub(super) const RULES: &[Rule] = &[
     rule(SC, "spec", KEPT_REF, "stores cannot go over to another ControlPlane: their data belongs to this one; create another StoreCluster").field(".controlPlaneRef"),
     rule(SC, "spec.engine.type", "self == oldSelf", "the engine cannot be changed; create another StoreCluster and tables there"),
     rule(SC, "spec.engine", "!has(self.memory) || quantity(string(self.memory)).compareTo(quantity('16Mi')) >= 0", "this is too little for a store to run; write 16Mi or more").field(".memory"),
+    rule(SC, "spec.engine", "!has(self.diskBytesPerSecond) || quantity(string(self.diskBytesPerSecond)).compareTo(quantity('8Mi')) >= 0", "a large value would not be written in time; write 8Mi or more").field(".diskBytesPerSecond"),
     rule(SC, "spec.engine.separation", "quantity(string(self.threshold)).compareTo(quantity('1Mi')) <= 0", "this is too large; write at most 1Mi, or engine type lsm to keep every value in the index").field(".threshold"),
     rule(SC, "spec.storage", "quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0", "this is too little for a log of several segments; write 256Mi or more").field(".size"),
     rule(SC, "spec.storage", NOT_GROWN, "volume growth is not supported yet; create another StoreCluster with larger volumes, or more stores").field(".size"),

@@ -1,5 +1,5 @@
 //! The project's log and engine, driven as a store drives them: one replica of each of eight shards. Commands become
-//! entries, an entry is synced and then applied, and upkeep runs beside that in a thread of its own.
+//! entries, an entry is synced and then applied, and upkeep runs beside that in threads of its own.
 //!
 //! What a store has on top is not here: consensus, sessions, the network.
 
@@ -16,6 +16,7 @@ use std::time::{Duration, Instant, SystemTime};
 use undb_bench::starts;
 use undb_engine::EngineOptions;
 use undb_engine::command::{Command, EntryHeader, Mutation, encode};
+use undb_engine::gc::Throttle;
 use undb_engine::shard::{AppliedEntry, Body, SCAN_BYTES_MAX, ScanRequest, Shard, ShardOptions};
 use undb_engine::tree::EngineKind;
 use undb_log::{Done, Entry, Log, LogOptions};
@@ -23,19 +24,15 @@ use undb_types::{GroupId, KeyRange, LogId, ReplicaId, ShardId};
 use undb_vfs::{Fs, OsFs};
 
 const SHARDS: u64 = 8;
-/// Bytes of commands in one entry, a store's pause between two rounds of upkeep, and between two looks for garbage:
-/// the defaults of a store.
+/// Bytes of commands in one entry, and the pause between two rounds of upkeep: the defaults of a store.
 const ENTRY_BYTES: usize = 1 << 20;
 const UPKEEP_EVERY: Duration = Duration::from_millis(200);
-const GC_EVERY: Duration = Duration::from_secs(1);
-/// The index is merged for so long in one pass.
-const MERGE_MAX: Duration = Duration::from_secs(2);
 /// From this length on a value stays in the log; the default of a StoreCluster.
 const SEPARATED_FROM: u32 = 1024;
 
 pub struct Undb {
     store: Arc<Store>,
-    upkeep: Option<JoinHandle<()>>,
+    upkeep: Vec<JoinHandle<()>>,
 }
 
 struct Store {
@@ -45,6 +42,7 @@ struct Store {
     shards: Vec<Replica>,
     /// What the log keeps of one shard.
     retained_bytes: u64,
+    throttle: Throttle,
     is_ending: AtomicBool,
 }
 
@@ -79,19 +77,29 @@ impl Undb {
         };
         let shards = starts(SHARDS).into_iter().zip(1..).map(replica).collect::<Result<_>>()?;
         let is_ending = AtomicBool::new(false);
-        let store = Arc::new(Store { log, engine, shards, retained_bytes: job.file_bytes(), is_ending });
-        let tended = store.clone();
-        let upkeep = std::thread::spawn(move || {
-            tended.tend().unwrap_or_else(|error| panic!("upkeep failed: {error}"));
+        // Smaller files are full sooner.
+        let pause =
+            UPKEEP_EVERY.mul_f64(job.file_bytes() as f64 / LogOptions::default().segment_bytes as f64);
+        let (retained_bytes, throttle) = (job.file_bytes(), Throttle::default());
+        let store = Arc::new(Store { log, engine, shards, retained_bytes, throttle, is_ending });
+        let upkeep = [Store::maintain, Store::collect].map(|round| {
+            let store = store.clone();
+            std::thread::spawn(move || {
+                while !store.is_ending.load(Ordering::Relaxed) {
+                    if !round(&store).unwrap_or_else(|error| panic!("upkeep failed: {error}")) {
+                        std::thread::sleep(pause);
+                    }
+                }
+            })
         });
-        Ok(Self { store, upkeep: Some(upkeep) })
+        Ok(Self { store, upkeep: upkeep.into() })
     }
 }
 
 impl Drop for Undb {
     fn drop(&mut self) {
         self.store.is_ending.store(true, Ordering::Relaxed);
-        if let Some(upkeep) = self.upkeep.take() {
+        for upkeep in self.upkeep.drain(..) {
             // A panic there was reported when it happened.
             let _ = upkeep.join();
         }
@@ -144,6 +152,8 @@ impl Store {
                 payload: encode(header, &commands),
             })
             .collect();
+        let bytes = entries.iter().map(|entry| entry.payload.len() as u64).sum();
+        std::thread::sleep(self.throttle.reserve(bytes, Instant::now()));
         self.durably(|log, done| log.append(replica.id, entries.clone(), done))?;
         for Entry { id, payload, .. } in entries {
             let at = self.log.locate(replica.id, id.index);
@@ -152,25 +162,22 @@ impl Store {
         Ok(())
     }
 
-    /// A store's upkeep, until the end.
-    fn tend(&self) -> Result<()> {
-        let mut gc_at: Option<Instant> = None;
-        while !self.is_ending.load(Ordering::Relaxed) {
-            self.release_log()?;
-            let began = Instant::now();
-            while self.engine.maintain()? && began.elapsed() < MERGE_MAX {}
-            if gc_at.is_none_or(|at| at.elapsed() >= GC_EVERY) {
-                let report = self.engine.gc_step(now_ms())?;
-                for (id, durable) in report.purge_wanted {
-                    self.durably(|log, done| log.purge(id, durable, done))?;
-                }
-                // With more to do it goes on at once.
-                let is_idle = report.moved_bytes == 0 && report.deleted.is_empty();
-                gc_at = is_idle.then(Instant::now);
-            }
-            std::thread::sleep(UPKEEP_EVERY);
+    /// A round of flushes and merges; true when there is more to do at once.
+    fn maintain(&self) -> Result<bool> {
+        self.release_log()?;
+        Ok(self.engine.maintain()?)
+    }
+
+    /// The same for garbage collection.
+    fn collect(&self) -> Result<bool> {
+        let began = Instant::now();
+        let report = self.engine.gc_step(now_ms())?;
+        self.throttle.collected(&report, began.elapsed());
+        for (id, durable) in &report.purge_wanted {
+            // A failure here fails the next write too.
+            self.log.purge(*id, *durable, Box::new(drop));
         }
-        Ok(())
+        Ok(report.has_more())
     }
 
     /// A flush when the log holds much of a shard, and its log is cut behind it. Trees share an index: the first flush takes

@@ -28,6 +28,17 @@ pub struct DecodedCommand {
     pub records: Vec<Option<u32>>,
 }
 
+impl DecodedCommand {
+    /// The key of each value record, and where in the payload that begins.
+    pub fn value_records(&self) -> impl Iterator<Item = (&Bytes, u32)> {
+        let mutations = match &self.command.action {
+            Action::Write(mutations) => &mutations[..],
+            Action::Tick | Action::Sweep { .. } => &[],
+        };
+        mutations.iter().zip(&self.records).filter_map(|(mutation, at)| Some((&mutation.key, (*at)?)))
+    }
+}
+
 /// Reads a payload; values share its memory.
 pub fn decode(payload: &Bytes) -> Result<Decoded, FormatError> {
     let mut reader = Reader::new(WHAT, payload);

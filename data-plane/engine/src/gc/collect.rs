@@ -1,30 +1,45 @@
 //! One step of garbage collection: delete what is dead, then move what is alive if the space budget asks for it.
 
-use super::victim::{Candidate, SpaceBudget, choose};
+use super::budget::{SpaceBudget, Usage};
+use super::victim::{Candidate, choose};
 use super::{GcReport, GcState};
 use crate::engine::Engine;
 use crate::error::Result;
 use crate::gc::data_file::{DataReader, data_path};
+use crate::manifest::DataRecord;
+use crate::tree::index::Live;
 use crate::tree::{Origin, SegmentRef};
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use undb_types::GroupId;
+
+/// A store is idle when it has not filled a segment of the log for so long.
+const IDLE_AFTER_MS: u64 = 30 * 60 * 1000;
+/// Spare files of the log. Two also above the cap, where a small store always is.
+const SPARES_MIN: u64 = 2;
+const SPARES_MAX: u64 = 8;
+/// A headroom of fewer files says nothing about how far behind collection is: garbage comes a file at a time.
+const HEADROOM_FILES_MIN: u64 = 6;
 
 /// A file of values, and what is alive in it.
 #[derive(Clone, Copy, Debug)]
 struct FileState {
-    segment: SegmentRef,
-    bytes: u64,
-    record_bytes: u64,
-    age_ms: u64,
+    file: Candidate,
+    /// Nothing is appended to it any more.
+    sealed: bool,
     /// Nobody but live values needs it.
     collectable: bool,
-    live_now: u64,
+    /// Live bytes after a crash; known only for files that are dying.
     live_durable: u64,
 }
 
 impl FileState {
+    fn is_dying(&self) -> bool {
+        self.collectable && self.file.live_bytes == 0
+    }
+
     fn is_dead(&self) -> bool {
-        self.collectable && self.live_now == 0 && self.live_durable == 0
+        self.is_dying() && self.live_durable == 0
     }
 }
 
@@ -36,59 +51,117 @@ impl Engine {
         self.shared.check_poison()?;
         self.shared.sweep_doomed()?;
         let mut files = self.delete_dead(&mut state, now_ms, &mut report)?;
-        if self.collectable(&files).excess_bytes() > 0 && self.flush_dying(&files)? {
+        let waits_for_flush = files.iter().any(|f| f.is_dying() && !f.is_dead());
+        if waits_for_flush && self.budget(&state, &files, now_ms).excess_bytes() > 0 {
+            self.shared.flush()?;
             files = self.delete_dead(&mut state, now_ms, &mut report)?;
         }
-        let (budget, bytes_max) = (self.collectable(&files), self.shared.options.relocate_bytes_max);
-        let victims = choose(candidates(&state, &files), budget, bytes_max);
+        let budget = self.budget(&state, &files, now_ms);
+        let victims = self.victims(&state, &files, &budget);
         if !victims.is_empty() {
+            // Spare files give way to the copies.
+            self.keep_spares(&budget, victims.iter().map(|victim| victim.live_bytes).sum());
             self.relocate(&mut state, &victims, now_ms, &mut report)?;
+            let emptied: u64 = victims.iter().map(|victim| victim.bytes).sum();
+            report.freed_bytes += emptied.saturating_sub(report.moved_bytes);
+            state.emptied.extend(victims.iter().map(|victim| victim.segment));
             files = self.delete_dead(&mut state, now_ms, &mut report)?;
         }
-        self.conclude(&files, &mut report);
+        self.conclude(&self.budget(&state, &files, now_ms), &files, &mut report);
         Ok(report)
     }
 
-    fn conclude(&self, files: &[FileState], report: &mut GcReport) {
-        let total = self.budget(files.iter());
-        report.space_amplification = total.amplification();
-        report.excess_bytes = total.excess_bytes();
-        if report.excess_bytes > 0 && files.iter().any(|f| !f.collectable) {
+    /// What may still be written to the disk. The less it is, the less garbage is left there. At open: no bound.
+    pub fn set_free_bytes(&self, bytes: u64) {
+        self.free_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    fn victims(&self, state: &GcState, files: &[FileState], budget: &SpaceBudget) -> Vec<Candidate> {
+        if budget.debt_bytes() == 0 {
+            return Vec::new();
+        }
+        let options = &self.shared.options;
+        let job_bytes = budget.job_bytes().max(options.data_file_bytes).min(options.relocate_bytes_max);
+        // Victims that a reader keeps have freed nothing yet. More copies would only use up the reserve.
+        let is_pinned = |f: &FileState| f.is_dead() && !state.undeletable.contains(&f.file.segment);
+        if budget.free_bytes < options.relocate_bytes_max && files.iter().any(is_pinned) {
+            return Vec::new();
+        }
+        // On a full disk: one victim at a time, whose copies the reserve has room for.
+        choose(movable(state, files).map(|f| f.file).collect(), job_bytes.min(budget.free_bytes.max(1)))
+    }
+
+    /// As many as fit below the cap beside `more_bytes`. None where they would be of no use, or are missed.
+    fn keep_spares(&self, budget: &SpaceBudget, more_bytes: u64) {
+        let segment_bytes = self.shared.log.segment_bytes();
+        let fit =
+            (budget.room_bytes().saturating_sub(more_bytes) / segment_bytes).clamp(SPARES_MIN, SPARES_MAX);
+        let is_tight = budget.free_bytes < 4 * SPARES_MAX * segment_bytes;
+        self.shared.log.keep_spares(if budget.is_idle || is_tight { 0 } else { fit as usize });
+    }
+
+    fn conclude(&self, budget: &SpaceBudget, files: &[FileState], report: &mut GcReport) {
+        report.space_amplification = usage(files.iter().filter(|f| f.sealed)).amplification();
+        report.logged_bytes = self.shared.log.payload_bytes();
+        let headroom = budget.headroom_bytes().max(HEADROOM_FILES_MIN * self.shared.log.segment_bytes());
+        // What is done because there is time for it slows nobody who comes.
+        report.pressure = SpaceBudget { is_idle: false, ..*budget }.debt_bytes() as f64 / headroom as f64;
+        if budget.excess_bytes() > 0 && files.iter().any(|f| f.sealed && !f.collectable) {
             let durable = self.handles().into_iter().filter_map(|(g, h)| Some((g, h.tree().durable()?)));
             report.purge_wanted = durable.filter(|(g, _)| self.shared.log.retained_bytes(*g) > 0).collect();
         }
     }
 
-    /// What is alive where. Costs a step for each tree and file that it has values in.
+    /// What is alive where. Costs a step for each file and each tree, and for each pair of a tree and a dying file.
     fn survey(&self, gc: &mut GcState, now_ms: u64) -> Vec<FileState> {
         // IMPORTANT: the files first, then the trees. A file that is finished has all the pointers it will ever
         // get, so from here on its live bytes only fall.
-        let (data, unfinished) = self.shared.data_files();
-        let sealed = self.shared.log.sealed();
-        let live = self.live();
+        let mut files = self.files(gc, now_ms);
+        let head = files.iter().rfind(|f| !f.sealed).map_or(0, |f| f.file.segment.id);
+        if head != gc.head.0 || now_ms < gc.head.1 {
+            gc.head = (head, now_ms);
+        }
+        // The store's totals say which files look dead. Whether they are is asked of every tree.
+        let totals = self.shared.totals.read();
+        files.iter_mut().for_each(|f| f.file.live_bytes = totals.get(&f.file.segment).copied().unwrap_or(0));
+        let mut live: Live =
+            files.iter().filter(|f| f.is_dying()).map(|f| (f.file.segment, Default::default())).collect();
+        self.handles()
+            .iter()
+            .filter_map(|(_, handle)| handle.index())
+            .for_each(|tree| tree.add_live(&mut live));
         // IMPORTANT: asked behind the counts: a tree whose damage is found meanwhile may have counted wrongly.
         let damaged: BTreeSet<GroupId> = self.damaged().into_iter().map(|(group, _)| group).collect();
-        let mut state =
-            |segment: SegmentRef, bytes: u64, record_bytes: u64, age_ms: u64, collectable: bool| FileState {
-                segment,
-                bytes,
-                record_bytes,
-                age_ms,
-                collectable: collectable && !self.may_hold(gc, segment, &damaged),
-                live_now: live.now.get(&segment).copied().unwrap_or(0),
-                live_durable: live.durable.get(&segment).copied().unwrap_or(0),
-            };
-        let mut files = Vec::with_capacity(sealed.len() + data.len());
-        for s in sealed {
-            let segment = SegmentRef { origin: Origin::Log, id: s.id };
-            files.push(state(segment, s.bytes, s.bytes, s.age_ms, s.purgeable));
-        }
-        for (id, d) in data {
-            let segment = SegmentRef { origin: Origin::Data, id };
-            let age_ms = now_ms.saturating_sub(d.created_ms);
-            files.push(state(segment, d.bytes, d.record_bytes, age_ms, !unfinished.contains(&id)));
+        for state in &mut files {
+            if let Some(live) = live.get(&state.file.segment) {
+                (state.file.live_bytes, state.live_durable) = (live.now, live.durable);
+            }
+            state.collectable = state.collectable && !self.may_hold(gc, state.file.segment, &damaged);
         }
         files
+    }
+
+    /// All files of values, without their live bytes.
+    fn files(&self, gc: &mut GcState, now_ms: u64) -> Vec<FileState> {
+        let (data, unfinished) = self.shared.data_files();
+        let log = self.shared.log.segments().into_iter().map(|s| {
+            let segment = SegmentRef { origin: Origin::Log, id: s.id };
+            // One that is written has its whole size from the beginning.
+            let bytes = if s.sealed { s.bytes } else { s.bytes.max(self.shared.log.segment_bytes()) };
+            let age_ms = u64::try_from(s.age.as_millis()).unwrap_or(u64::MAX);
+            let file = Candidate { segment, bytes, record_bytes: bytes, live_bytes: 0, age_ms, class: 0 };
+            FileState { file, sealed: s.sealed, collectable: s.purgeable, live_durable: 0 }
+        });
+        let data = data.into_iter().map(|(id, DataRecord { bytes, record_bytes, created_ms, class })| {
+            let segment = SegmentRef { origin: Origin::Data, id };
+            // An install knows no time. Taken for ancient, its files would be rewritten however full they are.
+            let since_ms =
+                if created_ms == 0 { *gc.first_seen.entry(segment).or_insert(now_ms) } else { created_ms };
+            let age_ms = now_ms.saturating_sub(since_ms);
+            let file = Candidate { segment, bytes, record_bytes, live_bytes: 0, age_ms, class };
+            FileState { file, sealed: true, collectable: !unfinished.contains(&id), live_durable: 0 }
+        });
+        log.chain(data).collect()
     }
 
     /// True when a file may hold a value of a damaged tree. Nobody knows what such a tree points to, so the file stays
@@ -118,47 +191,35 @@ impl Engine {
         }
     }
 
-    fn budget<'a>(&self, files: impl Iterator<Item = &'a FileState>) -> SpaceBudget {
-        let amplification_max = self.shared.options.space_amplification_max;
-        let start = SpaceBudget { file_bytes: 0, live_bytes: 0, amplification_max };
-        files.fold(start, |sum, file| SpaceBudget {
-            file_bytes: sum.file_bytes + file.bytes,
-            live_bytes: sum.live_bytes + file.live_now,
-            ..sum
-        })
-    }
-
-    /// The budget of what is collected.
-    fn collectable(&self, files: &[FileState]) -> SpaceBudget {
-        self.budget(files.iter().filter(|file| file.collectable))
-    }
-
-    /// Flushes where only what is durable keeps files alive. False: nothing does.
-    fn flush_dying(&self, files: &[FileState]) -> Result<bool> {
-        let is_due = files.iter().any(|f| f.collectable && f.live_now == 0 && f.live_durable > 0);
-        if is_due {
-            self.shared.flush()?;
+    fn budget(&self, state: &GcState, files: &[FileState], now_ms: u64) -> SpaceBudget {
+        let values = usage(files.iter());
+        SpaceBudget {
+            all: Usage { file_bytes: values.file_bytes + self.shared.index.disk_bytes(), ..values },
+            movable: usage(movable(state, files)),
+            dying_bytes: usage(files.iter().filter(|f| f.is_dying())).file_bytes,
+            free_bytes: self.free_bytes.load(Ordering::Relaxed).saturating_add(self.shared.log.spare_bytes()),
+            is_idle: now_ms - state.head.1 >= IDLE_AFTER_MS,
+            amplification_max: self.shared.options.space_amplification_max,
         }
-        Ok(is_due)
     }
 
     /// Returns the files that are left.
     fn delete_dead(&self, state: &mut GcState, now_ms: u64, report: &mut GcReport) -> Result<Vec<FileState>> {
         let (dead, mut left): (Vec<_>, Vec<_>) =
             self.survey(state, now_ms).into_iter().partition(FileState::is_dead);
+        self.keep_spares(&self.budget(state, &left, now_ms), 0);
         let mut data = Vec::new();
         for file in dead {
-            let moment = *state.dying.entry(file.segment).or_insert_with(|| self.shared.pins.moment());
-            if !self.shared.pins.passed(moment) {
-                left.push(file);
-                continue;
-            }
-            match file.segment.origin {
-                Origin::Data => data.push((file.segment, file.bytes)),
-                Origin::Log => match self.delete_segment(state, file.segment) {
-                    true => report.record_deleted(state, file.segment, file.bytes),
-                    false => left.push(file),
-                },
+            let Candidate { segment, bytes, .. } = file.file;
+            // A reader that began before the file was first found dead may still come to it.
+            let moment = *state.dying.entry(segment).or_insert_with(|| self.shared.pins.moment());
+            match segment.origin {
+                _ if !self.shared.pins.passed(moment) => left.push(file),
+                Origin::Data => data.push((segment, bytes)),
+                Origin::Log if self.delete_segment(state, segment) => {
+                    report.record_deleted(state, segment, bytes)
+                }
+                Origin::Log => left.push(file),
             }
         }
         if !data.is_empty() {
@@ -203,14 +264,13 @@ impl Engine {
 }
 
 /// The files from which values may be moved.
-fn candidates(state: &GcState, files: &[FileState]) -> Vec<Candidate> {
-    let fit = |f: &&FileState| f.collectable && f.live_now > 0 && !state.unreadable.contains(&f.segment);
-    let candidate = |f: &FileState| Candidate {
-        segment: f.segment,
-        bytes: f.bytes,
-        record_bytes: f.record_bytes,
-        live_bytes: f.live_now,
-        age_ms: f.age_ms,
-    };
-    files.iter().filter(fit).map(candidate).collect()
+fn movable<'a>(state: &'a GcState, files: &'a [FileState]) -> impl Iterator<Item = &'a FileState> {
+    files.iter().filter(|f| f.collectable && !f.is_dying() && !state.unreadable.contains(&f.file.segment))
+}
+
+fn usage<'a>(files: impl Iterator<Item = &'a FileState>) -> Usage {
+    files.fold(Usage::default(), |sum, FileState { file, .. }| Usage {
+        file_bytes: sum.file_bytes + file.bytes,
+        live_bytes: sum.live_bytes + file.live_bytes,
+    })
 }

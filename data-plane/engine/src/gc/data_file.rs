@@ -13,15 +13,16 @@
 
 use super::codec::{Codec, Packer, Unpacker};
 use crate::error::{EngineError, Result};
-use crate::record::encode_record;
+use crate::record::{RECORD_HEADER_LEN, encode_record, record_len};
 use crate::tree::entry::Pointer;
 use crate::tree::{Origin, SegmentRef};
 use bytes::Bytes;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use undb_types::GroupId;
-use undb_vfs::{File, Fs, OpenHow, is_unreadable};
+use undb_vfs::{Advice, File, Fs, OpenHow, is_unreadable};
 
 const MAGIC: [u8; 8] = *b"UNDBDATA";
 const END_MAGIC: [u8; 8] = *b"UNDBDEND";
@@ -30,7 +31,7 @@ pub const DATA_FORMAT: u16 = 1;
 const HEADER_LEN: usize = 40;
 const TRAILER_LEN: usize = 16;
 const SECTION_LEN: usize = 40;
-const BUFFER_BYTES: usize = 1 << 20;
+const BUFFER_BYTES: usize = 256 << 10;
 
 /// Where the data file with this id lies.
 pub fn data_path(dir: &Path, id: u64) -> PathBuf {
@@ -133,6 +134,9 @@ impl DataWriter {
             .write_all_at(&self.buffer, self.written_bytes)
             .map_err(|e| EngineError::io("write a data file", e))?;
         self.written_bytes += self.buffer.len() as u64;
+        // To the disk piece by piece: a whole file at its sync would hold up the log. And these values are cold, so they
+        // should not push others out of the page cache.
+        self.file.advise(0..self.written_bytes, Advice::DontNeed);
         self.buffer.clear();
         Ok(())
     }
@@ -238,6 +242,35 @@ impl DataReader {
             return Err(EngineError::corrupt(self.path.display().to_string(), "pointer outside of the file"));
         }
         Ok(read(&*self.file, pointer.offset, pointer.record_len as usize)?.into())
+    }
+
+    /// These bytes are read soon.
+    pub fn prefetch(&self, part: Range<u64>) {
+        self.file.advise(part, Advice::WillNeed);
+    }
+
+    /// Gives every record to `visit`: whose it is, its key, and where it begins. Not verified.
+    pub fn keys(&self, mut visit: impl FnMut(GroupId, &[u8], u64)) -> Result<()> {
+        let bad = || EngineError::corrupt(self.path.display().to_string(), "a record with a wrong length");
+        for section in self.sections()? {
+            let (mut at, end) = (section.offset, section.offset.saturating_add(section.bytes));
+            while at < end {
+                let window = read(&*self.file, at, (end - at).min(BUFFER_BYTES as u64) as usize)?;
+                // The next window begins at the first record whose key is not in this one. Any key fits into one.
+                let mut done = 0;
+                while let Some(record) = window.get(done..).filter(|rest| rest.len() >= RECORD_HEADER_LEN)
+                    && let Some(key) = record[RECORD_HEADER_LEN..].get(..le_u32(record, 4) as usize)
+                {
+                    visit(section.group, key, at + done as u64);
+                    done += record_len(key.len(), le_u32(record, 8) as usize);
+                }
+                if done == 0 {
+                    return Err(bad());
+                }
+                at += done as u64;
+            }
+        }
+        Ok(())
     }
 
     /// Unpacks a record's value.

@@ -1,10 +1,9 @@
 //! Mending: values that cannot be read any more are written anew, as another replica has them.
 
 use super::codec::Codec;
-use super::data_file::DataHead;
+use super::output::Output;
 use crate::engine::{Engine, Handle};
 use crate::error::Result;
-use crate::manifest::DataRecord;
 use crate::tree::separated::Move;
 use bytes::Bytes;
 use undb_types::GroupId;
@@ -25,26 +24,18 @@ impl Engine {
     /// by now is left alone. After a crash the old pointers may be back: then the values are missed again.
     pub fn mend(&self, group: GroupId, values: &[Mended], now_ms: u64) -> Result<usize> {
         let Some(Handle::Index(tree, _)) = self.handle(group) else { return Ok(0) };
-        let head = |id| DataHead { id, class: 0, created_ms: now_ms, codec: Codec::Raw };
-        let (id, mut writer) = self.shared.create_data(head)?;
+        let mut output = Output::new(&self.shared, 0, now_ms, Codec::Raw);
         let mut moves = Vec::with_capacity(values.len());
-        let written = (|| {
-            for Mended { key, version, value } in values {
-                let Some(entry) = tree.entry(key)? else { continue };
-                let Some(old) = entry.pointer().filter(|_| entry.meta.version == *version) else { continue };
-                if entry.meta.value_len as usize == value.len() {
-                    let new = writer.append(group, key, value)?;
-                    moves.push(Move { key: key.clone(), version: *version, old, new });
-                }
+        for Mended { key, version, value } in values {
+            let Some(entry) = tree.entry(key)? else { continue };
+            let Some(old) = entry.pointer().filter(|_| entry.meta.version == *version) else { continue };
+            if entry.meta.value_len as usize == value.len() {
+                let new = output.append(group, key, value)?;
+                moves.push(Move { key: key.clone(), version: *version, old, new });
             }
-            let size = writer.finish().map_err(|e| self.shared.poison_unless_full(e))?;
-            let (bytes, record_bytes) = (size.bytes, size.record_bytes);
-            let record = DataRecord { bytes, record_bytes, created_ms: now_ms, class: 0 };
-            self.shared.commit_data(&[(id, record)], |_| {})?;
-            tree.swap(&moves)
-        })();
-        self.shared.finished([id]);
-        let mended = written?;
+        }
+        self.shared.commit_data(output.sync()?, |_| {})?;
+        let mended = tree.swap(&moves)?;
         // Their files may be collected again; what else cannot be read in them is met anew.
         let mut state = self.gc.lock();
         moves.iter().for_each(|step| {

@@ -7,25 +7,29 @@
 //!   The others are collected as ever.
 //! - Values are moved beside the user's write path: a swap changes a pointer only while the old one is
 //!   current. It never makes a key.
-//! - Nothing is moved while the space budget holds.
+//! - Nothing is moved while the space budget holds (`budget.rs`).
 //! - A file that cannot be read or deleted costs itself: it stays, is said once, and the others are collected.
 //! - One thread at a time chooses files, finds them dead and deletes them. Files are listed before trees are
 //!   asked, with those that still get pointers, so from then on their live bytes only fall.
 //!
 //! ## Known limits
-//! - Survivors are found by scanning the index of trees that have live bytes in a victim (exact counts say
-//!   which). A list of keys a segment would make that cheaper.
+//! - Hot and cold values part when they are first moved, not when they are written.
 //! - One stream of data files an age class and job; many small full data files are not merged.
 
+mod budget;
 pub mod codec;
 mod collect;
 pub mod data_file;
 mod mend;
+pub(crate) mod output;
 pub mod pins;
 mod relocate;
+mod survivors;
+mod throttle;
 pub mod victim;
 
 pub use mend::Mended;
+pub use throttle::Throttle;
 
 use crate::tree::SegmentRef;
 use bytes::Bytes;
@@ -37,12 +41,18 @@ use undb_types::{GroupId, LogId};
 pub(crate) struct GcState {
     /// Files found dead, with the moment of the pins then.
     dying: BTreeMap<SegmentRef, u64>,
+    /// Victims that are still there, and count as freed already.
+    emptied: BTreeSet<SegmentRef>,
+    /// Since when files are known that do not say when they were made.
+    first_seen: BTreeMap<SegmentRef, u64>,
     /// Files with a value that cannot be read.
     unreadable: BTreeSet<SegmentRef>,
     /// Dead files that could not be deleted; they are tried again.
     undeletable: BTreeSet<SegmentRef>,
     /// Whose records each file holds, while a tree is damaged; none: that cannot be read.
     groups_in: BTreeMap<SegmentRef, Option<BTreeSet<GroupId>>>,
+    /// The segment that the log writes, and since when that is known.
+    head: (u64, u64),
 }
 
 /// What one step did.
@@ -54,6 +64,10 @@ pub struct GcReport {
     pub deleted_bytes: u64,
     /// Record bytes written to new data files.
     pub moved_bytes: u64,
+    /// Garbage that is gone by this step, or will be when its readers are.
+    pub freed_bytes: u64,
+    /// Keys of the index that were read to find what to move.
+    pub scanned_keys: u64,
     /// Values moved.
     pub moved_values: u64,
     /// Values that were overwritten or deleted while they were copied.
@@ -64,18 +78,29 @@ pub struct GcReport {
     pub unreadable: Vec<(GroupId, Bytes)>,
     /// Bytes of value files per live byte, after the step.
     pub space_amplification: f64,
-    /// Bytes above the budget, after the step.
-    pub excess_bytes: u64,
+    /// How far behind collection is after the step: 0 not at all, 1 at the cap.
+    pub pressure: f64,
+    /// Bytes of all entries since the log was opened.
+    pub logged_bytes: u64,
     /// The log holds what is over the budget: purge these groups up to their durable position.
     pub purge_wanted: Vec<(GroupId, LogId)>,
 }
 
 impl GcReport {
+    /// True when the next step should follow at once.
+    pub fn has_more(&self) -> bool {
+        self.moved_bytes > 0 || !self.deleted.is_empty()
+    }
+
     fn record_deleted(&mut self, state: &mut GcState, segment: SegmentRef, bytes: u64) {
         state.dying.remove(&segment);
         state.unreadable.remove(&segment);
         state.undeletable.remove(&segment);
         state.groups_in.remove(&segment);
+        state.first_seen.remove(&segment);
+        if !state.emptied.remove(&segment) {
+            self.freed_bytes += bytes;
+        }
         self.deleted.push(segment);
         self.deleted_bytes += bytes;
     }

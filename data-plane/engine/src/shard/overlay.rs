@@ -63,7 +63,8 @@ impl Overlay {
 
     /// The command's changes become the entry's.
     pub(super) fn commit(&mut self) {
-        self.entry.append(&mut self.command);
+        // Not `append`, which builds the whole map anew: quadratic in the commands of an entry.
+        self.entry.extend(std::mem::take(&mut self.command));
     }
 
     /// The command changed nothing.

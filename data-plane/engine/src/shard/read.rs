@@ -6,7 +6,7 @@
 
 use super::expiry::expired;
 use super::{Result, Shard, expiry};
-use crate::tree::{RecordMeta, Row};
+use crate::tree::{Expected, RecordMeta, Row};
 use bytes::Bytes;
 use undb_types::KeyRange;
 
@@ -88,7 +88,16 @@ impl Shard {
         let mut sight = Sight::new(self, now_ms);
         let (mut bytes, mut skipped, mut skipped_bytes) = (0, 0, 0);
         let mut last: Option<Bytes> = None;
-        for row in self.tree.scan(&request.range, request.reverse, request.keys_only)? {
+        let rows = match request.keys_only {
+            true => self.tree.scan(&request.range, request.reverse, true)?,
+            // One more row says where the next page begins.
+            false => self.tree.scan_ahead(
+                &request.range,
+                request.reverse,
+                Expected { rows: limit + 1, bytes: bytes_max },
+            )?,
+        };
+        for row in rows {
             let row = row?;
             let is_full = page.rows.len() >= limit || bytes >= bytes_max;
             if is_full || skipped >= SKIPPED_LEN_MAX || skipped_bytes >= SCAN_BYTES_MAX {

@@ -11,8 +11,7 @@ use super::shared::Switch;
 use super::{Applied, Item, Row};
 use crate::error::{EngineError, Result};
 use crate::gc::codec::Codec;
-use crate::gc::data_file::{DataHead, DataWriter};
-use crate::manifest::DataRecord;
+use crate::gc::output::Output;
 use std::sync::Arc;
 
 /// Replaces the content of `tree`. Nobody waits for it: items come as slowly as a network.
@@ -25,18 +24,14 @@ pub(super) fn install(
     let shared = &tree.shared;
     let generation = shared.reserve_generation()?;
     let mut build = Build::new(tree, generation);
-    let built = build.add_all(items).and_then(|()| build.finish(applied));
-    let data_ids = build.data_ids();
-    let Build { filling, files, .. } = build;
-    let switched = built.and_then(|()| {
-        shared.switch(Switch { group: tree.group, from: tree.generation(), to: generation }, &files)
-    });
-    if switched.is_ok() {
-        tree.switch(filling.content);
-    }
+    build.add_all(items)?;
+    build.finish(applied)?;
+    let Build { filling, mut output, .. } = build;
+    shared.switch(Switch { group: tree.group, from: tree.generation(), to: generation }, output.sync()?)?;
+    tree.switch(filling.content);
     // IMPORTANT: behind the switch. From here on the tree's counts say what lives in the files.
-    shared.finished(data_ids);
-    switched
+    drop(output);
+    Ok(())
 }
 
 /// A content in the making. It is deleted unless it is switched to.
@@ -44,8 +39,7 @@ struct Build<'a> {
     tree: &'a IndexTree,
     filling: Filling<'a>,
     ledger: Ledger,
-    data: Option<(u64, DataWriter)>,
-    files: Vec<(u64, DataRecord)>,
+    output: Output<'a>,
 }
 
 impl<'a> Build<'a> {
@@ -53,7 +47,12 @@ impl<'a> Build<'a> {
         let content = Content::new(&tree.shared.index, tree.group, generation);
         content.set_doomed(true);
         let filling = Filling::new(&tree.shared, Arc::new(content));
-        Build { tree, filling, ledger: Ledger::default(), data: None, files: Vec::new() }
+        Build {
+            tree,
+            filling,
+            ledger: Ledger::default(),
+            output: Output::new(&tree.shared, 0, 0, Codec::Raw),
+        }
     }
 
     fn add_all(&mut self, items: &mut dyn Iterator<Item = Result<Item>>) -> Result<()> {
@@ -82,8 +81,7 @@ impl<'a> Build<'a> {
             u32::try_from(value.len()).map_err(|_| EngineError::corrupt("snapshot", "huge value"))?;
         let meta = super::RecordMeta { value_len, ..row.meta };
         let place = if value_len >= self.tree.threshold().max(1) {
-            let group = self.tree.group;
-            Place::At(self.writer_of_data()?.append(group, &row.key, &value)?)
+            Place::At(self.output.append(self.tree.group, &row.key, &value)?)
         } else {
             Place::Inline(value)
         };
@@ -93,39 +91,9 @@ impl<'a> Build<'a> {
         Ok(pair)
     }
 
-    fn writer_of_data(&mut self) -> Result<&mut DataWriter> {
-        let full = self.tree.shared.options.data_file_bytes;
-        if self.data.as_ref().is_some_and(|(_, writer)| writer.bytes() >= full) {
-            self.close_data()?;
-        }
-        if self.data.is_none() {
-            let head = |id| DataHead { id, class: 0, created_ms: 0, codec: Codec::Raw };
-            let (id, writer) = self.tree.shared.create_data(head)?;
-            self.data = Some((id, writer));
-        }
-        let (_, writer) = self.data.as_mut().expect("just made");
-        Ok(writer)
-    }
-
-    fn close_data(&mut self) -> Result<()> {
-        let Some((id, writer)) = self.data.take() else { return Ok(()) };
-        // Listed first: if the rest fails, the file is still released from its protection.
-        self.files.push((id, DataRecord { bytes: 0, record_bytes: 0, created_ms: 0, class: 0 }));
-        let size = writer.finish().map_err(|e| self.tree.shared.poison_unless_full(e))?;
-        if let Some((_, record)) = self.files.last_mut() {
-            (record.bytes, record.record_bytes) = (size.bytes, size.record_bytes);
-        }
-        Ok(())
-    }
-
-    /// Every data file that was begun, complete or not.
-    fn data_ids(&self) -> Vec<u64> {
-        self.files.iter().map(|(id, _)| *id).chain(self.data.iter().map(|(id, _)| *id)).collect()
-    }
-
     /// Makes it durable, with what it reflects.
     fn finish(&mut self, applied: Applied) -> Result<()> {
-        self.close_data()?;
+        self.output.sync()?;
         let ledger = std::mem::take(&mut self.ledger);
         self.filling.end(|state| {
             state.applied = applied;

@@ -8,6 +8,7 @@ use super::{Origin, RecordMeta, SegmentRef, TREE_KEY_BYTES_MAX, TreeOp};
 use crate::error::{EngineError, Result};
 use crate::record::record_len;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use undb_log::LogOffset;
 
@@ -145,6 +146,41 @@ impl Ledger {
         let counted = self.count(std::slice::from_ref(change))?;
         self.accept(counted);
         Ok(())
+    }
+}
+
+/// Live bytes by segment of all trees together, so that nobody has to add up thousands of ledgers. Leaf lock.
+#[derive(Debug, Default)]
+pub struct Totals(Mutex<BTreeMap<SegmentRef, u64>>);
+
+impl Totals {
+    /// A copy.
+    pub fn read(&self) -> BTreeMap<SegmentRef, u64> {
+        self.0.lock().clone()
+    }
+
+    /// A ledger counts from now on.
+    pub fn add(&self, ledger: &Ledger) {
+        self.change(ledger.live.iter().map(|(segment, bytes)| (*segment, 0, *bytes)));
+    }
+
+    /// It does not any more.
+    pub fn remove(&self, ledger: &Ledger) {
+        self.change(ledger.live.iter().map(|(segment, bytes)| (*segment, *bytes, 0)));
+    }
+
+    /// It is about to accept these counts.
+    pub fn follow(&self, ledger: &Ledger, counted: &Counted) {
+        let before = |segment| ledger.live.get(segment).copied().unwrap_or(0);
+        self.change(counted.live.iter().map(|(segment, bytes)| (*segment, before(segment), *bytes)));
+    }
+
+    fn change(&self, changes: impl Iterator<Item = (SegmentRef, u64, u64)>) {
+        let mut totals = self.0.lock();
+        for (segment, before, after) in changes {
+            let total = totals.get(&segment).copied().unwrap_or(0);
+            set_live(&mut totals, segment, (total + after).saturating_sub(before));
+        }
     }
 }
 

@@ -216,6 +216,15 @@ pub enum Item {
 /// Whether the value of a record is to be read.
 pub type Wants<'a> = dyn FnMut(&RecordMeta) -> bool + 'a;
 
+/// How much of a scan its caller is going to take: it ends at the first of the two.
+#[derive(Clone, Copy, Debug)]
+pub struct Expected {
+    /// Rows.
+    pub rows: usize,
+    /// Bytes of their keys and values.
+    pub bytes: usize,
+}
+
 /// Rows, in order.
 pub type Rows<'a> = Box<dyn Iterator<Item = Result<Row>> + Send + 'a>;
 
@@ -244,6 +253,10 @@ pub trait Tree: Send + Sync {
     fn meta(&self, key: &[u8]) -> Result<Option<RecordMeta>>;
     /// The rows of a range as of now; `keys_only` reads no values.
     fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Result<Rows<'_>>;
+    /// The same rows with their values, of which no more are read ahead than `expected`.
+    fn scan_ahead(&self, range: &KeyRange, reverse: bool, _expected: Expected) -> Result<Rows<'_>> {
+        self.scan(range, reverse, false)
+    }
     /// A system record.
     fn system(&self, key: &[u8]) -> Result<Option<Bytes>>;
     /// The first `limit` system records, in key order, whose keys begin with `prefix`. The expiry index lives

@@ -3,10 +3,11 @@
 use super::entry::{Entry, SYSTEM_PREFIX, USER_PREFIX, system_key, user_key};
 use super::index::{Pair, Range, View};
 use super::shared::Shared;
-use super::{Applied, Row, Rows, TreeSnapshot};
+use super::{Applied, Expected, Row, Rows, TreeSnapshot};
 use crate::error::{EngineError, Result};
 use crate::gc::pins::Pin;
 use bytes::Bytes;
+use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
 use undb_types::{KeyRange, prefix_end};
@@ -54,30 +55,67 @@ pub struct RowOrder {
     pub reverse: bool,
     /// Read no values.
     pub keys_only: bool,
+    /// What is still to be read ahead, if that is known. Behind that, values are read one by one.
+    pub expected: Option<Expected>,
 }
+
+/// Values that are fetched together: enough to keep a disk busy, and little memory beside a page.
+const AHEAD: Expected = Expected { rows: 256, bytes: 2 << 20 };
+/// The same where the caller may stop at any row, as a snapshot does after each chunk: what was read ahead is lost then.
+const GUESSED_BYTES: usize = 256 << 10;
 
 /// Rows of a range.
 pub struct RowIter {
-    /// The index entries.
-    pub pairs: Range,
-    /// Direction and depth.
-    pub order: RowOrder,
-    /// Where values are read.
-    pub shared: Arc<Shared>,
+    pairs: Range,
+    order: RowOrder,
+    /// Read, and not given out yet.
+    ahead: VecDeque<Result<Row>>,
+    shared: Arc<Shared>,
     /// Keeps the values of every pointer that it meets, unless somebody else does.
-    pub _pin: Option<Pin>,
+    _pin: Option<Pin>,
 }
 
 impl RowIter {
-    fn row(&self, pair: Result<Pair>) -> Result<Row> {
-        let (key, value) = pair?;
-        let key = Bytes::copy_from_slice(user_part(&key)?);
-        let entry = Entry::decode(&value)?;
-        let value = match self.order.keys_only {
-            true => None,
-            false => Some(self.shared.values.read(&key, &entry)?),
-        };
-        Ok(Row { key, meta: entry.meta, value })
+    /// The rows of these index entries.
+    pub fn new(pairs: Range, order: RowOrder, shared: &Arc<Shared>, pin: Option<Pin>) -> RowIter {
+        RowIter { pairs, order, ahead: VecDeque::new(), shared: Arc::clone(shared), _pin: pin }
+    }
+
+    fn next_entry(&mut self) -> Option<Result<(Bytes, Entry)>> {
+        let pair = if self.order.reverse { self.pairs.next_back() } else { self.pairs.next() }?;
+        Some(
+            pair.and_then(|(key, value)| {
+                Ok((Bytes::copy_from_slice(user_part(&key)?), Entry::decode(&value)?))
+            }),
+        )
+    }
+
+    fn read_ahead(&mut self) {
+        let Expected { rows: rows_left, bytes: bytes_left } =
+            self.order.expected.unwrap_or(Expected { bytes: GUESSED_BYTES, ..AHEAD });
+        let (mut entries, mut bytes, mut failure) = (Vec::new(), 0, None);
+        while entries.len() < rows_left.clamp(1, AHEAD.rows) && bytes < bytes_left.clamp(1, AHEAD.bytes) {
+            match self.next_entry() {
+                Some(Ok((key, entry))) => {
+                    bytes += key.len() + entry.meta.value_len as usize;
+                    entries.push((key, entry));
+                }
+                end => {
+                    failure = end.and_then(Result::err);
+                    break;
+                }
+            }
+        }
+        if let Some(left) = &mut self.order.expected {
+            (left.rows, left.bytes) =
+                (rows_left.saturating_sub(entries.len()), bytes_left.saturating_sub(bytes));
+        }
+        let values = self.shared.values.read_all(&entries);
+        let rows = entries.into_iter().zip(values);
+        // Each error in its own place: the rows before it are good, and the caller may want no more than those.
+        self.ahead
+            .extend(rows.map(|((key, entry), value)| Ok(Row { key, meta: entry.meta, value: Some(value?) })));
+        self.ahead.extend(failure.map(Err));
     }
 }
 
@@ -90,8 +128,13 @@ impl Iterator for RowIter {
     type Item = Result<Row>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let pair = if self.order.reverse { self.pairs.next_back() } else { self.pairs.next() }?;
-        Some(self.row(pair))
+        if self.order.keys_only {
+            return Some(self.next_entry()?.map(|(key, entry)| Row { key, meta: entry.meta, value: None }));
+        }
+        if self.ahead.is_empty() {
+            self.read_ahead();
+        }
+        self.ahead.pop_front()
     }
 }
 
@@ -111,12 +154,8 @@ impl TreeSnapshot for IndexSnapshot {
 
     fn rows(&self, start_after: Option<&[u8]>) -> Result<Rows<'_>> {
         let (low, high) = user_bounds_after(start_after);
-        Ok(Box::new(RowIter {
-            pairs: self.view.range(low, high),
-            order: RowOrder { reverse: false, keys_only: false },
-            shared: Arc::clone(&self.shared),
-            _pin: None,
-        }))
+        let order = RowOrder { reverse: false, keys_only: false, expected: None };
+        Ok(Box::new(RowIter::new(self.view.range(low, high), order, &self.shared, None)))
     }
 
     fn system(&self, start_after: Option<&[u8]>, limit: usize) -> Result<Vec<(Bytes, Bytes)>> {

@@ -16,16 +16,17 @@ use super::ledger::{KeyChange, Ledger, check_key, fold};
 use super::rows::{IndexSnapshot, RowIter, RowOrder, system_bounds, system_rows, user_bounds};
 use super::shared::Shared;
 use super::{
-    Applied, EngineKind, Item, RecordMeta, Row, Rows, SegmentRef, Tree, TreeBatch, TreeSnapshot, TreeStats,
-    Wants,
+    Applied, EngineKind, Expected, Item, RecordMeta, Row, Rows, SegmentRef, Tree, TreeBatch, TreeOp,
+    TreeSnapshot, TreeStats, Wants,
 };
 use crate::error::Result;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use undb_index::DamagedTable;
+use undb_log::LogOffset;
 use undb_types::{GroupId, KeyRange, LogId};
 
 /// A tree over the store's index.
@@ -65,6 +66,7 @@ impl IndexTree {
         threshold: u32,
         content: Content,
     ) -> IndexTree {
+        content.state(|state| shared.totals.add(&state.ledger));
         IndexTree {
             group,
             kind,
@@ -102,7 +104,12 @@ impl IndexTree {
     pub(super) fn switch(&self, content: Arc<Content>) {
         let _one = self.writer.lock();
         // IMPORTANT: not if it was only abandoned. Then the next start finds what the manifest names.
-        content.set_doomed(self.is_dropped.load(Ordering::Relaxed));
+        let is_dropped = self.is_dropped.load(Ordering::Relaxed);
+        content.set_doomed(is_dropped);
+        if !is_dropped {
+            content.state(|state| self.shared.totals.add(&state.ledger));
+            self.content().state(|state| self.shared.totals.remove(&state.ledger));
+        }
         let old = std::mem::replace(&mut *self.content.write(), content);
         old.set_doomed(true);
     }
@@ -127,6 +134,9 @@ impl IndexTree {
         let counted = counted.map_err(|e| self.health.failed(&self.shared, e))?;
         records.extend(changes.iter().map(|c| (user_key(&c.key), c.new.as_ref().map(Entry::encode))));
         content.write(&records, |state| {
+            if !self.is_dropped.load(Ordering::Relaxed) {
+                self.shared.totals.follow(&state.ledger, &counted);
+            }
             state.ledger.accept(counted);
             if let Some(applied) = applied {
                 state.applied = applied;
@@ -169,9 +179,15 @@ impl IndexTree {
         self.content().add_live(live);
     }
 
-    /// True when a value lies in one of these segments.
-    pub fn lives_in(&self, segments: &BTreeSet<SegmentRef>) -> bool {
-        self.content().state(|state| segments.iter().any(|segment| state.ledger.live.contains_key(segment)))
+    /// Its live bytes in these segments.
+    pub fn live_in(&self, segments: &BTreeSet<SegmentRef>) -> u64 {
+        self.content()
+            .state(|state| segments.iter().filter_map(|segment| state.ledger.live.get(segment)).sum())
+    }
+
+    /// How many keys it has.
+    pub fn keys(&self) -> u64 {
+        self.content().state(|state| state.ledger.counts.keys)
     }
 
     /// The entries whose values lie in one of these segments, in key order.
@@ -224,6 +240,7 @@ impl IndexTree {
         // A snapshot may be switched to at this moment.
         let _one = self.writer.lock();
         self.is_dropped.store(true, Ordering::Relaxed);
+        self.content().state(|state| self.shared.totals.remove(&state.ledger));
         self.content().set_doomed(true);
     }
 
@@ -250,12 +267,20 @@ impl IndexTree {
         let pin = self.shared.pins.pin();
         let (low, high) = user_bounds(range);
         let pairs = self.content().range(low, high);
-        Ok(RowIter { pairs, order, shared: Arc::clone(&self.shared), _pin: Some(pin) })
+        Ok(RowIter::new(pairs, order, &self.shared, Some(pin)))
     }
 
     fn check_readable(&self) -> Result<()> {
         self.health.check_readable()
     }
+}
+
+fn values_in_log(ops: &[TreeOp]) -> HashMap<LogOffset, Bytes> {
+    let value = |op: &TreeOp| match op {
+        TreeOp::Put { value, at, .. } => Some(((*at)?, value.clone())),
+        TreeOp::SetMeta { .. } | TreeOp::Delete { .. } => None,
+    };
+    ops.iter().filter_map(value).collect()
 }
 
 fn lookup(content: &Content, key: &[u8]) -> Result<Option<Entry>> {
@@ -297,7 +322,11 @@ impl Tree for IndexTree {
     }
 
     fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Result<Rows<'_>> {
-        Ok(Box::new(self.scan_rows(range, RowOrder { reverse, keys_only })?))
+        Ok(Box::new(self.scan_rows(range, RowOrder { reverse, keys_only, expected: None })?))
+    }
+
+    fn scan_ahead(&self, range: &KeyRange, reverse: bool, expected: Expected) -> Result<Rows<'_>> {
+        Ok(Box::new(self.scan_rows(range, RowOrder { reverse, keys_only: false, expected: Some(expected) })?))
     }
 
     fn system(&self, key: &[u8]) -> Result<Option<Bytes>> {
@@ -321,7 +350,16 @@ impl Tree for IndexTree {
         self.shared.help_out()?;
         let _one = self.writer.lock();
         let content = self.content();
+        let written = values_in_log(&batch.ops);
         let changes = fold(batch.ops, self.threshold(), |key| lookup(&content, key))?;
+        for KeyChange { old, new, .. } in &changes {
+            let [old, new] = [old, new].map(|entry| entry.as_ref().and_then(Entry::pointer));
+            if let Some(old) = old.filter(|old| Some(*old) != new) {
+                let value =
+                    |new: Pointer| written.get(&LogOffset { segment: new.segment.id, offset: new.offset });
+                self.shared.values.overwritten(old, new.zip(new.and_then(value)));
+            }
+        }
         let mut records = Vec::with_capacity(changes.len() + batch.system.len());
         for (key, value) in batch.system {
             check_key(&key)?;

@@ -1,6 +1,7 @@
 //! What the trees of one store share.
 
 use super::index::StoreIndex;
+use super::ledger::Totals;
 use super::values::Values;
 use crate::error::{EngineError, Result};
 use crate::gc::data_file::{DataHead, DataWriter, data_path};
@@ -31,6 +32,8 @@ pub struct Shared {
     pub values: Values,
     /// The index of all trees but those of sled.
     pub index: Arc<StoreIndex>,
+    /// What lives where, of all trees that are not dropped.
+    pub totals: Totals,
     /// Who may still read old pointers.
     pub pins: Pins,
     /// Data files whose pointers are not all in their tree yet; lock rank: behind the manifest's, never across I/O.
@@ -63,6 +66,7 @@ impl Shared {
             dir: dir.into(),
             options,
             log,
+            totals: Totals::default(),
             pins: Pins::default(),
             unfinished: Mutex::default(),
             manifest: Mutex::new(manifest),

@@ -102,7 +102,7 @@ mod tests {
     use crate::store_log::StoreLog;
     use crate::tree::index::{Content, Live};
     use crate::tree::separated::IndexTree;
-    use crate::tree::{EngineKind, RecordMeta, Tree, TreeBatch, TreeOp};
+    use crate::tree::{EngineKind, Origin, RecordMeta, SegmentRef, Tree, TreeBatch, TreeOp};
     use bytes::Bytes;
     use std::path::Path;
     use std::sync::Arc;
@@ -170,16 +170,17 @@ mod tests {
         let tree = IndexTree::new(&shared, group, EngineKind::Separated, 1, content);
         let write = |op| tree.write(TreeBatch { ops: vec![op], ..TreeBatch::default() }).expect("write");
         let live = || {
-            let mut live = Live::default();
+            let segment = SegmentRef { origin: Origin::Log, id: 7 };
+            let mut live = Live::from([(segment, Default::default())]);
             tree.add_live(&mut live);
-            (live.now.len(), live.durable.len())
+            (live[&segment].now, live[&segment].durable)
         };
         let (key, value) = (Bytes::from_static(b"a"), Bytes::from_static(b"value"));
         let at = Some(LogOffset { segment: 7, offset: 0 });
         write(TreeOp::Put { key: key.clone(), meta: RecordMeta::default(), value, at });
         shared.index.rotate(&mut shared.index.sealed.lock());
         write(TreeOp::Delete { key });
-        assert_eq!(live(), (0, 1));
+        assert_eq!(live(), (0, 18));
         shared.flush().expect("flush");
         assert_eq!(live(), (0, 0));
     }

@@ -58,34 +58,98 @@ impl Values {
                 Some(value) => Ok(value),
                 None => {
                     let value = self.read_uncached(key, *pointer, entry.meta.value_len)?;
-                    if value.len() <= CACHED_VALUE_BYTES_MAX {
-                        // A copy, so that the cache does not keep a whole frame of the log alive.
-                        self.cache.insert(*pointer, Bytes::copy_from_slice(&value));
-                    }
+                    self.keep(*pointer, &value);
                     Ok(value)
                 }
             },
         }
     }
 
-    /// As `read`, past the cache: for garbage collection and checks.
+    fn keep(&self, pointer: Pointer, value: &[u8]) {
+        if value.len() <= CACHED_VALUE_BYTES_MAX && self.cache.capacity() > 0 {
+            // A copy, so that the cache does not keep a whole frame of the log alive.
+            self.cache.insert(pointer, Bytes::copy_from_slice(value));
+        }
+    }
+
+    /// A key has another value, or none. If the old one was being read the new one will be, and the log may have written it past
+    /// the page cache.
+    pub fn overwritten(&self, old: Pointer, new: Option<(Pointer, &Bytes)>) {
+        if self.cache.remove(&old).is_some()
+            && let Some((pointer, value)) = new
+        {
+            self.keep(pointer, value);
+        }
+    }
+
+    /// The values of many entries: neighbours in one read, and all reads at the disk at once. For scans and garbage collection,
+    /// which put nothing into the cache: they would push out what is read again and again.
+    pub fn read_all(&self, rows: &[(Bytes, Entry)]) -> Vec<Result<Bytes>> {
+        let (mut values, mut wanted) = (Vec::with_capacity(rows.len()), Vec::new());
+        for (nth, (_, entry)) in rows.iter().enumerate() {
+            values.push(Ok(match &entry.place {
+                Place::Inline(value) => value.clone(),
+                Place::At(pointer) => self.cache.peek(pointer).unwrap_or_else(|| {
+                    wanted.push((*pointer, nth));
+                    Bytes::new()
+                }),
+            }));
+        }
+        wanted.sort_unstable();
+        let runs = || wanted.chunk_by(|(a, _), (b, _)| is_followed_by(*a, *b));
+        runs().skip(1).for_each(|run| self.prefetch(span(run)));
+        for run in runs() {
+            let span = span(run);
+            let read = self.read_bytes(span);
+            for (pointer, nth) in run.iter().copied() {
+                let (key, value_len) = (&rows[nth].0, rows[nth].1.meta.value_len);
+                let from = (pointer.offset - span.offset) as usize;
+                values[nth] = match &read {
+                    Ok(bytes) => self.unpack(
+                        &bytes.slice(from..from + pointer.record_len as usize),
+                        key,
+                        pointer,
+                        value_len,
+                    ),
+                    // A bad sector costs the values on it, and not their neighbours.
+                    Err(_) => self.read_uncached(key, pointer, value_len),
+                };
+            }
+        }
+        values
+    }
+
+    /// As `read`, past the cache: for checks.
     pub fn read_uncached(&self, key: &[u8], pointer: Pointer, value_len: u32) -> Result<Bytes> {
-        let reader = match pointer.segment.origin {
-            Origin::Log => None,
-            Origin::Data => Some(self.data_file(pointer.segment.id)?),
-        };
-        let bytes = match &reader {
-            None => self.log.read(pointer.segment.id, pointer.offset, pointer.record_len)?,
-            Some(reader) => reader.read(pointer)?,
-        };
+        self.unpack(&self.read_bytes(pointer)?, key, pointer, value_len)
+    }
+
+    fn prefetch(&self, Pointer { segment, offset, record_len }: Pointer) {
+        let part = offset..offset.saturating_add(record_len.into());
+        match segment.origin {
+            Origin::Log => self.log.prefetch(segment.id, part),
+            // The read that follows says what is wrong.
+            Origin::Data => drop(self.data_file(segment.id).map(|file| file.prefetch(part))),
+        }
+    }
+
+    fn read_bytes(&self, pointer: Pointer) -> Result<Bytes> {
+        match pointer.segment.origin {
+            Origin::Log => self.log.read(pointer.segment.id, pointer.offset, pointer.record_len),
+            Origin::Data => self.data_file(pointer.segment.id)?.read(pointer),
+        }
+    }
+
+    /// The value in the bytes of a record, if that is the one that the index means.
+    fn unpack(&self, bytes: &Bytes, key: &[u8], pointer: Pointer, value_len: u32) -> Result<Bytes> {
         let place = || format!("value at {:?} {} + {}", pointer.segment, pointer.offset, pointer.record_len);
-        let record = decode_record(&bytes).map_err(|e| EngineError::corrupt(place(), e.to_string()))?;
+        let record = decode_record(bytes).map_err(|e| EngineError::corrupt(place(), e.to_string()))?;
         if record.len != pointer.record_len as usize || record.key != key {
             return Err(EngineError::corrupt(place(), "record of another key or length"));
         }
-        let value = match &reader {
-            None => record.value,
-            Some(reader) => reader.unpack(record.value, value_len)?,
+        let value = match pointer.segment.origin {
+            Origin::Log => record.value,
+            Origin::Data => self.data_file(pointer.segment.id)?.unpack(record.value, value_len)?,
         };
         if value.len() != value_len as usize {
             return Err(EngineError::corrupt(place(), "value of another length"));
@@ -101,4 +165,15 @@ impl Values {
     pub fn forget(&self, id: u64) {
         self.files.remove(&id);
     }
+}
+
+/// True when one read gets both and nothing else. So it is in data files, which are sorted by key.
+fn is_followed_by(first: Pointer, next: Pointer) -> bool {
+    first.segment == next.segment && next.offset - first.offset == u64::from(first.record_len)
+}
+
+/// From the first of some neighbours to the end of the last.
+fn span(run: &[(Pointer, usize)]) -> Pointer {
+    let (first, last) = (run[0].0, run[run.len() - 1].0);
+    Pointer { record_len: (last.offset - first.offset) as u32 + last.record_len, ..first }
 }

@@ -1,5 +1,8 @@
 //! The power fails at every operation of a scripted run. After each: reopen, apply what the log holds behind P,
 //! compare with a model, and let the engine check itself.
+//!
+//! The long form has other scripts and other losses of what was not synced:
+//! `UNDB_CRASH_SEEDS=20 cargo test --release -p undb-engine --test trees separated_survives -- --nocapture`
 
 use crate::world::*;
 use rand::{Rng, SeedableRng};
@@ -12,6 +15,8 @@ use undb_vfs::{SimFs, copy_path};
 /// What a run promised.
 #[derive(Default)]
 struct Run {
+    /// Chooses the changes of the script.
+    seed: u64,
     /// The content of each shard after each index that was ever given to the log.
     models: BTreeMap<u64, BTreeMap<u64, Model>>,
     /// The last index acknowledged.
@@ -81,7 +86,7 @@ fn random_changes(rng: &mut impl Rng) -> Vec<Change> {
 }
 
 fn script(world: &World, run: &mut Run, kind: EngineKind) -> Result<(), Failed> {
-    let mut rng = rand::rngs::StdRng::seed_from_u64(11);
+    let mut rng = rand::rngs::StdRng::seed_from_u64(11 + run.seed);
     let first = run.open(world, 1, kind)?;
     let second = run.open(world, 2, kind)?;
     for step in 0..48u64 {
@@ -120,15 +125,15 @@ fn open_small(fs: &SimFs, root: &Path) -> Result<World, Failed> {
 }
 
 /// Runs the script until the power fails at operation `n`; false: it was over before.
-fn crash_at(root: &Path, kind: EngineKind, n: u64) -> (Run, bool, Vec<String>) {
+fn crash_at(root: &Path, kind: EngineKind, seed: u64, n: u64) -> (Run, bool, Vec<String>) {
     let fs = SimFs::new(root);
     fs.crash_at(n);
-    let mut run = Run::default();
+    let mut run = Run { seed, ..Run::default() };
     let failed = open_small(&fs, root).and_then(|world| script(&world, &mut run, kind)).is_err();
     // The log's own thread works on for a moment: the power may also fail under it, after the last step.
     let crashed = fs.crashed();
     assert!(crashed || !failed, "op {n}: the script fails without a crash: {:?}", fs.history().last());
-    fs.crash(n * 31 + 7);
+    fs.crash(n * 31 + 7 + (seed << 32));
     let history = fs.history();
     (run, crashed, history)
 }
@@ -170,16 +175,22 @@ fn verify(root: &Path, run: &Run, kind: EngineKind, n: u64) -> Result<(), Failed
 
 /// Every `stride`-th operation from `first` on.
 fn crash_everywhere(kind: EngineKind, first: u64, stride: usize) {
+    let seeds = std::env::var("UNDB_CRASH_SEEDS").map_or(1, |seeds| seeds.parse().expect("a number"));
+    let points: u64 = (0..seeds).map(|seed| crash_one_script(kind, seed, first, stride)).sum();
+    println!("{}: {points} crash points", kind.name());
+}
+
+fn crash_one_script(kind: EngineKind, seed: u64, first: u64, stride: usize) -> u64 {
     let mut points = 0;
     for n in (first..).step_by(stride) {
         let dir = fast_dir();
-        let (run, crashed, history) = crash_at(dir.path(), kind, n);
+        let (run, crashed, history) = crash_at(dir.path(), kind, seed, n);
         let outcome =
             std::panic::catch_unwind(|| verify(dir.path(), &run, kind, n).map_err(|e| e.to_string()));
         match outcome {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => panic!("crash at operation {n} ({:?}): {error}", history.last()),
-            Err(_) => panic!("crash at operation {n} ({:?}): see above", history.last()),
+            Ok(Err(error)) => panic!("seed {seed}, crash at operation {n} ({:?}): {error}", history.last()),
+            Err(_) => panic!("seed {seed}, crash at operation {n} ({:?}): see above", history.last()),
         }
         if !crashed {
             break;
@@ -189,8 +200,8 @@ fn crash_everywhere(kind: EngineKind, first: u64, stride: usize) {
             println!("{}: {n} {:?}", kind.name(), history.last());
         }
     }
-    println!("{}: {points} crash points", kind.name());
     assert!(points > 20, "only {points} crash points");
+    points
 }
 
 #[test]
@@ -200,7 +211,7 @@ fn the_script_reaches_every_part_of_the_engine() {
     let world = open_small(&fs, dir.path()).expect("open");
     script(&world, &mut Run::default(), EngineKind::Separated).expect("script");
     let history = fs.history().join("\n");
-    for part in [".data", "MANIFEST", "engine.flush.end", "engine.compact.end", "index/INDEX"] {
+    for part in [".data", ".spare", "MANIFEST", "engine.flush.end", "engine.compact.end", "index/INDEX"] {
         assert!(history.contains(part), "{part} is not reached:\n{history}");
     }
     world.check();

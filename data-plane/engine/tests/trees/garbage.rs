@@ -400,6 +400,8 @@ fn a_dead_file_that_cannot_be_deleted_keeps_no_other() {
     let stuck = *tree.stats().live_by_segment.keys().next().expect("values lie in the log");
     fill(&world, &*tree, &mut model, 0..200, 2);
     fs.inject(Fault::new(OpKind::Remove, std::io::ErrorKind::Other).on(format!("{:016}.seg", stuck.id)));
+    // Nor does it become a spare file.
+    world.engine.set_free_bytes(0);
     let before = world.log.segments().len();
     settle(&world, &*tree);
     let left = || world.log.segments().into_iter().map(|segment| segment.id).collect::<Vec<u64>>();

@@ -8,5 +8,6 @@ mod format;
 mod garbage;
 mod install;
 mod shared;
+mod space;
 mod upkeep;
 mod world;

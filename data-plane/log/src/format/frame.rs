@@ -133,6 +133,14 @@ impl FrameHeader {
     }
 }
 
+/// What stands behind the last frame in a recycled file, until the next frame overwrites it: `UEND` and the salt of the place.
+/// In a new file the zeros there say that nothing was torn off.
+pub fn end_marker(log_id: u64, segment: u64, offset: u64) -> [u8; 8] {
+    let mut marker = *b"UEND....";
+    marker[4..].copy_from_slice(&salt(log_id, segment, offset).to_le_bytes());
+    marker
+}
+
 /// The durable_seq of bytes that look like a frame written at this place, when the log's id is not known
 /// for sure and the checksum proves nothing.
 pub fn durable_seq_of_plausible(bytes: &[u8], segment: u64, offset: u64) -> Option<u64> {

@@ -13,7 +13,7 @@ mod segment;
 mod wire;
 
 pub use footer::{FOOTER_TRAILER_LEN, Footer, FooterGroup};
-pub use frame::{FRAME_HEADER_LEN, FRAME_MAGIC, FrameHeader, durable_seq_of_plausible};
+pub use frame::{FRAME_HEADER_LEN, FRAME_MAGIC, FrameHeader, durable_seq_of_plausible, end_marker};
 pub use record::{Checkpoint, EntryMeta, Record, RunStart, put_entry, put_run_start};
 pub use segment::{FORMAT_VERSION, HeaderError, ORIGIN_LOG, SEGMENT_HEADER_LEN, SegmentHeader};
 pub use wire::{Malformed, Reader};

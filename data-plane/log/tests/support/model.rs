@@ -180,6 +180,8 @@ impl Model {
                 *self.replica.entry(group).or_default() += 1;
             }
             Op::Collect => {
+                // So that some files are recycled, and some unlinked.
+                log.keep_spares(2);
                 for segment in log.segments() {
                     if log.delete_segment(segment.id)? {
                         // Not `segment.sealed`: the writer may have sealed it since it was listed.

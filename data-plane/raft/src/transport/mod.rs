@@ -10,12 +10,12 @@
 //! address book is asked at every connect. Each request names its cluster and the store that it is for; where
 //! that does not match it is refused, and the caller dials again.
 //!
-//! Snapshots are a position and a pin, so they cost nothing to take. They are sent at the host's pace, with a
+//! Snapshots are a position and a pin, so they cost nothing to take. They are sent at the host's rate, with a
 //! checksum a chunk. Four are received at once, each on a thread of its own; the others wait their turn.
 
 mod link;
 mod network;
-mod pace;
+mod rate;
 mod peers;
 mod receive;
 mod service;

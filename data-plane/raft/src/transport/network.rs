@@ -350,7 +350,7 @@ impl Client {
         }
     }
 
-    /// Reads chunks and hands them to the stream at the host's pace.
+    /// Reads chunks and hands them to the stream at the host's rate.
     async fn pump(
         &self,
         begin: SnapshotBegin,
@@ -366,7 +366,7 @@ impl Client {
             // The end is a chunk of its own: without it the receiver takes what came for broken.
             let last = data.is_none();
             let data = data.unwrap_or_default();
-            self.peers.pace().take(data.len()).await;
+            self.peers.rate().take(data.len()).await;
             sent.increment(data.len() as u64);
             let crc32c = crc32c::crc32c(&data);
             if out.send(SnapshotChunk { begin: begin.take(), data, crc32c, last }).await.is_err() || last {

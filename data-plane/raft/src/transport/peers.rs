@@ -1,7 +1,7 @@
 //! The stores that this host talks to.
 
 use super::link::{Dial, Link};
-use super::pace::Pace;
+use super::rate::SnapshotRate;
 use super::turns::Turns;
 use crate::config::HostOptions;
 use crate::neighbours::Neighbours;
@@ -48,7 +48,7 @@ struct Inner {
     store: u64,
     addresses: Arc<dyn AddressBook>,
     credentials: Credentials,
-    pace: Pace,
+    rate: SnapshotRate,
     neighbours: Arc<Neighbours>,
     // Of snapshots that are sent, by store. Leaf lock.
     sends: Mutex<HashMap<u64, Turns>>,
@@ -64,7 +64,7 @@ impl Peers {
             store: options.store,
             addresses: options.addresses.clone(),
             credentials: options.credentials.clone(),
-            pace: Pace::new(options.snapshot_bytes_per_s),
+            rate: SnapshotRate::new(options.snapshot_bytes_per_s),
             sends: Mutex::default(),
             neighbours,
             ended,
@@ -120,8 +120,8 @@ impl Peers {
         self.inner.ended.clone()
     }
 
-    pub fn pace(&self) -> &Pace {
-        &self.inner.pace
+    pub fn rate(&self) -> &SnapshotRate {
+        &self.inner.rate
     }
 
     /// The label of this host's metrics.

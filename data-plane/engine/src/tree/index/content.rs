@@ -64,13 +64,16 @@ struct Durable {
     batches: u64,
 }
 
-/// Live bytes by segment.
-#[derive(Clone, Debug, Default)]
-pub struct Live {
+/// Live bytes of some segments.
+pub type Live = HashMap<SegmentRef, LiveBytes>;
+
+/// Live bytes of one.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LiveBytes {
     /// As things are.
-    pub now: HashMap<SegmentRef, u64>,
+    pub now: u64,
     /// As they would be after a crash.
-    pub durable: HashMap<SegmentRef, u64>,
+    pub durable: u64,
 }
 
 /// What a sealed memtable says of a content.
@@ -160,11 +163,12 @@ impl Content {
         self.durable.lock().log_id
     }
 
-    /// Adds its live bytes to those of others.
+    /// Adds its live bytes in these segments to those of others.
     pub fn add_live(&self, live: &mut Live) {
         let (state, durable) = (self.state.lock(), self.durable.lock());
-        for (sums, own) in [(&mut live.now, &state.ledger.live), (&mut live.durable, &durable.live)] {
-            own.iter().for_each(|(segment, bytes)| *sums.entry(*segment).or_default() += bytes);
+        for (segment, sum) in live {
+            sum.now += state.ledger.live.get(segment).unwrap_or(&0);
+            sum.durable += durable.live.get(segment).unwrap_or(&0);
         }
     }
 

@@ -1,28 +1,62 @@
 //! The real file system.
 
+mod direct;
+mod file;
+
 use std::fs;
 use std::io::{self, Read, Seek, Write};
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::fs::FallocateFlags;
+use parking_lot::Mutex;
+use undb_types::RateLimit;
 
-use crate::counters::{Class, Classes};
+use crate::counters::Classes;
 use crate::{Counters, File, Fs, Locked, OpenHow, Space, is_out_of_descriptors};
+use direct::Direct;
+use file::{OsFile, page_cache};
+
+/// What goes through the page cache. On a file system that cannot do without it, everything does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum PageCache {
+    /// All.
+    Always,
+    /// All but a file that is being overwritten, whose syncs are cheaper without.
+    #[default]
+    ExceptOverwrites,
+    /// New files only, and only until they are synced.
+    Never,
+}
+
+/// How the real file system is used.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct OsOptions {
+    /// What goes through the kernel's cache.
+    pub page_cache: PageCache,
+    /// What all files together may read from the disk and write to it; callers wait for their turn. 0: no limit.
+    pub bytes_per_s: u64,
+}
 
 /// The real file system. Paths are used as given; the root only names the classes of its counters.
 #[derive(Debug, Default)]
 pub struct OsFs {
     root: PathBuf,
     classes: Classes,
+    page_cache: PageCache,
+    limit: Option<Arc<Mutex<RateLimit>>>,
 }
 
 impl OsFs {
     /// Counters are kept by the first path component below `root`.
     pub fn new(root: impl Into<PathBuf>) -> Self {
-        OsFs { root: root.into(), classes: Classes::default() }
+        OsFs::with(root, OsOptions::default())
+    }
+
+    /// The same with other options than the default ones.
+    pub fn with(root: impl Into<PathBuf>, OsOptions { page_cache, bytes_per_s }: OsOptions) -> Self {
+        let limit = (bytes_per_s > 0).then(|| Arc::new(Mutex::new(RateLimit::new(bytes_per_s))));
+        OsFs { root: root.into(), classes: Classes::default(), page_cache, limit }
     }
 }
 
@@ -46,31 +80,30 @@ fn patiently(pause: impl Fn(), open: impl Fn() -> io::Result<fs::File>) -> io::R
     open()
 }
 
-#[derive(Debug)]
-struct OsFile {
-    file: fs::File,
-    class: Arc<Class>,
-}
-
 impl Fs for OsFs {
     fn open(&self, path: &Path, how: OpenHow) -> io::Result<Arc<dyn File>> {
         let mut options = fs::OpenOptions::new();
-        options.read(true);
-        match how {
-            OpenHow::Read => {}
-            OpenHow::Write => {
-                options.write(true);
-            }
-            OpenHow::CreateNew => {
-                options.write(true).create_new(true);
-            }
-        }
-        let file = match how {
-            // Whoever reads can fail and be asked again.
-            OpenHow::Read => options.open(path)?,
-            OpenHow::Write | OpenHow::CreateNew => patiently(pause, || options.open(path))?,
+        options.read(true).write(how != OpenHow::Read).create_new(how == OpenHow::CreateNew);
+        // Whoever reads can fail and be asked again.
+        let file =
+            if how == OpenHow::Read { options.open(path)? } else { patiently(pause, || options.open(path))? };
+        let is_direct = match how {
+            OpenHow::Overwrite => self.page_cache != PageCache::Always,
+            OpenHow::Read => self.page_cache == PageCache::Never,
+            OpenHow::Write | OpenHow::CreateNew => false,
         };
-        Ok(Arc::new(OsFile { file, class: self.classes.of(&self.root, path) }))
+        let direct = if is_direct { Direct::begin(&file) } else { None };
+        if self.limit.is_some() {
+            // It would look like a hit in the page cache, which is not counted.
+            page_cache::never_read_ahead(&file);
+        }
+        Ok(Arc::new(OsFile {
+            evict_below: (self.page_cache == PageCache::Never && direct.is_none()).then(Default::default),
+            class: self.classes.of(&self.root, path),
+            limit: self.limit.clone(),
+            file,
+            direct,
+        }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -130,40 +163,6 @@ impl Fs for OsFs {
     }
 }
 
-impl File for OsFile {
-    fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
-        self.file.read_exact_at(buf, offset)
-    }
-
-    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.file.write_all_at(bytes, offset)?;
-        self.class.wrote(bytes.len());
-        Ok(())
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        self.class.synced();
-        self.file.sync_data()
-    }
-
-    fn len(&self) -> io::Result<u64> {
-        Ok(self.file.metadata()?.len())
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.file.set_len(len)
-    }
-
-    fn allocate(&self, len: u64) -> io::Result<()> {
-        match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), 0, len) {
-            Ok(()) => Ok(()),
-            // Some file systems cannot reserve space; the file then grows as it is written.
-            Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => Ok(()),
-            Err(errno) => Err(errno.into()),
-        }
-    }
-}
-
 pub(crate) fn list_real(dir: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(dir)? {
@@ -183,6 +182,18 @@ pub(crate) fn space_real(dir: &Path) -> io::Result<Space> {
 mod tests {
     use super::*;
     use std::cell::Cell;
+
+    #[test]
+    fn all_files_share_one_limit() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let fs = OsFs::with(dir.path(), OsOptions { bytes_per_s: 100_000_000, ..OsOptions::default() });
+        let before = std::time::Instant::now();
+        for (name, len) in [("a", 100_000), ("b", 10_000_000)] {
+            let file = fs.open(&dir.path().join(name), OpenHow::CreateNew).expect("create");
+            file.write_all_at(&vec![0; len], 0).expect("write");
+        }
+        assert!(fs.limit.expect("set").lock().backlog(before) >= Duration::from_millis(101));
+    }
 
     #[test]
     fn a_sync_that_finds_no_descriptor_waits_for_one() {

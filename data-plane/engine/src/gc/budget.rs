@@ -1,0 +1,145 @@
+//! How much of the disk a store may take, and what follows from that for garbage collection. Pure.
+//!
+//! ```text
+//!   live values                         | garbage, the log's tail, the index   | headroom |
+//!   ------------------------------------+--------------------------------------+----------+--> bytes on the disk
+//!                                                            collection begins ^      cap ^
+//! ```
+//! Everything on the disk counts against the cap. The headroom holds the copies of a job, and what is written while it runs.
+//! Nothing is moved before it is reached: garbage that is left alone grows for free, so that later less must be moved.
+
+/// The part of the space above the live values that is headroom.
+const HEADROOM_SHARE: f64 = 0.1;
+/// The part of it that garbage may always take. Tail and index of a small store are larger than all of that space, and
+/// rewriting files that are nearly full would not change that.
+const GARBAGE_SHARE_MIN: f64 = 0.65;
+/// The part of it that a store keeps when nobody writes, so that the next busy hour begins with room.
+const IDLE_SHARE: f64 = 0.5;
+/// Garbage for each live byte on a disk that is nearly full. Less would cost more than ten writes for each of a user.
+const SLACK_MIN: f64 = 0.1;
+/// Jobs whose copies fit into the headroom.
+const JOBS_IN_HEADROOM: u64 = 5;
+
+/// Bytes of some files, and of the live values in them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// Of the files.
+    pub file_bytes: u64,
+    /// Of the live records.
+    pub live_bytes: u64,
+}
+
+impl Usage {
+    /// File bytes per live byte.
+    pub fn amplification(&self) -> f64 {
+        if self.file_bytes == 0 { 1.0 } else { self.file_bytes as f64 / self.live_bytes as f64 }
+    }
+
+    fn above(&self, slack: f64) -> u64 {
+        (self.file_bytes as f64 - self.live_bytes as f64 * (1.0 + slack)) as u64
+    }
+}
+
+/// The space of a store at one moment.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct SpaceBudget {
+    /// All files: log, data files, index.
+    pub all: Usage,
+    /// Those from which values may be moved.
+    pub movable: Usage,
+    /// Of files without live values, which wait for a flush or a reader. Moving others does not make them go sooner.
+    pub dying_bytes: u64,
+    /// What may still be written to the disk.
+    pub free_bytes: u64,
+    /// Next to nothing has been written for minutes.
+    pub is_idle: bool,
+    /// The cap, in bytes on the disk per live byte, while there is room and work.
+    pub amplification_max: f64,
+}
+
+impl SpaceBudget {
+    /// Bytes that may lie on the disk beside each live one.
+    fn slack(&self) -> f64 {
+        let wanted = (self.amplification_max - 1.0) * if self.is_idle { IDLE_SHARE } else { 1.0 };
+        // Half of what would be free without any garbage: the other half is for live values to grow into.
+        let room = ((self.movable.above(0.0) + self.dying_bytes) as f64 + self.free_bytes as f64) / 2.0;
+        wanted.min((room / self.all.live_bytes.max(1) as f64).max(SLACK_MIN))
+    }
+
+    /// Between the beginning of collection and the cap.
+    pub fn headroom_bytes(&self) -> u64 {
+        (self.all.live_bytes as f64 * self.slack() * HEADROOM_SHARE) as u64
+    }
+
+    /// What lies in the headroom and above it.
+    pub fn excess_bytes(&self) -> u64 {
+        self.all.above(self.slack() * (1.0 - HEADROOM_SHARE))
+    }
+
+    /// The part of that which is to be freed by moving values.
+    pub fn debt_bytes(&self) -> u64 {
+        let garbage = self.movable.above(self.slack() * GARBAGE_SHARE_MIN);
+        self.excess_bytes().saturating_sub(self.dying_bytes).min(garbage)
+    }
+
+    /// What one job should free, and copy at most. Above the cap there is no peak to avoid, and large jobs are cheaper.
+    pub fn job_bytes(&self) -> u64 {
+        (self.headroom_bytes() / JOBS_IN_HEADROOM)
+            .max(self.debt_bytes().saturating_sub(self.headroom_bytes()))
+    }
+
+    /// What spare files may take. Not all that is left below the cap: the index grows, and merges of it need room.
+    pub fn room_bytes(&self) -> u64 {
+        (self.all.live_bytes as f64 * (1.0 + self.slack() * (1.0 - HEADROOM_SHARE / 2.0))
+            - self.all.file_bytes as f64) as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// 1000 live bytes in files of this size, and so many bytes of tail and index.
+    fn budget(file_bytes: u64, other_bytes: u64) -> SpaceBudget {
+        SpaceBudget {
+            all: Usage { file_bytes: file_bytes + other_bytes, live_bytes: 1000 },
+            movable: Usage { file_bytes, live_bytes: 1000 },
+            dying_bytes: 0,
+            free_bytes: u64::MAX,
+            is_idle: false,
+            amplification_max: 2.0,
+        }
+    }
+
+    #[test]
+    fn collection_begins_below_the_cap_and_tail_and_index_count() {
+        assert_eq!(budget(1900, 0).debt_bytes(), 0);
+        assert_eq!((budget(1920, 0).debt_bytes(), budget(1920, 0).room_bytes()), (20, 30));
+        assert_eq!(budget(1800, 150).debt_bytes(), 50);
+    }
+
+    #[test]
+    fn a_tail_larger_than_the_data_does_not_have_full_files_rewritten() {
+        assert_eq!(budget(1600, 9000).debt_bytes(), 0);
+        assert_eq!(budget(1700, 9000).debt_bytes(), 50);
+    }
+
+    #[test]
+    fn dead_files_that_a_reader_keeps_cause_no_moves() {
+        let budget = SpaceBudget { dying_bytes: 500, ..budget(1900, 500) };
+        assert_eq!((budget.excess_bytes(), budget.debt_bytes()), (500, 0));
+    }
+
+    #[test]
+    fn a_full_disk_gives_up_its_garbage_also_beside_a_large_index() {
+        assert!(SpaceBudget { free_bytes: 0, ..budget(1300, 5000) }.debt_bytes() > 150);
+    }
+
+    #[test]
+    fn the_cap_falls_with_free_space_and_when_nobody_writes() {
+        let debt = |free_bytes| SpaceBudget { free_bytes, ..budget(1800, 0) }.debt_bytes();
+        assert!(debt(2000) == 0 && debt(400) > 0 && debt(0) > debt(400));
+        assert_eq!(SpaceBudget { free_bytes: 0, ..budget(1050, 0) }.debt_bytes(), 0);
+        assert_eq!(SpaceBudget { is_idle: true, ..budget(1800, 0) }.debt_bytes(), 350);
+    }
+}

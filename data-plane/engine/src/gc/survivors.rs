@@ -1,0 +1,80 @@
+//! Which values still live in the victims. There are two ways to find them, and a job takes the cheaper one:
+//!
+//! ```text
+//! walk   read the victims, and ask the index for each key in them       costs by the size of the victims
+//! scan   read the index of each tree that has live bytes in them        costs by the keys of these trees
+//! ```
+//! So with 100 million keys a job costs what it does with one million. The exact counts say when a walk has missed something
+//! (a frame has rotted, say); that tree is scanned then.
+
+use super::GcReport;
+use super::data_file::DataReader;
+use super::victim::Candidate;
+use crate::command;
+use crate::engine::{Engine, unless_lost};
+use crate::error::Result;
+use crate::tree::entry::Entry;
+use crate::tree::separated::IndexTree;
+use crate::tree::{Origin, SegmentRef};
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use undb_types::GroupId;
+
+/// A walk gets over so many bytes in the time that a scan takes for a key.
+const BYTES_PER_KEY: u64 = 64;
+
+/// Live values by their tree, in the order of their keys.
+pub(super) type Survivors = BTreeMap<GroupId, Vec<(Bytes, Entry)>>;
+
+type Trees = BTreeMap<GroupId, Arc<IndexTree>>;
+
+impl Engine {
+    pub(super) fn survivors(&self, victims: &[Candidate], report: &mut GcReport) -> Result<Survivors> {
+        let files: BTreeSet<SegmentRef> = victims.iter().map(|victim| victim.segment).collect();
+        let trees = self.handles().into_iter().filter_map(|(g, h)| Some((g, Arc::clone(h.index()?))));
+        let trees: Trees = trees.filter(|(_, tree)| tree.live_in(&files) > 0).collect();
+        let keys: u64 = trees.values().map(|tree| tree.keys()).sum();
+        let mut survivors = Survivors::new();
+        if keys * BYTES_PER_KEY > victims.iter().map(|victim| victim.bytes).sum() {
+            for file in &files {
+                if let Err(error) = self.walk(*file, &trees, &mut survivors) {
+                    tracing::debug!(?file, %error, "file not read to its end: the index says what lives in it");
+                }
+            }
+        }
+        for (group, tree) in trees {
+            let found = survivors.entry(group).or_default();
+            found.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
+            let pointers = found.iter().filter_map(|(_, entry)| entry.pointer());
+            // Counted again: what was overwritten during the walk is not missed.
+            if pointers.map(|pointer| u64::from(pointer.record_len)).sum::<u64>() < tree.live_in(&files) {
+                // A tree that turns out to be damaged is asked no more, and its files are not deleted.
+                *found = unless_lost(tree.survivors(|file| files.contains(&file)))?.unwrap_or_default();
+                report.scanned_keys += tree.keys();
+            }
+        }
+        Ok(survivors)
+    }
+
+    fn walk(&self, file: SegmentRef, trees: &Trees, survivors: &mut Survivors) -> Result<()> {
+        let mut visit = |group: GroupId, key: &[u8], offset: u64| {
+            // An index that cannot be read is met again by the scan, which takes note of it.
+            if let Some(Ok(Some(entry))) = trees.get(&group).map(|tree| tree.entry(key))
+                && entry.pointer().is_some_and(|at| (at.segment, at.offset) == (file, offset))
+            {
+                survivors.entry(group).or_default().push((Bytes::copy_from_slice(key), entry));
+            }
+        };
+        match file.origin {
+            Origin::Data => DataReader::open(&*self.shared.fs, &self.shared.data_dir(), file.id)?.keys(visit),
+            Origin::Log => self.shared.log.payloads(file.id, |group, offset, payload| {
+                // What does not decode is no list of commands, or has rotted.
+                let commands = command::decode(payload).map(|entry| entry.commands).unwrap_or_default();
+                for (key, at) in commands.iter().flat_map(|command| command.value_records()) {
+                    visit(group, key, offset + u64::from(at));
+                }
+            }),
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! What a store takes of its disk, and what it costs to keep it so. Entries are real commands here, as a store writes them.
+
+use crate::world::*;
+use bytes::Bytes;
+use rand::{Rng, SeedableRng};
+use std::path::Path;
+use std::sync::Arc;
+use undb_engine::GcReport;
+use undb_engine::command::{self, Command, EntryHeader, Mutation};
+use undb_engine::shard::{AppliedEntry, Body, ScanRequest, Shard, ShardOptions};
+use undb_engine::tree::{EngineKind, Item, Origin};
+use undb_log::Entry;
+use undb_types::KeyRange;
+use undb_vfs::{Fault, SimFs};
+
+const VALUE_BYTES: usize = 2000;
+
+/// One shard, and what it should hold.
+struct Store {
+    shard: Shard,
+    model: Model,
+    world: World,
+}
+
+impl Store {
+    fn new(world: World) -> Store {
+        let shard = Shard::open(world.tree(1, EngineKind::Separated), ShardOptions::default()).expect("open");
+        Store { shard, model: Model::new(), world }
+    }
+
+    /// One entry for each three keys.
+    fn put(&mut self, keys: impl IntoIterator<Item = u64>) {
+        for keys in keys.into_iter().collect::<Vec<_>>().chunks(3) {
+            let version = self.shard.applied().log_id.map_or(0, |id| id.index);
+            self.commit(
+                keys.iter()
+                    .map(|n| change(&format!("k{n:05}"), noise(version << 20 | n, VALUE_BYTES)))
+                    .collect(),
+            );
+        }
+    }
+
+    fn commit(&mut self, changes: Vec<Change>) {
+        let id = log_id(self.shard.applied().log_id.map_or(1, |id| id.index + 1));
+        step_model(&mut self.model, id.index, &changes);
+        let put = |(key, value): Change| Command::write(vec![Mutation::put(key, value.expect("a put"))]);
+        let commands: Vec<_> = changes.into_iter().map(put).collect();
+        let payload = command::encode(EntryHeader { now_ms: 1, default_ttl_ms: 0 }, &commands);
+        self.world.log.append(
+            group(1),
+            vec![Entry { id, kind: 1, payload: payload.clone() }],
+            Box::new(drop),
+        );
+        let at = self.world.log.locate(group(1), id.index);
+        self.shard.apply(AppliedEntry { id, body: Body::Commands(payload), at }).expect("apply");
+    }
+
+    /// All upkeep there is; the report of the last step, with the sums of all.
+    fn settle(&self, now_ms: u64) -> GcReport {
+        self.shard.flush().expect("flush");
+        self.world.purge_to_durable(1, &**self.shard.tree()).expect("purge");
+        let (mut moved_bytes, mut scanned_keys) = (0, 0);
+        loop {
+            while self.world.engine.maintain().expect("maintain") {}
+            let report = self.world.engine.gc_step(now_ms).expect("gc");
+            moved_bytes += report.moved_bytes;
+            scanned_keys += report.scanned_keys;
+            if !report.has_more() {
+                return GcReport { moved_bytes, scanned_keys, ..report };
+            }
+        }
+    }
+
+    /// As somebody sees it who looks at the directory.
+    fn amplification(&self) -> f64 {
+        bytes_below(&self.world.root) as f64 / self.shard.stats().bytes as f64
+    }
+
+    fn check(&self) {
+        assert_holds(&**self.shard.tree(), &self.model);
+        self.world.check();
+    }
+}
+
+fn bytes_below(path: &Path) -> u64 {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.map(|entry| bytes_below(&entry.expect("entry").path())).sum(),
+        Err(_) => path.metadata().expect("there").len(),
+    }
+}
+
+#[test]
+fn log_tail_index_and_spare_files_together_stay_below_the_cap() {
+    let (mut store, mut rng) = (Store::new(World::new()), rand::rngs::StdRng::seed_from_u64(1));
+    store.put(0..2000);
+    let (mut peak, mut spare_bytes) = (0f64, 0);
+    for round in 0..80 {
+        store.put((0..30).map(|_| rng.random_range(0..2000)));
+        store.settle(round);
+        peak = peak.max(store.amplification());
+        spare_bytes += store.world.log.spare_bytes();
+    }
+    assert!((1.5..1.6).contains(&peak), "space amplification peaked at {peak}");
+    assert!(spare_bytes > 0);
+    store.check();
+}
+
+#[test]
+fn a_job_reads_its_victims_and_not_the_keys_of_the_whole_tree() {
+    let mut store = Store::new(World::new());
+    for part in 0..40 {
+        store.commit((0..250).map(|n| change(&format!("small {part} {n}"), "v")).collect());
+    }
+    store.put(0..90);
+    // First out of the log, then out of the data files that this made.
+    for kept_every in [3, 9] {
+        store.put((0..90).filter(|n| n % kept_every != 0));
+        let before = store.shard.tree().stats().live_by_segment;
+        let report = store.settle(1);
+        assert!(report.moved_bytes > 0 && report.scanned_keys == 0, "{report:?}");
+        let after = store.shard.tree().stats().live_by_segment;
+        let origin = if kept_every == 3 { Origin::Log } else { Origin::Data };
+        assert!(
+            before.keys().any(|file| file.origin == origin && !after.contains_key(file)),
+            "{before:?} {after:?}"
+        );
+    }
+    store.check();
+}
+
+#[test]
+fn garbage_that_a_busy_store_keeps_goes_when_it_is_idle_or_its_disk_nearly_full() {
+    for is_idle in [true, false] {
+        let mut store = Store::new(World::new());
+        store.put(0..1000);
+        store.put((0..1000).filter(|n| n % 5 < 2));
+        assert_eq!(store.settle(0).moved_bytes, 0);
+        if !is_idle {
+            store.world.engine.set_free_bytes(100_000);
+        }
+        assert!(store.settle(if is_idle { 3_600_000 } else { 1 }).moved_bytes > 0);
+        assert!(store.amplification() < 1.3, "{}", store.amplification());
+        assert_eq!(store.world.log.spare_bytes(), 0);
+        store.check();
+    }
+}
+
+#[test]
+fn the_space_that_is_reported_is_that_on_the_disk_after_installs_and_drops_rocksdb_10296() {
+    let mut store = Store::new(World::new());
+    store.put(0..1500);
+    let (other, snapshot) =
+        (store.world.tree(2, EngineKind::Separated), store.shard.tree().snapshot().expect("snapshot"));
+    for _ in 0..2 {
+        let rows = snapshot.rows(None).expect("rows").take(100);
+        other.install(snapshot.applied(), &mut rows.map(|row| row.map(Item::Row))).expect("install");
+    }
+    drop(snapshot);
+    store.world.engine.drop_tree(group(2)).expect("drop");
+    store.put((0..1500).step_by(3));
+    let reported = store.settle(1).space_amplification;
+    assert_eq!(store.world.engine.stats().data_bytes, 0);
+    let found = bytes_below(&store.world.root.join("log")) as f64 / store.shard.stats().bytes as f64;
+    assert!((reported / found - 1.0).abs() < 0.02, "{reported} reported, {found} found");
+}
+
+#[test]
+fn a_scan_reads_neighbours_together_and_a_bad_sector_costs_the_values_on_it() {
+    let dir = fast_dir();
+    let fs = SimFs::new(dir.path());
+    let mut store = Store::new(World::open(Arc::new(fs.clone()), dir.path(), options()).expect("open"));
+    store.put(0..30);
+    // A snapshot's values lie in a data file, in the order of their keys.
+    let (tree, snapshot) = (store.shard.tree(), store.shard.tree().snapshot().expect("snapshot"));
+    tree.install(snapshot.applied(), &mut snapshot.rows(None).expect("rows").map(|row| row.map(Item::Row)))
+        .expect("install");
+    let page =
+        |limit| store.shard.scan(&ScanRequest { range: KeyRange::all(), limit, ..Default::default() }, 0);
+    page(1).expect("the file is open now");
+    // A second read would fail.
+    fs.inject(Fault::unreadable().on(".data").skip(1));
+    assert_eq!(page(20).expect("scan").next, Some(Bytes::from("k00020")));
+    assert!(page(20).is_err());
+    fs.heal();
+    fs.spoil(&dir.path().join("engine/data/0000000000000001.data"), 30_000).expect("spoil");
+    let bad = tree.scan(&KeyRange::all(), false, false).expect("scan").filter(Result::is_err).count();
+    assert!((2..=4).contains(&bad), "{bad} values on one sector");
+}
+
+#[test]
+fn on_a_full_disk_copies_wait_for_a_snapshot_that_keeps_their_victims() {
+    let mut store = Store::new(World::new());
+    store.put(0..300);
+    store.put((0..300).step_by(2));
+    let snapshot = store.shard.tree().snapshot().expect("snapshot");
+    store.world.engine.set_free_bytes(0);
+    assert!(store.settle(1).moved_bytes < store.world.log.segment_bytes());
+    drop(snapshot);
+    assert!(store.settle(2).moved_bytes > 4 * store.world.log.segment_bytes());
+    store.check();
+}

@@ -1,0 +1,76 @@
+//! Files of deleted segments that wait to be written again. A sync of blocks that a file already has needs no change of the
+//! file system, and a file that is not unlinked keeps no disk busy with discards. PostgreSQL recycles its WAL the same way.
+//!
+//! ```text
+//! 0007.seg ─ rename, sync of the directory ─▶ 7.spare ─ new beginning, sync ─ rename ─▶ 0019.seg
+//! ```
+//! No old frame, entry or footer in such a file validates: their checksums are salted with the id of their segment.
+//!
+//! Known limit: that of a value record is not, since it is the same on all replicas. Where a disk drops a write that it has
+//! synced, and an older record of the same key and length began at the very same byte, that one is read.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+use undb_vfs::Fs;
+
+const SUFFIX: &str = ".spare";
+
+pub(crate) struct Spares {
+    fs: Arc<dyn Fs>,
+    dir: PathBuf,
+    /// Leaf lock, never held over I/O.
+    files: Mutex<Vec<PathBuf>>,
+    wanted: AtomicUsize,
+}
+
+impl Spares {
+    /// Deletes those of an earlier run: nobody knows whether their names are durable.
+    pub fn open(fs: Arc<dyn Fs>, dir: &Path) -> io::Result<Spares> {
+        for name in fs.list(dir)?.iter().filter(|name| name.ends_with(SUFFIX)) {
+            fs.remove_file(&dir.join(name))?;
+        }
+        Ok(Spares { fs, dir: dir.to_owned(), files: Mutex::default(), wanted: AtomicUsize::new(0) })
+    }
+
+    pub fn count(&self) -> usize {
+        self.files.lock().len()
+    }
+
+    /// The name for the file of a segment, if another spare is wanted.
+    pub fn name_for(&self, segment: u64) -> Option<PathBuf> {
+        (self.count() < self.wanted.load(Ordering::Relaxed))
+            .then(|| self.dir.join(format!("{segment}{SUFFIX}")))
+    }
+
+    /// IMPORTANT: only when the name is durable, or a crash could bring the old segment back with the bytes of a new one.
+    pub fn add(&self, path: PathBuf) {
+        self.files.lock().push(path);
+    }
+
+    pub fn take(&self) -> Option<PathBuf> {
+        self.files.lock().pop()
+    }
+
+    /// Keeps so many at most from now on. True when some were deleted.
+    pub fn keep(&self, count: usize) -> bool {
+        self.wanted.store(count, Ordering::Relaxed);
+        let surplus = {
+            let mut files = self.files.lock();
+            let kept = count.min(files.len());
+            files.split_off(kept)
+        };
+        surplus.iter().for_each(|path| self.delete(path));
+        !surplus.is_empty()
+    }
+
+    /// Deletes one that was taken.
+    pub fn delete(&self, path: &Path) {
+        if let Err(error) = self.fs.remove_file(path) {
+            tracing::warn!(path = %path.display(), %error, "spare file stays until the next start");
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! The loop of garbage collection. It has a thread of its own, so that neither it nor merges of the index starve the other.
+
+use crate::store::Store;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+use undb_engine::GcReport;
+use undb_types::GroupId;
+
+/// Between steps that find nothing to do, while the log does not grow.
+const IDLE_EVERY: Duration = Duration::from_secs(1);
+
+impl Store {
+    pub(crate) async fn collect(self: Arc<Self>) {
+        let pause = Duration::from_millis(self.config.engine.maintain_ms);
+        while !self.life.closing.is_cancelled() {
+            let (segments, began) = (self.log.counters().segments, Instant::now());
+            if self.on_thread(Store::collect_step).await {
+                continue;
+            }
+            while self.log.counters().segments == segments && began.elapsed() < IDLE_EVERY {
+                tokio::select! {
+                    () = tokio::time::sleep(pause) => {}
+                    () = self.life.closing.cancelled() => return,
+                }
+            }
+        }
+    }
+
+    /// True when there is more to do at once.
+    fn collect_step(self: &Arc<Self>) -> bool {
+        let began = Instant::now();
+        let report = match self.engine.gc_step(self.clock.now_ms()) {
+            Ok(report) => {
+                self.take_gc_report(&report);
+                report
+            }
+            Err(error) => {
+                tracing::warn!(store = self.who.store_id, %error, "garbage collection step failed");
+                // It moved nothing, so writers are let go.
+                GcReport::default()
+            }
+        };
+        let limit = self.intake.throttle.collected(&report, began.elapsed());
+        metrics::gauge!("undb_store_gc_write_limit_bytes", "store" => self.who.label.clone())
+            .set(limit as f64);
+        report.has_more()
+    }
+
+    fn take_gc_report(self: &Arc<Self>, report: &GcReport) {
+        self.meters.relocated_bytes.fetch_add(report.moved_bytes, Ordering::Relaxed);
+        let label = || self.who.label.clone();
+        metrics::counter!("undb_store_gc_moved_bytes_total", "store" => label())
+            .increment(report.moved_bytes);
+        metrics::counter!("undb_store_gc_deleted_bytes_total", "store" => label())
+            .increment(report.deleted_bytes);
+        metrics::gauge!("undb_store_space_amplification_ratio", "store" => label())
+            .set(report.space_amplification);
+        if report.unreadable_values > 0 {
+            let values = report.unreadable_values;
+            metrics::counter!("undb_store_gc_unreadable_values_total", "store" => label()).increment(values);
+            tracing::error!(
+                store = self.who.store_id,
+                values,
+                "values cannot be read: asking other replicas"
+            );
+            self.mend_later(&report.unreadable);
+        }
+        // All of it: what is still wanted is asked for again.
+        *self.shards.purge_wanted.lock() = report.purge_wanted.iter().copied().collect();
+    }
+
+    fn mend_later(self: &Arc<Self>, unreadable: &[(GroupId, Bytes)]) {
+        let mut by_group = BTreeMap::<GroupId, Vec<Bytes>>::new();
+        for (group, key) in unreadable {
+            by_group.entry(*group).or_default().push(key.clone());
+        }
+        for (group, keys) in by_group {
+            let Some(replica) = self.replica(group.shard.0).filter(|replica| replica.id == group) else {
+                continue;
+            };
+            let Ok(open) = replica.serving() else { continue };
+            let store = self.clone();
+            self.life.tasks.spawn("mend", async move {
+                store.mend(&replica, &open, keys).await;
+            });
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! An open file of the real file system.
+
+use std::fs;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use rustix::fs::FallocateFlags;
+use undb_types::RateLimit;
+
+use super::direct::Direct;
+use crate::counters::Class;
+use crate::{Advice, File};
+
+/// What the smallest read or write costs a disk.
+const REQUEST_BYTES_MIN: usize = 4096;
+/// A large request pays piece by piece, so that a vote does not wait behind all of it.
+const TURN_BYTES: usize = 128 << 10;
+
+#[derive(Debug)]
+pub(super) struct OsFile {
+    pub file: fs::File,
+    pub class: Arc<Class>,
+    pub direct: Option<Direct>,
+    /// Where the last write ended, if what is synced must leave the page cache.
+    pub evict_below: Option<AtomicU64>,
+    /// Of all files together.
+    pub limit: Option<Arc<Mutex<RateLimit>>>,
+}
+
+impl OsFile {
+    fn wait_for_disk(&self, bytes: usize) {
+        let Some(limit) = &self.limit else { return };
+        for paid in (0..bytes).step_by(TURN_BYTES) {
+            let turn = (bytes - paid).clamp(REQUEST_BYTES_MIN, TURN_BYTES);
+            let wait = limit.lock().reserve(turn as u64, Instant::now());
+            std::thread::sleep(wait);
+        }
+    }
+}
+
+impl File for OsFile {
+    fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
+        // What the page cache has takes nothing from a neighbour.
+        if self.limit.is_some() && self.direct.is_none() && page_cache::read(&self.file, buf, offset) {
+            return Ok(());
+        }
+        self.wait_for_disk(buf.len());
+        match &self.direct {
+            Some(direct) => direct.read(&self.file, buf, offset),
+            None => self.file.read_exact_at(buf, offset),
+        }
+    }
+
+    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.write_parts_at(&[bytes], offset)
+    }
+
+    fn write_parts_at(&self, parts: &[&[u8]], offset: u64) -> io::Result<()> {
+        let len = parts.iter().map(|part| part.len()).sum();
+        self.wait_for_disk(len);
+        match (&self.direct, parts) {
+            (Some(direct), _) => direct.write(&self.file, parts, offset)?,
+            (None, [bytes]) => self.file.write_all_at(bytes, offset)?,
+            (None, _) => self.file.write_all_at(&parts.concat(), offset)?,
+        }
+        if let Some(end) = &self.evict_below {
+            end.store(offset + len as u64, Ordering::Relaxed);
+        }
+        self.class.wrote(len);
+        Ok(())
+    }
+
+    fn advise(&self, part: Range<u64>, advice: Advice) {
+        // What the kernel reads ahead would not be counted against the limit.
+        if advice == Advice::DontNeed || (self.direct.is_none() && self.limit.is_none()) {
+            page_cache::advise(&self.file, part, advice);
+        }
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.class.synced();
+        self.file.sync_data()?;
+        if let Some(end) = &self.evict_below {
+            // Not the page that the next append goes on in: it would be read back first.
+            self.advise(0..end.load(Ordering::Relaxed), Advice::DontNeed);
+        }
+        Ok(())
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.file.metadata()?.len())
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.file.set_len(len)
+    }
+
+    fn allocate(&self, len: u64) -> io::Result<()> {
+        match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), 0, len) {
+            Ok(()) => Ok(()),
+            // Some file systems cannot reserve space; the file then grows as it is written.
+            Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => Ok(()),
+            Err(errno) => Err(errno.into()),
+        }
+    }
+}
+
+#[cfg(target_os = "linux")]
+pub(super) mod page_cache {
+    use super::{Advice, Range, fs, io};
+    use rustix::fs::{Advice as Kernel, fadvise};
+    use rustix::io::{ReadWriteFlags, preadv2};
+
+    /// True when all of `buf` could be filled without waiting for the disk.
+    pub fn read(file: &fs::File, buf: &mut [u8], offset: u64) -> bool {
+        let len = buf.len();
+        preadv2(file, &mut [io::IoSliceMut::new(buf)], offset, ReadWriteFlags::NOWAIT) == Ok(len)
+    }
+
+    pub fn advise(file: &fs::File, part: Range<u64>, advice: Advice) {
+        let Some(len) = std::num::NonZeroU64::new(part.end.saturating_sub(part.start)) else { return };
+        let advice = match advice {
+            Advice::WillNeed => Kernel::WillNeed,
+            Advice::DontNeed => Kernel::DontNeed,
+        };
+        // Advice that is not taken costs time only.
+        let _ = fadvise(file, part.start, Some(len), advice);
+    }
+
+    pub fn never_read_ahead(file: &fs::File) {
+        let _ = fadvise(file, 0, None, Kernel::Random);
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(super) mod page_cache {
+    use super::{Advice, Range, fs};
+
+    pub fn read(_file: &fs::File, _buf: &mut [u8], _offset: u64) -> bool {
+        false
+    }
+
+    pub fn advise(_file: &fs::File, _part: Range<u64>, _advice: Advice) {}
+
+    pub fn never_read_ahead(_file: &fs::File) {}
+}

@@ -1,0 +1,66 @@
+//! The real file system gives the same bytes with and without the page cache.
+
+use rand::{Rng, RngCore, SeedableRng};
+use std::io::ErrorKind;
+use undb_vfs::{Advice, Fs, OpenHow, OsFs, OsOptions, PageCache};
+
+/// On the disk of the build: /tmp may be in memory, where nothing goes past the page cache.
+fn dir() -> tempfile::TempDir {
+    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory")
+}
+
+fn noise(rng: &mut impl RngCore, len: usize) -> Vec<u8> {
+    let mut bytes = vec![0; len];
+    rng.fill_bytes(&mut bytes);
+    bytes
+}
+
+#[test]
+fn a_file_that_is_overwritten_in_pieces_of_any_length_keeps_all_before_each() {
+    let (dir, mut rng) = (dir(), rand::rngs::StdRng::seed_from_u64(1));
+    let path = dir.path().join("file");
+    std::fs::write(&path, vec![0xAA; 1 << 20]).expect("write");
+    let file = OsFs::default().open(&path, OpenHow::Overwrite).expect("open");
+    let mut model = Vec::new();
+    // The first ends where a chunk does, with the mark across the seam; later ones go past the end of the file.
+    let lens = [(1 << 20) - 3, 1, 511, 512, 513, 4096, 0, (2 << 20) + 7];
+    for len in lens.into_iter().chain((1..200).map(|n| n * 37)) {
+        let (piece, at) = (noise(&mut rng, len), model.len() as u64);
+        file.write_parts_at(&[&piece, b"the mark"], at).expect("write");
+        let mut found = vec![0; len + 8];
+        file.read_exact_at(&mut found, at).expect("read");
+        assert!(found == [&piece[..], b"the mark"].concat(), "{len} bytes at {at}");
+        model.extend(piece);
+    }
+    file.set_len(model.len() as u64).expect("cut");
+    file.sync_data().expect("sync");
+    assert!(std::fs::read(&path).expect("read") == model);
+}
+
+#[test]
+fn every_way_to_read_gives_the_same_bytes_and_the_same_end() {
+    let mut rng = rand::rngs::StdRng::seed_from_u64(2);
+    let model = noise(&mut rng, (2 << 20) + 777);
+    for (page_cache, bytes_per_s) in
+        [PageCache::Always, PageCache::Never].into_iter().flat_map(|c| [(c, 0), (c, 1 << 40)])
+    {
+        let dir = dir();
+        let (fs, path) =
+            (OsFs::with(dir.path(), OsOptions { page_cache, bytes_per_s }), dir.path().join("file"));
+        let written = fs.open(&path, OpenHow::CreateNew).expect("create");
+        written.write_all_at(&model, 0).expect("write");
+        written.sync_data().expect("sync");
+        let file = fs.open(&path, OpenHow::Read).expect("open");
+        file.advise(0..1 << 20, Advice::DontNeed);
+        let some = (0..100).map(|_| rng.random_range(0..2 << 20)).map(|at| at..at + at % 700);
+        for part in some.chain([1..model.len(), model.len()..model.len()]) {
+            let mut found = vec![0; part.len()];
+            file.read_exact_at(&mut found, part.start as u64).expect("read");
+            assert!(found == model[part.clone()], "{part:?}");
+        }
+        for at in [model.len() - 1, model.len(), model.len() + 10_000] {
+            let error = file.read_exact_at(&mut [0; 2], at as u64).expect_err("behind the end");
+            assert_eq!(error.kind(), ErrorKind::UnexpectedEof);
+        }
+    }
+}
