@@ -95,16 +95,22 @@ impl Set {
             pods.iter().map(|pod| (state::name(pod), state::node(pod))).collect();
         let set = letters(&named)
             .ok_or_else(|| found(format!("stores are not spread 2, 2, 1 over nodes: {named:?}")))?;
-        let client = Client::start(stage, &first(nodes)?).await?;
+        set.place(stage).await?;
+        Ok(set)
+    }
+
+    /// One table on a, c and e, the other on b, d and e.
+    async fn place(&self, stage: &Stage) -> Result<(), Failure> {
+        let client = Client::start(stage, &first(stage.nodes().await?)?).await?;
         let ids = store_ids(stage).await?;
-        for (table, stores) in TABLES.iter().zip([[&set.a, &set.c, &set.e], [&set.b, &set.d, &set.e]]) {
+        for (table, stores) in TABLES.iter().zip([[&self.a, &self.c, &self.e], [&self.b, &self.d, &self.e]]) {
             let ids: Vec<String> =
                 stores.iter().filter_map(|pod| ids.get(*pod)).map(u64::to_string).collect();
             let output =
                 client.exec(stage, &["/e2e", "place", "--table", table, "--stores", &ids.join(",")]).await?;
             stage.steps.say(format_args!("{table}: {}", output.trim()));
         }
-        Ok(set)
+        Ok(())
     }
 }
 
@@ -299,6 +305,8 @@ async fn unchanged(
 
 /// The control run: with the gate off the same evictions take a shard down.
 async fn without_gate(stage: &Stage, set: &Set, seed: u64) -> Result<String, Failure> {
+    // Where a stood still for longer than `downSeconds`, its copies were made anew elsewhere.
+    stage.steps.step("the shards go back to a, c and e", set.place(stage)).await?;
     stage.steps.step("switch the gate off", set_gate(stage, "off")).await?;
     let result = ungated(stage, set, seed).await;
     stage.steps.step("switch the gate on", set_gate(stage, "on")).await?;
@@ -320,6 +328,9 @@ async fn without_gate(stage: &Stage, set: &Set, seed: u64) -> Result<String, Fai
 async fn ungated(stage: &Stage, set: &Set, seed: u64) -> Result<Verdict, Failure> {
     let load = load(stage, seed ^ 2).await?;
     load.calm(stage, 5).await?;
+    // As in a drain. Otherwise c is back within the two seconds after which a store counts as silent.
+    let node = state::node(&stage.kube.get(&["pod", &set.c]).await?);
+    stage.kube.kubectl(&["cordon", &node]).await?;
     let Some(frozen) = freeze(stage, &set.a).await? else { return Err(found("a cannot be frozen any more")) };
     let evicted = load.during(stage, "gate off: c goes while a stands still", async {
         let ask = || async {
@@ -327,12 +338,13 @@ async fn ungated(stage: &Stage, set: &Set, seed: u64) -> Result<Verdict, Failure
             Ok(if answer.ok { Ok(()) } else { Err(answer.text()) })
         };
         stage.kube.until("c goes with the gate off", ALLOWED_WAIT, ask).await?;
-        // Long enough that the sampler calls it silent, whatever its new Pod does meanwhile.
+        // Long enough that the sampler calls it silent.
         tokio::time::sleep(Duration::from_secs(5)).await;
         Ok::<_, HarnessError>(())
     });
     let evicted = evicted.await;
     frozen.thaw().await?;
+    stage.uncordon(&node).await?;
     evicted?;
     stage.object_settled("storecluster", STORES, WAIT).await?;
     load.calm(stage, 5).await?;
