@@ -11,7 +11,7 @@ use crate::config::{CacheMode, Config, EngineConfig};
 use crate::control::{Control, registration};
 use crate::directory::{Descriptors, Directory, Identity, ReplicaState};
 use crate::error::StoreError;
-use crate::kv::{KvServer, KvService};
+use crate::kv::KvServer;
 use crate::large::Large;
 use crate::meters::Meters;
 use crate::parts::{Home, Intake, Life, Shards, Who};
@@ -342,7 +342,7 @@ fn serve(
     control: Arc<Control>,
     identity: Identity,
 ) {
-    let kv = KvServer::new(KvService { store: store.clone() });
+    let kv = KvServer { store: store.clone() };
     let admin = StoreServer::new(AdminService { store: store.clone() });
     let routes = Routes::new(InterceptedService::new(kv, checks.client))
         .add_service(InterceptedService::new(admin, checks.internal.clone()))

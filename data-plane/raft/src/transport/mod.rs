@@ -15,8 +15,8 @@
 
 mod link;
 mod network;
-mod rate;
 mod peers;
+mod rate;
 mod receive;
 mod service;
 mod turns;

@@ -1,6 +1,7 @@
 //! The `Kv` service: sessions, reads, writes.
 
 mod connection;
+mod framing;
 mod read;
 mod reply;
 mod server;
@@ -8,4 +9,3 @@ mod session;
 mod write;
 
 pub use server::KvServer;
-pub use session::KvService;

@@ -1,20 +1,23 @@
-//! The `Kv` service as it is generated, but for one thing: what a message takes in memory is known before it is decoded.
+//! The `Kv` service by hand and not generated, so that what a message takes in memory is known before it is decoded.
 //! An empty request has two bytes on the wire and hundreds in memory, and no budget counts it before it is there.
 
-use super::session::KvService;
-use bytes::{Buf, Bytes};
+use super::{framing, session};
+use crate::store::Store;
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::future::{Ready, ready};
+use http_body_util::BodyExt;
 use prost::Message;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use tonic::Status;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
-use tonic::codegen::{Body, BoxFuture, Service, StdError, http};
-use tonic::server::{Grpc, NamedService, StreamingService};
+use tonic::body::Body;
+use tonic::codegen::{Service, http};
+use tonic::server::NamedService;
 use undb_engine::tree::TREE_KEY_BYTES_MAX;
-use undb_proto::v1::kv_server::{self, Kv};
-use undb_proto::v1::{KvRequest, KvRequests, KvResponses, Mutation};
-use undb_runtime::rpc::MESSAGE_BYTES_MAX;
+use undb_proto::v1::{KvRequest, KvRequests, Mutation, kv_server};
+use undb_runtime::listen::Peer;
 use undb_types::VALUE_BYTES_MAX;
 
 const SESSION: &str = "/undb.v1.Kv/Session";
@@ -26,101 +29,42 @@ const PARTS_BYTES_MAX: usize = 16 << 20;
 /// The server's half of the service. Clones are the same.
 #[derive(Clone)]
 pub struct KvServer {
-    service: Arc<KvService>,
-    /// For whatever else is asked.
-    generated: kv_server::KvServer<KvService>,
-}
-
-impl KvServer {
-    /// Serves it.
-    pub fn new(service: KvService) -> Self {
-        let service = Arc::new(service);
-        Self { generated: kv_server::KvServer::from_arc(service.clone()), service }
-    }
+    pub(crate) store: Arc<Store>,
 }
 
 impl NamedService for KvServer {
     const NAME: &'static str = kv_server::SERVICE_NAME;
 }
 
-impl<B> Service<http::Request<B>> for KvServer
-where
-    B: Body + Send + 'static,
-    B::Error: Into<StdError> + Send + 'static,
-{
-    type Response = http::Response<tonic::body::Body>;
+impl Service<http::Request<Body>> for KvServer {
+    type Response = http::Response<Body>;
     type Error = Infallible;
-    type Future = BoxFuture<Self::Response, Infallible>;
+    type Future = Ready<Result<Self::Response, Infallible>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: http::Request<B>) -> Self::Future {
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         if request.uri().path() != SESSION {
-            return self.generated.call(request);
+            return ready(Ok(Status::unimplemented("Kv has one method: Session").into_http()));
         }
-        let sessions = Sessions(self.service.clone());
-        let limits = (Some(REQUESTS_BYTES_MAX), Some(MESSAGE_BYTES_MAX));
-        let mut grpc = Grpc::new(Requests).apply_max_message_size_config(limits.0, limits.1);
-        Box::pin(async move { Ok(grpc.streaming(sessions, request).await) })
+        let peer = request.extensions().get::<Peer>().cloned();
+        let messages = framing::messages(request.into_body().into_data_stream(), REQUESTS_BYTES_MAX);
+        let answers = session::begin(&self.store, peer, messages.map(|message| decode(message?)).boxed());
+        ready(Ok(answers.map_or_else(Status::into_http, framing::response)))
     }
 }
 
-struct Sessions(Arc<KvService>);
-
-impl StreamingService<KvRequests> for Sessions {
-    type Response = KvResponses;
-    type ResponseStream = <KvService as Kv>::SessionStream;
-    type Future = BoxFuture<tonic::Response<Self::ResponseStream>, Status>;
-
-    fn call(&mut self, request: tonic::Request<tonic::Streaming<KvRequests>>) -> Self::Future {
-        let service = self.0.clone();
-        Box::pin(async move { service.session(request).await })
+fn decode(message: Bytes) -> Result<KvRequests, Status> {
+    let bytes = parts_bytes(&message);
+    if bytes > PARTS_BYTES_MAX {
+        return Err(Status::resource_exhausted(format!(
+            "the requests of one message take {bytes} bytes of memory beside their keys and values; at most \
+             {PARTS_BYTES_MAX}: send them in several messages"
+        )));
     }
-}
-
-struct Requests;
-
-impl Codec for Requests {
-    type Encode = KvResponses;
-    type Decode = KvRequests;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        Self
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self
-    }
-}
-
-impl Encoder for Requests {
-    type Item = KvResponses;
-    type Error = Status;
-
-    fn encode(&mut self, responses: KvResponses, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        responses.encode(out).map_err(|e| Status::internal(e.to_string()))
-    }
-}
-
-impl Decoder for Requests {
-    type Item = KvRequests;
-    type Error = Status;
-
-    fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<KvRequests>, Status> {
-        let message: Bytes = message.copy_to_bytes(message.remaining());
-        let bytes = parts_bytes(&message);
-        if bytes > PARTS_BYTES_MAX {
-            return Err(Status::resource_exhausted(format!(
-                "the requests of one message take {bytes} bytes of memory beside their keys and values; at most \
-                 {PARTS_BYTES_MAX}: send them in several messages"
-            )));
-        }
-        KvRequests::decode(message).map(Some).map_err(|e| Status::invalid_argument(e.to_string()))
-    }
+    KvRequests::decode(message).map_err(|e| Status::invalid_argument(e.to_string()))
 }
 
 /// What the requests, mutations and keys of an encoded `KvRequests` take once decoded, without what they point at.

@@ -14,17 +14,15 @@ use crate::meters::Kind;
 use crate::replica::{Open, Replica};
 use crate::store::Store;
 use crate::writer::busy;
-use futures::Stream;
-use futures::stream;
-use std::pin::Pin;
+use futures::stream::{self, BoxStream};
+use futures::{Stream, StreamExt, TryStreamExt};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::Status;
 use undb_proto::v1::kv_request::Op;
-use undb_proto::v1::kv_server::Kv;
 use undb_proto::v1::{ErrorCode, KvRequest, KvRequests, KvResponses};
 use undb_proto::{v1, wire_error};
 use undb_runtime::listen::Peer;
@@ -38,45 +36,38 @@ const WAITS_FOR: Duration = Duration::from_millis(100);
 /// So many bytes refused a millisecond: the larger a write, the later it comes again.
 const RETRY_BYTES_PER_MS: u64 = 64 << 10;
 
-/// The service.
-pub struct KvService {
-    pub(crate) store: Arc<Store>,
-}
+type Messages<T> = BoxStream<'static, Result<T, Status>>;
 
-type Responses = Pin<Box<dyn Stream<Item = Result<KvResponses, Status>> + Send>>;
-
-#[tonic::async_trait]
-impl Kv for KvService {
-    type SessionStream = Responses;
-
-    async fn session(&self, request: Request<Streaming<KvRequests>>) -> Result<Response<Responses>, Status> {
-        let store = &self.store;
-        let peer = request.extensions().get::<Peer>().cloned();
-        let new = || Connection::new(&store.intake.budget, store.config.request_memory_bytes);
-        let connection = peer.as_ref().and_then(|peer| peer.keep(new)).unwrap_or_else(|| Arc::new(new()));
-        let Ok(place) = connection.sessions.clone().try_acquire_owned() else {
-            let message =
-                format!("{SESSIONS_MAX} sessions at most share a connection; end some, or connect again");
-            return Err(Status::resource_exhausted(message));
-        };
-        let slots = store.config.limits.session_requests;
-        let (queue, outgoing) = queue(slots);
-        let (slots, answers) = (Arc::new(Semaphore::new(slots)), connection.answers.clone());
-        let flow = Arc::new(Flow::default());
-        if let Some(peer) = peer {
-            let (stalls, closing) = (stalls(Arc::downgrade(&flow)), store.life.closing.clone());
-            store.life.tasks.spawn("kv stalled", async move {
-                // Nothing less ends a stream whose client takes none of it: nobody asks it for more.
-                if closing.run_until_cancelled(stalls).await == Some(true) {
-                    peer.give_up();
-                }
-            });
-        }
-        let session = Session { store: store.clone(), queue, slots, answers, flow: Arc::downgrade(&flow) };
-        store.life.tasks.spawn("kv session", session.run(request.into_inner()));
-        let taking = Taking { outgoing, flow, store: Arc::downgrade(store), _place: place };
-        Ok(Response::new(Box::pin(packed(taking))))
+/// Begins to serve `requests`; returns the answers.
+pub(super) fn begin(
+    store: &Arc<Store>,
+    peer: Option<Peer>,
+    requests: Messages<KvRequests>,
+) -> Result<Messages<KvResponses>, Status> {
+    let new = || Connection::new(&store.intake.budget, store.config.request_memory_bytes);
+    let connection = peer.as_ref().and_then(|peer| peer.keep(new)).unwrap_or_else(|| Arc::new(new()));
+    let Ok(place) = connection.sessions.clone().try_acquire_owned() else {
+        let message =
+            format!("{SESSIONS_MAX} sessions at most share a connection; end some, or connect again");
+        return Err(Status::resource_exhausted(message));
+    };
+    let slots = store.config.limits.session_requests;
+    let (queue, outgoing) = queue(slots);
+    let (slots, answers) = (Arc::new(Semaphore::new(slots)), connection.answers.clone());
+    let flow = Arc::new(Flow::default());
+    if let Some(peer) = peer {
+        let (stalls, closing) = (stalls(Arc::downgrade(&flow)), store.life.closing.clone());
+        store.life.tasks.spawn("kv stalled", async move {
+            // Nothing less ends a stream whose client takes none of it: nobody asks it for more.
+            if closing.run_until_cancelled(stalls).await == Some(true) {
+                peer.give_up();
+            }
+        });
     }
+    let session = Session { store: store.clone(), queue, slots, answers, flow: Arc::downgrade(&flow) };
+    store.life.tasks.spawn("kv session", session.run(requests));
+    let taking = Taking { outgoing, flow, store: Arc::downgrade(store), _place: place };
+    Ok(packed(taking).boxed())
 }
 
 /// What the client's end of a session holds until it is gone.
@@ -133,10 +124,10 @@ struct Session {
 }
 
 impl Session {
-    async fn run(self, mut inbound: Streaming<KvRequests>) {
+    async fn run(self, mut inbound: Messages<KvRequests>) {
         loop {
             let message = tokio::select! {
-                message = inbound.message() => message,
+                message = inbound.try_next() => message,
                 () = self.queue.closed() => return,
                 () = self.store.life.closing.cancelled() => return,
             };

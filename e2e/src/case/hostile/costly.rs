@@ -97,9 +97,8 @@ impl Costly {
         for _ in 0..self.scanners {
             tables.push(open(options).await?);
         }
-        // Each leaves when it is done. One that stayed would cost its store 16 MiB that nothing bounds yet: tonic keeps the
-        // buffer of a stream's largest message.
-        let scans = tables.into_iter().map(|table| async move {
+        // All stay connected to the end: one that is done must cost its store nothing.
+        let scans = tables.iter().map(|table| async move {
             let mut scan = table.scan(ScanOptions::all())?;
             while scan.next_page().await?.is_some() {}
             Ok::<_, undb_sdk::Error>(())

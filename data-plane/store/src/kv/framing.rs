@@ -1,0 +1,134 @@
+//! The messages of a session as gRPC frames them: a flag, a length, the bytes.
+//!
+//! tonic does the same with one buffer for each direction, which stays as large as the largest message was. So an idle session
+//! that had once carried a large value cost its store 16 MiB. Here each message has a buffer of its own, which goes with it.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use futures::{Stream, StreamExt, stream};
+use http_body::Frame;
+use http_body_util::StreamBody;
+use prost::Message;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http;
+
+const HEAD_BYTES: usize = 5;
+
+/// The messages in the pieces of a request, none longer than `bytes_max`. Ends with the first error.
+pub fn messages(
+    pieces: impl Stream<Item = Result<Bytes, Status>> + Unpin,
+    bytes_max: usize,
+) -> impl Stream<Item = Result<Bytes, Status>> {
+    stream::try_unfold(Reader { pieces, rest: Bytes::new() }, move |mut reader| async move {
+        let Some(head) = reader.take(HEAD_BYTES).await? else { return Ok(None) };
+        if head[0] != 0 {
+            return Err(Status::unimplemented("compressed messages are not taken"));
+        }
+        let len = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;
+        if len > bytes_max {
+            return Err(Status::out_of_range(format!(
+                "a message of {len} bytes is too large; at most {bytes_max}"
+            )));
+        }
+        Ok(Some((reader.take(len).await?.ok_or_else(cut_off)?, reader)))
+    })
+}
+
+struct Reader<S> {
+    pieces: S,
+    rest: Bytes,
+}
+
+impl<S: Stream<Item = Result<Bytes, Status>> + Unpin> Reader<S> {
+    /// The next `len` bytes. None: the request has ended before the first of them.
+    async fn take(&mut self, len: usize) -> Result<Option<Bytes>, Status> {
+        // It grows with what comes: a head alone must not make us allocate what it announces.
+        let mut taken = BytesMut::new();
+        loop {
+            taken.put(self.rest.split_to(self.rest.len().min(len - taken.len())));
+            if taken.len() == len {
+                return Ok(Some(taken.freeze()));
+            }
+            self.rest = match self.pieces.next().await {
+                Some(piece) => piece?,
+                None if taken.is_empty() => return Ok(None),
+                None => return Err(cut_off()),
+            };
+        }
+    }
+}
+
+fn cut_off() -> Status {
+    Status::invalid_argument("the request ends inside of a message")
+}
+
+/// The response that carries these messages, and behind them the first error or OK.
+pub fn response<M: Message>(
+    messages: impl Stream<Item = Result<M, Status>> + Send + 'static,
+) -> http::Response<Body> {
+    let frames = stream::try_unfold(Some(Box::pin(messages)), |messages| async move {
+        let Some(mut messages) = messages else { return Ok::<_, Status>(None) };
+        let status = match messages.next().await {
+            Some(Ok(message)) => return Ok(Some((Frame::data(encode(&message)), Some(messages)))),
+            Some(Err(status)) => status,
+            None => Status::ok(""),
+        };
+        let mut trailers = http::HeaderMap::new();
+        status.add_header(&mut trailers)?;
+        Ok(Some((Frame::trailers(trailers), None)))
+    });
+    let mut response = http::Response::new(Body::new(StreamBody::new(frames)));
+    response.headers_mut().insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
+    response
+}
+
+fn encode(message: &impl Message) -> Bytes {
+    let len = message.encoded_len();
+    let mut bytes = Vec::with_capacity(HEAD_BYTES + len);
+    bytes.put_u8(0);
+    bytes.put_u32(u32::try_from(len).expect("answers are bounded far below 4 GiB"));
+    message.encode(&mut bytes).expect("a vector has room");
+    bytes.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use http_body_util::BodyExt;
+    use tonic::Code;
+
+    fn read(bytes: &[u8], piece_len: usize) -> impl Stream<Item = Result<Bytes, Status>> {
+        messages(stream::iter(bytes.chunks(piece_len).map(|piece| Ok(Bytes::copy_from_slice(piece)))), 10)
+    }
+
+    #[tokio::test]
+    async fn messages_are_the_same_wherever_their_pieces_end() {
+        let sent = b"\0\0\0\0\x03abc\0\0\0\0\0\0\0\0\0\x01d";
+        for piece_len in 1..=sent.len() {
+            let found: Vec<_> = read(sent, piece_len).map(|message| message.expect("good")).collect().await;
+            assert_eq!(found, ["abc", "", "d"]);
+        }
+    }
+
+    #[tokio::test]
+    async fn what_is_cut_off_compressed_or_too_large_ends_the_request() {
+        for (sent, code) in [
+            (&b"\0\0"[..], Code::InvalidArgument),
+            (b"\0\0\0\0\x03", Code::InvalidArgument),
+            (b"\x01\0\0\0\0", Code::Unimplemented),
+            (b"\0\0\0\0\x0b", Code::OutOfRange),
+        ] {
+            let found: Vec<_> = read(sent, 3).map(|message| message.map_err(|e| e.code())).collect().await;
+            assert_eq!(found, [Err(code)]);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_session_that_goes_on_keeps_no_memory_of_its_last_message() {
+        let mut requests = Box::pin(read(b"\0\0\0\0\x03abc\0", 9));
+        assert!(requests.next().await.expect("one").expect("good").is_unique());
+        let mut answers = response(stream::iter([Ok(vec![7u8; 100])]).chain(stream::pending())).into_body();
+        let frame = answers.frame().await.expect("one").expect("good");
+        assert!(frame.into_data().expect("a message").is_unique());
+    }
+}
