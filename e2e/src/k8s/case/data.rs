@@ -44,6 +44,7 @@ async fn play(stage: &Stage, run: Run) -> Result<String, Failure> {
     let compare: Vec<&str> = compare.split(' ').collect();
     let output = stage.steps.step("read back through RESP", piped(stage, &client, &compare, &rows)).await?;
     stage.steps.say(output.trim().lines().last().unwrap_or_default());
+    manifests::delete_examples(stage).await?;
     Ok(format!(
         "{count} stanzas imported from a Pod at {rate:.0} a second, each equal to its source through SDK and RESP"
     ))

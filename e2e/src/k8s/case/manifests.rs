@@ -41,6 +41,15 @@ pub(super) async fn examples(stage: &Stage) -> Result<(), HarnessError> {
     Ok(())
 }
 
+/// Their three stores would take the processors from the cases that follow.
+pub(super) async fn delete_examples(stage: &Stage) -> Result<(), HarnessError> {
+    stage.kube.kubectl(&["delete", "table", "packages", "sessions", "--timeout=100s"]).await?;
+    stage.kube.kubectl(&["delete", "storecluster", "small-values", "--timeout=100s"]).await?;
+    // The example keeps its volumes.
+    let claims = ["data-small-values-0", "data-small-values-1", "data-small-values-2"];
+    stage.kube.kubectl(&[&["delete", "pvc", "--timeout=100s"][..], &claims].concat()).await.map(|_| ())
+}
+
 async fn refusals(stage: &Stage, kube: &Kube) -> Result<usize, Failure> {
     clear(kube).await?;
     kube.kubectl(&["create", "namespace", NAMESPACE]).await?;
