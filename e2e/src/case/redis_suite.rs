@@ -18,8 +18,7 @@ const CASE: &str = "redis-suite";
 const UNITS: [&str; 9] =
     ["quit", "protocol", "multi", "keyspace", "scan", "expire", "type/incr", "type/hash", "type/string"];
 const UNIT_WITHIN: Duration = Duration::from_secs(600);
-/// Of the reasons for failures that are shown for a unit, and of the characters of each.
-const SHOWN_MAX: usize = 12;
+/// Characters of the reason for a failure.
 const REASON_MAX: usize = 200;
 /// Tests that fail only after they have gone on without what is not there: a part of their names, and what they want.
 const IMPLICIT_NEEDS: [(&str, &str); 3] =
@@ -53,10 +52,11 @@ pub async fn run(_run: Run) -> Result<String, Failure> {
         sum.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
     }
     let [passed, failed, missing, skipped] = sum;
-    if passed == 0 {
-        return Err(Failure::Found("no test passed: the suite did not run".into()));
+    if let Some((unit, _)) = rows.iter().find(|(_, tally)| tally.passed == 0) {
+        return Err(Failure::Found(format!("no test of {unit} passed: it did not run")));
     }
-    Ok(format!("{passed} passed, {failed} failed, {missing} not supported, {skipped} skipped"))
+    let figure = format!("{passed} passed, {failed} failed, {missing} not supported, {skipped} skipped");
+    if failed == 0 { Ok(figure) } else { Err(Failure::Found(figure)) }
 }
 
 /// What a unit's tests came to.
@@ -108,7 +108,7 @@ impl Tally {
         for (what, count) in &self.missing {
             say(CASE, format_args!("{unit}: {count} need {what}"));
         }
-        for (name, reason) in self.failed.iter().take(SHOWN_MAX) {
+        for (name, reason) in &self.failed {
             say(CASE, format_args!("{unit}: FAILED {name}: {reason}"));
         }
     }
