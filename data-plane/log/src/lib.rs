@@ -37,7 +37,7 @@
 //!   full disk, and at open.
 //! - `reserve`: space held back (`reserve.rs`). Removed when a write finds no room; made again when there is
 //!   room for it and two frames more.
-//! - `UNCONFIRMED`, `FORGOTTEN`: groups whose log may have lost something (`unconfirmed.rs`).
+//! - `UNCONFIRMED`, `FORGOTTEN`, `FORGOTTEN_VOTES`: groups whose log may have lost something (`unconfirmed.rs`).
 //!
 //! An open reads header and footer of every segment, frame heads (not payloads) of segments with entries
 //! above some group's purge floor, and every byte of the last segment after a crash.

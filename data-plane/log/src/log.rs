@@ -178,6 +178,11 @@ impl Log {
         self.0.shared.unconfirmed.lock().has_forgotten(group)
     }
 
+    /// The same for its last vote, which may have rotted also where all its entries are there.
+    pub fn has_forgotten_vote(&self, group: GroupId) -> bool {
+        self.0.shared.unconfirmed.lock().has_forgotten_vote(group)
+    }
+
     /// True when entries of the group were in a part of the log that had rotted when it was opened. Reading them fails.
     pub fn has_lost_entries(&self, group: GroupId) -> bool {
         self.state_mut().groups.get(&group).is_some_and(|group| group.has_lost)

@@ -62,6 +62,8 @@ pub(crate) struct Recovered {
     pub unconfirmed: BTreeSet<GroupId>,
     /// Those of them that may lack entries which certainly had been.
     pub forgotten: BTreeSet<GroupId>,
+    /// Those that have all such entries, but may lack such a vote.
+    pub forgotten_votes: BTreeSet<GroupId>,
 }
 
 pub(crate) struct FoundSegment {
@@ -114,6 +116,7 @@ pub(crate) fn recover(fs: &dyn Fs, dir: &Path) -> Result<Recovered, LogError> {
         incarnation: known.iter().map(|segment| segment.header.incarnation).max().unwrap_or(0),
         next_segment,
         next_seq: end.next_seq,
+        forgotten_votes: &unconfirmed - &forgotten,
         unconfirmed: if tail.cut { groups.keys().copied().collect() } else { unconfirmed },
         groups,
         segments: segments.collect(),

@@ -132,6 +132,7 @@ impl Opening {
         if !found.unconfirmed.is_empty() {
             let last = found.next_segment - 1;
             self.with_room("note what is lost of", last, |_| {
+                unconfirmed.add_forgotten_votes(fs, dir, &found.forgotten_votes)?;
                 unconfirmed.add(fs, dir, &found.unconfirmed, &found.forgotten)
             })?;
         }

@@ -5,14 +5,16 @@
 //! been acknowledged: entries that count for a quorum, or a vote. So the cut is remembered over restarts, per group.
 //!
 //! Where something does prove it, entries that had been acknowledged are gone for certain, and only whose they were is
-//! not. Such groups are in a second list too: they have *forgotten*.
+//! not. Such groups are in a second list too: they have *forgotten*. Those that can have lost no more than a vote there
+//! are in a third instead: a replica without others goes on after that.
 //!
 //! ```text
-//! UNCONFIRMED   magic "UNDBUNCF" | version u32 = 1 | count u32 | count * { shard u64, replica u64 } | crc32c u32
-//! FORGOTTEN     the same
+//! UNCONFIRMED       magic "UNDBUNCF" | version u32 = 1 | count u32 | count * { shard u64, replica u64 } | crc32c u32
+//! FORGOTTEN         the same
+//! FORGOTTEN_VOTES   the same
 //! ```
 //! A file is written before the tail is cut and deleted when its last group is confirmed. One that cannot be read
-//! names every group. A person may delete `FORGOTTEN`, to go on with what is left.
+//! names every group. A person may delete the last two, to go on with what is left.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -25,6 +27,7 @@ use crate::format::Reader;
 
 const UNCONFIRMED: &str = "UNCONFIRMED";
 const FORGOTTEN: &str = "FORGOTTEN";
+const FORGOTTEN_VOTES: &str = "FORGOTTEN_VOTES";
 const MAGIC: &[u8; 8] = b"UNDBUNCF";
 const VERSION: u32 = 1;
 
@@ -33,6 +36,7 @@ const VERSION: u32 = 1;
 pub(crate) struct Unconfirmed {
     all: GroupList,
     forgotten: GroupList,
+    forgotten_votes: GroupList,
 }
 
 /// A file with groups, and how many it names.
@@ -47,7 +51,8 @@ impl Unconfirmed {
     /// What an earlier run left; `known` are the groups that the log has.
     pub fn read(fs: &dyn Fs, dir: &Path, known: &BTreeSet<GroupId>) -> io::Result<Self> {
         let all = GroupList::read(fs, dir, UNCONFIRMED, known)?;
-        Ok(Self { all, forgotten: GroupList::read(fs, dir, FORGOTTEN, known)? })
+        let forgotten = GroupList::read(fs, dir, FORGOTTEN, known)?;
+        Ok(Self { all, forgotten, forgotten_votes: GroupList::read(fs, dir, FORGOTTEN_VOTES, known)? })
     }
 
     /// Adds groups, durably. `forgotten` are some of them.
@@ -62,8 +67,22 @@ impl Unconfirmed {
         self.forgotten.add(fs, dir, forgotten)
     }
 
+    /// Adds groups to the third list, durably.
+    pub fn add_forgotten_votes(
+        &mut self,
+        fs: &dyn Fs,
+        dir: &Path,
+        groups: &BTreeSet<GroupId>,
+    ) -> io::Result<()> {
+        self.forgotten_votes.add(fs, dir, groups)
+    }
+
     pub fn contains(&self, group: GroupId) -> bool {
-        self.all.groups.contains(&group) || self.has_forgotten(group)
+        self.all.groups.contains(&group) || self.has_forgotten_vote(group)
+    }
+
+    pub fn has_forgotten_vote(&self, group: GroupId) -> bool {
+        self.forgotten_votes.groups.contains(&group) || self.has_forgotten(group)
     }
 
     pub fn has_forgotten(&self, group: GroupId) -> bool {
@@ -75,6 +94,7 @@ impl Unconfirmed {
     pub fn remove(&mut self, fs: &dyn Fs, dir: &Path, group: GroupId) {
         // At once: should its other replicas go, nobody is left to confirm it once more.
         self.forgotten.remove(fs, dir, group, 0);
+        self.forgotten_votes.remove(fs, dir, group, 0);
         self.all.remove(fs, dir, group, self.all.in_file.saturating_sub(1) / 2);
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! `codec/v1.txt` is the golden file. A newer version is refused by name.
 
-use crate::doubt::Position;
+use crate::doubt::{Answer, Position};
 use crate::kinds::{
     Command, Entry, LeaderId, LogId, Member, Membership, SnapshotMeta, StoredMembership, Vote,
 };
@@ -202,6 +202,10 @@ struct WirePosition {
     last: Option<WireLogId>,
     #[prost(bool, tag = "3")]
     in_doubt: bool,
+    #[prost(uint64, tag = "4")]
+    voted_for: u64,
+    #[prost(message, optional, tag = "5")]
+    membership: Option<WireMembership>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -458,14 +462,24 @@ pub(crate) fn decode_snapshot_meta(bytes: Bytes) -> Result<SnapshotMeta, CodecEr
     })
 }
 
-pub(crate) fn encode_position(position: Position) -> Bytes {
-    let Position { term, last, in_doubt } = position;
-    seal(&WirePosition { term, last: last.as_ref().map(log_id_out), in_doubt })
+pub(crate) fn encode_position(answer: &Answer) -> Bytes {
+    let Position { term, last, in_doubt } = answer.position;
+    let membership =
+        Some(membership_out(answer.membership.log_id().as_ref(), answer.membership.membership()));
+    seal(&WirePosition {
+        term,
+        last: last.as_ref().map(log_id_out),
+        in_doubt,
+        voted_for: answer.voted_for,
+        membership,
+    })
 }
 
-pub(crate) fn decode_position(bytes: Bytes) -> Result<Position, CodecError> {
+pub(crate) fn decode_position(bytes: Bytes) -> Result<Answer, CodecError> {
     let wire: WirePosition = unseal("position", bytes)?;
-    Ok(Position { term: wire.term, last: wire.last.map(log_id_in), in_doubt: wire.in_doubt })
+    let position = Position { term: wire.term, last: wire.last.map(log_id_in), in_doubt: wire.in_doubt };
+    let membership = membership_in(wire.membership.unwrap_or_default())?;
+    Ok(Answer { position, voted_for: wire.voted_for, membership })
 }
 
 pub(crate) fn encode_snapshot_reply(reply: &SnapshotResponse<Kinds>) -> Bytes {

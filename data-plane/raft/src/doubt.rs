@@ -9,7 +9,8 @@
 //!        ended after this replica had started
 //! ```
 //! ## Invariants
-//! - While in doubt it takes entries and snapshots, but neither votes nor stands.
+//! - First of all it asks which vote it may have lost, and acknowledges nothing until then (`recall.rs`).
+//! - After that it takes entries and snapshots, but while in doubt it neither votes nor stands.
 //! - The leader that it had acknowledged entries to may still lead, and counts it for them: they may be committed after
 //!   it has lost them. So it is sound only once it has all that the leader's log held when asked after the start; what
 //!   it had acknowledged is in there. The leader sends that once more (`transport/network/refill.rs`). A commit alone
@@ -25,14 +26,17 @@
 //!   the same time the quorum is asked anew, and what the other had said of its log is forgotten. What it said of its
 //!   term is not: a vote in that one may be what was lost.
 
+mod recall;
+
 use crate::codec;
 use crate::error::log_io;
 use crate::group::Group;
-use crate::kinds::{Kinds, LeaderId, LogId, to_raft};
+use crate::kinds::{Kinds, LeaderId, LogId, StoredMembership, to_raft};
 use crate::storage::blocking;
 use crate::transport::Traffic;
 use crate::{GroupStatus, Member};
 use futures::future::join_all;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::VoteRequest;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -58,6 +62,16 @@ pub(crate) struct Position {
     pub in_doubt: bool,
 }
 
+/// What a replica answers when it is asked for its position. An older build says no more than that.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Answer {
+    pub position: Position,
+    /// Who has its vote in that term; 0: not known.
+    pub voted_for: u64,
+    /// The newest that it knows.
+    pub membership: StoredMembership,
+}
+
 /// A leader, and where its log ended when it was asked after this replica had started: what this replica had
 /// acknowledged to it lies before.
 #[derive(Clone, Copy, Debug)]
@@ -78,6 +92,8 @@ impl Leader {
 #[derive(Clone, Copy, Debug)]
 enum State {
     Sound,
+    /// In doubt, and it does not know yet which leaders it must refuse.
+    Recalling,
     InDoubt,
     Bounded(Position),
 }
@@ -87,18 +103,24 @@ pub(crate) struct Doubt {
     state: watch::Sender<State>,
     /// `Log::has_forgotten` when the group was opened.
     pub has_forgotten: bool,
+    /// The same of `Log::has_forgotten_vote`.
+    has_forgotten_vote: bool,
 }
 
 impl Doubt {
     pub fn new(in_doubt: bool) -> Self {
-        let state = if in_doubt { State::InDoubt } else { State::Sound };
-        Self { state: watch::Sender::new(state), has_forgotten: false }
+        let state = if in_doubt { State::Recalling } else { State::Sound };
+        Self { state: watch::Sender::new(state), has_forgotten: false, has_forgotten_vote: false }
     }
 
     /// As the log says. IMPORTANT: not on a thread that serves everybody. The log answers once it has written down that
     /// other groups are confirmed, and after a loss that is a small file for each of them.
     pub fn of(log: &Log, group: GroupId) -> Self {
-        Self { has_forgotten: log.has_forgotten(group), ..Self::new(log.is_unconfirmed(group)) }
+        Self {
+            has_forgotten: log.has_forgotten(group),
+            has_forgotten_vote: log.has_forgotten_vote(group),
+            ..Self::new(log.is_unconfirmed(group))
+        }
     }
 
     /// True until a leader has vouched for the log.
@@ -106,12 +128,17 @@ impl Doubt {
         !matches!(*self.state.borrow(), State::Sound)
     }
 
+    /// True when a leader may count it: it refuses those that it has voted away.
+    pub fn may_follow(&self) -> bool {
+        !matches!(*self.state.borrow(), State::Recalling)
+    }
+
     /// True when it may give its vote. A term that others know may be one in which it voted already, and forgot;
     /// a question before the election (`real`: false) promises nothing.
     pub fn may_vote(&self, request: &VoteRequest<Kinds>, real: bool) -> bool {
         match *self.state.borrow() {
             State::Sound => true,
-            State::InDoubt => false,
+            State::Recalling | State::InDoubt => false,
             State::Bounded(least) => {
                 let new_term = request.vote.leader_id().term > least.term;
                 request.last_log_id >= least.last && (new_term || !real)
@@ -124,7 +151,7 @@ impl Doubt {
         self.state.send_modify(|state| {
             let known_term = match *state {
                 State::Bounded(known) => known.term,
-                State::Sound | State::InDoubt => 0,
+                State::Sound | State::Recalling | State::InDoubt => 0,
             };
             *state = State::Bounded(Position { term: least.term.max(known_term), ..least });
         });
@@ -139,7 +166,7 @@ impl Doubt {
     pub async fn may_stand(&self, last: impl Fn() -> Option<LogId>) -> bool {
         let allowed = |state: &State| match state {
             State::Sound => true,
-            State::InDoubt => false,
+            State::Recalling | State::InDoubt => false,
             State::Bounded(least) => last() >= least.last,
         };
         self.state.subscribe().wait_for(allowed).await.is_ok()
@@ -147,9 +174,19 @@ impl Doubt {
 }
 
 /// Where this replica is now.
-pub(crate) fn position(group: &Group) -> Position {
+fn position(group: &Group) -> Position {
     let last = group.inner.log.state(group.id()).last.map(to_raft);
     Position { term: group.status().term, last, in_doubt: group.inner.doubt.is_open() }
+}
+
+/// What this replica tells one that asks.
+pub(crate) fn own_answer(group: &Group) -> Answer {
+    let position = position(group);
+    let metrics = group.inner.raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let vote = metrics.vote.leader_id();
+    let voted_for = if vote.term == position.term { vote.node_id } else { 0 };
+    Answer { position, voted_for, membership: (*metrics.membership_config).clone() }
 }
 
 /// Ends the doubt about a group's log. Returns when it is over or the group is closed.
@@ -162,6 +199,12 @@ pub(crate) async fn settle(group: Group) {
     let mut leader: Option<Leader> = None;
     let mut is_told = false;
     tracing::warn!(group = %inner.id, "log may lack entries: no vote until a leader or all voters have been heard");
+    if !recall::recall_vote(&group).await {
+        // The group has stopped, as below.
+        inner.doubt.state.send_replace(State::Sound);
+        return;
+    }
+    inner.doubt.state.send_replace(State::InDoubt);
     loop {
         let status = group.status();
         if !status.running {
@@ -240,10 +283,10 @@ async fn ask_leader(group: &Group, status: &GroupStatus) -> Option<Leader> {
         return Some(Leader { id, last: None });
     }
     let answer = ask_one(group, id.node_id, status.voters.get(&id.node_id)?).await?;
-    Leader::heard(id, answer)
+    Leader::heard(id, answer.position)
 }
 
-async fn ask_one(group: &Group, replica: u64, member: &Member) -> Option<Position> {
+async fn ask_one(group: &Group, replica: u64, member: &Member) -> Option<Answer> {
     let peers = &group.inner.peers;
     let within = group.inner.timing.heartbeat * 4;
     let header = peers.header(group.id(), replica, member.store);
@@ -259,7 +302,7 @@ async fn ask_one(group: &Group, replica: u64, member: &Member) -> Option<Positio
 async fn ask(group: &Group, status: &GroupStatus, quorum_is_enough: bool) -> Option<Position> {
     let others = status.voters.iter().filter(|(id, _)| **id != status.replica);
     let asked = others.map(|(id, member)| ask_one(group, *id, member));
-    let heard: Vec<Position> = join_all(asked).await.into_iter().flatten().collect();
+    let heard: Vec<Position> = join_all(asked).await.into_iter().flatten().map(|one| one.position).collect();
     let further = |far: Position, one: Position| Position {
         term: far.term.max(one.term),
         last: far.last.max(one.last),

@@ -24,7 +24,8 @@
 //! - Time for commands (`Host::now_ms`) is what a majority of the stores says, never one clock
 //!   (`neighbours.rs`).
 //! - A replica whose log may have lost acknowledged entries gives no vote that could cost them (`doubt.rs`), and its
-//!   leader sends them again (`transport/network/refill.rs`).
+//!   leader sends them again (`transport/network/refill.rs`). It follows no leader before it has asked which vote it may
+//!   have lost (`doubt/recall.rs`).
 //! - purge floor <= snapshot position <= applied, always.
 //!
 //! Not yet: quiescent groups (an idle group costs heartbeats and ticks), packed heartbeats, a snapshot that

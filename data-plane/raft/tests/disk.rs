@@ -1,6 +1,8 @@
 //! Disks that fail, fill up and lose what was not synced.
 
 mod support;
+#[path = "disk/votes.rs"]
+mod votes;
 
 use std::io::ErrorKind;
 use std::time::Duration;

@@ -5,7 +5,7 @@
 
 use super::{BATCH_LEN_MAX, receive};
 use crate::codec;
-use crate::doubt::position;
+use crate::doubt::own_answer;
 use crate::group::Group;
 use crate::host::Inner;
 use crate::kinds::Entry;
@@ -14,6 +14,7 @@ use crate::storage::blocking;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{BoxStream, FuturesUnordered, StreamExt};
 use openraft::EntryPayload;
+use openraft::raft::AppendEntriesResponse;
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
@@ -78,6 +79,10 @@ impl RaftTransport for Service {
                 return Ok(Response::new(SnapshotReply { error: Some(error), ..Default::default() }));
             }
         };
+        // A snapshot has only what is committed, so the answer of one that knows no voters commits nothing.
+        if let Err(error) = refuse_in_doubt(may_listen(&group)) {
+            return Ok(Response::new(SnapshotReply { error: Some(error), ..Default::default() }));
+        }
         // Before any of it is taken: a tree in the making needs room beside the old one.
         if self.host.neighbours.disk() == DiskRoom::Exhausted {
             return Ok(Response::new(SnapshotReply { error: Some(disk_full()), ..Default::default() }));
@@ -233,7 +238,12 @@ async fn answer(group: &Group, body: Option<Body>) -> Result<Body, Error> {
             if !request.entries.is_empty() && !has_room(group, &request.entries) {
                 return Err(disk_full());
             }
+            // IMPORTANT: before the append. A vote that is recalled meanwhile has not judged it.
+            let may_follow = group.inner.doubt.may_follow();
+            refuse_in_doubt(may_follow || may_listen(group))?;
             let reply = raft.append_entries(request).await.map_err(|e| stopped(&e))?;
+            // One that only listens says no more than where the leader has to begin.
+            refuse_in_doubt(may_follow || matches!(reply, AppendEntriesResponse::Conflict))?;
             Ok(Body::AppendReply(codec::encode_append_reply(&reply)))
         }
         Some(Body::Vote(bytes)) => {
@@ -255,10 +265,11 @@ async fn answer(group: &Group, body: Option<Body>) -> Result<Body, Error> {
         }
         Some(Body::TransferLeader(bytes)) => {
             let request = codec::decode_transfer(bytes).map_err(bad)?;
+            refuse_in_doubt(group.inner.doubt.may_follow())?;
             let reply = raft.handle_transfer_leader(request).await.map_err(|e| stopped(&e))?;
             Ok(Body::TransferLeaderReply(codec::encode_transfer_reply(&reply)))
         }
-        Some(Body::Position(_)) => Ok(Body::PositionReply(codec::encode_position(position(group)))),
+        Some(Body::Position(_)) => Ok(Body::PositionReply(codec::encode_position(&own_answer(group)))),
         Some(Body::Ask(question)) => {
             let shared = group.inner.shared.clone();
             let answered = blocking(move || shared.answer(question)).await;
@@ -283,11 +294,16 @@ fn has_room(group: &Group, entries: &[Entry]) -> bool {
     !(exhausted && entries.iter().any(grows)) && group.inner.room.is_there(group.id())
 }
 
-fn refuse_in_doubt(may_vote: bool) -> Result<(), Error> {
-    match may_vote {
+/// True when it takes what a leader sends. A replica that knows no voters has no other way to learn whom to ask.
+fn may_listen(group: &Group) -> bool {
+    group.inner.doubt.may_follow() || group.status().voters.is_empty()
+}
+
+fn refuse_in_doubt(is_allowed: bool) -> Result<(), Error> {
+    match is_allowed {
         true => Ok(()),
         false => {
-            Err(wire_error(ErrorCode::RecoveryInProgress, "its log may lack entries that it acknowledged"))
+            Err(wire_error(ErrorCode::RecoveryInProgress, "its log may lack a vote or acknowledged entries"))
         }
     }
 }

@@ -32,11 +32,26 @@ pub fn timing() -> Timing {
 }
 
 #[derive(Default)]
-pub struct Book(Mutex<HashMap<u64, String>>);
+pub struct Book {
+    addresses: Mutex<HashMap<u64, String>>,
+    cuts: Mutex<Vec<(u64, u64)>>,
+}
 
-impl AddressBook for Book {
+impl Book {
+    /// From now on the first store of each pair cannot call the second, and all others can. Open connections stay.
+    pub fn cut(&self, pairs: impl IntoIterator<Item = (u64, u64)>) {
+        *self.cuts.lock() = pairs.into_iter().collect();
+    }
+}
+
+/// The book as one store sees it.
+struct BookOf(u64, Arc<Book>);
+
+impl AddressBook for BookOf {
     fn address(&self, store: u64, _fallback: &str) -> Option<String> {
-        self.0.lock().get(&store).cloned()
+        let Self(caller, book) = self;
+        let is_cut = book.cuts.lock().contains(&(*caller, store));
+        book.addresses.lock().get(&store).filter(|_| !is_cut).cloned()
     }
 }
 
@@ -124,7 +139,7 @@ impl Cluster {
             cluster_id: "test".into(),
             store: id,
             log: log.clone(),
-            addresses: self.book.clone(),
+            addresses: Arc::new(BookOf(id, self.book.clone())),
             timing: self.timing,
             snapshot_bytes_per_s: 0,
             credentials: Credentials::default(),
@@ -132,7 +147,7 @@ impl Cluster {
         .expect("the host starts");
         let listener = rpc::bind("127.0.0.1:0", "listen").await.expect("a free port");
         let address = listener.local_addr().expect("bound").to_string();
-        self.book.0.lock().insert(id, address.clone());
+        self.book.addresses.lock().insert(id, address.clone());
         let tasks = Tasks::new(Shutdown::new(Duration::from_millis(10)));
         let routes = rpc::Routes::new(host.service());
         tasks.spawn_critical("rpc", rpc::serve(listener, routes, tasks.shutdown().clone()));

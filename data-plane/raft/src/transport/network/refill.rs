@@ -112,7 +112,7 @@ impl Client {
         let Body::PositionReply(position) = answer else {
             return Err(unreachable("an answer of another kind"));
         };
-        let position = codec::decode_position(position)?;
+        let position = codec::decode_position(position)?.position;
         match position.in_doubt {
             true => Ok(position.last),
             false => Err(unreachable("it does not know of its loss; it must be replaced under a new id")),
