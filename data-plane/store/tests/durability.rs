@@ -218,57 +218,54 @@ async fn a_follower_stops_taking_data_before_its_disk_is_full_and_the_others_go_
 async fn a_damaged_value_is_fetched_from_another_replica_and_costs_nothing_else() {
     let mut cluster = Cluster::start(3).await;
     let caller = cluster.caller();
-    let marker = vec![0xA7u8; 50_000];
+    // Too large for the cache of values: every read goes to the disk.
+    let marker = vec![0xA7u8; 100_000];
     caller.put_once("damaged", marker.clone(), 1).await.expect("written");
     let damaged = cluster.leader().await;
     for i in 0..3 {
         cluster.down(i).await;
     }
-    // One byte in the middle of the value, where it lies in one store's log.
-    let log = cluster.nodes[damaged].dir.join("log");
-    let mut found = None;
-    for entry in std::fs::read_dir(&log).expect("the log") {
-        let path = entry.expect("a file").path();
-        let bytes = std::fs::read(&path).expect("readable");
-        found = found.or_else(|| bytes.windows(1000).position(|w| w == &marker[..1000]).map(|at| (path, at)));
-    }
-    let (path, at) = found.expect("the value is in the log");
-    cluster.nodes[damaged].fs.flip(&path, at as u64 + 25_000, 0x01).expect("flipped");
+    damage(&cluster.nodes[damaged], &marker);
     for i in 0..3 {
-        if let Err(error) = cluster.up(i).await {
-            // The log noticed before anybody read: that is as good.
-            assert!(i == damaged && error.to_string().contains("corrupt"), "{error}");
-        }
+        cluster.up(i).await.expect("a damaged value keeps no store from starting");
     }
-    if cluster.nodes[damaged].running.is_some() {
-        let store = cluster.nodes[damaged].store_id;
-        // Until it leads.
-        loop {
-            let leader = cluster.leader().await;
-            if leader == damaged {
-                break;
-            }
-            let request = v1::TransferLeaderRequest {
-                authority: cluster.authority(cluster.nodes[leader].store_id),
-                shard_id: 11,
-                to_replica_id: 101 + damaged as u64,
-            };
-            // Another may win the election, or the damaged one may not answer: then once more.
-            let _outcome = cluster.admin(leader).transfer_leader(request).await.expect("an answer");
-            cluster.control.next_heartbeat().await;
+    let store = cluster.nodes[damaged].store_id;
+    // Until it leads.
+    loop {
+        let leader = cluster.leader().await;
+        if leader == damaged {
+            break;
         }
-        assert_eq!(caller.get("damaged").await.expect("another replica has it").value, marker);
+        let request = v1::TransferLeaderRequest {
+            authority: cluster.authority(cluster.nodes[leader].store_id),
+            shard_id: 11,
+            to_replica_id: 101 + damaged as u64,
+        };
+        // Another may win the election, or the damaged one may not answer: then once more.
+        let _outcome = cluster.admin(leader).transfer_leader(request).await.expect("an answer");
         cluster.control.next_heartbeat().await;
-        cluster.control.next_heartbeat().await;
-        let report = cluster.control.state.lock().report(store, 11).cloned().expect("it reports");
-        assert_eq!(report.fault, "", "its other values are whole");
-        // Mended for good: without the others it still has the value.
-        let range = Some(v1::KeyRange::default());
-        let scan = caller.scan(v1::ScanRequest { range, ..Default::default() }).await;
-        assert_eq!(scan.records[0].value, marker);
     }
-    let record = caller.get("damaged").await.expect("another replica has it");
-    assert_eq!(record.value, marker);
+    assert_eq!(caller.get("damaged").await.expect("another replica has it").value, marker);
+    cluster.control.next_heartbeat().await;
+    cluster.control.next_heartbeat().await;
+    let report = cluster.control.state.lock().report(store, 11).cloned().expect("it reports");
+    assert_eq!(report.fault, "", "its other values are whole");
+    // Mended for good. Alone it has no quorum to serve a read, so it is the others' copies that go.
+    for node in cluster.nodes.iter().filter(|node| node.store_id != store) {
+        damage(node, &marker);
+    }
+    assert_eq!(caller.get("damaged").await.expect("its own copy is whole").value, marker);
+}
+
+/// Flips one byte in the middle of a value, where it lies in a store's log.
+fn damage(node: &support::Node, value: &[u8]) {
+    let found = std::fs::read_dir(node.dir.join("log")).expect("the log").find_map(|entry| {
+        let path = entry.expect("a file").path();
+        let at = std::fs::read(&path).ok()?.windows(1000).position(|found| found == &value[..1000])?;
+        Some((path, at))
+    });
+    let (path, at) = found.expect("the value is in the log");
+    node.fs.flip(&path, (at + value.len() / 2) as u64, 0x01).expect("flipped");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

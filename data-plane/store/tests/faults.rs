@@ -378,6 +378,24 @@ async fn a_damaged_descriptor_costs_its_replica_and_the_store_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_that_a_full_disk_kept_from_opening_serves_when_there_is_room() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.shard = v1::Shard { shard_id: 12, table_id: 6, ..cluster.shard.clone() };
+    cluster.shard.replicas.iter_mut().for_each(|replica| replica.replica_id += 100);
+    cluster.nodes[0].fs.inject(Fault::new(OpKind::Write, io::ErrorKind::StorageFull).on("MANIFEST"));
+    cluster.create(0, 201, true).await.expect_err("a tree cannot be made");
+    let store = cluster.nodes[0].store_id;
+    let fault = |control: &support::control::State| Some(control.report(store, 12)?.fault.clone());
+    assert_ne!(cluster.control.wait("its report", fault).await, "");
+    // Nobody orders it again.
+    cluster.nodes[0].fs.heal();
+    cluster.control.wait("it to open", |control| fault(control).filter(String::is_empty)).await;
+    // The third replica is never made, so there is no quorum without it.
+    cluster.create(1, 202, true).await.expect("created");
+    cluster.caller().put_once("k", "v", 1).await.expect("it counts");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_whose_engine_cannot_write_ends_and_serves_again_after_a_restart() {
     let mut cluster = Cluster::start(3).await;
     let caller = cluster.caller();
