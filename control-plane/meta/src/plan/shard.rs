@@ -41,8 +41,8 @@ impl Planner<'_> {
         }
         if shard.replicas.is_empty() {
             if let Some(why) = self.view.may_exist(record) {
-                self.plan.short.insert(table.table_id, format!("MetadataRestored: {why}"));
-                return self.wait(id, 0, why);
+                self.plan.short.insert(table.table_id, format!("MetadataRestored: shard {id} {why}"));
+                return self.wait(id, 0, format!("it {why}"));
             }
             match self.choose(record, table.replication as usize, Role::Voter) {
                 Choice::Stores(stores) => {

@@ -112,6 +112,7 @@ impl<'a> View<'a> {
 
     /// Why a shard without replicas must not be made: metadata was restored from before it was placed, and its data may be on
     /// a store that has not spoken yet. Made again it would be empty, and win an election against what there was.
+    /// The caller puts the subject before these words.
     pub fn may_exist(&self, record: &v1::ShardRecord) -> Option<String> {
         // Else nobody can have it, and nothing is looked for.
         if !self.state.is_from_before(record.revision) {
@@ -119,13 +120,13 @@ impl<'a> View<'a> {
         }
         let (id, table_id) = (shard_of(record).shard_id, shard_of(record).table_id);
         if let Some(store_id) = self.holders.get_or_init(|| self.find_holders()).get(&(table_id, id)) {
-            return Some(format!("shard {id} is on store {store_id} and has no leader yet"));
+            return Some(format!("is on store {store_id} and has no leader yet"));
         }
         let has_spoken = |id: u64| self.fresh(id).is_some_and(|seen| seen.reported);
         let silent = self.part().map(|s| s.store_id).find(|id| !has_spoken(*id));
         silent.map(|store_id| {
             format!(
-                "shard {id} may be on store {store_id}, which has not been heard of since metadata was restored from an \
+                "may be on store {store_id}, which has not been heard of since metadata was restored from an \
                  older copy; start it, or `undb remove store {store_id} --lost`"
             )
         })
