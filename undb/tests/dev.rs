@@ -4,7 +4,9 @@
 mod harness;
 
 use harness::{Dev, undb};
+use std::io::{Read, Write};
 use std::path::Path;
+use undb_proto::v1;
 
 #[test]
 fn a_cluster_is_used_restarted_and_inspected() {
@@ -15,6 +17,7 @@ fn a_cluster_is_used_restarted_and_inspected() {
 
     records(&dev);
     one_redis_command(&dev);
+    a_hash_is_named_and_its_header_is_not_shown(&dev);
     objects(&dev);
     a_table_without_a_place(&dev);
     import(&dev, dir.path());
@@ -56,6 +59,8 @@ fn two_tokens_open_two_things_are_replaced_without_a_restart_and_files_are_priva
     served(ask("token-of-admins", &["status"]));
     let refused = ask("token-of-clients", &["delete", "table", "default"]);
     assert!(refused.code != 0 && refused.stderr.contains("administrators"), "{}", refused.stderr);
+    assert_eq!(ask_meta(&dev, "token-of-clients"), Err("PermissionDenied".into()));
+    assert_eq!(ask_meta(&dev, "token-of-admins"), Ok(()));
 
     put("clients", "token-of-clients\nthe-next-token");
     let until = std::time::Instant::now() + std::time::Duration::from_secs(60);
@@ -65,6 +70,15 @@ fn two_tokens_open_two_things_are_replaced_without_a_restart_and_files_are_priva
     served(ask("token-of-clients", &["kv", "get", "greeting"]));
     dev.stop();
     others_read_nothing(&data);
+}
+
+/// Calls metadata itself, past cluster control; the code of a refusal.
+#[tokio::main(flavor = "current_thread")]
+async fn ask_meta(dev: &Dev, token: &str) -> Result<(), String> {
+    let bearer = undb_runtime::Bearer::new(Some(token)).expect("a token");
+    let channel = undb_runtime::rpc::auth_channel(&dev.api, bearer).expect("an address");
+    let answer = v1::meta_client::MetaClient::new(channel).meta_status(v1::Empty {}).await;
+    answer.map(drop).map_err(|refused| format!("{:?}", refused.code()))
 }
 
 fn others_read_nothing(path: &Path) {
@@ -137,6 +151,32 @@ fn one_redis_command(dev: &Dev) {
     assert!(refused.code == 6 && refused.stderr.contains("unknown command"), "{}", refused.stderr);
     let elsewhere = undb(&["resp", "--proxy", "127.0.0.1:1", "--timeout", "0.5", "PING"]);
     assert!(elsewhere.code == 3 && elsewhere.stderr.contains("--proxy"), "{}", elsewhere.stderr);
+}
+
+fn a_hash_is_named_and_its_header_is_not_shown(dev: &Dev) {
+    assert_eq!(undb(&["resp", "--proxy", &dev.resp, "HSET", "ada", "born", "1815"]).code, 0);
+    let scan = ["kv", "scan", "--key", "ada", "--limit", "1"];
+    assert_eq!(dev.good(&scan), "ada\t(hash)\n");
+    assert!(dev.good(&[&scan[..], &["--raw"]].concat()).starts_with("ada\t\x01"));
+    let got = dev.run(&["kv", "get", "ada"]);
+    assert!(got.code != 0 && got.stdout.is_empty() && got.stderr.contains("is a hash"), "{}", got.stderr);
+
+    let http = |path: &str| {
+        let mut stream = std::net::TcpStream::connect(&dev.http).expect("it listens");
+        let request = format!("GET /v1/tables/default/{path} HTTP/1.0\r\nHost: {}\r\n\r\n", dev.http);
+        stream.write_all(request.as_bytes()).expect("sent");
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).expect("text");
+        answer
+    };
+    let got = http("kv/ada");
+    assert!(got.contains(" 409 Conflict"), "{got}");
+    let scanned = http("scan?prefix=ada&encoding=text");
+    assert!(scanned.contains(r#""type":"hash""#), "{scanned}");
+    assert!(
+        !["\"value\"", "value_base64", "sort_key"].iter().any(|name| scanned.contains(name)),
+        "{scanned}"
+    );
 }
 
 fn objects(dev: &Dev) {

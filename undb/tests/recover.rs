@@ -126,4 +126,14 @@ fn tables_outlive_the_disks_of_most_metadata_members() {
     let tables = cluster.good(&["get", "tables"]);
     assert!(["default", "users", "later"].iter().all(|name| tables.contains(name)), "{tables}");
     assert_eq!(cluster.good(&["kv", "get", "--table", "users", "ada"]), "1815");
+
+    // One lost disk of three needs no recovery.
+    let is_first = |line: &&str| line.contains(&format!("{:?}", cluster.addresses["meta-1"]));
+    let lost = members.lines().find(is_first).expect("a member");
+    let lost = serde_json::from_str::<serde_json::Value>(lost).expect("JSON")["memberId"].to_string();
+    cluster.roles.start("meta-1");
+    cluster.good(&["meta", "replace", &lost]);
+    let members = cluster.good(&["meta", "members", "--json"]);
+    assert_eq!(members.matches("\"voter\":true").count(), 3, "{members}");
+    assert!(!members.contains(&format!("\"memberId\":{lost},")), "{members}");
 }

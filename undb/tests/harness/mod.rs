@@ -120,7 +120,7 @@ impl Dev {
         panic!("dev ended before it was ready: {status}\n{stderr}");
     }
 
-    /// Ends it in order; it must succeed.
+    /// Ends it in order; it must succeed, and have logged no error.
     pub fn stop(mut self) {
         let pid = self.child.id().to_string();
         let sent = Command::new("kill").args(["-TERM", &pid]).status().expect("kill runs");
@@ -131,6 +131,10 @@ impl Dev {
             let _unreadable = pipe.read_to_string(&mut stderr);
         }
         assert!(status.success(), "{status}\n{stderr}");
+        // Tests that fill the disk or remove a store ask for these.
+        let is_asked_for = |line: &str| line.contains("disk full") || line.contains("was removed from");
+        let is_error = |line: &str| line.contains("ERROR") && !is_asked_for(line);
+        assert!(!stderr.lines().any(is_error), "{stderr}");
     }
 
     /// A client command against it.

@@ -92,7 +92,9 @@ pub async fn run(args: Args) -> Outcome {
     for file in args.token_file.iter().chain(&args.admin_token_file) {
         undb_runtime::read_token_file(file)?;
     }
-    args.log.start("warn,openraft=error")?;
+    // openraft calls it an error when one of its tasks ends before another, as they do at every Ctrl-C. What really
+    // stops a group is logged by its store, or by metadata.
+    args.log.start("warn,openraft=off")?;
     undb_runtime::make_files_private();
     let directory = Directory::open(&args.dir, args.stores)?;
     undb_runtime::close_directory(&directory.path);

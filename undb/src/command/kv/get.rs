@@ -14,9 +14,6 @@ Examples:
   undb kv get greeting --json       with version and expiry
 An absent key: exit 1, one line on stderr, nothing on stdout.";
 
-/// Kind of the record that stands for a hash (`router/proxy/src/command/model.rs`). It holds no value.
-const REDIS_HASH: u32 = 1;
-
 /// Print the value of a key
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -41,7 +38,7 @@ pub async fn run(args: Args) -> Outcome {
         output::line(io::record_json(&key, &record, true).to_string())?;
     } else if args.flags.base64 {
         output::line(bytes_text::to_base64(&record.value))?;
-    } else if record.kind == REDIS_HASH {
+    } else if record.kind == io::REDIS_HASH {
         return Err(Failure::invalid(format!(
             "`{}` is a hash of the Redis protocol; `redis-cli hgetall` reads it, `undb kv scan --key` shows its records",
             io::shown(&key)

@@ -11,6 +11,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use undb_sdk::{Key, Record, WriteOutcome};
 
+/// Kind of the record that stands for a hash (`router/proxy/src/command/model.rs`). It holds no value.
+pub const REDIS_HASH: u32 = 1;
+
 /// Which record, beside the KEY argument.
 #[derive(clap::Args, Clone, Debug)]
 #[command(next_help_heading = "Key and form")]

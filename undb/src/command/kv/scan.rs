@@ -135,6 +135,9 @@ fn write_record(out: &mut Vec<u8>, args: &Args, key: &Key, record: &Record, with
             let _infallible = write!(out, "{}", escaped(bytes));
         }
     };
+    // People are spared the header of a hash; who asks for bytes gets them all.
+    let is_plain = !args.raw && !args.base64;
+    let value: &[u8] = if is_plain && record.kind == io::REDIS_HASH { b"(hash)" } else { &record.value };
     part(out, &key.hash);
     if !key.sort.is_empty() {
         out.push(b'\t');
@@ -142,7 +145,7 @@ fn write_record(out: &mut Vec<u8>, args: &Args, key: &Key, record: &Record, with
     }
     if with_value {
         out.push(b'\t');
-        part(out, &record.value);
+        part(out, value);
     }
     out.push(b'\n');
 }
