@@ -68,6 +68,8 @@ pub async fn run(stores: String, shared: Shared) {
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         tokio::select! {
+            // Answers first. While the name is slow to resolve a tick is always due, and would call stores silent that have answered.
+            biased;
             Some((address, reports)) = receive.recv() => {
                 asked.remove(&address);
                 answered.insert(address, reports.is_some());
