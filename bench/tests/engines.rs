@@ -12,10 +12,10 @@ fn an_engine_is_measured_in_a_process_of_its_own_and_leaves_nothing_but_pictures
         .current_dir(dir.path())
         .output()
         .expect("the program starts");
-    let (said, complaints) =
+    let (stdout, complaints) =
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{complaints}");
-    let run: Value = serde_json::from_str(&said).unwrap_or_else(|error| panic!("{error}: {said}"));
+    let run: Value = serde_json::from_str(&stdout).unwrap_or_else(|error| panic!("{error}: {stdout}"));
     let figures = &run["figures"];
     // 2 MiB in records of 24 + 4096 bytes.
     assert_eq!(figures["keys"], 509, "{run} {complaints}");

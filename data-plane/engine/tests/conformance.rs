@@ -449,15 +449,15 @@ fn scans_page_in_both_directions(w: &mut World) {
 }
 
 fn entries_come_once_and_in_order(w: &mut World) {
-    w.entry(Body::Blank).expect("blank");
-    w.entry(Body::Membership("members".into())).expect("members");
+    w.entry(Payload::Blank).expect("blank");
+    w.entry(Payload::Membership("members".into())).expect("members");
     w.command(NOW, request(1, 1, NOW, incr("n", 1)));
     w.apply_again();
     let mut gap =
-        AppliedEntry { id: w.shard().applied().log_id.expect("applied"), body: Body::Blank, at: None };
+        AppliedEntry { id: w.shard().applied().log_id.expect("applied"), body: Payload::Blank, at: None };
     gap.id.index += 2;
     assert!(matches!(w.shard().apply(gap), Err(ShardError::Gap { applied: 2, got: 4 })));
-    let damaged = w.entry(Body::Commands("not a command".into())).expect_err("corrupt");
+    let damaged = w.entry(Payload::Commands("not a command".into())).expect_err("corrupt");
     assert!(matches!(damaged, ShardError::Format(_)), "{damaged}");
     assert_eq!(w.shard().applied().log_id.expect("applied").index, 2, "never skipped");
     w.flush();
@@ -520,9 +520,9 @@ fn nobody_waits_for_a_snapshot_that_is_on_its_way(w: &mut World) {
     };
     let installed = std::thread::scope(|threads| {
         let mut chunks = std::iter::from_fn(|| snapshot.next_chunk(200).expect("chunk")).map(|chunk| {
-            let (tell, told) = std::sync::mpsc::channel();
-            threads.spawn(move || tell.send(used()));
-            match told.recv_timeout(Duration::from_secs(30)) {
+            let (tx, rx) = std::sync::mpsc::channel();
+            threads.spawn(move || tx.send(used()));
+            match rx.recv_timeout(Duration::from_secs(30)) {
                 Ok(seen) if seen == (before, true) => Ok(chunk),
                 Ok(seen) => Err(std::io::Error::other(format!("{seen:?} in the middle of an install"))),
                 Err(_) => Err(std::io::Error::other("a user of the shard waits for the install")),
@@ -714,7 +714,7 @@ fn what_was_swept_is_never_looked_at_again() {
         index += 1;
         let payload = encode(EntryHeader { now_ms, default_ttl_ms: 0 }, &[command]);
         let id = LogId { term: 1, leader: 1, index };
-        shard.apply(AppliedEntry { id, body: Body::Commands(payload), at: None }).expect("applies");
+        shard.apply(AppliedEntry { id, body: Payload::Commands(payload), at: None }).expect("applies");
     };
     let put = |n: u64| {
         let op = Op::Put { value: "v".into(), kind: 0, expiry: Expiry::TtlMs(n + 1) };
@@ -759,7 +759,7 @@ fn a_replica_that_answers_nobody_holds_the_same_state() {
             let command = random_command(&mut rng, NOW + index, VERSION_BASE + index, &mut seq);
             let payload = encode(EntryHeader { now_ms: NOW + index, default_ttl_ms: 0 }, &[command]);
             let id = LogId { term: 1, leader: 1, index };
-            let entry = AppliedEntry { id, body: Body::Commands(payload), at: None };
+            let entry = AppliedEntry { id, body: Payload::Commands(payload), at: None };
             shards[0].apply(entry.clone()).expect("applies");
             shards[1].apply_unanswered(entry).expect("applies");
         }

@@ -206,12 +206,12 @@ impl Writer {
     /// Runs an operation again until the disk has room for it, and the process a descriptor. When the log is
     /// closed meanwhile it fails.
     fn with_room<T>(&self, mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-        let mut told = false;
+        let mut has_warned = false;
         loop {
             let error = match operation() {
                 Err(error) if is_disk_full(&error) => error,
                 Err(error) if is_out_of_descriptors(&error) => {
-                    if !std::mem::replace(&mut told, true) {
+                    if !std::mem::replace(&mut has_warned, true) {
                         tracing::warn!(%error, "no file can be opened, the log waits; raise the limit of open files");
                     }
                     let mut state = self.shared.state.lock();

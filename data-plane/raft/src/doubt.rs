@@ -84,7 +84,7 @@ struct Leader {
 impl Leader {
     /// What a replica has answered as this leader; none: it is in another term by now, or has itself lost a part of its
     /// log. Then its end says nothing about what it led.
-    fn heard(id: LeaderId, answer: Position) -> Option<Self> {
+    fn of_answer(id: LeaderId, answer: Position) -> Option<Self> {
         (answer.term == id.term && !answer.in_doubt).then_some(Self { id, last: answer.last })
     }
 }
@@ -267,9 +267,9 @@ fn confirm_durable(log: &Log, id: GroupId, index: u64) -> Result<(), LogError> {
 /// True when a leader has said since the start how far its group is, this replica is as far, and the leader has
 /// committed an entry of its own: then it knows of everything that was committed before.
 fn is_vouched_for(status: &GroupStatus, leader: Leader) -> bool {
-    let told = status.cluster_committed.filter(|id| to_raft(*id).leader_id == leader.id);
+    let announced = status.cluster_committed.filter(|id| to_raft(*id).leader_id == leader.id);
     let has_all = leader_of(status) == Some(leader.id) && status.committed.map(to_raft) >= leader.last;
-    told.is_some() && status.committed >= told && has_all
+    announced.is_some() && status.committed >= announced && has_all
 }
 
 fn leader_of(status: &GroupStatus) -> Option<LeaderId> {
@@ -283,7 +283,7 @@ async fn ask_leader(group: &Group, status: &GroupStatus) -> Option<Leader> {
         return Some(Leader { id, last: None });
     }
     let answer = ask_one(group, id.node_id, status.voters.get(&id.node_id)?).await?;
-    Leader::heard(id, answer.position)
+    Leader::of_answer(id, answer.position)
 }
 
 async fn ask_one(group: &Group, replica: u64, member: &Member) -> Option<Answer> {
@@ -302,20 +302,22 @@ async fn ask_one(group: &Group, replica: u64, member: &Member) -> Option<Answer>
 async fn ask(group: &Group, status: &GroupStatus, quorum_is_enough: bool) -> Option<Position> {
     let others = status.voters.iter().filter(|(id, _)| **id != status.replica);
     let asked = others.map(|(id, member)| ask_one(group, *id, member));
-    let heard: Vec<Position> = join_all(asked).await.into_iter().flatten().map(|one| one.position).collect();
+    let answers: Vec<Position> =
+        join_all(asked).await.into_iter().flatten().map(|one| one.position).collect();
     let further = |far: Position, one: Position| Position {
         term: far.term.max(one.term),
         last: far.last.max(one.last),
         ..far
     };
-    is_enough(status, heard.len(), quorum_is_enough).then(|| heard.into_iter().fold(position(group), further))
+    is_enough(status, answers.len(), quorum_is_enough)
+        .then(|| answers.into_iter().fold(position(group), further))
 }
 
 /// True when so many others make all voters, or a quorum. IMPORTANT: this replica stands for itself only if it is a voter
 /// as far as it knows. Its promotion may be what it has lost, and then the voter that it takes the place of may be the
 /// one that has what it had acknowledged.
-fn is_enough(status: &GroupStatus, heard: usize, quorum_is_enough: bool) -> bool {
-    let counted = heard + usize::from(status.voters.contains_key(&status.replica));
+fn is_enough(status: &GroupStatus, answers: usize, quorum_is_enough: bool) -> bool {
+    let counted = answers + usize::from(status.voters.contains_key(&status.replica));
     let voters = status.voters.len();
     voters > 0 && (counted == voters || (quorum_is_enough && counted > voters / 2))
 }
@@ -399,9 +401,9 @@ mod tests {
     fn a_former_leader_is_not_taken_for_the_one_of_the_term_it_has_gone_on_to() {
         let id = LeaderId { term: 5, node_id: 1 };
         let answer = Position { term: 5, last: at(5, 20), in_doubt: false };
-        assert!(Leader::heard(id, answer).is_some_and(|leader| leader.last == answer.last));
-        assert!(Leader::heard(id, Position { term: 6, ..answer }).is_none());
-        assert!(Leader::heard(id, Position { in_doubt: true, ..answer }).is_none());
+        assert!(Leader::of_answer(id, answer).is_some_and(|leader| leader.last == answer.last));
+        assert!(Leader::of_answer(id, Position { term: 6, ..answer }).is_none());
+        assert!(Leader::of_answer(id, Position { in_doubt: true, ..answer }).is_none());
     }
 
     #[test]

@@ -90,7 +90,7 @@ impl Store {
         work: impl Future<Output = Outcome> + Send + 'static,
     ) -> Outcome {
         let (sender, receiver) = tokio::sync::oneshot::channel();
-        self.life.tasks.spawn(name, async move {
+        self.lifecycle.tasks.spawn(name, async move {
             let _caller_gone = sender.send(work.await);
         });
         receiver.await.unwrap_or_else(|_| Err(wire_error(ErrorCode::Internal, "the work broke off")))
@@ -99,12 +99,15 @@ impl Store {
     async fn authorize(self: &Arc<Self>, authority: Option<v1::Authority>) -> Outcome {
         let a =
             authority.ok_or_else(|| wire_error(ErrorCode::InvalidArgument, "the call names no authority"))?;
-        if a.cluster_id != self.who.cluster_id {
-            let message = format!("this store belongs to cluster {}", self.who.cluster_id);
+        if a.cluster_id != self.names.cluster_id {
+            let message = format!("this store belongs to cluster {}", self.names.cluster_id);
             return Err(wire_error(ErrorCode::ClusterMismatch, message));
         }
-        if a.store_id != self.who.store_id {
-            return Err(wire_error(ErrorCode::StoreMismatch, format!("this is store {}", self.who.store_id)));
+        if a.store_id != self.names.store_id {
+            return Err(wire_error(
+                ErrorCode::StoreMismatch,
+                format!("this is store {}", self.names.store_id),
+            ));
         }
         let store = self.clone();
         tokio::task::spawn_blocking(move || store.home.admit(a.incarnation, a.control_lease))
@@ -182,8 +185,8 @@ impl Store {
     }
 
     fn member(&self, store: u64) -> Member {
-        let address = match store == self.who.store_id {
-            true => Some(self.who.address.clone()),
+        let address = match store == self.names.store_id {
+            true => Some(self.names.address.clone()),
             false => self.addresses.get(store),
         };
         Member { store, address: address.unwrap_or_default() }
@@ -328,12 +331,12 @@ fn wanted(request: &v1::CreateReplicaRequest) -> Result<(v1::Shard, Descriptor),
 
 /// IMPORTANT: data goes only by an order that knows at least what this replica knows.
 fn refuse_older_epoch(request: &v1::DestroyReplicaRequest, shard: &v1::Shard) -> Outcome {
-    let said: undb_types::Epoch = request.epoch.unwrap_or_default().into();
+    let claimed: undb_types::Epoch = request.epoch.unwrap_or_default().into();
     let ours: undb_types::Epoch = shard.epoch.unwrap_or_default().into();
-    if said.covers(ours) {
+    if claimed.covers(ours) {
         return Ok(());
     }
-    let message = format!("the order's epoch {said:?} is older than the replica's {ours:?}");
+    let message = format!("the order's epoch {claimed:?} is older than the replica's {ours:?}");
     Err(v1::Error { shards: vec![shard.clone()], ..wire_error(ErrorCode::EpochNotMatch, message) })
 }
 

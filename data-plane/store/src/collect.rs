@@ -15,7 +15,7 @@ const IDLE_EVERY: Duration = Duration::from_secs(1);
 impl Store {
     pub(crate) async fn collect(self: Arc<Self>) {
         let pause = Duration::from_millis(self.config.engine.maintain_ms);
-        while !self.life.closing.is_cancelled() {
+        while !self.lifecycle.closing.is_cancelled() {
             let (segments, began) = (self.log.counters().segments, Instant::now());
             if self.on_thread(Store::collect_step).await {
                 continue;
@@ -23,7 +23,7 @@ impl Store {
             while self.log.counters().segments == segments && began.elapsed() < IDLE_EVERY {
                 tokio::select! {
                     () = tokio::time::sleep(pause) => {}
-                    () = self.life.closing.cancelled() => return,
+                    () = self.lifecycle.closing.cancelled() => return,
                 }
             }
         }
@@ -38,20 +38,20 @@ impl Store {
                 report
             }
             Err(error) => {
-                tracing::warn!(store = self.who.store_id, %error, "garbage collection step failed");
+                tracing::warn!(store = self.names.store_id, %error, "garbage collection step failed");
                 // It moved nothing, so writers are let go.
                 GcReport::default()
             }
         };
         let limit = self.intake.throttle.collected(&report, began.elapsed());
-        metrics::gauge!("undb_store_gc_write_limit_bytes", "store" => self.who.label.clone())
+        metrics::gauge!("undb_store_gc_write_limit_bytes", "store" => self.names.label.clone())
             .set(limit as f64);
         report.has_more()
     }
 
     fn take_gc_report(self: &Arc<Self>, report: &GcReport) {
         self.meters.relocated_bytes.fetch_add(report.moved_bytes, Ordering::Relaxed);
-        let label = || self.who.label.clone();
+        let label = || self.names.label.clone();
         metrics::counter!("undb_store_gc_moved_bytes_total", "store" => label())
             .increment(report.moved_bytes);
         metrics::counter!("undb_store_gc_deleted_bytes_total", "store" => label())
@@ -62,7 +62,7 @@ impl Store {
             let values = report.unreadable_values;
             metrics::counter!("undb_store_gc_unreadable_values_total", "store" => label()).increment(values);
             tracing::error!(
-                store = self.who.store_id,
+                store = self.names.store_id,
                 values,
                 "values cannot be read: asking other replicas"
             );
@@ -83,7 +83,7 @@ impl Store {
             };
             let Ok(open) = replica.serving() else { continue };
             let store = self.clone();
-            self.life.tasks.spawn("mend", async move {
+            self.lifecycle.tasks.spawn("mend", async move {
                 store.mend(&replica, &open, keys).await;
             });
         }

@@ -262,7 +262,7 @@ impl Store {
                     // Control may have been restored to a state from before this store.
                     let was_registered = std::mem::replace(&mut registered, !again);
                     if std::mem::take(&mut away) {
-                        tracing::info!(store = self.who.store_id, "cluster control answers again");
+                        tracing::info!(store = self.names.store_id, "cluster control answers again");
                     }
                     if registered && !was_registered {
                         // The first heartbeat brings the other stores' addresses. Until then its replicas cannot lead.
@@ -270,13 +270,17 @@ impl Store {
                     }
                 }
                 Err(problem) if !std::mem::replace(&mut away, true) => {
-                    tracing::warn!(store = self.who.store_id, problem, "cluster control is away; serving on");
+                    tracing::warn!(
+                        store = self.names.store_id,
+                        problem,
+                        "cluster control is away; serving on"
+                    );
                 }
                 Err(_) => {}
             }
             tokio::select! {
                 () = tokio::time::sleep(Duration::from_millis(self.config.heartbeat_ms)) => {}
-                () = self.life.beat_now.notified() => {}
+                () = self.lifecycle.beat_now.notified() => {}
                 () = ended.begun() => return,
             }
         }
@@ -286,15 +290,15 @@ impl Store {
     async fn announce(self: &Arc<Self>, control: &Control, identity: &Identity) -> Result<bool, String> {
         let empty = self.shards.replicas.read().is_empty();
         let seen = *self.home.authority.lock();
-        let request = registration(identity, &self.config, &self.who.address, empty, seen);
+        let request = registration(identity, &self.config, &self.names.address, empty, seen);
         let answer = control.register(request.clone()).await.map_err(|e| e.to_string())?;
         match &answer.error {
             None => {
                 let store = answer.store.unwrap_or_default();
-                if let Err(error) = refuse_removed(&store, &self.who.uuid, &self.home.dir) {
+                if let Err(error) = refuse_removed(&store, &self.names.uuid, &self.home.dir) {
                     self.fail(error);
                 }
-                self.life.registered.store(true, Ordering::Relaxed);
+                self.lifecycle.registered.store(true, Ordering::Relaxed);
                 self.note_address().await;
                 Ok(false)
             }
@@ -315,7 +319,7 @@ impl Store {
     async fn note_address(self: &Arc<Self>) {
         let store = self.clone();
         let noted = tokio::task::spawn_blocking(move || {
-            let (who, mut directory) = (&store.who, store.home.directory.lock());
+            let (who, mut directory) = (&store.names, store.home.directory.lock());
             match directory.as_mut().filter(|directory| directory.identity.address != who.address) {
                 Some(directory) => directory.adopt(&who.cluster_id, who.store_id, &who.address),
                 None => Ok(()),
@@ -339,13 +343,13 @@ impl Store {
         let (stats, replicas) = collected.await.map_err(|e| e.to_string())?;
         let seen = *self.home.authority.lock();
         let request = v1::HeartbeatRequest {
-            cluster_id: self.who.cluster_id.clone(),
-            store_id: self.who.store_id,
-            uuid: self.who.uuid.clone(),
+            cluster_id: self.names.cluster_id.clone(),
+            store_id: self.names.store_id,
+            uuid: self.names.uuid.clone(),
             stats: Some(stats),
             replicas,
-            stopping: self.life.is_stopping(),
-            address: self.who.address.clone(),
+            stopping: self.lifecycle.is_stopping(),
+            address: self.names.address.clone(),
             echo_lease: echo.map_or(0, |e| e.lease),
             echo_ms: echo.map_or(0, |e| e.owner_ms),
             echo_ms_ago,
@@ -355,8 +359,8 @@ impl Store {
         };
         let answer = control.heartbeat(request).await.map_err(|e| e.to_string())?;
         self.addresses.learn(&answer.stores);
-        if let Some(own) = answer.stores.iter().find(|s| s.store_id == self.who.store_id)
-            && let Err(error) = refuse_removed(own, &self.who.uuid, &self.home.dir)
+        if let Some(own) = answer.stores.iter().find(|s| s.store_id == self.names.store_id)
+            && let Err(error) = refuse_removed(own, &self.names.uuid, &self.home.dir)
         {
             self.fail(error);
         }
@@ -376,7 +380,7 @@ impl Store {
         match error.code() {
             ErrorCode::NotFound | ErrorCode::StoreMismatch => Ok(true),
             ErrorCode::Fenced | ErrorCode::ClusterMismatch => {
-                let (cluster_id, store_id) = (self.who.cluster_id.clone(), self.who.store_id);
+                let (cluster_id, store_id) = (self.names.cluster_id.clone(), self.names.store_id);
                 let ours = v1::RegisterStoreRequest { cluster_id, store_id, ..Default::default() };
                 if let Some(refusal) = refusal(&error, &ours, "", &self.home.dir) {
                     self.fail(refusal);

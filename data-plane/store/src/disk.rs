@@ -106,7 +106,7 @@ impl DiskGate {
     }
 
     /// What other stores, and the groups here, are told.
-    pub fn told(&self) -> DiskRoom {
+    pub fn room(&self) -> DiskRoom {
         match (self.exhausted.load(Ordering::Relaxed), self.is_full()) {
             (true, _) => DiskRoom::Exhausted,
             (false, true) => DiskRoom::Scarce,
@@ -149,14 +149,14 @@ mod tests {
     #[test]
     fn a_follower_takes_entries_into_its_reserve_but_not_through_it() {
         let gate = DiskGate::default();
-        let told = |free| {
+        let room = |free| {
             gate.measured(Measured { capacity: 1000, free }, 100);
-            (gate.told(), gate.is_tight())
+            (gate.room(), gate.is_tight())
         };
-        assert_eq!(told(300), (DiskRoom::Enough, false));
-        assert_eq!(told(200), (DiskRoom::Enough, true));
-        assert_eq!(told(100), (DiskRoom::Scarce, true));
-        assert_eq!(told(50), (DiskRoom::Exhausted, true));
+        assert_eq!(room(300), (DiskRoom::Enough, false));
+        assert_eq!(room(200), (DiskRoom::Enough, true));
+        assert_eq!(room(100), (DiskRoom::Scarce, true));
+        assert_eq!(room(50), (DiskRoom::Exhausted, true));
     }
 
     #[test]

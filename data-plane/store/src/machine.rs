@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use undb_engine::EngineError;
 use undb_engine::command::{self, Action, DecodedCommand, Outcomes, encode_outcomes};
-use undb_engine::shard::{AppliedEntry, Body, Shard, ShardError, ShardSnapshot};
+use undb_engine::shard::{AppliedEntry, Payload, Shard, ShardError, ShardSnapshot};
 use undb_raft::{Committed, Machine, SnapshotSource};
 use undb_types::LogId;
 
@@ -91,12 +91,12 @@ impl ShardMachine {
     fn apply_one(&self, entry: Committed) -> io::Result<Bytes> {
         let mut conf = None;
         let body = match entry.payload {
-            undb_raft::Payload::Blank => Body::Blank,
-            undb_raft::Payload::Command(payload) => Body::Commands(payload),
+            undb_raft::Payload::Blank => Payload::Blank,
+            undb_raft::Payload::Command(payload) => Payload::Commands(payload),
             undb_raft::Payload::Membership(membership) => {
                 let next = self.conf() + 1;
                 conf = Some(next);
-                Body::Membership(Envelope { conf: next, membership }.encode())
+                Payload::Membership(Envelope { conf: next, membership }.encode())
             }
         };
         let (id, at) = (entry.id, entry.at);
@@ -211,8 +211,8 @@ impl SnapshotSource for Source {
 }
 
 /// The keys whose values applying an entry may read.
-fn keys_of(body: &Body) -> Vec<Bytes> {
-    let Body::Commands(payload) = body else { return Vec::new() };
+fn keys_of(body: &Payload) -> Vec<Bytes> {
+    let Payload::Commands(payload) = body else { return Vec::new() };
     let commands = command::decode(payload).map(|decoded| decoded.commands).unwrap_or_default();
     let keys = commands.into_iter().flat_map(|decoded| match decoded.command.action {
         Action::Write(mutations) => mutations,

@@ -47,7 +47,7 @@ impl Store {
         loop {
             tokio::select! {
                 _ = every.tick() => {}
-                () = self.life.closing.cancelled() => return,
+                () = self.lifecycle.closing.cancelled() => return,
             }
             if let Some(why) = self.poisoned() {
                 return self.fail(StoreError::Poisoned(why));
@@ -59,7 +59,7 @@ impl Store {
                 (measured_at, written_then) = (Some(Instant::now()), written);
                 self.measure_disk().await;
             }
-            self.host.set_disk(self.intake.disk.told());
+            self.host.set_disk(self.intake.disk.room());
         }
     }
 
@@ -76,7 +76,7 @@ impl Store {
                     busy.remove(&id);
                     continue;
                 }
-                () = self.life.closing.cancelled() => break,
+                () = self.lifecycle.closing.cancelled() => break,
             }
             let window = Window::of(self.log.segments(), &self.config.log);
             for replica in self.all() {
@@ -108,14 +108,14 @@ impl Store {
         };
         let reserve = self.config.reserve_bytes(measured.capacity);
         self.engine.set_free_bytes(measured.free.saturating_sub(reserve));
-        metrics::gauge!("undb_store_disk_free_bytes", "store" => self.who.label.clone())
+        metrics::gauge!("undb_store_disk_free_bytes", "store" => self.names.label.clone())
             .set(measured.free as f64);
-        metrics::gauge!("undb_store_request_memory_bytes", "store" => self.who.label.clone())
+        metrics::gauge!("undb_store_request_memory_bytes", "store" => self.names.label.clone())
             .set(self.intake.budget.used() as f64);
         if !self.intake.disk.measured(measured, reserve) {
             return;
         }
-        let (store, free) = (self.who.store_id, measured.free);
+        let (store, free) = (self.names.store_id, measured.free);
         match self.intake.disk.is_full() {
             true => tracing::error!(store, free, reserve, "disk full: writes that add data are refused"),
             false => tracing::info!(store, free, reserve, "disk has room again"),
@@ -134,7 +134,7 @@ impl Store {
             // A full disk is no damage: the replica comes back when there is room.
             replica.set_retry(self.intake.disk.is_full() || may_pass(why));
             // As after a restart of the process, most that stops a group is over when it begins anew.
-            if replica.may_reopen() && !self.life.is_stopping() {
+            if replica.may_reopen() && !self.lifecycle.is_stopping() {
                 tracing::warn!(group = %replica.id, why, "group stopped; opening it again");
                 match self.open_again(replica).await {
                     Ok(()) => return,
@@ -146,11 +146,11 @@ impl Store {
         open.writer.expire(Instant::now());
         if open.machine.wants_scrub() {
             let (store, replica, open) = (self.clone(), replica.clone(), open.clone());
-            self.life.tasks.spawn("scrub", async move { store.scrub(&replica, &open).await });
+            self.lifecycle.tasks.spawn("scrub", async move { store.scrub(&replica, &open).await });
         }
         self.note_started(replica).await;
         self.purge(replica, &open, window).await;
-        if status.is_leader && !self.life.is_stopping() {
+        if status.is_leader && !self.lifecycle.is_stopping() {
             self.sweep(replica, &open).await;
         }
     }
@@ -173,7 +173,7 @@ impl Store {
 
     /// Opens a replica again that a full disk stopped.
     async fn try_again(self: &Arc<Self>, replica: &Arc<Replica>) {
-        if self.intake.disk.is_full() || self.life.is_stopping() || !replica.retry() {
+        if self.intake.disk.is_full() || self.lifecycle.is_stopping() || !replica.retry() {
             return;
         }
         if let Err(why) = self.open_again(replica).await {
@@ -242,7 +242,7 @@ impl Store {
             let deadline = Instant::now() + SWEEP_DEADLINE;
             match open.writer.write(Command::sweep(), deadline).await {
                 Ok(Outcome::Swept { removed, more }) => {
-                    metrics::counter!("undb_store_swept_records_total", "store" => self.who.label.clone())
+                    metrics::counter!("undb_store_swept_records_total", "store" => self.names.label.clone())
                         .increment(removed.into());
                     if !more {
                         return;
@@ -261,7 +261,7 @@ impl Store {
         loop {
             tokio::select! {
                 _ = every.tick() => {}
-                () = self.life.closing.cancelled() => return,
+                () = self.lifecycle.closing.cancelled() => return,
             }
             self.on_thread(Store::upkeep_pass).await;
         }
@@ -296,7 +296,7 @@ impl Store {
             (replica, open, open.machine.shard().applied().log_id)
         });
         for (replica, open, applied) in due.collect::<Vec<_>>() {
-            if self.life.closing.is_cancelled() {
+            if self.lifecycle.closing.is_cancelled() {
                 return;
             }
             // Trees that share an index are flushed together: the first takes the others along.
@@ -319,14 +319,14 @@ impl Store {
         let begin = Instant::now();
         loop {
             match self.engine.maintain() {
-                Ok(true) if begin.elapsed() < MERGE_MAX && !self.life.closing.is_cancelled() => {}
+                Ok(true) if begin.elapsed() < MERGE_MAX && !self.lifecycle.closing.is_cancelled() => {}
                 Ok(_) => return,
                 Err(EngineError::DiskFull { what }) => {
-                    tracing::warn!(store = self.who.store_id, what, "no space for upkeep");
+                    tracing::warn!(store = self.names.store_id, what, "no space for upkeep");
                     return self.intake.disk.close();
                 }
                 Err(error) => {
-                    return tracing::warn!(store = self.who.store_id, %error, "engine upkeep failed");
+                    return tracing::warn!(store = self.names.store_id, %error, "engine upkeep failed");
                 }
             }
         }

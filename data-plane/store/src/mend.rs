@@ -134,7 +134,7 @@ impl Store {
                 }
                 Ok(Err(_)) | Err(_) => return,
             };
-            if self.life.closing.is_cancelled() {
+            if self.lifecycle.closing.is_cancelled() {
                 return;
             }
             self.fetch_all(replica.id, open, broken).await;
@@ -159,7 +159,7 @@ impl Store {
         mended += self.write_mended(id, batch).await;
         if wanted > 0 {
             tracing::warn!(group = %id, wanted, mended, "unreadable values fetched from other replicas");
-            metrics::counter!("undb_store_mended_values_total", "store" => self.who.label.clone())
+            metrics::counter!("undb_store_mended_values_total", "store" => self.names.label.clone())
                 .increment(mended as u64);
         }
         wanted > 0 && mended == wanted

@@ -23,7 +23,7 @@ use undb_types::{GroupId, LogId};
 use undb_vfs::Fs;
 
 /// How others know this store. Never changes while it runs.
-pub struct Who {
+pub struct Names {
     pub cluster_id: String,
     pub store_id: u64,
     pub uuid: String,
@@ -48,17 +48,18 @@ impl Home {
     /// Takes note of an authority; refuses one that is older than the newest seen. Blocks on the disk
     /// when it is newer.
     pub fn admit(&self, incarnation: u32, control_lease: u64) -> Result<(), v1::Error> {
-        let said = AuthoritySeen { incarnation, control_lease };
+        let claimed = AuthoritySeen { incarnation, control_lease };
         let mut seen = self.authority.lock();
-        if said < *seen {
-            let message = format!("authority {said:?} is older than {:?}, which this store has seen", *seen);
+        if claimed < *seen {
+            let message =
+                format!("authority {claimed:?} is older than {:?}, which this store has seen", *seen);
             return Err(wire_error(ErrorCode::Fenced, message));
         }
-        if said > *seen {
+        if claimed > *seen {
             // Before it is obeyed: after a crash the older authority must still be refused.
-            write_authority(&*self.fs, &self.dir, said)
+            write_authority(&*self.fs, &self.dir, claimed)
                 .map_err(|e| wire_error(ErrorCode::Internal, e.to_string()))?;
-            *seen = said;
+            *seen = claimed;
         }
         Ok(())
     }
@@ -93,7 +94,7 @@ pub struct Shards {
 }
 
 /// Where the store is between its start and its end.
-pub struct Life {
+pub struct Lifecycle {
     pub tasks: Tasks,
     pub shutdown: Shutdown,
     /// Control has answered since the start.
@@ -110,7 +111,7 @@ pub struct Life {
     pub fatal: Mutex<Option<StoreError>>,
 }
 
-impl Life {
+impl Lifecycle {
     /// At the start of a store that ends with `shutdown`.
     pub fn new(shutdown: Shutdown) -> Self {
         Self {

@@ -10,19 +10,19 @@ use std::sync::atomic::Ordering;
 impl Store {
     /// `Err` says in a person's words why not.
     pub fn readiness(&self) -> Result<(), String> {
-        if self.life.is_stopping() {
+        if self.lifecycle.is_stopping() {
             return Err("the store is stopping".into());
         }
-        if self.life.was_ready.load(Ordering::Relaxed) {
+        if self.lifecycle.was_ready.load(Ordering::Relaxed) {
             return Ok(());
         }
         let replicas = self.all();
-        if replicas.is_empty() && !self.life.registered.load(Ordering::Relaxed) {
+        if replicas.is_empty() && !self.lifecycle.registered.load(Ordering::Relaxed) {
             return Err("cluster control has not been reached yet".into());
         }
         let behind: Vec<_> = replicas.iter().filter(|r| !r.caught_up()).collect();
         let Some(first) = behind.first() else {
-            self.life.was_ready.store(true, Ordering::Relaxed);
+            self.lifecycle.was_ready.store(true, Ordering::Relaxed);
             return Ok(());
         };
         let why = first.fault().map(|fault| format!("; replica {}: {fault}", first.id)).unwrap_or_default();

@@ -155,8 +155,8 @@ impl Replica {
     /// IMPORTANT: what is committed here is no measure, a replica that lacks a million entries has applied
     /// all of that; nor is the leader of the last vote. What a leader said since the start is.
     fn has_caught_up(&self, status: &GroupStatus) -> bool {
-        let said = status.cluster_committed.map(|id| id.index);
-        let reached = said.is_some() && status.applied.map(|id| id.index) >= said;
+        let committed = status.cluster_committed.map(|id| id.index);
+        let reached = committed.is_some() && status.applied.map(|id| id.index) >= committed;
         self.caught_up.fetch_or(reached, Ordering::Relaxed) || reached
     }
 

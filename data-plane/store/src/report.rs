@@ -36,7 +36,7 @@ struct Peer {
 
 /// A JSON array.
 pub fn page(store: &Store) -> String {
-    let lines: Vec<Line> = store.all().iter().map(|r| line(store.who.store_id, r.report())).collect();
+    let lines: Vec<Line> = store.all().iter().map(|r| line(store.names.store_id, r.report())).collect();
     serde_json::to_string(&lines).unwrap_or_default()
 }
 

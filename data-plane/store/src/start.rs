@@ -14,7 +14,7 @@ use crate::error::StoreError;
 use crate::kv::KvServer;
 use crate::large::Large;
 use crate::meters::Meters;
-use crate::parts::{Home, Intake, Life, Shards, Who};
+use crate::parts::{Home, Intake, Lifecycle, Names, Shards};
 use crate::store::Store;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
@@ -80,7 +80,7 @@ impl Role for StoreRole {
     type Error = StoreError;
 
     fn outcome(&self, tasks: Result<(), TaskFailure>) -> Result<(), StoreError> {
-        if let Some(fatal) = self.store.life.fatal.lock().take() {
+        if let Some(fatal) = self.store.lifecycle.fatal.lock().take() {
             return Err(fatal);
         }
         tasks.map_err(|failure| StoreError::Internal(failure.to_string()))
@@ -138,8 +138,8 @@ pub async fn start_with(mut config: Config, env: Env, shutdown: Shutdown) -> Res
     open_all(&store).await?;
     serve(&store, listener, tls, checks, control, identity);
     tracing::info!(
-        store = store.who.store_id,
-        address = store.who.address,
+        store = store.names.store_id,
+        address = store.names.address,
         replicas = store.shards.replicas.read().len(),
         "store serves"
     );
@@ -147,9 +147,12 @@ pub async fn start_with(mut config: Config, env: Env, shutdown: Shutdown) -> Res
 }
 
 fn running(store: Arc<Store>) -> Running {
-    let role =
-        StoreRole { address: store.who.address.clone(), store_id: store.who.store_id, store: store.clone() };
-    let (tasks, readiness) = (store.life.tasks.clone(), Readiness::default());
+    let role = StoreRole {
+        address: store.names.address.clone(),
+        store_id: store.names.store_id,
+        store: store.clone(),
+    };
+    let (tasks, readiness) = (store.lifecycle.tasks.clone(), Readiness::default());
     readiness.register("store", move || store.readiness());
     Running::new(role, tasks, readiness)
 }
@@ -277,7 +280,7 @@ fn assemble(
     let label = if config.label.is_empty() { store_id.to_string() } else { config.label.clone() };
     Ok(Store {
         meters: Arc::new(Meters::new(&label)),
-        who: Who { cluster_id, store_id, uuid, address, label },
+        names: Names { cluster_id, store_id, uuid, address, label },
         intake: Intake {
             budget: Budget::new(config.request_memory_bytes),
             scans: Semaphore::new(SCANS_MAX),
@@ -299,7 +302,7 @@ fn assemble(
             purge_wanted: Mutex::default(),
             looks: Semaphore::new(LOOKS_MAX),
         },
-        life: Life::new(shutdown),
+        lifecycle: Lifecycle::new(shutdown),
         log,
         engine,
         host,
@@ -349,7 +352,7 @@ fn serve(
         .add_service(InterceptedService::new(store.host.service(), checks.internal));
     // The server outlives the beginning of the end: leaders move away while it serves.
     let ended = Shutdown::new(Duration::from_millis(store.config.stop_deadline_ms));
-    store.life.tasks.spawn_critical("rpc", rpc::serve_over(listener, tls, routes, ended.clone()));
+    store.lifecycle.tasks.spawn_critical("rpc", rpc::serve_over(listener, tls, routes, ended.clone()));
     let loops: [(&str, BoxFuture<'static, ()>); 6] = [
         ("heartbeats", store.clone().heartbeats(control, identity, ended.clone()).boxed()),
         ("watch", store.clone().watch().boxed()),
@@ -359,7 +362,7 @@ fn serve(
         ("stop", store.clone().stop_in_order(ended).boxed()),
     ];
     for (name, run) in loops {
-        store.life.tasks.spawn_lasting(name, run);
+        store.lifecycle.tasks.spawn_lasting(name, run);
     }
 }
 

@@ -27,27 +27,28 @@ impl Store {
     /// Waits for the end to begin, then ends everything in order. `rpc` is begun when the sessions are
     /// over.
     pub(crate) async fn stop_in_order(self: Arc<Self>, rpc: Shutdown) {
-        self.life.shutdown.begun().await;
+        self.lifecycle.shutdown.begun().await;
         let began = Instant::now();
-        let limit = Duration::from_millis(self.config.stop_deadline_ms).min(self.life.shutdown.remaining());
-        self.life.stopping.store(true, Ordering::Relaxed);
-        self.life.beat_now.notify_one();
+        let limit =
+            Duration::from_millis(self.config.stop_deadline_ms).min(self.lifecycle.shutdown.remaining());
+        self.lifecycle.stopping.store(true, Ordering::Relaxed);
+        self.lifecycle.beat_now.notify_one();
         // Half of the time for leaders; flushing and closing need some too.
         let moved = self.move_leaders(began + limit / 2).await;
-        tracing::info!(store = self.who.store_id, moved, "leaders moved away");
-        self.life.closing.cancel();
+        tracing::info!(store = self.names.store_id, moved, "leaders moved away");
+        self.lifecycle.closing.cancel();
         rpc.begin();
         self.host.shutdown().await;
         self.flush_all(began + limit.mul_f64(0.9)).await;
         let log = self.log.clone();
         if tokio::task::spawn_blocking(move || log.close()).await.is_err() {
-            tracing::warn!(store = self.who.store_id, "log did not close");
+            tracing::warn!(store = self.names.store_id, "log did not close");
         }
         // Connections that end slowly may keep this store in memory for a moment: its replicas and its
         // lock go now, so that the directory can be opened again.
         self.shards.replicas.write().clear();
         drop(self.home.directory.lock().take());
-        tracing::info!(store = self.who.store_id, "store ended");
+        tracing::info!(store = self.names.store_id, "store ended");
     }
 
     async fn move_leaders(self: &Arc<Self>, until: Instant) -> usize {
@@ -73,7 +74,7 @@ impl Store {
             }
         });
         if timeout_at(until, flush).await.is_err() {
-            tracing::warn!(store = self.who.store_id, "not everything was flushed in time; the log has it");
+            tracing::warn!(store = self.names.store_id, "not everything was flushed in time; the log has it");
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::directory::{Descriptor, ReplicaState};
 use crate::error::StoreError;
 use crate::machine::{Care, ShardMachine};
 use crate::meters::Meters;
-use crate::parts::{Home, Intake, Life, Shards, Who};
+use crate::parts::{Home, Intake, Lifecycle, Names, Shards};
 use crate::replica::{Open, Replica};
 use crate::writer::{Writer, WriterParts};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ const EPOCH_SHARDS_MAX: usize = 16;
 /// The shared parts.
 pub struct Store {
     pub config: Config,
-    pub who: Who,
+    pub names: Names,
     pub home: Home,
     pub log: Log,
     pub engine: Arc<Engine>,
@@ -40,7 +40,7 @@ pub struct Store {
     pub meters: Arc<Meters>,
     pub intake: Intake,
     pub shards: Shards,
-    pub life: Life,
+    pub lifecycle: Lifecycle,
 }
 
 impl Store {
@@ -62,13 +62,13 @@ impl Store {
 
     /// Ends the store, saying why; the first reason counts.
     pub fn fail(&self, error: StoreError) {
-        let mut fatal = self.life.fatal.lock();
+        let mut fatal = self.lifecycle.fatal.lock();
         if fatal.is_none() {
-            tracing::error!(store = self.who.store_id, %error, "store ends");
+            tracing::error!(store = self.names.store_id, %error, "store ends");
             *fatal = Some(error);
         }
         drop(fatal);
-        self.life.shutdown.begin();
+        self.lifecycle.shutdown.begin();
     }
 
     /// EPOCH_NOT_MATCH with the shards of a table here that cover a range.
@@ -126,7 +126,7 @@ impl Store {
         let limits = &self.config.limits;
         let parts = WriterParts {
             host: self.host.clone(),
-            tasks: self.life.tasks.clone(),
+            tasks: self.lifecycle.tasks.clone(),
             disk: self.intake.disk.clone(),
             throttle: self.intake.throttle.clone(),
             large: self.intake.large.clone(),
@@ -145,7 +145,7 @@ impl Store {
         };
         Ok(Open {
             writer: Writer::new(group.clone(), parts, descriptor.ttl_ms),
-            barrier: BarrierGate::new(group.clone(), kind, self.life.tasks.clone()),
+            barrier: BarrierGate::new(group.clone(), kind, self.lifecycle.tasks.clone()),
             group,
             machine,
         })
@@ -175,7 +175,7 @@ impl Store {
         tracing::error!(group = %replica.id, why, "replica quarantined");
         self.meters.quarantined.increment(1);
         let (host, id) = (self.host.clone(), replica.id);
-        self.life.tasks.spawn("close group", async move {
+        self.lifecycle.tasks.spawn("close group", async move {
             if let Err(error) = host.close(id).await {
                 tracing::warn!(group = %id, %error, "group did not close");
             }

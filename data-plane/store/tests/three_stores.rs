@@ -120,10 +120,10 @@ async fn requests_that_do_not_fit_are_refused_with_what_helps() {
     assert_eq!(error.shards[0].epoch, Some(v1::Epoch { version: 1, conf: 1 }));
 
     let follower = cluster.nodes[(leader + 1) % 3].store_id;
-    let told = |control: &support::control::State| {
+    let knows_leader = |control: &support::control::State| {
         (control.report(follower, 11)?.leader_replica_id != 0).then_some(())
     };
-    cluster.control.wait("the follower to hear of its leader", told).await;
+    cluster.control.wait("the follower to hear of its leader", knows_leader).await;
     let answer = caller.attempt(follower, caller.header(follower), get()).await.expect("an answer");
     let error = answer.expect_err("it does not lead");
     assert_eq!((error.code(), error.leader_store_id), (ErrorCode::NotLeader, store));

@@ -17,7 +17,7 @@ use undb_bench::starts;
 use undb_engine::EngineOptions;
 use undb_engine::command::{Command, EntryHeader, Mutation, encode};
 use undb_engine::gc::Throttle;
-use undb_engine::shard::{AppliedEntry, Body, SCAN_BYTES_MAX, ScanRequest, Shard, ShardOptions};
+use undb_engine::shard::{AppliedEntry, Payload, SCAN_BYTES_MAX, ScanRequest, Shard, ShardOptions};
 use undb_engine::tree::EngineKind;
 use undb_log::{Done, Entry, Log, LogOptions};
 use undb_types::{GroupId, KeyRange, LogId, ReplicaId, ShardId};
@@ -157,7 +157,7 @@ impl Store {
         self.durably(|log, done| log.append(replica.id, entries.clone(), done))?;
         for Entry { id, payload, .. } in entries {
             let at = self.log.locate(replica.id, id.index);
-            replica.shard.apply(AppliedEntry { id, body: Body::Commands(payload), at })?;
+            replica.shard.apply(AppliedEntry { id, body: Payload::Commands(payload), at })?;
         }
         Ok(())
     }

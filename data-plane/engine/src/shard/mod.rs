@@ -71,14 +71,14 @@ pub struct AppliedEntry {
     /// Its place in the group's log.
     pub id: LogId,
     /// What it says.
-    pub body: Body,
+    pub body: Payload,
     /// Where the first byte of its payload lies in this replica's log; none: values are copied.
     pub at: Option<LogOffset>,
 }
 
 /// What an entry says.
 #[derive(Clone, Debug)]
-pub enum Body {
+pub enum Payload {
     /// Nothing: a new leader's first entry.
     Blank,
     /// The members from here on; opaque.
@@ -210,9 +210,9 @@ impl Shard {
         let mut outcomes = Outcomes { now_ms: inner.state.now_ms, outcomes: Vec::new() };
         let mut found = Vec::new();
         match entry.body {
-            Body::Blank => {}
-            Body::Membership(members) => membership = members,
-            Body::Commands(payload) => {
+            Payload::Blank => {}
+            Payload::Membership(members) => membership = members,
+            Payload::Commands(payload) => {
                 let decoded = command::decode(&payload)?;
                 inner.state.now_ms = inner.state.now_ms.max(decoded.header.now_ms);
                 outcomes.now_ms = inner.state.now_ms;
@@ -227,7 +227,7 @@ impl Shard {
                     at: entry.at,
                     answer_bytes_max,
                     answer_bytes: 0,
-                    told: self.verdicts.told(entry.id.index),
+                    from_peers: self.verdicts.from_peers(entry.id.index),
                     found: Vec::new(),
                     overlay: overlay::Overlay::default(),
                     system: Default::default(),

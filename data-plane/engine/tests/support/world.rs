@@ -75,12 +75,12 @@ impl World {
         VERSION_BASE + index
     }
 
-    pub fn entry(&mut self, body: Body) -> Result<Bytes, ShardError> {
+    pub fn entry(&mut self, body: Payload) -> Result<Bytes, ShardError> {
         let id = LogId { term: 1, leader: 1, index: self.next_index() };
         let at = match &body {
-            Body::Commands(payload) => self.home.append(id, payload),
-            Body::Membership(payload) => self.home.append(id, payload),
-            Body::Blank => self.home.append(id, &Bytes::new()),
+            Payload::Commands(payload) => self.home.append(id, payload),
+            Payload::Membership(payload) => self.home.append(id, payload),
+            Payload::Blank => self.home.append(id, &Bytes::new()),
         };
         let entry = AppliedEntry { id, body, at };
         let answer = match self.shard().apply(entry.clone()) {
@@ -97,7 +97,7 @@ impl World {
 
     pub fn apply(&mut self, now_ms: u64, commands: &[Command]) -> Vec<Outcome> {
         let header = EntryHeader { now_ms, default_ttl_ms: self.default_ttl_ms };
-        let answer = self.entry(Body::Commands(encode(header, commands))).expect("entry applies");
+        let answer = self.entry(Payload::Commands(encode(header, commands))).expect("entry applies");
         decode_outcomes(&answer).expect("our own encoding").outcomes
     }
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use undb_engine::GcReport;
 use undb_engine::command::{self, Command, EntryHeader, Mutation};
-use undb_engine::shard::{AppliedEntry, Body, ScanRequest, Shard, ShardOptions};
+use undb_engine::shard::{AppliedEntry, Payload, ScanRequest, Shard, ShardOptions};
 use undb_engine::tree::{EngineKind, Item, Origin};
 use undb_log::Entry;
 use undb_types::KeyRange;
@@ -52,7 +52,7 @@ impl Store {
             Box::new(drop),
         );
         let at = self.world.log.locate(group(1), id.index);
-        self.shard.apply(AppliedEntry { id, body: Body::Commands(payload), at }).expect("apply");
+        self.shard.apply(AppliedEntry { id, body: Payload::Commands(payload), at }).expect("apply");
     }
 
     /// All upkeep there is; the report of the last step, with the sums of all.

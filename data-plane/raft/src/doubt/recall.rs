@@ -28,13 +28,13 @@ const WAITS_FOR_VOTES: &str = "a part of the log has rotted, and a voter is away
 
 /// What the replicas have said since this one started.
 #[derive(Default)]
-struct Heard {
+struct Tally {
     replicas: BTreeSet<u64>,
     vote: Option<LeaderId>,
     membership: StoredMembership,
 }
 
-impl Heard {
+impl Tally {
     fn add(&mut self, replica: u64, answer: Answer) {
         self.replicas.insert(replica);
         let vote = LeaderId { term: answer.position.term, node_id: answer.voted_for };
@@ -59,14 +59,14 @@ impl Heard {
 pub(super) async fn recall_vote(group: &Group) -> bool {
     let timing = group.inner.timing;
     let mut tell_at = Some(Instant::now() + timing.election_max * GRACE);
-    let mut heard = Heard::default();
+    let mut tally = Tally::default();
     while group.status().running {
-        ask_voters(group, &mut heard).await;
-        if heard.is_complete() || !group.inner.doubt.has_forgotten_vote {
-            return raise_vote(group, heard.vote).await;
+        ask_voters(group, &mut tally).await;
+        if tally.is_complete() || !group.inner.doubt.has_forgotten_vote {
+            return raise_vote(group, tally.vote).await;
         }
         if tell_at.take_if(|at| *at <= Instant::now()).is_some() {
-            let away = &heard.voters() - &heard.replicas;
+            let away = &tally.voters() - &tally.replicas;
             tracing::error!(group = %group.id(), ?away, "{WAITS_FOR_VOTES}");
         }
         sleep(timing.heartbeat * 2).await;
@@ -75,13 +75,13 @@ pub(super) async fn recall_vote(group: &Group) -> bool {
 }
 
 /// Those that have answered are asked again: they may have replaced a silent one meanwhile.
-async fn ask_voters(group: &Group, heard: &mut Heard) {
+async fn ask_voters(group: &Group, tally: &mut Tally) {
     let own = group.id().replica.0;
-    heard.add(own, own_answer(group));
+    tally.add(own, own_answer(group));
     // After an ordinary crash this is how long a silent voter keeps the replica from its leader.
     let within = group.inner.timing.heartbeat * if group.inner.doubt.has_forgotten_vote { 4 } else { 2 };
-    let voters = heard.voters();
-    let others = heard.membership.membership().nodes().filter(|(id, _)| **id != own && voters.contains(id));
+    let voters = tally.voters();
+    let others = tally.membership.membership().nodes().filter(|(id, _)| **id != own && voters.contains(id));
     let asked: Vec<_> =
         others
             .map(|(id, member)| async move {
@@ -90,7 +90,7 @@ async fn ask_voters(group: &Group, heard: &mut Heard) {
             .collect();
     let answers = join_all(asked).await;
     for (replica, answer) in answers.into_iter().flatten() {
-        heard.add(replica, answer);
+        tally.add(replica, answer);
     }
 }
 
@@ -118,12 +118,12 @@ mod tests {
     #[test]
     fn of_two_leaders_of_one_term_the_later_counts_also_where_an_older_build_tells_of_it() {
         let leader = |node_id| LeaderId { term: 6, node_id };
-        let mut heard = Heard::default();
+        let mut tally = Tally::default();
         let mut hear = |voted_for, last| {
             let position = Position { term: 6, last, in_doubt: false };
             let bytes = encode_position(&Answer { position, voted_for, ..Answer::default() });
-            heard.add(1, decode_position(bytes).expect("decodes"));
-            heard.vote
+            tally.add(1, decode_position(bytes).expect("decodes"));
+            tally.vote
         };
         assert_eq!(hear(2, None), Some(leader(2)));
         assert_eq!(hear(1, None), Some(leader(2)));

@@ -64,7 +64,7 @@ impl Reads {
     /// Serves them.
     pub fn start(self, store: &Arc<Store>) {
         for gets in self.by_shard {
-            store.life.tasks.spawn("kv get", serve_gets(store.clone(), gets));
+            store.lifecycle.tasks.spawn("kv get", serve_gets(store.clone(), gets));
         }
     }
 }

@@ -56,8 +56,8 @@ pub(super) fn begin(
     let (slots, answers) = (Arc::new(Semaphore::new(slots)), connection.answers.clone());
     let flow = Arc::new(Flow::default());
     if let Some(peer) = peer {
-        let (stalls, closing) = (stalls(Arc::downgrade(&flow)), store.life.closing.clone());
-        store.life.tasks.spawn("kv stalled", async move {
+        let (stalls, closing) = (stalls(Arc::downgrade(&flow)), store.lifecycle.closing.clone());
+        store.lifecycle.tasks.spawn("kv stalled", async move {
             // Nothing less ends a stream whose client takes none of it: nobody asks it for more.
             if closing.run_until_cancelled(stalls).await == Some(true) {
                 peer.give_up();
@@ -65,7 +65,7 @@ pub(super) fn begin(
         });
     }
     let session = Session { store: store.clone(), queue, slots, answers, flow: Arc::downgrade(&flow) };
-    store.life.tasks.spawn("kv session", session.run(requests));
+    store.lifecycle.tasks.spawn("kv session", session.run(requests));
     let taking = Taking { outgoing, flow, store: Arc::downgrade(store), _place: place };
     Ok(packed(taking).boxed())
 }
@@ -129,7 +129,7 @@ impl Session {
             let message = tokio::select! {
                 message = inbound.try_next() => message,
                 () = self.queue.closed() => return,
-                () = self.store.life.closing.cancelled() => return,
+                () = self.store.lifecycle.closing.cancelled() => return,
             };
             match message {
                 Ok(Some(requests)) => self.take(requests).await,
@@ -167,7 +167,7 @@ impl Session {
             };
             while !self.answers.has_room(answer) {
                 begun.go(&self.store);
-                if self.queue.is_closed() || self.store.life.closing.is_cancelled() {
+                if self.queue.is_closed() || self.store.lifecycle.closing.is_cancelled() {
                     return;
                 }
                 // Whoever asks for much and reads nothing holds their part of the store's memory, and no more.
@@ -232,7 +232,7 @@ impl Session {
             Op::Scan(scan) => {
                 let store = self.store.clone();
                 self.store
-                    .life
+                    .lifecycle
                     .tasks
                     .spawn("kv scan", serve_scan(store, replica, open, scan, deadline, reply));
             }
@@ -247,7 +247,7 @@ impl Session {
 
     /// The replica that a request means, if the request fits it.
     fn replica(&self, header: &v1::Header, op: &Op) -> Result<Arc<Replica>, v1::Error> {
-        check_store(header, &self.store.who.cluster_id, self.store.who.store_id)?;
+        check_store(header, &self.store.names.cluster_id, self.store.names.store_id)?;
         check_op(op)?;
         let replica = self.store.replica(header.shard_id).ok_or_else(|| {
             wire_error(ErrorCode::ShardNotFound, format!("shard {} is not on this store", header.shard_id))

@@ -35,7 +35,7 @@ pub fn submit(
         // A range may have any size, an entry may not.
         Ok(Write::DeleteRange { start, end }) => {
             let writer = open.writer.clone();
-            store.life.tasks.spawn("kv delete range", async move {
+            store.lifecycle.tasks.spawn("kv delete range", async move {
                 let removed = delete_range(&writer, start, end, deadline).await;
                 reply.send(removed.map(Answer::Write));
             });

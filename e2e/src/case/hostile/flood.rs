@@ -122,14 +122,14 @@ async fn talk(stream: TcpStream, words: Words, speaks: Speaks) -> std::io::Resul
             writing.write_all(PREFACE).await?;
         }
         for time in 0..TIMES {
-            let said: Vec<u8> = (0..UNITS).flat_map(|n| words.say(time * UNITS + n)).collect();
-            writing.write_all(&said).await?;
+            let sent: Vec<u8> = (0..UNITS).flat_map(|n| words.say(time * UNITS + n)).collect();
+            writing.write_all(&sent).await?;
         }
         std::io::Result::Ok(())
     };
     let mut nowhere = sink();
     tokio::select! {
-        said = speaking => said,
-        heard = copy(&mut reading, &mut nowhere) => heard.map(|_bytes| ()),
+        sent = speaking => sent,
+        received = copy(&mut reading, &mut nowhere) => received.map(|_bytes| ()),
     }
 }

@@ -140,19 +140,19 @@ async fn redis_round(
     tls: Option<TlsOptions>,
     n: u64,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let said = format!("AUTH {}\r\nSET redis-witness {n}\r\nGET redis-witness\r\nQUIT\r\n", TOKENS.client);
-    let heard = match tls.map(Tls::open).transpose()? {
-        Some(tls) => exchange(tls::connect(resp, &tls).await?, &said).await?,
-        None => exchange(TcpStream::connect(resp).await?, &said).await?,
+    let sent = format!("AUTH {}\r\nSET redis-witness {n}\r\nGET redis-witness\r\nQUIT\r\n", TOKENS.client);
+    let received = match tls.map(Tls::open).transpose()? {
+        Some(tls) => exchange(tls::connect(resp, &tls).await?, &sent).await?,
+        None => exchange(TcpStream::connect(resp).await?, &sent).await?,
     };
     let wanted = format!("+OK\r\n+OK\r\n${}\r\n{n}\r\n+OK\r\n", n.to_string().len());
-    if heard == wanted { Ok(()) } else { Err(format!("{heard:?} for {n}").into()) }
+    if received == wanted { Ok(()) } else { Err(format!("{received:?} for {n}").into()) }
 }
 
-async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, said: &str) -> std::io::Result<String> {
-    stream.write_all(said.as_bytes()).await?;
+async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, sent: &str) -> std::io::Result<String> {
+    stream.write_all(sent.as_bytes()).await?;
     stream.flush().await?;
-    let mut heard = String::new();
-    stream.read_to_string(&mut heard).await?;
-    Ok(heard)
+    let mut received = String::new();
+    stream.read_to_string(&mut received).await?;
+    Ok(received)
 }

@@ -357,10 +357,10 @@ async fn send_slowly(shared: &Arc<Shared>, command: &str, step: usize) -> String
         }
         writing.shutdown().await
     };
-    let mut told = String::new();
-    let both = futures::future::join(sending, reading.read_to_string(&mut told));
+    let mut reply = String::new();
+    let both = futures::future::join(sending, reading.read_to_string(&mut reply));
     let _cut_or_not = tokio::time::timeout(Duration::from_secs(600), both).await.expect("it ends");
-    told
+    reply
 }
 
 #[tokio::test(start_paused = true)]
@@ -372,8 +372,8 @@ async fn clients_that_trickle_do_not_stop_the_large_writes_of_others() {
         send_slowly(&shared, &command, usize::MAX).await
     };
     let began = Instant::now();
-    let (told, other) = tokio::join!(trickling, other);
-    assert!(told.iter().all(|told| told.contains(Pace::RULE)), "{told:?}");
+    let (reply, other) = tokio::join!(trickling, other);
+    assert!(reply.iter().all(|reply| reply.contains(Pace::RULE)), "{reply:?}");
     assert_eq!(other, "+OK\r\n");
     assert!(began.elapsed() < 3 * CHECK_EVERY, "not one after the other: {:?}", began.elapsed());
 }
@@ -394,8 +394,8 @@ async fn waiting_for_room_costs_a_client_neither_its_time_nor_its_place() {
         // It keeps its turn, so a client that has fallen behind it never has one.
         tokio::join!(shared.room.enter(), ends)
     };
-    let (told, _turn) = tokio::join!(send_slowly(&shared, &command, 1 << 20), behind);
-    assert_eq!(told, "+OK\r\n");
+    let (reply, _turn) = tokio::join!(send_slowly(&shared, &command, 1 << 20), behind);
+    assert_eq!(reply, "+OK\r\n");
 }
 
 #[tokio::test]
