@@ -60,10 +60,10 @@ impl Stage {
     }
 
     async fn ensure_installed(&self) -> Result<()> {
-        // The short case has one metadata member, and leaves it behind when it fails.
+        // What a case leaves when it fails: the short one a single metadata member, k8s-lifecycle a release without any.
         if self.kube.find(&["crd", "controlplanes.undb.io"]).await?.is_some() {
             let found = self.kube.find(&["controlplane", CONTROL_PLANE]).await?;
-            if found.is_some_and(|found| found["spec"]["metadata"]["replicas"] == 1) {
+            if found.is_none_or(|found| found["spec"]["metadata"]["replicas"] == 1) {
                 self.clear().await?;
             }
         }
