@@ -91,6 +91,20 @@ spec:
                   type: separated
                 description: How they keep data.
                 properties:
+                  cache:
+                    description: Where values are cached.
+                    enum:
+                    - page
+                    - block
+                    - direct
+                    type: string
+                  diskBytesPerSecond:
+                    description: |-
+                      Kubernetes only: what a store may read from its disk and write to it together, for disks that it shares with
+                      others; at least 8Mi; unset: no limit.
+                    maxLength: 32
+                    pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
+                    x-kubernetes-int-or-string: true
                   memory:
                     description: |-
                       Kubernetes only: memory for the caches and write buffers of one store; unset: two fifths of its memory limit,
@@ -136,6 +150,9 @@ spec:
                 - fieldPath: .memory
                   message: this is too little for a store to run; write 16Mi or more
                   rule: "!has(self.memory) || quantity(string(self.memory)).compareTo(quantity('16Mi')) >= 0"
+                - fieldPath: .diskBytesPerSecond
+                  message: a large value would not be written in time; write 8Mi or more
+                  rule: "!has(self.diskBytesPerSecond) || quantity(string(self.diskBytesPerSecond)).compareTo(quantity('8Mi')) >= 0"
               image:
                 description: "Kubernetes only: the container image; unset: that of the ControlPlane when the first store began."
                 maxLength: 512

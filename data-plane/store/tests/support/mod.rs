@@ -126,9 +126,13 @@ impl Cluster {
         i: usize,
         wrap: impl FnOnce(SimFs) -> Arc<dyn Fs>,
     ) -> Result<(), StoreError> {
+        self.up_on(i, Some(wrap(self.nodes[i].fs.clone()))).await
+    }
+
+    /// The same on these files; none: the real ones.
+    pub async fn up_on(&mut self, i: usize, fs: Option<Arc<dyn Fs>>) -> Result<(), StoreError> {
         let config = self.config(i);
-        let fs = wrap(self.nodes[i].fs.clone());
-        let env = Env { fs: Some(fs), clock: self.nodes[i].clock.clone() };
+        let env = Env { fs, clock: self.nodes[i].clock.clone() };
         let mut tries = 0;
         let running = loop {
             match start_with(config.clone(), env.clone(), Shutdown::new(Duration::from_secs(10))).await {

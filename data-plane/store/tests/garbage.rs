@@ -1,0 +1,85 @@
+//! Whole stores while garbage is collected and files of the log are recycled.
+
+mod support;
+
+use futures::future::join_all;
+use support::Cluster;
+use undb_store::{CacheMode, Config};
+
+const KEYS: u8 = 60;
+
+fn small(config: &mut Config, cache: CacheMode) {
+    config.log.segment_bytes = 64 << 10;
+    config.log.retained_bytes = 256 << 10;
+    config.log.tail_entries = 0;
+    // Or one entry would be larger than a segment, and its file not recycled.
+    config.limits.entry_commands = 1;
+    config.engine.cache = cache;
+}
+
+fn value(key: u8, round: u8) -> Vec<u8> {
+    [key, round].repeat(2000)
+}
+
+/// Overwrites until a store has moved values and has a spare file, and once more. Returns the last round.
+async fn overwrite(cluster: &Cluster) -> u8 {
+    let caller = cluster.caller();
+    let has = |dir: &str, extension: &str| {
+        let files = std::fs::read_dir(cluster.nodes[0].dir.join(dir)).expect("list");
+        files.flatten().any(|file| file.path().extension().is_some_and(|found| found == extension))
+    };
+    for round in 0..u8::MAX {
+        let is_last = has("engine/data", "data") && has("log", "spare");
+        // Every fourth key keeps its first value, among garbage.
+        let keys = (0..KEYS).filter(|key| round == 0 || key % 4 != 0);
+        let put = async |key| caller.put(&format!("k{key}"), value(key, round)).await.expect("written");
+        join_all(keys.map(put)).await;
+        assert_values(cluster, round).await;
+        if is_last {
+            return round;
+        }
+    }
+    panic!("nothing is collected");
+}
+
+async fn assert_values(cluster: &Cluster, round: u8) {
+    let caller = cluster.caller();
+    for key in 0..KEYS {
+        let found = caller.get(&format!("k{key}")).await.expect("it was acknowledged");
+        assert!(found.value == value(key, if key % 4 == 0 { 0 } else { round }), "key {key}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stores_that_lose_power_while_they_recycle_and_collect_lose_nothing() {
+    let mut cluster = Cluster::start_tuned(3, |config| small(config, CacheMode::Block)).await;
+    let round = overwrite(&cluster).await;
+    for i in 0..3 {
+        cluster.crash(i, i as u64).await;
+    }
+    for i in 0..3 {
+        cluster.up(i).await.expect("it recovers");
+    }
+    assert_values(&cluster, round).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_cache_mode_reads_from_a_real_disk_what_the_one_before_wrote() {
+    let (mut cluster, mut written) = (Cluster::start(3).await, None);
+    let modes: [fn(&mut Config); 3] = [
+        |config| small(config, CacheMode::Block),
+        |config| small(config, CacheMode::Direct),
+        |config| small(config, CacheMode::Page),
+    ];
+    for mode in modes {
+        cluster.tune = mode;
+        for i in 0..3 {
+            cluster.down(i).await;
+            cluster.up_on(i, None).await.expect("it starts again");
+        }
+        if let Some(round) = written {
+            assert_values(&cluster, round).await;
+        }
+        written = Some(overwrite(&cluster).await);
+    }
+}
