@@ -178,7 +178,8 @@ async fn a_panic_costs_its_replica_and_the_store_goes_on() {
         first.put_once(&format!("k{seq}"), vec![1; 8 << 10], seq).await.expect("two replicas are left");
     }
     let fault = cluster.control.wait("the replica to be reported", |control| faults(control, 11)).await;
-    assert!(fault.contains("the trap is sprung"), "{fault}");
+    // A replica that fell behind meets the trap in a snapshot, and then upkeep may be the first to find its tree abandoned.
+    assert!(fault.contains("the trap is sprung") || fault.contains("abandoned after a panic"), "{fault}");
     // The store serves its other shard, and counts for its quorum.
     cluster.down(1).await;
     second.put_once("k", "w", 1).await.expect("a quorum with the store that had the panic");
