@@ -62,14 +62,18 @@ fn cut_off() -> Status {
     Status::invalid_argument("the request ends inside of a message")
 }
 
-/// The response that carries these messages, and behind them the first error or OK.
-pub fn response<M: Message>(
-    messages: impl Stream<Item = Result<M, Status>> + Send + 'static,
+/// The response that carries these messages, and behind them the first error or OK. What comes with a message is dropped when
+/// the last of its bytes has left the process.
+pub fn response<M: Message, G: Send + 'static>(
+    messages: impl Stream<Item = Result<(M, G), Status>> + Send + 'static,
 ) -> http::Response<Body> {
     let frames = stream::try_unfold(Some(Box::pin(messages)), |messages| async move {
         let Some(mut messages) = messages else { return Ok::<_, Status>(None) };
         let status = match messages.next().await {
-            Some(Ok(message)) => return Ok(Some((Frame::data(encode(&message)), Some(messages)))),
+            Some(Ok((message, guard))) => {
+                let bytes = Bytes::from_owner(Guarded { bytes: encode(&message), _guard: guard });
+                return Ok(Some((Frame::data(bytes), Some(messages))));
+            }
             Some(Err(status)) => status,
             None => Status::ok(""),
         };
@@ -82,19 +86,31 @@ pub fn response<M: Message>(
     response
 }
 
-fn encode(message: &impl Message) -> Bytes {
+struct Guarded<G> {
+    bytes: Vec<u8>,
+    _guard: G,
+}
+
+impl<G> AsRef<[u8]> for Guarded<G> {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+fn encode(message: &impl Message) -> Vec<u8> {
     let len = message.encoded_len();
     let mut bytes = Vec::with_capacity(HEAD_BYTES + len);
     bytes.put_u8(0);
     bytes.put_u32(u32::try_from(len).expect("answers are bounded far below 4 GiB"));
     message.encode(&mut bytes).expect("a vector has room");
-    bytes.into()
+    bytes
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use http_body_util::BodyExt;
+    use std::sync::Arc;
     use tonic::Code;
 
     fn read(bytes: &[u8], piece_len: usize) -> impl Stream<Item = Result<Bytes, Status>> {
@@ -127,8 +143,17 @@ mod tests {
     async fn a_session_that_goes_on_keeps_no_memory_of_its_last_message() {
         let mut requests = Box::pin(read(b"\0\0\0\0\x03abc\0", 9));
         assert!(requests.next().await.expect("one").expect("good").is_unique());
-        let mut answers = response(stream::iter([Ok(vec![7u8; 100])]).chain(stream::pending())).into_body();
-        let frame = answers.frame().await.expect("one").expect("good");
-        assert!(frame.into_data().expect("a message").is_unique());
+    }
+
+    #[tokio::test]
+    async fn an_answer_counts_until_its_bytes_are_gone_and_no_longer() {
+        let guard = Arc::new(());
+        let messages = [Ok((vec![7u8; 100], guard.clone())), Ok((vec![8], Arc::default()))];
+        let mut answers = response(stream::iter(messages)).into_body();
+        let unsent = answers.frame().await;
+        assert!(answers.frame().await.is_some());
+        assert_eq!(Arc::strong_count(&guard), 2);
+        drop(unsent);
+        assert_eq!(Arc::strong_count(&guard), 1);
     }
 }

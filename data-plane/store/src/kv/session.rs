@@ -8,7 +8,7 @@ use super::connection::{Connection, Flow, SESSIONS_MAX, stalls};
 use super::read::{Reads, serve_scan};
 use super::reply::{Answers, Queue, Reply, is_by_leader, queue};
 use super::write;
-use crate::budget::Budget;
+use crate::budget::{Budget, Permit};
 use crate::check::{check_op, check_store, epoch_matches, touched};
 use crate::meters::Kind;
 use crate::replica::{Open, Replica};
@@ -43,7 +43,7 @@ pub(super) fn begin(
     store: &Arc<Store>,
     peer: Option<Peer>,
     requests: Messages<KvRequests>,
-) -> Result<Messages<KvResponses>, Status> {
+) -> Result<Messages<(KvResponses, Untaken)>, Status> {
     let new = || Connection::new(&store.intake.budget, store.config.request_memory_bytes);
     let connection = peer.as_ref().and_then(|peer| peer.keep(new)).unwrap_or_else(|| Arc::new(new()));
     let Ok(place) = connection.sessions.clone().try_acquire_owned() else {
@@ -79,24 +79,36 @@ struct Taking {
     _place: OwnedSemaphorePermit,
 }
 
+/// The memory of a message of answers, until its client has taken it.
+///
+/// IMPORTANT: not until hyper asks for the next message. It does that as soon as the client has room for one byte of this one.
+pub(super) struct Untaken {
+    held: Vec<Permit>,
+    /// Kept alive, so that a client that has ended its requests and takes nothing is still found stalled.
+    flow: Arc<Flow>,
+}
+
+impl Drop for Untaken {
+    fn drop(&mut self) {
+        self.flow.untaken.fetch_sub(self.held.len(), Ordering::Relaxed);
+        self.flow.moves.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
 /// Answers, as many as go together, in one message.
-fn packed(taking: Taking) -> impl Stream<Item = Result<KvResponses, Status>> {
-    stream::unfold((taking, Vec::new()), |(mut taking, sent)| async move {
-        // IMPORTANT: only now is the message before this one out of our hands. A client that does not read its
-        // answers holds the memory of one message, and that counts.
-        taking.flow.untaken.fetch_sub(sent.len(), Ordering::Relaxed);
-        taking.flow.moves.fetch_add(1, Ordering::Relaxed);
-        drop(sent);
+fn packed(taking: Taking) -> impl Stream<Item = Result<(KvResponses, Untaken), Status>> {
+    stream::unfold(taking, |mut taking| async move {
         let Some(answers) = taking.outgoing.next().await else {
             let refusal = taking.flow.refusal.lock().take()?;
-            return Some((Err(refusal), (taking, Vec::new())));
+            return Some((Err(refusal), taking));
         };
         let (mut responses, held): (Vec<_>, Vec<_>) =
             answers.into_iter().map(|answer| (answer.response, answer.held)).unzip();
         // Once a message: it is agreed on anew each time.
         let now_ms = taking.store.upgrade().map_or(0, |store| store.host.now_ms());
         responses.iter_mut().filter(|r| is_by_leader(r)).for_each(|response| response.now_ms = now_ms);
-        Some((Ok(KvResponses { responses }), (taking, held)))
+        let untaken = Untaken { held, flow: taking.flow.clone() };
+        Some((Ok((KvResponses { responses }, untaken)), taking))
     })
 }
 
