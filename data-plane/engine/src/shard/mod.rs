@@ -227,7 +227,7 @@ impl Shard {
                     at: entry.at,
                     answer_bytes_max,
                     answer_bytes: 0,
-                    from_peers: self.verdicts.from_peers(entry.id.index),
+                    of_peers: self.verdicts.of_peers(entry.id.index),
                     found: Vec::new(),
                     overlay: overlay::Overlay::default(),
                     system: Default::default(),

@@ -34,7 +34,7 @@ pub(super) struct Run<'a> {
     /// What the command that runs has asked for so far.
     pub answer_bytes: u64,
     /// What others found when they compared values for this entry, see `verdicts.rs`; empty: nobody was asked.
-    pub from_peers: Vec<bool>,
+    pub of_peers: Vec<bool>,
     /// What was found here.
     pub found: Vec<bool>,
     pub overlay: Overlay,
@@ -163,8 +163,8 @@ impl Run<'_> {
             Condition::Version(version) => live.map_or(0, |current| current.meta.version) == *version,
             Condition::Value(value) => match live {
                 Some(current) if current.meta.value_len as usize == value.len() => {
-                    let is_equal = match self.from_peers.get(self.found.len()) {
-                        Some(from_peers) => *from_peers,
+                    let is_equal = match self.of_peers.get(self.found.len()) {
+                        Some(of_peers) => *of_peers,
                         None => self.overlay.value(self.tree, key, current)? == value,
                     };
                     self.found.push(is_equal);

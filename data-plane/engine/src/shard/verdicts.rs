@@ -31,10 +31,10 @@ struct Kept {
 
 impl Verdicts {
     /// What others found in an entry that is to be applied; empty: nobody was asked.
-    pub(super) fn from_peers(&self, index: u64) -> Vec<bool> {
+    pub(super) fn of_peers(&self, index: u64) -> Vec<bool> {
         let kept = self.0.lock();
         let stuck = kept.stuck.as_ref().filter(|(at, _)| *at == index);
-        stuck.map(|(_, from_peers)| from_peers.clone()).unwrap_or_default()
+        stuck.map(|(_, of_peers)| of_peers.clone()).unwrap_or_default()
     }
 
     pub(super) fn applied(&self, index: u64, found: Vec<bool>) {
