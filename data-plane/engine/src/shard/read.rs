@@ -46,6 +46,16 @@ pub struct ScanRequest {
     pub keys_only: bool,
 }
 
+impl ScanRequest {
+    /// After how many records, and how many bytes, its page ends.
+    pub fn bounds(&self) -> (usize, usize) {
+        (
+            bound(self.limit, SCAN_LIMIT_DEFAULT, SCAN_LIMIT_MAX),
+            bound(self.bytes_max, SCAN_BYTES_DEFAULT, SCAN_BYTES_MAX),
+        )
+    }
+}
+
 /// A page of a scan.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
@@ -79,8 +89,7 @@ impl Shard {
 
     /// A page of live records as of `now_ms` on the reader's clock.
     pub fn scan(&self, request: &ScanRequest, now_ms: u64) -> Result<Page> {
-        let limit = bound(request.limit, SCAN_LIMIT_DEFAULT, SCAN_LIMIT_MAX);
-        let bytes_max = bound(request.bytes_max, SCAN_BYTES_DEFAULT, SCAN_BYTES_MAX);
+        let (limit, bytes_max) = request.bounds();
         let mut page = Page::default();
         if request.range.is_empty() {
             return Ok(page);

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 use tokio::time::Instant;
 use undb_engine::command::Command;
-use undb_engine::shard::{Page, Reading, ScanRequest, ShardError};
+use undb_engine::shard::{Page, Reading, ScanRequest, Shard, ShardError};
 use undb_engine::{EngineError, tree::Row};
 use undb_proto::v1::ErrorCode;
 use undb_proto::{v1, wire_error};
@@ -170,7 +170,7 @@ pub async fn serve_scan(
     deadline: Instant,
     mut reply: Reply,
 ) {
-    let page = scan_page(&store, &replica, &open, scan, deadline).await;
+    let page = scan_page(&store, &replica, &open, scan, deadline, &mut reply.bytes).await;
     let answer = page.and_then(|page| pay(page_to_wire(page), &mut reply.bytes));
     reply.send(match answer {
         Ok(page) => Ok(Answer::Scan(page)),
@@ -182,12 +182,32 @@ pub async fn serve_scan(
 /// largest values would leave no memory for anybody's requests.
 fn pay(page: v1::ScanResponse, paid: &mut Permit) -> Result<v1::ScanResponse, Failure> {
     let bytes: usize = page.records.iter().map(|record| record.key.len() + record.value.len()).sum();
-    let unpaid = (bytes as u64).saturating_sub(paid.bytes());
+    pay_for(bytes as u64, paid).map(|()| page)
+}
+
+fn pay_for(bytes: u64, paid: &mut Permit) -> Result<(), Failure> {
+    let unpaid = bytes.saturating_sub(paid.bytes());
     if unpaid > UNPAID_BYTES_MAX && !paid.add(unpaid) {
-        // Later than a get: this page was read in vain.
+        // Later than a get: a page takes longer to send.
         return Err(Failure::Wire(busy("the store's memory for requests is in use", 500)));
     }
-    Ok(page)
+    Ok(())
+}
+
+/// What a page will read, as the index says: its records, and the one with which the next page begins.
+fn bytes_ahead(shard: &Shard, request: &ScanRequest) -> u64 {
+    let (limit, bytes_max) = request.bounds();
+    // What fails here fails the page too, which then says why.
+    let rows = shard.tree().scan(&request.range, request.reverse, true).into_iter().flatten();
+    let mut bytes = 0;
+    for row in rows.map_while(Result::ok).take(limit + 1) {
+        let is_next = bytes >= bytes_max;
+        bytes += row.key.len() + row.meta.value_len as usize;
+        if is_next {
+            break;
+        }
+    }
+    bytes as u64
 }
 
 async fn scan_page(
@@ -196,6 +216,7 @@ async fn scan_page(
     open: &Arc<Open>,
     scan: v1::ScanRequest,
     deadline: Instant,
+    paid: &mut Permit,
 ) -> Result<Page, Failure> {
     let request = ScanRequest {
         range: KeyRange::from(scan.range.unwrap_or_default()),
@@ -206,6 +227,14 @@ async fn scan_page(
     };
     pass(open, deadline).await.map_err(Failure::Wire)?;
     let now_ms = store.host.now_ms();
+    // Where memory may run short, pay first. Pages that are read and then refused take the time of those that are not, until
+    // no scan ends any more.
+    let is_busy = store.intake.budget.used() > store.config.request_memory_bytes / 8;
+    if is_busy && !request.keys_only && !request.range.is_empty() {
+        let request = request.clone();
+        let look = move |_, open: &Open| vec![bytes_ahead(open.machine.shard(), &request)];
+        pay_for(on_thread(now_ms, open, Arc::new(look)).await.pop().unwrap_or(0), paid)?;
+    }
     let mut page = read_page(store, open, &request, (now_ms, deadline)).await;
     if is_damaged(&page) {
         // A failed page does not say which of its values it was.
