@@ -38,8 +38,9 @@ impl Budget {
 
     /// The part of one party. What it takes counts for both, and is refused when either has no more.
     pub fn part(&self, limit: u64) -> Self {
-        // Few wait for it, and for little.
-        Self::within(limit, 0, Some(self.clone()))
+        // Few wait for it, and for little. IMPORTANT: not 0. A take that fails drops an empty permit, so whoever waits would
+        // wake itself, for ever, on a thread that should send the answers which it waits for.
+        Self::within(limit, 1, Some(self.clone()))
     }
 
     fn within(limit: u64, wakes_bytes: u64, whole: Option<Budget>) -> Self {
@@ -179,6 +180,15 @@ mod tests {
         assert!(other.take(11).is_none(), "the whole is in use");
         drop((held, rest));
         assert_eq!((whole.used(), greedy.used(), other.used()), (0, 0, 0));
+    }
+
+    #[test]
+    fn who_waits_for_a_part_that_is_used_up_does_not_wake_itself() {
+        let part = Budget::new(100).part(40);
+        let _held = part.take(40).expect("fits");
+        let freed = part.0.freed.notified();
+        assert!(part.take(1).is_none());
+        assert!(futures::FutureExt::now_or_never(freed).is_none());
     }
 
     #[tokio::test(start_paused = true)]
