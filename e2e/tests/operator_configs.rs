@@ -1,6 +1,7 @@
 //! What the operator writes for each role is what that role reads: parsed by its own types, and valid.
 
 use serde::de::DeserializeOwned;
+use serde_json::json;
 use undb_operator::config::{self, ClientTls, Place, StoreSettings, Tuning};
 use undb_spec::EngineSpec;
 
@@ -50,9 +51,13 @@ fn access_and_routing_read_what_the_operator_writes() {
 fn a_store_reads_what_the_operator_writes() {
     let engine = EngineSpec::default();
     for place in places() {
-        for (capacity_bytes, memory_bytes) in [(None, None), (Some(10 << 30), Some(1 << 30))] {
-            let settings =
-                StoreSettings { store_cluster: "main", engine: &engine, capacity_bytes, memory_bytes };
+        let (size, cache) = (json!({"size": "1Gi"}), json!({"size": "64Mi", "inMemory": true}));
+        let tiers = json!({"size": "10Gi", "log": size, "values": size, "cache": cache});
+        for (storage, memory_bytes) in
+            [(json!({}), None), (tiers, Some(1 << 30)), (json!({"device": size}), None)]
+        {
+            let storage = &serde_json::from_value(storage).expect("a StorageSpec");
+            let settings = StoreSettings { store_cluster: "main", engine: &engine, storage, memory_bytes };
             let found: undb_store::Config = read("store", &config::store(&place, &settings));
             found.validate().expect("valid");
         }

@@ -8,6 +8,7 @@
 //! that were made with the old one keep it until they are gone.
 
 use crate::store_cluster::build::{POD_DIR, ZONE_FILE};
+use crate::store_cluster::volumes;
 use crate::workload::names::{
     self, HTTP_PORT, Instance, Role, access_endpoint, meta_addresses, store_address,
 };
@@ -17,7 +18,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use undb_spec::EngineSpec;
+use undb_spec::{EngineSpec, StorageSpec};
 
 /// The key of the text in its ConfigMap.
 pub const KEY: &str = "config.toml";
@@ -58,8 +59,8 @@ pub struct StoreSettings<'a> {
     pub store_cluster: &'a str,
     /// How it keeps data.
     pub engine: &'a EngineSpec,
-    /// Its volume's size, if known.
-    pub capacity_bytes: Option<u64>,
+    /// Its volumes.
+    pub storage: &'a StorageSpec,
     /// What its container may use, if bounded.
     pub memory_bytes: Option<u64>,
 }
@@ -156,8 +157,9 @@ pub fn store(place: &Place<'_>, settings: &StoreSettings<'_>) -> String {
         "engine": { "memory_bytes": memory.engine },
         "log": { "cache_bytes": memory.log },
     });
-    set(&mut fields, "capacity_bytes", settings.capacity_bytes);
+    set(&mut fields, "capacity_bytes", settings.storage.size.map(|size| size.bytes()));
     // Only where they are set: the image may be older than these settings.
+    set(&mut fields, "storage", volumes::settings(settings.storage));
     set(&mut fields["engine"], "cache", settings.engine.cache.map(|mode| mode.as_str()));
     set(
         &mut fields["engine"],
@@ -181,6 +183,8 @@ fn memory(settings: &StoreSettings<'_>) -> Memory {
     let Some(total) = settings.memory_bytes else {
         return Memory { engine: wanted.unwrap_or(256 * MIB), requests: 256 * MIB, log: 64 * MIB };
     };
+    let cache = settings.storage.cache.as_ref().filter(|cache| cache.in_memory);
+    let total = total.saturating_sub(cache.map_or(0, |cache| cache.size.bytes()));
     let engine = wanted.unwrap_or(total * 2 / 5).min(total * 7 / 10).max(16 * MIB);
     let rest = total.saturating_sub(engine);
     Memory {

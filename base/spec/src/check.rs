@@ -232,7 +232,7 @@ fn kubernetes_metadata(m: &Metadata) -> [(&'static str, bool); 9] {
     ]
 }
 
-fn kubernetes_store_cluster(s: &StoreClusterSpec) -> [(&'static str, bool); 15] {
+fn kubernetes_store_cluster(s: &StoreClusterSpec) -> [(&'static str, bool); 19] {
     [
         // Elsewhere a store's own configuration says how much it may use.
         ("spec.engine.memory", s.engine.memory.is_some()),
@@ -240,6 +240,10 @@ fn kubernetes_store_cluster(s: &StoreClusterSpec) -> [(&'static str, bool); 15] 
         ("spec.engine.diskBytesPerSecond", s.engine.disk_bytes_per_second.is_some()),
         ("spec.storage.size", s.storage.as_ref().is_some_and(|s| s.size.is_some())),
         ("spec.storage.class", s.storage.as_ref().is_some_and(|s| s.class.is_some())),
+        ("spec.storage.log", s.storage.as_ref().is_some_and(|s| s.log.is_some())),
+        ("spec.storage.values", s.storage.as_ref().is_some_and(|s| s.values.is_some())),
+        ("spec.storage.device", s.storage.as_ref().is_some_and(|s| s.device.is_some())),
+        ("spec.storage.cache", s.storage.as_ref().is_some_and(|s| s.cache.is_some())),
         ("spec.controlPlaneRef", s.control_plane_ref.is_some()),
         ("spec.image", s.image.is_some()),
         ("spec.resources", s.resources.is_some()),

@@ -39,7 +39,8 @@ pub use manifest::{API_VERSION, Manifest, Metadata, Object, Parsed};
 pub use parse::{parse_json, parse_stored, parse_yaml};
 pub use quantity::{ByteSize, QuantityError};
 pub use store_cluster::{
-    CacheMode, EngineSpec, EngineType, SeparationSpec, StorageSpec, StoreCluster, StoreClusterSpec,
+    CacheMode, CacheTierSpec, EngineSpec, EngineType, SeparationSpec, StorageSpec, StoreCluster,
+    StoreClusterSpec, TierSpec,
 };
 pub use table::{
     DeletionPolicy, PartitioningSpec, PartitioningType, QuotaSpec, ReplicationSpec, Table, TableSpec,

@@ -90,7 +90,7 @@ fn default_replicas() -> u32 {
 #[serde(rename_all = "camelCase")]
 pub struct EngineSpec {
     /// How values are kept; it cannot be changed later. `separated` writes them once and suits 1 to 32 KB; `lsm` suits a
-    /// few bytes; `sled` is experimental.
+    /// few bytes; `device` is `separated` on a block device, without a file system; `sled` is experimental.
     #[serde(default, rename = "type")]
     pub kind: EngineType,
     /// For `separated`: from which size on.
@@ -144,6 +144,8 @@ pub enum EngineType {
     Lsm,
     /// The sled crate: experimental.
     Sled,
+    /// As `separated`, on a block device without a file system.
+    Device,
 }
 
 impl EngineType {
@@ -153,6 +155,7 @@ impl EngineType {
             Self::Separated => "separated",
             Self::Lsm => "lsm",
             Self::Sled => "sled",
+            Self::Device => "device",
         }
     }
 }
@@ -186,4 +189,51 @@ pub struct StorageSpec {
     /// Kubernetes only: the StorageClass; unset: the cluster's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class: Option<String>,
+    /// Kubernetes only: a volume for the log, on a disk that syncs fast; unset: it lies on the store's volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<TierSpec>,
+    /// Kubernetes only: a volume for the values that have left the log; unset: they lie on the store's volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub values: Option<TierSpec>,
+    /// Kubernetes only: the block volume of engine type `device`, for log, index and values.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub device: Option<TierSpec>,
+    /// Kubernetes only: a cache of index blocks and values, on a volume that comes and goes with the Pod; unset: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cache: Option<CacheTierSpec>,
+}
+
+impl StorageSpec {
+    /// The fields that are volumes with data.
+    pub const TIERS: [&'static str; 3] = ["log", "values", "device"];
+
+    /// Those of them that are set.
+    pub fn tiers(&self) -> impl Iterator<Item = (&'static str, &TierSpec)> {
+        let all = Self::TIERS.into_iter().zip([&self.log, &self.values, &self.device]);
+        all.filter_map(|(name, tier)| Some((name, tier.as_ref()?)))
+    }
+}
+
+/// One more volume of each store.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct TierSpec {
+    /// Its size, 256Mi or more; it cannot be changed later yet.
+    pub size: ByteSize,
+    /// The StorageClass; unset: the cluster's default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub class: Option<String>,
+}
+
+/// The cache tier of each store.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct CacheTierSpec {
+    /// Its size, 16Mi or more.
+    pub size: ByteSize,
+    /// The StorageClass; unset: the cluster's default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub class: Option<String>,
+    /// True: in memory, as a part of the store's limit, and not on a volume of `class`; unset: false.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub in_memory: bool,
 }

@@ -137,6 +137,16 @@ fn what_may_change_later_is_not_refused() {
         }),
     );
     assert_eq!(refused(&after, Some(&before)), BTreeSet::new());
+    let tiered = |log: &str, cache: Value| {
+        let storage = json!({"log": {"size": log, "class": "fast"}, "cache": cache});
+        object(
+            "StoreCluster",
+            "small",
+            json!({"storage": storage, "resources": {"limits": {"memory": "2Gi"}}}),
+        )
+    };
+    let after = tiered("1024Mi", json!({"size": "1Gi", "inMemory": true}));
+    assert_eq!(refused(&after, Some(&tiered("1Gi", json!({"size": "8Gi"})))), BTreeSet::new());
     let store = |offline: bool, hash: &str| {
         object(
             "Store",

@@ -59,6 +59,8 @@ pub struct Engine {
     pub(crate) gc: Mutex<GcState>,
     /// What may still be written to the disk, as its owner said last.
     pub(crate) free_bytes: AtomicU64,
+    /// What the log may take of a disk of its own; `u64::MAX`: it has none.
+    pub(crate) log_room_bytes: AtomicU64,
 }
 
 /// A tree of either make.
@@ -155,6 +157,7 @@ impl Engine {
             admin: Mutex::default(),
             gc: Mutex::default(),
             free_bytes: AtomicU64::new(u64::MAX),
+            log_room_bytes: AtomicU64::new(u64::MAX),
         }))
     }
 

@@ -118,6 +118,8 @@ impl Store {
     async fn create_replica(self: &Arc<Self>, request: v1::CreateReplicaRequest) -> Outcome {
         self.authorize(request.authority.clone()).await?;
         let (shard, descriptor) = wanted(&request)?;
+        engine_kind(&descriptor.engine, &self.config)
+            .map_err(|why| wire_error(ErrorCode::NotSupported, why))?;
         let _one_at_a_time = self.shards.changing.lock().await;
         let id = descriptor.group();
         if self.shards.tombstones.lock().contains(&id) {
@@ -316,10 +318,6 @@ fn wanted(request: &v1::CreateReplicaRequest) -> Result<(v1::Shard, Descriptor),
     }
     if shard.range.clone().is_some_and(|r| KeyRange::from(r).is_empty()) {
         return Err(invalid("the shard's range is empty"));
-    }
-    if engine_kind(&table.engine).is_none() {
-        let message = format!("engine {:?} is not known here", table.engine);
-        return Err(wire_error(ErrorCode::NotSupported, message));
     }
     let named = |r: &v1::Replica| r.replica_id == request.replica_id && r.role() == v1::Role::Voter;
     if request.bootstrap && !shard.replicas.iter().any(named) {

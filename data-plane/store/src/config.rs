@@ -3,9 +3,10 @@
 //! `Config` is read from TOML; unknown fields are refused. `validate` turns what cannot work into
 //! one sentence that names the field.
 
+use crate::directory::Tier;
 use crate::error::StoreError;
 use serde::{Deserialize, Serialize};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use undb_runtime::{RoleTokens, RuntimeError, TlsFiles, Tokens};
 
 const MIB: u64 = 1024 * 1024;
@@ -55,7 +56,7 @@ pub struct Config {
     /// Certificates for what it serves and dials; absent: everything is plain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsFiles>,
-    /// Space the store may use, in bytes; 0: the whole file system.
+    /// Space the store may use in `dir`, in bytes; 0: the whole file system.
     #[serde(default)]
     pub capacity_bytes: u64,
     /// Space kept free for votes, deletes and GC; user writes are refused before it is touched. At
@@ -66,6 +67,9 @@ pub struct Config {
     /// SERVER_BUSY.
     #[serde(default = "default_request_memory_bytes")]
     pub request_memory_bytes: u64,
+    /// What lies outside of `dir`.
+    #[serde(default)]
+    pub storage: StorageConfig,
     /// The engine.
     #[serde(default)]
     pub engine: EngineConfig,
@@ -87,6 +91,68 @@ pub struct Config {
     /// Value of the label `store` on this store's metrics; empty: the store id.
     #[serde(default)]
     pub label: String,
+}
+
+/// Parts of a store on disks of their own (docs/storage.md). Which there are is fixed at its first start, but for the cache.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct StorageConfig {
+    /// Directory of the log, for a disk that syncs fast.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log: Option<PathBuf>,
+    /// Space it may use there, in bytes; 0: the whole file system.
+    pub log_bytes: u64,
+    /// Directory of the values that have left the log, for a large disk.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub values: Option<PathBuf>,
+    /// Space they may use there, in bytes; 0: the whole file system.
+    pub values_bytes: u64,
+    /// Directory of a cache of index blocks and values, for a disk that reads fast.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cache: Option<PathBuf>,
+    /// Its size, in bytes; required with `cache`.
+    pub cache_bytes: u64,
+    /// A block device or a file for log, index and values, without a file system.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub device: Option<PathBuf>,
+    /// Space they may use there, in bytes, and the size of the file if a new store finds none; 0: all of it.
+    pub device_bytes: u64,
+}
+
+impl StorageConfig {
+    /// The tiers that are set, with their places and sizes.
+    pub(crate) fn tiers(&self) -> impl Iterator<Item = (Tier, &Path, u64)> {
+        let all = [
+            (Tier::Log, &self.log, self.log_bytes),
+            (Tier::Values, &self.values, self.values_bytes),
+            (Tier::Device, &self.device, self.device_bytes),
+        ];
+        all.into_iter().filter_map(|(tier, path, bytes)| Some((tier, path.as_deref()?, bytes)))
+    }
+
+    fn validate(&self, dir: &Path) -> Result<(), String> {
+        if self.device.is_some() && self.tiers().count() > 1 {
+            return Err(
+                "storage.device: it holds log and values too; leave storage.log and storage.values out"
+                    .into(),
+            );
+        }
+        if self.cache.is_some() && self.cache_bytes < MIB {
+            return Err("storage.cache_bytes: say how large the cache may be, 1048576 or more".into());
+        }
+        let mut taken = vec![dir];
+        for (name, path) in [("log", &self.log), ("values", &self.values), ("cache", &self.cache)] {
+            let Some(path) = path else { continue };
+            if let Some(other) = taken.iter().find(|other| other.starts_with(path) || path.starts_with(other))
+            {
+                return Err(format!(
+                    "storage.{name}: {path:?} overlaps {other:?}; name a directory of its own, or leave it out"
+                ));
+            }
+            taken.push(path);
+        }
+        Ok(())
+    }
 }
 
 /// How the engine uses memory and the disk.
@@ -263,6 +329,7 @@ impl Config {
             capacity_bytes: 0,
             disk_reserve_bytes: default_disk_reserve_bytes(),
             request_memory_bytes: default_request_memory_bytes(),
+            storage: StorageConfig::default(),
             engine: EngineConfig::default(),
             log: LogConfig::default(),
             raft: RaftConfig::default(),
@@ -290,6 +357,7 @@ impl Config {
                 "engine.disk_bytes_per_s: a large value would not be written in time; write 8388608 or more, or 0",
             );
         }
+        self.storage.validate(&self.dir).map_err(StoreError::Config)?;
         let raft = &self.raft;
         if raft.heartbeat_ms == 0 || raft.election_min_ms < 2 * raft.heartbeat_ms {
             return refuse(
@@ -351,6 +419,9 @@ mod tests {
         let mut config = valid();
         config.limits.entry_bytes = 0;
         assert!(config.validate().expect_err("refused").to_string().contains("limits.entry_bytes"));
+        let mut config = valid();
+        config.storage.log = Some(config.dir.join("log"));
+        assert!(config.validate().expect_err("refused").to_string().contains("storage.log"));
     }
 
     #[test]

@@ -58,16 +58,19 @@ impl Default for DiskGate {
 }
 
 impl DiskGate {
-    /// Takes a measurement; returns true when the gate opened or closed by it.
-    pub fn measured(&self, measured: Measured, reserve: u64) -> bool {
+    /// Takes a measurement of each disk, with its reserve; returns true when the gate opened or closed by it. A write may end on any
+    /// of them, so the fullest decides.
+    pub fn measured(&self, disks: &[(Measured, u64)]) -> bool {
+        let any_below =
+            |limit: fn(u64) -> u64| disks.iter().any(|(disk, reserve)| disk.free <= limit(*reserve));
+        let room = disks.iter().map(|(disk, reserve)| disk.free.saturating_sub(*reserve)).min();
         self.since.store(0, Ordering::Relaxed);
-        self.room.store(measured.free.saturating_sub(reserve), Ordering::Relaxed);
+        self.room.store(room.unwrap_or(u64::MAX), Ordering::Relaxed);
         let was_full = self.full.load(Ordering::Relaxed);
-        let limit = if was_full { reserve + reserve / HYSTERESIS_SHARE } else { reserve };
-        let full = measured.free <= limit;
+        let full = room == Some(0) || (was_full && any_below(|reserve| reserve + reserve / HYSTERESIS_SHARE));
         self.full.store(full, Ordering::Relaxed);
-        self.tight.store(measured.free <= reserve.saturating_mul(2), Ordering::Relaxed);
-        self.exhausted.store(measured.free <= reserve / 2, Ordering::Relaxed);
+        self.tight.store(any_below(|reserve| reserve.saturating_mul(2)), Ordering::Relaxed);
+        self.exhausted.store(any_below(|reserve| reserve / 2), Ordering::Relaxed);
         full != was_full
     }
 
@@ -134,15 +137,15 @@ mod tests {
     fn writes_are_refused_before_the_reserve_is_touched() {
         let gate = DiskGate::default();
         assert_eq!(gate.admit(1 << 40), Admission::Let);
-        gate.measured(Measured { capacity: 1000, free: 400 }, 100);
+        gate.measured(&[(Measured { capacity: 1000, free: 400 }, 100)]);
         assert_eq!(gate.admit(50), Admission::Let);
         assert!(gate.is_due(0) && !DiskGate::default().is_due(1 << 40));
         assert_eq!(gate.admit(50), Admission::Let);
         assert_eq!(gate.admit(50), Admission::Unsure, "300 bytes of room, 300 spoken for");
-        gate.measured(Measured { capacity: 1000, free: 200 }, 100);
+        gate.measured(&[(Measured { capacity: 1000, free: 200 }, 100)]);
         assert_eq!(gate.admit(50), Admission::Full, "100 bytes of room, measured just now");
         assert!(gate.refuses() && !gate.is_full(), "cluster control hears of it although smaller ones pass");
-        gate.measured(Measured { capacity: 1000, free: 250 }, 100);
+        gate.measured(&[(Measured { capacity: 1000, free: 250 }, 100)]);
         assert!(!gate.refuses());
     }
 
@@ -150,7 +153,7 @@ mod tests {
     fn a_follower_takes_entries_into_its_reserve_but_not_through_it() {
         let gate = DiskGate::default();
         let room = |free| {
-            gate.measured(Measured { capacity: 1000, free }, 100);
+            gate.measured(&[(Measured { capacity: 1000, free }, 100)]);
             (gate.room(), gate.is_tight())
         };
         assert_eq!(room(300), (DiskRoom::Enough, false));
@@ -162,10 +165,10 @@ mod tests {
     #[test]
     fn a_full_disk_opens_again_only_with_some_slack() {
         let gate = DiskGate::default();
-        assert!(gate.measured(Measured { capacity: 1000, free: 80 }, 80));
+        assert!(gate.measured(&[(Measured { capacity: 1000, free: 80 }, 80)]));
         assert_eq!(gate.admit(0), Admission::Full);
-        assert!(!gate.measured(Measured { capacity: 1000, free: 85 }, 80));
-        assert!(gate.measured(Measured { capacity: 1000, free: 95 }, 80));
+        assert!(!gate.measured(&[(Measured { capacity: 1000, free: 85 }, 80)]));
+        assert!(gate.measured(&[(Measured { capacity: 1000, free: 95 }, 80)]));
         assert_eq!(gate.admit(1), Admission::Let);
     }
 }

@@ -1,5 +1,6 @@
 //! What can go wrong with a whole store. Errors of one request are `v1::Error` values instead.
 
+use crate::directory::Tier;
 use std::path::PathBuf;
 
 /// Why a store does not start, or ends.
@@ -23,6 +24,9 @@ pub enum StoreError {
     /// Data lies there, but nobody knows whose.
     #[error("{} has data but no identity.json: restore that file from a backup, or move the directory away to start as an empty store", path.display())]
     IdentityMissing { path: PathBuf },
+    /// A tier is not the one that this store needs.
+    #[error("storage.{}: {} {problem}", tier.name(), path.display())]
+    WrongTier { tier: Tier, path: PathBuf, problem: String },
     /// Another store took this one's place; it must never serve again.
     #[error("{} was removed from the cluster for ever{detail}: move {} away to start as an empty store", named(*store_id), path.display())]
     Removed { store_id: u64, detail: String, path: PathBuf },
@@ -71,7 +75,7 @@ impl StoreError {
     pub fn exit_code(&self) -> i32 {
         match self {
             Self::Config(_) => 2,
-            Self::DirectoryInUse { .. } | Self::Listen { .. } => 10,
+            Self::DirectoryInUse { .. } | Self::WrongTier { .. } | Self::Listen { .. } => 10,
             Self::OtherCluster { .. } | Self::Removed { .. } | Self::Refused(_) => 11,
             Self::NewerFormat { .. } | Self::UnknownLayout { .. } => 12,
             Self::IdentityMissing { .. } | Self::Corrupt { .. } | Self::Damaged { .. } => 13,

@@ -49,10 +49,13 @@ mod report;
 mod retention;
 mod set_aside;
 mod stats;
+mod storage;
 mod wire;
 mod writer;
 mod zone;
 
-pub use config::{CacheMode, Config, EngineConfig, LimitConfig, LogConfig, RaftConfig, ReadBarrier};
+pub use config::{
+    CacheMode, Config, EngineConfig, LimitConfig, LogConfig, RaftConfig, ReadBarrier, StorageConfig,
+};
 pub use error::StoreError;
 pub use start::{Env, Running, StoreRole, identity_of, start, start_with};

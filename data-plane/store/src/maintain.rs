@@ -12,7 +12,6 @@ use crate::error::StoreError;
 use crate::machine::panic_message;
 use crate::replica::{Open, Replica};
 use crate::retention::{Pressure, Retained, Window, purge_target, to_flush};
-use crate::stats::measure;
 use crate::store::{Store, log_is_empty, may_pass};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -101,25 +100,13 @@ impl Store {
 
     async fn measure_disk(self: &Arc<Self>) {
         let store = self.clone();
-        let measured = match tokio::task::spawn_blocking(move || measure(&store)).await {
-            Ok(Ok(measured)) => measured,
-            Ok(Err(error)) => return tracing::warn!(%error, "free space is not known"),
-            Err(error) => return tracing::warn!(%error, "free space is not known"),
-        };
-        let reserve = self.config.reserve_bytes(measured.capacity);
-        self.engine.set_free_bytes(measured.free.saturating_sub(reserve));
-        metrics::gauge!("undb_store_disk_free_bytes", "store" => self.names.label.clone())
-            .set(measured.free as f64);
+        let measured = tokio::task::spawn_blocking(move || store.measure_disks()).await;
+        if let Err(error) = measured.unwrap_or_else(|error| Err(error.into())) {
+            tracing::warn!(%error, "free space is not known");
+        }
         metrics::gauge!("undb_store_request_memory_bytes", "store" => self.names.label.clone())
             .set(self.intake.budget.used() as f64);
-        if !self.intake.disk.measured(measured, reserve) {
-            return;
-        }
-        let (store, free) = (self.names.store_id, measured.free);
-        match self.intake.disk.is_full() {
-            true => tracing::error!(store, free, reserve, "disk full: writes that add data are refused"),
-            false => tracing::info!(store, free, reserve, "disk has room again"),
-        }
+        self.publish_cache();
     }
 
     async fn tend_replica(self: &Arc<Self>, replica: &Arc<Replica>, window: Window) {

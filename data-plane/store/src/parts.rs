@@ -20,7 +20,7 @@ use undb_proto::v1::ErrorCode;
 use undb_proto::{v1, wire_error};
 use undb_runtime::{Shutdown, Tasks};
 use undb_types::{GroupId, LogId};
-use undb_vfs::Fs;
+use undb_vfs::{Cache, Fs};
 
 /// How others know this store. Never changes while it runs.
 pub struct Names {
@@ -37,6 +37,7 @@ pub struct Names {
 pub struct Home {
     pub dir: PathBuf,
     pub fs: Arc<dyn Fs>,
+    pub cache: Option<Arc<Cache>>,
     pub descriptors: Replicas,
     /// Rank: before the file system; held while the newest authority is written down.
     pub authority: Mutex<AuthoritySeen>,

@@ -105,7 +105,7 @@ pub async fn start_with(mut config: Config, env: Env, shutdown: Shutdown) -> Res
     let checks = Checks::new(&tokens, tls.as_ref());
     let credentials = Credentials::new(tokens.shown(), tls.clone());
     let shutdown = shutdown.child();
-    let (mut directory, log, engine) = open_disk(&config, &env).await?;
+    let (config, mut directory, log, engine) = open_disk(config, &env).await?;
     let listener = listen(&config.listen).await?;
     checks.refuse_open(&listener, "listen").map_err(refuse)?;
     let address = advertised(&config, &listener)?;
@@ -157,8 +157,12 @@ fn running(store: Arc<Store>) -> Running {
     Running::new(role, tasks, readiness)
 }
 
-async fn open_disk(config: &Config, env: &Env) -> Result<(Directory, Log, Arc<Engine>), StoreError> {
-    let (config, fs) = (config.clone(), env.fs.clone());
+/// Returns the configuration too, cut to the disks that were found.
+async fn open_disk(
+    mut config: Config,
+    env: &Env,
+) -> Result<(Config, Directory, Log, Arc<Engine>), StoreError> {
+    let fs = env.fs.clone();
     let EngineConfig { cache, disk_bytes_per_s, memory_bytes, .. } = config.engine;
     let page_cache = match cache {
         CacheMode::Page => PageCache::Always,
@@ -168,11 +172,12 @@ async fn open_disk(config: &Config, env: &Env) -> Result<(Directory, Log, Arc<En
     let options = OsOptions { page_cache, bytes_per_s: disk_bytes_per_s };
     let fs = fs.unwrap_or_else(|| Arc::new(OsFs::with(&config.dir, options)));
     let opened = tokio::task::spawn_blocking(move || {
-        let directory = Directory::open(fs.clone(), &config.dir)?;
-        let space =
-            fs.space(&config.dir).map_err(|source| StoreError::Io { path: config.dir.clone(), source })?;
+        let mut directory = Directory::open(fs, &config.dir)?;
+        directory.attach(&config.storage, options)?;
+        let memory_bytes = memory_bytes.saturating_sub(directory.attach_cache(&config));
+        let fs = directory.fs.clone();
         let capacity =
-            if config.capacity_bytes == 0 { space.total } else { space.total.min(config.capacity_bytes) };
+            config.fit_log(&*fs).map_err(|source| StoreError::Io { path: directory.log(), source })?;
         let log_options = LogOptions {
             // Below ours, so that a user's write is refused before it can stop a replica.
             reserve_bytes: (config.reserve_bytes(capacity) / 2).min(LogOptions::default().reserve_bytes),
@@ -191,7 +196,7 @@ async fn open_disk(config: &Config, env: &Env) -> Result<(Directory, Log, Arc<En
         };
         let engine = Engine::open(fs, &directory.engine(), log.clone(), options)
             .map_err(|e| engine_failed(&config.dir, e))?;
-        Ok((directory, log, engine))
+        Ok((config, directory, log, engine))
     });
     opened.await.map_err(|e| StoreError::Internal(e.to_string()))?
 }
@@ -291,6 +296,7 @@ fn assemble(
         home: Home {
             dir: directory.path.clone(),
             fs: directory.fs.clone(),
+            cache: directory.cache.clone(),
             descriptors: directory.replicas(),
             authority: Mutex::new(directory.authority()?),
             directory: Mutex::new(Some(directory)),

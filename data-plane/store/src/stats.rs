@@ -1,20 +1,9 @@
 //! What the store says of itself as a whole.
 
-use crate::disk::Measured;
+use crate::directory::Tier;
 use crate::store::Store;
 use std::sync::atomic::Ordering;
 use undb_proto::v1;
-
-/// Free space by the file system and by the configured size, whichever is less.
-pub fn measure(store: &Store) -> std::io::Result<Measured> {
-    let space = store.home.fs.space(&store.home.dir)?;
-    let configured = store.config.capacity_bytes;
-    if configured == 0 {
-        return Ok(Measured { capacity: space.total, free: space.free });
-    }
-    let left = configured.saturating_sub(disk_bytes(store));
-    Ok(Measured { capacity: configured.min(space.total), free: left.min(space.free) })
-}
 
 /// Allocated by the log and the engine.
 fn disk_bytes(store: &Store) -> u64 {
@@ -28,7 +17,8 @@ pub fn collect(store: &Store) -> v1::StoreStats {
     let engine = store.engine.stats();
     let relocated_bytes = store.meters.relocated_bytes.load(Ordering::Relaxed);
     let written = store.home.fs.counters().total.written_bytes;
-    let measured = measure(store).unwrap_or_default();
+    // Placement asks how much more a store can keep, and values end on this disk.
+    let measured = store.measure(store.config.disk_of(Tier::Values)).unwrap_or_default();
     let live_bytes = store
         .all()
         .iter()

@@ -106,8 +106,7 @@ impl Store {
     /// Tree, machine, group and the paths to them.
     pub async fn open_parts(self: &Arc<Self>, descriptor: &Descriptor) -> Result<Open, String> {
         let id = descriptor.group();
-        let kind = engine_kind(&descriptor.engine)
-            .ok_or_else(|| format!("engine {:?} is not known to this release", descriptor.engine))?;
+        let kind = engine_kind(&descriptor.engine, &self.config)?;
         // IMPORTANT: a voter that has forgotten its votes could elect a second leader.
         if descriptor.state == ReplicaState::Started && log_is_empty(&self.log, id) {
             return Err("its log is gone although it had one: the replica must be replaced".into());
@@ -189,13 +188,24 @@ pub fn may_pass(why: &str) -> bool {
     texts.iter().any(|text| why.contains(text))
 }
 
-/// The engine that users write as `name`; empty: the default.
-pub fn engine_kind(name: &str) -> Option<EngineKind> {
+/// The tree of the engine that users write as `name` (empty: the default), or why this store cannot have it.
+pub fn engine_kind(name: &str, config: &Config) -> Result<EngineKind, String> {
     let known = [EngineKind::Separated, EngineKind::Lsm, EngineKind::Sled];
-    if name.is_empty() {
-        return Some(EngineKind::default());
+    match (name, &config.storage.device) {
+        ("", _) => Ok(EngineKind::default()),
+        ("device", Some(_)) => Ok(EngineKind::Separated),
+        ("device", None) => Err(
+            "engine device needs stores with storage.device, and this one has none; start new ones with it"
+                .into(),
+        ),
+        ("sled", Some(_)) => {
+            Err("engine sled needs a file system; give it stores without storage.device".into())
+        }
+        _ => {
+            let found = known.into_iter().find(|kind| kind.name() == name);
+            found.ok_or_else(|| format!("engine {name:?} is not known to this release"))
+        }
     }
-    known.into_iter().find(|kind| kind.name() == name)
 }
 
 /// True when a group has neither entries nor a vote in the log.

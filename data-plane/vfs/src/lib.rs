@@ -3,7 +3,7 @@
 //! What: the few file operations that the log and the engine need, behind a trait: [`OsFs`] is the real
 //! thing, [`SimFs`] loses what was not synced, fails on demand and counts every operation.
 //!
-//! Never: caching, retries, async, knowledge of what is in a file.
+//! Never: retries, async, knowledge of what is in a file.
 //!
 //! ```text
 //!   log, engine ──> dyn Fs ──┬── OsFs   pread, pwrite, fdatasync, sync of a directory, fallocate,
@@ -13,6 +13,8 @@
 //!                                       unsynced directory entries can be taken back
 //! ```
 //!
+//! Tiers lie over any of them: [`MountedFs`] has some directories elsewhere, [`CachedFs`] reads through a faster disk.
+//!
 //! ## Invariants
 //! - Bytes are durable only after `sync_data` returned; a new, renamed or removed name only after
 //!   `sync_dir` of its directory returned. Code that holds under [`SimFs`] relies on nothing else.
@@ -20,15 +22,19 @@
 //!
 //! Start at [`Fs`]; then `sim/mod.rs` for what a crash may do.
 
+mod cache;
 mod counters;
 mod fs;
+mod mounted;
 mod os;
 mod sim;
 mod twice;
 mod whole_file;
 
+pub use cache::{Cache, CacheCounts, CacheSize, CachedFs};
 pub use counters::{ClassCounters, Counters};
 pub use fs::{Advice, File, Fs, Locked, OpenHow, Space, is_disk_full, is_out_of_descriptors, is_unreadable};
+pub use mounted::MountedFs;
 pub use os::{OsFs, OsOptions, PageCache};
 pub use sim::{Crashed, Fault, OpKind, SimFs};
 pub use twice::{Found, Lacks, copy_path, read_file_twice, write_file_twice};

@@ -68,6 +68,8 @@ pub enum Case {
     K8sOperator,
     /// Kubernetes: metadata and control are gone while stores serve
     K8sControl,
+    /// Stores with volumes for log and values, and a cache: written, restarted, read, deleted.
+    K8sTiers,
     /// Kubernetes: upgrade, uninstall, reinstall, delete everything
     K8sLifecycle,
     /// Kubernetes: a user's everyday changes under load: pause, resources, labels, Router, cordon and drain, certificates, tables; only what must restart does
@@ -101,6 +103,7 @@ impl Case {
             Case::K8sMachine => k8s::machine::run(run).await,
             Case::K8sOperator => k8s::operator::run(run).await,
             Case::K8sControl => k8s::control::run(run).await,
+            Case::K8sTiers => k8s::tiers::run(run).await,
             Case::K8sLifecycle => k8s::lifecycle::run(run).await,
             Case::K8sChanges => k8s::changes::run(run).await,
             Case::K8sShort => k8s::short::run(run).await,

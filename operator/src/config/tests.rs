@@ -47,7 +47,7 @@ fn a_stores_memory_fits_its_container() {
         let settings = StoreSettings {
             store_cluster: "a",
             engine: &engine,
-            capacity_bytes: None,
+            storage: &StorageSpec::default(),
             memory_bytes: Some(total),
         };
         let shares = memory(&settings);

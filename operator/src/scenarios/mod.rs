@@ -7,6 +7,7 @@ mod newer;
 mod roll;
 mod sleep;
 mod stale;
+mod tiers;
 
 use crate::ctx::{Ctx, Settings};
 use crate::driver;

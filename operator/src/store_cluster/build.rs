@@ -1,19 +1,19 @@
-//! The objects of a StoreCluster: what it owns as a whole, and per store the Store, its volume claim, its
+//! The objects of a StoreCluster: what it owns as a whole, and per store the Store, its volume claims, its
 //! fence and its Pod. Pure.
 
 use super::desired::Desired;
 use super::observe::{REPLACES, ZONE};
+use super::volumes;
 use crate::apply::owner_reference;
 use crate::error::{Error, Result};
 use crate::fence;
 use crate::workload::{Data, LABEL_STORE, Role, RolePod, names, selector};
 use k8s_openapi::api::core::v1::{
     Affinity, ConfigMap, DownwardAPIVolumeFile, DownwardAPIVolumeSource, ObjectFieldSelector,
-    PersistentVolumeClaim, PersistentVolumeClaimSpec, Pod, PodAffinityTerm, PodAntiAffinity, PodSpec,
-    TopologySpreadConstraint, Volume, VolumeMount, VolumeResourceRequirements, WeightedPodAffinityTerm,
+    PersistentVolumeClaim, Pod, PodAffinityTerm, PodAntiAffinity, PodSpec, TopologySpreadConstraint, Volume,
+    VolumeMount, WeightedPodAffinityTerm,
 };
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::ResourceExt;
 use kube::api::ObjectMeta;
@@ -28,7 +28,6 @@ pub const POD_DIR: &str = "/etc/undb-pod";
 /// In it, where a store reads its zone: filled in once its Pod has a node.
 pub const ZONE_FILE: &str = "zone";
 const POD_VOLUME: &str = "pod";
-const SIZE_DEFAULT: &str = "10Gi";
 
 /// The name of store number `ordinal`.
 pub fn store_name(parent: &StoreCluster, ordinal: u32) -> String {
@@ -68,22 +67,14 @@ fn metadata(store: &Store, desired: &Desired, name: String) -> ObjectMeta {
     }
 }
 
-/// The volume of a store. It has an owner only if it is to go with the StoreCluster.
-pub fn claim(parent: &StoreCluster, store: &Store, desired: &Desired) -> Result<PersistentVolumeClaim> {
-    let mut metadata = metadata(store, desired, names::store_claim(&store.name_any()));
-    metadata.owner_references = claim_owners(parent)?;
-    let storage = parent.spec.storage.clone().unwrap_or_default();
-    let size = storage.size.map_or_else(|| SIZE_DEFAULT.to_owned(), |s| s.to_string());
-    let spec = PersistentVolumeClaimSpec {
-        access_modes: Some(vec!["ReadWriteOnce".into()]),
-        storage_class_name: storage.class,
-        resources: Some(VolumeResourceRequirements {
-            requests: Some(BTreeMap::from([("storage".to_owned(), Quantity(size))])),
-            limits: None,
-        }),
-        ..PersistentVolumeClaimSpec::default()
+/// The volumes of a store. They have an owner only if they are to go with the StoreCluster.
+pub fn claims(parent: &StoreCluster, store: &Store, desired: &Desired) -> Result<Vec<PersistentVolumeClaim>> {
+    let owners = claim_owners(parent)?;
+    let claim = |(name, spec)| {
+        let metadata = ObjectMeta { owner_references: owners.clone(), ..metadata(store, desired, name) };
+        PersistentVolumeClaim { metadata, spec: Some(spec), status: None }
     };
-    Ok(PersistentVolumeClaim { metadata, spec: Some(spec), status: None })
+    Ok(volumes::claims(&desired.storage, &store.name_any()).into_iter().map(claim).collect())
 }
 
 /// Who owns the volumes, by `whenDeleted`. Never the Store: it would take its volume with it.
@@ -138,6 +129,7 @@ pub fn pod(store: &Store, desired: &Desired, config_map: &str, spread: Spread<'_
     metadata.namespace = store.namespace();
     metadata.owner_references = Some(vec![owner_reference(store)?]);
     let mut spec = template.spec.unwrap_or_default();
+    volumes::add_to(&mut spec, &desired.storage, &name);
     // Only with both of them a Pod without a StatefulSet has a name in DNS, by which others dial its store.
     spec.hostname = Some(name);
     spec.subdomain = Some(names::stores_service(&desired.instance.name));

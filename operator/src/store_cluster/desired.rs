@@ -6,8 +6,8 @@ use crate::workload::{Instance, Restart, names, restart_hash};
 use kube::ResourceExt;
 use serde::Serialize;
 use serde_json::Value;
-use undb_spec::EngineSpec;
 use undb_spec::k8s::{ControlPlane, StoreCluster};
+use undb_spec::{CacheTierSpec, EngineSpec, StorageSpec};
 
 /// Resolved.
 #[derive(Clone, Debug, PartialEq)]
@@ -18,6 +18,7 @@ pub struct Desired {
     /// The user's, as JSON.
     pub resources: Option<Value>,
     pub pod_template: Option<Value>,
+    pub storage: StorageSpec,
     pub template_hash: String,
 }
 
@@ -27,6 +28,9 @@ struct Settings<'a> {
     engine: &'a EngineSpec,
     capacity: Option<u64>,
     control_plane: &'a str,
+    /// Left out when unset, or stores from before it would restart. The other tiers cannot change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cache: Option<&'a CacheTierSpec>,
 }
 
 /// The image that is named or kept, else that of the ControlPlane. It is kept in the status, so that an
@@ -55,11 +59,13 @@ pub fn resolve(parent: &StoreCluster, control_plane: &ControlPlane, default_imag
     let pod_template =
         spec.pod_template.as_ref().map(|t| json(serde_json::to_value(t), "spec.podTemplate")).transpose()?;
     let control_plane_name = control_plane.name_any();
+    let storage = spec.storage.clone().unwrap_or_default();
     // By name, not by uid: a ControlPlane that is made again over the same data restarts no store.
     let settings = Settings {
         engine: &spec.engine,
-        capacity: spec.storage.as_ref().and_then(|s| s.size).map(|s| s.bytes()),
+        capacity: storage.size.map(|s| s.bytes()),
         control_plane: &control_plane_name,
+        cache: storage.cache.as_ref(),
     };
     let has_tls = control_plane.spec.tls.enabled;
     let template_hash = restart_hash(&Restart {
@@ -74,7 +80,7 @@ pub fn resolve(parent: &StoreCluster, control_plane: &ControlPlane, default_imag
         name: parent.name_any(),
         control_plane: control_plane_name,
     };
-    Ok(Desired { instance, image, has_tls, resources, pod_template, template_hash })
+    Ok(Desired { instance, image, has_tls, resources, pod_template, storage, template_hash })
 }
 
 impl Desired {
@@ -94,6 +100,14 @@ impl Desired {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn a_store_cluster_without_tiers_is_hashed_as_before_there_were_any() {
+        let settings =
+            Settings { engine: &EngineSpec::default(), capacity: None, control_plane: "undb", cache: None };
+        let before = r#"{"engine":{"type":"separated","separation":{"threshold":"1Ki"}},"capacity":null,"control_plane":"undb"}"#;
+        assert_eq!(serde_json::to_string(&settings).expect("JSON"), before);
+    }
 
     #[test]
     fn without_an_image_stores_begin_with_that_of_their_control_plane_and_keep_it() {

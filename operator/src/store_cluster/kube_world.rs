@@ -127,12 +127,19 @@ impl World for KubeWorld<'_> {
     }
 
     async fn create_claim(&self, store: &str) -> Result<()> {
-        self.create(&build::claim(self.parent, self.store(store)?, self.desired)?).await
+        for claim in build::claims(self.parent, self.store(store)?, self.desired)? {
+            if !self.children.has_claim(store, &claim.name_any()) {
+                self.create(&claim).await?;
+            }
+        }
+        Ok(())
     }
 
     async fn delete_claim(&self, store: &str) -> Result<()> {
-        let Some(claim) = self.children.claims.get(store) else { return Ok(()) };
-        self.delete::<PersistentVolumeClaim>(&claim.name_any(), claim.uid()).await
+        for claim in self.children.claims_of(store) {
+            self.delete::<PersistentVolumeClaim>(&claim.name_any(), claim.uid()).await?;
+        }
+        Ok(())
     }
 
     async fn create_fence(&self, store: &str) -> Result<()> {

@@ -44,6 +44,7 @@ pub mod status;
 pub mod store_status;
 #[cfg(test)]
 mod tests;
+pub mod volumes;
 pub mod world;
 
 /// The controller of this kind.

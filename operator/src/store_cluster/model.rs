@@ -102,7 +102,10 @@ pub struct StoreSeen {
     /// Since when its status says that it does not serve.
     pub not_serving_since_ms: Option<u64>,
     pub pod: Option<PodSeen>,
+    /// One of its volumes at least.
     pub has_claim: bool,
+    /// One of them at least is not there.
+    pub lacks_claim: bool,
     /// Its volume is older than itself: what another store left on it may be all that there is of some data.
     pub is_claim_adopted: bool,
     pub fence: Option<Fence>,

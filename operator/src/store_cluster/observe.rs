@@ -5,6 +5,7 @@ use super::model::{
     Cluster, Control, Known, Lease, Mark, NodeSeen, NodeState, Observed, PodSeen, Record, Remains, State,
     StoreSeen, Why,
 };
+use super::volumes;
 use crate::apply::api;
 use crate::conditions;
 use crate::control::ControlApi;
@@ -37,13 +38,23 @@ const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 pub struct Children {
     pub stores: Vec<Store>,
     pub pods: HashMap<String, Pod>,
-    pub claims: HashMap<String, PersistentVolumeClaim>,
+    pub claims: HashMap<String, Vec<PersistentVolumeClaim>>,
     pub fences: HashMap<String, PodDisruptionBudget>,
     /// Budgets that are nobody's fence and may select our Pods.
     pub others: Vec<PodDisruptionBudget>,
     pub nodes: HashMap<String, Node>,
     /// Table objects that name it, at most `TABLES_MAX`. Tables of `undb apply` have none.
     pub tables: usize,
+}
+
+impl Children {
+    pub fn claims_of(&self, store: &str) -> &[PersistentVolumeClaim] {
+        self.claims.get(store).map_or(&[], Vec::as_slice)
+    }
+
+    pub fn has_claim(&self, store: &str, name: &str) -> bool {
+        self.claims_of(store).iter().any(|claim| claim.name_any() == name)
+    }
 }
 
 /// Read in each pass, so there is an end. With more of them, all tables are taken to have an object.
@@ -93,7 +104,7 @@ pub async fn children(ctx: &Ctx, parent: &StoreCluster) -> Result<Children> {
     Ok(Children {
         stores,
         pods: by_store(pods.items),
-        claims: by_store(claims.items),
+        claims: claims_by_store(claims.items),
         fences: fences.iter().filter(is_own).map(|f| (f.name_any(), f.clone())).collect(),
         others: fences.into_iter().filter(|f| !fence::is_of_one_store(f)).collect(),
         nodes: nodes.items.into_iter().map(|n| (n.name_any(), n)).collect(),
@@ -104,6 +115,17 @@ pub async fn children(ctx: &Ctx, parent: &StoreCluster) -> Result<Children> {
 fn by_store<K: Resource>(objects: Vec<K>) -> HashMap<String, K> {
     let store = |object: &K| object.labels().get(LABEL_STORE).cloned();
     objects.into_iter().filter_map(|o| Some((store(&o)?, o))).collect()
+}
+
+fn claims_by_store(claims: Vec<PersistentVolumeClaim>) -> HashMap<String, Vec<PersistentVolumeClaim>> {
+    let mut found = HashMap::<_, Vec<_>>::new();
+    for claim in claims {
+        let store = claim.labels().get(LABEL_STORE).cloned();
+        if let Some(store) = store.filter(|store| volumes::is_claim_of(&claim.name_any(), store)) {
+            found.entry(store).or_default().push(claim);
+        }
+    }
+    found
 }
 
 /// All answers or none.
@@ -146,7 +168,7 @@ pub fn assemble(
     let records = answers.map(|a| Records { status: &a.status });
     let stores = children.stores.iter().map(|store| {
         let address = names::store_address(&store.name_any(), &cluster_name, &namespace);
-        store_seen(store, children, records.as_ref(), &address)
+        store_seen(store, desired, children, records.as_ref(), &address)
     });
     let control = answers.map(|a| Control { leases: a.leases.iter().cloned().map(Lease::new).collect() });
     let remains = remains(children, records.as_ref(), &cluster_name, &namespace);
@@ -189,10 +211,16 @@ fn cluster(parent: &StoreCluster, desired: &Desired) -> Cluster {
     }
 }
 
-fn store_seen(store: &Store, children: &Children, records: Option<&Records>, address: &str) -> StoreSeen {
+fn store_seen(
+    store: &Store,
+    desired: &Desired,
+    children: &Children,
+    records: Option<&Records>,
+    address: &str,
+) -> StoreSeen {
     let name = store.name_any();
     let pod = children.pods.get(&name);
-    let claim = children.claims.get(&name);
+    let (claims, wanted) = (children.claims_of(&name), volumes::claims(&desired.storage, &name));
     let status = store.status.clone().unwrap_or_default();
     let serving = conditions::find(&status.conditions, "Serving");
     StoreSeen {
@@ -214,11 +242,12 @@ fn store_seen(store: &Store, children: &Children, records: Option<&Records>, add
             .filter(|c| c.status == "False")
             .map(|c| conditions::time_ms(&c.last_transition_time)),
         pod: pod.map(pod_seen),
-        has_claim: claim.is_some(),
-        is_claim_adopted: claim.is_some_and(|c| c.creation_timestamp() < store.creation_timestamp()),
+        has_claim: !claims.is_empty(),
+        lacks_claim: wanted.iter().any(|(claim, _)| !children.has_claim(&name, claim)),
+        is_claim_adopted: claims.iter().any(|c| c.creation_timestamp() < store.creation_timestamp()),
         fence: children.fences.get(&name).map(fence::read),
         second_budget: pod.and_then(|pod| fence::second(children.others.iter(), &name, pod.labels())),
-        node: node_seen(pod, claim, &children.nodes),
+        node: node_seen(pod, claims, &children.nodes),
         record: records.map_or(Record::Unknown, |r| r.find(address, status.store_id)),
         name,
     }
@@ -295,13 +324,9 @@ pub fn pod_seen(pod: &Pod) -> PodSeen {
     }
 }
 
-fn node_seen(
-    pod: Option<&Pod>,
-    claim: Option<&PersistentVolumeClaim>,
-    nodes: &HashMap<String, Node>,
-) -> NodeSeen {
+fn node_seen(pod: Option<&Pod>, claims: &[PersistentVolumeClaim], nodes: &HashMap<String, Node>) -> NodeSeen {
     let bound = pod.and_then(|p| p.spec.as_ref()?.node_name.clone());
-    let name = bound.or_else(|| claim.and_then(|c| c.annotations().get(SELECTED_NODE).cloned()));
+    let name = bound.or_else(|| claims.iter().find_map(|c| c.annotations().get(SELECTED_NODE).cloned()));
     let Some(name) = name else { return NodeSeen::default() };
     let Some(node) = nodes.get(&name) else {
         return NodeSeen { name: Some(name), state: NodeState::Gone, ..NodeSeen::default() };
@@ -390,7 +415,7 @@ mod tests {
             (4, &at("main-2"), StoreUp),
             (5, &names::store_address("main-5", "main", "other"), StoreRemoved),
         ]);
-        let claim = ("main-1".to_owned(), PersistentVolumeClaim::default());
+        let claim = ("main-1".to_owned(), vec![PersistentVolumeClaim::default()]);
         let children = Children { claims: [claim].into(), ..Children::default() };
         let found = remains(&children, Some(&Records { status: &status }), "main", "data");
         assert_eq!(found, Remains { removed: [1].into(), claims: [1].into() });

@@ -255,11 +255,10 @@ fn config_text(seen: &Seen<'_, StoreClusters>) -> Result<String> {
         members: seen.subject.control_plane()?.spec.metadata.replicas,
         has_tls: seen.desired.has_tls,
     };
-    let size = parent.spec.storage.as_ref().and_then(|s| s.size);
     let settings = StoreSettings {
         store_cluster: &parent.name_any(),
         engine: &parent.spec.engine,
-        capacity_bytes: size.map(|s| s.bytes()),
+        storage: &seen.desired.storage,
         memory_bytes: seen.desired.memory_bytes(),
     };
     Ok(config::store(&place, &settings))
@@ -271,7 +270,7 @@ fn control_object(parent: &StoreCluster, newer: &Newer) -> String {
     let spec = StoreClusterSpec {
         replicas: parent.spec.replicas,
         engine: parent.spec.engine.clone(),
-        storage: parent.spec.storage.as_ref().map(|s| StorageSpec { size: s.size, class: None }),
+        storage: parent.spec.storage.as_ref().map(|s| StorageSpec { size: s.size, ..StorageSpec::default() }),
         ..StoreClusterSpec::default()
     };
     let mut object = undb_spec::StoreCluster::new(undb_spec::StoreCluster::KIND, &parent.name_any(), spec);
@@ -285,7 +284,7 @@ fn control_object(parent: &StoreCluster, newer: &Newer) -> String {
 /// Volumes follow a change of `whenDeleted`.
 async fn own_claims(ctx: &Ctx, seen: &Seen<'_, StoreClusters>) -> Result<()> {
     let wanted = build::claim_owners(&seen.subject.object)?;
-    for claim in seen.observed.children.claims.values() {
+    for claim in seen.observed.children.claims.values().flatten() {
         if claim.metadata.owner_references.clone().unwrap_or_default() == wanted.clone().unwrap_or_default() {
             continue;
         }

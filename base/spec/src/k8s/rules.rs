@@ -54,6 +54,10 @@ const KEPT_CLASS: &str =
     "has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class == oldSelf.class)";
 const NOT_GROWN: &str = "quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) <= 0";
 const NOT_SHRUNK: &str = "quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) >= 0";
+const KEPT_TIER: &str = "quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) == 0 && has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class == oldSelf.class)";
+const KEPT_TIER_MESSAGE: &str = "log, values and device stay as they were created: stores keep their volumes; create another StoreCluster";
+const TIER_SIZE: &str = "quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0";
+const TIER_SIZE_MESSAGE: &str = "this volume is too small for a store; write 256Mi or more";
 
 pub(super) const RULES: &[Rule] = &[
     rule(CP, "", SHORT_NAME, SHORT_NAME_MESSAGE),
@@ -87,6 +91,17 @@ pub(super) const RULES: &[Rule] = &[
     rule(SC, "spec.storage", NOT_GROWN, "volume growth is not supported yet; create another StoreCluster with larger volumes, or more stores").field(".size"),
     rule(SC, "spec.storage", NOT_SHRUNK, "a volume cannot shrink; create another StoreCluster with smaller volumes").field(".size"),
     rule(SC, "spec.storage", KEPT_CLASS, "the StorageClass cannot be changed: stores keep their volumes; create another StoreCluster").field(".class"),
+    rule(SC, "spec.storage", "has(self.log) == has(oldSelf.log) && has(self.values) == has(oldSelf.values)", KEPT_TIER_MESSAGE),
+    rule(SC, "spec.storage.log", KEPT_TIER, KEPT_TIER_MESSAGE),
+    rule(SC, "spec.storage.log", TIER_SIZE, TIER_SIZE_MESSAGE).field(".size"),
+    rule(SC, "spec.storage.values", KEPT_TIER, KEPT_TIER_MESSAGE),
+    rule(SC, "spec.storage.values", TIER_SIZE, TIER_SIZE_MESSAGE).field(".size"),
+    rule(SC, "spec.storage.device", KEPT_TIER, KEPT_TIER_MESSAGE),
+    rule(SC, "spec.storage.device", TIER_SIZE, TIER_SIZE_MESSAGE).field(".size"),
+    rule(SC, "spec", "(self.engine.type == 'device') == has(self.storage.device)", "engine type device needs storage.device, and no other engine takes it; write both or neither").field(".storage.device"),
+    rule(SC, "spec.storage", "!has(self.device) || (!has(self.log) && !has(self.values))", "a device holds log and values too; leave storage.log and storage.values out"),
+    rule(SC, "spec.storage.cache", "quantity(string(self.size)).compareTo(quantity('16Mi')) >= 0", "this is too little for a cache; write 16Mi or more").field(".size"),
+    rule(SC, "spec", "!has(self.storage.cache) || !has(self.storage.cache.inMemory) || !self.storage.cache.inMemory || !has(self.resources) || !has(self.resources.limits) || !('memory' in self.resources.limits) || quantity(string(self.storage.cache.size)).add(quantity(string(self.storage.cache.size))).compareTo(quantity(string(self.resources.limits['memory']))) <= 0", "a cache in memory is a part of the container's limit; give it half of that at most").field(".storage.cache.size"),
     rule(SC, "spec", "!has(self.engine.memory) || !has(self.resources) || !has(self.resources.limits) || !('memory' in self.resources.limits) || quantity(string(self.engine.memory)).isLessThan(quantity(string(self.resources.limits['memory'])))", "the engine's memory must be less than the container's limit, or the store is killed; leave about half of it to connections and the log").field(".engine.memory"),
     rule(SC, "spec.resources", RESOURCES, RESOURCES_MESSAGE),
     rule(SC, "spec.topology.spread", "self.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?$')", "this is the key of a node label, for example topology.kubernetes.io/zone or kubernetes.io/hostname"),
@@ -137,6 +152,10 @@ pub(super) fn bounds() -> Vec<(&'static str, &'static str, Value)> {
         (RT, "spec.proxy.serviceAnnotations", labels),
         (SC, "spec.storage.size", json!({"default": "10Gi"})),
         (SC, "spec.storage", json!({"default": {"size": "10Gi"}})),
+        (SC, "spec.storage.log.class", class.clone()),
+        (SC, "spec.storage.values.class", class.clone()),
+        (SC, "spec.storage.device.class", class.clone()),
+        (SC, "spec.storage.cache.class", class.clone()),
         (SC, "spec.storage.class", class),
         (SC, "spec.topology.spread", json!({"minLength": 1, "maxLength": 316})),
         (SC, "status.blockedBy", json!({"maxItems": 10})),

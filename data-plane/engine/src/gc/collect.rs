@@ -1,5 +1,7 @@
 //! One step of garbage collection: delete what is dead, then move what is alive if the space budget asks for it.
 
+mod spill;
+
 use super::budget::{SpaceBudget, Usage};
 use super::victim::{Candidate, choose};
 use super::{GcReport, GcState};
@@ -68,6 +70,7 @@ impl Engine {
             files = self.delete_dead(&mut state, now_ms, &mut report)?;
         }
         self.conclude(&self.budget(&state, &files, now_ms), &files, &mut report);
+        self.spill(&mut state, &files, now_ms, &mut report)?;
         Ok(report)
     }
 
@@ -87,8 +90,9 @@ impl Engine {
         if budget.free_bytes < options.relocate_bytes_max && files.iter().any(is_pinned) {
             return Vec::new();
         }
+        let candidates = movable(state, files).filter(|f| self.has_room_for(f)).map(|f| f.file);
         // On a full disk: one victim at a time, whose copies the reserve has room for.
-        choose(movable(state, files).map(|f| f.file).collect(), job_bytes.min(budget.free_bytes.max(1)))
+        choose(candidates.collect(), job_bytes.min(budget.free_bytes.max(1)))
     }
 
     /// As many as fit below the cap beside `more_bytes`. None where they would be of no use, or are missed.

@@ -7,7 +7,7 @@
 //!   The others are collected as ever.
 //! - Values are moved beside the user's write path: a swap changes a pointer only while the old one is
 //!   current. It never makes a key.
-//! - Nothing is moved while the space budget holds (`budget.rs`).
+//! - Nothing is moved while the space budget holds (`budget.rs`), and the log fits its disk (`collect/spill.rs`).
 //! - A file that cannot be read or deleted costs itself: it stays, is said once, and the others are collected.
 //! - One thread at a time chooses files, finds them dead and deletes them. Files are listed before trees are
 //!   asked, with those that still get pointers, so from then on their live bytes only fall.

@@ -53,7 +53,7 @@ pub struct Descriptor {
     pub table_name: String,
     /// Time to live of records that name none, in ms; 0: for ever.
     pub ttl_ms: u64,
-    /// separated | lsm | sled.
+    /// separated | lsm | sled | device.
     pub engine: String,
     /// Values from this size on are separated, in bytes.
     pub threshold_bytes: u64,

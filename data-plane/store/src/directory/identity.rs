@@ -1,15 +1,17 @@
-//! identity.json: who this store is. Format version 1; an unknown version is refused.
+//! identity.json: who this store is. Format version 1, or 2 with tiers; an unknown version is refused.
 //!
 //! Without it a store is lost with all that it holds, so there is a second copy: identity.json.copy.
 
-use super::sealed;
+use super::{Tiers, sealed};
 use crate::error::StoreError;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use undb_vfs::{Found, Fs, Lacks, read_file_twice};
 
 /// Version of the whole directory's layout.
-pub const FORMAT_VERSION: u32 = 1;
+pub const FORMAT_VERSION: u32 = 2;
+/// That of a store without tiers, which builds that know of none may open.
+const FORMAT_WITHOUT_TIERS: u32 = 1;
 
 const FILE: &str = "identity.json";
 
@@ -27,13 +29,23 @@ pub struct Identity {
     /// Where control last let it in; empty: an older build wrote this.
     #[serde(default)]
     pub address: String,
+    /// What of it lies outside its directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tiers: Option<Tiers>,
 }
 
 impl Identity {
     /// A new one that has not registered.
     pub fn generate() -> Self {
         let (cluster_id, address) = (String::new(), String::new());
-        Self { format_version: FORMAT_VERSION, cluster_id, uuid: random_uuid(), store_id: 0, address }
+        Self {
+            format_version: FORMAT_WITHOUT_TIERS,
+            cluster_id,
+            uuid: random_uuid(),
+            store_id: 0,
+            address,
+            tiers: None,
+        }
     }
 
     /// True when metadata knows this store.

@@ -11,6 +11,8 @@
 //! engine/                trees and D-segments (undb-engine)
 //! trash/                 what was destroyed by order (undb-engine)
 //! ```
+//! Log and engine may lie elsewhere: `tiers.rs`.
+//!
 //! IMPORTANT: identity first. A directory with data and no identity is refused, because an empty
 //! voter that has forgotten its votes could elect a second leader.
 //!
@@ -20,15 +22,17 @@
 mod descriptor;
 mod identity;
 mod sealed;
+mod tiers;
 
 pub use descriptor::{Descriptor, Descriptors, ReplicaState, Replicas};
 pub use identity::{FORMAT_VERSION, Identity, read as read_identity};
+pub use tiers::{Tier, Tiers, files_of};
 
 use crate::error::StoreError;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use undb_vfs::{Fs, Locked, read_file_twice, write_file_twice};
+use undb_vfs::{Cache, Fs, Locked, read_file_twice, write_file_twice};
 
 /// An opened, locked directory.
 pub struct Directory {
@@ -40,7 +44,9 @@ pub struct Directory {
     pub identity: Identity,
     /// True when this start made the identity.
     pub fresh: bool,
-    _lock: Box<dyn Send + Sync>,
+    /// The cache tier, if `fs` reads through one.
+    pub cache: Option<Arc<Cache>>,
+    locks: Vec<Box<dyn Send + Sync>>,
 }
 
 /// The newest authority that has spoken to this store; older ones are fenced.
@@ -74,7 +80,7 @@ impl Directory {
         }
         // IMPORTANT: also for what a process that was killed has renamed here, identity and authority: both are relied upon now.
         fs.sync_dir(path).map_err(at)?;
-        Ok(Self { path: path.to_path_buf(), fs, identity, fresh, _lock: lock })
+        Ok(Self { path: path.to_path_buf(), fs, identity, fresh, cache: None, locks: vec![lock] })
     }
 
     /// Where the shared log lies.
@@ -234,7 +240,7 @@ mod tests {
             std::fs::write(path, format!("{newer}\n}}")).expect("write");
         }
         let error = Directory::open(fs(), dir.path()).err().expect("refused").to_string();
-        assert!(error.contains('9') && error.contains('1'), "{error}");
+        assert!(error.contains("version 9") && error.contains("up to 2"), "{error}");
     }
 
     #[test]

@@ -45,6 +45,12 @@ pub struct Cluster {
     _dir: TempDir,
 }
 
+enum Disk {
+    Real,
+    /// Of so many bytes.
+    Simulated(Option<u64>),
+}
+
 impl Cluster {
     /// `count` stores, and one shard of all keys on the first three.
     pub async fn start(count: usize) -> Cluster {
@@ -57,19 +63,25 @@ impl Cluster {
 
     /// Each store with a clock of its own.
     pub async fn start_with_clocks(count: usize) -> Cluster {
-        Self::start_with(count, |_| {}, None, || Clock::manual(START_MS)).await
+        Self::start_with(count, |_| {}, Disk::Simulated(None), || Clock::manual(START_MS)).await
     }
 
     /// On disks of this many bytes each.
     pub async fn start_on(count: usize, tune: fn(&mut Config), disk_bytes: Option<u64>) -> Cluster {
         let clock = Clock::manual(START_MS);
-        Self::start_with(count, tune, disk_bytes, || clock.clone()).await
+        Self::start_with(count, tune, Disk::Simulated(disk_bytes), || clock.clone()).await
+    }
+
+    /// On real files, which may lie outside of a store's directory too.
+    pub async fn start_real(count: usize, tune: fn(&mut Config)) -> Cluster {
+        let clock = Clock::manual(START_MS);
+        Self::start_with(count, tune, Disk::Real, || clock.clone()).await
     }
 
     async fn start_with(
         count: usize,
         tune: fn(&mut Config),
-        disk_bytes: Option<u64>,
+        disk: Disk,
         clock: impl Fn() -> Clock,
     ) -> Cluster {
         let dir = tempfile::tempdir().expect("tempdir");
@@ -93,10 +105,16 @@ impl Cluster {
         for i in 0..count {
             let dir = cluster._dir.path().join(format!("s{i}"));
             let fs = SimFs::new(&dir);
-            fs.set_quota(disk_bytes);
+            let files: Option<Arc<dyn Fs>> = match disk {
+                Disk::Real => None,
+                Disk::Simulated(bytes) => {
+                    fs.set_quota(bytes);
+                    Some(Arc::new(fs.clone()))
+                }
+            };
             let (clock, address) = (clock(), String::new());
             cluster.nodes.push(Node { dir, fs, clock, running: None, store_id: 0, address });
-            cluster.up(i).await.expect("a store starts");
+            cluster.up_on(i, files).await.expect("a store starts");
         }
         cluster.bootstrap().await;
         cluster
@@ -138,6 +156,9 @@ impl Cluster {
             match start_with(config.clone(), env.clone(), Shutdown::new(Duration::from_secs(10))).await {
                 // Here all stores are one process: a task of the last one may hold its log for a moment longer.
                 Err(StoreError::Log(why)) if why.contains("in use") && tries < 200 => tries += 1,
+                Err(error @ StoreError::Io { .. }) if error.to_string().contains("locked") && tries < 200 => {
+                    tries += 1
+                }
                 started => break started?,
             }
             tokio::time::sleep(Duration::from_millis(50)).await;

@@ -11,6 +11,7 @@ pub mod machine;
 pub mod manifests;
 pub mod operator;
 pub mod short;
+pub mod tiers;
 
 use super::{LoadPod, LoadShape, Stage, objects, state};
 use crate::case::{Failure, Run};

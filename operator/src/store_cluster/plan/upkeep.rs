@@ -35,7 +35,7 @@ pub(super) fn plan(observed: &Observed, now_ms: u64, plan: &mut Plan) {
 /// The volume, then the fence, then the Pod: no Pod is ever without its fence.
 fn make(store: &StoreSeen, plan: &mut Plan) {
     let name = || store.name.clone();
-    if !store.has_claim {
+    if !store.has_claim || store.lacks_claim {
         plan.act(Action::CreateClaim { store: name() });
     }
     if store.fence.is_none() {

@@ -33,6 +33,7 @@ fn reported_after(observed: &Observed, before: &StoreClusterStatus, effects: &[E
         has_tls: false,
         resources: None,
         pod_template: None,
+        storage: Default::default(),
         template_hash: observed.cluster.template_hash.clone(),
     };
     let answers = observed.control.as_ref().map(|_| Answers {

@@ -16,6 +16,7 @@
 mod addresses;
 mod directory;
 mod start;
+mod storage;
 
 use crate::command::run::LogFlags;
 use crate::exit::{Exit, Failure, Outcome};
@@ -73,6 +74,8 @@ pub struct Args {
     pub admin_token_file: Option<PathBuf>,
     #[command(flatten)]
     pub log: LogFlags,
+    #[command(flatten)]
+    pub storage: storage::StorageFlags,
 }
 
 /// A name that a table may have: found out before a cluster is started for it.

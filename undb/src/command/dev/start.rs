@@ -163,6 +163,8 @@ async fn start_store(
     let shutdown = Shutdown::new(GRACE);
     let mut config = undb_store::Config::new(directory.path.join(&name), vec![api.to_owned()]);
     config.listen = "127.0.0.1:0".into();
+    config.storage = args.storage.of_store(&directory.path, &name);
+    let dirs = [Some(config.dir.clone()), config.storage.log.clone(), config.storage.values.clone()];
     config.zone = format!("zone-{n}");
     config.token_file = args.token_file.clone();
     config.admin_token_file = args.admin_token_file.clone();
@@ -175,12 +177,12 @@ async fn start_store(
     let running = undb_store::start(config, shutdown.child()).await.map_err(store_failed)?;
     let checks = running.readiness.clone();
     readiness.register(name.clone(), move || checks.check());
-    let (part, dir, end) = (name.clone(), directory.path.clone(), shutdown.clone());
+    let (part, end) = (name.clone(), shutdown.clone());
     let join = async move {
         match running.join().await {
             // What somebody asked for is no failure: the others go on without it.
             Err(undb_store::StoreError::Removed { .. }) => {
-                set_aside(&dir, &part);
+                dirs.iter().flatten().for_each(|dir| set_aside(dir, &part));
                 end.begun().await;
                 Ok(())
             }
@@ -193,9 +195,9 @@ async fn start_store(
 /// A removed store never returns: its directory is kept under another name, and the next start begins an
 /// empty store in its place.
 fn set_aside(dir: &std::path::Path, name: &str) {
-    let free = (1..).map(|n| dir.join(format!("{name}.removed-{n}"))).find(|path| !path.exists());
+    let free = (1..).map(|n| dir.with_extension(format!("removed-{n}"))).find(|path| !path.exists());
     let Some(aside) = free else { return };
-    output::note(match std::fs::rename(dir.join(name), &aside) {
+    output::note(match std::fs::rename(dir, &aside) {
         Ok(()) => format!("{name} was removed; what it had is in {}", aside.display()),
         Err(error) => format!("{name} was removed; move its directory away: {error}"),
     });

@@ -5,10 +5,9 @@ use super::{Kind, Part, damaged};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use std::path::Path;
-use std::sync::Arc;
 use undb_engine::{CheckReport, Engine, EngineOptions};
 use undb_log::{Log, LogOptions};
-use undb_vfs::{Fs, OsFs};
+use undb_vfs::DeviceAccess;
 
 /// Checks each store among the parts.
 pub fn run(parts: &[Part], path: &Path) -> Outcome {
@@ -46,7 +45,7 @@ pub fn run(parts: &[Part], path: &Path) -> Outcome {
 }
 
 fn check(dir: &Path) -> Outcome<CheckReport> {
-    let fs: Arc<dyn Fs> = Arc::new(OsFs::new(dir));
+    let fs = undb_store::directory::files_of(dir, DeviceAccess::Existing).map_err(Failure::local)?;
     let identity = undb_store::identity_of(fs.clone(), dir).map_err(Failure::local)?;
     if identity.is_none() {
         return Err(Failure::invalid(format!("{} has no identity.json", dir.display())));

@@ -7,12 +7,13 @@ use crate::output::aligned;
 use std::path::Path;
 use undb_engine::gc::data_file::{DataReader, parse_data_name};
 use undb_engine::manifest::Manifest;
-use undb_vfs::Fs;
+use undb_vfs::{Fs, OpenHow};
 
 /// Everything in the directory.
 pub fn print(fs: &dyn Fs, dir: &Path, out: &mut String) -> Outcome<()> {
     let manifest = dir.join("MANIFEST");
-    if manifest.exists() {
+    let exists = |path: &Path| fs.exists(path).map_err(|e| Failure::file(path, &e));
+    if exists(&manifest)? {
         print_manifest(fs, &manifest, out)?;
     } else {
         out.push_str("no MANIFEST: a new engine\n");
@@ -20,22 +21,20 @@ pub fn print(fs: &dyn Fs, dir: &Path, out: &mut String) -> Outcome<()> {
     for (name, what) in [("trees", "tree"), ("data", "data file"), ("trash", "being deleted")] {
         let path = dir.join(name);
         let names =
-            if path.exists() { fs.list(&path).map_err(|e| Failure::file(&path, &e))? } else { vec![] };
+            if exists(&path)? { fs.list(&path).map_err(|e| Failure::file(&path, &e))? } else { vec![] };
         for entry in names {
-            out.push_str(&format!("{what:<14} {entry}  {}\n", size(bytes_of(&path.join(&entry)))));
+            out.push_str(&format!("{what:<14} {entry}  {}\n", size(bytes_of(fs, &path.join(&entry)))));
         }
     }
     Ok(())
 }
 
 /// Length of a file, or of all files below a directory.
-pub fn bytes_of(path: &Path) -> u64 {
-    let Ok(meta) = std::fs::symlink_metadata(path) else { return 0 };
-    if !meta.is_dir() {
-        return meta.len();
+pub fn bytes_of(fs: &dyn Fs, path: &Path) -> u64 {
+    match fs.list(path) {
+        Ok(names) => names.iter().map(|name| bytes_of(fs, &path.join(name))).sum(),
+        Err(_) => fs.open(path, OpenHow::Read).and_then(|file| file.len()).unwrap_or(0),
     }
-    let Ok(entries) = std::fs::read_dir(path) else { return 0 };
-    entries.flatten().map(|e| bytes_of(&e.path())).sum()
 }
 
 /// Trees and data files that count.
@@ -76,7 +75,7 @@ pub fn print_data_file(fs: &dyn Fs, dir: &Path, name: &str, out: &mut String) ->
         .ok_or_else(|| Failure::invalid(format!("{name} is not the name of a data file")))?;
     let reader = DataReader::open(fs, dir, id).map_err(|e| damaged(&path, e))?;
     let sections = reader.verify().map_err(|e| damaged(&path, e))?;
-    out.push_str(&format!("data file {id:016x}, {}, checksums good\n", size(bytes_of(&path))));
+    out.push_str(&format!("data file {id:016x}, {}, checksums good\n", size(bytes_of(fs, &path))));
     let mut rows = vec![["GROUP", "OFFSET", "RECORDS", "BYTES"].map(String::from).to_vec()];
     for s in sections {
         rows.push(vec![s.group.to_string(), s.offset.to_string(), s.records.to_string(), size(s.bytes)]);

@@ -69,7 +69,7 @@ pub fn run(args: Args) -> Outcome {
         }
         out.push_str(&format!("== {} ({})\n", part.path.display(), part.kind.name()));
         match part.kind {
-            Kind::Store => store::print(&fs, &part.path, &mut out)?,
+            Kind::Store => store::print(&part.path, &mut out)?,
             Kind::Meta => meta::print(&fs, &part.path, &mut out)?,
             Kind::Log => log::print(&fs, &part.path, &mut out)?,
             Kind::Engine => engine::print(&fs, &part.path, &mut out)?,

@@ -1,14 +1,16 @@
 //! A store's directory: who it is, its replicas, its log and its engine.
 
 use super::{damaged, engine, log};
+use crate::command::run::role::store_failed;
 use crate::exit::{Failure, Outcome};
 use crate::output::aligned;
 use std::path::Path;
-use undb_store::directory::Descriptor;
-use undb_vfs::Fs;
+use undb_store::directory::{Descriptor, files_of};
+use undb_vfs::{DeviceAccess, Fs};
 
-/// All of it.
-pub fn print(fs: &dyn Fs, dir: &Path, out: &mut String) -> Outcome<()> {
+/// All of it, with its tiers.
+pub fn print(dir: &Path, out: &mut String) -> Outcome<()> {
+    let fs = &*files_of(dir, DeviceAccess::ReadOnly).map_err(store_failed)?;
     super::print_json(&dir.join("identity.json"), out)?;
     print_replicas(fs, &dir.join("replicas"), out)?;
     for (name, print) in

@@ -1,0 +1,268 @@
+//! Parts of a store that lie outside its directory, and how it knows them again.
+//!
+//! ```text
+//! storage.log      tier.json, LOCK, log/       in place of DIR/log
+//! storage.values   tier.json, LOCK, data/      in place of DIR/engine/data
+//! storage.device   tier.json, log/, engine/    in place of DIR/log and DIR/engine
+//! ```
+//! ## Invariants
+//! - Only a store that has never had data takes an empty tier. For any other it is a disk that is not mounted, or lost.
+//! - A tier is marked before the identity names it, and gets data after that.
+//! - Each start gives identity and tiers a new number, so a part that was restored alone from before the last start is noticed. An
+//!   old log has forgotten votes; an old index would have newer values deleted as garbage.
+
+use super::{Directory, FORMAT_VERSION, Identity, identity, lock, sealed};
+use crate::config::StorageConfig;
+use crate::error::StoreError;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use undb_vfs::{DeviceAccess, DeviceFs, DeviceOptions, Fs, MountedFs, OsFs, OsOptions};
+use undb_vfs::{create_dir, is_disk_full, read_file_twice, write_file_twice};
+
+const MARK_FILE: &str = "tier.json";
+const IF_LOST: &str = "if it is lost, move the store's directory and its other tiers away: it starts empty, and its peers fill it again";
+
+/// A part that a store cannot do without. The cache is none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Tier {
+    /// The log, with the newest values.
+    Log,
+    /// The data files.
+    Values,
+    /// Log, index and data files, without a file system.
+    Device,
+}
+
+impl Tier {
+    /// Of its setting.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Log => "log",
+            Self::Values => "values",
+            Self::Device => "device",
+        }
+    }
+
+    /// Its directories: as the store calls them, and their names in the tier.
+    pub(crate) fn dirs(self) -> &'static [(&'static str, &'static str)] {
+        match self {
+            Self::Log => &[("log", "log")],
+            Self::Values => &[("engine/data", "data")],
+            Self::Device => &[("log", "log"), ("engine", "engine")],
+        }
+    }
+}
+
+/// What an identity says of its tiers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tiers {
+    /// Where they were at the last start, for tools. A relative one is in the store's directory.
+    pub paths: BTreeMap<Tier, PathBuf>,
+    /// The numbers that they may have: several after a start that was cut off.
+    pub numbers: RangeInclusive<u64>,
+}
+
+/// tier.json. The identity's format version is that of this file too.
+#[derive(Serialize, Deserialize)]
+struct Mark {
+    store_uuid: String,
+    tier: Tier,
+    number: u64,
+}
+
+/// The files of a stopped store, for tools: below `dir` as if it had no tiers.
+pub fn files_of(dir: &Path, access: DeviceAccess) -> Result<Arc<dyn Fs>, StoreError> {
+    let fs: Arc<dyn Fs> = Arc::new(OsFs::new(dir));
+    let Some(identity) = identity::read(&*fs, dir)? else { return Ok(fs) };
+    let mut places = Vec::new();
+    for (tier, path) in identity.tiers.iter().flat_map(|tiers| &tiers.paths) {
+        let options = DeviceOptions { access, ..DeviceOptions::default() };
+        places.push(Place::open(&fs, *tier, dir.join(path), options, &identity)?);
+    }
+    Ok(mounted(fs, dir, &places))
+}
+
+impl Directory {
+    /// Takes the tiers for a new store, and makes sure that they are its own for any other. From here on `fs` leads to them.
+    pub fn attach(&mut self, storage: &StorageConfig, os: OsOptions) -> Result<(), StoreError> {
+        self.refuse_other_layout(storage)?;
+        let is_new = self.identity.tiers.is_none();
+        let mut places = Vec::new();
+        for (tier, path, bytes) in storage.tiers() {
+            let access = if is_new { DeviceAccess::FormatIfBlank } else { DeviceAccess::Existing };
+            let create_bytes = (is_new && bytes > 0).then_some(bytes);
+            let options = DeviceOptions { os, access, create_bytes, ..DeviceOptions::default() };
+            places.push(Place::open(&self.fs, tier, path.to_owned(), options, &self.identity)?);
+        }
+        if places.is_empty() {
+            return Ok(());
+        }
+        // A device is locked as a whole.
+        for place in places.iter().filter(|place| place.tier != Tier::Device) {
+            create_dir(&*place.fs, &place.path).map_err(|e| place.failed(e))?;
+            self.locks.push(lock(&*place.fs, &place.path)?);
+            // Another new store may have been faster.
+            place.check(&self.identity)?;
+        }
+        match self.number(&places) {
+            // Each step leaves numbers that fit, and only a store that runs can make room.
+            Err(StoreError::Io { source, .. }) if !is_new && is_disk_full(&source) => {}
+            numbered => numbered?,
+        }
+        self.fs = mounted(self.fs.clone(), &self.path, &places);
+        Ok(())
+    }
+
+    fn refuse_other_layout(&self, storage: &StorageConfig) -> Result<(), StoreError> {
+        let known = self.identity.tiers.as_ref().map(|tiers| tiers.paths.clone()).unwrap_or_default();
+        let log = self.fs.list(&self.log()).map_err(|source| StoreError::Io { path: self.log(), source })?;
+        if known.is_empty() && log.is_empty() && !self.identity.registered() {
+            return Ok(());
+        }
+        let is_set = |tier: Tier| storage.tiers().any(|(set, ..)| set == tier);
+        if let Some((tier, path)) = known.iter().find(|(tier, _)| !is_set(**tier)) {
+            let problem = "holds a part of this store, but is not set any more: set it again".into();
+            return Err(StoreError::WrongTier { tier: *tier, path: self.path.join(path), problem });
+        }
+        let Some((tier, path, _)) = storage.tiers().find(|(tier, ..)| !known.contains_key(tier)) else {
+            return Ok(());
+        };
+        let problem = "is set, but this store began without it: leave it out, or start a new store with it and drain this one";
+        Err(StoreError::WrongTier { tier, path: path.to_owned(), problem: problem.into() })
+    }
+
+    /// IMPORTANT: the identity allows the new number before a tier has it, and asks for it when all have it.
+    fn number(&mut self, places: &[Place]) -> Result<(), StoreError> {
+        let mut number = 0;
+        if let Some(Tiers { numbers, .. }) = &mut self.identity.tiers {
+            number = numbers.end().saturating_add(1);
+            *numbers = *numbers.start()..=number;
+            self.identity.write(&*self.fs, &self.path)?;
+        }
+        let mut paths = BTreeMap::new();
+        for place in places {
+            place.mark(&Mark { store_uuid: self.identity.uuid.clone(), tier: place.tier, number })?;
+            let inside = place.path.strip_prefix(&self.path).map(Path::to_owned);
+            let path = inside.or_else(|_| std::path::absolute(&place.path));
+            paths.insert(place.tier, path.map_err(|e| place.failed(e))?);
+        }
+        self.identity.tiers = Some(Tiers { paths, numbers: number..=number });
+        self.identity.format_version = FORMAT_VERSION;
+        self.identity.write(&*self.fs, &self.path)
+    }
+}
+
+fn mounted(base: Arc<dyn Fs>, dir: &Path, places: &[Place]) -> Arc<dyn Fs> {
+    let mut fs = MountedFs::new(base);
+    for place in places {
+        for (at, name) in place.tier.dirs() {
+            fs = fs.mount(dir.join(at), place.fs.clone(), place.path.join(name));
+        }
+    }
+    Arc::new(fs)
+}
+
+/// Where a tier is. The files on a device are named as if it were a directory.
+struct Place {
+    tier: Tier,
+    fs: Arc<dyn Fs>,
+    path: PathBuf,
+}
+
+impl Place {
+    fn open(
+        fs: &Arc<dyn Fs>,
+        tier: Tier,
+        path: PathBuf,
+        options: DeviceOptions,
+        identity: &Identity,
+    ) -> Result<Self, StoreError> {
+        let mut place = Self { tier, fs: fs.clone(), path };
+        if tier == Tier::Device {
+            let device = DeviceFs::open(&place.path, &place.path, options).map_err(|error| match error.kind() {
+                io::ErrorKind::WouldBlock | io::ErrorKind::ResourceBusy => place.failed(error),
+                _ if identity.tiers.is_some() => place.wrong(format!("cannot be used ({error}): name the device that this store had; {IF_LOST}")),
+                _ => place.wrong(format!("cannot be used ({error}): name a blank device that this user may write, or a new file and storage.device_bytes")),
+            })?;
+            place.fs = Arc::new(device);
+        }
+        place.check(identity)?;
+        Ok(place)
+    }
+
+    /// Changes nothing.
+    fn check(&self, identity: &Identity) -> Result<(), StoreError> {
+        let file = self.path.join(MARK_FILE);
+        let found = read_file_twice(&*self.fs, &file, |bytes| sealed::decode::<Mark>(&file, bytes));
+        let mark = found.map_err(|e| self.failed(e))?.transpose()?.map(|found| found.value);
+        // What a start left that was cut off, and what file systems put there.
+        let is_harmless = |name: &str| {
+            ["LOCK", "lost+found"].contains(&name) || name.starts_with(MARK_FILE) || name.starts_with('.')
+        };
+        let problem = match (mark, &identity.tiers) {
+            (Some(Mark { store_uuid, .. }), _) if store_uuid != identity.uuid => format!(
+                "belongs to another store ({store_uuid}): name this store's own, and see that `dir` is mounted; a new store needs an empty one"
+            ),
+            (Some(Mark { tier, .. }), _) if tier != self.tier => {
+                format!("is this store's storage.{}: are the two swapped?", tier.name())
+            }
+            (Some(_), None) => return Ok(()),
+            (None, None) => {
+                match self.list(&self.path)?.into_iter().flatten().find(|name| !is_harmless(name)) {
+                    Some(name) => format!("holds other files ({name}): name an empty directory"),
+                    None => return Ok(()),
+                }
+            }
+            (Some(Mark { number, .. }), Some(known)) if !known.numbers.contains(&number) => format!(
+                "is of start {number}, the store's directory of start {}, so one is an old copy: bring the newer one back; {IF_LOST}",
+                known.numbers.end()
+            ),
+            (Some(_), Some(_)) if self.has_its_files(identity)? => return Ok(()),
+            (_, Some(_)) => format!(
+                "does not have what this store put there: mount its disk, or name where it is now; {IF_LOST}"
+            ),
+        };
+        Err(self.wrong(problem))
+    }
+
+    fn has_its_files(&self, identity: &Identity) -> Result<bool, StoreError> {
+        // Log and engine are opened before a store registers. Data files may never come.
+        let may_be_empty = self.tier == Tier::Values || !identity.registered();
+        for (_, name) in self.tier.dirs() {
+            if self.list(&self.path.join(name))?.is_none_or(|names| names.is_empty() && !may_be_empty) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// None: there is no such directory.
+    fn list(&self, dir: &Path) -> Result<Option<Vec<String>>, StoreError> {
+        match self.fs.list(dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            names => names.map(Some).map_err(|e| self.failed(e)),
+        }
+    }
+
+    /// The mark first: directories without one are somebody else's.
+    fn mark(&self, mark: &Mark) -> Result<(), StoreError> {
+        let make = |(_, name): &(&str, &str)| self.fs.create_dir_all(&self.path.join(name));
+        write_file_twice(&*self.fs, &self.path.join(MARK_FILE), &sealed::encode(mark)?)
+            .and_then(|()| self.tier.dirs().iter().try_for_each(make))
+            .and_then(|()| self.fs.sync_dir(&self.path))
+            .map_err(|e| self.failed(e))
+    }
+
+    fn wrong(&self, problem: String) -> StoreError {
+        StoreError::WrongTier { tier: self.tier, path: self.path.clone(), problem }
+    }
+
+    fn failed(&self, source: io::Error) -> StoreError {
+        StoreError::Io { path: self.path.clone(), source }
+    }
+}

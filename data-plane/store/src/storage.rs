@@ -1,0 +1,135 @@
+//! The disks of a store: which holds what, how much room each has, and the cache before them.
+
+use crate::config::Config;
+use crate::directory::{Directory, Tier};
+use crate::disk::Measured;
+use crate::store::Store;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use undb_vfs::{Cache, CacheSize, CachedFs, Fs, OsFs};
+
+/// The table of the cache tier takes at most this part of the engine's memory.
+const CACHE_MEMORY_SHARE: u64 = 4;
+/// On a disk that the log must not fill: segments that fit, and the part that entries may keep. Values move on from half of it.
+const LOG_SEGMENTS_MIN: u64 = 64;
+const LOG_RETAINED_SHARE: u64 = 4;
+
+/// A tier; none: the store's own directory.
+pub type Disk = Option<Tier>;
+
+impl Config {
+    /// Where a part lies. `Tier::Device` stands for the index, which has no tier of its own.
+    pub(crate) fn disk_of(&self, part: Tier) -> Disk {
+        self.storage.tiers().map(|(tier, ..)| tier).find(|tier| [part, Tier::Device].contains(tier))
+    }
+
+    fn is_log_apart(&self) -> bool {
+        self.disk_of(Tier::Log) != self.disk_of(Tier::Values)
+    }
+
+    /// Free space by the file system and by the configured size, whichever is less.
+    fn measure(&self, fs: &dyn Fs, disk: Disk, used: impl Fn() -> u64) -> io::Result<Measured> {
+        let (space, configured) = match self.storage.tiers().find(|(tier, ..)| Some(*tier) == disk) {
+            Some((tier, _, bytes)) => (fs.space(&self.dir.join(tier.dirs()[0].0))?, bytes),
+            None => (fs.space(&self.dir)?, self.capacity_bytes),
+        };
+        if configured == 0 {
+            return Ok(Measured { capacity: space.total, free: space.free });
+        }
+        Ok(Measured {
+            capacity: configured.min(space.total),
+            free: configured.saturating_sub(used()).min(space.free),
+        })
+    }
+
+    /// Cuts the settings of the log to its disk, and returns the size of that.
+    pub(crate) fn fit_log(&mut self, fs: &dyn Fs) -> io::Result<u64> {
+        let capacity = self.measure(fs, self.disk_of(Tier::Log), || 0)?.capacity;
+        if self.is_log_apart() {
+            self.log.segment_bytes =
+                self.log.segment_bytes.min((capacity / LOG_SEGMENTS_MIN).next_multiple_of(4096));
+            self.log.retained_bytes = self.log.retained_bytes.min(capacity / LOG_RETAINED_SHARE);
+        }
+        Ok(capacity)
+    }
+}
+
+impl Directory {
+    /// Puts the cache tier before its files, and returns the memory that this takes. A store runs without one that cannot be made.
+    pub(crate) fn attach_cache(&mut self, config: &Config) -> u64 {
+        let Some(dir) = &config.storage.cache else { return 0 };
+        let memory_bytes_max = config.engine.memory_bytes / CACHE_MEMORY_SHARE;
+        let size = CacheSize { file_bytes: config.storage.cache_bytes, memory_bytes_max };
+        // Not through the store's own files: the rate of those is that of another disk.
+        let cache = match Cache::create(&OsFs::new(dir), dir, size) {
+            Ok(cache) => self.cache.insert(cache).clone(),
+            Err(error) => {
+                tracing::error!(dir = %dir.display(), %error, "running without the cache tier: correct storage.cache and restart");
+                return 0;
+            }
+        };
+        // A log with a tier of its own is on a fast disk already.
+        let below = if config.storage.log.is_some() { self.engine() } else { self.path.clone() };
+        self.fs = Arc::new(CachedFs::new(self.fs.clone(), below, cache.clone()));
+        cache.memory_bytes()
+    }
+}
+
+impl Store {
+    /// Blocks on the file system.
+    pub(crate) fn measure(&self, disk: Disk) -> io::Result<Measured> {
+        self.config.measure(&*self.home.fs, disk, || {
+            let engine = self.engine.stats();
+            let parts = [
+                (Tier::Log, self.log_bytes()),
+                (Tier::Values, engine.data_bytes),
+                (Tier::Device, engine.index_bytes),
+            ];
+            parts.iter().filter(|(part, _)| self.config.disk_of(*part) == disk).map(|(_, bytes)| bytes).sum()
+        })
+    }
+
+    fn log_bytes(&self) -> u64 {
+        self.log.total_bytes() + self.log.spare_bytes()
+    }
+
+    /// Tells the engine and the gate what room each disk has. Blocks on the file systems.
+    pub(crate) fn measure_disks(&self) -> io::Result<()> {
+        let config = &self.config;
+        let (mut all, mut fullest) = (Vec::new(), (u64::MAX, "", 0, 0));
+        for disk in config.storage.tiers().map(|(tier, ..)| Some(tier)).chain([None]) {
+            let measured = self.measure(disk)?;
+            let reserve = config.reserve_bytes(measured.capacity);
+            let room = measured.free.saturating_sub(reserve);
+            if disk == config.disk_of(Tier::Values) {
+                self.engine.set_free_bytes(room);
+            } else if disk == config.disk_of(Tier::Log) {
+                self.engine.set_log_room_bytes((measured.free + self.log_bytes()).saturating_sub(reserve));
+            }
+            let tier = disk.map_or("dir", Tier::name);
+            metrics::gauge!("undb_store_disk_free_bytes", "store" => self.names.label.clone(), "tier" => tier)
+                .set(measured.free as f64);
+            fullest = fullest.min((room, tier, measured.free, reserve));
+            all.push((measured, reserve));
+        }
+        if self.intake.disk.measured(&all) {
+            let (store, (_, tier, free, reserve)) = (self.names.store_id, fullest);
+            match self.intake.disk.is_full() {
+                true => {
+                    tracing::error!(store, tier, free, reserve, "disk full: writes that add data are refused")
+                }
+                false => tracing::info!(store, tier, free, reserve, "disk has room again"),
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn publish_cache(&self) {
+        let Some(counts) = self.home.cache.as_ref().map(|cache| &cache.counts) else { return };
+        for (outcome, count) in [("hit", &counts.hits), ("miss", &counts.misses), ("fault", &counts.faults)] {
+            metrics::counter!("undb_store_cache_tier_total", "store" => self.names.label.clone(), "outcome" => outcome)
+                .absolute(count.load(Ordering::Relaxed));
+        }
+    }
+}

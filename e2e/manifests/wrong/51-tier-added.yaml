@@ -1,0 +1,10 @@
+# refused: log, values and device stay as they were created: stores keep their volumes; create another StoreCluster
+apiVersion: undb.io/v1alpha1
+kind: StoreCluster
+metadata: {name: tier-added}
+spec: {storage: {size: 1Gi}}
+---
+apiVersion: undb.io/v1alpha1
+kind: StoreCluster
+metadata: {name: tier-added}
+spec: {storage: {size: 1Gi, log: {size: 1Gi}}}

@@ -1,0 +1,5 @@
+# refused: this volume is too small for a store; write 256Mi or more
+apiVersion: undb.io/v1alpha1
+kind: StoreCluster
+metadata: {name: tier-too-small}
+spec: {storage: {log: {size: 64Mi}}}
