@@ -136,11 +136,12 @@ spec:
                     default: separated
                     description: |-
                       How values are kept; it cannot be changed later. `separated` writes them once and suits 1 to 32 KB; `lsm` suits a
-                      few bytes; `sled` is experimental.
+                      few bytes; `device` is `separated` on a block device, without a file system; `sled` is experimental.
                     enum:
                     - separated
                     - lsm
                     - sled
+                    - device
                     type: string
                     x-kubernetes-validations:
                     - message: the engine cannot be changed; create another StoreCluster and tables there
@@ -270,17 +271,115 @@ spec:
                   size: 10Gi
                 description: Where they keep it.
                 properties:
+                  cache:
+                    description: "Kubernetes only: a cache of index blocks and values, on a volume that comes and goes with the Pod; unset: none."
+                    properties:
+                      class:
+                        description: "The StorageClass; unset: the cluster's default."
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                      inMemory:
+                        description: "True: in memory, as a part of the store's limit, and not on a volume of `class`; unset: false."
+                        type: boolean
+                      size:
+                        description: Its size, 16Mi or more.
+                        maxLength: 32
+                        pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
+                        x-kubernetes-int-or-string: true
+                    required:
+                    - size
+                    type: object
+                    x-kubernetes-validations:
+                    - fieldPath: .size
+                      message: this is too little for a cache; write 16Mi or more
+                      rule: quantity(string(self.size)).compareTo(quantity('16Mi')) >= 0
                   class:
                     description: "Kubernetes only: the StorageClass; unset: the cluster's default."
                     maxLength: 253
                     minLength: 1
                     type: string
+                  device:
+                    description: "Kubernetes only: the block volume of engine type `device`, for log, index and values."
+                    properties:
+                      class:
+                        description: "The StorageClass; unset: the cluster's default."
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                      size:
+                        description: Its size, 256Mi or more; it cannot be changed later yet.
+                        maxLength: 32
+                        pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
+                        x-kubernetes-int-or-string: true
+                    required:
+                    - size
+                    type: object
+                    x-kubernetes-validations:
+                    - message: "log, values and device stay as they were created: stores keep their volumes; create another StoreCluster"
+                      rule: >-
+                        quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) == 0 &&
+                        has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class ==
+                        oldSelf.class)
+                    - fieldPath: .size
+                      message: this volume is too small for a store; write 256Mi or more
+                      rule: quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0
+                  log:
+                    description: "Kubernetes only: a volume for the log, on a disk that syncs fast; unset: it lies on the store's volume."
+                    properties:
+                      class:
+                        description: "The StorageClass; unset: the cluster's default."
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                      size:
+                        description: Its size, 256Mi or more; it cannot be changed later yet.
+                        maxLength: 32
+                        pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
+                        x-kubernetes-int-or-string: true
+                    required:
+                    - size
+                    type: object
+                    x-kubernetes-validations:
+                    - message: "log, values and device stay as they were created: stores keep their volumes; create another StoreCluster"
+                      rule: >-
+                        quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) == 0 &&
+                        has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class ==
+                        oldSelf.class)
+                    - fieldPath: .size
+                      message: this volume is too small for a store; write 256Mi or more
+                      rule: quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0
                   size:
                     default: 10Gi
                     description: "Kubernetes only: the size of each store's volume; it cannot be changed later yet."
                     maxLength: 32
                     pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                     x-kubernetes-int-or-string: true
+                  values:
+                    description: "Kubernetes only: a volume for the values that have left the log; unset: they lie on the store's volume."
+                    properties:
+                      class:
+                        description: "The StorageClass; unset: the cluster's default."
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                      size:
+                        description: Its size, 256Mi or more; it cannot be changed later yet.
+                        maxLength: 32
+                        pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
+                        x-kubernetes-int-or-string: true
+                    required:
+                    - size
+                    type: object
+                    x-kubernetes-validations:
+                    - message: "log, values and device stay as they were created: stores keep their volumes; create another StoreCluster"
+                      rule: >-
+                        quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) == 0 &&
+                        has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class ==
+                        oldSelf.class)
+                    - fieldPath: .size
+                      message: this volume is too small for a store; write 256Mi or more
+                      rule: quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .size
@@ -299,6 +398,10 @@ spec:
                   rule: >-
                     has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class ==
                     oldSelf.class)
+                - message: "log, values and device stay as they were created: stores keep their volumes; create another StoreCluster"
+                  rule: has(self.log) == has(oldSelf.log) && has(self.values) == has(oldSelf.values)
+                - message: a device holds log and values too; leave storage.log and storage.values out
+                  rule: "!has(self.device) || (!has(self.log) && !has(self.values))"
               topology:
                 description: "Kubernetes only: where Pods may run."
                 properties:
@@ -341,6 +444,16 @@ spec:
             - fieldPath: .controlPlaneRef
               message: "stores cannot go over to another ControlPlane: their data belongs to this one; create another StoreCluster"
               rule: "!has(oldSelf.controlPlaneRef) || (has(self.controlPlaneRef) && self.controlPlaneRef.name == oldSelf.controlPlaneRef.name)"
+            - fieldPath: .storage.device
+              message: >-
+                engine type device needs storage.device, and no other engine takes it; write
+                both or neither
+              rule: (self.engine.type == 'device') == has(self.storage.device)
+            - fieldPath: .storage.cache.size
+              message: >-
+                a cache in memory is a part of the container's limit; give it half of that at
+                most
+              rule: "!has(self.storage.cache) || !has(self.storage.cache.inMemory) || !self.storage.cache.inMemory || !has(self.resources) || !has(self.resources.limits) || !('memory' in self.resources.limits) || quantity(string(self.storage.cache.size)).add(quantity(string(self.storage.cache.size))).compareTo(quantity(string(self.resources.limits['memory']))) <= 0"
             - fieldPath: .engine.memory
               message: >-
                 the engine's memory must be less than the container's limit, or the store is
