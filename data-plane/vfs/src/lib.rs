@@ -9,6 +9,7 @@
 //!   log, engine ──> dyn Fs ──┬── OsFs   pread, pwrite, fdatasync, sync of a directory, fallocate,
 //!                              │          statvfs, a lock whose file names the holder's process;
 //!                              │          past the page cache, and within a rate, where it is asked to
+//!                            ├── DeviceFs  extents and a journal of names on a block device, or in one file
 //!                            └── SimFs  over a real directory: unsynced writes wait in memory,
 //!                                       unsynced directory entries can be taken back
 //! ```
@@ -21,6 +22,7 @@
 //! Start at [`Fs`]; then `sim/mod.rs` for what a crash may do.
 
 mod counters;
+mod device;
 mod fs;
 mod os;
 mod sim;
@@ -28,6 +30,7 @@ mod twice;
 mod whole_file;
 
 pub use counters::{ClassCounters, Counters};
+pub use device::{DeviceAccess, DeviceFs, DeviceOptions};
 pub use fs::{Advice, File, Fs, Locked, OpenHow, Space, is_disk_full, is_out_of_descriptors, is_unreadable};
 pub use os::{OsFs, OsOptions, PageCache};
 pub use sim::{Crashed, Fault, OpKind, SimFs};

@@ -16,7 +16,7 @@ const CHUNK: usize = 1 << 20;
 /// What a file that is opened so needs beside its descriptor.
 #[derive(Debug)]
 pub(super) struct Direct {
-    sector: usize,
+    pub sector: usize,
     /// An append begins inside a sector that was just written, and finds the beginning of it here.
     last: Mutex<Written>,
 }
@@ -52,7 +52,10 @@ impl Direct {
         let stat = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).ok()?;
         let logical = Some(stat.stx_dio_offset_align as usize).filter(|bytes| *bytes > 0)?;
         // A disk that only pretends to have small sectors reads before it writes one. A partition has no queue of its own.
-        let device = format!("/sys/dev/block/{}:{}", stat.stx_dev_major, stat.stx_dev_minor);
+        let device = match stat.stx_rdev_major {
+            0 => format!("/sys/dev/block/{}:{}", stat.stx_dev_major, stat.stx_dev_minor),
+            itself => format!("/sys/dev/block/{itself}:{}", stat.stx_rdev_minor),
+        };
         let physical = ["queue", "../queue"].iter().find_map(|queue| {
             fs::read_to_string(format!("{device}/{queue}/physical_block_size")).ok()?.trim().parse().ok()
         });

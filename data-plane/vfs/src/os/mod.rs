@@ -163,6 +163,11 @@ impl Fs for OsFs {
     }
 }
 
+/// Takes a handle out of the page cache, and says in what units such a one writes. None: that cannot be done here.
+pub(crate) fn sector_bytes(file: &fs::File) -> Option<usize> {
+    Direct::begin(file).map(|direct| direct.sector)
+}
+
 pub(crate) fn list_real(dir: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(dir)? {

@@ -1,0 +1,136 @@
+//! An open device: the catalog in memory, and the way of its changes into the journal, in the order in which they were made.
+
+use std::collections::HashMap;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+
+use super::catalog::{Catalog, Change, DIRECTORY, Layout};
+use super::disk::Disk;
+use super::extents::Extents;
+use super::file::Node;
+use super::journal::Journal;
+use super::label::Label;
+use super::{DeviceAccess, DeviceOptions};
+use crate::counters::Class;
+
+pub(super) struct Volume {
+    pub disk: Arc<Disk>,
+    pub label: Label,
+    pub extents: Arc<Extents>,
+    /// Counts what no caller has asked to write.
+    pub overhead: Arc<Class>,
+    journal: Mutex<Journal>,
+    names: Mutex<Names>,
+    discarder: Option<JoinHandle<()>>,
+}
+
+struct Names {
+    catalog: Catalog,
+    /// Changes that the catalog has and the journal lacks.
+    batch: Vec<u8>,
+    /// Keeps the extents of every file that a crash could bring back.
+    nodes: HashMap<u64, Arc<Node>>,
+    last_id: u64,
+}
+
+impl Volume {
+    pub fn open(disk: Disk, options: &DeviceOptions, overhead: Arc<Class>) -> io::Result<Volume> {
+        let (label, disk) = (Label::find(&disk, options)?, Arc::new(disk));
+        let (mut journal, changes) =
+            if label.is_ready { Journal::read(&disk, label)? } else { (Journal::new(label), Vec::new()) };
+        let catalog = Catalog::decode(&changes, label.name_bytes_max())?;
+        let extents = Arc::new(Extents::new(&disk, label, &catalog)?);
+        if options.access != DeviceAccess::ReadOnly {
+            // IMPORTANT: a process that was killed may not have flushed the half that was read, and the other is overwritten now.
+            disk.flush()?;
+            label.settle(&disk)?;
+            journal.turn();
+            overhead.wrote(journal.append(&disk, &catalog.encode())?);
+            Label { is_ready: true, ..label }.settle(&disk)?;
+        }
+        let discarder = disk.locked.is_some().then(|| {
+            let (extents, disk) = (extents.clone(), disk.clone());
+            std::thread::Builder::new()
+                .name("undb-discard".into())
+                .spawn(move || extents.discard_until_closed(&disk))
+        });
+        let discarder = discarder.transpose()?;
+        let nodes =
+            catalog.files.iter().map(|(&id, file)| (id, Node::new(id, file.clone(), &extents))).collect();
+        let last_id = catalog.files.last_key_value().map_or(DIRECTORY, |(id, _)| *id);
+        let names = Mutex::new(Names { catalog, batch: Vec::new(), nodes, last_id });
+        Ok(Volume { disk, label, extents, overhead, journal: Mutex::new(journal), names, discarder })
+    }
+
+    pub fn catalog(&self) -> MappedMutexGuard<'_, Catalog> {
+        MutexGuard::map(self.names.lock(), |names| &mut names.catalog)
+    }
+
+    pub fn node(&self, name: &Path) -> io::Result<Arc<Node>> {
+        let names = self.names.lock();
+        Ok(names.nodes.get(&names.catalog.id(name)?).ok_or(ErrorKind::IsADirectory)?.clone())
+    }
+
+    pub fn create(&self, name: PathBuf) -> io::Result<Arc<Node>> {
+        let mut names = self.names.lock();
+        names.last_id += 1;
+        let id = names.last_id;
+        names.apply(&Change::Create { name, id })?;
+        let node = Node::new(id, Layout::default(), &self.extents);
+        names.nodes.insert(id, node.clone());
+        Ok(node)
+    }
+
+    /// Durable after the next commit. One that ends a file is committed at once: its caller counts on the room.
+    pub fn change(&self, change: &Change) -> io::Result<()> {
+        self.disk.check_writable()?;
+        let gone = self.names.lock().apply(change)?;
+        if !gone.is_empty() {
+            self.commit()?;
+        }
+        for id in gone {
+            self.names.lock().nodes.remove(&id);
+        }
+        Ok(())
+    }
+
+    /// Makes all changes so far durable.
+    pub fn commit(&self) -> io::Result<()> {
+        let mut journal = self.journal.lock();
+        // IMPORTANT: under that lock. Another thread may have taken our changes along, and failed.
+        self.disk.check_writable()?;
+        let mut names = self.names.lock();
+        let mut batch = std::mem::take(&mut names.batch);
+        if batch.is_empty() {
+            return Ok(());
+        }
+        if !journal.has_room(&batch) {
+            journal.turn();
+            batch = names.catalog.encode();
+        }
+        drop(names);
+        self.overhead.wrote(journal.append(&self.disk, &batch)?);
+        self.overhead.synced();
+        Ok(())
+    }
+}
+
+impl Names {
+    fn apply(&mut self, change: &Change) -> io::Result<Vec<u64>> {
+        self.catalog.apply(change).inspect(|_| change.encode(&mut self.batch))
+    }
+}
+
+impl Drop for Volume {
+    fn drop(&mut self) {
+        // IMPORTANT: before the nodes are dropped, which give back the extents of files that live on.
+        self.extents.close();
+        if let Some(discarder) = self.discarder.take() {
+            let _ = discarder.join();
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! What files cost in operations, bytes and room.
+
+use undb_vfs::{Fault, OpKind, is_disk_full};
+
+use super::*;
+
+#[test]
+fn a_commit_into_a_recycled_file_is_one_write_and_one_flush() {
+    let rig = Rig::new(100);
+    let fs = rig.open();
+    put(&fs, "spare", &noise(0, 400_000));
+    let (file, mut model) = (fs.open(&at("spare"), OpenHow::Overwrite).expect("open"), Vec::new());
+    rig.sim.inject(Fault::new(OpKind::Read, io::ErrorKind::Other));
+    for len in [32_765, 1, 32_900, 100, 512, 70_000] {
+        let (before, frame) = (rig.sim.ops(), noise(len as u64, len));
+        file.write_parts_at(&[&frame, b"the marker"], model.len() as u64).expect("written without a read");
+        file.sync_data().expect("synced");
+        assert_eq!(rig.sim.ops() - before, 2);
+        model.extend(frame);
+    }
+    rig.sim.heal();
+    assert!(read_file(&rig.open(), &at("spare")).expect("read").starts_with(&model));
+}
+
+#[test]
+fn in_a_new_file_small_commits_spare_the_journal_and_large_ones_the_zeros() {
+    let cost = |len: u64| {
+        let rig = Rig::new(2048);
+        let file = rig.open().open(&at("segment"), OpenHow::CreateNew).expect("created");
+        file.allocate(100 * len).expect("allocated");
+        for i in 0..100 {
+            file.write_all_at(&vec![1; len as usize], i * len)
+                .and_then(|()| file.sync_data())
+                .expect("commit");
+        }
+        rig.sim.counters().total
+    };
+    assert!(cost(1000).syncs < 110);
+    assert!(cost(64_000).written_bytes < 100 * 64_000 * 12 / 10);
+}
+
+#[test]
+fn a_full_device_can_be_emptied_and_an_open_file_keeps_its_bytes_meanwhile() {
+    let rig = Rig::new(16);
+    let (fs, bytes) = (rig.open(), noise(1, 8 * BLOCK as usize));
+    let (removed, cut, late) = (put(&fs, "removed", &bytes), put(&fs, "cut", &bytes), put(&fs, "late", b""));
+    let mut names = (0..1000).map(|n| fs.open(&at(&n.to_string()), OpenHow::CreateNew));
+    assert!(is_disk_full(&names.find_map(Result::err).expect("names end too")));
+    fs.remove_file(&at("removed")).expect("removed");
+    cut.set_len(1).expect("cut");
+    assert!(is_disk_full(&late.write_all_at(b"x", 0).expect_err("one is open, the other not synced")));
+    cut.sync_data().expect("synced");
+    assert!(is_disk_full(&late.allocate(8 * BLOCK).expect_err("one too many")));
+    late.write_all_at(&noise(2, 7 * BLOCK as usize), 0)
+        .and_then(|()| late.sync_data())
+        .expect("there is room");
+    let mut found = vec![0; bytes.len()];
+    removed.read_exact_at(&mut found, 0).expect("read");
+    assert!(found == bytes);
+    drop(removed);
+    assert_eq!(free(&fs), 8 * BLOCK);
+    assert!(contents(&rig.open(), &at("")) == contents(&fs, &at("")));
+}
+
+#[test]
+fn an_extent_is_used_again_only_after_all_others() {
+    let rig = Rig::new(16);
+    let fs = rig.open();
+    for n in 1..=18 {
+        put(&fs, "file", &[n]);
+        fs.remove_file(&at("file")).expect("removed");
+    }
+    let image = std::fs::read(&rig.path).expect("read");
+    let firsts = image.into_iter().step_by(BLOCK as usize).skip(HEAD_BLOCKS as usize);
+    assert!(firsts.eq([17, 18].into_iter().chain(3..=16)));
+}
