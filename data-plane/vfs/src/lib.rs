@@ -9,6 +9,7 @@
 //!   log, engine ──> dyn Fs ──┬── OsFs   pread, pwrite, fdatasync, sync of a directory, fallocate,
 //!                              │          statvfs, a lock whose file names the holder's process;
 //!                              │          past the page cache, and within a rate, where it is asked to
+//!                            ├── DeviceFs  extents and a journal of names on a block device, or in one file
 //!                            └── SimFs  over a real directory: unsynced writes wait in memory,
 //!                                       unsynced directory entries can be taken back
 //! ```
@@ -24,6 +25,7 @@
 
 mod cache;
 mod counters;
+mod device;
 mod fs;
 mod mounted;
 mod os;
@@ -33,6 +35,7 @@ mod whole_file;
 
 pub use cache::{Cache, CacheCounts, CacheSize, CachedFs};
 pub use counters::{ClassCounters, Counters};
+pub use device::{DeviceAccess, DeviceFs, DeviceOptions};
 pub use fs::{Advice, File, Fs, Locked, OpenHow, Space, is_disk_full, is_out_of_descriptors, is_unreadable};
 pub use mounted::MountedFs;
 pub use os::{OsFs, OsOptions, PageCache};
