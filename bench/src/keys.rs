@@ -26,7 +26,14 @@ impl Zipf {
 
     /// The next key's number, 0 to `keys - 1`.
     pub fn next(&self, rng: &mut impl Rng) -> u64 {
-        scramble(self.rank(rng)) % self.keys
+        self.key_of(self.rank(rng))
+    }
+
+    /// Each rank has a key of its own. A hash modulo the number of keys misses between a third and four fifths of them,
+    /// which flatters every cache and every garbage collector.
+    fn key_of(&self, rank: u64) -> u64 {
+        const PRIME: u128 = 11_400_714_819_323_198_549;
+        (u128::from(rank) * PRIME % u128::from(self.keys)) as u64
     }
 
     fn rank(&self, rng: &mut impl Rng) -> u64 {
@@ -98,6 +105,14 @@ mod tests {
         let mut counts = [0; 8];
         (0..8000).for_each(|n| counts[starts.partition_point(|start| *start <= name(n)) - 1] += 1);
         assert!(counts.iter().all(|count| (800..1200).contains(count)), "{counts:?}");
+    }
+
+    #[test]
+    fn every_key_can_be_drawn() {
+        for zipf in [1024, 130_308].map(Zipf::new) {
+            let keys: std::collections::HashSet<u64> = (0..zipf.keys).map(|rank| zipf.key_of(rank)).collect();
+            assert_eq!(keys.len() as u64, zipf.keys);
+        }
     }
 
     #[test]
