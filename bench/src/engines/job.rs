@@ -19,8 +19,10 @@ pub struct Job {
     /// Of the whole process, with the page cache if it has a control group.
     pub memory_bytes: u64,
     pub threads: usize,
-    /// Seconds after which the load ends, and after which the mixed phase does.
+    /// Seconds after which the load ends.
     pub limit_s: u64,
+    /// The same for the mixed phase.
+    pub mixed_limit_s: u64,
     pub seed: u64,
     /// The control group that the process enters.
     pub control_group: Option<PathBuf>,
@@ -45,7 +47,7 @@ impl Job {
     /// Memtables and files of a log. As large as they usually are, unless the data is small: then they would be most
     /// of the disk, and of what is measured. Or the memory: engines have two or three memtables.
     pub fn file_bytes(&self) -> u64 {
-        (self.data_bytes / 128).min(self.memory_bytes / 16).clamp(4 << 20, 64 << 20)
+        (self.data_bytes / 256).min(self.memory_bytes / 16).clamp(4 << 20, 64 << 20)
     }
 
     #[cfg(test)]
@@ -59,6 +61,7 @@ impl Job {
             memory_bytes: 256 << 20,
             threads: 4,
             limit_s: 600,
+            mixed_limit_s: 600,
             seed: 1,
             control_group: None,
         }

@@ -50,7 +50,8 @@ impl<'a> Mixed<'a> {
             self.fresh.lock().write.saturating_record(began.elapsed().as_micros() as u64);
             self.written.fetch_add(1, Ordering::Relaxed);
         }
-        Ok(self.written() < self.wanted() && self.started.elapsed() < Duration::from_secs(self.job.limit_s))
+        Ok(self.written() < self.wanted()
+            && self.started.elapsed() < Duration::from_secs(self.job.mixed_limit_s))
     }
 
     /// Records overwritten so far.

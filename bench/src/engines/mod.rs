@@ -77,6 +77,9 @@ pub struct Args {
     /// Seconds after which an engine's load ends, and after which its mixed phase does; such a row has a *
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
     limit: u64,
+    /// Shorter limits for the other engines: seconds of their load, and of their mixed phase
+    #[arg(long, value_names = ["LOAD", "MIXED"], num_args = 2)]
+    peer_limits: Vec<u64>,
     /// Everything that is random comes from it
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
@@ -135,6 +138,10 @@ pub async fn run(args: Args) -> Result<()> {
 
 impl Args {
     fn job(&self, engine: Peer, value_bytes: u64, home: &Path, group: Option<&ControlGroup>) -> Job {
+        let (limit_s, mixed_limit_s) = match self.peer_limits[..] {
+            [load, mixed] if !engine.is_ours() => (load, mixed),
+            _ => (self.limit, self.limit),
+        };
         Job {
             engine,
             dir: home.join("data"),
@@ -143,7 +150,8 @@ impl Args {
             overwrite: self.overwrite,
             memory_bytes: self.memory,
             threads: self.threads.into(),
-            limit_s: self.limit,
+            limit_s,
+            mixed_limit_s,
             seed: self.seed,
             control_group: group.map(|group| group.path().to_path_buf()),
         }

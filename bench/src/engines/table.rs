@@ -3,9 +3,10 @@
 use super::job::{Figures, Job};
 use super::size;
 
-const COLUMNS: [(&str, usize); 12] = [
+const COLUMNS: [(&str, usize); 13] = [
     ("value", 7),
-    ("engine", 8),
+    ("engine", 12),
+    ("overwritten", 11),
     ("write amp.", 10),
     ("space amp. peak / end", 21),
     ("load MB/s", 9),
@@ -35,6 +36,7 @@ pub fn row(job: &Job, figures: &Figures) -> String {
     line([
         size::shown(job.value_bytes),
         format!("{}{mark}", job.engine),
+        format!("{:.1}", figures.overwritten),
         known(written),
         format!("{:.2} / {:.2}", figures.space_amplification_peak, figures.space_amplification_end),
         format!("{:.1}", figures.load_mb_per_s),

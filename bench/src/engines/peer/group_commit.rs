@@ -10,7 +10,7 @@ use parking_lot::{Condvar, Mutex};
 /// A key and its value.
 pub type Record = (Bytes, Bytes);
 
-/// The writers of one engine, or of one shard.
+/// The writers of one engine.
 #[derive(Default)]
 pub struct GroupCommit {
     queue: Mutex<Queue>,

@@ -45,6 +45,10 @@ pub enum Peer {
 }
 
 impl Peer {
+    pub fn is_ours(self) -> bool {
+        matches!(self, Peer::Undb)
+    }
+
     /// Opens it in the job's directory.
     pub fn open(self, job: &Job) -> Result<Box<dyn Engine>> {
         Ok(match self {

@@ -1,13 +1,13 @@
-//! The project's log and engine, driven as a store drives them: one replica of each of eight shards. Commands become
-//! entries, an entry is synced and then applied, and upkeep runs beside that in threads of its own.
+//! The project's log and engine, driven as a store drives them: one replica of each of eight shards. A write becomes
+//! an entry, several are under way at once, each is synced and then applied, and upkeep runs beside that in threads of its own.
 //!
 //! What a store has on top is not here: consensus, sessions, the network.
 
-use super::group_commit::{GroupCommit, Record};
 use super::{Engine, Job};
 use crate::Result;
 use bytes::Bytes;
-use std::collections::HashSet;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
@@ -24,8 +24,7 @@ use undb_types::{GroupId, KeyRange, LogId, ReplicaId, ShardId};
 use undb_vfs::{Fs, OsFs};
 
 const SHARDS: u64 = 8;
-/// Bytes of commands in one entry, and the pause between two rounds of upkeep: the defaults of a store.
-const ENTRY_BYTES: usize = 1 << 20;
+/// The pause between two rounds of upkeep: the default of a store.
 const UPKEEP_EVERY: Duration = Duration::from_millis(200);
 /// From this length on a value stays in the log; the default of a StoreCluster.
 const SEPARATED_FROM: u32 = 1024;
@@ -50,7 +49,15 @@ struct Replica {
     id: GroupId,
     start: Bytes,
     shard: Shard,
-    writers: GroupCommit,
+    appended: Mutex<Appended>,
+    applying: Mutex<()>,
+}
+
+#[derive(Default)]
+struct Appended {
+    last: u64,
+    /// Those that are not applied yet.
+    entries: VecDeque<(LogId, Bytes)>,
 }
 
 impl Undb {
@@ -58,7 +65,8 @@ impl Undb {
         let fs: Arc<dyn Fs> = Arc::new(OsFs::new(&job.dir));
         let options = LogOptions {
             segment_bytes: job.file_bytes(),
-            cache_bytes: usize::try_from(job.cache_bytes() / 4)?,
+            // It serves followers, and there are none.
+            cache_bytes: 0,
             ..LogOptions::default()
         };
         let log = Log::open(fs.clone(), &job.dir.join("log"), options)?;
@@ -66,6 +74,8 @@ impl Undb {
             data_file_bytes: job.file_bytes(),
             memtable_bytes: job.file_bytes(),
             log_tail_bytes_max: 8 * job.file_bytes(),
+            value_cache_bytes: job.cache_bytes() / 2,
+            block_cache_bytes: job.cache_bytes() / 2,
             ..EngineOptions::within_memory(job.cache_bytes())
         };
         let engine = undb_engine::Engine::open(fs, &job.dir.join("engine"), log.clone(), options)?;
@@ -73,7 +83,7 @@ impl Undb {
             let id = GroupId { shard: ShardId(number), replica: ReplicaId(number) };
             let tree = engine.open_tree(id, EngineKind::Separated, SEPARATED_FROM)?;
             let shard = Shard::open(tree, ShardOptions::default())?;
-            Ok(Replica { id, start, shard, writers: GroupCommit::default() })
+            Ok(Replica { id, start, shard, appended: Mutex::default(), applying: Mutex::default() })
         };
         let shards = starts(SHARDS).into_iter().zip(1..).map(replica).collect::<Result<_>>()?;
         let is_ending = AtomicBool::new(false);
@@ -108,8 +118,7 @@ impl Drop for Undb {
 
 impl Engine for Undb {
     fn put(&self, key: Bytes, value: Bytes) -> Result<()> {
-        let replica = self.store.replica(&key);
-        replica.writers.write((key, value), |records| self.store.commit(replica, records))
+        self.store.write(self.store.replica(&key), Mutation::put(key, value))
     }
 
     fn get(&self, key: &Bytes) -> Result<Option<usize>> {
@@ -140,22 +149,22 @@ impl Store {
     }
 
     /// Synced first, then applied: the index points to where the log has the values.
-    fn commit(&self, replica: &Replica, records: Vec<Record>) -> Result<()> {
-        let first = replica.shard.applied().log_id.map_or(1, |last| last.index + 1);
+    fn write(&self, replica: &Replica, mutation: Mutation) -> Result<()> {
         let header = EntryHeader { now_ms: now_ms(), default_ttl_ms: 0 };
-        let entries: Vec<Entry> = entries(records)
-            .into_iter()
-            .zip(first..)
-            .map(|(commands, index)| Entry {
-                id: LogId { term: 1, leader: replica.id.replica.0, index },
-                kind: 1,
-                payload: encode(header, &commands),
-            })
-            .collect();
-        let bytes = entries.iter().map(|entry| entry.payload.len() as u64).sum();
-        std::thread::sleep(self.throttle.reserve(bytes, Instant::now()));
-        self.durably(|log, done| log.append(replica.id, entries.clone(), done))?;
-        for Entry { id, payload, .. } in entries {
+        let payload = encode(header, &[Command::write(vec![mutation])]);
+        std::thread::sleep(self.throttle.reserve(payload.len() as u64, Instant::now()));
+        let mut id = LogId { term: 1, leader: replica.id.replica.0, index: 0 };
+        self.durably(|log, done| {
+            let mut appended = replica.appended.lock();
+            appended.last += 1;
+            id.index = appended.last;
+            appended.entries.push_back((id, payload.clone()));
+            log.append(replica.id, vec![Entry { id, kind: 1, payload }], done);
+        })?;
+        // Entries are applied in their order, so whoever wakes first applies those before his own.
+        let _one = replica.applying.lock();
+        let next = || replica.appended.lock().entries.pop_front_if(|(next, _)| next.index <= id.index);
+        while let Some((id, payload)) = next() {
             let at = self.log.locate(replica.id, id.index);
             replica.shard.apply(AppliedEntry { id, body: Payload::Commands(payload), at })?;
         }
@@ -198,43 +207,6 @@ impl Store {
     }
 }
 
-/// The commands of one entry after the other. All writes of an entry get one version, so a key is in it once.
-fn entries(records: Vec<Record>) -> Vec<Vec<Command>> {
-    let (mut entries, mut keys, mut bytes) = (Vec::new(), HashSet::new(), 0);
-    for (key, value) in records {
-        bytes += key.len() + value.len();
-        if !keys.insert(key.clone()) || bytes > ENTRY_BYTES || entries.is_empty() {
-            bytes = key.len() + value.len();
-            keys = HashSet::from([key.clone()]);
-            entries.push(Vec::new());
-        }
-        let command = Command::write(vec![Mutation::put(key, value)]);
-        entries.last_mut().expect("one was pushed").push(command);
-    }
-    entries
-}
-
 fn now_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn no_entry_has_a_key_twice_and_keys_keep_their_order() {
-        let records = [("a", 1), ("b", 1), ("a", 2), ("c", 1), ("b", 2), ("a", 3)];
-        let records = records.map(|(key, len)| (Bytes::from(key), Bytes::from(vec![0; len])));
-        let entries = entries(records.to_vec());
-        let put = |(key, len): (&'static str, usize)| Command::write(vec![Mutation::put(key, vec![0; len])]);
-        let expected = [vec![("a", 1), ("b", 1)], vec![("a", 2), ("c", 1), ("b", 2)], vec![("a", 3)]];
-        assert_eq!(entries, expected.map(|entry| entry.into_iter().map(put).collect::<Vec<_>>()));
-    }
-
-    #[test]
-    fn large_records_do_not_share_an_entry() {
-        let record = |key: &'static str| (Bytes::from(key), Bytes::from(vec![0; ENTRY_BYTES / 2]));
-        assert_eq!(entries(vec![record("a"), record("b"), record("c")]).len(), 3);
-    }
 }
