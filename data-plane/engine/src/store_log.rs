@@ -3,9 +3,10 @@
 use crate::error::{EngineError, Result};
 use bytes::Bytes;
 use std::collections::BTreeSet;
-use std::ops::Range;
+use std::sync::Arc;
 use undb_log::{Log, LogError, SegmentInfo};
 use undb_types::{GroupId, LogId};
+use undb_vfs::File;
 
 /// Entries that begin within one such part of a segment are read together.
 const READ_BYTES: u64 = 1 << 20;
@@ -55,20 +56,20 @@ impl StoreLog {
         }
     }
 
-    /// These bytes are read soon.
-    pub fn prefetch(&self, segment: u64, part: Range<u64>) {
-        self.0.prefetch(segment, part);
+    /// The file of a segment that nobody deletes meanwhile, if its bytes up to `end` are in there.
+    pub fn file_with(&self, segment: u64, end: u64) -> Option<Arc<dyn File>> {
+        self.0.file_with(segment, end)
     }
 
-    /// Gives every entry of a sealed segment to `visit`: whose it is, where its payload begins, and that. Not verified.
-    pub fn payloads(&self, segment: u64, mut visit: impl FnMut(GroupId, u64, &Bytes)) -> Result<()> {
+    /// Gives every entry of a sealed segment to `visit`: whose it is, and its payload. Not verified.
+    pub fn payloads(&self, segment: u64, mut visit: impl FnMut(GroupId, &Bytes)) -> Result<()> {
         let entries = self.0.entries_in(segment).map_err(read_error)?;
         for near in entries.chunk_by(|a, b| a.at.offset / READ_BYTES == b.at.offset / READ_BYTES) {
             let (start, last) = (near[0].at.offset, &near[near.len() - 1]);
             let bytes = self.read(segment, start, (last.at.offset - start) as u32 + last.len)?;
             for entry in near {
                 let from = (entry.at.offset - start) as usize;
-                visit(entry.group, entry.at.offset, &bytes.slice(from..from + entry.len as usize));
+                visit(entry.group, &bytes.slice(from..from + entry.len as usize));
             }
         }
         Ok(())

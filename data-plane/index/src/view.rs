@@ -102,11 +102,16 @@ impl Range {
         Range { view, low, high, front: None, back: None, is_done }
     }
 
-    fn step(&mut self, direction: Direction) -> Option<Result<Pair>> {
+    /// The next pair whose value is wanted. Those before it cost no allocation.
+    pub fn next_where(&mut self, wants: impl Fn(&[u8]) -> bool) -> Option<Result<Pair>> {
+        self.step(Direction::Forward, wants)
+    }
+
+    fn step(&mut self, direction: Direction, wants: impl Fn(&[u8]) -> bool) -> Option<Result<Pair>> {
         if self.is_done {
             return None;
         }
-        let found = self.find(direction);
+        let found = self.find(direction, wants);
         match &found {
             Ok(Some((key, _))) => self.shrink(direction, key),
             _ => self.is_done = true,
@@ -127,7 +132,7 @@ impl Range {
         }
     }
 
-    fn find(&mut self, direction: Direction) -> Result<Option<Pair>> {
+    fn find(&mut self, direction: Direction, wants: impl Fn(&[u8]) -> bool) -> Result<Option<Pair>> {
         let slot = match direction {
             Direction::Forward => &mut self.front,
             Direction::Backward => &mut self.back,
@@ -139,7 +144,7 @@ impl Range {
         };
         let scan = slot.insert(scan);
         match direction {
-            Direction::Forward => scan.next(self.view.number, self.high.as_deref()),
+            Direction::Forward => scan.next(self.view.number, self.high.as_deref(), wants),
             Direction::Backward => scan.next_back(self.view.number, &self.low),
         }
     }
@@ -149,13 +154,13 @@ impl Iterator for Range {
     type Item = Result<Pair>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.step(Direction::Forward)
+        self.next_where(|_| true)
     }
 }
 
 impl DoubleEndedIterator for Range {
     fn next_back(&mut self) -> Option<Self::Item> {
-        self.step(Direction::Backward)
+        self.step(Direction::Backward, |_| true)
     }
 }
 
@@ -172,8 +177,13 @@ impl Scan {
         Ok(Scan { merge, deletes: deletes_of(&contents, low, high), nth: contents.nth })
     }
 
-    /// The next key below `high` with a value, as a reader at `number` sees it.
-    fn next(&mut self, number: u64, high: Option<&[u8]>) -> Result<Option<Pair>> {
+    /// The next key below `high` with a wanted value, as a reader at `number` sees it.
+    fn next(
+        &mut self,
+        number: u64,
+        high: Option<&[u8]>,
+        wants: impl Fn(&[u8]) -> bool,
+    ) -> Result<Option<Pair>> {
         let mut hidden: Vec<u8> = Vec::new();
         let mut hides = false;
         while let Some(entry) = self.merge.top() {
@@ -183,7 +193,8 @@ impl Scan {
             }
             if entry.number() <= number && !(hides && *hidden == *key) {
                 let deleted = newer_delete(&self.deletes, key, entry.number(), number);
-                match entry.owned_value().filter(|_| deleted.is_none()) {
+                let is_wanted = deleted.is_none() && entry.value().is_some_and(&wants);
+                match is_wanted.then(|| entry.owned_value()).flatten() {
                     Some(value) => {
                         let key = Bytes::copy_from_slice(key);
                         self.skip(&key)?;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
-use undb_vfs::{File, Fs, OpenHow};
+use undb_vfs::{Advice, File, Fs, OpenHow};
 
 use crate::LogError;
 
@@ -105,6 +105,7 @@ impl Files {
             io::ErrorKind::NotFound => LogError::SegmentGone { segment },
             _ => LogError::io("open", path)(error),
         })?;
+        file.advise(0..u64::MAX, Advice::Random);
         self.put(segment, file.clone());
         Ok(file)
     }

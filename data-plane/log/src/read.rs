@@ -1,11 +1,12 @@
 //! Reading entries and bytes, and the life of segments.
 
 use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use undb_types::GroupId;
-use undb_vfs::Advice;
+use undb_vfs::{Advice, File};
 
 use crate::LogError;
 use crate::entry::{Entry, SegmentInfo};
@@ -15,6 +16,9 @@ use crate::inspect::{EntryReport, FrameReport};
 use crate::log::Log;
 use crate::scan::{Bodies, ScannedFrame, SegmentFile};
 use crate::state::State;
+
+/// Entries come from the disk in such parts of a segment.
+const WINDOW_BYTES: u64 = 128 << 10;
 
 /// An entry that was asked for: its payload, or where it lies.
 struct Wanted {
@@ -58,6 +62,7 @@ impl Log {
 
     /// Reads the payloads that are not in memory; neighbours with one read.
     fn fill(&self, mut wanted: Vec<Wanted>) -> Result<Vec<Entry>, LogError> {
+        self.read_ahead(&wanted);
         let mut i = 0;
         while i < wanted.len() {
             if wanted[i].payload.is_some() {
@@ -98,6 +103,19 @@ impl Log {
         Ok(wanted.into_iter().map(entry).collect())
     }
 
+    /// Who reads old entries reads the next ones too, of this group and of the others: a restart, a follower that catches up.
+    fn read_ahead(&self, wanted: &[Wanted]) {
+        let on_disk = wanted.iter().filter(|w| w.payload.is_none() && !w.at.is_lost());
+        let mut windows: Vec<_> =
+            on_disk.map(|w| (w.at.segment, w.at.offset / WINDOW_BYTES * WINDOW_BYTES)).collect();
+        windows.dedup();
+        for (segment, start) in windows {
+            if let Some(file) = self.file_with(segment, start + WINDOW_BYTES) {
+                file.advise(start..start + WINDOW_BYTES, Advice::WillNeed);
+            }
+        }
+    }
+
     /// Bytes of a segment, for pointers into it. Not verified: a pointer's record carries its own checksum.
     pub fn read_at(&self, segment: u64, offset: u64, len: usize) -> Result<Bytes, LogError> {
         let shared = self.shared();
@@ -110,14 +128,11 @@ impl Log {
         shared.files.read(segment, offset, len).map(Bytes::from)
     }
 
-    /// These bytes of a segment are read soon: the disk may begin.
-    pub fn prefetch(&self, segment: u64, part: Range<u64>) {
+    /// The file of a segment, if its bytes up to `end` are in there. IMPORTANT: only for callers who know that the segment is not
+    /// deleted while they read, since its file may become another one.
+    pub fn file_with(&self, segment: u64, end: u64) -> Option<Arc<dyn File>> {
         let files = &self.shared().files;
-        if files.is_written(segment, part.end)
-            && let Ok(file) = files.get(segment)
-        {
-            file.advise(part, Advice::WillNeed);
-        }
+        files.is_written(segment, end).then(|| files.get(segment).ok())?
     }
 
     /// The entries of a sealed segment up to its first bad frame, whether they still count or not.

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::Counters;
+use crate::{Counters, Located};
 
 /// How a file is opened. Every mode can read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +29,8 @@ pub enum Advice {
     WillNeed,
     /// Nobody reads it soon: it may leave the page cache, and what is not written yet begins its way to the disk.
     DontNeed,
+    /// Reads through this handle jump about, in the whole file. Left to its guesses, the kernel reads twice what is asked for.
+    Random,
 }
 
 /// Room on the disk below a directory.
@@ -92,6 +94,10 @@ pub trait Fs: Send + Sync + Debug + 'static {
 pub trait File: Send + Sync + Debug {
     /// Fills `buf` from `offset`, or fails with `UnexpectedEof`.
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()>;
+    /// Where the kernel finds these bytes while the file is open, for [`read_many`](crate::read_many). None: read them here.
+    fn locate(&self, _offset: u64, _len: usize) -> Option<Located<'_>> {
+        None
+    }
     /// Writes all of `bytes` at `offset`.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
     /// Writes `parts` back to back, as one write.

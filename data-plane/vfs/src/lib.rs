@@ -22,6 +22,7 @@
 
 mod counters;
 mod fs;
+mod many;
 mod os;
 mod sim;
 mod twice;
@@ -29,6 +30,7 @@ mod whole_file;
 
 pub use counters::{ClassCounters, Counters};
 pub use fs::{Advice, File, Fs, Locked, OpenHow, Space, is_disk_full, is_out_of_descriptors, is_unreadable};
+pub use many::{Located, Part, read_many};
 pub use os::{OsFs, OsOptions, PageCache};
 pub use sim::{Crashed, Fault, OpKind, SimFs};
 pub use twice::{Found, Lacks, copy_path, read_file_twice, write_file_twice};

@@ -2,7 +2,7 @@
 
 use rand::{Rng, RngCore, SeedableRng};
 use std::io::ErrorKind;
-use undb_vfs::{Advice, Fs, OpenHow, OsFs, OsOptions, PageCache};
+use undb_vfs::{Advice, Fs, OpenHow, OsFs, OsOptions, PageCache, Part, read_many};
 
 /// On the disk of the build: /tmp may be in memory, where nothing goes past the page cache.
 fn dir() -> tempfile::TempDir {
@@ -57,6 +57,15 @@ fn every_way_to_read_gives_the_same_bytes_and_the_same_end() {
             let mut found = vec![0; part.len()];
             file.read_exact_at(&mut found, part.start as u64).expect("read");
             assert!(found == model[part.clone()], "{part:?}");
+        }
+        let part = |n: usize| Part { file: &*file, offset: n as u64 * 7001, len: n * 31 };
+        let parts: Vec<_> = (0..310).map(part).collect();
+        for (part, found) in parts.iter().zip(read_many(&parts)) {
+            let expected = model.get(part.offset as usize..part.offset as usize + part.len);
+            assert!(
+                found.as_deref().map_err(|e| e.kind()) == expected.ok_or(ErrorKind::UnexpectedEof),
+                "{part:?}"
+            );
         }
         for at in [model.len() - 1, model.len(), model.len() + 10_000] {
             let error = file.read_exact_at(&mut [0; 2], at as u64).expect_err("behind the end");

@@ -29,13 +29,13 @@ pub struct DecodedCommand {
 }
 
 impl DecodedCommand {
-    /// The key of each value record, and where in the payload that begins.
-    pub fn value_records(&self) -> impl Iterator<Item = (&Bytes, u32)> {
+    /// The keys of its value records.
+    pub fn keys_with_values(&self) -> impl Iterator<Item = &Bytes> {
         let mutations = match &self.command.action {
             Action::Write(mutations) => &mutations[..],
             Action::Tick | Action::Sweep { .. } => &[],
         };
-        mutations.iter().zip(&self.records).filter_map(|(mutation, at)| Some((&mutation.key, (*at)?)))
+        mutations.iter().zip(&self.records).filter_map(|(mutation, at)| at.map(|_| &mutation.key))
     }
 }
 

@@ -8,9 +8,11 @@
 //! Everything on the disk counts against the cap. The headroom holds the copies of a job, and what is written while it runs.
 //! Nothing is moved before it is reached: garbage that is left alone grows for free, so that later less must be moved.
 
-/// The part of the space above the live values that is headroom.
-const HEADROOM_SHARE: f64 = 0.1;
-/// The part of it that garbage may always take. Tail and index of a small store are larger than all of that space, and
+/// The headroom, in segments of the log, and the least and the most that it is of the space above the live values.
+const HEADROOM_SEGMENTS: u64 = 14;
+const HEADROOM_SHARE_MIN: f64 = 0.04;
+const HEADROOM_SHARE_MAX: f64 = 0.1;
+/// The part of that space that garbage may always take. Tail and index of a small store are larger than all of that space, and
 /// rewriting files that are nearly full would not change that.
 const GARBAGE_SHARE_MIN: f64 = 0.65;
 /// The part of it that a store keeps when nobody writes, so that the next busy hour begins with room.
@@ -51,6 +53,8 @@ pub struct SpaceBudget {
     pub dying_bytes: u64,
     /// What may still be written to the disk.
     pub free_bytes: u64,
+    /// Of a segment of the log: garbage comes and goes in such steps.
+    pub segment_bytes: u64,
     /// Next to nothing has been written for minutes.
     pub is_idle: bool,
     /// The cap, in bytes on the disk per live byte, while there is room and work.
@@ -66,14 +70,20 @@ impl SpaceBudget {
         wanted.min((room / self.all.live_bytes.max(1) as f64).max(SLACK_MIN))
     }
 
+    fn headroom_share(&self) -> f64 {
+        let slack_bytes = (self.all.live_bytes as f64 * self.slack()).max(1.0);
+        ((HEADROOM_SEGMENTS * self.segment_bytes) as f64 / slack_bytes)
+            .clamp(HEADROOM_SHARE_MIN, HEADROOM_SHARE_MAX)
+    }
+
     /// Between the beginning of collection and the cap.
     pub fn headroom_bytes(&self) -> u64 {
-        (self.all.live_bytes as f64 * self.slack() * HEADROOM_SHARE) as u64
+        (self.all.live_bytes as f64 * self.slack() * self.headroom_share()) as u64
     }
 
     /// What lies in the headroom and above it.
     pub fn excess_bytes(&self) -> u64 {
-        self.all.above(self.slack() * (1.0 - HEADROOM_SHARE))
+        self.all.above(self.slack() * (1.0 - self.headroom_share()))
     }
 
     /// The part of that which is to be freed by moving values.
@@ -90,7 +100,7 @@ impl SpaceBudget {
 
     /// What spare files may take. Not all that is left below the cap: the index grows, and merges of it need room.
     pub fn room_bytes(&self) -> u64 {
-        (self.all.live_bytes as f64 * (1.0 + self.slack() * (1.0 - HEADROOM_SHARE / 2.0))
+        (self.all.live_bytes as f64 * (1.0 + self.slack() * (1.0 - self.headroom_share() / 2.0))
             - self.all.file_bytes as f64) as u64
     }
 }
@@ -106,6 +116,7 @@ mod tests {
             movable: Usage { file_bytes, live_bytes: 1000 },
             dying_bytes: 0,
             free_bytes: u64::MAX,
+            segment_bytes: 100,
             is_idle: false,
             amplification_max: 2.0,
         }
@@ -116,6 +127,12 @@ mod tests {
         assert_eq!(budget(1900, 0).debt_bytes(), 0);
         assert_eq!((budget(1920, 0).debt_bytes(), budget(1920, 0).room_bytes()), (20, 30));
         assert_eq!(budget(1800, 150).debt_bytes(), 50);
+    }
+
+    #[test]
+    fn a_large_store_comes_closer_to_its_cap() {
+        let headroom = |segment_bytes| SpaceBudget { segment_bytes, ..budget(1900, 0) }.headroom_bytes();
+        assert_eq!([100, 5, 1].map(headroom), [100, 70, 40]);
     }
 
     #[test]

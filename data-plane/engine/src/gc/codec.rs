@@ -39,12 +39,17 @@ impl Codec {
         }
     }
 
-    /// Picks the packing for `total_bytes` of values like these samples.
-    pub fn choose(samples: &[Vec<u8>], total_bytes: u64) -> Codec {
+    /// False when no packing pays for values like these samples.
+    pub fn may_gain(samples: &[Vec<u8>]) -> bool {
         // Compressed as one piece, the samples share what a dictionary would hold: no gain here, none with one.
         let joined = samples.concat();
         let packed_len = zstd::bulk::compress(&joined, 1).map_or(joined.len(), |packed| packed.len());
-        if packed_len as f64 > joined.len() as f64 * (1.0 - GAIN_MIN) {
+        packed_len as f64 <= joined.len() as f64 * (1.0 - GAIN_MIN)
+    }
+
+    /// Picks the packing for `total_bytes` of values like these samples.
+    pub fn choose(samples: &[Vec<u8>], total_bytes: u64) -> Codec {
+        if !Codec::may_gain(samples) {
             return Codec::Raw;
         }
         // Trained on one half, measured on the other: a dictionary always likes what it was trained on.

@@ -198,6 +198,7 @@ impl Engine {
             movable: usage(movable(state, files)),
             dying_bytes: usage(files.iter().filter(|f| f.is_dying())).file_bytes,
             free_bytes: self.free_bytes.load(Ordering::Relaxed).saturating_add(self.shared.log.spare_bytes()),
+            segment_bytes: self.shared.log.segment_bytes(),
             is_idle: now_ms - state.head.1 >= IDLE_AFTER_MS,
             amplification_max: self.shared.options.space_amplification_max,
         }

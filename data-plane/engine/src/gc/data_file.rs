@@ -18,7 +18,6 @@ use crate::tree::entry::Pointer;
 use crate::tree::{Origin, SegmentRef};
 use bytes::Bytes;
 use std::io;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use undb_types::GroupId;
@@ -204,6 +203,7 @@ impl DataReader {
         let path = data_path(dir, id);
         let file = fs.open(&path, OpenHow::Read).map_err(read_failed)?;
         let len = file.len().map_err(read_failed)?;
+        file.advise(0..len, Advice::Random);
         let bad = |detail: &str| EngineError::corrupt(path.display().to_string(), detail);
         if len < (HEADER_LEN + TRAILER_LEN) as u64 {
             return Err(bad("cut off"));
@@ -244,13 +244,13 @@ impl DataReader {
         Ok(read(&*self.file, pointer.offset, pointer.record_len as usize)?.into())
     }
 
-    /// These bytes are read soon.
-    pub fn prefetch(&self, part: Range<u64>) {
-        self.file.advise(part, Advice::WillNeed);
+    /// The file, if it reaches to `end`.
+    pub fn file_with(&self, end: u64) -> Option<Arc<dyn File>> {
+        (end <= self.len).then(|| Arc::clone(&self.file))
     }
 
-    /// Gives every record to `visit`: whose it is, its key, and where it begins. Not verified.
-    pub fn keys(&self, mut visit: impl FnMut(GroupId, &[u8], u64)) -> Result<()> {
+    /// Gives every record to `visit`: whose it is, and its key. Not verified.
+    pub fn keys(&self, mut visit: impl FnMut(GroupId, &[u8])) -> Result<()> {
         let bad = || EngineError::corrupt(self.path.display().to_string(), "a record with a wrong length");
         for section in self.sections()? {
             let (mut at, end) = (section.offset, section.offset.saturating_add(section.bytes));
@@ -261,7 +261,7 @@ impl DataReader {
                 while let Some(record) = window.get(done..).filter(|rest| rest.len() >= RECORD_HEADER_LEN)
                     && let Some(key) = record[RECORD_HEADER_LEN..].get(..le_u32(record, 4) as usize)
                 {
-                    visit(section.group, key, at + done as u64);
+                    visit(section.group, key);
                     done += record_len(key.len(), le_u32(record, 8) as usize);
                 }
                 if done == 0 {

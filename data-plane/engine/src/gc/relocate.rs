@@ -23,7 +23,8 @@ use undb_types::GroupId;
 
 /// Age classes of data files: 0 received or loaded, then one more per survived collection.
 const CLASS_MAX: u8 = 4;
-const SAMPLE_BYTES_MAX: usize = 1 << 20;
+const GLANCE_BYTES: usize = 128 << 10;
+const SAMPLE_BYTES: usize = 1 << 20;
 const SAMPLE_VALUE_BYTES_MAX: usize = 64 << 10;
 /// Values that are read together. The syncs of the log wait behind them at the disk.
 const BATCH_BYTES: usize = 1 << 20;
@@ -70,20 +71,19 @@ impl Engine {
     fn choose_codec(&self, survivors: &Survivors) -> Codec {
         let all = || survivors.values().flatten();
         let total_bytes: usize = all().map(|(_, entry)| entry.meta.value_len as usize).sum();
-        let mut left = SAMPLE_BYTES_MAX;
-        let mut samples = Vec::new();
         // From all over the job, which may have values of many tables.
-        for (key, entry) in all().step_by((total_bytes / SAMPLE_BYTES_MAX).max(all().count() / 4096).max(1)) {
-            let read = |pointer| self.shared.values.read_uncached(key, pointer, entry.meta.value_len);
+        let sample = |bytes: usize| -> Vec<Vec<u8>> {
+            let rows: Vec<_> =
+                all().step_by((total_bytes / bytes).max(all().count() / 4096).max(1)).cloned().collect();
             // What cannot be read is met again, and reported, when it is copied.
-            let Some(Ok(value)) = entry.pointer().map(read) else { continue };
-            samples.push(value[..value.len().min(SAMPLE_VALUE_BYTES_MAX)].to_vec());
-            left = left.saturating_sub(value.len().min(SAMPLE_VALUE_BYTES_MAX));
-            if left == 0 {
-                break;
-            }
+            let values = batches(&rows).flat_map(|rows| self.shared.values.read_all(rows)).flatten();
+            values.map(|value| value[..value.len().min(SAMPLE_VALUE_BYTES_MAX)].to_vec()).collect()
+        };
+        // Values that are compressed already are not worth the large sample that a dictionary needs.
+        match Codec::may_gain(&sample(GLANCE_BYTES)) {
+            true => Codec::choose(&sample(SAMPLE_BYTES), total_bytes as u64),
+            false => Codec::Raw,
         }
-        Codec::choose(&samples, total_bytes as u64)
     }
 
     fn copy(

@@ -22,7 +22,9 @@ use std::sync::Arc;
 use undb_types::GroupId;
 
 /// A walk gets over so many bytes in the time that a scan takes for a key.
-const BYTES_PER_KEY: u64 = 64;
+const BYTES_PER_KEY: u64 = 128;
+/// Memory for keys that wait to be looked up.
+const ASKED_BYTES_MAX: usize = 2 << 20;
 
 /// Live values by their tree, in the order of their keys.
 pub(super) type Survivors = BTreeMap<GroupId, Vec<(Bytes, Entry)>>;
@@ -37,15 +39,24 @@ impl Engine {
         let keys: u64 = trees.values().map(|tree| tree.keys()).sum();
         let mut survivors = Survivors::new();
         if keys * BYTES_PER_KEY > victims.iter().map(|victim| victim.bytes).sum() {
+            let mut asking = Asking {
+                trees: &trees,
+                files: &files,
+                keys: Vec::new(),
+                keys_bytes: 0,
+                found: &mut survivors,
+            };
             for file in &files {
-                if let Err(error) = self.walk(*file, &trees, &mut survivors) {
+                if let Err(error) = self.walk(*file, &mut asking) {
                     tracing::debug!(?file, %error, "file not read to its end: the index says what lives in it");
                 }
             }
+            asking.ask();
         }
         for (group, tree) in trees {
             let found = survivors.entry(group).or_default();
             found.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
+            found.dedup_by(|(a, _), (b, _)| a == b);
             let pointers = found.iter().filter_map(|(_, entry)| entry.pointer());
             // Counted again: what was overwritten during the walk is not missed.
             if pointers.map(|pointer| u64::from(pointer.record_len)).sum::<u64>() < tree.live_in(&files) {
@@ -57,24 +68,50 @@ impl Engine {
         Ok(survivors)
     }
 
-    fn walk(&self, file: SegmentRef, trees: &Trees, survivors: &mut Survivors) -> Result<()> {
-        let mut visit = |group: GroupId, key: &[u8], offset: u64| {
-            // An index that cannot be read is met again by the scan, which takes note of it.
-            if let Some(Ok(Some(entry))) = trees.get(&group).map(|tree| tree.entry(key))
-                && entry.pointer().is_some_and(|at| (at.segment, at.offset) == (file, offset))
-            {
-                survivors.entry(group).or_default().push((Bytes::copy_from_slice(key), entry));
-            }
-        };
+    fn walk(&self, file: SegmentRef, asking: &mut Asking<'_>) -> Result<()> {
         match file.origin {
-            Origin::Data => DataReader::open(&*self.shared.fs, &self.shared.data_dir(), file.id)?.keys(visit),
-            Origin::Log => self.shared.log.payloads(file.id, |group, offset, payload| {
+            Origin::Data => DataReader::open(&*self.shared.fs, &self.shared.data_dir(), file.id)?
+                .keys(|group, key| asking.add(group, key)),
+            Origin::Log => self.shared.log.payloads(file.id, |group, payload| {
                 // What does not decode is no list of commands, or has rotted.
                 let commands = command::decode(payload).map(|entry| entry.commands).unwrap_or_default();
-                for (key, at) in commands.iter().flat_map(|command| command.value_records()) {
-                    visit(group, key, offset + u64::from(at));
+                for key in commands.iter().flat_map(|command| command.keys_with_values()) {
+                    asking.add(group, key);
                 }
             }),
+        }
+    }
+}
+
+/// Asks the index for many keys at a time: in their order, so that neighbours share a block, and a hot key only once.
+struct Asking<'a> {
+    trees: &'a Trees,
+    files: &'a BTreeSet<SegmentRef>,
+    keys: Vec<(GroupId, Vec<u8>)>,
+    keys_bytes: usize,
+    found: &'a mut Survivors,
+}
+
+impl Asking<'_> {
+    fn add(&mut self, group: GroupId, key: &[u8]) {
+        self.keys.push((group, key.to_vec()));
+        self.keys_bytes += key.len() + size_of::<(GroupId, Vec<u8>)>();
+        if self.keys_bytes >= ASKED_BYTES_MAX {
+            self.ask();
+        }
+    }
+
+    fn ask(&mut self) {
+        self.keys.sort_unstable();
+        self.keys.dedup();
+        self.keys_bytes = 0;
+        for (group, key) in self.keys.drain(..) {
+            // An index that cannot be read is met again by the scan, which takes note of it.
+            if let Some(Ok(Some(entry))) = self.trees.get(&group).map(|tree| tree.entry(&key))
+                && entry.pointer().is_some_and(|at| self.files.contains(&at.segment))
+            {
+                self.found.entry(group).or_default().push((key.into(), entry));
+            }
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Which segments to empty. Pure.
 //!
-//! Victims come by cost and benefit, `(1 - u) / u * age^0.75`: young segments are given time to die by themselves.
+//! Victims come by cost and benefit, `(1 - u) / u * sqrt(age)`: young segments are given time to die by themselves.
 //!
 //! Files are measured by their records, so one without holes is never rewritten.
 
@@ -51,7 +51,7 @@ fn utilisation(candidate: &Candidate) -> f64 {
 
 fn score(candidate: &Candidate) -> f64 {
     let u = utilisation(candidate).max(1e-6);
-    (1.0 - u) / u * (candidate.age_ms.max(1) as f64).powf(0.75)
+    (1.0 - u) / u * (candidate.age_ms.max(1) as f64).sqrt()
 }
 
 #[cfg(test)]
@@ -71,7 +71,7 @@ mod tests {
     #[test]
     fn the_emptier_and_the_older_come_first() {
         let candidates = vec![candidate(1, 500, 100), candidate(2, 200, 100), candidate(3, 500, 10_000)];
-        // 1/1 * 32, 4/1 * 32, 1/1 * 1000
+        // 1/1 * 10, 4/1 * 10, 1/1 * 100
         assert_eq!(ids(choose(candidates, 10_000)), vec![3, 2, 1]);
     }
 

@@ -63,6 +63,9 @@ impl Overlay {
 
     /// The command's changes become the entry's.
     pub(super) fn commit(&mut self) {
+        if self.entry.is_empty() {
+            return std::mem::swap(&mut self.entry, &mut self.command);
+        }
         // Not `append`, which builds the whole map anew: quadratic in the commands of an entry.
         self.entry.extend(std::mem::take(&mut self.command));
     }

@@ -249,6 +249,7 @@ impl Input<'_> {
         Ok(*byte)
     }
 
+    #[inline]
     pub(crate) fn varint(&mut self) -> Result<u64> {
         let mut n = 0u64;
         for shift in (0..64).step_by(7) {

@@ -22,12 +22,15 @@ use super::{
 use crate::error::Result;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use undb_index::DamagedTable;
-use undb_log::LogOffset;
 use undb_types::{GroupId, KeyRange, LogId};
+
+/// What is remembered of old entries between the look at them and the batch that changes them.
+const SEEN_LEN_MAX: usize = 1024;
+const SEEN_VALUE_BYTES_MAX: u32 = 1024;
 
 /// A tree over the store's index.
 pub struct IndexTree {
@@ -38,7 +41,10 @@ pub struct IndexTree {
     /// Replaced by install.
     content: RwLock<Arc<Content>>,
     /// Held by whoever looks at old entries to change them. Lock rank: before those of the index.
-    pub(super) writer: Mutex<()>,
+    ///
+    /// In it are the entries that the state machine has looked at for its next batch, which needs them again. IMPORTANT: whoever
+    /// changes entries empties it.
+    pub(super) writer: Mutex<BTreeMap<Vec<u8>, Option<Entry>>>,
     /// The manifest does not name it any more. Changed under `writer`.
     is_dropped: AtomicBool,
     pub health: Health,
@@ -102,7 +108,8 @@ impl IndexTree {
 
     /// Replaces the content by one that the manifest names.
     pub(super) fn switch(&self, content: Arc<Content>) {
-        let _one = self.writer.lock();
+        let mut seen = self.writer.lock();
+        seen.clear();
         // IMPORTANT: not if it was only abandoned. Then the next start finds what the manifest names.
         let is_dropped = self.is_dropped.load(Ordering::Relaxed);
         content.set_doomed(is_dropped);
@@ -154,11 +161,12 @@ impl IndexTree {
     }
 
     fn swap_unguarded(&self, moves: &[Move]) -> Result<usize> {
-        const SWAPS_PER_LOCK: usize = 256;
+        const SWAPS_PER_LOCK: usize = 64;
         let mut swapped = 0;
         for chunk in moves.chunks(SWAPS_PER_LOCK) {
             self.check_usable()?;
-            let _one = self.writer.lock();
+            let mut seen = self.writer.lock();
+            seen.clear();
             let content = self.content();
             let mut changes = Vec::with_capacity(chunk.len());
             for step in chunk {
@@ -197,13 +205,14 @@ impl IndexTree {
 
     fn scan_survivors(&self, of: impl Fn(SegmentRef) -> bool) -> Result<Vec<(Bytes, Entry)>> {
         let (low, high) = user_bounds(&KeyRange::all());
-        let mut found = Vec::new();
-        for pair in self.content().range(low, high) {
+        let (mut pairs, mut found) = (self.content().range(low, high), Vec::new());
+        // One that does not decode is an error below.
+        let wants = |value: &[u8]| {
+            Entry::decode(value).map_or(true, |entry| entry.pointer().is_some_and(|at| of(at.segment)))
+        };
+        while let Some(pair) = pairs.next_where(wants) {
             let (key, value) = pair?;
-            let entry = Entry::decode(&value)?;
-            if entry.pointer().is_some_and(|pointer| of(pointer.segment)) {
-                found.push((Bytes::copy_from_slice(super::rows::user_part(&key)?), entry));
-            }
+            found.push((Bytes::copy_from_slice(super::rows::user_part(&key)?), Entry::decode(&value)?));
         }
         Ok(found)
     }
@@ -275,9 +284,9 @@ impl IndexTree {
     }
 }
 
-fn values_in_log(ops: &[TreeOp]) -> HashMap<LogOffset, Bytes> {
+fn values_in_log(ops: &[TreeOp]) -> BTreeMap<(u64, u64), Bytes> {
     let value = |op: &TreeOp| match op {
-        TreeOp::Put { value, at, .. } => Some(((*at)?, value.clone())),
+        TreeOp::Put { value, at, .. } => at.map(|at| ((at.segment, at.offset), value.clone())),
         TreeOp::SetMeta { .. } | TreeOp::Delete { .. } => None,
     };
     ops.iter().filter_map(value).collect()
@@ -318,7 +327,16 @@ impl Tree for IndexTree {
 
     fn meta(&self, key: &[u8]) -> Result<Option<RecordMeta>> {
         self.check_readable()?;
-        Ok(self.entry(key)?.map(|entry| entry.meta))
+        let mut seen = self.writer.lock();
+        let entry = self.entry(key)?;
+        let meta = entry.as_ref().map(|entry| entry.meta);
+        // An entry of `lsm` has its value in it, however large.
+        let is_small =
+            |entry: &Entry| entry.pointer().is_some() || entry.meta.value_len <= SEEN_VALUE_BYTES_MAX;
+        if seen.len() < SEEN_LEN_MAX && entry.as_ref().is_none_or(is_small) {
+            seen.insert(key.to_vec(), entry);
+        }
+        Ok(meta)
     }
 
     fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Result<Rows<'_>> {
@@ -348,15 +366,15 @@ impl Tree for IndexTree {
     fn write(&self, batch: TreeBatch) -> Result<()> {
         self.check_usable()?;
         self.shared.help_out()?;
-        let _one = self.writer.lock();
-        let content = self.content();
+        let mut writer = self.writer.lock();
+        let (content, mut seen) = (self.content(), std::mem::take(&mut *writer));
+        let old = |key: &[u8]| seen.remove(key).map_or_else(|| lookup(&content, key), Ok);
         let written = values_in_log(&batch.ops);
-        let changes = fold(batch.ops, self.threshold(), |key| lookup(&content, key))?;
+        let changes = fold(batch.ops, self.threshold(), old)?;
         for KeyChange { old, new, .. } in &changes {
             let [old, new] = [old, new].map(|entry| entry.as_ref().and_then(Entry::pointer));
             if let Some(old) = old.filter(|old| Some(*old) != new) {
-                let value =
-                    |new: Pointer| written.get(&LogOffset { segment: new.segment.id, offset: new.offset });
+                let value = |new: Pointer| written.get(&(new.segment.id, new.offset));
                 self.shared.values.overwritten(old, new.zip(new.and_then(value)));
             }
         }

@@ -101,7 +101,7 @@ mod tests {
     use crate::options::EngineOptions;
     use crate::store_log::StoreLog;
     use crate::tree::index::{Content, Live};
-    use crate::tree::separated::IndexTree;
+    use crate::tree::separated::{IndexTree, Move};
     use crate::tree::{EngineKind, Origin, RecordMeta, SegmentRef, Tree, TreeBatch, TreeOp};
     use bytes::Bytes;
     use std::path::Path;
@@ -122,6 +122,11 @@ mod tests {
             IndexTree::new(&shared, group, EngineKind::Lsm, 0, Content::new(&shared.index, group, n))
         });
         (shared, trees)
+    }
+
+    fn separated(shared: &Arc<Shared>) -> IndexTree {
+        let group = GroupId { shard: ShardId(3), replica: ReplicaId(3) };
+        IndexTree::new(shared, group, EngineKind::Separated, 1, Content::new(&shared.index, group, 3))
     }
 
     fn write(tree: &IndexTree, version: u64) {
@@ -162,12 +167,27 @@ mod tests {
     }
 
     #[test]
+    fn a_value_that_moves_between_the_look_at_it_and_the_batch_keeps_its_new_place() {
+        let root = tempfile::tempdir().expect("a directory");
+        let (shared, _) = open(root.path());
+        let tree = separated(&shared);
+        let write = |op| tree.write(TreeBatch { ops: vec![op], ..TreeBatch::default() }).expect("write");
+        let place = || tree.entry(b"a").expect("read").and_then(|entry| entry.pointer()).expect("apart");
+        let at = Some(LogOffset { segment: 7, offset: 0 });
+        write(TreeOp::Put { key: "a".into(), meta: RecordMeta::default(), value: "value".into(), at });
+        let meta = tree.meta(b"a").expect("read").expect("there");
+        let (old, mut new) = (place(), place());
+        new.segment.origin = Origin::Data;
+        tree.swap(&[Move { key: "a".into(), version: 0, old, new }]).expect("swap");
+        write(TreeOp::SetMeta { key: "a".into(), meta: RecordMeta { version: 1, ..meta } });
+        assert_eq!(place(), new);
+    }
+
+    #[test]
     fn a_file_that_a_flush_under_way_points_into_counts_as_alive_after_a_crash() {
         let root = tempfile::tempdir().expect("a directory");
         let (shared, _) = open(root.path());
-        let group = GroupId { shard: ShardId(3), replica: ReplicaId(3) };
-        let content = Content::new(&shared.index, group, 3);
-        let tree = IndexTree::new(&shared, group, EngineKind::Separated, 1, content);
+        let tree = separated(&shared);
         let write = |op| tree.write(TreeBatch { ops: vec![op], ..TreeBatch::default() }).expect("write");
         let live = || {
             let segment = SegmentRef { origin: Origin::Log, id: 7 };

@@ -11,10 +11,12 @@ use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use undb_vfs::Fs;
+use undb_vfs::{File, Fs, Part, read_many};
 
 /// Larger values are not cached.
 const CACHED_VALUE_BYTES_MAX: usize = 64 << 10;
+/// Reads at the disk at once. Each may keep a file open.
+const SPANS_AT_ONCE: usize = 128;
 /// Open data files.
 const DATA_FILES_OPEN_MAX: usize = 256;
 
@@ -83,7 +85,8 @@ impl Values {
     }
 
     /// The values of many entries: neighbours in one read, and all reads at the disk at once. For scans and garbage collection,
-    /// which put nothing into the cache: they would push out what is read again and again.
+    /// which put nothing into the cache: they would push out what is read again and again. The caller keeps the files from being
+    /// deleted.
     pub fn read_all(&self, rows: &[(Bytes, Entry)]) -> Vec<Result<Bytes>> {
         let (mut values, mut wanted) = (Vec::with_capacity(rows.len()), Vec::new());
         for (nth, (_, entry)) in rows.iter().enumerate() {
@@ -96,23 +99,22 @@ impl Values {
             }));
         }
         wanted.sort_unstable();
-        let runs = || wanted.chunk_by(|(a, _), (b, _)| is_followed_by(*a, *b));
-        runs().skip(1).for_each(|run| self.prefetch(span(run)));
-        for run in runs() {
-            let span = span(run);
-            let read = self.read_bytes(span);
+        let runs: Vec<_> = wanted.chunk_by(|(a, _), (b, _)| is_followed_by(*a, *b)).collect();
+        let spans: Vec<_> = runs.iter().map(|run| span(run)).collect();
+        let reads = spans.chunks(SPANS_AT_ONCE).flat_map(|spans| self.read_spans(spans));
+        for ((run, span), read) in runs.iter().zip(&spans).zip(reads) {
             for (pointer, nth) in run.iter().copied() {
                 let (key, value_len) = (&rows[nth].0, rows[nth].1.meta.value_len);
                 let from = (pointer.offset - span.offset) as usize;
                 values[nth] = match &read {
-                    Ok(bytes) => self.unpack(
+                    Some(bytes) => self.unpack(
                         &bytes.slice(from..from + pointer.record_len as usize),
                         key,
                         pointer,
                         value_len,
                     ),
                     // A bad sector costs the values on it, and not their neighbours.
-                    Err(_) => self.read_uncached(key, pointer, value_len),
+                    None => self.read_uncached(key, pointer, value_len),
                 };
             }
         }
@@ -124,12 +126,21 @@ impl Values {
         self.unpack(&self.read_bytes(pointer)?, key, pointer, value_len)
     }
 
-    fn prefetch(&self, Pointer { segment, offset, record_len }: Pointer) {
-        let part = offset..offset.saturating_add(record_len.into());
+    /// None for what is not in its file yet, or cannot be read.
+    fn read_spans(&self, spans: &[Pointer]) -> Vec<Option<Bytes>> {
+        let files: Vec<_> = spans.iter().map(|span| self.file_with(*span)).collect();
+        let parts = files.iter().zip(spans).filter_map(|(file, span)| {
+            Some(Part { file: file.as_deref()?, offset: span.offset, len: span.record_len as usize })
+        });
+        let mut read = read_many(&parts.collect::<Vec<_>>()).into_iter();
+        files.iter().map(|file| file.as_ref().and_then(|_| read.next()?.ok())).collect()
+    }
+
+    fn file_with(&self, Pointer { segment, offset, record_len }: Pointer) -> Option<Arc<dyn File>> {
+        let end = offset.checked_add(record_len.into())?;
         match segment.origin {
-            Origin::Log => self.log.prefetch(segment.id, part),
-            // The read that follows says what is wrong.
-            Origin::Data => drop(self.data_file(segment.id).map(|file| file.prefetch(part))),
+            Origin::Log => self.log.file_with(segment.id, end),
+            Origin::Data => self.data_file(segment.id).ok()?.file_with(end),
         }
     }
 

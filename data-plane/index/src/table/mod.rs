@@ -13,8 +13,8 @@ mod cursor;
 mod format;
 mod writer;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
@@ -36,13 +36,15 @@ pub(crate) struct Bounds {
     pub(crate) high: Vec<u8>,
 }
 
-/// A table whose properties are in memory: some hundred bytes, its first and last key and its range deletes. All else is
-/// in the block cache or on the disk.
+/// A table whose properties are in memory: some hundred bytes, its first and last key, its range deletes and its root. All
+/// else is in the block cache or on the disk.
 pub(crate) struct Table {
     pub(crate) id: u64,
     /// Of the file.
     pub(crate) len: u64,
     pub(crate) properties: Properties,
+    /// The top of its index, which every look-up passes: one block.
+    root: OnceLock<Block>,
     cache_id: CacheId,
     home: Arc<Home>,
     /// Why none of it can be read, if so.
@@ -61,7 +63,16 @@ const ASIDE_RUNS: u64 = 32;
 impl Table {
     pub(crate) fn new(home: &Arc<Home>, id: u64, len: u64, properties: Properties) -> Table {
         let (cache_id, aside_until) = (home.shared.next_id(), AtomicU64::new(0));
-        Table { id, len, properties, cache_id, home: Arc::clone(home), loss: None, aside_until }
+        Table {
+            id,
+            len,
+            properties,
+            root: OnceLock::new(),
+            cache_id,
+            home: Arc::clone(home),
+            loss: None,
+            aside_until,
+        }
     }
 
     /// Opens the table that the list names. One that is damaged or gone is there all the same if its `bounds` are known: what
@@ -173,6 +184,13 @@ impl Table {
         Block::new(self.fetch(handle)?).map_err(self.damaged(handle.offset))
     }
 
+    fn root(&self) -> Result<&Block> {
+        match self.root.get() {
+            Some(root) => Ok(root),
+            None => self.block(self.properties.root).map(|root| self.root.get_or_init(|| root)),
+        }
+    }
+
     /// The newest version of a key that is not above `number`; range deletes are not looked at.
     ///
     /// Reads the upper index, a filter, and in most tables without the key nothing else.
@@ -180,7 +198,7 @@ impl Table {
         let Properties { index_levels, root, .. } = self.properties;
         let mut handle = root;
         for level in (0..index_levels).rev() {
-            let block = self.block(handle)?;
+            let block = if level + 1 == index_levels { self.root()? } else { &self.block(handle)? };
             let Some(found) = block.at_or_above(key).map_err(self.damaged(handle.offset))? else {
                 return Ok(None);
             };

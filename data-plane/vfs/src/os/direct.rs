@@ -16,7 +16,7 @@ const CHUNK: usize = 1 << 20;
 /// What a file that is opened so needs beside its descriptor.
 #[derive(Debug)]
 pub(super) struct Direct {
-    sector: usize,
+    pub sector: usize,
     /// An append begins inside a sector that was just written, and finds the beginning of it here.
     last: Mutex<Written>,
 }

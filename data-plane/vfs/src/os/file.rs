@@ -3,6 +3,7 @@
 use std::fs;
 use std::io;
 use std::ops::Range;
+use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +15,7 @@ use undb_types::RateLimit;
 
 use super::direct::Direct;
 use crate::counters::Class;
-use crate::{Advice, File};
+use crate::{Advice, File, Located};
 
 /// What the smallest read or write costs a disk.
 const REQUEST_BYTES_MIN: usize = 4096;
@@ -54,6 +55,12 @@ impl File for OsFile {
             Some(direct) => direct.read(&self.file, buf, offset),
             None => self.file.read_exact_at(buf, offset),
         }
+    }
+
+    fn locate(&self, offset: u64, _len: usize) -> Option<Located<'_>> {
+        let sector = self.direct.as_ref().map_or(1, |direct| direct.sector);
+        // Under a limit each read waits for its turn.
+        self.limit.is_none().then(|| Located { descriptor: self.file.as_fd(), offset, sector })
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
@@ -127,6 +134,7 @@ pub(super) mod page_cache {
         let advice = match advice {
             Advice::WillNeed => Kernel::WillNeed,
             Advice::DontNeed => Kernel::DontNeed,
+            Advice::Random => return never_read_ahead(file),
         };
         // Advice that is not taken costs time only.
         let _ = fadvise(file, part.start, Some(len), advice);

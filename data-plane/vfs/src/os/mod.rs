@@ -2,6 +2,8 @@
 
 mod direct;
 mod file;
+#[cfg(target_os = "linux")]
+pub(crate) mod ring;
 
 use std::fs;
 use std::io::{self, Read, Seek, Write};

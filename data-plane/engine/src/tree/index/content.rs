@@ -303,6 +303,11 @@ pub struct Range {
 }
 
 impl Range {
+    /// The next pair whose value is wanted.
+    pub fn next_where(&mut self, wants: impl Fn(&[u8]) -> bool) -> Option<Result<Pair>> {
+        self.pairs.next_where(wants).map(|pair| self.own(pair))
+    }
+
     fn own(&self, pair: undb_index::Result<Pair>) -> Result<Pair> {
         let (key, value) = pair?;
         Ok((key.slice(self.content.prefix.len()..), value))
