@@ -39,6 +39,7 @@ fn the_second_read_needs_no_disk_also_after_an_append_and_through_another_handle
     let file = filled(&fs, &dir, 50);
     assert_blocks(&*file, 0..50);
     file.write_all_at(b"more", 50 * BLOCK).expect("append");
+    assert!(file.locate(0, BLOCK as usize).is_none() && file.locate(50 * BLOCK, 4).is_some());
     std::fs::write(dir.path().join("f"), b"").expect("emptied behind its back");
     assert_blocks(&*fs.open(&dir.path().join("f"), OpenHow::Read).expect("open"), 0..50);
 }

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::{Advice, Counters, File, Fs, OpenHow, Space};
+use crate::{Advice, Counters, File, Fs, Located, OpenHow, Space};
 use ring::Key;
 pub use ring::{Cache, CacheCounts, CacheSize};
 
@@ -140,6 +140,10 @@ impl CachedFile {
         ((u128::from(offset) << 64) | u128::from(version.id)).to_le_bytes()
     }
 
+    fn is_cached(&self, offset: u64, len: usize) -> bool {
+        len <= READ_BYTES_MAX && self.cache.has(&self.key(offset, len), len)
+    }
+
     /// IMPORTANT: behind the change, also one that failed. Whoever has read the old bytes has taken the old version before.
     fn changed(&self, from: u64, outcome: io::Result<()>) -> io::Result<()> {
         let mut version = self.version.lock();
@@ -163,6 +167,11 @@ impl File for CachedFile {
         Ok(())
     }
 
+    /// So scans and garbage collection take from the cache what is there, and push nothing out.
+    fn locate(&self, offset: u64, len: usize) -> Option<Located<'_>> {
+        self.file.locate(offset, len).filter(|_| !self.is_cached(offset, len))
+    }
+
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.changed(offset, self.file.write_all_at(bytes, offset))
     }
@@ -173,10 +182,7 @@ impl File for CachedFile {
 
     fn advise(&self, part: Range<u64>, advice: Advice) {
         let len = part.end.saturating_sub(part.start) as usize;
-        if advice != Advice::WillNeed
-            || len > READ_BYTES_MAX
-            || !self.cache.has(&self.key(part.start, len), len)
-        {
+        if advice != Advice::WillNeed || !self.is_cached(part.start, len) {
             self.file.advise(part, advice);
         }
     }

@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::{File, Fs, OpenHow};
+use crate::{Advice, File, Fs, OpenHow};
 
 const FILE: &str = "undb.cache";
 const FILE_BYTES_MIN: u64 = 1 << 20;
@@ -79,9 +79,11 @@ impl Cache {
         }
         let slots = (bytes / SLOT_COVERS_BYTES).min(size.memory_bytes_max / size_of::<u64>() as u64);
         let units = bytes / UNIT_BYTES;
+        let file = fs.open(&path, OpenHow::CreateNew)?;
+        file.advise(0..bytes, Advice::Random);
         Ok(Arc::new(Cache {
             counts: CacheCounts::default(),
-            file: fs.open(&path, OpenHow::CreateNew)?,
+            file,
             units,
             // So an empty slot looks long overwritten.
             next: AtomicU64::new(2 * units),
