@@ -5,7 +5,7 @@ mod support;
 use std::path::Path;
 
 use support::model::{Model, Op, recover_and_check};
-use undb_vfs::SimFs;
+use undb_vfs::{DeviceFs, DeviceOptions, Fs, OpenHow, SimFs};
 
 fn script() -> Vec<Op> {
     use Op::*;
@@ -69,7 +69,7 @@ impl Pace {
 }
 
 /// Runs until the end or the crash; the model then knows what was acknowledged.
-fn run(fs: &SimFs, dir: &Path, pace: Pace) -> Model {
+fn run(fs: &(impl Fs + Clone), dir: &Path, pace: Pace) -> Model {
     let mut model = Model::default();
     let Ok(mut log) = support::open(fs, dir) else { return model };
     for op in script() {
@@ -194,6 +194,54 @@ fn the_state_of_many_groups_survives_a_crash_while_a_segment_is_begun() {
             std::mem::forget(context);
         }
     }
+}
+
+/// So small that the script uses its extents more than once.
+fn device(sim: &SimFs, dir: &Path) -> std::io::Result<DeviceFs> {
+    let path = dir.join("device");
+    std::fs::File::options().append(true).create(true).open(&path)?.set_len(344 << 10)?;
+    let options = DeviceOptions { extent_bytes: 4096, ..DeviceOptions::default() };
+    DeviceFs::over(sim.open(&path, OpenHow::Write)?, dir, options)
+}
+
+#[test]
+fn on_a_device_every_acknowledged_thing_survives_a_crash_at_every_operation() {
+    for seed in 0..2 {
+        for op in 0.. {
+            let dir = tempfile::tempdir().expect("tempdir");
+            let (root, sim, context) = (dir.path(), SimFs::new(dir.path()), Context { op, seed });
+            sim.crash_at(op);
+            let mut model = device(&sim, root).map(|fs| run(&fs, root, Pace::of(seed))).unwrap_or_default();
+            let has_ended = !sim.crashed();
+            sim.crash(op * 1_000 + seed);
+            let fs = device(&SimFs::new(root), root).expect("the device opens");
+            model.check_after_crash(&support::open(&fs, root).expect("the log opens"));
+            std::mem::forget(context);
+            if has_ended {
+                assert!(op > 50 && model.deleted.len() >= 2, "the script ends early, at operation {op}");
+                println!("{op} crash points");
+                break;
+            }
+        }
+    }
+}
+
+/// Bytes of an older file behind the last frame would look like a frame that was cut, and keep the replica from voting.
+#[test]
+fn on_a_device_a_crash_at_rest_leaves_no_doubt_whatever_the_extents_held() {
+    let dir = tempfile::tempdir().expect("tempdir");
+    let (root, sim, group) = (dir.path(), SimFs::new(dir.path()), support::group(1));
+    let fs = device(&sim, root).expect("device");
+    let all = vec![0xEE; fs.space(root).expect("space").free as usize];
+    undb_vfs::write_file_atomic(&fs, &root.join("old"), &all).expect("written");
+    fs.remove_file(&root.join("old")).expect("removed");
+    let log = support::open(&fs, root).expect("open");
+    let entries = support::entries(group, 1, 0..3, 700);
+    support::wait(|done| log.append(group, entries.clone(), done)).expect("appended");
+    sim.crash(1);
+    let log = support::open(&device(&SimFs::new(root), root).expect("device"), root).expect("open");
+    assert_eq!(support::read_all(&log, group), entries);
+    assert!(!log.is_unconfirmed(group));
 }
 
 /// Says where a failing check was.

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use undb_engine::tree::{Applied, EngineKind, Item, Tree};
-use undb_vfs::{SimFs, copy_path};
+use undb_vfs::{DeviceFs, DeviceOptions, Fs, OpenHow, SimFs, copy_path};
 
 /// What a run promised.
 #[derive(Default)]
@@ -117,7 +117,7 @@ fn script(world: &World, run: &mut Run, kind: EngineKind) -> Result<(), Failed> 
     Ok(())
 }
 
-fn open_small(fs: &SimFs, root: &Path) -> Result<World, Failed> {
+fn open_small(fs: &(impl Fs + Clone), root: &Path) -> Result<World, Failed> {
     let mut options = options();
     options.memtable_bytes = 12 << 10;
     options.space_amplification_max = 1.2;
@@ -144,7 +144,10 @@ fn verify(root: &Path, run: &Run, kind: EngineKind, n: u64) -> Result<(), Failed
     fs.crash_at(n % 13);
     drop(open_small(&fs, root));
     fs.crash(n + 1);
-    let world = open_small(&SimFs::new(root), root)?;
+    verify_world(&open_small(&SimFs::new(root), root)?, run, kind)
+}
+
+fn verify_world(world: &World, run: &Run, kind: EngineKind) -> Result<(), Failed> {
     let groups = world.engine.groups();
     for shard in &run.kept {
         assert!(groups.contains(&group(*shard)), "shard {shard} is lost");
@@ -235,6 +238,44 @@ fn lsm_survives_a_crash_at_any_operation() {
 #[test]
 fn sled_survives_a_crash_at_any_operation() {
     crash_everywhere(EngineKind::Sled, 0, 5);
+}
+
+fn open_on_device(sim: &SimFs, root: &Path) -> Result<World, Failed> {
+    let path = root.join("device");
+    let options = DeviceOptions { extent_bytes: 4096, ..DeviceOptions::default() };
+    // No such directory exists: a file that went past the device would fail.
+    let root = root.join("device/root");
+    open_small(&DeviceFs::over(sim.open(&path, OpenHow::Write)?, &root, options)?, &root)
+}
+
+#[test]
+fn separated_survives_a_crash_at_any_operation_of_a_device() {
+    let kind = EngineKind::Separated;
+    // A step of the engine is up to five of the device. The long form takes them all.
+    let stride = if std::env::var_os("UNDB_CRASH_SEEDS").is_some() { 1 } else { 7 };
+    for n in (0..).step_by(stride) {
+        let (dir, mut run) = (fast_dir(), Run::default());
+        // So small that extents are used again, or so large that the log keeps spare files.
+        let bytes = if n % 2 == 0 { 512 << 10 } else { 2 << 20 };
+        std::fs::File::create(dir.path().join("device")).and_then(|file| file.set_len(bytes)).expect("made");
+        let sim = SimFs::new(dir.path());
+        sim.crash_at(n);
+        let outcome = open_on_device(&sim, dir.path()).and_then(|world| script(&world, &mut run, kind));
+        let crashed = sim.crashed();
+        sim.crash(n);
+        let again = SimFs::new(dir.path());
+        again.crash_at(n % 41);
+        drop(open_on_device(&again, dir.path()));
+        again.crash(n + 1);
+        open_on_device(&SimFs::new(dir.path()), dir.path())
+            .and_then(|world| verify_world(&world, &run, kind))
+            .unwrap_or_else(|error| panic!("crash at operation {n}: {error}"));
+        if !crashed {
+            outcome.expect("the script ends");
+            println!("device: {} crash points", n / stride as u64);
+            break;
+        }
+    }
 }
 
 /// The process is killed at an operation, and the power fails under the next one. What that has found was relied upon.

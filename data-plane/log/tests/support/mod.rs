@@ -10,7 +10,7 @@ use std::sync::mpsc;
 use bytes::Bytes;
 use undb_log::{Done, Entry, Log, LogError, LogOptions};
 use undb_types::{GroupId, LogId, ReplicaId, ShardId};
-use undb_vfs::{Fs, SimFs};
+use undb_vfs::Fs;
 
 /// Small enough that a short script rolls segments.
 pub fn small() -> LogOptions {
@@ -61,11 +61,11 @@ pub fn wait(call: impl FnOnce(Done)) -> std::io::Result<()> {
     result.recv().expect("every callback is called")
 }
 
-pub fn open(fs: &SimFs, dir: &Path) -> Result<Log, LogError> {
+pub fn open(fs: &(impl Fs + Clone), dir: &Path) -> Result<Log, LogError> {
     open_with(fs, dir, small())
 }
 
-pub fn open_with(fs: &SimFs, dir: &Path, options: LogOptions) -> Result<Log, LogError> {
+pub fn open_with(fs: &(impl Fs + Clone), dir: &Path, options: LogOptions) -> Result<Log, LogError> {
     let fs: Arc<dyn Fs> = Arc::new(fs.clone());
     Log::open(fs, &dir.join("log"), options)
 }

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use undb_log::{Entry, Log, LogError};
 use undb_types::{GroupId, LogId};
-use undb_vfs::SimFs;
+use undb_vfs::{Fs, SimFs};
 
 use super::{entry, group, id, read_all, wait};
 
@@ -97,7 +97,13 @@ impl Model {
     }
 
     /// Does it to the log and to the model. Errors only from `Flush`, `Collect` and `Reopen`.
-    pub fn run(&mut self, fs: &SimFs, dir: &Path, log: &mut Log, op: &Op) -> Result<(), LogError> {
+    pub fn run(
+        &mut self,
+        fs: &(impl Fs + Clone),
+        dir: &Path,
+        log: &mut Log,
+        op: &Op,
+    ) -> Result<(), LogError> {
         match *op {
             Op::Append { group, count, len } => {
                 let g = self.group(group);

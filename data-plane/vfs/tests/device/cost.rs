@@ -6,7 +6,7 @@ use super::*;
 
 #[test]
 fn a_commit_into_a_recycled_file_is_one_write_and_one_flush() {
-    let rig = Rig::new(100);
+    let rig = Rig::new(128);
     let fs = rig.open();
     put(&fs, "spare", &noise(0, 400_000));
     let (file, mut model) = (fs.open(&at("spare"), OpenHow::Overwrite).expect("open"), Vec::new());
@@ -25,7 +25,7 @@ fn a_commit_into_a_recycled_file_is_one_write_and_one_flush() {
 #[test]
 fn in_a_new_file_small_commits_spare_the_journal_and_large_ones_the_zeros() {
     let cost = |len: u64| {
-        let rig = Rig::new(2048);
+        let rig = Rig::new(2400);
         let file = rig.open().open(&at("segment"), OpenHow::CreateNew).expect("created");
         file.allocate(100 * len).expect("allocated");
         for i in 0..100 {

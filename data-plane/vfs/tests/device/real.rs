@@ -73,6 +73,30 @@ fn behaves_as_a_file_system(device: &Path) {
     assert!(contents(&fs, &at("")) == contents(&os, dir.path()));
 }
 
+/// The end of a new segment is read through the page cache while it is written past it.
+fn readers_see_every_append(device: &Path) {
+    let (fs, bytes) = (DeviceFs::open(device, &at(""), options()).expect("opens"), noise(1, 1_400_000));
+    let (writer, reader) =
+        (put(&fs, "tail", &bytes[..700]), fs.open(&at("tail"), OpenHow::Read).expect("open"));
+    let check = || {
+        let (mut found, from) = ([0; 700], reader.len().expect("len") - 700);
+        reader.read_exact_at(&mut found, from).expect("read");
+        assert!(bytes[from as usize..].starts_with(&found), "at {from}");
+    };
+    std::thread::scope(|scope| {
+        let appends = scope.spawn(|| {
+            for (i, piece) in bytes.chunks(700).enumerate() {
+                writer.write_all_at(piece, i as u64 * 700).expect("written");
+                check();
+            }
+        });
+        while !appends.is_finished() {
+            check();
+        }
+    });
+    fs.remove_file(&at("tail")).expect("removed");
+}
+
 fn taken_bytes(path: &Path) -> u64 {
     std::fs::metadata(path).expect("there").blocks() * 512
 }
@@ -90,6 +114,7 @@ fn a_plain_file_is_made_behaves_as_a_file_system_and_keeps_its_room() {
     );
     DeviceFs::open(&path, &at(""), DeviceOptions { create_bytes: Some(DEVICE_BYTES), ..options() })
         .expect("made");
+    readers_see_every_append(&path);
     behaves_as_a_file_system(&path);
     assert!(taken_bytes(&path) >= DEVICE_BYTES);
 }
@@ -128,6 +153,7 @@ fn a_loop_device_behaves_as_a_file_system_and_is_told_what_is_free() {
             }
             Err(why) => panic!("the gate wants this test: {why}"),
         };
+        readers_see_every_append(&device.0);
         behaves_as_a_file_system(&device.0);
         let fs = DeviceFs::open(&device.0, &at(""), options()).expect("opens");
         let room = free(&fs);
