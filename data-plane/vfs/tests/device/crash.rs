@@ -112,3 +112,19 @@ fn what_was_synced_survives_and_no_byte_of_another_file_shows() {
     assert!(points > 100);
     println!("device: {points} crash points");
 }
+
+/// The first leaves a generation that can be read and is not durable; the second overwrites the one before it.
+#[test]
+fn an_open_that_is_killed_and_one_that_loses_power_lose_nothing() {
+    for seed in 0..100 {
+        let (mut rig, name) = (Rig::new(16), "n".repeat(9000));
+        put(&rig.open(), &name, b"kept");
+        rig.sim.crash_at(rig.sim.ops() + seed % 4);
+        drop(rig.try_open(DeviceAccess::Existing));
+        rig.sim = rig.sim.kill();
+        rig.sim.crash_at(seed % 3);
+        drop(rig.try_open(DeviceAccess::Existing));
+        rig.lose_power(seed);
+        assert_eq!(read_file(&rig.open(), &at(&name)).expect("read"), b"kept", "seed {seed}");
+    }
+}
