@@ -41,6 +41,7 @@ fn every_command_has_help_with_an_example() {
         "bench",
         "bench kv",
         "inspect",
+        "inspect verify",
         "meta",
         "meta recover",
     ] {
@@ -57,6 +58,8 @@ fn a_wrong_command_line_exits_2() {
     for args in [
         &["nonsense"][..],
         &["kv", "get"],
+        &["inspect"],
+        &["inspect", "verify"],
         &["kv", "put", "key", "value", "--nonsense"],
         &["kv", "put", "key", "value", "--file", "x"],
         &["kv", "put", "key", "value", "--if-absent", "--if-present"],

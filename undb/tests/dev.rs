@@ -33,7 +33,7 @@ fn a_cluster_is_used_restarted_and_inspected() {
     let ran = undb(&["inspect", &data.to_string_lossy()]);
     assert_eq!(ran.code, 0, "{}", ran.stderr);
     assert!(ran.text().contains("metadata member") && ran.text().contains("store-3"), "{}", ran.text());
-    let ran = undb(&["inspect", "--check", &data.to_string_lossy()]);
+    let ran = undb(&["inspect", "verify", &data.to_string_lossy()]);
     assert_eq!(ran.code, 0, "{}\n{}", ran.text(), ran.stderr);
     assert_eq!(ran.text().matches(": good").count(), 3, "{}", ran.text());
 }
@@ -274,7 +274,7 @@ fn in_use(data: &Path) {
     assert_eq!(ran.code, 11, "{}", ran.stderr);
     assert!(ran.stderr.contains("in use by process"), "{}", ran.stderr);
     let store = data.join("store-1");
-    let ran = undb(&["inspect", "--check", &store.to_string_lossy()]);
+    let ran = undb(&["inspect", "verify", &store.to_string_lossy()]);
     assert_eq!(ran.code, 11, "{}", ran.stderr);
 }
 

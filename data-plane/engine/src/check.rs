@@ -7,7 +7,7 @@ use crate::manifest::Manifest;
 use crate::tree::entry::Entry;
 use crate::tree::separated::IndexTree;
 use crate::tree::shared::{TREES_DIR, tree_name};
-use crate::tree::{Origin, SegmentRef};
+use crate::tree::{Origin, SegmentRef, Tree};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use undb_types::GroupId;
@@ -17,6 +17,8 @@ use undb_types::GroupId;
 pub struct CheckReport {
     /// Keys seen.
     pub keys: u64,
+    /// Bytes of these keys and their values.
+    pub live_bytes: u64,
     /// Keys whose value lies outside of the index.
     pub pointers: u64,
     /// What is wrong; empty: nothing.
@@ -39,7 +41,7 @@ impl Engine {
         self.check_to(Depth::Index)
     }
 
-    /// As `check`, and reads every value and every data file.
+    /// As `check`, and reads every value, system record and data file.
     pub fn scrub(&self) -> Result<CheckReport> {
         self.check_to(Depth::Values)
     }
@@ -52,11 +54,17 @@ impl Engine {
         let damaged = self.damaged().into_iter().map(|(group, why)| format!("{group}: {why}"));
         report.problems.extend(damaged);
         for (group, handle) in self.handles() {
+            if depth == Depth::Values
+                && let Err(error) = read_system(&*handle.tree())
+            {
+                report.problems.push(format!("{group}: {error}"));
+            }
             match handle {
                 Handle::Index(tree, _) => self.check_index(group, &tree, &manifest, depth, &mut report)?,
                 Handle::Sled(tree) => {
                     let (kept, counted) = tree.recount()?;
                     report.keys += counted.keys;
+                    report.live_bytes += counted.live_bytes;
                     if kept != counted {
                         report.problems.push(format!("{group}: counts {kept:?}, rows {counted:?}"));
                     }
@@ -98,6 +106,7 @@ impl Engine {
             }
         })?;
         report.keys += counted.counts.keys;
+        report.live_bytes += counted.counts.live_bytes;
         report.pointers += pointers;
         report.problems.append(&mut problems);
         // A snapshot that was installed meanwhile brought files that the manifest did not name before.
@@ -149,4 +158,13 @@ impl Engine {
         }
         Ok(())
     }
+}
+
+fn read_system(tree: &dyn Tree) -> Result<()> {
+    const PAGE_LEN: usize = 128;
+    let mut after: Option<Bytes> = None;
+    while let Some((last, _)) = tree.scan_system(b"", after.as_deref(), PAGE_LEN)?.pop() {
+        after = Some(last);
+    }
+    Ok(())
 }

@@ -177,7 +177,7 @@ impl Store {
         self.write_descriptor(descriptor).await
     }
 
-    async fn write_descriptor(&self, descriptor: Descriptor) -> Outcome {
+    pub(crate) async fn write_descriptor(&self, descriptor: Descriptor) -> Outcome {
         let descriptors = self.home.descriptors.clone();
         let written = tokio::task::spawn_blocking(move || descriptors.write(&descriptor)).await;
         let internal = |message: String| wire_error(ErrorCode::Internal, message);

@@ -78,6 +78,9 @@ pub struct Config {
     /// Rates and bounds of the request path.
     #[serde(default)]
     pub limits: LimitConfig,
+    /// Checksums between replicas.
+    #[serde(default)]
+    pub compare: CompareConfig,
     /// Time to move leaders away and flush after SIGTERM, in ms.
     #[serde(default = "default_stop_deadline_ms")]
     pub stop_deadline_ms: u64,
@@ -160,6 +163,22 @@ pub enum ReadBarrier {
     Lease,
     /// By a round to a quorum, shared by the reads that wait.
     ReadIndex,
+}
+
+/// Checksums between the replicas of the shards that this store leads.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct CompareConfig {
+    /// From the end of a shard's comparison to its next, in ms; 0: never. Shorten it where hardware is in doubt.
+    pub interval_ms: u64,
+    /// What is compared, all shards together, in bytes a second. Raise it where a store leads more than that gets through.
+    pub bytes_per_s: u64,
+}
+
+impl Default for CompareConfig {
+    fn default() -> Self {
+        Self { interval_ms: 24 * 3600 * 1000, bytes_per_s: 4 * MIB }
+    }
 }
 
 /// Bounds of the request path.
@@ -267,6 +286,7 @@ impl Config {
             log: LogConfig::default(),
             raft: RaftConfig::default(),
             limits: LimitConfig::default(),
+            compare: CompareConfig::default(),
             stop_deadline_ms: default_stop_deadline_ms(),
             heartbeat_ms: default_heartbeat_ms(),
             label: String::new(),
@@ -307,6 +327,7 @@ impl Config {
             ("limits.entry_bytes", limits.entry_bytes),
             ("limits.shard_queue", limits.shard_queue),
             ("limits.open_concurrency", limits.open_concurrency),
+            ("compare.bytes_per_s", self.compare.bytes_per_s as usize),
             ("heartbeat_ms", self.heartbeat_ms as usize),
             ("engine.maintain_ms", self.engine.maintain_ms as usize),
         ];
@@ -321,6 +342,14 @@ impl Config {
         let mut tokens = RoleTokens::open(self.token_file.as_deref(), self.admin_token_file.as_deref())?;
         tokens.client = tokens.client.or_else(|| Tokens::fixed(&self.token));
         Ok(tokens)
+    }
+
+    /// A store reads for other leaders too: with three replicas all that takes a tenth of a limited disk.
+    pub(crate) fn compare_bytes_per_s(&self) -> u64 {
+        match self.engine.disk_bytes_per_s {
+            0 => self.compare.bytes_per_s,
+            limit => self.compare.bytes_per_s.min(limit / 30),
+        }
     }
 
     /// Free bytes below which user writes are refused, for a disk of `total` bytes.

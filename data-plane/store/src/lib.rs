@@ -22,6 +22,7 @@ mod start;
 mod store;
 
 mod admin;
+mod compare;
 mod control;
 mod kv;
 mod maintain;
@@ -53,6 +54,8 @@ mod wire;
 mod writer;
 mod zone;
 
-pub use config::{CacheMode, Config, EngineConfig, LimitConfig, LogConfig, RaftConfig, ReadBarrier};
+pub use config::{
+    CacheMode, CompareConfig, Config, EngineConfig, LimitConfig, LogConfig, RaftConfig, ReadBarrier,
+};
 pub use error::StoreError;
 pub use start::{Env, Running, StoreRole, identity_of, start, start_with};

@@ -8,12 +8,16 @@
 //!   the log).
 
 use crate::chunk::{Envelope, decode_prologue, encode_prologue};
+use crate::compare::{Question, Witness};
 use crate::mend::is_unreadable;
 use bytes::Bytes;
+use parking_lot::Mutex;
+use prost::Message;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 use undb_engine::EngineError;
 use undb_engine::command::{self, Action, DecodedCommand, Outcomes, encode_outcomes};
 use undb_engine::shard::{AppliedEntry, Payload, Shard, ShardError, ShardSnapshot};
@@ -22,6 +26,8 @@ use undb_types::LogId;
 
 /// Bytes of one snapshot chunk, about.
 const CHUNK_BYTES: usize = 1 << 20;
+/// A scrub reads the whole shard: not for each slice with a value that nobody can give back.
+const SCRUB_AGAIN_AFTER: Duration = Duration::from_secs(3600);
 
 /// What a machine asks of its store.
 pub struct Care {
@@ -36,8 +42,12 @@ pub struct Care {
 pub struct ShardMachine {
     shard: Shard,
     care: Care,
-    /// A snapshot met a value that cannot be read.
+    /// Its part in comparisons.
+    pub witness: Witness,
+    /// A snapshot or a comparison met a value that cannot be read.
     scrub: Arc<AtomicBool>,
+    /// When a comparison last asked for a scrub. Leaf lock.
+    scrub_asked: Mutex<Option<Instant>>,
     /// Memberships applied: the `conf` of the shard's epoch.
     conf: AtomicU64,
     /// The store's count of bytes of keys and values applied.
@@ -46,10 +56,10 @@ pub struct ShardMachine {
 
 impl ShardMachine {
     /// Over what the tree holds.
-    pub fn open(shard: Shard, user_bytes: Arc<AtomicU64>, care: Care) -> io::Result<Self> {
+    pub fn open(shard: Shard, user_bytes: Arc<AtomicU64>, care: Care, witness: Witness) -> io::Result<Self> {
         let envelope = Envelope::decode(shard.applied().membership).map_err(io::Error::other)?;
         let (conf, scrub) = (AtomicU64::new(envelope.conf), Arc::default());
-        Ok(Self { shard, care, scrub, conf, user_bytes })
+        Ok(Self { shard, care, witness, scrub, scrub_asked: Mutex::default(), conf, user_bytes })
     }
 
     /// Runs work on this replica alone; a panic costs the replica.
@@ -73,7 +83,18 @@ impl ShardMachine {
         }
     }
 
-    /// True once after a snapshot met a value that cannot be read.
+    /// Passes on what a comparison has read. What it could not read is looked for and mended.
+    pub fn noting_damage<T>(&self, read: Result<T, ShardError>) -> io::Result<T> {
+        let mut asked = self.scrub_asked.lock();
+        if read.as_ref().is_err_and(is_unreadable) && asked.is_none_or(|at| at.elapsed() > SCRUB_AGAIN_AFTER)
+        {
+            *asked = Some(Instant::now());
+            self.scrub.store(true, Ordering::Relaxed);
+        }
+        read.map_err(to_io)
+    }
+
+    /// True once after a snapshot or a comparison met a value that cannot be read.
     pub fn wants_scrub(&self) -> bool {
         self.scrub.swap(false, Ordering::Relaxed)
     }
@@ -103,7 +124,11 @@ impl ShardMachine {
         // An entry that was applied before changes nothing, its counts included.
         let again = self.shard.applied().log_id.is_some_and(|last| id.index <= last.index);
         let before = self.shard.written_bytes();
-        let answer = self.apply_mending(AppliedEntry { id, body, at }, entry.is_awaited).map_err(to_io)?;
+        let applied = AppliedEntry { id, body, at };
+        let answer = self.apply_mending(&applied, entry.is_awaited).map_err(to_io)?;
+        if let Payload::Commands(payload) = &applied.body {
+            self.witness.applied(payload, &self.shard);
+        }
         self.user_bytes.fetch_add(self.shard.written_bytes() - before, Ordering::Relaxed);
         if let Some(conf) = conf.filter(|_| !again) {
             self.conf.store(conf, Ordering::Release);
@@ -113,7 +138,7 @@ impl ShardMachine {
 
     /// Some commands read. Where that fails the entry has changed nothing, and is applied again once the others have
     /// been asked for what cannot be read here.
-    fn apply_mending(&self, entry: AppliedEntry, is_awaited: bool) -> Result<Bytes, ShardError> {
+    fn apply_mending(&self, entry: &AppliedEntry, is_awaited: bool) -> Result<Bytes, ShardError> {
         // After a restart a thousand entries are applied in one call, and their answers would be in memory together.
         let apply = |entry: AppliedEntry| match is_awaited {
             true => self.shard.apply(entry),
@@ -127,7 +152,9 @@ impl ShardMachine {
         let _is_mended = (self.care.mend)(keys_of(&entry.body));
         match apply(entry.clone()) {
             // Only the answer may need the value. Without one, the client learns that the outcome is not known.
-            Err(error) if is_awaited && is_unreadable(&error) => self.shard.apply_unanswered(entry)?,
+            Err(error) if is_awaited && is_unreadable(&error) => {
+                self.shard.apply_unanswered(entry.clone())?
+            }
             answer => return answer,
         }
         Ok(encode_outcomes(&Outcomes::default()))
@@ -161,7 +188,10 @@ impl Machine for ShardMachine {
     }
 
     fn answer(&self, question: Bytes) -> io::Result<Bytes> {
-        crate::mend::answer(&self.shard, question)
+        let Ok(Question { token, step: Some(step) }) = Question::decode(question.clone()) else {
+            return crate::mend::answer(&self.shard, question);
+        };
+        Ok(self.noting_damage(self.witness.answer(token, step))?.encode_to_vec().into())
     }
 
     fn install(

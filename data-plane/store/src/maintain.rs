@@ -84,6 +84,7 @@ impl Store {
                     tending.push(self.clone().tend_one(replica, window));
                 } else if let Ok(open) = replica.serving() {
                     open.writer.expire(Instant::now());
+                    open.machine.witness.expire(Instant::now());
                 }
             }
         }
@@ -126,6 +127,10 @@ impl Store {
         let Ok(open) = replica.serving() else {
             return self.try_again(replica).await;
         };
+        if let Some(index) = open.machine.witness.outvoted_at() {
+            return self.set_outvoted_aside(replica, index).await;
+        }
+        open.machine.witness.expire(Instant::now());
         let status = open.group.status();
         if let Some(why) = &status.fatal {
             if let Some(poison) = self.poisoned() {

@@ -91,6 +91,8 @@ pub struct Shards {
     pub purge_wanted: Mutex<BTreeMap<GroupId, LogId>>,
     /// Looks into trees for what has expired: few threads at once.
     pub looks: Semaphore,
+    /// Slices that are held for comparisons.
+    pub slices: Arc<Semaphore>,
 }
 
 /// Where the store is between its start and its end.

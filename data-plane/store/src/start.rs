@@ -301,6 +301,7 @@ fn assemble(
             changing: tokio::sync::Mutex::default(),
             purge_wanted: Mutex::default(),
             looks: Semaphore::new(LOOKS_MAX),
+            slices: Arc::new(Semaphore::new(crate::compare::SLICES_MAX)),
         },
         lifecycle: Lifecycle::new(shutdown),
         log,
@@ -353,12 +354,13 @@ fn serve(
     // The server outlives the beginning of the end: leaders move away while it serves.
     let ended = Shutdown::new(Duration::from_millis(store.config.stop_deadline_ms));
     store.lifecycle.tasks.spawn_critical("rpc", rpc::serve_over(listener, tls, routes, ended.clone()));
-    let loops: [(&str, BoxFuture<'static, ()>); 6] = [
+    let loops: [(&str, BoxFuture<'static, ()>); 7] = [
         ("heartbeats", store.clone().heartbeats(control, identity, ended.clone()).boxed()),
         ("watch", store.clone().watch().boxed()),
         ("tend", store.clone().tend().boxed()),
         ("upkeep", store.clone().upkeep().boxed()),
         ("collect", store.clone().collect().boxed()),
+        ("compare", store.clone().compare().boxed()),
         ("stop", store.clone().stop_in_order(ended).boxed()),
     ];
     for (name, run) in loops {

@@ -3,6 +3,7 @@
 use crate::addresses::Addresses;
 use crate::barrier::BarrierGate;
 use crate::batcher::Bounds;
+use crate::compare::Witness;
 use crate::config::{Config, ReadBarrier};
 use crate::directory::{Descriptor, ReplicaState};
 use crate::error::StoreError;
@@ -105,6 +106,9 @@ impl Store {
 
     /// Tree, machine, group and the paths to them.
     pub async fn open_parts(self: &Arc<Self>, descriptor: &Descriptor) -> Result<Open, String> {
+        if let Some(why) = &descriptor.set_aside {
+            return Err(why.clone());
+        }
         let id = descriptor.group();
         let kind = engine_kind(&descriptor.engine)
             .ok_or_else(|| format!("engine {:?} is not known to this release", descriptor.engine))?;
@@ -116,10 +120,11 @@ impl Store {
         let threshold = u32::try_from(descriptor.threshold_bytes).unwrap_or(u32::MAX);
         let options = ShardOptions { version_base: descriptor.version_base };
         let (user_bytes, care) = (self.meters.user_bytes.clone(), self.care(id));
+        let witness = Witness::new(self.shards.slices.clone());
         let machine = tokio::task::spawn_blocking(move || {
             let tree = engine.open_tree(id, kind, threshold).map_err(|e| e.to_string())?;
             let shard = Shard::open(tree, options).map_err(|e| e.to_string())?;
-            ShardMachine::open(shard, user_bytes, care).map_err(|e| e.to_string())
+            ShardMachine::open(shard, user_bytes, care, witness).map_err(|e| e.to_string())
         });
         let machine = Arc::new(machine.await.map_err(|e| e.to_string())??);
         let group = self.host.open(id, machine.clone()).await.map_err(|e| e.to_string())?;

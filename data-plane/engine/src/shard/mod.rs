@@ -5,6 +5,7 @@
 //!                                            clients.rs     run.rs, overlay.rs        batch.rs
 //! get, scan:    the tree, minus what has expired                                      read.rs
 //! snapshot -> chunks -> install                                                       transfer.rs
+//! slice -> checksum                                                                   sum.rs
 //! ```
 //! ## Invariants
 //! - Every replica that applied the same entries holds the same records, request ids, expiry index and
@@ -28,6 +29,7 @@ mod overlay;
 mod read;
 mod run;
 mod state;
+mod sum;
 mod transfer;
 mod verdicts;
 
@@ -50,6 +52,7 @@ pub use error::ShardError;
 pub use read::{
     Page, Reading, SCAN_BYTES_DEFAULT, SCAN_BYTES_MAX, SCAN_LIMIT_DEFAULT, SCAN_LIMIT_MAX, ScanRequest,
 };
+pub use sum::{SUM_FORMAT_VERSION, Slice, Sum};
 pub use transfer::{SNAPSHOT_FORMAT_VERSION, ShardSnapshot};
 
 /// The shard's result.

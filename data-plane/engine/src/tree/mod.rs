@@ -252,7 +252,7 @@ pub trait Tree: Send + Sync {
     /// What is known of a key's value; never reads the value.
     fn meta(&self, key: &[u8]) -> Result<Option<RecordMeta>>;
     /// The rows of a range as of now; `keys_only` reads no values.
-    fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Result<Rows<'_>>;
+    fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Result<Rows<'static>>;
     /// The same rows with their values, of which no more are read ahead than `expected`.
     fn scan_ahead(&self, range: &KeyRange, reverse: bool, _expected: Expected) -> Result<Rows<'_>> {
         self.scan(range, reverse, false)

@@ -321,7 +321,7 @@ impl Tree for IndexTree {
         Ok(self.entry(key)?.map(|entry| entry.meta))
     }
 
-    fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Result<Rows<'_>> {
+    fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Result<Rows<'static>> {
         Ok(Box::new(self.scan_rows(range, RowOrder { reverse, keys_only, expected: None })?))
     }
 

@@ -316,7 +316,7 @@ impl Tree for SledTree {
         Ok(lookup(&self.core.db(), key)?.map(|entry| entry.meta))
     }
 
-    fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Result<Rows<'_>> {
+    fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Result<Rows<'static>> {
         self.core.check_readable()?;
         if range.is_empty() {
             return Ok(Box::new(std::iter::empty()));
@@ -417,6 +417,8 @@ impl Tree for SledTree {
         *core.durable.write() = applied.log_id;
         writer.applied = applied;
         writer.counts = counts;
+        // Open views go on reading the old database: they must not be given values of the new one.
+        writer.overlays.clear();
         let old = std::mem::replace(&mut *core.db.write(), db);
         let old_generation = std::mem::replace(&mut *core.generation.lock(), generation);
         core.shared.doom(core.shared.tree_dir(core.group, old_generation), Arc::downgrade(&old) as _);

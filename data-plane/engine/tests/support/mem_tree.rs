@@ -74,7 +74,7 @@ impl Tree for MemTree {
         Ok(self.content.lock().rows.get(key).map(|(meta, _)| *meta))
     }
 
-    fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Result<Rows<'_>> {
+    fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Result<Rows<'static>> {
         let content = self.content.lock();
         let inside = content.rows.iter().filter(|(key, _)| range.contains(key));
         let mut rows: Vec<_> = inside.map(|(key, record)| Ok(row(key, record, keys_only))).collect();

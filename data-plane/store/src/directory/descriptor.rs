@@ -61,6 +61,9 @@ pub struct Descriptor {
     pub hash: bool,
     /// Where it is in its life.
     pub state: ReplicaState,
+    /// Why it must not serve again, although its files can be read. Older builds pass over it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub set_aside: Option<String>,
 }
 
 impl Descriptor {
@@ -82,6 +85,7 @@ impl Descriptor {
             threshold_bytes: table.threshold_bytes,
             hash: table.partitioning == v1::Partitioning::Hash as i32,
             state: ReplicaState::Created,
+            set_aside: None,
         }
     }
 
@@ -201,7 +205,7 @@ fn group_of(name: &str) -> Option<GroupId> {
     Some(GroupId { shard: ShardId(shard.parse().ok()?), replica: ReplicaId(replica.parse().ok()?) })
 }
 
-fn to_hex(bytes: &[u8]) -> String {
+pub(crate) fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 

@@ -5,6 +5,7 @@
 //! authority.json         newest incarnation and control lease seen; older      never deleted
 //!                        orders are FENCED
 //! *.json.copy            second copies of these two                            never deleted
+//! compared.json          how far shards were compared (compare/progress.rs)    may be deleted
 //! LOCK                   held while a process runs; contains its pid
 //! replicas/S-R.json      one replica: range, epoch, options (descriptor.rs)    stays as a tombstone
 //! log/                   segments of the shared log (undb-log)
@@ -19,8 +20,9 @@
 
 mod descriptor;
 mod identity;
-mod sealed;
+pub(crate) mod sealed;
 
+pub(crate) use descriptor::to_hex;
 pub use descriptor::{Descriptor, Descriptors, ReplicaState, Replicas};
 pub use identity::{FORMAT_VERSION, Identity, read as read_identity};
 

@@ -3,14 +3,14 @@
 //! ```text
 //! DIR   undb dev's directory -> control/meta/, store-N/ | a store's | a metadata member's | a log's | an engine's
 //! FILE  log segment | D-segment | MANIFEST | metadata image | identity.json | replicas/*.json
-//! --check   a stopped store: index references = segments = live bytes, every value read
+//! verify DIR   a stopped store: index references = segments = live bytes, every value read
 //! ```
 
-mod check;
 mod engine;
 mod log;
 mod meta;
 mod store;
+mod verify;
 
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
@@ -23,32 +23,44 @@ Examples:
   undb inspect ./undb-data/store-1/log              segments, groups, where a torn tail would be cut
   undb inspect ./undb-data/store-1/log/SEGMENT --entries
   undb inspect ./undb-data/store-1/engine
-  undb inspect --check ./undb-data/store-1          exit 12 if something does not fit together
+  undb inspect verify ./undb-data/store-1           exit 12 if something does not fit together
 
-Inspecting changes nothing. --check opens a stopped store as a start would, so it also repairs what
+Inspecting changes nothing. `verify` opens a stopped store as a start would, so it also repairs what
 a start would repair (a torn tail is cut), and refuses a store that is running.";
 
 /// Read files of a store or a metadata member offline
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = EXAMPLES, args_conflicts_with_subcommands = true, subcommand_negates_reqs = true, disable_help_subcommand = true)]
 pub struct Args {
     /// A directory or a file of one
-    path: PathBuf,
-    /// Check a stopped store: references, segments, live bytes, checksums
-    #[arg(long)]
-    check: bool,
+    #[arg(required = true)]
+    path: Option<PathBuf>,
+    #[command(subcommand)]
+    action: Option<Action>,
     /// Of a log segment: every entry, not only frames
     #[arg(long)]
     entries: bool,
 }
 
+#[derive(Debug, clap::Subcommand)]
+enum Action {
+    /// Read all records and log entries of a stopped store, and count anew what is alive
+    #[command(after_help = EXAMPLES)]
+    Verify {
+        /// The directory of a store, or of `undb dev`
+        path: PathBuf,
+    },
+}
+
 /// Finds out what it is and prints it.
 pub fn run(args: Args) -> Outcome {
-    let path = &args.path;
+    let ((Some(Action::Verify { path }), _) | (None, Some(path))) = (&args.action, &args.path) else {
+        return Err(Failure::invalid("name a directory or a file"));
+    };
     let meta = std::fs::metadata(path).map_err(|e| Failure::file(path, &e))?;
     let parts = if meta.is_dir() { parts_of(path) } else { Vec::new() };
-    if args.check {
-        return check::run(&parts, path);
+    if args.action.is_some() {
+        return verify::run(&parts, path);
     }
     let fs = OsFs::new(path);
     let mut out = String::new();

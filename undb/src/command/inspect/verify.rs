@@ -1,4 +1,4 @@
-//! `--check`: a stopped store is opened, every index entry and every value is read, and the counts
+//! `verify`: a stopped store is opened, every index entry, value and log entry is read, and the counts
 //! are made anew.
 
 use super::{Kind, Part, damaged};
@@ -15,7 +15,7 @@ pub fn run(parts: &[Part], path: &Path) -> Outcome {
     let stores: Vec<&Part> = parts.iter().filter(|p| p.kind == Kind::Store).collect();
     if stores.is_empty() {
         return Err(Failure::invalid(format!(
-            "{} is no store's directory; --check takes that of a store, or of `undb dev`",
+            "{} is no store's directory; `verify` takes that of a store, or of `undb dev`",
             path.display()
         )));
     }
@@ -24,10 +24,11 @@ pub fn run(parts: &[Part], path: &Path) -> Outcome {
         let report = check(&part.path)?;
         let verdict = if report.problems.is_empty() { "good" } else { "does not fit together" };
         output::line(format!(
-            "{}: {} keys, {} of them in the log or data files: {verdict}",
+            "{}: {} keys, {} of them in the log or data files, {} live bytes: {verdict}",
             part.path.display(),
             report.keys,
-            report.pointers
+            report.pointers,
+            report.live_bytes
         ))?;
         for problem in &report.problems {
             output::line(format!("  {problem}"))?;
@@ -57,8 +58,28 @@ fn check(dir: &Path) -> Outcome<CheckReport> {
     let log = Log::open(fs.clone(), &dir.join("log"), LogOptions::default()).map_err(|e| damaged(dir, e))?;
     let engine = Engine::open(fs, &dir.join("engine"), log.clone(), EngineOptions::default())
         .map_err(|e| damaged(dir, e))?;
-    let report = engine.scrub().map_err(|e| damaged(dir, e));
+    let mut report = engine.scrub().map_err(|e| damaged(dir, e));
+    if let Ok(report) = &mut report {
+        report.problems.extend(unreadable_entries(&log));
+    }
     drop(engine);
     log.close();
     report
+}
+
+/// Of each group the first that it still counts on. What was not flushed yet is nowhere else in this store.
+fn unreadable_entries(log: &Log) -> Vec<String> {
+    const PAGE_BYTES: usize = 4 << 20;
+    let problem = |group| {
+        let state = log.state(group);
+        let (mut next, last) = (state.purged.map_or(0, |id| id.index + 1), state.last?.index);
+        while next <= last {
+            match log.read(group, next..last + 1, PAGE_BYTES) {
+                Ok(entries) => next = entries.last()?.id.index + 1,
+                Err(error) => return Some(format!("{group}: {error}")),
+            }
+        }
+        None
+    };
+    log.groups().into_iter().filter_map(problem).collect()
 }

@@ -1,0 +1,161 @@
+//! Replicas compare checksums in the background, a slice of a shard at a time. Its leader asks:
+//!
+//! ```text
+//! Expect(token, range) --> the mark is proposed --> Read --> End(progress, verdict)         round.rs
+//!    each waits for it     who applies it freezes   each sums what                          witness.rs
+//!                          the range, and goes on   it has frozen
+//! ```
+//! ## Invariants
+//! - Only sums of one range, one log index and one format are compared. Who has none (it is down, behind, restarted, of an
+//!   older build, cannot read a value) is left out, and never differs.
+//! - The mark is an ordinary tick to who does not expect it: to older builds, and to a replay after a restart.
+//! - A store leads one comparison at a time and holds `SLICES_MAX` slices, each for seconds at most.
+//! - A replica is set aside only when all other voters, two at least, agree against it twice. They are a quorum that has just
+//!   applied the mark, so the shard goes on. From its verdict on it gives no sum, so there is no second one until it is replaced.
+
+mod message;
+mod progress;
+mod round;
+mod witness;
+
+pub use message::Question;
+pub use witness::{SLICES_MAX, Witness};
+
+use crate::directory::to_hex;
+use crate::replica::{Open, Replica};
+use crate::store::Store;
+use bytes::Bytes;
+use message::Progress;
+use round::{Finding, Round};
+use std::sync::Arc;
+use std::time::Duration;
+use undb_types::KeyRange;
+
+/// Between looks for shards that are due, and between writes of the progress.
+const LOOK_EVERY: Duration = Duration::from_secs(30);
+/// Each slice costs a log entry, however empty it is: no more than these a second.
+const SLICES_PER_S: u32 = 4;
+const SLICE_BYTES_MAX: u64 = 16 << 20;
+/// So much of the bounds of a range is logged: enough to find the place.
+const LOGGED_KEY_BYTES_MAX: usize = 16;
+
+impl Store {
+    /// The loop that compares the shards which are led here.
+    pub(crate) async fn compare(self: Arc<Self>) {
+        // There from the start, or an alert on its increase would miss the first.
+        self.differences().increment(0);
+        let every = match self.config.compare.interval_ms {
+            0 => return self.lifecycle.closing.cancelled().await,
+            interval_ms => Duration::from_millis(interval_ms).min(LOOK_EVERY),
+        };
+        self.load_progress().await;
+        let comparing = async {
+            loop {
+                tokio::time::sleep(every).await;
+                for (_, replica) in self.led_by_age() {
+                    while self.compare_slice(&replica).await.is_some() {}
+                }
+            }
+        };
+        tokio::select! {
+            () = comparing => {}
+            () = self.keep_progress(every) => {}
+            () = self.lifecycle.closing.cancelled() => {}
+        }
+    }
+
+    /// The shards that are compared from here, with the ms since that was done last; the oldest first.
+    fn led_by_age(&self) -> Vec<(u64, Arc<Replica>)> {
+        let aged = |replica: Arc<Replica>| Some((self.age_ms(&*replica.serving().ok()?)?, replica));
+        let mut led: Vec<_> = self.all().into_iter().filter_map(aged).collect();
+        led.sort_by_key(|(age_ms, _)| std::cmp::Reverse(*age_ms));
+        led
+    }
+
+    fn age_ms(&self, open: &Open) -> Option<u64> {
+        let (status, now_ms) = (open.group.status(), self.clock.now_ms());
+        // Either way: a clock that was years ahead once must not put it off for years.
+        let age_ms = open.machine.witness.progress(now_ms).ended_ms.abs_diff(now_ms);
+        (status.is_leader && status.voters.len() > 1).then_some(age_ms)
+    }
+
+    /// Compares the next slice of a shard. None: there is no more to do until the next look.
+    async fn compare_slice(&self, replica: &Replica) -> Option<()> {
+        let open = replica.serving().ok()?;
+        if self.age_ms(&open)? < self.config.compare.interval_ms || self.lifecycle.is_stopping() {
+            return None;
+        }
+        let before = open.machine.witness.progress(self.clock.now_ms());
+        let bytes_per_s = self.config.compare_bytes_per_s();
+        let bytes_max = (bytes_per_s / u64::from(SLICES_PER_S)).min(SLICE_BYTES_MAX);
+        let (machine, start) = (open.machine.clone(), before.next.clone());
+        let choose = move || machine.noting_damage(machine.shard().next_slice(start, bytes_max));
+        let (range, bytes) = tokio::task::spawn_blocking(choose).await.ok()?.ok()?;
+        // With room for what is written until the mark.
+        let round = Round::run(&open, &range, 2 * bytes_max).await?;
+        let goes_on = match round.finding() {
+            // It stays at this slice, so the alarm is repeated until the difference is gone.
+            Finding::Outvoted(_) | Finding::Different => {
+                self.differs(&open, &range, round).await;
+                false
+            }
+            Finding::Equal => {
+                let next = round.next().unwrap_or(range.end);
+                let goes_on = !next.is_empty();
+                let ended_ms = if goes_on { before.ended_ms } else { self.clock.now_ms() };
+                round.end(Some(Progress { ended_ms, next }), None).await;
+                let labels = [("store", self.names.label.clone()), ("among", round.among().into())];
+                metrics::counter!("undb_store_compared_bytes_total", &labels).increment(bytes);
+                goes_on
+            }
+        };
+        // The replica may be destroyed meanwhile.
+        drop(open);
+        let pause = Duration::from_secs_f64(bytes as f64 / bytes_per_s as f64);
+        tokio::time::sleep(pause.max(Duration::from_secs(1) / SLICES_PER_S)).await;
+        goes_on.then_some(())
+    }
+
+    /// Tells a person, and the replica that is wrong if that is certain.
+    async fn differs(&self, open: &Open, range: &KeyRange, first: Round<'_>) {
+        let hex = |key: &Bytes| to_hex(&key[..key.len().min(LOGGED_KEY_BYTES_MAX)]);
+        tracing::error!(
+            shard = open.group.id().shard.0,
+            index = first.index,
+            start = hex(&range.start),
+            end = hex(&range.end),
+            replicas = first.describe(),
+            "replicas differ; see docs/engine.md, \"Checksums between replicas\""
+        );
+        self.differences().increment(1);
+        first.end(None, None).await;
+        let Finding::Outvoted(wrong) = first.finding() else { return };
+        // A bit that flipped in memory while a sum was made is not worth a replica.
+        let Some(second) = Round::run(open, range, first.bytes_max).await else { return };
+        second.end(None, (second.finding() == first.finding()).then_some(wrong)).await;
+    }
+
+    fn differences(&self) -> metrics::Counter {
+        metrics::counter!("undb_store_replica_differences_total", "store" => self.names.label.clone())
+    }
+
+    /// Takes a replica out of service for good: unlike other damage, this would not show again at a restart.
+    pub(crate) async fn set_outvoted_aside(self: &Arc<Self>, replica: &Arc<Replica>, index: u64) {
+        let _one_at_a_time = self.shards.changing.lock().await;
+        // IMPORTANT: a tombstone must not be overwritten.
+        if self.replica(replica.id.shard.0).is_none_or(|there| !Arc::ptr_eq(&there, replica)) {
+            return;
+        }
+        let why = format!(
+            "its records differ from those of all other replicas at log index {index}; it is made again on \
+             another store: add one if there is none, and check the hardware of this one"
+        );
+        replica.set_retry(false);
+        self.quarantine(replica, &why);
+        replica.descriptor.lock().set_aside = Some(why);
+        let descriptor = replica.descriptor.lock().clone();
+        if let Err(error) = self.write_descriptor(descriptor).await {
+            tracing::warn!(group = %replica.id, error = error.message, "descriptor not written");
+        }
+    }
+}
