@@ -22,6 +22,7 @@ mod start;
 mod store;
 
 mod admin;
+mod compare;
 mod control;
 mod kv;
 mod maintain;
@@ -55,7 +56,8 @@ mod writer;
 mod zone;
 
 pub use config::{
-    CacheMode, Config, EngineConfig, LimitConfig, LogConfig, RaftConfig, ReadBarrier, StorageConfig,
+    CacheMode, CompareConfig, Config, EngineConfig, LimitConfig, LogConfig, RaftConfig, ReadBarrier,
+    StorageConfig,
 };
 pub use error::StoreError;
 pub use start::{Env, Running, StoreRole, identity_of, start, start_with};
