@@ -11,6 +11,8 @@ pub struct Job {
     pub engine: Peer,
     /// Where its files go; empty.
     pub dir: PathBuf,
+    /// The same in memory, for tiers.
+    pub fast_dir: PathBuf,
     pub value_bytes: u64,
     /// Keys and values that are loaded.
     pub data_bytes: u64,
@@ -50,11 +52,17 @@ impl Job {
         (self.data_bytes / 256).min(self.memory_bytes / 16).clamp(4 << 20, 64 << 20)
     }
 
+    /// Of each of the two tiers; 0: there are none.
+    pub fn tier_bytes(&self) -> u64 {
+        if self.engine == Peer::Tiers { (self.data_bytes / 4).max(32 * self.file_bytes()) } else { 0 }
+    }
+
     #[cfg(test)]
     pub fn example() -> Self {
         Self {
             engine: Peer::Undb,
             dir: "nowhere".into(),
+            fast_dir: "nowhere".into(),
             value_bytes: 4096,
             data_bytes: 1 << 30,
             overwrite: 2.0,

@@ -2,7 +2,7 @@
 
 use super::job::{Job, Sample};
 use super::peer::Engine;
-use super::usage::{disk_bytes, written_bytes};
+use super::usage::written_bytes;
 use crate::Result;
 use parking_lot::Mutex;
 use rand::Rng;
@@ -85,6 +85,6 @@ impl<'a> Mixed<'a> {
     }
 
     pub fn space_amplification(&self) -> f64 {
-        disk_bytes(&self.job.dir) as f64 / (self.keys * self.job.record_bytes()) as f64
+        self.engine.disk_bytes(self.job) as f64 / (self.keys * self.job.record_bytes()) as f64
     }
 }

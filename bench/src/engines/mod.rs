@@ -28,6 +28,10 @@ use peer::Peer;
 use std::path::{Path, PathBuf};
 use svg::{Axis, Series};
 
+/// What the row of the tiers is held against.
+const PUBLISHED: &str = "Published for PMEM-RocksDB, with log, values and cache in persistent memory, against RocksDB: \
+3.3 times the writes at 0.57 of the p99, and 1.7 times the reads.";
+
 const EXAMPLES: &str = "\
 Examples:
   undb-bench engines                                        some minutes, values of 4 KiB
@@ -99,15 +103,14 @@ pub async fn run(args: Args) -> Result<()> {
     if let Some(dir) = &args.svg {
         std::fs::create_dir_all(dir)?;
     }
-    let group = ControlGroup::create(Path::new(control_group::ROOT), args.memory)
-        .inspect_err(|error| {
-            eprintln!(
-                "no control group of its own ({error}): the page cache has no limit. Run this as root, or all of it \
-                 in `systemd-run --user --scope -p MemoryMax={}`",
-                args.memory
-            );
-        })
-        .ok();
+    let limited = |bytes| ControlGroup::create(Path::new(control_group::ROOT), bytes);
+    if let Err(error) = limited(args.memory) {
+        eprintln!(
+            "no control group of its own ({error}): the page cache has no limit. Run this as root, or all of it \
+             in `systemd-run --user --scope -p MemoryMax={}`",
+            args.memory
+        );
+    }
     let home = tempfile::Builder::new().prefix("undb-bench-").tempdir_in(&args.dir)?;
     let bar = ProgressBar::new(0);
     bar.set_style(ProgressStyle::with_template("{prefix}: {msg:7} {bar:30} {percent}% {elapsed}")?);
@@ -117,7 +120,12 @@ pub async fn run(args: Args) -> Result<()> {
     for value_bytes in &args.values {
         let mut drawn = Vec::new();
         for engine in &args.engines {
-            let job = args.job(*engine, *value_bytes, home.path(), group.as_ref());
+            let fast = tempfile::Builder::new().prefix("undb-bench-").tempdir_in("/dev/shm")?;
+            let mut job =
+                Job { fast_dir: fast.path().into(), ..args.job(*engine, *value_bytes, home.path()) };
+            // Files in memory count against the group of who writes them.
+            let group = limited(args.memory + 2 * job.tier_bytes()).ok();
+            job.control_group = group.as_ref().map(|group| group.path().into());
             std::fs::create_dir(&job.dir)?;
             bar.set_prefix(format!("{engine}, {}", size::shown(*value_bytes)));
             bar.reset_elapsed();
@@ -126,18 +134,23 @@ pub async fn run(args: Args) -> Result<()> {
             std::fs::remove_dir_all(&job.dir)?;
             std::fs::File::open(home.path())?.sync_all()?;
             bar.suspend(|| println!("{}", args.line(&job, &result)));
-            drawn.extend(result.ok().map(|(_, samples)| (engine.to_string(), samples)));
+            // Of our own rows only the plain one: the others would lie on top of it.
+            let is_drawn = *engine == Peer::Undb || !engine.is_ours();
+            drawn.extend(result.ok().filter(|_| is_drawn).map(|(_, samples)| (engine.to_string(), samples)));
         }
         if let Some(dir) = &args.svg {
             draw(dir, *value_bytes, &drawn)?;
         }
     }
     bar.finish_and_clear();
+    if args.engines.contains(&Peer::Tiers) && !args.json {
+        println!("\n{PUBLISHED}");
+    }
     Ok(())
 }
 
 impl Args {
-    fn job(&self, engine: Peer, value_bytes: u64, home: &Path, group: Option<&ControlGroup>) -> Job {
+    fn job(&self, engine: Peer, value_bytes: u64, home: &Path) -> Job {
         let (limit_s, mixed_limit_s) = match self.peer_limits[..] {
             [load, mixed] if !engine.is_ours() => (load, mixed),
             _ => (self.limit, self.limit),
@@ -153,7 +166,8 @@ impl Args {
             limit_s,
             mixed_limit_s,
             seed: self.seed,
-            control_group: group.map(|group| group.path().to_path_buf()),
+            control_group: None,
+            fast_dir: PathBuf::new(),
         }
     }
 

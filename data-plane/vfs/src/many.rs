@@ -27,7 +27,7 @@ pub struct Located<'a> {
     pub(crate) sector: usize,
 }
 
-/// Gives for each part what [`File::read_exact_at`] would.
+/// Gives for each part what [`File::read_exact_at`] would. Nobody may cut these bytes off their files meanwhile.
 pub fn read_many(parts: &[Part<'_>]) -> Vec<io::Result<Bytes>> {
     let mut found = vec![None; parts.len()];
     #[cfg(target_os = "linux")]

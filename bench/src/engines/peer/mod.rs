@@ -8,8 +8,10 @@ mod redb;
 mod rocksdb;
 mod sled;
 mod undb;
+mod undb_disks;
 
 use super::job::Job;
+use super::usage::disk_bytes;
 use crate::Result;
 use bytes::Bytes;
 use clap::ValueEnum;
@@ -25,6 +27,11 @@ pub trait Engine: Send + Sync {
 
     /// Reads up to so many records from a key on, with their values; how many it read.
     fn scan(&self, from: &Bytes, records: usize) -> Result<usize>;
+
+    /// What its files take.
+    fn disk_bytes(&self, job: &Job) -> u64 {
+        disk_bytes(&job.dir)
+    }
 }
 
 /// Which engine.
@@ -33,6 +40,12 @@ pub trait Engine: Send + Sync {
 pub enum Peer {
     /// The log and engine of a store, in eight shards
     Undb,
+    /// The same with `engine.cache: direct`
+    Direct,
+    /// The same with `engine.type: device`, in one file of twice the data
+    Device,
+    /// The same with log and cache tier in /dev/shm, a quarter of the data each, on top of --memory
+    Tiers,
     /// With its key-value separation
     Fjall,
     Redb,
@@ -46,13 +59,13 @@ pub enum Peer {
 
 impl Peer {
     pub fn is_ours(self) -> bool {
-        matches!(self, Peer::Undb)
+        matches!(self, Peer::Undb | Peer::Direct | Peer::Device | Peer::Tiers)
     }
 
     /// Opens it in the job's directory.
     pub fn open(self, job: &Job) -> Result<Box<dyn Engine>> {
         Ok(match self {
-            Peer::Undb => Box::new(undb::Undb::open(job)?),
+            Peer::Undb | Peer::Direct | Peer::Device | Peer::Tiers => Box::new(undb::Undb::open(job)?),
             Peer::Fjall => Box::new(fjall::Fjall::open(job)?),
             Peer::Redb => Box::new(redb::Redb::open(job)?),
             Peer::Sled => Box::new(sled::Sled::open(job)?),
@@ -68,6 +81,9 @@ impl std::fmt::Display for Peer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Peer::Undb => "UNDB",
+            Peer::Direct => "UNDB direct",
+            Peer::Device => "UNDB device",
+            Peer::Tiers => "UNDB tiers",
             Peer::Fjall => "fjall",
             Peer::Redb => "redb",
             Peer::Sled => "sled",
@@ -88,7 +104,13 @@ mod tests {
     fn every_engine_finds_what_several_threads_wrote_to_it() {
         for peer in Peer::value_variants() {
             let dir = tempfile::tempdir().expect("temporary directory");
-            let job = Job { dir: dir.path().to_path_buf(), ..Job::example() };
+            let job = Job {
+                engine: *peer,
+                data_bytes: 1 << 20,
+                fast_dir: dir.path().join("fast"),
+                dir: dir.path().to_path_buf(),
+                ..Job::example()
+            };
             let engine = peer.open(&job).unwrap_or_else(|error| panic!("{peer}: {error}"));
             let write = |numbers: std::ops::Range<usize>| {
                 for n in numbers {

@@ -3,7 +3,7 @@
 //!
 //! What a store has on top is not here: consensus, sessions, the network.
 
-use super::{Engine, Job};
+use super::{Engine, Job, undb_disks};
 use crate::Result;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -21,7 +21,7 @@ use undb_engine::shard::{AppliedEntry, Payload, SCAN_BYTES_MAX, ScanRequest, Sha
 use undb_engine::tree::EngineKind;
 use undb_log::{Done, Entry, Log, LogOptions};
 use undb_types::{GroupId, KeyRange, LogId, ReplicaId, ShardId};
-use undb_vfs::{Fs, OsFs};
+use undb_vfs::Fs;
 
 const SHARDS: u64 = 8;
 /// The pause between two rounds of upkeep: the default of a store.
@@ -30,6 +30,7 @@ const UPKEEP_EVERY: Duration = Duration::from_millis(200);
 const SEPARATED_FROM: u32 = 1024;
 
 pub struct Undb {
+    fs: Arc<dyn Fs>,
     store: Arc<Store>,
     upkeep: Vec<JoinHandle<()>>,
 }
@@ -62,14 +63,16 @@ struct Appended {
 
 impl Undb {
     pub fn open(job: &Job) -> Result<Self> {
-        let fs: Arc<dyn Fs> = Arc::new(OsFs::new(&job.dir));
+        let fs = undb_disks::open(job)?;
         let options = LogOptions {
             segment_bytes: job.file_bytes(),
             // It serves followers, and there are none.
             cache_bytes: 0,
+            // A quarter of a segment, as with the defaults of both.
+            reserve_bytes: job.file_bytes() / 4,
             ..LogOptions::default()
         };
-        let log = Log::open(fs.clone(), &job.dir.join("log"), options)?;
+        let log = Log::open(fs.clone(), &undb_disks::log_dir(job), options)?;
         let options = EngineOptions {
             data_file_bytes: job.file_bytes(),
             memtable_bytes: job.file_bytes(),
@@ -78,7 +81,10 @@ impl Undb {
             block_cache_bytes: job.cache_bytes() / 2,
             ..EngineOptions::within_memory(job.cache_bytes())
         };
-        let engine = undb_engine::Engine::open(fs, &job.dir.join("engine"), log.clone(), options)?;
+        let engine = undb_engine::Engine::open(fs.clone(), &job.dir.join("engine"), log.clone(), options)?;
+        if job.tier_bytes() > 0 {
+            engine.set_log_room_bytes(job.tier_bytes());
+        }
         let replica = |(start, number): (Bytes, u64)| -> Result<Replica> {
             let id = GroupId { shard: ShardId(number), replica: ReplicaId(number) };
             let tree = engine.open_tree(id, EngineKind::Separated, SEPARATED_FROM)?;
@@ -102,7 +108,7 @@ impl Undb {
                 }
             })
         });
-        Ok(Self { store, upkeep: upkeep.into() })
+        Ok(Self { fs, store, upkeep: upkeep.into() })
     }
 }
 
@@ -133,6 +139,10 @@ impl Engine for Undb {
             ScanRequest { range, limit: records, bytes_max: SCAN_BYTES_MAX, ..ScanRequest::default() };
         let page = self.store.replica(from).shard.scan(&request, now_ms())?;
         Ok(std::hint::black_box(page.rows).len())
+    }
+
+    fn disk_bytes(&self, job: &Job) -> u64 {
+        undb_disks::used_bytes(job, &*self.fs)
     }
 }
 

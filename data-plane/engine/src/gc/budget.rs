@@ -9,7 +9,7 @@
 //! Nothing is moved before it is reached: garbage that is left alone grows for free, so that later less must be moved.
 
 /// The headroom, in segments of the log, and the least and the most that it is of the space above the live values.
-const HEADROOM_SEGMENTS: u64 = 14;
+const HEADROOM_SEGMENTS: u64 = 11;
 const HEADROOM_SHARE_MIN: f64 = 0.04;
 const HEADROOM_SHARE_MAX: f64 = 0.1;
 /// The part of that space that garbage may always take. Tail and index of a small store are larger than all of that space, and
@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn a_large_store_comes_closer_to_its_cap() {
         let headroom = |segment_bytes| SpaceBudget { segment_bytes, ..budget(1900, 0) }.headroom_bytes();
-        assert_eq!([100, 5, 1].map(headroom), [100, 70, 40]);
+        assert_eq!([100, 5, 1].map(headroom), [100, 55, 40]);
     }
 
     #[test]

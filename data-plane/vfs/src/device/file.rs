@@ -17,7 +17,7 @@ use super::disk::{BLOCK, ZEROS};
 use super::extents::{Extent, Extents};
 use super::volume::Volume;
 use crate::counters::Class;
-use crate::{Advice, File, OpenHow};
+use crate::{Advice, File, Located, OpenHow};
 
 /// What the journal takes for a sync. Where writes are smaller, zeros ahead of them cost fewer bytes, and save a flush.
 const SMALL_WRITE_BYTES: u64 = 2 * BLOCK as u64;
@@ -62,6 +62,13 @@ impl File for DeviceFile {
             return Err(ErrorKind::UnexpectedEof.into());
         }
         self.read(buf, offset)
+    }
+
+    fn locate(&self, offset: u64, len: usize) -> Option<Located<'_>> {
+        let shape = self.node.shape.read();
+        let end = offset.checked_add(len as u64).filter(|end| *end <= shape.written)?;
+        let [run] = &self.runs(&shape, offset..end)[..] else { return None };
+        self.reader().locate(run.start, len)
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

@@ -1,0 +1,43 @@
+//! Where the files of the project's engine lie, in each of its rows.
+
+use super::{Job, Peer, disk_bytes};
+use crate::Result;
+use std::path::PathBuf;
+use std::sync::Arc;
+use undb_vfs::{Cache, CacheSize, CachedFs, DeviceFs, DeviceOptions, Fs, OsFs, OsOptions, PageCache};
+
+pub fn open(job: &Job) -> Result<Arc<dyn Fs>> {
+    Ok(match job.engine {
+        Peer::Direct => {
+            Arc::new(OsFs::with(&job.dir, OsOptions { page_cache: PageCache::Never, ..OsOptions::default() }))
+        }
+        Peer::Device => {
+            let options = DeviceOptions {
+                create_bytes: Some(2 * job.data_bytes + 32 * job.file_bytes()),
+                // As many in a file as with the defaults of both.
+                extent_bytes: (job.file_bytes() / 256).next_multiple_of(4096),
+                ..DeviceOptions::default()
+            };
+            Arc::new(DeviceFs::open(&job.dir.join("device"), &job.dir, options)?)
+        }
+        Peer::Tiers => {
+            std::fs::create_dir_all(&job.fast_dir)?;
+            let size = CacheSize { file_bytes: job.tier_bytes(), memory_bytes_max: job.cache_bytes() / 4 };
+            let cache = Cache::create(&OsFs::default(), &job.fast_dir, size)?;
+            Arc::new(CachedFs::new(Arc::new(OsFs::new(&job.dir)), &job.dir, cache))
+        }
+        _ => Arc::new(OsFs::new(&job.dir)),
+    })
+}
+
+pub fn log_dir(job: &Job) -> PathBuf {
+    if job.engine == Peer::Tiers { &job.fast_dir } else { &job.dir }.join("log")
+}
+
+/// Without what a device has free, and without a cache.
+pub fn used_bytes(job: &Job, fs: &dyn Fs) -> u64 {
+    match job.engine {
+        Peer::Device => fs.space(&job.dir).map_or(0, |space| space.total - space.free),
+        _ => disk_bytes(&job.dir.join("engine")) + disk_bytes(&log_dir(job)),
+    }
+}
