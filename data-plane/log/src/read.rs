@@ -17,7 +17,7 @@ use crate::log::Log;
 use crate::scan::{Bodies, ScannedFrame, SegmentFile};
 use crate::state::State;
 
-/// Entries come from the disk in such parts of a segment.
+/// Entries that begin within one such part of a segment are neighbours.
 const WINDOW_BYTES: u64 = 128 << 10;
 
 /// An entry that was asked for: its payload, or where it lies.
@@ -103,15 +103,15 @@ impl Log {
         Ok(wanted.into_iter().map(entry).collect())
     }
 
-    /// Who reads old entries reads the next ones too, of this group and of the others: a restart, a follower that catches up.
+    /// The entries of a group lie between those of others: all are asked of the disk at once, neighbours as one piece.
     fn read_ahead(&self, wanted: &[Wanted]) {
-        let on_disk = wanted.iter().filter(|w| w.payload.is_none() && !w.at.is_lost());
-        let mut windows: Vec<_> =
-            on_disk.map(|w| (w.at.segment, w.at.offset / WINDOW_BYTES * WINDOW_BYTES)).collect();
-        windows.dedup();
-        for (segment, start) in windows {
-            if let Some(file) = self.file_with(segment, start + WINDOW_BYTES) {
-                file.advise(start..start + WINDOW_BYTES, Advice::WillNeed);
+        let on_disk: Vec<_> = wanted.iter().filter(|w| w.payload.is_none()).map(|w| w.at).collect();
+        let window = |at: &Location| (at.segment, at.offset / WINDOW_BYTES);
+        for near in on_disk.chunk_by(|a, b| window(a) == window(b)) {
+            let (first, last) = (near[0], near[near.len() - 1]);
+            let end = last.offset + u64::from(last.len);
+            if let Some(file) = self.file_with(first.segment, end) {
+                file.advise(first.offset..end, Advice::WillNeed);
             }
         }
     }

@@ -25,7 +25,7 @@ use undb_types::GroupId;
 const CLASS_MAX: u8 = 4;
 const GLANCE_BYTES: usize = 128 << 10;
 const SAMPLE_BYTES: usize = 1 << 20;
-const SAMPLE_VALUE_BYTES_MAX: usize = 64 << 10;
+const SAMPLE_VALUE_BYTES_MAX: usize = 32 << 10;
 /// Values that are read together. The syncs of the log wait behind them at the disk.
 const BATCH_BYTES: usize = 1 << 20;
 
@@ -71,10 +71,17 @@ impl Engine {
     fn choose_codec(&self, survivors: &Survivors) -> Codec {
         let all = || survivors.values().flatten();
         let total_bytes: usize = all().map(|(_, entry)| entry.meta.value_len as usize).sum();
+        let sampled =
+            |(_, entry): &(Bytes, Entry)| (entry.meta.value_len as usize).min(SAMPLE_VALUE_BYTES_MAX);
         // From all over the job, which may have values of many tables.
         let sample = |bytes: usize| -> Vec<Vec<u8>> {
-            let rows: Vec<_> =
-                all().step_by((total_bytes / bytes).max(all().count() / 4096).max(1)).cloned().collect();
+            let step = (all().map(sampled).sum::<usize>() / bytes).max(all().count() / 4096).max(1);
+            let mut taken = 0;
+            let fits = |row: &&(Bytes, Entry)| {
+                taken += sampled(row);
+                taken <= 2 * bytes
+            };
+            let rows: Vec<_> = all().step_by(step).take_while(fits).cloned().collect();
             // What cannot be read is met again, and reported, when it is copied.
             let values = batches(&rows).flat_map(|rows| self.shared.values.read_all(rows)).flatten();
             values.map(|value| value[..value.len().min(SAMPLE_VALUE_BYTES_MAX)].to_vec()).collect()

@@ -16,7 +16,8 @@ use undb_vfs::{File, Fs, Part, read_many};
 /// Larger values are not cached.
 const CACHED_VALUE_BYTES_MAX: usize = 64 << 10;
 /// Reads at the disk at once. Each may keep a file open.
-const SPANS_AT_ONCE: usize = 128;
+const SPANS_AT_ONCE: usize = 64;
+const SPAN_BYTES_MAX: u32 = 4 << 20;
 /// Open data files.
 const DATA_FILES_OPEN_MAX: usize = 256;
 
@@ -137,7 +138,8 @@ impl Values {
     }
 
     fn file_with(&self, Pointer { segment, offset, record_len }: Pointer) -> Option<Arc<dyn File>> {
-        let end = offset.checked_add(record_len.into())?;
+        // A length from the disk is not allocated unchecked; and such a read keeps a disk busy alone.
+        let end = offset.checked_add(record_len.into()).filter(|_| record_len <= SPAN_BYTES_MAX)?;
         match segment.origin {
             Origin::Log => self.log.file_with(segment.id, end),
             Origin::Data => self.data_file(segment.id).ok()?.file_with(end),

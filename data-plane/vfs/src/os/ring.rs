@@ -4,9 +4,9 @@
 //! - A buffer that the kernel may still write to is never freed.
 //! - A ring that waits in the pool has nothing under way.
 
-use std::io;
+use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::os::fd::AsRawFd;
-use std::sync::LazyLock;
 
 use bytes::Bytes;
 use io_uring::{IoUring, opcode, squeue, types};
@@ -19,9 +19,8 @@ const DEPTH: usize = 128;
 /// Each takes a descriptor. More callers than this keep a disk busy without.
 const RINGS: usize = 8;
 
-/// Empty where the kernel refuses.
-static POOL: LazyLock<Mutex<Vec<IoUring>>> =
-    LazyLock::new(|| Mutex::new((0..RINGS).map_while(|_| IoUring::new(DEPTH as u32).ok()).collect()));
+/// Each is made when it is first needed. Where the kernel refuses, asking again costs one system call for many reads.
+static POOL: [Mutex<Option<IoUring>>; RINGS] = [const { Mutex::new(None) }; RINGS];
 
 /// One read: whole sectors, into memory that begins at one.
 struct Read {
@@ -36,19 +35,28 @@ struct Read {
 
 /// Fills in the parts that it can read whole.
 pub(crate) fn read(parts: &[Part<'_>], found: &mut [Option<Bytes>]) {
-    let Some(mut ring) = POOL.lock().pop() else { return };
+    let Some(mut slot) = POOL.iter().find_map(Mutex::try_lock) else { return };
+    let Some(mut ring) = slot.take().or_else(|| IoUring::new(DEPTH as u32).ok()) else { return };
     for (parts, found) in parts.chunks(DEPTH).zip(found.chunks_mut(DEPTH)) {
         let mut reads: Vec<Read> = parts.iter().enumerate().filter_map(prepare).collect();
         if complete(&mut ring, &mut reads).is_err() {
-            // IMPORTANT: nobody knows which are still under way. The ring goes too, so this happens a few times at most.
-            return std::mem::forget(reads);
+            // IMPORTANT: nobody knows which are still under way. The slot stays locked, so this happens a few times at most.
+            return std::mem::forget((reads, slot));
         }
         for Read { nth, buffer, sectors_at, wanted_at, read_bytes, .. } in reads {
             let wanted = wanted_at..wanted_at + parts[nth].len;
-            found[nth] = (sectors_at + read_bytes >= wanted.end).then(|| Bytes::from(buffer).slice(wanted));
+            found[nth] = (sectors_at + read_bytes >= wanted.end).then(|| cut(buffer, wanted));
         }
     }
-    POOL.lock().push(ring);
+    *slot = Some(ring);
+}
+
+/// A small value must not keep whole sectors in memory.
+fn cut(buffer: Vec<u8>, wanted: Range<usize>) -> Bytes {
+    match wanted.len() < buffer.len() / 2 {
+        true => Bytes::copy_from_slice(&buffer[wanted]),
+        false => Bytes::from(buffer).slice(wanted),
+    }
 }
 
 fn prepare((nth, part): (usize, &Part<'_>)) -> Option<Read> {
@@ -83,7 +91,9 @@ fn complete(ring: &mut IoUring, reads: &mut [Read]) -> io::Result<()> {
     let mut left = reads.len();
     while left > 0 {
         match ring.submit_and_wait(left) {
-            Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
+            Err(error) if !matches!(error.kind(), ErrorKind::Interrupted | ErrorKind::WouldBlock) => {
+                return Err(error);
+            }
             _ => {}
         }
         for done in ring.completion() {
