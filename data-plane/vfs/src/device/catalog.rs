@@ -51,7 +51,7 @@ pub(super) struct Catalog {
     /// Paths sort by component, so all below a directory follows it. The root has the empty name, and is not here.
     names: BTreeMap<PathBuf, u64>,
     pub files: BTreeMap<u64, Layout>,
-    name_bytes_free: usize,
+    pub name_bytes_free: usize,
 }
 
 impl Catalog {

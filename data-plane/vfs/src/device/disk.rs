@@ -161,6 +161,13 @@ fn lock(path: &Path, options: &DeviceOptions) -> io::Result<fs::File> {
     if kind.is_some_and(|kind| !kind.is_file()) {
         return Err(io::Error::new(ErrorKind::InvalidInput, "name a block device or a plain file instead"));
     }
+    // A file there would be in memory, and gone with all its data when the machine restarts.
+    if kind.is_none() && path.starts_with("/dev") && !path.starts_with("/dev/shm") {
+        return Err(io::Error::new(
+            ErrorKind::NotFound,
+            "there is no such device; attach it or name another",
+        ));
+    }
     let file = how.create(options.create_bytes.is_some()).truncate(false).open(path)?;
     match file.try_lock() {
         Ok(()) => Ok(file),

@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
@@ -19,6 +20,9 @@ use crate::Space;
 
 /// So much is discarded at once: many devices let a flush wait for it.
 const DISCARD_BYTES: u64 = 8 << 20;
+/// During a discard the kernel holds up reads through the page cache, even hits. So a rest follows, this many times as long.
+const REST_FACTOR: u32 = 20;
+const REST_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Extent {
@@ -110,7 +114,7 @@ impl Extents {
     }
 
     /// The work of a thread of its own: whoever drops a file last may be a reader, or the writer of the log.
-    pub fn discard_until_closed(&self, disk: &Disk) {
+    pub fn discard_until_closed(&self, mut discard: impl FnMut(Range<u64>) -> bool) {
         let mut state = self.state.lock();
         while !state.is_closed {
             let Some(first) = state.to_discard.pop_first() else {
@@ -125,11 +129,14 @@ impl Extents {
             }
             state.discarding = first..end;
             let part = self.label.extent_at(first)..self.label.extent_at(end);
-            if MutexGuard::unlocked(&mut state, || disk.discard(part)) {
+            let began = Instant::now();
+            if MutexGuard::unlocked(&mut state, || discard(part)) {
                 state.all[first as usize..end as usize].fill(Extent::Zeros);
             }
             state.discarding = 0..0;
             self.changed.notify_all();
+            let rest = (began.elapsed() * REST_FACTOR).min(REST_MAX);
+            self.changed.wait_while_for(&mut state, |state| !state.is_closed, rest);
         }
     }
 
@@ -137,5 +144,27 @@ impl Extents {
     pub fn close(&self) {
         self.state.lock().is_closed = true;
         self.changed.notify_all();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn discards_leave_most_of_the_time_to_readers() {
+        let label = Label { id: 0, extent_bytes: DISCARD_BYTES, half_bytes: 0, is_ready: true };
+        let state = Mutex::new(State { all: vec![Extent::Taken; 2], ..State::default() });
+        let (extents, mut begun) = (Extents { label, state, changed: Condvar::new() }, Vec::new());
+        extents.give_back(&[0, 1]);
+        extents.discard_until_closed(|_| {
+            begun.push(Instant::now());
+            std::thread::sleep(Duration::from_millis(5));
+            if begun.len() == 2 {
+                extents.close();
+            }
+            true
+        });
+        assert!(begun[1] - begun[0] >= Duration::from_millis(100));
     }
 }

@@ -17,11 +17,23 @@ const FORMAT_VERSION: u64 = 1;
 const LABEL_BYTES: usize = 512;
 /// File systems, partition tables, volume managers and RAID all leave a mark this near to one of the ends.
 const BLANK_BYTES: u64 = 1 << 20;
+/// Where they are on a device, the marks of those who may take it over and leave a copy of our label standing: a partition
+/// table, swap, RAID (two versions), LVM, LUKS, XFS, ext4.
+const FOREIGN_MARKS: [(usize, &[u8]); 8] = [
+    (510, b"\x55\xAA"),
+    (4086, b"SWAPSPACE2"),
+    (0, b"\xFC\x4E\x2B\xA9"),
+    (4096, b"\xFC\x4E\x2B\xA9"),
+    (512, b"LABELONE"),
+    (0, b"LUKS"),
+    (0, b"XFSB"),
+    (1080, b"\x53\xEF"),
+];
 const EXTENTS_MIN: u64 = 16;
-const FORMAT_EXTENTS_MAX: u64 = 1 << 18;
+const FORMAT_EXTENTS_MAX: u64 = 1 << 20;
 const EXTENT_BYTES_MAX: u64 = 1 << 30;
 const HALF_BYTES_MIN: u64 = 32 << 10;
-const HALF_BYTES_MAX: u64 = 16 << 20;
+const HALF_BYTES_MAX: u64 = 64 << 20;
 
 #[derive(Clone, Copy)]
 pub(super) struct Label {
@@ -40,6 +52,7 @@ impl Label {
         let copies = blocks.iter().flatten().filter_map(|block| Label::decode(block));
         let found = copies.collect::<io::Result<Vec<_>>>()?.into_iter().max_by_key(|label| label.is_ready);
         match found {
+            _ if has_foreign_mark(&blocks) => Err(foreign()),
             Some(label) if label.extents(disk) < EXTENTS_MIN => Err(damaged("it is smaller than it was")),
             Some(label) if label.is_ready => Ok(label),
             None if blocks
@@ -48,11 +61,7 @@ impl Label {
             {
                 Err(damaged("both copies of its label are damaged"))
             }
-            None if !is_blank(disk)? => Err(io::Error::new(
-                ErrorKind::InvalidData,
-                "it holds something that is not UNDB's, and is left as it is; name another device, or, if nobody needs \
-                 that, overwrite its first and last MiB with zeros",
-            )),
+            None if !is_blank(disk)? => Err(foreign()),
             _ if options.access != DeviceAccess::FormatIfBlank => Err(io::Error::new(
                 ErrorKind::NotFound,
                 "it is blank, where the files of a store were expected; name the device that has them",
@@ -66,9 +75,9 @@ impl Label {
         while extent_bytes > 0 && disk.bytes / extent_bytes > FORMAT_EXTENTS_MAX {
             extent_bytes *= 2;
         }
-        // Room for about a name an extent, and for a device that grows fourfold at least.
-        let half_bytes =
-            (disk.bytes / extent_bytes.max(1)).saturating_mul(256).clamp(HALF_BYTES_MIN, HALF_BYTES_MAX);
+        // Room for a device that grows fourfold, and on a small one for about a name an extent. An open reads all of it.
+        let extents = disk.bytes.checked_div(extent_bytes).unwrap_or(0);
+        let half_bytes = (extents * 256).clamp(HALF_BYTES_MIN, HALF_BYTES_MAX / 4).max(extents * 64);
         let half_bytes = half_bytes.next_multiple_of(BLOCK as u64);
         let label = Label { id: rand::random(), extent_bytes, half_bytes, is_ready: false };
         if !label.is_sound() {
@@ -138,6 +147,22 @@ impl Label {
     pub fn name_bytes_max(&self) -> usize {
         self.half_bytes as usize / 2
     }
+}
+
+fn foreign() -> io::Error {
+    io::Error::new(
+        ErrorKind::InvalidData,
+        "it holds something that is not UNDB's, and is left as it is; name another device, or, if nobody needs \
+         that, overwrite its first and last MiB with zeros",
+    )
+}
+
+fn has_foreign_mark(blocks: &[Option<Vec<u8>>]) -> bool {
+    FOREIGN_MARKS.iter().any(|(at, mark)| {
+        let Some(Some(block)) = blocks.get(at / BLOCK) else { return false };
+        // The checksum of a good label may look like one.
+        block[at % BLOCK..].starts_with(mark) && (at % BLOCK >= LABEL_BYTES || Label::decode(block).is_none())
+    })
 }
 
 fn is_blank(disk: &Disk) -> io::Result<bool> {

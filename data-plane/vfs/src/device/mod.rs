@@ -63,7 +63,7 @@ pub struct DeviceOptions {
     /// Whether it may be formatted, and written.
     pub access: DeviceAccess,
     /// What a file takes at least; a multiple of 4 KiB, default 256 KiB. It counts when a device is formatted, and is
-    /// doubled then until there are at most 262,144 extents.
+    /// doubled then until there are at most 1,048,576 extents.
     pub extent_bytes: u64,
 }
 
@@ -194,7 +194,11 @@ impl Fs for DeviceFs {
     }
 
     fn space(&self, _dir: &Path) -> io::Result<Space> {
-        Ok(self.volume.extents.space())
+        let Space { total, free } = self.volume.extents.space();
+        // The last half of the names counts as room too. A store must stop in time: to free a file it first makes one.
+        let names_free = self.volume.catalog().name_bytes_free as u64;
+        let by_names = total.div_ceil(self.volume.label.name_bytes_max() as u64 / 2) * names_free;
+        Ok(Space { total, free: free.min(by_names) })
     }
 
     /// What the device needs for itself, journal and zeros, has the class `device`.

@@ -56,7 +56,7 @@ impl Volume {
             let (extents, disk) = (extents.clone(), disk.clone());
             std::thread::Builder::new()
                 .name("undb-discard".into())
-                .spawn(move || extents.discard_until_closed(&disk))
+                .spawn(move || extents.discard_until_closed(|part| disk.discard(part)))
         });
         let discarder = discarder.transpose()?;
         let nodes =

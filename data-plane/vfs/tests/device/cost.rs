@@ -58,6 +58,7 @@ fn a_full_device_can_be_emptied_and_an_open_file_keeps_its_bytes_meanwhile() {
     removed.read_exact_at(&mut found, 0).expect("read");
     assert!(found == bytes);
     drop(removed);
+    (0..100).for_each(|n| fs.remove_file(&at(&n.to_string())).expect("removed"));
     assert_eq!(free(&fs), 8 * BLOCK);
     assert!(contents(&rig.open(), &at("")) == contents(&fs, &at("")));
 }
@@ -73,4 +74,27 @@ fn an_extent_is_used_again_only_after_all_others() {
     let image = std::fs::read(&rig.path).expect("read");
     let firsts = image.into_iter().step_by(BLOCK as usize).skip(HEAD_BLOCKS as usize);
     assert!(firsts.eq([17, 18].into_iter().chain(3..=16)));
+}
+
+#[test]
+fn a_device_that_runs_out_of_names_says_that_it_is_filling_up() {
+    let rig = Rig::new(128);
+    let fs = rig.open();
+    let (room, mut name) = (free(&fs), 0);
+    while free(&fs) > room / 10 {
+        name += 1;
+        fs.open(&at(&name.to_string()), OpenHow::CreateNew).expect("it has said that there is room");
+    }
+}
+
+#[test]
+fn four_terabytes_can_be_filled_with_files_that_end_just_behind_a_round_size() {
+    const DEVICE_BYTES: u64 = 4_000_000_000_000;
+    const FILE_BYTES: u64 = (32 << 20) + 1000;
+    let device = tempfile::NamedTempFile::new().expect("a file");
+    device.as_file().set_len(DEVICE_BYTES).expect("sparse");
+    let fs = DeviceFs::open(device.path(), &at(""), DeviceOptions::default()).expect("opens");
+    let make = |n: &u64| fs.open(&at(&format!("{n:030}")), OpenHow::CreateNew)?.allocate(FILE_BYTES);
+    let percent = (0..).take_while(|n| make(n).is_ok()).count() as u64 * FILE_BYTES * 100 / DEVICE_BYTES;
+    assert!(percent >= 88, "full at {percent}%");
 }

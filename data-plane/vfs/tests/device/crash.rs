@@ -128,3 +128,33 @@ fn an_open_that_is_killed_and_one_that_loses_power_lose_nothing() {
         assert_eq!(read_file(&rig.open(), &at(&name)).expect("read"), b"kept", "seed {seed}");
     }
 }
+
+#[test]
+fn threads_that_share_journal_and_extents_lose_nothing_that_they_have_synced() {
+    for seed in 0..40 {
+        let mut rig = Rig::new(32);
+        let fs = rig.open();
+        let bytes = |thread: u64, round: u64| noise(round * 4 + thread, 5000);
+        let replace = |thread: u64, round: u64| {
+            let new = at(&format!("{thread}.new"));
+            let file = fs.open(&new, OpenHow::CreateNew)?;
+            file.write_parts_at(&[&bytes(thread, round), &[0xEE; 9000]], 0)
+                .and_then(|()| file.sync_data())?;
+            file.set_len(5000).and_then(|()| file.sync_data())?;
+            fs.rename(&new, &at(&thread.to_string())).and_then(|()| fs.sync_dir(&at("")))
+        };
+        (0..4).for_each(|thread| replace(thread, 0).expect("the first"));
+        rig.sim.crash_at(rig.sim.ops() + 100 + 13 * seed);
+        let run = |thread| (1..).take_while(|round| replace(thread, *round).is_ok()).count() as u64;
+        let done = std::thread::scope(|scope| {
+            [0, 1, 2, 3].map(|thread| scope.spawn(move || run(thread))).map(|one| one.join().expect("ends"))
+        });
+        assert!(done.iter().sum::<u64>() > 0);
+        rig.lose_power(seed);
+        let fs = rig.open();
+        for (thread, round) in (0..).zip(done) {
+            let found = read_file(&fs, &at(&thread.to_string())).expect("there");
+            assert!(found == bytes(thread, round) || found == bytes(thread, round + 1), "seed {seed}");
+        }
+    }
+}

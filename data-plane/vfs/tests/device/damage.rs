@@ -144,3 +144,21 @@ fn after_a_failed_flush_or_journal_write_no_file_is_synced_any_more() {
         assert_eq!(read_file(&fs, &at("other")).expect("reads go on"), b"2");
     }
 }
+
+#[test]
+fn a_device_that_was_ours_and_has_a_new_owner_is_not_mended() {
+    // A partition table, swap and RAID each leave one copy of the label as it is.
+    for (offset, mark) in [(510, &b"\x55\xAA"[..]), (4086, b"SWAPSPACE2"), (4096, b"\xFC\x4E\x2B\xA9")] {
+        let mut image = golden();
+        image[offset..][..mark.len()].copy_from_slice(mark);
+        assert!(refusal(&Rig::holding(&image)).contains("not UNDB's"));
+    }
+}
+
+#[test]
+fn a_missing_device_does_not_become_a_file_in_memory() {
+    let path = Path::new("/dev/undb-test-no-such-disk");
+    let opened = DeviceFs::open(path, &at(""), DeviceOptions { create_bytes: Some(1 << 20), ..options() });
+    assert!(std::fs::remove_file(path).is_err(), "it was made");
+    assert_eq!(opened.expect_err("missing").kind(), ErrorKind::NotFound);
+}
