@@ -173,11 +173,13 @@ pub struct CompareConfig {
     pub interval_ms: u64,
     /// What is compared, all shards together, in bytes a second. Raise it where a store leads more than that gets through.
     pub bytes_per_s: u64,
+    /// Stops a replica here that differs from all others, without asking the gate. Turn it on where a wrong answer is worse than none.
+    pub set_aside: bool,
 }
 
 impl Default for CompareConfig {
     fn default() -> Self {
-        Self { interval_ms: 24 * 3600 * 1000, bytes_per_s: 4 * MIB }
+        Self { interval_ms: 24 * 3600 * 1000, bytes_per_s: 4 * MIB, set_aside: false }
     }
 }
 

@@ -86,7 +86,14 @@ impl Store {
     }
 
     /// Opens what a descriptor names; a replica that cannot be opened is there, faulty.
-    pub async fn open_replica(self: &Arc<Self>, descriptor: Descriptor) -> Arc<Replica> {
+    pub async fn open_replica(self: &Arc<Self>, mut descriptor: Descriptor) -> Arc<Replica> {
+        // On the disk too: when the setting comes back, an old verdict could stop a second replica of the shard.
+        if !self.config.compare.set_aside
+            && descriptor.set_aside.take().is_some()
+            && let Err(error) = self.write_descriptor(descriptor.clone()).await
+        {
+            tracing::warn!(group = %descriptor.group(), error = error.message, "descriptor not written");
+        }
         let range = match descriptor.range() {
             Ok(range) => range,
             Err(why) => return Arc::new(Replica::faulty(descriptor, KeyRange::all(), why)),
@@ -120,7 +127,7 @@ impl Store {
         let threshold = u32::try_from(descriptor.threshold_bytes).unwrap_or(u32::MAX);
         let options = ShardOptions { version_base: descriptor.version_base };
         let (user_bytes, care) = (self.meters.user_bytes.clone(), self.care(id));
-        let witness = Witness::new(self.shards.slices.clone());
+        let witness = Witness::new(self.shards.slices.clone(), &self.config.compare);
         let machine = tokio::task::spawn_blocking(move || {
             let tree = engine.open_tree(id, kind, threshold).map_err(|e| e.to_string())?;
             let shard = Shard::open(tree, options).map_err(|e| e.to_string())?;

@@ -12,7 +12,7 @@ use undb_engine::tree::{EngineKind, Row, TreeBatch, TreeOp};
 use undb_log::Log;
 use undb_proto::v1;
 use undb_runtime::admin::install_metrics;
-use undb_store::Config;
+use undb_store::{CompareConfig, Config};
 use undb_types::{GroupId, Partitioning, ReplicaId, ShardId, encode_key};
 use undb_vfs::OsFs;
 
@@ -28,6 +28,7 @@ fn tune(config: &mut Config, label: &str) {
     config.label = label.into();
     config.compare.interval_ms = INTERVAL.as_millis() as u64;
     config.compare.bytes_per_s = 128 << 10;
+    config.compare.set_aside = true;
 }
 
 fn metric(name: &str, labels: &[&str]) -> u64 {
@@ -149,7 +150,7 @@ async fn three_engines_never_differ_under_writes_expiry_garbage_collection_and_a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_with_another_value_is_set_aside_also_after_its_restart() {
+async fn a_follower_with_another_value_is_set_aside_also_after_its_restart_until_that_is_turned_off() {
     let mut cluster = filled(|config| tune(config, "follower")).await;
     let follower = (cluster.leader().await + 1) % 3;
     diverge(&mut cluster, follower, other_value).await;
@@ -160,6 +161,28 @@ async fn a_follower_with_another_value_is_set_aside_also_after_its_restart() {
     cluster.down(follower).await;
     cluster.up_on(follower, None).await.expect("it starts again");
     assert_only_one_is_set_aside(&cluster, follower).await;
+    cluster.down(follower).await;
+    cluster.tune = |_| {};
+    cluster.up_on(follower, None).await.expect("it starts again");
+    report(&cluster, follower, |report| report.fault.is_empty() && !report.catching_up).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn by_default_two_wrong_replicas_are_an_alarm_and_do_not_cost_the_good_one() {
+    let mut cluster = filled(|config| {
+        tune(config, "two wrong");
+        config.compare.set_aside = CompareConfig::default().set_aside;
+    })
+    .await;
+    diverge(&mut cluster, 0, lost).await;
+    diverge(&mut cluster, 1, lost).await;
+    // Without the good one the others would agree, and the alarms would end.
+    until(&cluster, "the alarm to be repeated", || {
+        cluster.clock.advance(INTERVAL);
+        metric(DIFFERENCES, &["two wrong"]) >= 3
+    })
+    .await;
+    report(&cluster, 2, |report| report.fault.is_empty() && report.live_keys == 40).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

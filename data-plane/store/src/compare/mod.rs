@@ -10,8 +10,10 @@
 //!   older build, cannot read a value) is left out, and never differs.
 //! - The mark is an ordinary tick to who does not expect it: to older builds, and to a replay after a restart.
 //! - A store leads one comparison at a time and holds `SLICES_MAX` slices, each for seconds at most.
-//! - A replica is set aside only when all other voters, two at least, agree against it twice. They are a quorum that has just
-//!   applied the mark, so the shard goes on. From its verdict on it gives no sum, so there is no second one until it is replaced.
+//! - A replica is set aside only when all other voters, two at least, agree against it twice. From its verdict on it gives no sum,
+//!   so there is no second one until it is replaced.
+//! - And only where its own store is set to: the gate may just have let another voter stop, and two stores of a bad build outvote
+//!   the last good copy of every shard, which control would then destroy.
 
 mod message;
 mod progress;
@@ -21,10 +23,8 @@ mod witness;
 pub use message::Question;
 pub use witness::{SLICES_MAX, Witness};
 
-use crate::directory::to_hex;
 use crate::replica::{Open, Replica};
 use crate::store::Store;
-use bytes::Bytes;
 use message::Progress;
 use round::{Finding, Round};
 use std::sync::Arc;
@@ -36,8 +36,6 @@ const LOOK_EVERY: Duration = Duration::from_secs(30);
 /// Each slice costs a log entry, however empty it is: no more than these a second.
 const SLICES_PER_S: u32 = 4;
 const SLICE_BYTES_MAX: u64 = 16 << 20;
-/// So much of the bounds of a range is logged: enough to find the place.
-const LOGGED_KEY_BYTES_MAX: usize = 16;
 
 impl Store {
     /// The loop that compares the shards which are led here.
@@ -92,14 +90,15 @@ impl Store {
         let choose = move || machine.noting_damage(machine.shard().next_slice(start, bytes_max));
         let (range, bytes) = tokio::task::spawn_blocking(choose).await.ok()?.ok()?;
         // With room for what is written until the mark.
-        let round = Round::run(&open, &range, 2 * bytes_max).await?;
-        let goes_on = match round.finding() {
+        let goes_on = match Round::run(&open, &range, 2 * bytes_max).await {
+            // With the pause too: the index was read, and what stopped this shard may stop a thousand.
+            None => false,
             // It stays at this slice, so the alarm is repeated until the difference is gone.
-            Finding::Outvoted(_) | Finding::Different => {
+            Some(round) if round.finding() != Finding::Equal => {
                 self.differs(&open, &range, round).await;
                 false
             }
-            Finding::Equal => {
+            Some(round) => {
                 let next = round.next().unwrap_or(range.end);
                 let goes_on = !next.is_empty();
                 let ended_ms = if goes_on { before.ended_ms } else { self.clock.now_ms() };
@@ -118,12 +117,10 @@ impl Store {
 
     /// Tells a person, and the replica that is wrong if that is certain.
     async fn differs(&self, open: &Open, range: &KeyRange, first: Round<'_>) {
-        let hex = |key: &Bytes| to_hex(&key[..key.len().min(LOGGED_KEY_BYTES_MAX)]);
         tracing::error!(
             shard = open.group.id().shard.0,
             index = first.index,
-            start = hex(&range.start),
-            end = hex(&range.end),
+            finding = ?first.finding(),
             replicas = first.describe(),
             "replicas differ; see docs/engine.md, \"Checksums between replicas\""
         );
@@ -139,7 +136,7 @@ impl Store {
         metrics::counter!("undb_store_replica_differences_total", "store" => self.names.label.clone())
     }
 
-    /// Takes a replica out of service for good: unlike other damage, this would not show again at a restart.
+    /// Takes a replica out of service and writes that down: unlike other damage, this would not show again at a restart.
     pub(crate) async fn set_outvoted_aside(self: &Arc<Self>, replica: &Arc<Replica>, index: u64) {
         let _one_at_a_time = self.shards.changing.lock().await;
         // IMPORTANT: a tombstone must not be overwritten.

@@ -2,6 +2,7 @@
 
 use super::message::{End, Expect, Progress, Reply, Step, mark};
 use super::round::STEP_WITHIN;
+use crate::config::CompareConfig;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -16,6 +17,7 @@ pub const SLICES_MAX: usize = 8;
 pub struct Witness {
     /// Of the store.
     places: Arc<Semaphore>,
+    takes_verdicts: bool,
     // Rank: before the locks of the engine. Never held while a tree is read.
     state: Mutex<State>,
 }
@@ -38,8 +40,8 @@ struct Held {
 }
 
 impl Witness {
-    pub fn new(places: Arc<Semaphore>) -> Self {
-        Self { places, state: Mutex::default() }
+    pub fn new(places: Arc<Semaphore>, config: &CompareConfig) -> Self {
+        Self { places, takes_verdicts: config.set_aside, state: Mutex::default() }
     }
 
     /// Answers the leader. Blocks while it reads a slice.
@@ -71,6 +73,7 @@ impl Witness {
             },
             Step::End(End { progress, outvoted_at }) => {
                 let progress = progress.or(state.progress.take());
+                let outvoted_at = outvoted_at.filter(|_| self.takes_verdicts);
                 *state = State { token: None, held: None, progress, outvoted_at };
             }
         }
@@ -118,6 +121,10 @@ mod tests {
     use undb_engine::tree::EngineKind;
     use undb_types::{GroupId, ReplicaId, ShardId};
 
+    fn witness(places: Arc<Semaphore>) -> Witness {
+        Witness::new(places, &CompareConfig { set_aside: true, ..CompareConfig::default() })
+    }
+
     fn expect() -> Step {
         Step::Expect(Expect { format_version: SUM_FORMAT_VERSION, ..Expect::default() })
     }
@@ -129,7 +136,7 @@ mod tests {
     #[test]
     fn a_place_comes_back_when_its_leader_does_not() {
         let places = Arc::new(Semaphore::new(1));
-        let (one, other) = (Witness::new(places.clone()), Witness::new(places));
+        let (one, other) = (witness(places.clone()), witness(places));
         assert!(ask(&one, 1, expect()).expects);
         one.expire(Instant::now());
         assert!(ask(&one, 1, Step::Read(1)).ask_again && ask(&other, 2, expect()).ask_again);
@@ -140,7 +147,7 @@ mod tests {
 
     #[test]
     fn a_late_verdict_does_not_count_and_who_is_outvoted_outvotes_nobody() {
-        let witness = Witness::new(Arc::new(Semaphore::new(1)));
+        let witness = witness(Arc::new(Semaphore::new(1)));
         let verdict = || Step::End(End { progress: None, outvoted_at: Some(9) });
         assert!(ask(&witness, 1, expect()).expects && ask(&witness, 2, expect()).expects);
         ask(&witness, 1, verdict());
@@ -152,7 +159,7 @@ mod tests {
     #[test]
     fn builds_with_no_sums_or_with_others_take_no_part() {
         let newer = Expect { format_version: SUM_FORMAT_VERSION + 1, ..Expect::default() };
-        assert_eq!(ask(&Witness::new(Arc::new(Semaphore::new(1))), 1, Step::Expect(newer)), Reply::default());
+        assert_eq!(ask(&witness(Arc::new(Semaphore::new(1))), 1, Step::Expect(newer)), Reply::default());
 
         let dir = tempfile::tempdir().expect("tempdir");
         let fs = Arc::new(undb_vfs::OsFs::new(dir.path()));

@@ -61,7 +61,7 @@ pub struct Descriptor {
     pub hash: bool,
     /// Where it is in its life.
     pub state: ReplicaState,
-    /// Why it must not serve again, although its files can be read. Older builds pass over it.
+    /// Why it does not serve while `compare.set_aside` is on, although its files can be read. Older builds pass over it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub set_aside: Option<String>,
 }
@@ -205,7 +205,7 @@ fn group_of(name: &str) -> Option<GroupId> {
     Some(GroupId { shard: ShardId(shard.parse().ok()?), replica: ReplicaId(replica.parse().ok()?) })
 }
 
-pub(crate) fn to_hex(bytes: &[u8]) -> String {
+fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 

@@ -22,7 +22,6 @@ mod descriptor;
 mod identity;
 pub(crate) mod sealed;
 
-pub(crate) use descriptor::to_hex;
 pub use descriptor::{Descriptor, Descriptors, ReplicaState, Replicas};
 pub use identity::{FORMAT_VERSION, Identity, read as read_identity};
 
