@@ -25,7 +25,6 @@ mod identity;
 pub(crate) mod sealed;
 mod tiers;
 
-pub(crate) use descriptor::to_hex;
 pub use descriptor::{Descriptor, Descriptors, ReplicaState, Replicas};
 pub use identity::{FORMAT_VERSION, Identity, read as read_identity};
 pub use tiers::{Tier, Tiers, files_of};
