@@ -13,6 +13,8 @@ pub struct EngineOptions {
     pub sled_cache_bytes: u64,
     /// Index files kept open. Default 256.
     pub index_files_open_max: usize,
+    /// Data files kept open. Default 256.
+    pub data_files_open_max: usize,
     /// A data file is closed at this size. Default 64 MiB.
     pub data_file_bytes: u64,
     /// The cap: bytes on the disk per byte of live values (`gc/budget.rs`). Default 1.6.
@@ -31,6 +33,7 @@ impl Default for EngineOptions {
             value_cache_bytes: 64 << 20,
             sled_cache_bytes: 32 << 20,
             index_files_open_max: 256,
+            data_files_open_max: 256,
             data_file_bytes: 64 << 20,
             space_amplification_max: 1.6,
             relocate_bytes_max: 128 << 20,

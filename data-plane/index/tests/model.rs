@@ -100,7 +100,7 @@ impl World {
 }
 
 #[test]
-fn an_index_does_what_a_sorted_map_does() {
+fn an_index_does_what_a_sorted_map_does_lsm_tree_316() {
     for seed in seeds(12) {
         let mut rng = StdRng::seed_from_u64(seed);
         let dir = fast_dir();

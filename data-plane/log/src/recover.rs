@@ -143,6 +143,7 @@ fn read_ends(fs: &dyn Fs, dir: &Path, ids: &[u64]) -> Result<Listed, LogError> {
             return Err(LogError::Foreign { segment: *id, found: header.log_id, expected });
         }
         if i + 1 == ids.len() && is_torn(&file)? {
+            file.check_steady()?;
             listed.durable = file.header.ok().map(|header| header.first_seq.saturating_sub(1));
             listed.torn.push(*id);
             continue;
@@ -153,6 +154,7 @@ fn read_ends(fs: &dyn Fs, dir: &Path, ids: &[u64]) -> Result<Listed, LogError> {
             None if ids.get(i + 1).is_some_and(|next| *next != id + 1) => make_footer(&file, &header)?,
             footer => footer,
         };
+        file.check_steady()?;
         listed.known.push(Known { id: *id, len: file.len, header, footer });
     }
     Ok(listed)
@@ -310,6 +312,7 @@ fn read_last(fs: &dyn Fs, dir: &Path, last: &Known, durable: Option<u64>) -> Res
     if let Some(footer) = footer {
         let mut found = salvage(&file, header, footer.frames_end, footer.last_seq, Bodies::Skip)?;
         (found.end.offset, found.end.next_seq) = (footer.frames_end, footer.last_seq + 1);
+        file.check_steady()?;
         return Ok(Tail { found, cut: false, is_spoilt: false });
     }
     let mut found = salvage(&file, header, file.len, 0, Bodies::Verify)?;
@@ -326,7 +329,9 @@ fn read_last(fs: &dyn Fs, dir: &Path, last: &Known, durable: Option<u64>) -> Res
         found.bad.retain(|bad| *bad != at);
         found.bad.push(at);
     }
-    Ok(Tail { found, cut: !file.ends_at(at, header.log_id)?, is_spoilt })
+    let cut = !file.ends_at(at, header.log_id)?;
+    file.check_steady()?;
+    Ok(Tail { found, cut, is_spoilt })
 }
 
 #[derive(Default)]
@@ -400,6 +405,7 @@ fn add_older(
         (None, None) => (*len, u64::MAX),
     };
     let mut found = salvage(&file, header, limit, last_seq, Bodies::Skip)?;
+    file.check_steady()?;
     // What was cut once does not count, should it stand there again.
     found.frames.retain(|frame| frame.header.seq <= last_seq);
     let hit = hit_in(&found, footer.as_ref());

@@ -1,5 +1,7 @@
 //! Reading a segment file frame by frame. Never writes.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
@@ -30,6 +32,8 @@ pub(crate) struct SegmentFile {
     pub len: u64,
     pub header: Result<SegmentHeader, &'static str>,
     bad_sectors: BadSectors,
+    /// Offset and length of what could not be read, and was given as zeros.
+    zeroed: RefCell<BTreeSet<(u64, usize)>>,
 }
 
 /// What stands where the disk does not give the bytes any more.
@@ -76,7 +80,8 @@ impl SegmentFile {
 
     /// The same with zeros for what is on a bad sector: they are a bad frame, header or footer like any other.
     ///
-    /// IMPORTANT: at the end of the last segment zeros look like the tail of a crash. Ask [`SegmentFile::is_spoilt`].
+    /// IMPORTANT: at the end of the last segment zeros look like the tail of a crash. Ask [`SegmentFile::is_spoilt`], and
+    /// [`SegmentFile::check_steady`] when all is read.
     pub fn open_to_salvage(fs: &dyn Fs, dir: &Path, id: u64) -> Result<Self, LogError> {
         Self::open_with(fs, dir, id, BadSectors::Zeros)
     }
@@ -85,7 +90,15 @@ impl SegmentFile {
         let path = segment_path(dir, id);
         let file = fs.open(&path, OpenHow::Read).map_err(LogError::io("open", &path))?;
         let len = file.len().map_err(LogError::io("measure", &path))?;
-        let mut segment = SegmentFile { id, path, file, len, header: Err("segment header"), bad_sectors };
+        let mut segment = SegmentFile {
+            id,
+            path,
+            file,
+            len,
+            header: Err("segment header"),
+            bad_sectors,
+            zeroed: RefCell::default(),
+        };
         let head = segment.read(0, len.min(SEGMENT_HEADER_LEN as u64) as usize)?;
         segment.header = match SegmentHeader::decode(&head) {
             Ok(header) if header.segment == id => Ok(header),
@@ -132,6 +145,19 @@ impl SegmentFile {
         }
     }
 
+    /// Fails if something that was given as zeros can be read now. The disk was only away then, and who went on would cut off
+    /// good frames.
+    pub fn check_steady(&self) -> Result<(), LogError> {
+        for (offset, len) in self.zeroed.take() {
+            if self.file.read_exact_at(&mut vec![0; len], offset).is_ok() {
+                let why =
+                    format!("reads at offset {offset} failed and work again; check the disk and start again");
+                return Err(LogError::io("read", &self.path)(io::Error::other(why)));
+            }
+        }
+        Ok(())
+    }
+
     fn read_by_sector(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
         let mut at = 0;
         while at < bytes.len() {
@@ -139,7 +165,10 @@ impl SegmentFile {
             let end = bytes.len().min(at + (SECTOR_LEN - from % SECTOR_LEN) as usize);
             let piece = &mut bytes[at..end];
             match self.file.read_exact_at(piece, from) {
-                Err(error) if is_unreadable(&error) => piece.fill(0),
+                Err(error) if is_unreadable(&error) => {
+                    piece.fill(0);
+                    self.zeroed.borrow_mut().insert((from, piece.len()));
+                }
                 read => read?,
             }
             at = end;

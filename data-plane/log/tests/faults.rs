@@ -147,7 +147,7 @@ fn damage_below_what_was_synced_is_passed_over_and_only_the_end_is_cut() {
 }
 
 #[test]
-fn a_refused_open_changes_no_byte() {
+fn a_refused_open_changes_no_byte_badger_1465() {
     let dir = tempfile::tempdir().expect("tempdir");
     build(dir.path(), false);
     let mut files = segment_files(&dir.path().join("log"));
@@ -260,7 +260,7 @@ fn a_lost_segment_is_noticed() {
 }
 
 #[test]
-fn a_failed_sync_poisons_for_ever_and_fails_everybody_who_waits() {
+fn a_failed_sync_poisons_for_ever_and_fails_everybody_who_waits_neon_8140() {
     let dir = tempfile::tempdir().expect("tempdir");
     let fs = SimFs::new(dir.path());
     let log = open(&fs, dir.path()).expect("open");

@@ -178,6 +178,7 @@ async fn open_disk(config: &Config, env: &Env) -> Result<(Directory, Log, Arc<En
             reserve_bytes: (config.reserve_bytes(capacity) / 2).min(LogOptions::default().reserve_bytes),
             segment_bytes: config.log.segment_bytes,
             cache_bytes: config.log.cache_bytes as usize,
+            open_files_max: open_files_max(),
             store: config.label.clone(),
             ..LogOptions::default()
         };
@@ -187,6 +188,8 @@ async fn open_disk(config: &Config, env: &Env) -> Result<(Directory, Log, Arc<En
         let options = EngineOptions {
             value_cache_bytes: if cache == CacheMode::Page { 0 } else { sized.value_cache_bytes },
             log_tail_bytes_max: config.log.retained_bytes / 2,
+            index_files_open_max: open_files_max(),
+            data_files_open_max: open_files_max(),
             ..sized
         };
         let engine = Engine::open(fs, &directory.engine(), log.clone(), options)
@@ -194,6 +197,11 @@ async fn open_disk(config: &Config, env: &Env) -> Result<(Directory, Log, Arc<En
         Ok((directory, log, engine))
     });
     opened.await.map_err(|e| StoreError::Internal(e.to_string()))?
+}
+
+/// For segments, index files and data files, each. Connections may take half of the descriptors, and writing needs some.
+fn open_files_max() -> usize {
+    (undb_runtime::listen::raise_descriptor_limit() / 8).min(256) as usize
 }
 
 fn log_failed(dir: &Path, error: LogError) -> StoreError {

@@ -30,6 +30,6 @@ mod whole_file;
 pub use counters::{ClassCounters, Counters};
 pub use fs::{Advice, File, Fs, Locked, OpenHow, Space, is_disk_full, is_out_of_descriptors, is_unreadable};
 pub use os::{OsFs, OsOptions, PageCache};
-pub use sim::{Crashed, Fault, OpKind, SimFs};
+pub use sim::{Crashed, Fault, Loss, OpKind, SimFs};
 pub use twice::{Found, Lacks, copy_path, read_file_twice, write_file_twice};
 pub use whole_file::{create_dir, read_file, write_file_atomic};

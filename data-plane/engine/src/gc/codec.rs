@@ -51,7 +51,9 @@ impl Codec {
         let (train, measure): (Vec<_>, Vec<_>) = samples.iter().enumerate().partition(|(i, _)| i % 2 == 0);
         let measure: Vec<&[u8]> = measure.iter().map(|(_, s)| s.as_slice()).collect();
         let train: Vec<&[u8]> = train.iter().map(|(_, s)| s.as_slice()).collect();
-        let trained = zstd::dict::from_samples(&train, DICTIONARY_BYTES_MAX).ok();
+        // A few small values pay neither for a dictionary nor for its training, which would take most of their job's time.
+        let may_pay = samples.len() >= 100 || total_bytes >= 8 * DICTIONARY_BYTES_MAX as u64;
+        let trained = may_pay.then(|| zstd::dict::from_samples(&train, DICTIONARY_BYTES_MAX).ok()).flatten();
         let candidates = [Some(Vec::new()), trained].into_iter().flatten();
         let best = candidates
             .map(|dictionary| (gain(&dictionary, &measure, total_bytes), dictionary))

@@ -212,14 +212,6 @@ impl DataReader {
         if header[..8] != MAGIC {
             return Err(bad("not a data file"));
         }
-        let found = u16::from_le_bytes([header[8], header[9]]);
-        if found > DATA_FORMAT {
-            return Err(EngineError::NewerFormat {
-                path,
-                found: found.into(),
-                supported: DATA_FORMAT.into(),
-            });
-        }
         let dictionary_len = le_u32(&header, 32);
         if u64::from(dictionary_len) > len - HEADER_LEN as u64 {
             return Err(bad("dictionary cut off"));
@@ -227,6 +219,15 @@ impl DataReader {
         let dictionary = read(&*file, HEADER_LEN as u64, dictionary_len as usize)?;
         if crc32c::crc32c_append(crc32c::crc32c(&header[..36]), &dictionary) != le_u32(&header, 36) {
             return Err(bad("header checksum differs"));
+        }
+        // IMPORTANT: behind the checksum, which every format keeps. Rot that passes for a newer format would never be mended.
+        let found = u16::from_le_bytes([header[8], header[9]]);
+        if found > DATA_FORMAT {
+            return Err(EngineError::NewerFormat {
+                path,
+                found: found.into(),
+                supported: DATA_FORMAT.into(),
+            });
         }
         if le_u64(&header, 16) != id {
             return Err(bad("header has another id"));

@@ -31,7 +31,7 @@ impl Engine {
             let Some(old) = entry.pointer().filter(|_| entry.meta.version == *version) else { continue };
             if entry.meta.value_len as usize == value.len() {
                 let new = output.append(group, key, value)?;
-                moves.push(Move { key: key.clone(), version: *version, old, new });
+                moves.push(Move { key: key.clone(), old, new });
             }
         }
         self.shared.commit_data(output.sync()?, |_| {})?;

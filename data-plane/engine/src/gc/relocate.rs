@@ -99,8 +99,7 @@ impl Engine {
                 Ok(value) => {
                     let new = output.append(group, key, &value)?;
                     job.report.moved_bytes += u64::from(new.record_len);
-                    let (key, version) = (key.clone(), entry.meta.version);
-                    job.moves.entry(group).or_default().push(Move { key, version, old, new });
+                    job.moves.entry(group).or_default().push(Move { key: key.clone(), old, new });
                 }
                 Err(error @ (EngineError::Corrupt { .. } | EngineError::NewerFormat { .. })) => {
                     // Its file stays, for repair; it is not chosen again.

@@ -49,8 +49,6 @@ pub struct IndexTree {
 pub struct Move {
     /// Whose value.
     pub key: Bytes,
-    /// Version at the time of copying.
-    pub version: u64,
     /// Where it was.
     pub old: Pointer,
     /// Where its copy is.
@@ -163,7 +161,8 @@ impl IndexTree {
             let mut changes = Vec::with_capacity(chunk.len());
             for step in chunk {
                 let Some(old) = lookup(&content, &step.key)? else { continue };
-                if old.pointer() == Some(step.old) && old.meta.version == step.version {
+                // Whatever the version: a new expiry changes that and leaves the value.
+                if old.pointer() == Some(step.old) {
                     let new = Entry { meta: old.meta, place: Place::At(step.new) };
                     changes.push(KeyChange { key: step.key.clone(), old: Some(old), new: Some(new) });
                 }

@@ -60,7 +60,7 @@ impl Shared {
         let indexed = manifest.trees.values().filter(|tree| tree.kind.is_indexed());
         let live = indexed.map(|tree| tree.generation).collect();
         Ok(Arc::new(Shared {
-            values: Values::new(Arc::clone(&fs), log.clone(), &data_dir, options.value_cache_bytes),
+            values: Values::new(Arc::clone(&fs), log.clone(), &data_dir, &options),
             index: Arc::new(StoreIndex::open(&fs, &dir.join(INDEX_DIR), caches, live)?),
             fs,
             dir: dir.into(),

@@ -415,8 +415,8 @@ impl Tree for SledTree {
         };
         let mut writer = core.writer.lock();
         *core.durable.write() = applied.log_id;
-        writer.applied = applied;
-        writer.counts = counts;
+        // Without the overlays: their readers keep the old content, and must not be given values of the new one.
+        *writer = Writer { applied, counts, overlays: Vec::new() };
         let old = std::mem::replace(&mut *core.db.write(), db);
         let old_generation = std::mem::replace(&mut *core.generation.lock(), generation);
         core.shared.doom(core.shared.tree_dir(core.group, old_generation), Arc::downgrade(&old) as _);

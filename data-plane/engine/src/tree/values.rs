@@ -4,6 +4,7 @@ use super::Origin;
 use super::entry::{Entry, Place, Pointer};
 use crate::error::{EngineError, Result};
 use crate::gc::data_file::DataReader;
+use crate::options::EngineOptions;
 use crate::record::decode_record;
 use crate::store_log::StoreLog;
 use bytes::Bytes;
@@ -15,8 +16,6 @@ use undb_vfs::Fs;
 
 /// Larger values are not cached.
 const CACHED_VALUE_BYTES_MAX: usize = 64 << 10;
-/// Open data files.
-const DATA_FILES_OPEN_MAX: usize = 256;
 
 #[derive(Clone)]
 struct ValueWeight;
@@ -38,14 +37,15 @@ pub struct Values {
 }
 
 impl Values {
-    /// Reads the log and the data files in `data_dir`, caching so many bytes of values.
-    pub fn new(fs: Arc<dyn Fs>, log: StoreLog, data_dir: &Path, cache_bytes: u64) -> Values {
+    /// Reads the log and the data files in `data_dir`.
+    pub fn new(fs: Arc<dyn Fs>, log: StoreLog, data_dir: &Path, options: &EngineOptions) -> Values {
+        let cache_bytes = options.value_cache_bytes;
         let items = usize::try_from(cache_bytes / 1024).unwrap_or(usize::MAX).max(16);
         Values {
             fs,
             log,
             data_dir: data_dir.into(),
-            files: Cache::new(DATA_FILES_OPEN_MAX),
+            files: Cache::new(options.data_files_open_max),
             cache: Cache::with_weighter(items, cache_bytes, ValueWeight),
         }
     }

@@ -2,63 +2,14 @@
 
 use crate::world::*;
 use bytes::Bytes;
-use rand::{Rng, SeedableRng};
 use undb_engine::EngineError;
 use undb_engine::tree::{Applied, EngineKind, Item, RecordMeta, TREE_KEY_BYTES_MAX, TreeBatch, TreeOp};
 use undb_types::KeyRange;
 
 const KINDS: [EngineKind; 3] = [EngineKind::Separated, EngineKind::Lsm, EngineKind::Sled];
 
-fn random_changes(rng: &mut impl Rng, seed: u64) -> Vec<Change> {
-    (0..rng.random_range(1..6))
-        .map(|n| {
-            let key = format!("key{:03}", rng.random_range(0..120));
-            match rng.random_bool(0.25) {
-                true => delete(&key),
-                false => change(&key, noise(seed + n, rng.random_range(0..400))),
-            }
-        })
-        .collect()
-}
-
 #[test]
-fn a_random_run_agrees_with_a_model_through_flushes_collections_and_reopenings() {
-    for kind in KINDS {
-        let mut rng = rand::rngs::StdRng::seed_from_u64(7);
-        let mut world = World::new();
-        let mut tree = world.tree(1, kind);
-        let mut model = Model::new();
-        for step in 0..600u64 {
-            let changes = random_changes(&mut rng, step * 100);
-            let index = world.put(1, &*tree, &changes);
-            step_model(&mut model, index, &changes);
-            match rng.random_range(0..40) {
-                0 => drop(tree.flush().expect("flush")),
-                1 => drop(world.engine.maintain().expect("maintain")),
-                2 => {
-                    tree.flush().expect("flush");
-                    world.purge_to_durable(1, &*tree).expect("purge");
-                    world.engine.gc_step(step).expect("gc");
-                }
-                3 => {
-                    tree.flush().expect("flush");
-                    drop(tree);
-                    world = world.reopen(options());
-                    tree = world.tree(1, kind);
-                    world.replay(1, &*tree).expect("replay");
-                }
-                _ => {}
-            }
-        }
-        assert_holds(&*tree, &model);
-        assert_eq!(tree.applied().log_id, Some(log_id(600)));
-        assert_eq!(tree.system(b"last").expect("system"), Some(Bytes::from_static(b"600")));
-        world.check();
-    }
-}
-
-#[test]
-fn edge_values_and_keys_come_back_as_they_went() {
+fn edge_values_and_keys_come_back_as_they_went_fjall_68() {
     for kind in KINDS {
         let world = World::new();
         let tree = world.tree(1, kind);
@@ -87,7 +38,7 @@ fn edge_values_and_keys_come_back_as_they_went() {
 }
 
 #[test]
-fn a_key_that_no_index_can_hold_is_refused_and_changes_nothing() {
+fn a_key_that_no_index_can_hold_is_refused_and_changes_nothing_scylla_6106() {
     for kind in KINDS {
         let world = World::new();
         let tree = world.tree(1, kind);
@@ -303,7 +254,7 @@ fn the_kind_of_a_tree_does_not_change() {
 }
 
 #[test]
-fn a_threshold_that_changes_on_a_live_tree_changes_only_what_comes() {
+fn a_threshold_that_changes_on_a_live_tree_changes_only_what_comes_badger_1313() {
     let mut world = World::new();
     let mut model = Model::new();
     for (round, threshold) in [0, 64, u32::MAX, 100, 0].into_iter().enumerate() {
@@ -320,5 +271,46 @@ fn a_threshold_that_changes_on_a_live_tree_changes_only_what_comes() {
         world = world.reopen(options());
         assert_holds(&*world.tree(1, EngineKind::Separated), &model);
         world.check();
+    }
+}
+
+#[test]
+fn empty_and_tiny_values_are_cached_moved_and_installed_at_any_threshold_rocksdb_14517() {
+    for threshold in [0, 1, 2] {
+        let world = World::with(undb_engine::EngineOptions { value_cache_bytes: 1 << 10, ..options() });
+        let tree = world.engine.open_tree(group(1), EngineKind::Separated, threshold).expect("open");
+        let mut model = Model::new();
+        for n in 0..60 {
+            let changes = [change(&format!("k{n}"), noise(1, n % 4)), change("garbage", noise(2, 2000))];
+            step_model(&mut model, world.put(1, &*tree, &changes), &changes);
+        }
+        assert_holds(&*tree, &model);
+        assert!(world.settle(1, &*tree) > 0);
+        assert_holds(&*tree, &model);
+        let snapshot = tree.snapshot().expect("snapshot");
+        tree.install(
+            snapshot.applied(),
+            &mut snapshot.rows(None).expect("rows").map(|row| row.map(Item::Row)),
+        )
+        .expect("install");
+        drop((snapshot, tree));
+        let world = world.reopen(options());
+        assert_holds(&*world.tree(1, EngineKind::Separated), &model);
+        world.check();
+    }
+}
+
+#[test]
+fn a_reader_from_before_an_install_sees_nothing_of_the_new_content() {
+    for kind in KINDS {
+        let (world, mut model) = (World::new(), Model::new());
+        let (tree, changes) = (world.tree(1, kind), [change("a", noise(1, 100))]);
+        step_model(&mut model, world.put(1, &*tree, &changes), &changes);
+        let (snapshot, scan) =
+            (tree.snapshot().expect("snapshot"), tree.scan(&KeyRange::all(), false, false).expect("scan"));
+        tree.install(tree.applied(), &mut std::iter::empty()).expect("install");
+        world.put(1, &*tree, &[change("a", "new")]);
+        assert_eq!(read_all(scan), model, "{kind:?}");
+        assert_eq!(read_all(snapshot.rows(None).expect("rows")), model, "{kind:?}");
     }
 }

@@ -1,8 +1,7 @@
 //! The power fails at every operation of a scripted run. After each: reopen, apply what the log holds behind P,
 //! compare with a model, and let the engine check itself.
 //!
-//! The long form has other scripts and other losses of what was not synced:
-//! `UNDB_CRASH_SEEDS=20 cargo test --release -p undb-engine --test trees separated_survives -- --nocapture`
+//! The long form (`../README.md`) has other scripts and other losses of what was not synced.
 
 use crate::world::*;
 use rand::{Rng, SeedableRng};
@@ -10,34 +9,34 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use undb_engine::tree::{Applied, EngineKind, Item, Tree};
-use undb_vfs::{SimFs, copy_path};
+use undb_vfs::{Loss, SimFs};
 
 /// What a run promised.
 #[derive(Default)]
-struct Run {
+pub struct Run {
     /// Chooses the changes of the script.
-    seed: u64,
+    pub seed: u64,
     /// The content of each shard after each index that was ever given to the log.
-    models: BTreeMap<u64, BTreeMap<u64, Model>>,
+    pub models: BTreeMap<u64, BTreeMap<u64, Model>>,
     /// The last index acknowledged.
-    acked: BTreeMap<u64, u64>,
+    pub acked: BTreeMap<u64, u64>,
     /// Shards whose creation was acknowledged, and whose removal was not begun.
-    kept: Vec<u64>,
+    pub kept: Vec<u64>,
 }
 
 impl Run {
-    fn model(&self, shard: u64) -> Model {
+    pub fn model(&self, shard: u64) -> Model {
         self.models.get(&shard).and_then(|m| m.last_key_value()).map(|(_, m)| m.clone()).unwrap_or_default()
     }
 
-    fn open(&mut self, world: &World, shard: u64, kind: EngineKind) -> Result<Arc<dyn Tree>, Failed> {
-        let tree = world.engine.open_tree(group(shard), kind, THRESHOLD)?;
+    pub fn open(&mut self, world: &World, shard: u64, kind: EngineKind) -> Result<Arc<dyn Tree>, Failed> {
         self.models.entry(shard).or_default().insert(0, Model::new());
+        let tree = world.engine.open_tree(group(shard), kind, THRESHOLD)?;
         self.kept.push(shard);
         Ok(tree)
     }
 
-    fn commit(
+    pub fn commit(
         &mut self,
         world: &World,
         shard: u64,
@@ -45,7 +44,8 @@ impl Run {
         changes: &[Change],
     ) -> Result<(), Failed> {
         let index = world.log.state(group(shard)).last.map_or(1, |id| id.index + 1);
-        let mut model = self.model(shard);
+        // Not the newest one: that may be of a write that failed.
+        let mut model = self.models[&shard][&(index - 1)].clone();
         step_model(&mut model, index, changes);
         self.models.entry(shard).or_default().insert(index, model);
         assert_eq!(world.commit(shard, tree, changes)?, index);
@@ -54,7 +54,13 @@ impl Run {
     }
 
     /// A follower that was left behind: takes the content of `from` at an index far ahead.
-    fn install(&mut self, world: &World, from: &dyn Tree, shard: u64, tree: &dyn Tree) -> Result<(), Failed> {
+    pub fn install(
+        &mut self,
+        world: &World,
+        from: &dyn Tree,
+        shard: u64,
+        tree: &dyn Tree,
+    ) -> Result<(), Failed> {
         let snapshot = from.snapshot()?;
         let index = world.log.state(group(shard)).last.map_or(0, |id| id.index) + 10;
         let model = self.model(1);
@@ -85,7 +91,7 @@ fn random_changes(rng: &mut impl Rng) -> Vec<Change> {
         .collect()
 }
 
-fn script(world: &World, run: &mut Run, kind: EngineKind) -> Result<(), Failed> {
+pub fn script(world: &World, run: &mut Run, kind: EngineKind) -> Result<(), Failed> {
     let mut rng = rand::rngs::StdRng::seed_from_u64(11 + run.seed);
     let first = run.open(world, 1, kind)?;
     let second = run.open(world, 2, kind)?;
@@ -117,15 +123,15 @@ fn script(world: &World, run: &mut Run, kind: EngineKind) -> Result<(), Failed> 
     Ok(())
 }
 
-fn open_small(fs: &SimFs, root: &Path) -> Result<World, Failed> {
+pub fn open_small(fs: &SimFs, root: &Path) -> Result<World, Failed> {
     let mut options = options();
     options.memtable_bytes = 12 << 10;
     options.space_amplification_max = 1.2;
     World::open(Arc::new(fs.clone()), root, options)
 }
 
-/// Runs the script until the power fails at operation `n`; false: it was over before.
-fn crash_at(root: &Path, kind: EngineKind, seed: u64, n: u64) -> (Run, bool, Vec<String>) {
+/// Runs the script until the power fails at operation `n`; no loss: it was over before.
+fn crash_at(root: &Path, kind: EngineKind, seed: u64, n: u64) -> (Run, Option<Loss>, Vec<String>) {
     let fs = SimFs::new(root);
     fs.crash_at(n);
     let mut run = Run { seed, ..Run::default() };
@@ -133,18 +139,24 @@ fn crash_at(root: &Path, kind: EngineKind, seed: u64, n: u64) -> (Run, bool, Vec
     // The log's own thread works on for a moment: the power may also fail under it, after the last step.
     let crashed = fs.crashed();
     assert!(crashed || !failed, "op {n}: the script fails without a crash: {:?}", fs.history().last());
-    fs.crash(n * 31 + 7 + (seed << 32));
+    let loss = fs.crash(n * 31 + 7 + (seed << 32));
     let history = fs.history();
-    (run, crashed, history)
+    (run, crashed.then_some(loss), history)
 }
 
-fn verify(root: &Path, run: &Run, kind: EngineKind, n: u64) -> Result<(), Failed> {
+pub fn verify(root: &Path, run: &Run, kind: EngineKind, n: u64) -> Result<(), Failed> {
     // The power may fail again while the store recovers.
     let fs = SimFs::new(root);
-    fs.crash_at(n % 13);
+    fs.crash_at((n + run.seed) % 31);
     drop(open_small(&fs, root));
     fs.crash(n + 1);
     let world = open_small(&SimFs::new(root), root)?;
+    if kind != EngineKind::Sled {
+        let files = files_below(&root.join("engine/index"));
+        let tables = files.iter().filter(|file| file.extension().is_some_and(|end| end == "tbl"));
+        let bytes: u64 = tables.map(|table| bytes_below(table)).sum();
+        assert_eq!(bytes, world.engine.stats().index_bytes, "a table is left that no list names");
+    }
     let groups = world.engine.groups();
     for shard in &run.kept {
         assert!(groups.contains(&group(*shard)), "shard {shard} is lost");
@@ -156,11 +168,7 @@ fn verify(root: &Path, run: &Run, kind: EngineKind, n: u64) -> Result<(), Failed
             index >= run.acked.get(&shard).copied().unwrap_or(0),
             "shard {shard} lost what was acknowledged"
         );
-        let model = run.models.get(&shard).and_then(|models| models.get(&index));
-        match model {
-            Some(model) => assert_holds(&*tree, model),
-            None => assert_holds(&*tree, &Model::new()),
-        }
+        assert_holds(&*tree, &run.models[&shard][&index]);
     }
     world.check();
     for shard in [1, 2, 3].into_iter().filter(|shard| groups.contains(&group(*shard))) {
@@ -173,35 +181,42 @@ fn verify(root: &Path, run: &Run, kind: EngineKind, n: u64) -> Result<(), Failed
     Ok(())
 }
 
-/// Every `stride`-th operation from `first` on.
-fn crash_everywhere(kind: EngineKind, first: u64, stride: usize) {
-    let seeds = std::env::var("UNDB_CRASH_SEEDS").map_or(1, |seeds| seeds.parse().expect("a number"));
-    let points: u64 = (0..seeds).map(|seed| crash_one_script(kind, seed, first, stride)).sum();
-    println!("{}: {points} crash points", kind.name());
+/// At every `stride`-th operation, on all processors. Returns the crash points of a script, on average.
+fn crash_everywhere(kind: EngineKind, stride: usize) -> usize {
+    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(8);
+    let share = |nth: usize| -> Vec<Loss> {
+        let points = |seed| {
+            ((nth * stride) as u64..)
+                .step_by(threads * stride)
+                .map_while(move |n| crash_and_verify(kind, seed, n))
+        };
+        (0..seeds()).flat_map(points).collect()
+    };
+    let losses: Vec<Loss> = std::thread::scope(|scope| {
+        let shares: Vec<_> = (0..threads).map(|nth| scope.spawn(move || share(nth))).collect();
+        shares.into_iter().flat_map(|share| share.join().expect("see above")).collect()
+    });
+    let [whole, part, torn] =
+        [Loss::Whole, Loss::Part, Loss::Torn].map(|loss| losses.iter().filter(|one| **one == loss).count());
+    let (name, points) = (kind.name(), losses.len());
+    println!(
+        "{name}: {points} crash points; unsynced bytes lost wholly at {whole}, in part at {part}, torn at {torn}"
+    );
+    assert!(stride > 1 || whole.min(part).min(torn) > 0, "a kind of loss was never tried");
+    points / seeds() as usize
 }
 
-fn crash_one_script(kind: EngineKind, seed: u64, first: u64, stride: usize) -> u64 {
-    let mut points = 0;
-    for n in (first..).step_by(stride) {
-        let dir = fast_dir();
-        let (run, crashed, history) = crash_at(dir.path(), kind, seed, n);
-        let outcome =
-            std::panic::catch_unwind(|| verify(dir.path(), &run, kind, n).map_err(|e| e.to_string()));
-        match outcome {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => panic!("seed {seed}, crash at operation {n} ({:?}): {error}", history.last()),
-            Err(_) => panic!("seed {seed}, crash at operation {n} ({:?}): see above", history.last()),
-        }
-        if !crashed {
-            break;
-        }
-        points += 1;
-        if std::env::var_os("UNDB_CRASH_TRACE").is_some() {
-            println!("{}: {n} {:?}", kind.name(), history.last());
-        }
-    }
-    assert!(points > 20, "only {points} crash points");
-    points
+/// How many different runs a test makes.
+pub fn seeds() -> u64 {
+    std::env::var("UNDB_CRASH_SEEDS").map_or(1, |seeds| seeds.parse().expect("a number"))
+}
+
+fn crash_and_verify(kind: EngineKind, seed: u64, n: u64) -> Option<Loss> {
+    let dir = fast_dir();
+    let (run, loss, history) = crash_at(dir.path(), kind, seed, n);
+    let _case = Case(format!("seed {seed}, a crash at {:?}", history.last()));
+    verify(dir.path(), &run, kind, n).expect("recovers");
+    loss
 }
 
 #[test]
@@ -218,23 +233,19 @@ fn the_script_reaches_every_part_of_the_engine() {
 }
 
 #[test]
-fn separated_survives_a_crash_at_even_operations() {
-    crash_everywhere(EngineKind::Separated, 0, 2);
-}
-
-#[test]
-fn separated_survives_a_crash_at_odd_operations() {
-    crash_everywhere(EngineKind::Separated, 1, 2);
+fn separated_survives_a_crash_at_every_operation() {
+    let points = crash_everywhere(EngineKind::Separated, 1);
+    assert!(points >= 500, "{points} crash points a script: the 20 of the long form must have 10,000");
 }
 
 #[test]
 fn lsm_survives_a_crash_at_any_operation() {
-    crash_everywhere(EngineKind::Lsm, 0, 3);
+    assert!(crash_everywhere(EngineKind::Lsm, 3) > 20);
 }
 
 #[test]
 fn sled_survives_a_crash_at_any_operation() {
-    crash_everywhere(EngineKind::Sled, 0, 5);
+    assert!(crash_everywhere(EngineKind::Sled, 5) > 20);
 }
 
 /// The process is killed at an operation, and the power fails under the next one. What that has found was relied upon.
@@ -265,37 +276,4 @@ fn what_is_found_after_a_kill_survives_the_power_failure_that_follows() {
             break;
         }
     }
-}
-
-#[test]
-fn an_open_that_fails_leaves_every_byte_as_it_was_badger_1465() {
-    let dir = fast_dir();
-    let fs = SimFs::new(dir.path());
-    let world = open_small(&fs, dir.path()).expect("open");
-    let tree = world.tree(1, EngineKind::Separated);
-    world.put(1, &*tree, &[change("a", noise(1, 1000))]);
-    tree.flush().expect("flush");
-    drop((tree, world));
-    let manifest = dir.path().join("engine/MANIFEST");
-    let both = [manifest.clone(), copy_path(&manifest)];
-    let good = std::fs::read(&manifest).expect("read");
-    // Both copies damaged, of a newer format, and missing: each is refused, and nothing is swept away.
-    let mut newer = good.clone();
-    newer[8] = 9;
-    let mut damaged = good.clone();
-    *damaged.last_mut().expect("not empty") ^= 1;
-    for bad in [Some(newer), Some(damaged), None] {
-        for path in &both {
-            match &bad {
-                Some(bytes) => std::fs::write(path, bytes).expect("write"),
-                None => std::fs::remove_file(path).expect("remove"),
-            }
-        }
-        assert!(open_small(&SimFs::new(dir.path()), dir.path()).is_err());
-    }
-    std::fs::write(&manifest, &good).expect("write");
-    let world = open_small(&SimFs::new(dir.path()), dir.path()).expect("open");
-    let tree = world.tree(1, EngineKind::Separated);
-    assert_eq!(tree.get(b"a").expect("get").expect("present").value, Some(noise(1, 1000).into()));
-    assert!(world.fs.exists(&manifest).expect("exists"));
 }

@@ -18,45 +18,7 @@ fn fill(world: &World, tree: &dyn Tree, model: &mut Model, keys: impl Iterator<I
 }
 
 fn settle(world: &World, tree: &dyn Tree) -> u64 {
-    tree.flush().expect("flush");
-    world.purge_to_durable(1, tree).expect("purge");
-    world.collect()
-}
-
-#[test]
-fn a_key_deleted_while_its_value_is_moved_stays_deleted_badger_2286() {
-    let world = World::new();
-    let tree = world.tree(1, EngineKind::Separated);
-    let mut model = Model::new();
-    fill(&world, &*tree, &mut model, 0..300, 1);
-    // Leaves every segment one third full.
-    fill(&world, &*tree, &mut model, (0..300).filter(|n| n % 3 != 0), 2);
-    tree.flush().expect("flush");
-    world.purge_to_durable(1, &*tree).expect("purge");
-    // The collector copies in one thread while this one deletes and overwrites.
-    let engine = Arc::clone(&world.engine);
-    let collector = std::thread::spawn(move || {
-        let mut outdated = 0;
-        for now_ms in 0..60 {
-            outdated += engine.gc_step(now_ms).expect("gc").outdated_values;
-        }
-        outdated
-    });
-    for n in (0..300).step_by(3) {
-        let changes = [delete(&format!("k{n:05}"))];
-        step_model(&mut model, world.put(1, &*tree, &changes), &changes);
-        if n % 30 == 0 {
-            tree.flush().expect("flush");
-            world.engine.maintain().expect("maintain");
-        }
-    }
-    collector.join().expect("collector");
-    assert_holds(&*tree, &model);
-    settle(&world, &*tree);
-    drop(tree);
-    let world = world.reopen(options());
-    assert_holds(&*world.tree(1, EngineKind::Separated), &model);
-    world.check();
+    world.settle(1, tree)
 }
 
 #[test]
@@ -91,46 +53,21 @@ fn readers_miss_nothing_while_values_are_moved_and_their_files_deleted() {
 }
 
 #[test]
-fn segments_are_deleted_only_after_the_flush_that_makes_them_dead_badger_1090() {
-    let world = World::new();
-    let tree = world.tree(1, EngineKind::Separated);
-    let mut model = Model::new();
-    fill(&world, &*tree, &mut model, 0..200, 1);
-    tree.flush().expect("flush");
-    world.purge_to_durable(1, &*tree).expect("purge");
-    let before = world.log.segments().len();
-    // All of it is overwritten, but only in memory. The budget holds: nothing forces a flush.
-    let durable = tree.durable();
-    for n in 0..200 {
-        let changes = [change(&format!("k{n:05}"), "small")];
-        step_model(&mut model, world.put(1, &*tree, &changes), &changes);
-    }
-    let now = tree.stats().live_by_segment;
-    assert!(now.is_empty(), "{now:?}");
-    assert_eq!(tree.durable(), durable);
-    drop(tree);
-    let world = world.reopen(options());
-    assert!(world.log.segments().len() >= before);
-    let tree = world.tree(1, EngineKind::Separated);
-    assert_eq!(tree.stats().live_by_segment.values().sum::<u64>(), 200 * (12 + 6 + 1000));
-    world.replay(1, &*tree).expect("replay");
-    assert_holds(&*tree, &model);
-    settle(&world, &*tree);
-    assert!(world.log.segments().len() < before, "dead segments are gone after the flush");
-    assert_holds(&*tree, &model);
-    world.check();
-}
-
-#[test]
 fn a_delete_survives_the_collection_of_its_segment_and_a_reopening_bitcask_82() {
     let world = World::new();
     let tree = world.tree(1, EngineKind::Separated);
     let mut model = Model::new();
     fill(&world, &*tree, &mut model, 0..100, 1);
-    let deletes: Vec<Change> = (0..100).step_by(2).map(|n| delete(&format!("k{n:05}"))).collect();
-    step_model(&mut model, world.put(1, &*tree, &deletes), &deletes);
-    fill(&world, &*tree, &mut model, 100..300, 2);
+    tree.flush().expect("flush");
+    // The delete lies among garbage, its value among what lives.
+    fill(&world, &*tree, &mut model, std::iter::repeat_n(100, 40), 2);
+    let changes = [delete("k00000")];
+    let index = world.put(1, &*tree, &changes);
+    step_model(&mut model, index, &changes);
+    fill(&world, &*tree, &mut model, std::iter::repeat_n(100, 40), 3);
+    let segments = [1, index].map(|index| world.log.locate(group(1), index).expect("in the log").segment);
     settle(&world, &*tree);
+    assert_eq!(segments.map(|id| world.log.segments().iter().any(|s| s.id == id)), [true, false]);
     world.engine.maintain().expect("maintain");
     drop(tree);
     let world = world.reopen(options());
@@ -224,7 +161,7 @@ fn an_open_scan_and_a_snapshot_finish_although_everything_was_collected_titan_21
 }
 
 #[test]
-fn a_snapshot_of_a_dropped_tree_stays_readable_and_its_files_go_with_it_titan_168() {
+fn readers_of_a_dropped_tree_finish_and_its_files_go_with_them_titan_212() {
     let world = World::new();
     let tree = world.tree(1, EngineKind::Separated);
     let mut model = Model::new();
@@ -232,11 +169,14 @@ fn a_snapshot_of_a_dropped_tree_stays_readable_and_its_files_go_with_it_titan_16
     fill(&world, &*tree, &mut model, (0..100).filter(|n| n % 3 != 0), 2);
     settle(&world, &*tree);
     let snapshot = tree.snapshot().expect("snapshot");
+    let scan = tree.scan(&KeyRange::all(), false, false).expect("scan");
     world.engine.drop_tree(group(1)).expect("drop");
-    drop(tree);
     world.collect();
     assert_eq!(read_all(snapshot.rows(None).expect("rows")), model);
     drop(snapshot);
+    world.collect();
+    assert_eq!(read_all(scan), model);
+    drop(tree);
     world.collect();
     assert_eq!(world.fs.list(&world.root.join("engine/trees")).expect("list"), Vec::<String>::new());
     assert_eq!(world.fs.list(&world.root.join("engine/data")).expect("list"), Vec::<String>::new());
@@ -268,8 +208,11 @@ fn default_settings_hold_the_space_budget_under_four_overwrites_surrealdb_6462()
         World::with(EngineOptions { space_amplification_max: defaults.space_amplification_max, ..sizes });
     let tree = world.tree(1, EngineKind::Separated);
     let mut model = Model::new();
-    for round in 0..4 {
-        fill(&world, &*tree, &mut model, 0..400, round);
+    fill(&world, &*tree, &mut model, 0..400, 0);
+    // At random, or segments would die as a whole and nothing would have to be moved.
+    let mut rng = rand::rngs::StdRng::seed_from_u64(6462);
+    for round in 1..=4 {
+        fill(&world, &*tree, &mut model, (0..400).map(|_| rng.random_range(0..400)), round);
         settle(&world, &*tree);
     }
     let report = world.engine.gc_step(1_000_000).expect("gc");
@@ -352,8 +295,10 @@ fn files_on_disk_are_the_files_in_the_manifest_after_an_abandoned_job_titan_301(
     assert!(world.commit(1, &*tree, &[delete("k00001")]).is_err());
     assert!(world.engine.poisoned().is_some());
     drop((tree, world));
-    fs.crash(1);
-    let world = World::open(Arc::new(SimFs::new(dir.path())), dir.path(), options()).expect("reopen");
+    let orphans = || files_below(&dir.path().join("engine/data")).len();
+    assert_eq!(orphans(), 1);
+    let world = World::open(Arc::new(fs.kill()), dir.path(), options()).expect("reopen");
+    assert_eq!(orphans(), 0);
     let tree = world.tree(1, EngineKind::Separated);
     world.replay(1, &*tree).expect("replay");
     model.remove(&b"k00001"[..]);

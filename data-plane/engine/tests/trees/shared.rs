@@ -42,13 +42,16 @@ fn crash_within(work: impl Fn(&World, &dyn Tree), verify: impl Fn(&World, &Model
         let crashed = fs.crashed();
         drop((trees, world));
         fs.crash(n * 31 + 7);
-        let world = open(&SimFs::new(dir.path()), dir.path());
-        world.check();
-        verify(&world, &models[0]);
-        assert_holds(&*world.tree(2, KIND), &models[1]);
-        world.engine.flush_all().expect("flush");
-        while world.engine.maintain().expect("maintain") {}
-        world.check();
+        // What the first start does wrong may show only at the second.
+        for _ in 0..2 {
+            let world = open(&SimFs::new(dir.path()), dir.path());
+            world.check();
+            verify(&world, &models[0]);
+            assert_holds(&*world.tree(2, KIND), &models[1]);
+            world.engine.flush_all().expect("flush");
+            while world.engine.maintain().expect("maintain") {}
+            world.check();
+        }
         if !crashed {
             assert!(n > 3, "only {n} operations");
             return;
@@ -96,7 +99,7 @@ fn a_crash_in_a_flush_of_many_trees_has_all_of_them_before_or_after() {
 }
 
 #[test]
-fn a_crash_in_a_drop_leaves_the_tree_or_nothing_of_it() {
+fn a_crash_in_a_drop_leaves_the_tree_or_nothing_of_it_fjall_241() {
     crash_within(
         |world, _| {
             let _cut_short = world.engine.drop_tree(group(1)).and_then(|()| world.engine.flush_all());
@@ -105,6 +108,9 @@ fn a_crash_in_a_drop_leaves_the_tree_or_nothing_of_it() {
             let was_dropped = !world.engine.groups().contains(&group(1));
             let empty = Model::new();
             assert_holds(&*world.tree(1, KIND), if was_dropped { &empty } else { model });
+            if was_dropped {
+                world.engine.drop_tree(group(1)).expect("drop");
+            }
         },
     );
 }
@@ -127,6 +133,23 @@ fn a_crash_in_an_install_leaves_the_old_content_or_the_new() {
             let tree = world.tree(1, KIND);
             let is_new = tree.applied().log_id == Some(log_id(50));
             assert_holds(&*tree, if is_new { &new } else { old });
+        },
+    );
+}
+
+#[test]
+fn a_crash_while_a_tree_is_emptied_leaves_all_of_it_or_nothing_fjall_241() {
+    let is_done = std::cell::Cell::new(false);
+    crash_within(
+        |world, tree| {
+            let applied = Applied { log_id: Some(log_id(50)), ..Applied::default() };
+            is_done.set(tree.install(applied, &mut std::iter::empty()).is_ok());
+            let _cut_short = world.engine.flush_all();
+        },
+        |world, old| {
+            let (tree, empty) = (world.tree(1, KIND), Model::new());
+            let is_empty = is_done.get() || tree.applied().log_id == Some(log_id(50));
+            assert_holds(&*tree, if is_empty { &empty } else { old });
         },
     );
 }

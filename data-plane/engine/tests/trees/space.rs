@@ -3,12 +3,13 @@
 use crate::world::*;
 use bytes::Bytes;
 use rand::{Rng, SeedableRng};
-use std::path::Path;
 use std::sync::Arc;
-use undb_engine::GcReport;
+use std::time::{Duration, Instant};
 use undb_engine::command::{self, Command, EntryHeader, Mutation};
+use undb_engine::gc::Throttle;
 use undb_engine::shard::{AppliedEntry, Payload, ScanRequest, Shard, ShardOptions};
 use undb_engine::tree::{EngineKind, Item, Origin};
+use undb_engine::{EngineOptions, GcReport};
 use undb_log::Entry;
 use undb_types::KeyRange;
 use undb_vfs::{Fault, SimFs};
@@ -16,20 +17,20 @@ use undb_vfs::{Fault, SimFs};
 const VALUE_BYTES: usize = 2000;
 
 /// One shard, and what it should hold.
-struct Store {
-    shard: Shard,
-    model: Model,
-    world: World,
+pub struct Store {
+    pub shard: Shard,
+    pub model: Model,
+    pub world: World,
 }
 
 impl Store {
-    fn new(world: World) -> Store {
+    pub fn new(world: World) -> Store {
         let shard = Shard::open(world.tree(1, EngineKind::Separated), ShardOptions::default()).expect("open");
         Store { shard, model: Model::new(), world }
     }
 
     /// One entry for each three keys.
-    fn put(&mut self, keys: impl IntoIterator<Item = u64>) {
+    pub fn put(&mut self, keys: impl IntoIterator<Item = u64>) {
         for keys in keys.into_iter().collect::<Vec<_>>().chunks(3) {
             let version = self.shard.applied().log_id.map_or(0, |id| id.index);
             self.commit(
@@ -41,11 +42,16 @@ impl Store {
     }
 
     fn commit(&mut self, changes: Vec<Change>) {
-        let id = log_id(self.shard.applied().log_id.map_or(1, |id| id.index + 1));
-        step_model(&mut self.model, id.index, &changes);
         let put = |(key, value): Change| Command::write(vec![Mutation::put(key, value.expect("a put"))]);
-        let commands: Vec<_> = changes.into_iter().map(put).collect();
-        let payload = command::encode(EntryHeader { now_ms: 1, default_ttl_ms: 0 }, &commands);
+        let commands: Vec<_> = changes.iter().cloned().map(put).collect();
+        let index = self.run(1, &commands);
+        step_model(&mut self.model, index, &changes);
+    }
+
+    /// Applies one entry without waiting for the log, as when others make the quorum. Returns its index.
+    pub fn run(&self, now_ms: u64, commands: &[Command]) -> u64 {
+        let id = log_id(self.shard.applied().log_id.map_or(1, |id| id.index + 1));
+        let payload = command::encode(EntryHeader { now_ms, default_ttl_ms: 0 }, commands);
         self.world.log.append(
             group(1),
             vec![Entry { id, kind: 1, payload: payload.clone() }],
@@ -53,10 +59,11 @@ impl Store {
         );
         let at = self.world.log.locate(group(1), id.index);
         self.shard.apply(AppliedEntry { id, body: Payload::Commands(payload), at }).expect("apply");
+        id.index
     }
 
     /// All upkeep there is; the report of the last step, with the sums of all.
-    fn settle(&self, now_ms: u64) -> GcReport {
+    pub fn settle(&self, now_ms: u64) -> GcReport {
         self.shard.flush().expect("flush");
         self.world.purge_to_durable(1, &**self.shard.tree()).expect("purge");
         let (mut moved_bytes, mut scanned_keys) = (0, 0);
@@ -76,16 +83,9 @@ impl Store {
         bytes_below(&self.world.root) as f64 / self.shard.stats().bytes as f64
     }
 
-    fn check(&self) {
+    pub fn check(&self) {
         assert_holds(&**self.shard.tree(), &self.model);
         self.world.check();
-    }
-}
-
-fn bytes_below(path: &Path) -> u64 {
-    match std::fs::read_dir(path) {
-        Ok(entries) => entries.map(|entry| bytes_below(&entry.expect("entry").path())).sum(),
-        Err(_) => path.metadata().expect("there").len(),
     }
 }
 
@@ -197,5 +197,51 @@ fn on_a_full_disk_copies_wait_for_a_snapshot_that_keeps_their_victims() {
     assert!(store.settle(1).moved_bytes < store.world.log.segment_bytes());
     drop(snapshot);
     assert!(store.settle(2).moved_bytes > 4 * store.world.log.segment_bytes());
+    store.check();
+}
+
+/// Time is simulated: a job takes as long as its copies do, and meanwhile writers write what they can or may.
+#[test]
+fn writers_that_outrun_the_collector_are_slowed_and_the_cap_holds_rocksdb_11603() {
+    const COPY_BYTES_PER_S: u64 = 100 << 20;
+    const WRITE_BYTES_PER_S: u64 = 3 * COPY_BYTES_PER_S;
+    let mut store = Store::new(World::with(EngineOptions { data_file_bytes: 16 << 10, ..options() }));
+    let (throttle, mut rng) = (Throttle::default(), rand::rngs::StdRng::seed_from_u64(1));
+    store.put(0..3000);
+    store.put((0..1400).map(|_| rng.random_range(0..3000)));
+    throttle.collected(&store.settle(0), Duration::ZERO);
+    let mut limit = WRITE_BYTES_PER_S;
+    let mut round = |least: u64| {
+        store.world.purge_to_durable(1, &**store.shard.tree()).expect("purge");
+        while store.world.engine.maintain().expect("maintain") {}
+        let report = store.world.engine.gc_step(1).expect("gc");
+        let (amplification, seconds) =
+            (store.amplification(), report.moved_bytes as f64 / COPY_BYTES_PER_S as f64);
+        let values = ((limit.max(least) as f64 * seconds) as usize / VALUE_BYTES).max(6);
+        limit = match throttle.collected(&report, Duration::from_secs_f64(seconds)) {
+            0 => WRITE_BYTES_PER_S,
+            limit => limit.min(WRITE_BYTES_PER_S),
+        };
+        throttle.reserve((values * VALUE_BYTES) as u64, Instant::now());
+        store.put((0..values).map(|_| rng.random_range(0..3000)));
+        store.world.log.flush().expect("flush");
+        amplification
+    };
+    let peak = (0..40).map(|_| round(0)).fold(0.0, f64::max);
+    assert!(peak < 1.6, "space amplification peaked at {peak}");
+    assert!((0..20).any(|_| round(WRITE_BYTES_PER_S) > 1.6), "writers that ignore the limit pass the cap");
+}
+
+/// The segment that is written cannot be collected, so here the bound is a number of files and no factor.
+#[test]
+fn data_smaller_than_a_segment_keeps_a_few_files_however_often_it_is_overwritten_surrealdb_6462() {
+    let mut store = Store::new(World::new());
+    store.put(0..6);
+    for round in 0..60 {
+        store.put(0..3);
+        store.settle(round);
+        let bytes = bytes_below(&store.world.root);
+        assert!(bytes < 5 * store.world.log.segment_bytes(), "{bytes} bytes in round {round}");
+    }
     store.check();
 }

@@ -6,12 +6,13 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
+use std::time::Duration;
 use undb_engine::record::{decode_record, encode_record};
 use undb_engine::tree::{Applied, EngineKind, RecordMeta, Row, Tree, TreeBatch, TreeOp};
 use undb_engine::{Engine, EngineError, EngineOptions};
-use undb_log::{Entry, Log, LogOffset, LogOptions};
+use undb_log::{Entry, Log, LogError, LogOffset, LogOptions};
 use undb_types::{GroupId, KeyRange, LogId, ReplicaId, ShardId};
-use undb_vfs::{Fs, OsFs};
+use undb_vfs::{Fs, OsFs, SimFs};
 
 /// Key and value; none deletes.
 pub type Change = (Vec<u8>, Option<Vec<u8>>);
@@ -51,6 +52,8 @@ pub fn log_options() -> LogOptions {
         cache_bytes: 16 << 10,
         reserve_bytes: 4096,
         preallocate: false,
+        // Runs are repeated operation by operation, so nothing may depend on how fast they are.
+        prove_after: Duration::MAX,
         now_ms: zero_clock,
         ..LogOptions::default()
     }
@@ -66,6 +69,8 @@ pub struct World {
     pub root: PathBuf,
     pub log: Log,
     pub engine: Arc<Engine>,
+    /// Nobody will make room, so what the log holds back for want of it counts as failed.
+    pub stays_full: bool,
     _dir: Option<tempfile::TempDir>,
 }
 
@@ -84,12 +89,27 @@ impl World {
     }
 
     pub fn open(fs: Arc<dyn Fs>, root: &Path, options: EngineOptions) -> Result<World, Failed> {
+        World::open_with(fs, root, options, log_options())
+    }
+
+    /// As after a start of the machine, on a disk that can fail.
+    pub fn simulated(root: &Path, options: EngineOptions) -> (SimFs, World) {
+        let fs = SimFs::new(root);
+        (fs.clone(), World::open(Arc::new(fs), root, options).expect("open"))
+    }
+
+    pub fn open_with(
+        fs: Arc<dyn Fs>,
+        root: &Path,
+        options: EngineOptions,
+        log: LogOptions,
+    ) -> Result<World, Failed> {
         fs.create_dir_all(&root.join("log"))?;
         fs.create_dir_all(&root.join("engine"))?;
         fs.sync_dir(root)?;
-        let log = Log::open(Arc::clone(&fs), &root.join("log"), log_options())?;
+        let log = Log::open(Arc::clone(&fs), &root.join("log"), log)?;
         let engine = Engine::open(Arc::clone(&fs), &root.join("engine"), log.clone(), options)?;
-        Ok(World { fs, root: root.into(), log, engine, _dir: None })
+        Ok(World { fs, root: root.into(), log, engine, stays_full: false, _dir: None })
     }
 
     pub fn tree(&self, shard: u64, kind: EngineKind) -> Arc<dyn Tree> {
@@ -98,7 +118,7 @@ impl World {
 
     /// Closes and opens again, as after a clean stop.
     pub fn reopen(self, options: EngineOptions) -> World {
-        let World { fs, root, log, engine, _dir } = self;
+        let World { fs, root, log, engine, _dir, .. } = self;
         drop(engine);
         log.close();
         let mut world = World::open(fs, &root, options).expect("reopen");
@@ -113,7 +133,7 @@ impl World {
         let (sender, done) = mpsc::channel();
         let entry = Entry { id: log_id(index), kind: 0, payload: encode(changes) };
         self.log.append(group, vec![entry], Box::new(move |result| drop(sender.send(result))));
-        done.recv().map_err(|_| "log stopped")??;
+        self.wait(&done)?;
         self.apply(shard, tree, index)?;
         Ok(index)
     }
@@ -147,8 +167,19 @@ impl World {
     pub fn purge(&self, shard: u64, index: u64) -> Result<(), Failed> {
         let (sender, done) = mpsc::channel();
         self.log.purge(group(shard), log_id(index), Box::new(move |result| drop(sender.send(result))));
-        done.recv().map_err(|_| "log stopped")??;
-        Ok(())
+        self.wait(&done)
+    }
+
+    fn wait(&self, done: &mpsc::Receiver<std::io::Result<()>>) -> Result<(), Failed> {
+        loop {
+            match done.recv_timeout(Duration::from_millis(10)) {
+                Err(mpsc::RecvTimeoutError::Timeout) if self.stays_full && self.log.is_full() => {
+                    return Err(LogError::DiskFull { dir: self.root.clone() }.into());
+                }
+                Err(mpsc::RecvTimeoutError::Timeout) => {}
+                answer => return Ok(answer??),
+            }
+        }
     }
 
     /// Purges the log up to what the tree holds durably.
@@ -157,6 +188,13 @@ impl World {
             Some(id) => self.purge(shard, id.index),
             None => Ok(()),
         }
+    }
+
+    /// Flushes, purges and collects; returns bytes moved.
+    pub fn settle(&self, shard: u64, tree: &dyn Tree) -> u64 {
+        tree.flush().expect("flush");
+        self.purge_to_durable(shard, tree).expect("purge");
+        self.collect()
     }
 
     /// Garbage collection until it has nothing more to do; returns bytes moved.
@@ -263,8 +301,38 @@ pub fn delete(key: &str) -> Change {
 
 /// A value that does not compress, of `len` bytes.
 pub fn noise(seed: u64, len: usize) -> Vec<u8> {
-    use rand::{RngCore, SeedableRng};
-    let mut value = vec![0; len];
-    rand::rngs::StdRng::seed_from_u64(seed).fill_bytes(&mut value);
+    // By hand, with the mixing of SplitMix64: unoptimised, `rand` takes longer than the engine does.
+    let mut value = Vec::with_capacity(len + 8);
+    let mut state = seed;
+    while value.len() < len {
+        state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
+        state = (state ^ (state >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+        state = (state ^ (state >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
+        value.extend_from_slice(&(state ^ (state >> 31)).to_le_bytes());
+    }
+    value.truncate(len);
     value
+}
+
+/// All files below a directory, sorted.
+pub fn files_below(path: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = std::fs::read_dir(path) else { return vec![path.into()] };
+    let mut files: Vec<_> = entries.flat_map(|entry| files_below(&entry.expect("entry").path())).collect();
+    files.sort();
+    files
+}
+
+pub fn bytes_below(path: &Path) -> u64 {
+    files_below(path).iter().map(|file| file.metadata().expect("there").len()).sum()
+}
+
+/// Says which case it was if a test fails.
+pub struct Case(pub String);
+
+impl Drop for Case {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("this was {}", self.0);
+        }
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -112,6 +113,16 @@ pub(super) enum Verdict {
     GoAndCrash,
 }
 
+pub(super) trait Watcher: Fn(OpKind, &Path) + Send + Sync {}
+
+impl<F: Fn(OpKind, &Path) + Send + Sync> Watcher for F {}
+
+impl std::fmt::Debug for dyn Watcher {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Watcher")
+    }
+}
+
 /// Every operation passes here first.
 #[derive(Debug, Default)]
 pub(super) struct Gate(Mutex<GateState>);
@@ -123,10 +134,16 @@ struct GateState {
     crash_at: Option<u64>,
     crashed: bool,
     faults: Vec<Fault>,
+    watcher: Option<Arc<dyn Watcher>>,
 }
 
 impl Gate {
     pub(super) fn enter(&self, kind: OpKind, path: &Path) -> io::Result<Verdict> {
+        // Called without the lock: it may wait for other operations, or inject a fault.
+        let watcher = self.0.lock().watcher.clone();
+        if let Some(watcher) = watcher {
+            watcher(kind, path);
+        }
         let mut state = self.0.lock();
         if state.crashed {
             return Err(Crashed::error());
@@ -189,7 +206,13 @@ impl Gate {
         self.0.lock().faults.push(fault);
     }
 
+    pub(super) fn watch(&self, watcher: Arc<dyn Watcher>) {
+        self.0.lock().watcher = Some(watcher);
+    }
+
     pub(super) fn heal(&self) {
-        self.0.lock().faults.clear();
+        let mut state = self.0.lock();
+        state.faults.clear();
+        state.watcher = None;
     }
 }

@@ -47,6 +47,19 @@ pub struct SimFs {
     shared: Arc<Shared>,
 }
 
+/// What a crash did to the bytes of a file that were not synced. Of several files: the last in this list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Loss {
+    /// There were none, or all have reached the disk.
+    Nothing,
+    /// None has.
+    Whole,
+    /// Some blocks have, or a beginning.
+    Part,
+    /// A block is neither as it was nor as it was written.
+    Torn,
+}
+
 /// One process's view of the disk.
 #[derive(Debug)]
 struct Shared {
@@ -120,7 +133,7 @@ impl SimFs {
     }
 
     /// The power fails: every later operation fails, and what was not synced is lost as `seed` wants it.
-    pub fn crash(&self, seed: u64) {
+    pub fn crash(&self, seed: u64) -> Loss {
         let _alone = self.shared.disk.running.write();
         self.shared.gate.crash();
         let mut files = self.shared.disk.files.lock();
@@ -128,10 +141,9 @@ impl SimFs {
         // Sorted, so that a seed means the same in every run.
         let mut nodes: Vec<_> = files.nodes.drain().collect();
         nodes.sort_by(|a, b| a.0.cmp(&b.0));
-        for (_, node) in nodes {
-            node.lose(&mut rng);
-        }
+        let worst = nodes.into_iter().map(|(_, node)| node.lose(&mut rng)).max();
         files.names.lose(&mut rng);
+        worst.unwrap_or(Loss::Nothing)
     }
 
     /// The process dies (kill -9) and the machine does not: every later operation of this view fails, and the
@@ -165,7 +177,12 @@ impl SimFs {
         self.shared.gate.inject(fault);
     }
 
-    /// Ends all injected faults.
+    /// Calls `watcher` before every operation, on its thread: to hold it up, or to make something go wrong just then.
+    pub fn watch(&self, watcher: impl Fn(OpKind, &Path) + Send + Sync + 'static) {
+        self.shared.gate.watch(Arc::new(watcher));
+    }
+
+    /// Ends all injected faults, and the watcher.
     pub fn heal(&self) {
         self.shared.gate.heal();
     }

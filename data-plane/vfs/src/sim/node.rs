@@ -13,7 +13,7 @@ use rand::{Rng, RngCore};
 use rustix::io::Errno;
 
 use super::fault::{Crashed, OpKind, Verdict};
-use super::{SimFs, prefix};
+use super::{Loss, SimFs, prefix};
 use crate::counters::Class;
 use crate::{File, OpenHow};
 
@@ -215,9 +215,9 @@ impl Node {
     }
 
     /// Lets a random part of what was not synced reach the real file.
-    pub(super) fn lose(&self, rng: &mut StdRng) {
+    pub(super) fn lose(&self, rng: &mut StdRng) -> Loss {
         let state = self.state.lock();
-        let Ok(old_len) = self.real.metadata().map(|m| m.len()) else { return };
+        let Ok(old_len) = self.real.metadata().map(|m| m.len()) else { return Loss::Nothing };
         let cut = state.real_visible < old_len;
         let mode = rng.random_range(0..4);
         let (mut len, mut visible) = (old_len, old_len);
@@ -229,12 +229,14 @@ impl Node {
         }
         let _ = self.real.set_len(visible.min(old_len));
         let _ = self.real.set_len(len);
+        let (mut kept, mut is_torn) = (0, false);
         for (at, block) in &state.blocks {
             let start = at * BLOCK;
             if block.lost || start >= len || mode == 0 {
                 continue;
             }
-            let Ok(mut bytes) = self.real_block(*at, len) else { continue };
+            let Ok(before) = self.real_block(*at, len) else { continue };
+            let mut bytes = before.clone();
             // Blocks that were never durable may show what the disk held before.
             let fate = if mode == 1 { 0 } else { rng.random_range(0..if start >= old_len { 5 } else { 4 }) };
             match fate {
@@ -251,6 +253,15 @@ impl Node {
             }
             let keep = (len - start).min(BLOCK) as usize;
             let _ = self.real.write_all_at(&bytes[..keep], start);
+            let is_new = bytes[..keep] == block.bytes[..keep];
+            kept += usize::from(is_new);
+            is_torn |= !is_new && bytes[..keep] != before[..keep];
+        }
+        match kept {
+            _ if is_torn => Loss::Torn,
+            _ if kept == state.blocks.len() && (kept == 0 || len >= state.len) => Loss::Nothing,
+            0 => Loss::Whole,
+            _ => Loss::Part,
         }
     }
 }
