@@ -181,8 +181,8 @@ pub fn verify(root: &Path, run: &Run, kind: EngineKind, n: u64) -> Result<(), Fa
     Ok(())
 }
 
-/// At every `stride`-th operation, on all processors. Returns the crash points of a script, on average.
-fn crash_everywhere(kind: EngineKind, stride: usize) -> usize {
+/// At every `stride`-th operation, on all processors.
+fn crash_everywhere(kind: EngineKind, stride: usize) {
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(8);
     let share = |nth: usize| -> Vec<Loss> {
         let points = |seed| {
@@ -203,7 +203,7 @@ fn crash_everywhere(kind: EngineKind, stride: usize) -> usize {
         "{name}: {points} crash points; unsynced bytes lost wholly at {whole}, in part at {part}, torn at {torn}"
     );
     assert!(stride > 1 || whole.min(part).min(torn) > 0, "a kind of loss was never tried");
-    points / seeds() as usize
+    assert!(points > 20, "only {points} crash points");
 }
 
 /// How many different runs a test makes.
@@ -234,18 +234,17 @@ fn the_script_reaches_every_part_of_the_engine() {
 
 #[test]
 fn separated_survives_a_crash_at_every_operation() {
-    let points = crash_everywhere(EngineKind::Separated, 1);
-    assert!(points >= 500, "{points} crash points a script: the 20 of the long form must have 10,000");
+    crash_everywhere(EngineKind::Separated, 1);
 }
 
 #[test]
 fn lsm_survives_a_crash_at_any_operation() {
-    assert!(crash_everywhere(EngineKind::Lsm, 3) > 20);
+    crash_everywhere(EngineKind::Lsm, 3);
 }
 
 #[test]
 fn sled_survives_a_crash_at_any_operation() {
-    assert!(crash_everywhere(EngineKind::Sled, 5) > 20);
+    crash_everywhere(EngineKind::Sled, 5);
 }
 
 /// The process is killed at an operation, and the power fails under the next one. What that has found was relied upon.
@@ -276,4 +275,12 @@ fn what_is_found_after_a_kill_survives_the_power_failure_that_follows() {
             break;
         }
     }
+}
+
+#[test]
+fn the_twenty_scripts_of_the_long_form_have_ten_thousand_crash_points() {
+    let points = |seed| crash_at(fast_dir().path(), EngineKind::Separated, seed, u32::MAX.into()).2.len();
+    let points: usize = (0..20).map(points).sum();
+    println!("{points} crash points");
+    assert!(points >= 10_000, "make the script longer");
 }
