@@ -32,31 +32,22 @@ enum Trouble {
 
 #[test]
 fn an_io_error_gives_a_right_value_or_a_typed_error_and_loses_nothing() {
-    everywhere(Trouble::Eio, STRIDE);
+    everywhere(Trouble::Eio);
 }
 
 #[test]
 fn a_disk_that_fills_up_loses_nothing_and_works_again_with_room_tikv_9886() {
-    everywhere(Trouble::Full, STRIDE);
-    everywhere(Trouble::Enospc, STRIDE);
+    everywhere(Trouble::Full);
+    everywhere(Trouble::Enospc);
 }
 
 #[test]
 fn a_flipped_bit_gives_a_right_value_or_a_typed_error() {
-    everywhere(Trouble::Flip, STRIDE);
+    everywhere(Trouble::Flip);
 }
 
-#[test]
-#[ignore = "long form"]
-fn every_trouble_at_every_operation_gives_a_right_value_or_a_typed_error() {
-    std::thread::scope(|scope| {
-        for trouble in [Trouble::Eio, Trouble::Enospc, Trouble::Full, Trouble::Flip] {
-            scope.spawn(move || everywhere(trouble, 1));
-        }
-    });
-}
-
-fn everywhere(trouble: Trouble, stride: usize) {
+fn everywhere(trouble: Trouble) {
+    let stride = if is_long() { 1 } else { STRIDE };
     let points = |seed| (0..).step_by(stride).map_while(move |n| suffer(trouble, seed, n));
     let errors: Vec<usize> = (0..seeds()).flat_map(points).collect();
     let felt = errors.iter().filter(|errors| **errors > 0).count();

@@ -13,15 +13,8 @@ const KIND: EngineKind = EngineKind::Separated;
 
 #[test]
 #[cfg(target_os = "linux")]
-fn of_hundreds_of_files_only_so_many_are_open_rocksdb_457() {
-    many_files(200);
-}
-
-#[test]
-#[cfg(target_os = "linux")]
-#[ignore = "long form"]
-fn of_ten_thousand_files_only_so_many_are_open_rocksdb_457() {
-    many_files(10_000);
+fn of_very_many_files_only_so_many_are_open_rocksdb_457() {
+    many_files(if is_long() { 10_000 } else { 200 });
 }
 
 /// So many segments and as many data files, with one value each.
@@ -62,14 +55,12 @@ fn many_files(count: usize) {
 }
 
 #[test]
-fn a_store_does_not_grow_with_overwrites_and_restarts_redb_934() {
-    overwrite_and_restart(fast_dir().path(), 4 << 10);
-}
-
-#[test]
-#[ignore = "long form: takes 10 GiB of the temporary directory"]
-fn a_segment_and_a_store_beyond_4_gib_stay_right_and_bounded_badger_600_redb_934() {
-    overwrite_and_restart(tempfile::tempdir().expect("dir").path(), 16 << 20);
+fn a_store_does_not_grow_with_overwrites_and_restarts_badger_600_redb_934() {
+    match is_long() {
+        // Offsets and sizes beyond 4 GiB.
+        true => overwrite_and_restart(tempfile::tempdir().expect("dir").path(), 16 << 20),
+        false => overwrite_and_restart(fast_dir().path(), 4 << 10),
+    }
 }
 
 /// All values go into one segment first. Then they are overwritten three times, in small segments.

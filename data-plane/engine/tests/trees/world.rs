@@ -336,3 +336,8 @@ impl Drop for Case {
         }
     }
 }
+
+/// The long forms are asked for (`../README.md`).
+pub fn is_long() -> bool {
+    std::env::var_os("UNDB_LONG").is_some()
+}
