@@ -12,6 +12,7 @@
 //! keys; Gray et al., SIGMOD 1994, for the generator; Gil Tene for coordinated omission.
 //! **Where to start**: [`run()`], then `plan.rs`.
 
+pub mod control_group;
 mod keys;
 mod measure;
 mod plan;

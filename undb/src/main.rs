@@ -6,6 +6,7 @@
 //! ```
 //! Never: logic of a role. A command composes what the crates below offer.
 
+mod allocator;
 mod bytes_text;
 mod cli;
 mod command;
@@ -20,6 +21,9 @@ fn main() -> ExitCode {
     // Sockets and files of a whole cluster do not fit into the usual 1,024.
     undb_runtime::listen::raise_descriptor_limit();
     let cli = cli::Cli::parse();
+    if matches!(cli.command, cli::Command::Run(_) | cli::Command::Dev(_)) {
+        allocator::tune();
+    }
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return exit::report(exit::Failure::internal(format!("no runtime: {error}"))),

@@ -1,6 +1,5 @@
 //! An engine in a process of its own, so that memory, files and I/O are its alone.
 
-use super::control_group::ControlGroup;
 use super::job::{Figures, Job, Line, Sample};
 use super::phases;
 use crate::Result;
@@ -8,6 +7,7 @@ use indicatif::ProgressBar;
 use std::process::Stdio;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
+use undb_bench::control_group::ControlGroup;
 
 /// Starts the process and takes what it says. It ends when this is dropped.
 pub async fn run(job: &Job, bar: &ProgressBar) -> Result<(Figures, Vec<Sample>)> {

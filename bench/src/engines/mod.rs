@@ -7,7 +7,6 @@
 //! ```
 
 mod child;
-mod control_group;
 mod job;
 mod mixed;
 mod peer;
@@ -21,12 +20,12 @@ pub use child::measure;
 
 use crate::Result;
 use clap::ValueEnum;
-use control_group::ControlGroup;
 use indicatif::{ProgressBar, ProgressStyle};
 use job::{Figures, Job, Sample};
 use peer::Peer;
 use std::path::{Path, PathBuf};
 use svg::{Axis, Series};
+use undb_bench::control_group::{self, ControlGroup};
 
 const EXAMPLES: &str = "\
 Examples:

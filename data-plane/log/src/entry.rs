@@ -22,6 +22,17 @@ pub struct Entry {
     pub payload: Bytes,
 }
 
+/// An entry without its payload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EntryHead {
+    /// Its position.
+    pub id: LogId,
+    /// What the payload is.
+    pub kind: u8,
+    /// Of the payload.
+    pub len: usize,
+}
+
 /// A place in the log's files: where the payload of an entry begins, or a value inside of one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LogOffset {

@@ -75,7 +75,7 @@ mod unconfirmed;
 mod writer;
 
 pub use entry::{
-    Done, ENTRY_BYTES_MAX, Entry, GroupState, LogCounters, LogOffset, SegmentInfo, VOTE_BYTES_MAX,
+    Done, ENTRY_BYTES_MAX, Entry, EntryHead, GroupState, LogCounters, LogOffset, SegmentInfo, VOTE_BYTES_MAX,
 };
 pub use error::LogError;
 pub use log::Log;

@@ -8,7 +8,7 @@ use undb_types::GroupId;
 use undb_vfs::Advice;
 
 use crate::LogError;
-use crate::entry::{Entry, SegmentInfo};
+use crate::entry::{Entry, EntryHead, SegmentInfo};
 use crate::files::Files;
 use crate::group::Location;
 use crate::inspect::{EntryReport, FrameReport};
@@ -54,6 +54,17 @@ impl Log {
             Some(Entry { id: wanted.at.log_id(wanted.index), kind: wanted.at.kind, payload: wanted.payload? })
         };
         wanted.into_iter().map(entry).collect()
+    }
+
+    /// What [`Log::read`] would give now, for those who make room for it first. No file is touched.
+    pub fn heads(&self, id: GroupId, range: Range<u64>, bytes_max: usize) -> Vec<EntryHead> {
+        let wanted = choose(&self.shared().state.lock(), id, range, bytes_max);
+        let head = |Wanted { index, at, .. }| EntryHead {
+            id: at.log_id(index),
+            kind: at.kind,
+            len: at.len as usize,
+        };
+        wanted.into_iter().map(head).collect()
     }
 
     /// Reads the payloads that are not in memory; neighbours with one read.

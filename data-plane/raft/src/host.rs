@@ -9,9 +9,9 @@ use crate::machine::Machine;
 use crate::neighbours::{DiskRoom, Neighbours};
 use crate::pause::Pauses;
 use crate::room::Room;
-use crate::state_machine::{Shared, StateMachine};
+use crate::state_machine::{Applying, Shared, StateMachine};
 use crate::storage::{GroupLog, Queue, blocking, durable};
-use crate::transport::{Network, Peers, Service, Turns};
+use crate::transport::{Network, Peers, Service, Turns, received_bytes_max};
 use crate::{GroupStatus, RaftError};
 use futures::FutureExt;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -20,13 +20,12 @@ use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use undb_log::Log;
-use undb_proto::v1::raft_transport_server::RaftTransportServer;
 use undb_runtime::Clock;
-use undb_runtime::rpc::MESSAGE_BYTES_MAX;
 use undb_types::{GroupId, ShardId};
 
 pub(crate) type Raft = openraft::Raft<Kinds, StateMachine>;
@@ -44,6 +43,9 @@ pub(crate) struct Inner {
     pub neighbours: Arc<Neighbours>,
     pub pauses: Arc<Pauses>,
     queue: Queue,
+    applying: Applying,
+    /// Bytes of large messages from peers that are not answered yet.
+    pub received: Semaphore,
     /// Of snapshots that are received.
     pub installs: Turns,
     pub ended: CancellationToken,
@@ -90,6 +92,8 @@ impl Host {
             neighbours,
             pauses: Arc::new(Pauses::new()),
             queue: Queue::default(),
+            applying: Applying::default(),
+            received: Semaphore::new(received_bytes_max()),
             installs: Turns::default(),
             ended,
             mistaken: AtomicBool::new(false),
@@ -119,10 +123,8 @@ impl Host {
     }
 
     /// What peers call.
-    pub fn service(&self) -> RaftTransportServer<Service> {
-        RaftTransportServer::new(Service::new(self.inner.clone()))
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX)
+    pub fn service(&self) -> Service {
+        Service::new(self.inner.clone())
     }
 
     /// Opens a replica: it applies what was committed and not yet applied, and takes part. A new one
@@ -148,7 +150,8 @@ impl Host {
     async fn start_group(&self, group: GroupId, machine: Arc<dyn Machine>) -> Result<Group, RaftError> {
         let options = &self.inner.options;
         let fatal = |e: io::Error| RaftError::Fatal(e.to_string());
-        let shared = blocking(move || Shared::new(machine)).await.map_err(fatal)?;
+        let applying = self.inner.applying.clone();
+        let shared = blocking(move || Shared::new(machine, applying)).await.map_err(fatal)?;
         cut_conflicting_tail(&options.log, group, shared.applied()).await.map_err(fatal)?;
         keep_known_vote(&options.log, group).await.map_err(fatal)?;
         if options.log.has_lost_entries(group) {

@@ -6,21 +6,65 @@
 //! sound: entries at or below its position are passed over. One lock orders the two.
 
 use crate::codec;
+use crate::error::log_io;
 use crate::kinds::{Entry, Kinds, LogId, Snapshot, SnapshotMeta, StoredMembership, from_raft, to_raft};
 use crate::machine::{Committed, Machine, Payload, SnapshotSource};
-use crate::storage::blocking;
+use crate::storage::{blocking, is_hollow};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use std::io;
 use std::sync::Arc;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use undb_log::Log;
 use undb_types::GroupId;
 
 /// Most entries and command bytes handed to the machine in one call; one entry may be larger.
-const APPLY_LEN_MAX: usize = 1024;
-const APPLY_BYTES_MAX: usize = 8 << 20;
+const APPLY_LEN_MAX: usize = 256;
+const APPLY_BYTES_MAX: usize = 1 << 20;
+/// Memory for the commands that all groups apply at once, at least: the largest value, and room for others beside it.
+const APPLYING_BYTES_MIN: usize = 24 << 20;
+
+/// Memory for the commands of hollow entries while they are applied. Shared by all groups of a host.
+#[derive(Clone)]
+pub(crate) struct Applying(Arc<Semaphore>);
+
+impl Default for Applying {
+    fn default() -> Self {
+        let bytes = (undb_runtime::memory_bytes() / 64).min(1 << 30) as usize;
+        Self(Arc::new(Semaphore::new(bytes.max(APPLYING_BYTES_MIN))))
+    }
+}
+
+impl Applying {
+    /// Reads the first of these entries when there is room: how many, and their place. Blocks.
+    fn fill(
+        &self,
+        log: &Log,
+        group: GroupId,
+        entries: &mut [(Entry, bool)],
+    ) -> io::Result<(usize, Option<SemaphorePermit<'_>>)> {
+        if !entries.iter().any(|(entry, _)| is_hollow(entry)) {
+            return Ok((entries.len(), None));
+        }
+        let start = entries[0].0.log_id.index;
+        let range = start..start + entries.len() as u64;
+        let bytes: usize = log.heads(group, range.clone(), APPLY_BYTES_MAX).iter().map(|head| head.len).sum();
+        let place = self.0.acquire_many(bytes.min(APPLYING_BYTES_MIN) as u32);
+        let place = futures::executor::block_on(place).map_err(io::Error::other)?;
+        let whole = log.read(group, range, APPLY_BYTES_MAX).map_err(log_io)?;
+        let len = whole.len();
+        if len == 0 || whole.iter().zip(&*entries).any(|(read, (entry, _))| to_raft(read.id) != entry.log_id)
+        {
+            return Err(io::Error::other(format!("committed entries from {start} on are not in the log")));
+        }
+        for (read, (entry, _)) in whole.into_iter().zip(entries) {
+            *entry = codec::decode_entry(entry.log_id, read.kind, read.payload)?;
+        }
+        Ok((len, Some(place)))
+    }
+}
 
 /// What openraft hands around as a snapshot.
 pub(crate) enum SnapshotData {
@@ -34,14 +78,15 @@ pub(crate) enum SnapshotData {
 #[derive(Clone)]
 pub(crate) struct Shared {
     machine: Arc<dyn Machine>,
+    applying: Applying,
     // Held across a call of the machine; taken by threads that may block, only. Guards the position.
     applied: Arc<parking_lot::Mutex<Option<undb_types::LogId>>>,
 }
 
 impl Shared {
-    pub fn new(machine: Arc<dyn Machine>) -> io::Result<Self> {
+    pub fn new(machine: Arc<dyn Machine>, applying: Applying) -> io::Result<Self> {
         let (applied, _) = machine.applied()?;
-        Ok(Self { machine, applied: Arc::new(parking_lot::Mutex::new(applied)) })
+        Ok(Self { machine, applying, applied: Arc::new(parking_lot::Mutex::new(applied)) })
     }
 
     fn state(&self) -> io::Result<(Option<undb_types::LogId>, Bytes)> {
@@ -86,15 +131,23 @@ impl Shared {
     }
 
     /// Applies a batch; entries that a snapshot has brought already have no response.
-    fn apply(&self, log: &Log, group: GroupId, batch: Vec<(Entry, bool)>) -> io::Result<Vec<Option<Bytes>>> {
+    fn apply(
+        &self,
+        log: &Log,
+        group: GroupId,
+        mut batch: Vec<(Entry, bool)>,
+    ) -> io::Result<Vec<Option<Bytes>>> {
         let mut applied = self.applied.lock();
         let is_known = |entry: &Entry| applied.is_some_and(|a| entry.log_id.index <= a.index);
         let skip = batch.iter().take_while(|(entry, _)| is_known(entry)).count();
-        let fresh: Vec<Committed> =
-            batch.into_iter().skip(skip).map(|entry| committed(log, group, entry)).collect();
+        batch.drain(..skip);
         let mut out = vec![None; skip];
-        if let Some(last) = fresh.last().map(|c| c.id) {
-            let len = fresh.len();
+        while !batch.is_empty() {
+            // IMPORTANT: under the lock. An install holds that for minutes, and then lets its entries be purged.
+            let (len, _place) = self.applying.fill(log, group, &mut batch)?;
+            let fresh: Vec<Committed> =
+                batch.drain(..len).map(|entry| committed(log, group, entry)).collect();
+            let last = fresh[len - 1].id;
             let responses = self.machine.apply(fresh)?;
             if responses.len() != len {
                 return Err(io::Error::other(format!("{} responses to {len} entries", responses.len())));
@@ -158,13 +211,6 @@ impl StateMachine {
     }
 }
 
-fn payload_len(entry: &Entry) -> usize {
-    match &entry.payload {
-        EntryPayload::Normal(command) => command.0.len(),
-        _ => 0,
-    }
-}
-
 impl RaftStateMachine<Kinds> for StateMachine {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = Builder;
@@ -179,14 +225,11 @@ impl RaftStateMachine<Kinds> for StateMachine {
     where
         S: Stream<Item = Result<EntryResponder<Kinds>, io::Error>> + Unpin + OptionalSend,
     {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
         while let Some(next) = entries.next().await {
-            let (entry, responder) = next?;
-            bytes += payload_len(&entry);
-            batch.push((entry, responder));
-            if batch.len() >= APPLY_LEN_MAX || bytes >= APPLY_BYTES_MAX {
+            batch.push(next?);
+            if batch.len() >= APPLY_LEN_MAX {
                 self.apply_batch(std::mem::take(&mut batch)).await?;
-                bytes = 0;
             }
         }
         match batch.is_empty() {

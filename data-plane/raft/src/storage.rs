@@ -4,23 +4,31 @@
 //! Order matters more than anything here: the shared log keeps the order of `append`, `save_vote`
 //! and `truncate_after` of one group, and openraft is told that an append is flushed only from the
 //! log's own callback, after the sync.
+//!
+//! openraft asks for entries by their number, for all groups and followers at once, and 64 of them may be a GiB. It never looks
+//! into a command. So of a large range it gets *hollow* entries, whose commands are empty. IMPORTANT: whoever gets entries from
+//! openraft's reads (the state machine, the network) reads those again, when there is memory for them.
 
 use crate::codec;
 use crate::error::log_io;
-use crate::kinds::{Entry, Kinds, LogId, Vote, from_raft, to_raft};
+use crate::kinds::{Command, Entry, Kinds, LogId, Vote, from_raft, to_raft};
 use crate::room::{self, is_full};
+use bytes::Bytes;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
-use openraft::{OptionalSend, RaftLogReader};
+use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use undb_log::{Done, Log};
 use undb_types::GroupId;
 
 /// Most bytes of entries that one message to a follower carries; one entry may be larger.
-const REPLICATE_BYTES_MAX: usize = 1 << 20;
+pub(crate) const REPLICATE_BYTES_MAX: usize = 1 << 20;
+/// Of a range with more bytes openraft gets hollow entries.
+const WHOLE_BYTES_MAX: usize = 64 << 10;
 
 /// Payload bytes of all groups that wait for the log's syncs. Less than what makes the log block its callers
 /// (`LogOptions::queue_bytes_max`, 64 MiB): those are the threads that serve everybody.
@@ -50,11 +58,13 @@ pub(crate) struct GroupLog {
     log: Log,
     queue: Queue,
     group: GroupId,
+    /// A hollow entry could not be read. From then on openraft reads them whole, and so learns of it.
+    has_failed: Arc<AtomicBool>,
 }
 
 impl GroupLog {
     pub fn new(log: Log, queue: Queue, group: GroupId) -> Self {
-        Self { log, queue, group }
+        Self { log, queue, group, has_failed: Arc::default() }
     }
 
     /// True when the log goes on behind this very entry; behind none: when it still has its first one.
@@ -69,7 +79,54 @@ impl GroupLog {
         vote.is_some_and(|vote| vote.leader_id() == leader.leader_id())
     }
 
-    async fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
+    /// As `read`, but many bytes are left in the log.
+    async fn read_hollow(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
+        let heads = self.log.heads(self.group, start..end, bytes_max);
+        let bytes: usize = heads.iter().map(|head| head.len).sum();
+        if bytes <= WHOLE_BYTES_MAX || self.has_failed.load(Ordering::Relaxed) {
+            return self.read(start, end, bytes_max).await;
+        }
+        let mut entries = Vec::with_capacity(heads.len());
+        for head in heads {
+            let log_id = to_raft(head.id);
+            if head.kind == codec::KIND_COMMAND {
+                entries.push(Entry { log_id, payload: EntryPayload::Normal(Command(Bytes::new())) });
+                continue;
+            }
+            match self.read(log_id.index, log_id.index + 1, 0).await?.pop() {
+                Some(entry) if entry.log_id == log_id => entries.push(entry),
+                // Replaced or purged meanwhile. What is given out must be of one moment.
+                _ => return self.read(start, end, bytes_max).await,
+            }
+        }
+        Ok(entries)
+    }
+
+    /// Payload bytes of these entries, hollow or not.
+    pub fn bytes_of(&self, entries: &[Entry]) -> usize {
+        let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return 0 };
+        let heads = self.log.heads(self.group, first.log_id.index..last.log_id.index + 1, usize::MAX);
+        heads.iter().map(|head| head.len).sum()
+    }
+
+    /// The same entries with their commands; an error if the log has others there by now.
+    pub async fn fill(&self, entries: Vec<Entry>) -> io::Result<Vec<Entry>> {
+        if !entries.iter().any(is_hollow) {
+            return Ok(entries);
+        }
+        let start = entries[0].log_id.index;
+        let whole = self.read(start, start + entries.len() as u64, usize::MAX).await;
+        let whole = whole.inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))?;
+        match whole.iter().map(|entry| entry.log_id).eq(entries.iter().map(|entry| entry.log_id)) {
+            true => Ok(whole),
+            false => {
+                Err(io::Error::other(format!("entries from {start} on were replaced or purged meanwhile")))
+            }
+        }
+    }
+
+    /// Whole entries within `bytes_max`; at least one, if there is one.
+    pub async fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         if start >= end {
             return Ok(Vec::new());
         }
@@ -81,6 +138,11 @@ impl GroupLog {
         let decode = |e: undb_log::Entry| Ok(codec::decode_entry(to_raft(e.id), e.kind, e.payload)?);
         entries.into_iter().map(decode).collect()
     }
+}
+
+/// Also true of a command that was proposed empty: to read that again does no harm.
+pub(crate) fn is_hollow(entry: &Entry) -> bool {
+    matches!(&entry.payload, EntryPayload::Normal(command) if command.0.is_empty())
 }
 
 /// Runs what may block on a thread for it.
@@ -136,7 +198,7 @@ impl RaftLogReader<Kinds> for GroupLog {
         let mut next = start;
         // All of the range is asked for; the log may hand it out in pieces.
         while next < end {
-            let piece = self.read(next, end, usize::MAX).await?;
+            let piece = self.read_hollow(next, end, usize::MAX).await?;
             let Some(last) = piece.last() else { break };
             next = last.log_id.index + 1;
             entries.extend(piece);
@@ -145,7 +207,7 @@ impl RaftLogReader<Kinds> for GroupLog {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        self.read(start, end, REPLICATE_BYTES_MAX).await
+        self.read_hollow(start, end, REPLICATE_BYTES_MAX).await
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

@@ -40,6 +40,7 @@ mod disk;
 mod error;
 mod large;
 mod machine;
+mod memory;
 mod mend;
 mod meters;
 mod parts;

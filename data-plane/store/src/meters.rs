@@ -45,6 +45,8 @@ pub struct Meters {
     pub commit_seconds: Histogram,
     /// Replicas taken out of service.
     pub quarantined: Counter,
+    /// Writes refused because garbage collection was behind.
+    pub throttled: Counter,
 }
 
 impl Meters {
@@ -63,6 +65,7 @@ impl Meters {
             entry_commands: histogram!("undb_store_entry_commands", "store" => store()),
             commit_seconds: histogram!("undb_store_commit_seconds", "store" => store()),
             quarantined: counter!("undb_store_quarantined_replicas_total", "store" => store()),
+            throttled: counter!("undb_store_gc_refused_writes_total", "store" => store()),
         }
     }
 

@@ -69,6 +69,8 @@ impl Home {
 pub struct Intake {
     /// Bytes of requests and answers in memory.
     pub budget: Budget,
+    /// Bytes of large writes that have come in, and wait for a place in `budget`.
+    pub waiting: Budget,
     /// Scans that read at once.
     pub scans: Semaphore,
     /// Whose turn it is, of large writes.

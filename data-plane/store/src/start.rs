@@ -96,6 +96,7 @@ pub async fn start(config: Config, shutdown: Shutdown) -> Result<Running, StoreE
 /// The same with files and time of the caller's.
 pub async fn start_with(mut config: Config, env: Env, shutdown: Shutdown) -> Result<Running, StoreError> {
     config.validate()?;
+    crate::memory::fit(&mut config, undb_runtime::memory_bytes());
     if let Some(file) = &config.zone_file {
         config.zone = crate::zone::wait_for(file).await?;
     }
@@ -283,6 +284,7 @@ fn assemble(
         names: Names { cluster_id, store_id, uuid, address, label },
         intake: Intake {
             budget: Budget::new(config.request_memory_bytes),
+            waiting: Budget::new(config.request_memory_bytes / 2),
             scans: Semaphore::new(SCANS_MAX),
             large: Large::default(),
             disk: Arc::default(),

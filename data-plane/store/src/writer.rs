@@ -161,6 +161,7 @@ impl Writer {
         }
         if ticket.grows {
             if inner.throttle.backlog(Instant::now().into_std()) > THROTTLED_MAX {
+                inner.meters.throttled.increment(1);
                 let why = "garbage collection is behind, so writes are slowed; write less, or add stores";
                 return (ticket.answer)(Err(busy(why, 200)));
             }

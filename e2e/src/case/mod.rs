@@ -5,6 +5,7 @@ pub mod hostile;
 pub mod import;
 pub mod kill9;
 pub mod lost_disk;
+pub mod memory;
 pub mod redis_diff;
 pub mod redis_suite;
 
@@ -52,6 +53,8 @@ pub enum Case {
     RedisSuite,
     /// Thousands of idle, slow and half-open connections and noise at every port, then a greedy client: others are served throughout
     Hostile,
+    /// Stores in control groups of 512 MiB, values of 100 B to 16 MiB, 40 MB for each of --seconds: none is killed in load, scan, recovery, GC or snapshot
+    Memory,
     /// Kubernetes: an empty cluster, one `helm install`, ready, `helm test`
     K8sInstall,
     /// Kubernetes: the examples apply, wrong manifests are refused with the messages of the docs
@@ -79,8 +82,8 @@ pub enum Case {
 impl Case {
     /// Needs a Kubernetes cluster.
     pub fn is_kubernetes(self) -> bool {
-        use Case::{Clocks, Hostile, Import, Kill9, LostDisk, RedisDiff, RedisSuite};
-        !matches!(self, Kill9 | Import | LostDisk | Clocks | RedisDiff | RedisSuite | Hostile)
+        use Case::{Clocks, Hostile, Import, Kill9, LostDisk, Memory, RedisDiff, RedisSuite};
+        !matches!(self, Kill9 | Import | LostDisk | Clocks | RedisDiff | RedisSuite | Hostile | Memory)
     }
 
     /// Runs it; the answer is its last line.
@@ -93,6 +96,7 @@ impl Case {
             Case::RedisDiff => redis_diff::run(run).await,
             Case::RedisSuite => redis_suite::run(run).await,
             Case::Hostile => hostile::run(run).await,
+            Case::Memory => memory::run(run).await,
             Case::K8sInstall => k8s::install::run(run).await,
             Case::K8sManifests => k8s::manifests::run(run).await,
             Case::K8sData => k8s::data::run(run).await,

@@ -36,7 +36,16 @@ impl Cluster {
 
     /// The same, with environment variables for each process by its name.
     pub async fn start_with(shape: Shape, env: impl Fn(&str) -> Result<Env>) -> Result<Cluster> {
-        Self::launch(shape, None, env).await
+        Self::launch(shape, None, |role| env(&role.name)).await
+    }
+
+    /// The same, with each role as `change` leaves it.
+    pub async fn start_changed(shape: Shape, change: impl Fn(&mut Role)) -> Result<Cluster> {
+        let prepare = |role: &mut Role| {
+            change(role);
+            Ok(Env::new())
+        };
+        Self::launch(shape, None, prepare).await
     }
 
     /// The same, with TLS at every port but those of `--admin`.
@@ -47,7 +56,7 @@ impl Cluster {
     async fn launch(
         shape: Shape,
         tls: Option<&Certificates>,
-        env: impl Fn(&str) -> Result<Env>,
+        prepare: impl Fn(&mut Role) -> Result<Env>,
     ) -> Result<Cluster> {
         let program = binary()?;
         let dir = tempfile::Builder::new().prefix("undb-e2e-").tempdir();
@@ -73,9 +82,12 @@ impl Cluster {
             tokens.write(dir.path()).map_err(HarnessError::io("writing the tokens"))?;
             all.iter_mut().for_each(|role| tokens.add_to(role, dir.path()));
         }
-        let with_env =
-            |role: &Role| Ok(process(&program, dir.path(), role, shape.descriptors)?.env(env(&role.name)?));
-        let processes = all.iter().map(with_env).collect::<Result<Vec<_>>>()?;
+        let prepared = |role: &mut Role| {
+            role.limits.extend(shape.descriptors.map(|descriptors| format!("ulimit -n {descriptors}")));
+            let env = prepare(role)?;
+            Ok(process(&program, dir.path(), role)?.env(env))
+        };
+        let processes = all.iter_mut().map(prepared).collect::<Result<Vec<_>>>()?;
         let ports = all.iter().flat_map(Role::ports).collect();
         let mut cluster = Cluster { processes, addresses: to, ports, dir };
         for process in &mut cluster.processes {
@@ -136,17 +148,17 @@ impl Cluster {
     }
 }
 
-fn process(program: &Path, dir: &Path, role: &Role, descriptors: Option<u32>) -> Result<Process> {
+fn process(program: &Path, dir: &Path, role: &Role) -> Result<Process> {
     let config = dir.join(format!("{}.toml", role.name));
     std::fs::write(&config, &role.config).map_err(HarnessError::io("writing a configuration"))?;
     let args = ["run", role.role, "--config"].map(String::from).into_iter();
     let args = args.chain([config.display().to_string()]).chain(role.flags.iter().cloned());
     let ready = Ready::Http(role.admin.clone());
-    let Some(descriptors) = descriptors else {
+    if role.limits.is_empty() {
         return Ok(Process::new(&role.name, program, args.collect(), dir, ready));
-    };
+    }
     // `exec`, so that the shell becomes the process that is measured and killed.
-    let limited = format!("ulimit -n {descriptors} && exec \"$0\" \"$@\"");
+    let limited = format!("{} && exec \"$0\" \"$@\"", role.limits.join(" && "));
     let args = ["-c".into(), limited, program.display().to_string()].into_iter().chain(args).collect();
     Ok(Process::new(&role.name, Path::new("/bin/sh"), args, dir, ready))
 }

@@ -12,7 +12,7 @@ pub use certificates::Certificates;
 pub use cluster::{Cluster, Shape};
 pub use dev::Dev;
 pub use process::{Env, Process, Ready};
-pub use roles::{Port, Speaks, Tokens};
+pub use roles::{Port, Role, Speaks, Tokens};
 pub use table::{apply, wait_for_table};
 
 use std::path::PathBuf;

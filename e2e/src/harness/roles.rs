@@ -18,6 +18,8 @@ pub struct Role {
     pub admin: String,
     /// What `undb run ROLE` is given beside its configuration.
     pub flags: Vec<String>,
+    /// Commands of the shell that becomes its process, to set limits.
+    pub limits: Vec<String>,
 }
 
 /// What a port speaks.
@@ -109,7 +111,7 @@ fn list(addresses: &[String]) -> String {
 fn role(role: &'static str, name: String, listen: &str, config: String) -> Result<Role> {
     let admin = unused_address()?;
     let flags = vec!["--admin".into(), admin.clone()];
-    Ok(Role { role, name, config, listen: listen.to_owned(), admin, flags })
+    Ok(Role { role, name, config, listen: listen.to_owned(), admin, flags, limits: Vec::new() })
 }
 
 pub fn meta(to: &Addresses, dir: &Path, id: u64) -> Result<Role> {
@@ -162,7 +164,15 @@ pub fn proxy(to: &Addresses) -> Result<Role> {
     let own = format!("resp = {:?}\nhttp = {:?}\nendpoints = [{:?}]\n", to.resp, to.http, to.access);
     // Its HTTP port answers /readyz too.
     let (listen, admin) = (to.resp.clone(), to.http.clone());
-    Ok(Role { role: "proxy", name: "proxy".into(), config: own, listen, admin, flags: Vec::new() })
+    Ok(Role {
+        role: "proxy",
+        name: "proxy".into(),
+        config: own,
+        listen,
+        admin,
+        flags: Vec::new(),
+        limits: Vec::new(),
+    })
 }
 
 /// Both of its ports speak TLS, so it is asked whether it is ready at a third.

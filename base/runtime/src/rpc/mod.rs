@@ -2,6 +2,7 @@
 //! keep-alives that notice a peer that went away without a word.
 
 mod channel;
+pub mod framing;
 mod halves;
 mod leader;
 mod serve;

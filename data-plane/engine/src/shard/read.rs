@@ -108,8 +108,7 @@ impl Shard {
         };
         for row in rows {
             let row = row?;
-            let is_full = page.rows.len() >= limit || bytes >= bytes_max;
-            if is_full || skipped >= SKIPPED_LEN_MAX || skipped_bytes >= SCAN_BYTES_MAX {
+            if page.rows.len() >= limit || skipped >= SKIPPED_LEN_MAX || skipped_bytes >= SCAN_BYTES_MAX {
                 // Reverse goes on below the last row seen, forward at this one.
                 page.next = if request.reverse { last } else { Some(row.key) };
                 break;
@@ -118,7 +117,12 @@ impl Shard {
             let row_bytes = row.key.len() + row.value.as_ref().map_or(0, Bytes::len);
             if sight.sees(&row.meta) {
                 bytes += row_bytes;
+                let key = row.key.clone();
                 page.rows.push(row);
+                if bytes >= bytes_max {
+                    page.next = self.next_page(request, key)?;
+                    break;
+                }
             } else {
                 skipped += 1;
                 skipped_bytes += row_bytes;
@@ -126,6 +130,22 @@ impl Shard {
         }
         page.needs_tick = sight.needs_tick;
         Ok(page)
+    }
+
+    /// Where a scan goes on behind its last key. By the index alone: the next value may be as large as any.
+    fn next_page(&self, request: &ScanRequest, last: Bytes) -> Result<Option<Bytes>> {
+        let mut rest = request.range.clone();
+        match request.reverse {
+            true => rest.end = last.clone(),
+            false => rest.start = last.clone(),
+        }
+        // An empty end would mean that there is none.
+        if rest.is_empty() || (request.reverse && last.is_empty()) {
+            return Ok(None);
+        }
+        let mut rows = self.tree.scan(&rest, request.reverse, true)?;
+        let next = rows.find(|row| !row.as_ref().is_ok_and(|row| row.key == last)).transpose()?;
+        Ok(next.map(|row| if request.reverse { last } else { row.key }))
     }
 
     /// True when a sweep whose entry says `now_ms` would remove something. Cheap when there is nothing to do.

@@ -28,7 +28,7 @@ impl StoreBuilder<Kinds, GroupLog, StateMachine, TempDir> for Builder {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let log = Log::open(Arc::new(OsFs::default()), dir.path(), LogOptions::default()).expect("opens");
         let group = GroupId { shard: ShardId(1), replica: ReplicaId(1) };
-        let shared = Shared::new(Registers::with_gaps(&Disk::default())).expect("reads");
+        let shared = Shared::new(Registers::with_gaps(&Disk::default()), Default::default()).expect("reads");
         Ok((dir, GroupLog::new(log.clone(), Queue::default(), group), StateMachine::new(shared, log, group)))
     }
 }
@@ -61,6 +61,27 @@ async fn entries_in_memory_and_in_files_read_alike() {
     assert!(log.read_cached(group, 0..50, usize::MAX).is_none());
     let cold = GroupLog::new(log, Queue::default(), group).read(0, 50, usize::MAX).await.expect("reads");
     assert_eq!(cached, cold);
+}
+
+#[tokio::test]
+async fn large_commands_stay_in_the_log_and_are_never_filled_from_other_entries() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let group = GroupId { shard: ShardId(1), replica: ReplicaId(1) };
+    let log = Log::open(Arc::new(OsFs::default()), dir.path(), LogOptions::default()).expect("opens");
+    let entry = |term, index| undb_log::Entry {
+        id: undb_types::LogId { term, leader: 1, index },
+        kind: crate::codec::KIND_COMMAND,
+        payload: vec![index as u8; 100_000].into(),
+    };
+    super::durable(|done| log.append(group, vec![entry(1, 0), entry(1, 1)], done)).await.expect("appends");
+    let mut own = GroupLog::new(log.clone(), Queue::default(), group);
+    let hollow = openraft::RaftLogReader::try_get_log_entries(&mut own, 0..2).await.expect("reads");
+    assert!(hollow.iter().all(super::is_hollow));
+    assert_eq!(own.bytes_of(&hollow), 200_000);
+    let whole = own.read(0, 2, usize::MAX).await.expect("reads");
+    assert_eq!(own.fill(hollow.clone()).await.expect("fills"), whole);
+    super::durable(|done| log.append(group, vec![entry(2, 1)], done)).await.expect("replaces");
+    assert!(own.fill(hollow).await.is_err());
 }
 
 /// Syncs of files wait while this is true.

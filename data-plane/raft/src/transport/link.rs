@@ -3,7 +3,7 @@
 //! One task owns the stream. While down and before the next attempt is due, every message is refused
 //! at once. An answer that nobody waits for any more is dropped.
 
-use super::peers::{Client, Peers, Traffic};
+use super::peers::{Peers, Traffic};
 use super::{BATCH_BYTES_MAX, BATCH_LEN_MAX, LINK_BYTES_MAX, body_len};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -12,9 +12,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
+use tonic::codegen::http;
 use tonic::{Status, Streaming};
+use tower::util::MapRequest;
 use undb_proto::v1::raft_message::Body;
+use undb_proto::v1::raft_transport_client::RaftTransportClient;
 use undb_proto::v1::{ErrorCode, RaftBatch, RaftGroup, RaftMessage};
+use undb_runtime::rpc::{AuthChannel, MESSAGE_BYTES_MAX, framing};
 use undb_runtime::{Backoff, Waiters};
 
 const QUEUE_LEN: usize = 256;
@@ -43,13 +47,17 @@ pub(crate) struct Dial {
 }
 
 impl Dial {
-    fn client(&self) -> Result<Client, Status> {
+    fn channel(&self) -> Result<AuthChannel, Status> {
         let fallback = self.fallback.lock().clone();
-        self.peers.client(self.store, &fallback)
+        self.peers.channel(self.store, &fallback)
     }
 }
 
+/// A part of what a link may have in flight. Free again when its message has left the queue and nobody waits for the answer.
+pub(crate) type Share = Option<Arc<OwnedSemaphorePermit>>;
+
 struct Outgoing {
+    _share: Share,
     message: RaftMessage,
     answer: oneshot::Sender<Result<Body, LinkError>>,
 }
@@ -68,7 +76,7 @@ pub(crate) struct Link {
 pub(crate) struct Answer {
     store: u64,
     answer: oneshot::Receiver<Result<Body, LinkError>>,
-    _budget: Option<OwnedSemaphorePermit>,
+    _share: Share,
 }
 
 impl Answer {
@@ -107,12 +115,23 @@ impl Link {
     /// their order.
     pub async fn send(&self, group: RaftGroup, body: Body) -> Answer {
         let message = RaftMessage { id: 0, group: Some(group), body: Some(body) };
-        let bytes = u32::try_from(body_len(&message).min(LINK_BYTES_MAX)).unwrap_or(u32::MAX);
-        // Closed never happens: nobody closes the budget. The queue is closed at shutdown.
-        let budget = self.budget.clone().acquire_many_owned(bytes).await.ok();
+        let share = self.share(body_len(&message)).await;
+        self.send_in(share, message).await
+    }
+
+    /// Waits until so many bytes more may be in flight.
+    pub async fn share(&self, bytes: usize) -> Share {
+        let bytes = u32::try_from(bytes.min(LINK_BYTES_MAX)).unwrap_or(u32::MAX);
+        // Closed never happens: nobody closes the budget.
+        self.budget.clone().acquire_many_owned(bytes).await.ok().map(Arc::new)
+    }
+
+    /// Queues a message that was made only when it had its share.
+    pub async fn send_in(&self, share: Share, message: RaftMessage) -> Answer {
         let (tx, answer) = oneshot::channel();
-        let _ = self.queue.send(Outgoing { message, answer: tx }).await;
-        Answer { store: self.store, answer, _budget: budget }
+        // The queue is closed at shutdown.
+        let _ = self.queue.send(Outgoing { message, answer: tx, _share: share.clone() }).await;
+        Answer { store: self.store, answer, _share: share }
     }
 }
 
@@ -157,9 +176,14 @@ async fn run(dial: Dial, mut messages: mpsc::Receiver<Outgoing>) {
 type Up = (mpsc::Sender<RaftBatch>, Streaming<RaftBatch>);
 
 async fn connect(dial: &Dial) -> Result<Up, Status> {
-    let mut client = dial.client()?;
-    let (out, batches) = mpsc::channel(4);
-    let exchange = client.exchange(ReceiverStream::new(batches));
+    let (out, batches) = mpsc::channel(1);
+    // In place of tonic's body, whose buffer would stay as large as the largest message was.
+    let mut body = framing::request(ReceiverStream::new(batches));
+    let with_body =
+        move |request: http::Request<tonic::body::Body>| request.map(|_| std::mem::take(&mut body));
+    let mut client = RaftTransportClient::new(MapRequest::new(dial.channel()?, with_body))
+        .max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let exchange = client.exchange(futures::stream::empty::<RaftBatch>());
     match tokio::time::timeout(CONNECT_WITHIN, exchange).await {
         Ok(Ok(response)) => Ok((out, response.into_inner())),
         Ok(Err(status)) => Err(status),
@@ -236,7 +260,7 @@ impl Session {
     }
 
     fn pack(&self, batch: &mut RaftBatch, outgoing: Outgoing, next_id: &mut u64) -> usize {
-        let Outgoing { mut message, answer } = outgoing;
+        let Outgoing { mut message, answer, .. } = outgoing;
         if answer.is_closed() {
             return 0;
         }

@@ -11,7 +11,7 @@
 //! that does not match it is refused, and the caller dials again.
 //!
 //! Snapshots are a position and a pin, so they cost nothing to take. They are sent at the host's rate, with a
-//! checksum a chunk. Four are received at once, each on a thread of its own; the others wait their turn.
+//! checksum a chunk. Up to four are received at once, each on a thread of its own; the others wait their turn.
 
 mod link;
 mod network;
@@ -33,6 +33,11 @@ const LINK_BYTES_MAX: usize = 32 << 20;
 /// Most messages in one batch, and bytes after which a batch is closed.
 const BATCH_LEN_MAX: usize = 256;
 const BATCH_BYTES_MAX: usize = 1 << 20;
+
+/// Most bytes of large requests of all peers that a store works on. Links bound that too, but only until their senders give up.
+pub(crate) fn received_bytes_max() -> usize {
+    ((undb_runtime::memory_bytes() / 8).min(1 << 30) as usize).max(undb_runtime::rpc::MESSAGE_BYTES_MAX)
+}
 
 /// Bytes of a message's body.
 fn body_len(message: &v1::RaftMessage) -> usize {

@@ -34,13 +34,12 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use undb_proto::v1::raft_message::Body;
-use undb_proto::v1::{SnapshotBegin, SnapshotChunk};
+use undb_proto::v1::raft_transport_client::RaftTransportClient;
+use undb_proto::v1::{RaftMessage, SnapshotBegin, SnapshotChunk};
 use undb_types::GroupId;
 
 /// Append requests of one group to one peer that are on their way at once.
 const PIPELINE_LEN: usize = 16;
-/// Chunks of a snapshot that are read ahead.
-const CHUNKS_AHEAD: usize = 2;
 /// The most a peer may take to install a snapshot after its last chunk.
 const INSTALL_WITHIN: Duration = Duration::from_secs(600);
 
@@ -172,14 +171,28 @@ impl Client {
     }
 
     /// Puts an append on its way; the answer comes with the second future.
-    async fn start_append(self, request: AppendEntriesRequest<Kinds>) -> PendingAppend {
+    async fn start_append(self, request: AppendEntriesRequest<Kinds>) -> Result<PendingAppend, RpcError> {
         let (vote, prev) = (request.vote, request.prev_log_id);
         let last = request.entries.last().map(|e| e.log_id).or(prev);
-        let body = Body::Append(codec::encode_append(&request));
-        drop(request);
-        let header = self.peers.header(self.from, self.to, self.member.store);
-        let answer = self.peers.link(&self.member, self.appends).send(header, body).await;
-        PendingAppend { client: self, vote, prev, last, answer }
+        let link = self.peers.link(&self.member, self.appends);
+        let bytes = self.own()?.log.bytes_of(&request.entries);
+        // IMPORTANT: before the commands are read. For a store that comes back, all groups wait here at once.
+        let share = link.share(bytes).await;
+        let body = Some(self.encode(request).await?);
+        let group = Some(self.peers.header(self.from, self.to, self.member.store));
+        let answer = link.send_in(share, RaftMessage { id: 0, group, body }).await;
+        Ok(PendingAppend { client: self, vote, prev, last, answer })
+    }
+
+    /// With the commands of its hollow entries.
+    async fn encode(&self, mut request: AppendEntriesRequest<Kinds>) -> Result<Body, RpcError> {
+        let own = self.own()?;
+        request.entries = own.log.fill(request.entries).await.map_err(unreachable)?;
+        Ok(Body::Append(codec::encode_append(&request)))
+    }
+
+    fn own(&self) -> Result<Arc<Own>, RpcError> {
+        self.own.upgrade().ok_or_else(|| unreachable("the group was closed"))
     }
 }
 
@@ -229,7 +242,7 @@ impl RaftNetworkV2<Kinds> for Client {
         rpc: AppendEntriesRequest<Kinds>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Kinds>, RpcError> {
-        let body = Body::Append(codec::encode_append(&rpc));
+        let body = self.encode(rpc).await?;
         match self.ask(self.appends, RPCTypes::AppendEntries, body, option.soft_ttl()).await? {
             Body::AppendReply(bytes) => Ok(codec::decode_append_reply(bytes)?),
             _ => Err(unreachable("an answer of another kind")),
@@ -247,7 +260,7 @@ impl RaftNetworkV2<Kinds> for Client {
         let client = self.clone();
         let answers = input
             .then(move |request| client.clone().start_append(request))
-            .map(PendingAppend::finish)
+            .map(|pending| async move { pending?.finish().await })
             .buffered(PIPELINE_LEN);
         let answers: BoxStream<'s, _> = Box::pin(answers);
         Box::pin(std::future::ready(Ok(answers)))
@@ -314,6 +327,7 @@ impl Client {
         snapshot: Snapshot<SnapshotData>,
     ) -> Result<SnapshotResponse<Kinds>, RpcError> {
         let _turn = self.peers.sends(self.member.store).take().await.map_err(unreachable)?;
+        let _memory = self.peers.all_sends().take().await.map_err(unreachable)?;
         let last = snapshot.meta.last_log_id;
         let SnapshotData::Source(source) = snapshot.snapshot else {
             return Err(unreachable("the snapshot has no source"));
@@ -323,8 +337,9 @@ impl Client {
             vote: codec::encode_vote(&vote),
             meta: codec::encode_snapshot_meta(&snapshot.meta),
         };
-        let (out, chunks) = mpsc::channel(CHUNKS_AHEAD);
-        let mut client = self.peers.client(self.member.store, &self.member.address).map_err(unreachable)?;
+        let (out, chunks) = mpsc::channel(1);
+        let channel = self.peers.channel(self.member.store, &self.member.address).map_err(unreachable)?;
+        let mut client = RaftTransportClient::new(channel);
         let pump = self.pump(begin, source, out);
         let call = async { client.install_snapshot(ReceiverStream::new(chunks)).await };
         tokio::pin!(call);
@@ -361,6 +376,8 @@ impl Client {
             metrics::counter!("undb_raft_snapshot_sent_bytes_total", "store" => self.peers.store_label());
         let (mut begin, mut source) = (Some(begin), source);
         loop {
+            // Before the read: a chunk may be as large as any value.
+            let Ok(place) = out.reserve().await else { return Ok(()) };
             let (data, back) = read_chunk(source).await.map_err(unreachable)?;
             source = back;
             // The end is a chunk of its own: without it the receiver takes what came for broken.
@@ -369,7 +386,8 @@ impl Client {
             self.peers.rate().take(data.len()).await;
             sent.increment(data.len() as u64);
             let crc32c = crc32c::crc32c(&data);
-            if out.send(SnapshotChunk { begin: begin.take(), data, crc32c, last }).await.is_err() || last {
+            place.send(SnapshotChunk { begin: begin.take(), data, crc32c, last });
+            if last {
                 return Ok(());
             }
         }

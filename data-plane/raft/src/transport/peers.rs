@@ -12,12 +12,9 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use undb_proto::v1::RaftGroup;
-use undb_proto::v1::raft_transport_client::RaftTransportClient;
 use undb_runtime::Credentials;
-use undb_runtime::rpc::{AuthChannel, MESSAGE_BYTES_MAX, auth_channel};
+use undb_runtime::rpc::{AuthChannel, auth_channel};
 use undb_types::GroupId;
-
-pub(crate) type Client = RaftTransportClient<AuthChannel>;
 
 /// What shares a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -52,6 +49,7 @@ struct Inner {
     neighbours: Arc<Neighbours>,
     // Of snapshots that are sent, by store. Leaf lock.
     sends: Mutex<HashMap<u64, Turns>>,
+    all_sends: Turns,
     ended: CancellationToken,
     // Leaf lock. A link lives as long as the host.
     links: Mutex<HashMap<(u64, Traffic), Link>>,
@@ -66,6 +64,7 @@ impl Peers {
             credentials: options.credentials.clone(),
             rate: SnapshotRate::new(options.snapshot_bytes_per_s),
             sends: Mutex::default(),
+            all_sends: Turns::by_memory(),
             neighbours,
             ended,
             links: Mutex::default(),
@@ -84,15 +83,11 @@ impl Peers {
         link.clone()
     }
 
-    /// A client on a new connection to a store.
-    pub fn client(&self, store: u64, fallback: &str) -> Result<Client, Status> {
+    /// A new connection to a store.
+    pub fn channel(&self, store: u64, fallback: &str) -> Result<AuthChannel, Status> {
         let address = self.inner.addresses.address(store, fallback);
         let address = address.ok_or_else(|| Status::unavailable("the store has no known address"))?;
-        let channel = auth_channel(&address, self.inner.credentials.clone())
-            .map_err(|e| Status::unavailable(e.to_string()))?;
-        Ok(RaftTransportClient::new(channel)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX))
+        auth_channel(&address, self.inner.credentials.clone()).map_err(|e| Status::unavailable(e.to_string()))
     }
 
     pub fn header(&self, from: GroupId, to_replica: u64, to_store: u64) -> RaftGroup {
@@ -113,6 +108,11 @@ impl Peers {
     /// Places for snapshots that go to a store.
     pub fn sends(&self, store: u64) -> Turns {
         self.inner.sends.lock().entry(store).or_default().clone()
+    }
+
+    /// Places for snapshots, wherever they go.
+    pub fn all_sends(&self) -> &Turns {
+        &self.inner.all_sends
     }
 
     /// Is cancelled when the host ends.

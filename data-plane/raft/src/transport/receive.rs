@@ -67,6 +67,10 @@ async fn install(
 async fn pump(first: SnapshotChunk, mut rest: Streaming<SnapshotChunk>, tx: mpsc::Sender<Piece>) {
     let mut next = Some(first);
     loop {
+        // Until there is room for it, the next chunk stays with its sender.
+        if tx.reserve().await.is_err() {
+            return;
+        }
         let chunk = match next.take() {
             Some(chunk) => Ok(chunk),
             None => next_chunk(&mut rest).await,

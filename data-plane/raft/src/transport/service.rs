@@ -3,7 +3,7 @@
 //! Messages of one stream reach their groups in the order in which they came; answers go back as
 //! they are ready, several in one batch.
 
-use super::{BATCH_LEN_MAX, receive};
+use super::{BATCH_LEN_MAX, body_len, receive};
 use crate::codec;
 use crate::doubt::own_answer;
 use crate::group::Group;
@@ -12,26 +12,37 @@ use crate::kinds::Entry;
 use crate::neighbours::DiskRoom;
 use crate::storage::blocking;
 use futures::future::{BoxFuture, FutureExt};
-use futures::stream::{BoxStream, FuturesUnordered, StreamExt};
+use futures::stream::{BoxStream, FuturesUnordered, StreamExt, TryStreamExt};
 use openraft::EntryPayload;
 use openraft::raft::AppendEntriesResponse;
+use prost::Message;
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::codegen::http;
+use tonic::server::NamedService;
 use tonic::{Request, Response, Status, Streaming};
 use undb_proto::v1::raft_message::Body;
-use undb_proto::v1::raft_transport_server::RaftTransport;
+use undb_proto::v1::raft_transport_server::{self, RaftTransport, RaftTransportServer};
 use undb_proto::v1::{Error, ErrorCode, RaftBatch, RaftGroup, RaftMessage, SnapshotChunk, SnapshotReply};
 use undb_proto::wire_error;
+use undb_runtime::rpc::{MESSAGE_BYTES_MAX, framing};
 use undb_types::{GroupId, ReplicaId, ShardId};
 
 /// Requests of one stream to one replica that are worked on at once: twice what a leader has on its way. One that
 /// stands still gets no more than that, or what it is asked would fill memory.
 const UNANSWERED_MAX: usize = 32;
+/// Requests up to this size are not refused for want of memory: votes and heartbeats must pass.
+const SMALL_BYTES: usize = 64 << 10;
+const EXCHANGE: &str = "/undb.v1.RaftTransport/Exchange";
+
+type Batches = BoxStream<'static, Result<RaftBatch, Status>>;
 
 /// Serves a host's groups to its peers.
 #[derive(Clone)]
@@ -43,16 +54,8 @@ impl Service {
     pub(crate) fn new(host: Arc<Inner>) -> Self {
         Self { host }
     }
-}
 
-#[tonic::async_trait]
-impl RaftTransport for Service {
-    type ExchangeStream = BoxStream<'static, Result<RaftBatch, Status>>;
-
-    async fn exchange(
-        &self,
-        request: Request<Streaming<RaftBatch>>,
-    ) -> Result<Response<Self::ExchangeStream>, Status> {
+    fn answers(&self, incoming: Batches) -> Batches {
         let host = self.host.clone();
         let (out, answers) = mpsc::channel(4);
         // Detached: it ends with its stream or with the host.
@@ -60,10 +63,46 @@ impl RaftTransport for Service {
             let ended = host.ended.clone();
             tokio::select! {
                 () = ended.cancelled() => {}
-                () = exchange(host, request.into_inner(), out) => {}
+                () = exchange(host, incoming, out) => {}
             }
         });
-        Ok(Response::new(ReceiverStream::new(answers).boxed()))
+        ReceiverStream::new(answers).boxed()
+    }
+}
+
+impl NamedService for Service {
+    const NAME: &'static str = raft_transport_server::SERVICE_NAME;
+}
+
+/// A link is framed by hand: with tonic's buffers each peer would cost its largest message, for as long as it is connected.
+impl tower::Service<http::Request<tonic::body::Body>> for Service {
+    type Response = http::Response<tonic::body::Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<tonic::body::Body>) -> Self::Future {
+        if request.uri().path() != EXCHANGE {
+            return RaftTransportServer::new(self.clone())
+                .max_decoding_message_size(MESSAGE_BYTES_MAX)
+                .call(request);
+        }
+        let incoming = framing::messages(request.into_body(), MESSAGE_BYTES_MAX)
+            .map(|message| RaftBatch::decode(message?).map_err(|e| Status::invalid_argument(e.to_string())));
+        let answers = self.answers(incoming.boxed()).map_ok(|batch| (batch, ()));
+        std::future::ready(Ok(framing::response(answers))).boxed()
+    }
+}
+
+#[tonic::async_trait]
+impl RaftTransport for Service {
+    type ExchangeStream = Batches;
+
+    async fn exchange(&self, request: Request<Streaming<RaftBatch>>) -> Result<Response<Batches>, Status> {
+        Ok(Response::new(self.answers(request.into_inner().boxed())))
     }
 
     async fn install_snapshot(
@@ -141,11 +180,7 @@ impl Unanswered {
     }
 }
 
-async fn exchange(
-    host: Arc<Inner>,
-    mut incoming: Streaming<RaftBatch>,
-    out: mpsc::Sender<Result<RaftBatch, Status>>,
-) {
+async fn exchange(host: Arc<Inner>, mut incoming: Batches, out: mpsc::Sender<Result<RaftBatch, Status>>) {
     let mut pending: FuturesUnordered<BoxFuture<'static, (Option<Called>, RaftMessage)>> =
         FuturesUnordered::new();
     let mut unanswered = Unanswered::default();
@@ -157,7 +192,7 @@ async fn exchange(
                 unanswered.remove(called);
                 ready.push(answer);
             }
-            batch = incoming.message() => {
+            batch = incoming.try_next() => {
                 let Ok(Some(batch)) = batch else { return };
                 host.neighbours.hear(batch.news.as_ref());
                 for message in batch.messages {
@@ -196,7 +231,7 @@ async fn exchange(
 }
 
 fn refused(id: u64) -> RaftMessage {
-    let error = wire_error(ErrorCode::ServerBusy, "the replica has not answered what it was asked before");
+    let error = wire_error(ErrorCode::ServerBusy, "the store has not answered what it was asked before");
     RaftMessage { id, group: None, body: Some(Body::Error(error)) }
 }
 
@@ -219,6 +254,10 @@ fn find(host: &Inner, group: Option<&RaftGroup>) -> Result<Group, Error> {
 }
 
 async fn handle(host: Arc<Inner>, message: RaftMessage) -> RaftMessage {
+    let bytes = body_len(&message).saturating_sub(SMALL_BYTES);
+    let Ok(_place) = host.received.try_acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX)) else {
+        return refused(message.id);
+    };
     let RaftMessage { id, group, body } = message;
     let body = match find(&host, group.as_ref()) {
         Ok(group) => answer(&group, body).await.unwrap_or_else(Body::Error),

@@ -1,7 +1,6 @@
 //! The `Kv` service: sessions, reads, writes.
 
 mod connection;
-mod framing;
 mod read;
 mod reply;
 mod server;

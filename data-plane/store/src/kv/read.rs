@@ -21,6 +21,7 @@ use undb_engine::{EngineError, tree::Row};
 use undb_proto::v1::ErrorCode;
 use undb_proto::{v1, wire_error};
 use undb_types::KeyRange;
+use undb_types::VALUE_BYTES_MAX;
 use v1::kv_response::Result as Answer;
 
 /// Every full page ends a little behind what was paid for; that alone must not get it refused.
@@ -194,16 +195,15 @@ fn pay_for(bytes: u64, paid: &mut Permit) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What a page will read, as the index says: its records, and the one with which the next page begins.
+/// What a page will read, as the index says: its records, and one more if it ends by their number.
 fn bytes_ahead(shard: &Shard, request: &ScanRequest) -> u64 {
     let (limit, bytes_max) = request.bounds();
     // What fails here fails the page too, which then says why.
     let rows = shard.tree().scan(&request.range, request.reverse, true).into_iter().flatten();
     let mut bytes = 0;
     for row in rows.map_while(Result::ok).take(limit + 1) {
-        let is_next = bytes >= bytes_max;
         bytes += row.key.len() + row.meta.value_len as usize;
-        if is_next {
+        if bytes >= bytes_max {
             break;
         }
     }
@@ -230,7 +230,11 @@ async fn scan_page(
     // Where memory may run short, pay first. Pages that are read and then refused take the time of those that are not, until
     // no scan ends any more.
     let is_busy = store.intake.budget.used() > store.config.request_memory_bytes / 8;
-    if is_busy && !request.keys_only && !request.range.is_empty() {
+    let reads_values = !request.keys_only && !request.range.is_empty();
+    // Who does not look first may meet the largest value. Counted so, few can do that at the same time.
+    let unseen =
+        (reads_values && !is_busy).then(|| store.intake.budget.take(VALUE_BYTES_MAX as u64)).flatten();
+    if reads_values && unseen.is_none() {
         let request = request.clone();
         let look = move |_, open: &Open| vec![bytes_ahead(open.machine.shard(), &request)];
         pay_for(on_thread(now_ms, open, Arc::new(look)).await.pop().unwrap_or(0), paid)?;

@@ -1,12 +1,11 @@
 //! The `Kv` service by hand and not generated, so that what a message takes in memory is known before it is decoded.
 //! An empty request has two bytes on the wire and hundreds in memory, and no budget counts it before it is there.
 
-use super::{framing, session};
+use super::session;
 use crate::store::Store;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::{Ready, ready};
-use http_body_util::BodyExt;
 use prost::Message;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -18,6 +17,7 @@ use tonic::server::NamedService;
 use undb_engine::tree::TREE_KEY_BYTES_MAX;
 use undb_proto::v1::{KvRequest, KvRequests, Mutation, kv_server};
 use undb_runtime::listen::Peer;
+use undb_runtime::rpc::framing;
 use undb_types::VALUE_BYTES_MAX;
 
 const SESSION: &str = "/undb.v1.Kv/Session";
@@ -50,7 +50,7 @@ impl Service<http::Request<Body>> for KvServer {
             return ready(Ok(Status::unimplemented("Kv has one method: Session").into_http()));
         }
         let peer = request.extensions().get::<Peer>().cloned();
-        let messages = framing::messages(request.into_body().into_data_stream(), REQUESTS_BYTES_MAX);
+        let messages = framing::messages(request.into_body(), REQUESTS_BYTES_MAX);
         let answers = session::begin(&self.store, peer, messages.map(|message| decode(message?)).boxed());
         ready(Ok(answers.map_or_else(Status::into_http, framing::response)))
     }

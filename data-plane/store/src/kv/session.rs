@@ -186,7 +186,12 @@ impl Session {
                 self.answers.take_by(answer, Instant::now() + WAITS_FOR).await;
             }
             let mut permit = budget.take(cost);
-            if permit.is_none() && cost >= WAITS_BYTES {
+            // A write is in memory while it waits, and each of many sessions may have one.
+            let in_memory = if matches!(request.op, Some(Op::Write(_))) { cost } else { 0 };
+            if permit.is_none()
+                && cost >= WAITS_BYTES
+                && let Some(_waiting) = self.store.intake.waiting.take(in_memory)
+            {
                 begun.go(&self.store);
                 permit = budget.take_by(cost, Instant::now() + WAITS_FOR).await;
             }

@@ -23,9 +23,10 @@
 use super::{Client, Own, RpcError, unreachable};
 use crate::codec;
 use crate::kinds::{LogId, Vote};
+use crate::storage::REPLICATE_BYTES_MAX;
 use crate::transport::Traffic;
+use openraft::RPCTypes;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-use openraft::{RPCTypes, RaftLogReader};
 use undb_proto::v1::raft_message::Body;
 
 impl Client {
@@ -57,15 +58,15 @@ impl Client {
     }
 
     async fn send_again(&self, vote: Vote, acked: LogId) -> Result<(), RpcError> {
-        let own = self.own.upgrade().ok_or_else(|| unreachable("the group was closed"))?;
-        let mut log = own.log.clone();
+        let own = self.own()?;
+        let log = own.log.clone();
         let mut prev = self.end_of_log().await?;
         if !log.goes_on_behind(prev) {
             prev = self.send_state(vote, &own).await?;
         }
         while prev < Some(acked) {
             let next = prev.map_or(0, |id| id.index + 1);
-            let entries = log.limited_get_log_entries(next, acked.index + 1).await.map_err(unreachable)?;
+            let entries = log.read(next, acked.index + 1, REPLICATE_BYTES_MAX).await.map_err(unreachable)?;
             // The log hands out what is left of a range. A gap would stop the follower.
             let follows = entries.first().is_some_and(|entry| entry.log_id.index == next);
             let Some(last) = entries.last().map(|entry| entry.log_id).filter(|_| follows) else {

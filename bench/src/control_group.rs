@@ -3,6 +3,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 /// Where they are mounted.
@@ -19,7 +20,9 @@ impl ControlGroup {
             true => (root.to_path_buf(), "memory.max", "memory.swap.max"),
             false => (root.join("memory"), "memory.limit_in_bytes", "memory.swappiness"),
         };
-        let group = Self(parent.join(format!("undb-bench-{}", std::process::id())));
+        static MADE: AtomicU32 = AtomicU32::new(0);
+        let number = MADE.fetch_add(1, Ordering::Relaxed);
+        let group = Self(parent.join(format!("undb-{}-{number}", std::process::id())));
         std::fs::create_dir(&group.0)?;
         if is_v2 && !group.0.join(limit).exists() {
             std::fs::write(root.join("cgroup.subtree_control"), "+memory")?;
@@ -32,6 +35,12 @@ impl ControlGroup {
 
     pub fn path(&self) -> &Path {
         &self.0
+    }
+
+    /// What its processes use now, with their page cache.
+    pub fn used_bytes(&self) -> Option<u64> {
+        let read = |file| std::fs::read_to_string(self.0.join(file)).ok()?.trim().parse().ok();
+        read("memory.current").or_else(|| read("memory.usage_in_bytes"))
     }
 
     /// Moves this process into a group.

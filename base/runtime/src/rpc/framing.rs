@@ -1,12 +1,12 @@
-//! The messages of a session as gRPC frames them: a flag, a length, the bytes.
+//! The messages of a long call as gRPC frames them: a flag, a length, the bytes.
 //!
 //! tonic does the same with one buffer for each direction, which stays as large as the largest message was. So an idle session
 //! that had once carried a large value cost its store 16 MiB. Here each message has a buffer of its own, which goes with it.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use futures::{Stream, StreamExt, stream};
 use http_body::Frame;
-use http_body_util::StreamBody;
+use http_body_util::{BodyExt, StreamBody};
 use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
@@ -14,8 +14,12 @@ use tonic::codegen::http;
 
 const HEAD_BYTES: usize = 5;
 
-/// The messages in the pieces of a request, none longer than `bytes_max`. Ends with the first error.
-pub fn messages(
+/// The messages in a request, none longer than `bytes_max`. Ends with the first error.
+pub fn messages(request: Body, bytes_max: usize) -> impl Stream<Item = Result<Bytes, Status>> {
+    messages_in(request.into_data_stream(), bytes_max)
+}
+
+fn messages_in(
     pieces: impl Stream<Item = Result<Bytes, Status>> + Unpin,
     bytes_max: usize,
 ) -> impl Stream<Item = Result<Bytes, Status>> {
@@ -43,11 +47,17 @@ impl<S: Stream<Item = Result<Bytes, Status>> + Unpin> Reader<S> {
     /// The next `len` bytes. None: the request has ended before the first of them.
     async fn take(&mut self, len: usize) -> Result<Option<Bytes>, Status> {
         // It grows with what comes: a head alone must not make us allocate what it announces.
-        let mut taken = BytesMut::new();
+        let mut taken = Vec::new();
         loop {
-            taken.put(self.rest.split_to(self.rest.len().min(len - taken.len())));
+            let piece = self.rest.split_to(self.rest.len().min(len - taken.len()));
+            let needed = taken.len() + piece.len();
+            if needed > taken.capacity() {
+                // Never beyond its length, by which those count it who keep it.
+                taken.reserve_exact(len.min(4 * needed) - taken.len());
+            }
+            taken.extend_from_slice(&piece);
             if taken.len() == len {
-                return Ok(Some(taken.freeze()));
+                return Ok(Some(taken.into()));
             }
             self.rest = match self.pieces.next().await {
                 Some(piece) => piece?,
@@ -60,6 +70,12 @@ impl<S: Stream<Item = Result<Bytes, Status>> + Unpin> Reader<S> {
 
 fn cut_off() -> Status {
     Status::invalid_argument("the request ends inside of a message")
+}
+
+/// The body of a request that carries these messages.
+pub fn request<M: Message + 'static>(messages: impl Stream<Item = M> + Send + 'static) -> Body {
+    let frames = messages.map(|message| Ok::<_, Status>(Frame::data(Bytes::from(encode(&message)))));
+    Body::new(StreamBody::new(frames))
 }
 
 /// The response that carries these messages, and behind them the first error or OK. What comes with a message is dropped when
@@ -101,7 +117,7 @@ fn encode(message: &impl Message) -> Vec<u8> {
     let len = message.encoded_len();
     let mut bytes = Vec::with_capacity(HEAD_BYTES + len);
     bytes.put_u8(0);
-    bytes.put_u32(u32::try_from(len).expect("answers are bounded far below 4 GiB"));
+    bytes.put_u32(u32::try_from(len).expect("messages are bounded far below 4 GiB"));
     message.encode(&mut bytes).expect("a vector has room");
     bytes
 }
@@ -109,12 +125,11 @@ fn encode(message: &impl Message) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use http_body_util::BodyExt;
     use std::sync::Arc;
     use tonic::Code;
 
     fn read(bytes: &[u8], piece_len: usize) -> impl Stream<Item = Result<Bytes, Status>> {
-        messages(stream::iter(bytes.chunks(piece_len).map(|piece| Ok(Bytes::copy_from_slice(piece)))), 10)
+        messages_in(stream::iter(bytes.chunks(piece_len).map(|piece| Ok(Bytes::copy_from_slice(piece)))), 10)
     }
 
     #[tokio::test]
