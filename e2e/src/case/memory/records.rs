@@ -11,8 +11,6 @@ use undb_types::VALUE_BYTES_MAX;
 
 /// The first two stay in the index.
 pub const SIZES: [usize; 7] = [100, 900, 4 << 10, 32 << 10, 256 << 10, 2 << 20, VALUE_BYTES_MAX];
-/// A size has no more records than one for so many bytes of the table, or the small ones would take hours.
-const BYTES_PER_RECORD: u64 = 50_000;
 /// Each has connections of its own.
 const CLIENTS: usize = 4;
 /// Hash keys; each is scanned by itself, all at once.
@@ -57,7 +55,7 @@ impl Records {
         }
         let (mut left, mut sizes_left) = (bytes, SIZES.len() as u64);
         let counts = SIZES.map(|size| {
-            let count = (left / sizes_left).div_ceil(size as u64).min(bytes / BYTES_PER_RECORD);
+            let count = (left / sizes_left).div_ceil(size as u64).min(count_max(bytes));
             (left, sizes_left) = (left.saturating_sub(count * size as u64), sizes_left - 1);
             (size, count)
         });
@@ -159,6 +157,11 @@ impl Records {
     fn draw(&self, id: Id, round: u64) -> u64 {
         mix(mix(mix(self.seed ^ round) ^ id.0 as u64) ^ id.1)
     }
+}
+
+/// Of one size, in a table of so many bytes. Small records cost time: a long run has a million of them, a short one few.
+fn count_max(bytes: u64) -> u64 {
+    (bytes / 10_000_000).pow(2).clamp(2_000, 400_000)
 }
 
 fn lane_key(lane: u64) -> Bytes {
