@@ -178,7 +178,7 @@ mod tests {
         let meta = tree.meta(b"a").expect("read").expect("there");
         let (old, mut new) = (place(), place());
         new.segment.origin = Origin::Data;
-        tree.swap(&[Move { key: "a".into(), version: 0, old, new }]).expect("swap");
+        tree.swap(&[Move { key: "a".into(), old, new }]).expect("swap");
         write(TreeOp::SetMeta { key: "a".into(), meta: RecordMeta { version: 1, ..meta } });
         assert_eq!(place(), new);
     }
