@@ -18,6 +18,12 @@ pub trait Machine: Send + Sync + 'static {
     /// Applies committed entries, in order and without a gap; one response per entry.
     fn apply(&self, entries: Vec<Committed>) -> io::Result<Vec<Bytes>>;
 
+    /// The same, for a machine that may have to wait for its peers. It calls `step_aside` before, so that other groups do not wait
+    /// for the memory that these entries take.
+    fn apply_or_wait(&self, entries: Vec<Committed>, _step_aside: &dyn Fn()) -> io::Result<Vec<Bytes>> {
+        self.apply(entries)
+    }
+
     /// A view of the state that costs O(1): a position that is durable here, and a pin.
     fn snapshot(&self) -> io::Result<Box<dyn SnapshotSource>>;
 

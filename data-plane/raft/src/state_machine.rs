@@ -25,15 +25,23 @@ const APPLY_LEN_MAX: usize = 256;
 const APPLY_BYTES_MAX: usize = 1 << 20;
 /// Memory for the commands that all groups apply at once, at least: the largest value, and room for others beside it.
 const APPLYING_BYTES_MIN: usize = 24 << 20;
+/// Threads that have or wait for that memory. A thousand groups would take all threads that may block.
+const APPLYING_THREADS: usize = 64;
 
 /// Memory for the commands of hollow entries while they are applied. Shared by all groups of a host.
 #[derive(Clone)]
-pub(crate) struct Applying(Arc<Semaphore>);
+pub(crate) struct Applying {
+    bytes: Arc<Semaphore>,
+    threads: Arc<Semaphore>,
+}
 
 impl Default for Applying {
     fn default() -> Self {
         let bytes = (undb_runtime::memory_bytes() / 64).min(1 << 30) as usize;
-        Self(Arc::new(Semaphore::new(bytes.max(APPLYING_BYTES_MIN))))
+        Self {
+            bytes: Arc::new(Semaphore::new(bytes.max(APPLYING_BYTES_MIN))),
+            threads: Arc::new(Semaphore::new(APPLYING_THREADS)),
+        }
     }
 }
 
@@ -51,7 +59,7 @@ impl Applying {
         let start = entries[0].0.log_id.index;
         let range = start..start + entries.len() as u64;
         let bytes: usize = log.heads(group, range.clone(), APPLY_BYTES_MAX).iter().map(|head| head.len).sum();
-        let place = self.0.acquire_many(bytes.min(APPLYING_BYTES_MIN) as u32);
+        let place = self.bytes.acquire_many(bytes.min(APPLYING_BYTES_MIN) as u32);
         let place = futures::executor::block_on(place).map_err(io::Error::other)?;
         let whole = log.read(group, range, APPLY_BYTES_MAX).map_err(log_io)?;
         let len = whole.len();
@@ -144,11 +152,12 @@ impl Shared {
         let mut out = vec![None; skip];
         while !batch.is_empty() {
             // IMPORTANT: under the lock. An install holds that for minutes, and then lets its entries be purged.
-            let (len, _place) = self.applying.fill(log, group, &mut batch)?;
+            let (len, place) = self.applying.fill(log, group, &mut batch)?;
+            let place = std::cell::Cell::new(place);
             let fresh: Vec<Committed> =
                 batch.drain(..len).map(|entry| committed(log, group, entry)).collect();
             let last = fresh[len - 1].id;
-            let responses = self.machine.apply(fresh)?;
+            let responses = self.machine.apply_or_wait(fresh, &|| drop(place.take()))?;
             if responses.len() != len {
                 return Err(io::Error::other(format!("{} responses to {len} entries", responses.len())));
             }
@@ -187,6 +196,10 @@ impl StateMachine {
         let (entries, responders): (Vec<_>, Vec<_>) =
             batch.into_iter().map(|(entry, responder)| ((entry, responder.is_some()), responder)).unzip();
         let (shared, log, group) = (self.shared.clone(), self.log.clone(), self.group);
+        let _thread = match entries.iter().any(|(entry, _)| is_hollow(entry)) {
+            true => self.shared.applying.threads.acquire().await.ok(),
+            false => None,
+        };
         let responses = blocking(move || shared.apply(&log, group, entries)).await?;
         for (responder, response) in responders.into_iter().zip(responses) {
             // Without a response the responder is dropped, and its caller learns: outcome not known.

@@ -58,7 +58,7 @@ pub(crate) struct GroupLog {
     log: Log,
     queue: Queue,
     group: GroupId,
-    /// A hollow entry could not be read. From then on openraft reads them whole, and so learns of it.
+    /// A hollow entry could not be read. From then on openraft reads those for followers whole, and so learns of it.
     has_failed: Arc<AtomicBool>,
 }
 
@@ -83,7 +83,7 @@ impl GroupLog {
     async fn read_hollow(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let heads = self.log.heads(self.group, start..end, bytes_max);
         let bytes: usize = heads.iter().map(|head| head.len).sum();
-        if bytes <= WHOLE_BYTES_MAX || self.has_failed.load(Ordering::Relaxed) {
+        if bytes <= WHOLE_BYTES_MAX {
             return self.read(start, end, bytes_max).await;
         }
         let mut entries = Vec::with_capacity(heads.len());
@@ -207,7 +207,10 @@ impl RaftLogReader<Kinds> for GroupLog {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        self.read_hollow(start, end, REPLICATE_BYTES_MAX).await
+        match self.has_failed.load(Ordering::Relaxed) {
+            true => self.read(start, end, REPLICATE_BYTES_MAX).await,
+            false => self.read_hollow(start, end, REPLICATE_BYTES_MAX).await,
+        }
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

@@ -109,7 +109,7 @@ impl ShardMachine {
         self.conf.load(Ordering::Acquire)
     }
 
-    fn apply_one(&self, entry: Committed) -> io::Result<Bytes> {
+    fn apply_one(&self, entry: Committed, step_aside: &dyn Fn()) -> io::Result<Bytes> {
         let mut conf = None;
         let body = match entry.payload {
             undb_raft::Payload::Blank => Payload::Blank,
@@ -125,7 +125,7 @@ impl ShardMachine {
         let again = self.shard.applied().log_id.is_some_and(|last| id.index <= last.index);
         let before = self.shard.written_bytes();
         let applied = AppliedEntry { id, body, at };
-        let answer = self.apply_mending(&applied, entry.is_awaited).map_err(to_io)?;
+        let answer = self.apply_mending(&applied, entry.is_awaited, step_aside).map_err(to_io)?;
         if let Payload::Commands(payload) = &applied.body {
             self.witness.applied(payload, &self.shard);
         }
@@ -138,7 +138,12 @@ impl ShardMachine {
 
     /// Some commands read. Where that fails the entry has changed nothing, and is applied again once the others have
     /// been asked for what cannot be read here.
-    fn apply_mending(&self, entry: &AppliedEntry, is_awaited: bool) -> Result<Bytes, ShardError> {
+    fn apply_mending(
+        &self,
+        entry: &AppliedEntry,
+        is_awaited: bool,
+        step_aside: &dyn Fn(),
+    ) -> Result<Bytes, ShardError> {
         // After a restart a thousand entries are applied in one call, and their answers would be in memory together.
         let apply = |entry: AppliedEntry| match is_awaited {
             true => self.shard.apply(entry),
@@ -148,6 +153,7 @@ impl ShardMachine {
             Err(error) if is_unreadable(&error) => {}
             answer => return answer,
         }
+        step_aside();
         // Also when nothing came of it: what was wrong may have passed.
         let _is_mended = (self.care.mend)(keys_of(&entry.body));
         match apply(entry.clone()) {
@@ -171,7 +177,11 @@ impl Machine for ShardMachine {
     }
 
     fn apply(&self, entries: Vec<Committed>) -> io::Result<Vec<Bytes>> {
-        self.guard(|| entries.into_iter().map(|entry| self.apply_one(entry)).collect())
+        self.apply_or_wait(entries, &|| {})
+    }
+
+    fn apply_or_wait(&self, entries: Vec<Committed>, step_aside: &dyn Fn()) -> io::Result<Vec<Bytes>> {
+        self.guard(|| entries.into_iter().map(|entry| self.apply_one(entry, step_aside)).collect())
     }
 
     fn snapshot(&self) -> io::Result<Box<dyn SnapshotSource>> {

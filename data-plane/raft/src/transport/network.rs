@@ -40,6 +40,8 @@ use undb_types::GroupId;
 
 /// Append requests of one group to one peer that are on their way at once.
 const PIPELINE_LEN: usize = 16;
+/// The most a peer may take for a chunk; longer than it lets a snapshot wait for its turn. Those to other stores wait meanwhile.
+const CHUNK_WITHIN: Duration = Duration::from_secs(90);
 /// The most a peer may take to install a snapshot after its last chunk.
 const INSTALL_WITHIN: Duration = Duration::from_secs(600);
 
@@ -327,7 +329,7 @@ impl Client {
         snapshot: Snapshot<SnapshotData>,
     ) -> Result<SnapshotResponse<Kinds>, RpcError> {
         let _turn = self.peers.sends(self.member.store).take().await.map_err(unreachable)?;
-        let _memory = self.peers.all_sends().take().await.map_err(unreachable)?;
+        let memory = self.peers.all_sends().take().await.map_err(unreachable)?;
         let last = snapshot.meta.last_log_id;
         let SnapshotData::Source(source) = snapshot.snapshot else {
             return Err(unreachable("the snapshot has no source"));
@@ -348,6 +350,7 @@ impl Client {
             response = &mut call => response,
             pumped = pump => {
                 pumped?;
+                drop(memory);
                 let installed = tokio::time::timeout(INSTALL_WITHIN, &mut call).await;
                 installed.map_err(|_| unreachable("the peer does not finish installing"))?
             }
@@ -377,7 +380,10 @@ impl Client {
         let (mut begin, mut source) = (Some(begin), source);
         loop {
             // Before the read: a chunk may be as large as any value.
-            let Ok(place) = out.reserve().await else { return Ok(()) };
+            let place = tokio::time::timeout(CHUNK_WITHIN, out.reserve()).await;
+            let Ok(place) = place.map_err(|_| unreachable("the peer takes no more of the snapshot"))? else {
+                return Ok(());
+            };
             let (data, back) = read_chunk(source).await.map_err(unreachable)?;
             source = back;
             // The end is a chunk of its own: without it the receiver takes what came for broken.

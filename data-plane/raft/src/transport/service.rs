@@ -36,7 +36,7 @@ use undb_runtime::rpc::{MESSAGE_BYTES_MAX, framing};
 use undb_types::{GroupId, ReplicaId, ShardId};
 
 /// Requests of one stream to one replica that are worked on at once: twice what a leader has on its way. One that
-/// stands still gets no more than that, or what it is asked would fill memory.
+/// stands still gets no more than that, or what it is asked would fill memory. A large one counts once for each MiB.
 const UNANSWERED_MAX: usize = 32;
 /// Requests up to this size are not refused for want of memory: votes and heartbeats must pass.
 const SMALL_BYTES: usize = 64 << 10;
@@ -164,16 +164,16 @@ impl Unanswered {
         called.and_then(|called| self.0.get(&called)).is_some_and(|count| *count >= UNANSWERED_MAX)
     }
 
-    fn add(&mut self, called: Option<Called>) {
+    fn add(&mut self, called: Option<Called>, weight: usize) {
         if let Some(called) = called {
-            *self.0.entry(called).or_default() += 1;
+            *self.0.entry(called).or_default() += weight;
         }
     }
 
-    fn remove(&mut self, called: Option<Called>) {
+    fn remove(&mut self, called: Option<Called>, weight: usize) {
         let Some(called) = called else { return };
         let Some(count) = self.0.get_mut(&called) else { return };
-        *count -= 1;
+        *count -= weight;
         if *count == 0 {
             self.0.remove(&called);
         }
@@ -181,15 +181,15 @@ impl Unanswered {
 }
 
 async fn exchange(host: Arc<Inner>, mut incoming: Batches, out: mpsc::Sender<Result<RaftBatch, Status>>) {
-    let mut pending: FuturesUnordered<BoxFuture<'static, (Option<Called>, RaftMessage)>> =
+    let mut pending: FuturesUnordered<BoxFuture<'static, (Option<Called>, usize, RaftMessage)>> =
         FuturesUnordered::new();
     let mut unanswered = Unanswered::default();
     let mut ready = Vec::new();
     loop {
         tokio::select! {
             biased;
-            Some((called, answer)) = pending.next(), if !pending.is_empty() => {
-                unanswered.remove(called);
+            Some((called, weight, answer)) = pending.next(), if !pending.is_empty() => {
+                unanswered.remove(called, weight);
                 ready.push(answer);
             }
             batch = incoming.try_next() => {
@@ -201,14 +201,14 @@ async fn exchange(host: Arc<Inner>, mut incoming: Batches, out: mpsc::Sender<Res
                         ready.push(refused(message.id));
                         continue;
                     }
-                    let host = host.clone();
-                    let mut answer = async move { (called, handle(host, message).await) }.boxed();
+                    let (host, weight) = (host.clone(), (body_len(&message) >> 20).max(1));
+                    let mut answer = async move { (called, weight, handle(host, message).await) }.boxed();
                     // IMPORTANT: polled once, here and in order. The first poll hands the request to
                     // its group; appends that overtake each other look like conflicts to it.
                     match futures::poll!(&mut answer) {
-                        std::task::Poll::Ready((_, answer)) => ready.push(answer),
+                        std::task::Poll::Ready((.., answer)) => ready.push(answer),
                         std::task::Poll::Pending => {
-                            unanswered.add(called);
+                            unanswered.add(called, weight);
                             pending.push(answer);
                         }
                     }
@@ -216,9 +216,9 @@ async fn exchange(host: Arc<Inner>, mut incoming: Batches, out: mpsc::Sender<Res
             }
         }
         while ready.len() < BATCH_LEN_MAX
-            && let Some(Some((called, answer))) = pending.next().now_or_never()
+            && let Some(Some((called, weight, answer))) = pending.next().now_or_never()
         {
-            unanswered.remove(called);
+            unanswered.remove(called, weight);
             ready.push(answer);
         }
         if !ready.is_empty() {
