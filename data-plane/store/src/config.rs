@@ -140,10 +140,30 @@ impl StorageConfig {
         if self.cache.is_some() && self.cache_bytes < MIB {
             return Err("storage.cache_bytes: say how large the cache may be, 1048576 or more".into());
         }
-        let mut taken = vec![dir];
+        let sizes = [
+            ("log", &self.log, self.log_bytes),
+            ("values", &self.values, self.values_bytes),
+            ("device", &self.device, self.device_bytes),
+        ];
+        for (name, path, bytes) in sizes {
+            // A store that has begun without a tier never gets it.
+            if bytes > 0 && path.is_none() {
+                return Err(format!(
+                    "storage.{name}_bytes: say where with storage.{name}, or leave both out"
+                ));
+            }
+            if (1..MIB).contains(&bytes) {
+                return Err(format!(
+                    "storage.{name}_bytes: {bytes} bytes hold nothing; write the size in bytes, or 0 for all"
+                ));
+            }
+        }
+        let whole = |path: &Path| std::path::absolute(path).unwrap_or_default();
+        let mut taken = vec![whole(dir)];
         for (name, path) in [("log", &self.log), ("values", &self.values), ("cache", &self.cache)] {
-            let Some(path) = path else { continue };
-            if let Some(other) = taken.iter().find(|other| other.starts_with(path) || path.starts_with(other))
+            let Some(path) = path.as_deref().map(whole) else { continue };
+            if let Some(other) =
+                taken.iter().find(|other| other.starts_with(&path) || path.starts_with(other))
             {
                 return Err(format!(
                     "storage.{name}: {path:?} overlaps {other:?}; name a directory of its own, or leave it out"

@@ -178,6 +178,9 @@ async fn open_disk(
         let fs = directory.fs.clone();
         let capacity =
             config.fit_log(&*fs).map_err(|source| StoreError::Io { path: directory.log(), source })?;
+        let data_file_bytes_max = config
+            .data_file_bytes_max(&*fs)
+            .map_err(|source| StoreError::Io { path: directory.engine(), source })?;
         let log_options = LogOptions {
             // Below ours, so that a user's write is refused before it can stop a replica.
             reserve_bytes: (config.reserve_bytes(capacity) / 2).min(LogOptions::default().reserve_bytes),
@@ -192,6 +195,7 @@ async fn open_disk(
         let options = EngineOptions {
             value_cache_bytes: if cache == CacheMode::Page { 0 } else { sized.value_cache_bytes },
             log_tail_bytes_max: config.log.retained_bytes / 2,
+            data_file_bytes: sized.data_file_bytes.min(data_file_bytes_max),
             ..sized
         };
         let engine = Engine::open(fs, &directory.engine(), log.clone(), options)

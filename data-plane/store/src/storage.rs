@@ -5,14 +5,17 @@ use crate::directory::{Directory, Tier};
 use crate::disk::Measured;
 use crate::store::Store;
 use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use undb_vfs::{Cache, CacheSize, CachedFs, Fs, OsFs};
 
 /// The table of the cache tier takes at most this part of the engine's memory.
 const CACHE_MEMORY_SHARE: u64 = 4;
-/// On a disk that the log must not fill: segments that fit, and the part that entries may keep. Values move on from half of it.
-const LOG_SEGMENTS_MIN: u64 = 64;
+/// Files of values that fit on a tier. A full one gets room only if its reserve, a tenth, holds the copies from a file.
+const FILES_MIN: u64 = 64;
+/// The part of the log's disk that entries may keep. Values move on from half of it.
 const LOG_RETAINED_SHARE: u64 = 4;
 
 /// A tier; none: the store's own directory.
@@ -24,8 +27,8 @@ impl Config {
         self.storage.tiers().map(|(tier, ..)| tier).find(|tier| [part, Tier::Device].contains(tier))
     }
 
-    fn is_log_apart(&self) -> bool {
-        self.disk_of(Tier::Log) != self.disk_of(Tier::Values)
+    fn has_tiers(&self) -> bool {
+        self.storage.tiers().next().is_some()
     }
 
     /// Free space by the file system and by the configured size, whichever is less.
@@ -46,12 +49,29 @@ impl Config {
     /// Cuts the settings of the log to its disk, and returns the size of that.
     pub(crate) fn fit_log(&mut self, fs: &dyn Fs) -> io::Result<u64> {
         let capacity = self.measure(fs, self.disk_of(Tier::Log), || 0)?.capacity;
-        if self.is_log_apart() {
+        if self.has_tiers() {
             self.log.segment_bytes =
-                self.log.segment_bytes.min((capacity / LOG_SEGMENTS_MIN).next_multiple_of(4096));
+                self.log.segment_bytes.min((capacity / FILES_MIN).next_multiple_of(4096));
             self.log.retained_bytes = self.log.retained_bytes.min(capacity / LOG_RETAINED_SHARE);
         }
         Ok(capacity)
+    }
+
+    /// How large a data file may be on its disk.
+    pub(crate) fn data_file_bytes_max(&self, fs: &dyn Fs) -> io::Result<u64> {
+        if !self.has_tiers() {
+            return Ok(u64::MAX);
+        }
+        Ok(self.measure(fs, self.disk_of(Tier::Values), || 0)?.capacity / FILES_MIN)
+    }
+
+    /// At most half of a disk that holds data too: else reads fill it, and writes are refused.
+    fn cache_bytes(&self, fs: &dyn Fs, dir: &Path) -> io::Result<u64> {
+        fs.create_dir_all(dir)?;
+        let disk = dir.metadata()?.dev();
+        let mut others = self.storage.log.iter().chain(&self.storage.values).chain([&self.dir]);
+        let is_shared = others.any(|other| other.metadata().is_ok_and(|found| found.dev() == disk));
+        Ok(self.storage.cache_bytes.min(if is_shared { fs.space(dir)?.total / 2 } else { u64::MAX }))
     }
 }
 
@@ -60,9 +80,10 @@ impl Directory {
     pub(crate) fn attach_cache(&mut self, config: &Config) -> u64 {
         let Some(dir) = &config.storage.cache else { return 0 };
         let memory_bytes_max = config.engine.memory_bytes / CACHE_MEMORY_SHARE;
-        let size = CacheSize { file_bytes: config.storage.cache_bytes, memory_bytes_max };
         // Not through the store's own files: the rate of those is that of another disk.
-        let cache = match Cache::create(&OsFs::new(dir), dir, size) {
+        let fs = OsFs::new(dir);
+        let create = |file_bytes| Cache::create(&fs, dir, CacheSize { file_bytes, memory_bytes_max });
+        let cache = match config.cache_bytes(&fs, dir).and_then(create) {
             Ok(cache) => self.cache.insert(cache).clone(),
             Err(error) => {
                 tracing::error!(dir = %dir.display(), %error, "running without the cache tier: correct storage.cache and restart");

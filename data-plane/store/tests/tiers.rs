@@ -135,6 +135,32 @@ async fn a_store_on_a_device_starts_again_with_it_and_not_with_a_blank_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_device_takes_writes_again_when_something_is_deleted() {
+    let cluster = Cluster::start_real(1, |config| {
+        config.storage.device = Some(config.dir.with_extension("device"));
+        config.storage.device_bytes = 64 * MIB;
+        config.log = undb_store::LogConfig::default();
+    })
+    .await;
+    let (caller, mut written) = (cluster.caller(), 48 * VALUES_IN_MIB);
+    write(&cluster, 0..written).await;
+    while !caller
+        .put(&format!("k{written}"), value(written))
+        .await
+        .is_err_and(|e| e.code() == ErrorCode::DiskFull)
+    {
+        written += 1;
+        assert!(written < 64 * VALUES_IN_MIB, "more than it holds");
+    }
+    let delete = |key: &u64| mutation(&format!("k{key}"), v1::mutation::Op::Delete(Default::default()));
+    for keys in (0..written).filter(|key| key % 3 != 0).collect::<Vec<_>>().chunks(256) {
+        caller.write(keys.iter().map(delete).collect(), None).await.expect("deleted");
+    }
+    write(&cluster, written..written + 8 * VALUES_IN_MIB).await;
+    assert_values(&cluster, 0..1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_without_a_device_takes_no_table_that_asks_for_one() {
     let mut cluster = Cluster::start(1).await;
     (cluster.shard.shard_id, cluster.table.engine) = (12, "device".into());
@@ -188,6 +214,39 @@ fn a_tier_that_is_missing_empty_swapped_or_of_another_store_is_refused() {
     start(&a, &with_log(Some(other.clone()))).expect("a tier may move");
     std::fs::remove_file(other.join("log/1.seg")).expect("remove");
     assert_refused(start(&a, &with_log(Some(other))), "does not have what this store put there");
+}
+
+#[test]
+fn half_a_copy_of_a_tier_is_refused_while_the_original_is_still_good() {
+    let root = tempfile::tempdir().expect("tempdir");
+    let [dir, from, to] = ["a", "a.values", "copy"].map(|name| root.path().join(name));
+    let moved = StorageConfig { values: Some(to.clone()), ..beside(&dir) };
+    let copy = |name| std::fs::copy(from.join(name), to.join(name)).expect("copy");
+    start(&dir, &beside(&dir)).expect("new");
+    std::fs::write(from.join("data/1"), "values").expect("write");
+    std::fs::create_dir_all(to.join("data")).expect("made");
+    copy("tier.json");
+    assert_refused(start(&dir, &moved), "data/1 is missing or short");
+    std::fs::write(to.join("data/1"), "val").expect("write");
+    assert_refused(start(&dir, &moved), "data/1 is missing or short");
+    start(&dir, &beside(&dir)).expect("the way back");
+    copy("data/1");
+    copy("tier.json");
+    start(&dir, &moved).expect("whole");
+    assert_refused(start(&dir, &beside(&dir)), "old copy");
+}
+
+#[test]
+fn sizes_without_a_place_or_not_in_bytes_and_a_tier_in_the_directory_are_refused() {
+    let inside = std::path::absolute("a/trash").ok();
+    for (log, log_bytes, words) in
+        [(None, MIB, "say where"), (Some("b".into()), 20, "in bytes"), (inside, 0, "overlaps")]
+    {
+        let mut config = Config::new(std::path::PathBuf::from("a"), vec!["here:1".into()]);
+        config.storage = StorageConfig { log, log_bytes, ..StorageConfig::default() };
+        let error = config.validate().expect_err("refused").to_string();
+        assert!(error.contains(words), "{error}");
+    }
 }
 
 #[test]

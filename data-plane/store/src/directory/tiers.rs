@@ -20,7 +20,7 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use undb_vfs::{DeviceAccess, DeviceFs, DeviceOptions, Fs, MountedFs, OsFs, OsOptions};
+use undb_vfs::{DeviceAccess, DeviceFs, DeviceOptions, Fs, MountedFs, OpenHow, OsFs, OsOptions};
 use undb_vfs::{create_dir, is_disk_full, read_file_twice, write_file_twice};
 
 const MARK_FILE: &str = "tier.json";
@@ -102,20 +102,34 @@ impl Directory {
         if places.is_empty() {
             return Ok(());
         }
+        let mut has_twin = false;
         // A device is locked as a whole.
         for place in places.iter().filter(|place| place.tier != Tier::Device) {
             create_dir(&*place.fs, &place.path).map_err(|e| place.failed(e))?;
             self.locks.push(lock(&*place.fs, &place.path)?);
             // Another new store may have been faster.
             place.check(&self.identity)?;
+            if let Some(original) = self.original_of(place) {
+                place.refuse_part_of(&original)?;
+                has_twin = true;
+            }
         }
         match self.number(&places) {
-            // Each step leaves numbers that fit, and only a store that runs can make room.
-            Err(StoreError::Io { source, .. }) if !is_new && is_disk_full(&source) => {}
+            // Each step leaves numbers that fit, and only a store that runs can make room. But a copy must not run with the number
+            // of its original.
+            Err(StoreError::Io { source, .. }) if !is_new && !has_twin && is_disk_full(&source) => {}
             numbered => numbered?,
         }
         self.fs = mounted(self.fs.clone(), &self.path, &places);
         Ok(())
+    }
+
+    /// Where a tier was at the last start, if that is elsewhere and it is still there.
+    fn original_of(&self, place: &Place) -> Option<Place> {
+        let path = self.path.join(self.identity.tiers.as_ref()?.paths.get(&place.tier)?);
+        let has_moved = std::path::absolute(&place.path).is_ok_and(|now| now != path);
+        let original = Place { tier: place.tier, fs: place.fs.clone(), path };
+        (has_moved && original.check(&self.identity).is_ok()).then_some(original)
     }
 
     fn refuse_other_layout(&self, storage: &StorageConfig) -> Result<(), StoreError> {
@@ -228,6 +242,22 @@ impl Place {
             ),
         };
         Err(self.wrong(problem))
+    }
+
+    /// IMPORTANT: before the new number, after which the original is an old copy and there is no way back.
+    fn refuse_part_of(&self, original: &Place) -> Result<(), StoreError> {
+        for (_, dir) in self.tier.dirs() {
+            let (from, to) = (original.path.join(dir), self.path.join(dir));
+            let len = |file: PathBuf| self.fs.open(&file, OpenHow::Read).and_then(|file| file.len()).ok();
+            let mut names = original.list(&from)?.into_iter().flatten();
+            if let Some(name) = names.find(|name| len(to.join(name)) < len(from.join(name))) {
+                return Err(self.wrong(format!(
+                    "is not a whole copy of {} ({dir}/{name} is missing or short): finish the copy, or name the old place again",
+                    original.path.display()
+                )));
+            }
+        }
+        Ok(())
     }
 
     fn has_its_files(&self, identity: &Identity) -> Result<bool, StoreError> {
