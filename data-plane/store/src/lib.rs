@@ -22,6 +22,7 @@ mod start;
 mod store;
 
 mod admin;
+mod compare;
 mod control;
 mod kv;
 mod maintain;
@@ -40,6 +41,7 @@ mod disk;
 mod error;
 mod large;
 mod machine;
+mod memory;
 mod mend;
 mod meters;
 mod parts;
@@ -55,7 +57,8 @@ mod writer;
 mod zone;
 
 pub use config::{
-    CacheMode, Config, EngineConfig, LimitConfig, LogConfig, RaftConfig, ReadBarrier, StorageConfig,
+    CacheMode, CompareConfig, Config, EngineConfig, LimitConfig, LogConfig, RaftConfig, ReadBarrier,
+    StorageConfig,
 };
 pub use error::StoreError;
 pub use start::{Env, Running, StoreRole, identity_of, start, start_with};

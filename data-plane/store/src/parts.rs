@@ -70,6 +70,8 @@ impl Home {
 pub struct Intake {
     /// Bytes of requests and answers in memory.
     pub budget: Budget,
+    /// Bytes of large writes that have come in, and wait for a place in `budget`.
+    pub waiting: Budget,
     /// Scans that read at once.
     pub scans: Semaphore,
     /// Whose turn it is, of large writes.
@@ -92,6 +94,8 @@ pub struct Shards {
     pub purge_wanted: Mutex<BTreeMap<GroupId, LogId>>,
     /// Looks into trees for what has expired: few threads at once.
     pub looks: Semaphore,
+    /// Slices that are held for comparisons.
+    pub slices: Arc<Semaphore>,
 }
 
 /// Where the store is between its start and its end.

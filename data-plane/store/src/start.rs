@@ -96,6 +96,7 @@ pub async fn start(config: Config, shutdown: Shutdown) -> Result<Running, StoreE
 /// The same with files and time of the caller's.
 pub async fn start_with(mut config: Config, env: Env, shutdown: Shutdown) -> Result<Running, StoreError> {
     config.validate()?;
+    crate::memory::fit(&mut config, undb_runtime::memory_bytes());
     if let Some(file) = &config.zone_file {
         config.zone = crate::zone::wait_for(file).await?;
     }
@@ -186,6 +187,7 @@ async fn open_disk(
             reserve_bytes: (config.reserve_bytes(capacity) / 2).min(LogOptions::default().reserve_bytes),
             segment_bytes: config.log.segment_bytes,
             cache_bytes: config.log.cache_bytes as usize,
+            open_files_max: open_files_max(),
             store: config.label.clone(),
             ..LogOptions::default()
         };
@@ -196,6 +198,8 @@ async fn open_disk(
             value_cache_bytes: if cache == CacheMode::Page { 0 } else { sized.value_cache_bytes },
             log_tail_bytes_max: config.log.retained_bytes / 2,
             data_file_bytes: sized.data_file_bytes.min(data_file_bytes_max),
+            index_files_open_max: open_files_max(),
+            data_files_open_max: open_files_max(),
             ..sized
         };
         let engine = Engine::open(fs, &directory.engine(), log.clone(), options)
@@ -203,6 +207,11 @@ async fn open_disk(
         Ok((config, directory, log, engine))
     });
     opened.await.map_err(|e| StoreError::Internal(e.to_string()))?
+}
+
+/// For segments, index files and data files, each. Connections may take half of the descriptors, and writing needs some.
+fn open_files_max() -> usize {
+    (undb_runtime::listen::raise_descriptor_limit() / 8).min(256) as usize
 }
 
 fn log_failed(dir: &Path, error: LogError) -> StoreError {
@@ -292,6 +301,7 @@ fn assemble(
         names: Names { cluster_id, store_id, uuid, address, label },
         intake: Intake {
             budget: Budget::new(config.request_memory_bytes),
+            waiting: Budget::new(config.request_memory_bytes / 2),
             scans: Semaphore::new(SCANS_MAX),
             large: Large::default(),
             disk: Arc::default(),
@@ -311,6 +321,7 @@ fn assemble(
             changing: tokio::sync::Mutex::default(),
             purge_wanted: Mutex::default(),
             looks: Semaphore::new(LOOKS_MAX),
+            slices: Arc::new(Semaphore::new(crate::compare::SLICES_MAX)),
         },
         lifecycle: Lifecycle::new(shutdown),
         log,
@@ -363,12 +374,13 @@ fn serve(
     // The server outlives the beginning of the end: leaders move away while it serves.
     let ended = Shutdown::new(Duration::from_millis(store.config.stop_deadline_ms));
     store.lifecycle.tasks.spawn_critical("rpc", rpc::serve_over(listener, tls, routes, ended.clone()));
-    let loops: [(&str, BoxFuture<'static, ()>); 6] = [
+    let loops: [(&str, BoxFuture<'static, ()>); 7] = [
         ("heartbeats", store.clone().heartbeats(control, identity, ended.clone()).boxed()),
         ("watch", store.clone().watch().boxed()),
         ("tend", store.clone().tend().boxed()),
         ("upkeep", store.clone().upkeep().boxed()),
         ("collect", store.clone().collect().boxed()),
+        ("compare", store.clone().compare().boxed()),
         ("stop", store.clone().stop_in_order(ended).boxed()),
     ];
     for (name, run) in loops {

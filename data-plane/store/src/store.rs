@@ -3,6 +3,7 @@
 use crate::addresses::Addresses;
 use crate::barrier::BarrierGate;
 use crate::batcher::Bounds;
+use crate::compare::Witness;
 use crate::config::{Config, ReadBarrier};
 use crate::directory::{Descriptor, ReplicaState};
 use crate::error::StoreError;
@@ -85,7 +86,14 @@ impl Store {
     }
 
     /// Opens what a descriptor names; a replica that cannot be opened is there, faulty.
-    pub async fn open_replica(self: &Arc<Self>, descriptor: Descriptor) -> Arc<Replica> {
+    pub async fn open_replica(self: &Arc<Self>, mut descriptor: Descriptor) -> Arc<Replica> {
+        // On the disk too: when the setting comes back, an old verdict could stop a second replica of the shard.
+        if !self.config.compare.set_aside
+            && descriptor.set_aside.take().is_some()
+            && let Err(error) = self.write_descriptor(descriptor.clone()).await
+        {
+            tracing::warn!(group = %descriptor.group(), error = error.message, "descriptor not written");
+        }
         let range = match descriptor.range() {
             Ok(range) => range,
             Err(why) => return Arc::new(Replica::faulty(descriptor, KeyRange::all(), why)),
@@ -105,6 +113,9 @@ impl Store {
 
     /// Tree, machine, group and the paths to them.
     pub async fn open_parts(self: &Arc<Self>, descriptor: &Descriptor) -> Result<Open, String> {
+        if let Some(why) = &descriptor.set_aside {
+            return Err(why.clone());
+        }
         let id = descriptor.group();
         let kind = engine_kind(&descriptor.engine, &self.config)?;
         // IMPORTANT: a voter that has forgotten its votes could elect a second leader.
@@ -115,10 +126,11 @@ impl Store {
         let threshold = u32::try_from(descriptor.threshold_bytes).unwrap_or(u32::MAX);
         let options = ShardOptions { version_base: descriptor.version_base };
         let (user_bytes, care) = (self.meters.user_bytes.clone(), self.care(id));
+        let witness = Witness::new(self.shards.slices.clone(), &self.config.compare);
         let machine = tokio::task::spawn_blocking(move || {
             let tree = engine.open_tree(id, kind, threshold).map_err(|e| e.to_string())?;
             let shard = Shard::open(tree, options).map_err(|e| e.to_string())?;
-            ShardMachine::open(shard, user_bytes, care).map_err(|e| e.to_string())
+            ShardMachine::open(shard, user_bytes, care, witness).map_err(|e| e.to_string())
         });
         let machine = Arc::new(machine.await.map_err(|e| e.to_string())??);
         let group = self.host.open(id, machine.clone()).await.map_err(|e| e.to_string())?;

@@ -55,8 +55,6 @@ pub struct IndexTree {
 pub struct Move {
     /// Whose value.
     pub key: Bytes,
-    /// Version at the time of copying.
-    pub version: u64,
     /// Where it was.
     pub old: Pointer,
     /// Where its copy is.
@@ -171,7 +169,8 @@ impl IndexTree {
             let mut changes = Vec::with_capacity(chunk.len());
             for step in chunk {
                 let Some(old) = lookup(&content, &step.key)? else { continue };
-                if old.pointer() == Some(step.old) && old.meta.version == step.version {
+                // Whatever the version: a new expiry changes that and leaves the value.
+                if old.pointer() == Some(step.old) {
                     let new = Entry { meta: old.meta, place: Place::At(step.new) };
                     changes.push(KeyChange { key: step.key.clone(), old: Some(old), new: Some(new) });
                 }
@@ -339,7 +338,7 @@ impl Tree for IndexTree {
         Ok(meta)
     }
 
-    fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Result<Rows<'_>> {
+    fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Result<Rows<'static>> {
         Ok(Box::new(self.scan_rows(range, RowOrder { reverse, keys_only, expected: None })?))
     }
 

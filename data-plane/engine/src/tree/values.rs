@@ -4,6 +4,7 @@ use super::Origin;
 use super::entry::{Entry, Place, Pointer};
 use crate::error::{EngineError, Result};
 use crate::gc::data_file::DataReader;
+use crate::options::EngineOptions;
 use crate::record::decode_record;
 use crate::store_log::StoreLog;
 use bytes::Bytes;
@@ -16,9 +17,8 @@ use undb_vfs::{File, Fs, Part, read_many};
 /// Larger values are not cached.
 const CACHED_VALUE_BYTES_MAX: usize = 64 << 10;
 /// Reads at the disk at once. Each may keep a file open.
-const SPANS_AT_ONCE: usize = 128;
-/// Open data files.
-const DATA_FILES_OPEN_MAX: usize = 256;
+const SPANS_AT_ONCE: usize = 64;
+const SPAN_BYTES_MAX: u32 = 4 << 20;
 
 #[derive(Clone)]
 struct ValueWeight;
@@ -40,14 +40,15 @@ pub struct Values {
 }
 
 impl Values {
-    /// Reads the log and the data files in `data_dir`, caching so many bytes of values.
-    pub fn new(fs: Arc<dyn Fs>, log: StoreLog, data_dir: &Path, cache_bytes: u64) -> Values {
+    /// Reads the log and the data files in `data_dir`.
+    pub fn new(fs: Arc<dyn Fs>, log: StoreLog, data_dir: &Path, options: &EngineOptions) -> Values {
+        let cache_bytes = options.value_cache_bytes;
         let items = usize::try_from(cache_bytes / 1024).unwrap_or(usize::MAX).max(16);
         Values {
             fs,
             log,
             data_dir: data_dir.into(),
-            files: Cache::new(DATA_FILES_OPEN_MAX),
+            files: Cache::new(options.data_files_open_max),
             cache: Cache::with_weighter(items, cache_bytes, ValueWeight),
         }
     }
@@ -137,7 +138,8 @@ impl Values {
     }
 
     fn file_with(&self, Pointer { segment, offset, record_len }: Pointer) -> Option<Arc<dyn File>> {
-        let end = offset.checked_add(record_len.into())?;
+        // A length from the disk is not allocated unchecked; and such a read keeps a disk busy alone.
+        let end = offset.checked_add(record_len.into()).filter(|_| record_len <= SPAN_BYTES_MAX)?;
         match segment.origin {
             Origin::Log => self.log.file_with(segment.id, end),
             Origin::Data => self.data_file(segment.id).ok()?.file_with(end),

@@ -61,6 +61,9 @@ pub struct Descriptor {
     pub hash: bool,
     /// Where it is in its life.
     pub state: ReplicaState,
+    /// Why it does not serve while `compare.set_aside` is on, although its files can be read. Older builds pass over it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub set_aside: Option<String>,
 }
 
 impl Descriptor {
@@ -82,6 +85,7 @@ impl Descriptor {
             threshold_bytes: table.threshold_bytes,
             hash: table.partitioning == v1::Partitioning::Hash as i32,
             state: ReplicaState::Created,
+            set_aside: None,
         }
     }
 
