@@ -161,7 +161,7 @@ impl Records {
 
 /// Of one size, in a table of so many bytes. Small records cost time: a long run has a million of them, a short one few.
 fn count_max(bytes: u64) -> u64 {
-    (bytes / 10_000_000).pow(2).clamp(2_000, 400_000)
+    (bytes / 20_000_000).pow(2).clamp(200, 400_000)
 }
 
 fn lane_key(lane: u64) -> Bytes {
