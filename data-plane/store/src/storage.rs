@@ -13,7 +13,7 @@ use undb_vfs::{Cache, CacheSize, CachedFs, Fs, OsFs};
 
 /// The table of the cache tier takes at most this part of the engine's memory.
 const CACHE_MEMORY_SHARE: u64 = 4;
-/// Files of values that fit on a tier. A full one gets room only if its reserve, a tenth, holds the copies from a file.
+/// Files of values that fit on a disk. A full one gets room only if its reserve, a tenth, holds the copies from a file.
 const FILES_MIN: u64 = 64;
 /// The part of the log's disk that entries may keep. Values move on from half of it.
 const LOG_RETAINED_SHARE: u64 = 4;
@@ -49,9 +49,8 @@ impl Config {
     /// Cuts the settings of the log to its disk, and returns the size of that.
     pub(crate) fn fit_log(&mut self, fs: &dyn Fs) -> io::Result<u64> {
         let capacity = self.measure(fs, self.disk_of(Tier::Log), || 0)?.capacity;
+        self.log.segment_bytes = self.log.segment_bytes.min((capacity / FILES_MIN).next_multiple_of(4096));
         if self.has_tiers() {
-            self.log.segment_bytes =
-                self.log.segment_bytes.min((capacity / FILES_MIN).next_multiple_of(4096));
             self.log.retained_bytes = self.log.retained_bytes.min(capacity / LOG_RETAINED_SHARE);
         }
         Ok(capacity)
@@ -59,9 +58,6 @@ impl Config {
 
     /// How large a data file may be on its disk.
     pub(crate) fn data_file_bytes_max(&self, fs: &dyn Fs) -> io::Result<u64> {
-        if !self.has_tiers() {
-            return Ok(u64::MAX);
-        }
         Ok(self.measure(fs, self.disk_of(Tier::Values), || 0)?.capacity / FILES_MIN)
     }
 
