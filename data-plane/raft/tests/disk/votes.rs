@@ -27,6 +27,13 @@ fn rot(cluster: &Cluster, store: u64, is_hit: impl Fn(&FrameReport) -> bool) {
     }
 }
 
+/// Writes a store's vote into a frame of its own.
+fn vote_again(cluster: &Cluster, store: u64) {
+    let (log, id) = (&cluster.stores[&store].log, group(SHARD, store));
+    log.flush().expect("flushed");
+    log.save_vote(id, log.state(id).vote.expect("it has voted"), Box::new(|_result| {}));
+}
+
 /// True when a store gets a write committed within a few elections.
 async fn commits(cluster: &Cluster, store: u64) -> bool {
     let group = cluster.group(store, SHARD);
@@ -126,9 +133,12 @@ async fn a_replica_that_lost_only_votes_waits_for_a_voter_that_is_away_until_a_p
     let leader = cluster.found(SHARD).await;
     let (away, rots) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     cluster.stop_store(away).await;
-    cluster.put(SHARD, Op::Put("kept".into(), 7)).await;
+    let (last, _) = cluster.put(SHARD, Op::Put("kept".into(), 7)).await;
+    let at = cluster.stores[&rots].log.locate(group(SHARD, rots), last.index).expect("it was in the quorum");
+    vote_again(&cluster, rots);
     cluster.stop_store(rots).await;
-    rot(&cluster, rots, |frame| frame.entries().is_empty());
+    // Behind the entries only: a bad frame between those of two leaders costs the earlier ones.
+    rot(&cluster, rots, |frame| frame.entries().is_empty() && frame.header.offset > at.offset);
     start(&mut cluster, rots).await;
     assert!(!commits(&cluster, leader).await, "it may have elected the one that is away");
     cluster.stop_store(rots).await;
@@ -163,16 +173,14 @@ async fn a_replica_that_has_forgotten_who_votes_gets_out_of_doubt() {
     let (last, _) = cluster.put(SHARD, Op::Put("kept".into(), 7)).await;
     cluster.applied(rots, SHARD, last).await;
     // A vote in a frame of its own is left. With nothing at all a replica is not in doubt: its store takes it for lost.
-    let (log, id) = (&cluster.stores[&rots].log, group(SHARD, rots));
-    log.flush().expect("flushed");
-    log.save_vote(id, log.state(id).vote.expect("it has voted"), Box::new(|_result| {}));
+    vote_again(&cluster, rots);
     cluster.stop_store(rots).await;
     rot(&cluster, rots, |frame| !frame.entries().is_empty());
     // Unless it has a state or a log, only a leader can tell it.
     cluster.book.cut([(leader, rots)]);
     start(&mut cluster, rots).await;
     assert!(cluster.group(rots, SHARD).status().voters.is_empty());
-    assert!(cluster.stores[&rots].log.has_forgotten_vote(id));
+    assert!(cluster.stores[&rots].log.has_forgotten_vote(group(SHARD, rots)));
     cluster.book.cut([]);
     confirmed(&cluster, rots).await;
     cluster.applied(rots, SHARD, last).await;
