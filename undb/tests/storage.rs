@@ -25,7 +25,7 @@ fn keeps_a_value(data: &Path, flags: &[&str]) {
         ran.text(),
         ran.stderr
     );
-    let ran = undb(&["inspect", "--check", &store]);
+    let ran = undb(&["inspect", "verify", &store]);
     assert!(ran.code == 0 && ran.text().contains(" 1 of them in the log"), "{}{}", ran.text(), ran.stderr);
 }
 
@@ -35,7 +35,7 @@ fn tiers_are_found_by_a_restart_and_by_inspect() {
     let (data, fast) = (dir.path().join("data"), dir.path().join("fast").display().to_string());
     keeps_a_value(&data, &["--storage-log", &fast, "--storage-values", &fast, "--storage-cache", &fast]);
     std::fs::remove_dir_all(&fast).expect("remove");
-    let ran = undb(&["inspect", "--check", &data.to_string_lossy()]);
+    let ran = undb(&["inspect", "verify", &data.to_string_lossy()]);
     assert!(ran.code != 0 && ran.stderr.contains("mount its disk"), "{}", ran.stderr);
 }
 
