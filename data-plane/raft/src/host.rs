@@ -168,12 +168,12 @@ impl Host {
         // votes until that lease is over, or the leader could serve a stale read.
         config.enable_elect = !returning;
         let config = Arc::new(config);
+        let log = GroupLog::new(options.log.clone(), self.inner.queue.clone(), group);
         let start = || {
-            let log = GroupLog::new(options.log.clone(), self.inner.queue.clone(), group);
             let machine = || StateMachine::new(shared.clone(), options.log.clone(), group);
             let peers = self.inner.peers.clone();
             let network = Network::new(peers, log.clone(), machine(), group, options.timing);
-            Raft::new(group.replica.0, config.clone(), network, log, machine())
+            Raft::new(group.replica.0, config.clone(), network, log.clone(), machine())
         };
         let raft = match start().await.map_err(|e| RaftError::Fatal(e.to_string())) {
             Ok(raft) => raft,
@@ -185,6 +185,7 @@ impl Host {
                 start().await.map_err(|e| RaftError::Fatal(e.to_string()))?
             }
         };
+        log.note_started();
         let quiet_until = match self.end_quiet(&raft, returning, group, &doubt).await {
             Ok(until) => until,
             Err(error) => {

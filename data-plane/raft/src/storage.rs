@@ -60,11 +60,18 @@ pub(crate) struct GroupLog {
     group: GroupId,
     /// A hollow entry could not be read. From then on openraft reads those for followers whole, and so learns of it.
     has_failed: Arc<AtomicBool>,
+    has_started: Arc<AtomicBool>,
 }
 
 impl GroupLog {
     pub fn new(log: Log, queue: Queue, group: GroupId) -> Self {
-        Self { log, queue, group, has_failed: Arc::default() }
+        Self { log, queue, group, has_failed: Arc::default(), has_started: Arc::default() }
+    }
+
+    /// Until then the entries that openraft looks at one by one are verified. Rot that a start meets is purged, where the state
+    /// holds the entry anyway; a leader that meets it stops.
+    pub fn note_started(&self) {
+        self.has_started.store(true, Ordering::Relaxed);
     }
 
     /// True when the log goes on behind this very entry; behind none: when it still has its first one.
@@ -85,6 +92,10 @@ impl GroupLog {
         let bytes: usize = heads.iter().map(|head| head.len).sum();
         if bytes <= WHOLE_BYTES_MAX {
             return self.read(start, end, bytes_max).await;
+        }
+        if end - start == 1 && !self.has_started.load(Ordering::Relaxed) {
+            let _memory = self.queue.place(bytes).await?;
+            self.read(start, end, bytes_max).await?;
         }
         let mut entries = Vec::with_capacity(heads.len());
         for head in heads {

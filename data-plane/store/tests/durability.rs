@@ -221,13 +221,6 @@ async fn a_damaged_value_is_fetched_from_another_replica_and_costs_nothing_else(
     // Too large for the cache of values: every read goes to the disk.
     let marker = vec![0xA7u8; 100_000];
     caller.put_once("damaged", marker.clone(), 1).await.expect("written");
-    // A leader that has to send a rotten entry to a follower stops, which is not the claim here.
-    for node in &cluster.nodes {
-        let has_it = |control: &support::control::State| {
-            (control.report(node.store_id, 11)?.live_keys == 1).then_some(())
-        };
-        cluster.control.wait("every replica to have it", has_it).await;
-    }
     let damaged = cluster.leader().await;
     for i in 0..3 {
         cluster.down(i).await;
