@@ -122,6 +122,16 @@ impl State {
         shards
     }
 
+    /// The same of all tables, by their id, in one pass: for whoever asks about every table.
+    pub fn shards_by_table(&self) -> BTreeMap<u64, Vec<&v1::ShardRecord>> {
+        let mut tables = BTreeMap::<u64, Vec<&v1::ShardRecord>>::new();
+        for record in self.shards.values() {
+            tables.entry(shard_of(record).table_id).or_default().push(record);
+        }
+        tables.values_mut().for_each(|shards| shards.sort_by(|a, b| range_of(a).0.cmp(range_of(b).0)));
+        tables
+    }
+
     /// True when this shard once existed and its table was purged.
     pub fn is_purged(&self, shard_id: u64) -> bool {
         self.purged_shards.contains(&shard_id)

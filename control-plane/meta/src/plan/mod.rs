@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!                 no replicas listed           listed, not there        all there, led
-//! new shard  --> PlaceReplicas (voters) --> CreateReplica(bootstrap) --> PutShard(done) --> table READY
+//! new shard  --> PlaceReplicas (voters) --> CreateReplica (found.rs)  --> PutShard(done) --> table READY
 //!
 //! a voter's store is removed, down or draining:
 //!   PlaceReplicas (a learner, written down before it exists) --> CreateReplica --> ChangeMembers(+learner)
@@ -32,6 +32,7 @@
 mod balance;
 mod destroy;
 mod evacuate;
+mod found;
 mod lost;
 mod moves;
 mod observe;

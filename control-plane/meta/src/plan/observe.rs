@@ -33,6 +33,8 @@ pub struct Observations {
     pub(super) stores: BTreeMap<u64, StoreSeen>,
     /// When a shard's leader was last moved for balance.
     pub(super) moved: BTreeMap<u64, u64>,
+    /// When a replica of a new shard was last told to begin its group.
+    pub(super) founded: BTreeMap<u64, u64>,
     /// How long stores had been silent before this began. One that is heard of leaves it.
     silent_before_ms: BTreeMap<u64, u64>,
 }
@@ -72,6 +74,19 @@ impl Observations {
         seen
     }
 
+    /// A store's answer about one shard, asked for at `now_ms`. It adds to the last whole report, unless that is newer.
+    pub fn note_shard(
+        &mut self,
+        store_id: u64,
+        shard_id: u64,
+        now_ms: u64,
+        replicas: Vec<v1::ReplicaReport>,
+    ) {
+        let Some(seen) = self.stores.get_mut(&store_id).filter(|seen| now_ms >= seen.last_ms) else { return };
+        seen.replicas.retain(|_, r| r.shard.as_ref().is_none_or(|s| s.shard_id != shard_id));
+        seen.replicas.extend(replicas.into_iter().map(|r| (r.replica_id, r)));
+    }
+
     fn touch(&mut self, store_id: u64, now_ms: u64, disconnected_ms: u64) -> &mut StoreSeen {
         self.silent_before_ms.remove(&store_id);
         let fresh = StoreSeen { last_ms: now_ms, since_ms: now_ms, ..StoreSeen::default() };
@@ -86,6 +101,11 @@ impl Observations {
     /// A leader was moved for balance.
     pub fn moved_leader(&mut self, shard_id: u64, now_ms: u64) {
         self.moved.insert(shard_id, now_ms);
+    }
+
+    /// A replica was told to begin the group of a new shard.
+    pub fn founded(&mut self, shard_id: u64, now_ms: u64) {
+        self.founded.insert(shard_id, now_ms);
     }
 
     pub fn store(&self, store_id: u64) -> Option<&StoreSeen> {

@@ -46,6 +46,7 @@ impl Planner<'_> {
             }
             match self.choose(record, table.replication as usize, Role::Voter) {
                 Choice::Stores(stores) => {
+                    let stores = self.founder_first(stores);
                     let action = Action::PlaceReplicas { record: record.clone(), stores, role: Role::Voter };
                     self.push(action, format!("shard {id} is new"));
                 }
@@ -54,32 +55,10 @@ impl Planner<'_> {
             }
             return;
         }
-        let (mut all_there, mut there) = (true, 0);
-        for replica in &shard.replicas {
-            // This store makes no replica, or none soon. The others begin without it, and then it is replaced.
-            let lost = self.view.lost(replica.store_id);
-            if matches!(lost, Some(Lost::Removed | Lost::Superseded | Lost::Down | Lost::Overdue)) {
-                continue;
-            }
-            if self.view.report(replica.store_id, replica.replica_id).is_some() {
-                there += 1;
-                continue;
-            }
-            if self.view.silent_ms(replica.store_id) >= self.view.settings.disconnected_ms {
-                continue;
-            }
-            all_there = false;
-            if self.view.is_fresh(replica.store_id) {
-                let action = Action::CreateReplica {
-                    store_id: replica.store_id,
-                    shard: shard.clone(),
-                    replica_id: replica.replica_id,
-                    bootstrap: true,
-                };
-                self.push(action, format!("first replicas of shard {id}"));
-            }
-        }
-        if all_there && actual.is_some() && there > shard.replicas.len() / 2 {
+        let awaited = self.awaited(shard);
+        self.found(shard, &awaited);
+        let all_there = awaited.iter().all(|r| self.view.report(r.store_id, r.replica_id).is_some());
+        if all_there && actual.is_some() && awaited.len() > shard.replicas.len() / 2 {
             let record = v1::ShardRecord { bootstrapping: false, ..record.clone() };
             self.push(Action::PutShard { record }, format!("the first replicas of shard {id} are there"));
         }

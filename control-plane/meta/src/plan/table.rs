@@ -5,6 +5,7 @@
 use super::{Action, Planner};
 use crate::destruction::table_is_due;
 use crate::state::shard_of;
+use std::collections::BTreeSet;
 use undb_proto::v1::{self, StoreState, TableState};
 
 impl Planner<'_> {
@@ -32,7 +33,7 @@ impl Planner<'_> {
                 self.purge(table);
                 continue;
             }
-            let shards = state.table_shards(table.table_id);
+            let shards = self.view.table_shards(table.table_id);
             let created = shards.iter().all(|s| !s.bootstrapping);
             let led = || shards.iter().all(|s| self.view.leader(shard_of(s).shard_id).is_some());
             // Once ready a table stays so: a shard without leader is a matter of seconds, and of status.
@@ -73,8 +74,8 @@ impl Planner<'_> {
             return;
         }
         let state = self.view.state;
-        let shards = state.table_shards(table.table_id);
-        let ids: Vec<u64> = shards.iter().map(|s| shard_of(s).shard_id).collect();
+        let shards = self.view.table_shards(table.table_id);
+        let ids: BTreeSet<u64> = shards.iter().map(|s| shard_of(s).shard_id).collect();
         let waits = state.stores().filter(|s| s.state() != StoreState::StoreRemoved).any(|store| match self
             .view
             .fresh(store.store_id)

@@ -72,6 +72,8 @@ pub struct View<'a> {
     blind: bool,
     /// A store that has a replica, by table and shard. Made when somebody asks: it takes a pass over all replicas.
     holders: OnceCell<BTreeMap<(u64, u64), u64>>,
+    /// Likewise.
+    by_table: OnceCell<BTreeMap<u64, Vec<&'a v1::ShardRecord>>>,
 }
 
 impl<'a> View<'a> {
@@ -79,9 +81,19 @@ impl<'a> View<'a> {
         let leases =
             state.disruption_leases().flat_map(|l| l.stores.iter().map(move |id| (*id, l))).collect();
         let moving = state.replica_moves().map(|m| m.from_replica_id).collect();
-        let (leaders, holders) = (BTreeMap::new(), OnceCell::new());
-        let mut view =
-            Self { state, observations, settings, now, leaders, leases, moving, blind: false, holders };
+        let (leaders, holders, by_table) = (BTreeMap::new(), OnceCell::new(), OnceCell::new());
+        let mut view = Self {
+            state,
+            observations,
+            settings,
+            now,
+            leaders,
+            leases,
+            moving,
+            blind: false,
+            holders,
+            by_table,
+        };
         let part: Vec<u64> = view.part().map(|s| s.store_id).collect();
         // A store under a lease is expected to be silent, and says nothing about us.
         let free: Vec<u64> = part.iter().copied().filter(|id| view.lease(*id).is_none()).collect();
@@ -102,6 +114,11 @@ impl<'a> View<'a> {
     /// Stores that belong to the cluster now.
     pub fn part(&self) -> impl Iterator<Item = &'a v1::StoreRecord> + use<'a> {
         self.state.stores().filter(|s| s.state() != StoreState::StoreRemoved && !is_superseded(s))
+    }
+
+    /// The shards of a table, in the order of their keys.
+    pub fn table_shards(&self, table_id: u64) -> &[&'a v1::ShardRecord] {
+        self.by_table.get_or_init(|| self.state.shards_by_table()).get(&table_id).map_or(&[], Vec::as_slice)
     }
 
     /// The replicas that a store says now that it holds.
@@ -280,8 +297,9 @@ impl<'a> View<'a> {
         };
         // Learners are listed before they are made, and so are voters of a shard that is being made.
         let missing = || {
-            let held = self.held(replica.store_id).filter(|_| replica.role() == Role::Voter)?;
-            (!held.contains(&replica.replica_id)).then_some(Lost::Missing)
+            let seen =
+                self.fresh(replica.store_id).filter(|seen| seen.reported && replica.role() == Role::Voter)?;
+            (!seen.replicas.contains_key(&replica.replica_id)).then_some(Lost::Missing)
         };
         let moving = || self.moving.contains(&replica.replica_id).then_some(Lost::Moved);
         self.lost(replica.store_id).or_else(missing).or_else(faulty).or_else(moving)

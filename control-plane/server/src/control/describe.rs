@@ -71,7 +71,7 @@ pub(super) struct Health {
 
 pub(super) fn health(view: &View<'_>, table: &v1::TableRecord) -> Health {
     let mut health = Health::default();
-    for record in view.state.table_shards(table.table_id) {
+    for record in view.table_shards(table.table_id) {
         health.shards += 1;
         let id = record.shard.as_ref().map_or(0, |s| s.shard_id);
         health.available += u64::from(!record.bootstrapping && view.serving_leader(id).is_some());
@@ -227,7 +227,7 @@ fn shards(view: &View<'_>, name: &str, table_name: &str) -> Result<Vec<Value>, v
         if !table_name.is_empty() && table.name != table_name {
             continue;
         }
-        for record in view.state.table_shards(table.table_id) {
+        for record in view.table_shards(table.table_id) {
             if let Some(s) =
                 record.shard.as_ref().filter(|s| name.is_empty() || s.shard_id.to_string() == name)
             {

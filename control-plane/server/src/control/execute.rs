@@ -162,7 +162,7 @@ fn pause_after(error: &CallError) -> Duration {
     if error.code() == v1::ErrorCode::NotSupported { PAUSE_FOR_UPDATE } else { PAUSE_AFTER_FAILURE }
 }
 
-/// A call to a store; afterwards the store is asked what it has now, so that the next step follows at
+/// A call to a store; afterwards the store is asked what it has of that shard now, so that the next step follows at
 /// once and not with the next heartbeat.
 pub(super) async fn call(control: &Control, epoch: u64, task: Task, on: On) {
     let (name, On { store_id, shard_id }) = (task.action.name(), on);
@@ -173,6 +173,9 @@ pub(super) async fn call(control: &Control, epoch: u64, task: Task, on: On) {
     if let Action::TransferLeader { shard_id, to_replica_id, .. } = &task.action {
         control.0.reports.moved_leader(*shard_id, control.monotonic_ms());
         asked.extend(store_of(control, *shard_id, *to_replica_id));
+    }
+    if let Action::CreateReplica { bootstrap: true, .. } = &task.action {
+        control.0.reports.founded(shard_id, control.monotonic_ms());
     }
     let is_transfer = matches!(task.action, Action::TransferLeader { .. });
     let done = run(control, epoch, store_id, task.action).await;
@@ -188,7 +191,7 @@ pub(super) async fn call(control: &Control, epoch: u64, task: Task, on: On) {
         }
     }
     for store_id in asked {
-        if let Err(error) = list(control, epoch, store_id).await {
+        if let Err(error) = list(control, epoch, On { store_id, shard_id }).await {
             tracing::debug!(store = store_id, %error, "store not listed");
         }
     }
@@ -251,13 +254,14 @@ async fn run(control: &Control, epoch: u64, store_id: u64, action: Action) -> Re
     }
 }
 
-async fn list(control: &Control, epoch: u64, store_id: u64) -> Result<(), CallError> {
+/// Shard 0: all.
+async fn list(control: &Control, epoch: u64, On { store_id, shard_id }: On) -> Result<(), CallError> {
     let mut client = client(control, store_id)?;
     let asked_ms = control.monotonic_ms();
-    let request = v1::ListReplicasRequest { authority: Some(authority(control, epoch, store_id)) };
+    let request = v1::ListReplicasRequest { authority: Some(authority(control, epoch, store_id)), shard_id };
     let response = within(LIST_TIMEOUT, client.list_replicas(request)).await?;
-    outcome(v1::Outcome { error: response.error })?;
-    control.0.reports.listed(store_id, response.replicas, asked_ms);
+    outcome(v1::Outcome { error: response.error.clone() })?;
+    control.0.reports.listed(store_id, response, asked_ms);
     Ok(())
 }
 
@@ -279,11 +283,12 @@ pub(super) async fn who_answers(control: &Control, epoch: u64, store_id: u64, ad
         Ok(Ok(_)) => {}
         Ok(Err(_)) | Err(_) => return Answers::Unknown,
     }
-    let refused = match tokio::time::timeout(WITHIN / 2, list(control, epoch, store_id)).await {
-        Ok(Ok(())) => return Answers::Itself,
-        Ok(Err(error)) => error.code(),
-        Err(_) => return Answers::Unknown,
-    };
+    let refused =
+        match tokio::time::timeout(WITHIN / 2, list(control, epoch, On { store_id, shard_id: 0 })).await {
+            Ok(Ok(())) => return Answers::Itself,
+            Ok(Err(error)) => error.code(),
+            Err(_) => return Answers::Unknown,
+        };
     match refused {
         v1::ErrorCode::Fenced => Answers::Itself,
         v1::ErrorCode::StoreMismatch | v1::ErrorCode::ClusterMismatch => Answers::Another,

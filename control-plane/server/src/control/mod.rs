@@ -20,6 +20,7 @@ mod execute;
 mod explain;
 mod gate;
 mod gate_seen;
+mod kept;
 mod kind;
 mod lease;
 mod moves;

@@ -71,7 +71,7 @@ impl Control {
             };
             self.0.reports.registered(store.store_id, epoch, now_ms);
             if request.empty {
-                self.0.reports.listed(store.store_id, Vec::new(), now_ms);
+                self.0.reports.listed(store.store_id, v1::ListReplicasResponse::default(), now_ms);
             }
             tracing::info!(store = store.store_id, address = store.address, "store registered");
             return Ok(store);

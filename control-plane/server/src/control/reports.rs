@@ -1,6 +1,7 @@
 //! What stores said: the observations that the plan takes, and the leaders that routing follows.
 
 use super::gate_seen::GateSeen;
+use super::kept::Kept;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,6 +19,8 @@ pub(super) struct Reports {
     observations: Mutex<Observations>,
     // Leaf lock.
     gate: Mutex<GateSeen>,
+    // Leaf lock.
+    kept: Mutex<Kept>,
     leaders: watch::Sender<Leaders>,
     /// Something happened that the plan may depend on.
     pub stirred: Notify,
@@ -29,6 +32,7 @@ impl Reports {
             disconnected_ms,
             observations: Mutex::new(Observations::new(now_ms)),
             gate: Mutex::default(),
+            kept: Mutex::default(),
             leaders: watch::Sender::default(),
             stirred: Notify::new(),
         }
@@ -37,6 +41,7 @@ impl Reports {
     /// Forgets everything: what was heard under an older lease is about another time. What was not heard goes on.
     pub fn begin(&self, state: &State, now_ms: u64) {
         *self.observations.lock() = Observations::following(state, now_ms);
+        *self.kept.lock() = Kept::default();
         self.leaders.send_replace(Arc::default());
     }
 
@@ -60,6 +65,10 @@ impl Reports {
         self.observations.lock().moved_leader(shard_id, now_ms);
     }
 
+    pub fn founded(&self, shard_id: u64, now_ms: u64) {
+        self.observations.lock().founded(shard_id, now_ms);
+    }
+
     /// Stores that have been silent for so long that an empty one may take their place.
     pub fn disconnected<'a>(
         &self,
@@ -72,6 +81,11 @@ impl Reports {
         stores.filter(silent).map(|s| s.store_id).collect()
     }
 
+    /// The whole heartbeat that changes stand for; none: the one before it is not here.
+    pub fn whole(&self, changes: v1::HeartbeatChangesRequest) -> Option<v1::HeartbeatRequest> {
+        self.kept.lock().whole(changes)
+    }
+
     /// A heartbeat, whole, taken under a lease.
     pub fn heartbeat(
         &self,
@@ -82,6 +96,7 @@ impl Reports {
         now_ms: u64,
     ) {
         self.gate.lock().under(lease, now_ms).heartbeat(state, &request, settings, now_ms);
+        self.kept.lock().keep(&request);
         let leaders = leaders_of(&request.replicas);
         let mut observations = self.observations.lock();
         let seen = observations.note_report(request.store_id, now_ms, self.disconnected_ms, request.replicas);
@@ -89,13 +104,16 @@ impl Reports {
         seen.stats = request.stats.unwrap_or_default();
         drop(observations);
         self.note_leaders(leaders);
-        self.stirred.notify_one();
     }
 
     /// A store's answer to ListReplicas.
-    pub fn listed(&self, store_id: u64, replicas: Vec<v1::ReplicaReport>, now_ms: u64) {
-        let leaders = leaders_of(&replicas);
-        self.observations.lock().note_report(store_id, now_ms, self.disconnected_ms, replicas);
+    pub fn listed(&self, store_id: u64, answer: v1::ListReplicasResponse, now_ms: u64) {
+        let leaders = leaders_of(&answer.replicas);
+        if answer.shard_id == 0 {
+            self.observations.lock().note_report(store_id, now_ms, self.disconnected_ms, answer.replicas);
+        } else {
+            self.observations.lock().note_shard(store_id, answer.shard_id, now_ms, answer.replicas);
+        }
         self.note_leaders(leaders);
         self.stirred.notify_one();
     }

@@ -12,6 +12,22 @@ use undb_proto::wire_error;
 const EVENTS_QUEUED_MAX: usize = 16;
 
 impl Control {
+    async fn answer_heartbeat(&self, request: v1::HeartbeatRequest) -> v1::HeartbeatResponse {
+        let taken = match self.wrong_cluster(&request.cluster_id) {
+            Some(error) => Err(error),
+            None => {
+                self.outgrow(seen_by(&request)).await;
+                self.take_heartbeat(request)
+            }
+        };
+        metrics::counter!("undb_control_heartbeats_total").increment(1);
+        taken.unwrap_or_else(|error| v1::HeartbeatResponse {
+            owner_address: self.owner_address(),
+            error: Some(error),
+            ..Default::default()
+        })
+    }
+
     fn take_heartbeat(&self, request: v1::HeartbeatRequest) -> Result<v1::HeartbeatResponse, v1::Error> {
         let epoch = self.owned().map_err(|(error, _)| error)?;
         let state = self.0.meta.state();
@@ -28,7 +44,7 @@ impl Control {
             let message = format!("store {} has moved; register it", request.store_id);
             return Err(wire_error(ErrorCode::StoreMismatch, message));
         }
-        let now_ms = self.monotonic_ms();
+        let (now_ms, kept_number) = (self.monotonic_ms(), request.number);
         self.0.reports.heartbeat(request, &state, &self.0.gate, epoch, now_ms);
         let part = |s: &&v1::StoreRecord| s.state() != StoreState::StoreRemoved;
         Ok(v1::HeartbeatResponse {
@@ -38,6 +54,7 @@ impl Control {
             now_ms: self.monotonic_ms(),
             stores: state.stores().filter(part).cloned().collect(),
             incarnation: state.cluster().incarnation,
+            kept_number,
             ..Default::default()
         })
     }
@@ -112,20 +129,31 @@ impl v1::control_server::Control for Control {
         &self,
         request: Request<v1::HeartbeatRequest>,
     ) -> Result<Response<v1::HeartbeatResponse>, Status> {
-        let request = request.into_inner();
-        let taken = match self.wrong_cluster(&request.cluster_id) {
-            Some(error) => Err(error),
-            None => {
-                self.outgrow(seen_by(&request)).await;
-                self.take_heartbeat(request)
-            }
+        let answer = self.answer_heartbeat(request.into_inner()).await;
+        if answer.error.is_none() {
+            self.0.reports.stirred.notify_one();
+        }
+        Ok(Response::new(answer))
+    }
+
+    async fn heartbeat_changes(
+        &self,
+        request: Request<v1::HeartbeatChangesRequest>,
+    ) -> Result<Response<v1::HeartbeatResponse>, Status> {
+        let changes = request.into_inner();
+        let has_news = !changes.gone_shard_ids.is_empty()
+            || changes.heartbeat.as_ref().is_some_and(|h| h.stopping || !h.replicas.is_empty());
+        let Some(whole) = self.0.reports.whole(changes) else {
+            let error =
+                wire_error(ErrorCode::Conflict, "the heartbeat before is not known here; send a whole one");
+            return Ok(Response::new(v1::HeartbeatResponse { error: Some(error), ..Default::default() }));
         };
-        metrics::counter!("undb_control_heartbeats_total").increment(1);
-        Ok(Response::new(taken.unwrap_or_else(|error| v1::HeartbeatResponse {
-            owner_address: self.owner_address(),
-            error: Some(error),
-            ..Default::default()
-        })))
+        let answer = self.answer_heartbeat(whole).await;
+        // A plan looks at every shard. Where nothing happens it is made by the clock, not for each idle store.
+        if has_news && answer.error.is_none() {
+            self.0.reports.stirred.notify_one();
+        }
+        Ok(Response::new(answer))
     }
 
     type WatchLeadersStream = ReceiverStream<Result<v1::LeadersEvent, Status>>;

@@ -148,7 +148,7 @@ fn table_problems(view: &View<'_>, table: &v1::TableRecord, health: &Health, pro
 
 /// Of the shards of a table that are not led.
 fn silent_stores(view: &View<'_>, table: &v1::TableRecord) -> Vec<String> {
-    let shards = view.state.table_shards(table.table_id).into_iter().filter_map(|r| r.shard.as_ref());
+    let shards = view.table_shards(table.table_id).iter().filter_map(|r| r.shard.as_ref());
     let unled = shards.filter(|s| view.serving_leader(s.shard_id).is_none());
     let stores: BTreeSet<u64> = unled.flat_map(|s| &s.replicas).map(|r| r.store_id).collect();
     let silent = stores.into_iter().filter(|id| !view.is_fresh(*id));
@@ -258,7 +258,12 @@ mod tests {
         };
         let state = State::from_image(image).expect("whole");
         let available = |last_ack_ms_ago| {
-            let peer = |replica_id| v1::PeerProgress { replica_id, match_index: 1, last_ack_ms_ago };
+            let peer = |replica_id| v1::PeerProgress {
+                replica_id,
+                match_index: 1,
+                last_ack_ms_ago,
+                ..Default::default()
+            };
             let report = v1::ReplicaReport {
                 shard: Some(shard.clone()),
                 replica_id: 1,

@@ -15,8 +15,8 @@ pub(super) fn table_route(
     state: &State,
     leaders: &BTreeMap<u64, v1::LeaderInfo>,
     table: &v1::TableRecord,
+    records: &[&v1::ShardRecord],
 ) -> v1::TableRoute {
-    let records = state.table_shards(table.table_id);
     let shards: Vec<v1::RouteShard> =
         records.iter().filter_map(|record| Some(route_shard(record.shard.as_ref()?, leaders))).collect();
     let store_ids: BTreeSet<u64> =

@@ -120,11 +120,13 @@ fn next(
         stale: !following,
         ..Published::default()
     };
+    let shards = state.shards_by_table();
     for table in state.tables() {
         match table.state() {
             TableState::TableReady => {
                 let known = old.routes.get(&table.name).filter(|_| same_cluster);
-                let route = table_route(state, leaders, table);
+                let records = shards.get(&table.table_id).map_or(&[][..], Vec::as_slice);
+                let route = table_route(state, leaders, table, records);
                 new.routes.insert(table.name.clone(), chosen(known, route));
             }
             TableState::TableCreating => {

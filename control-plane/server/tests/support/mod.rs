@@ -243,6 +243,6 @@ impl v1::store_server::Store for Calls {
         _: Request<v1::ListReplicasRequest>,
     ) -> Result<Response<v1::ListReplicasResponse>, Status> {
         let replicas = self.world.lock().reports(self.id);
-        Ok(Response::new(v1::ListReplicasResponse { replicas, error: None }))
+        Ok(Response::new(v1::ListReplicasResponse { replicas, ..Default::default() }))
     }
 }
