@@ -1,12 +1,13 @@
 //! The `Store` service: what cluster control orders. Every call is idempotent, and every call names
 //! its authority; one that is older than the newest seen is fenced.
 
-use crate::directory::{Descriptor, ReplicaState};
+use crate::directory::{AuthoritySeen, Descriptor, ReplicaState};
 use crate::replica::{Open, Replica};
 use crate::store::{Store, engine_kind, log_is_empty};
 use crate::wire::raft_error;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 use undb_proto::v1::ErrorCode;
@@ -74,12 +75,15 @@ impl v1::store_server::Store for AdminService {
         &self,
         request: Request<v1::ListReplicasRequest>,
     ) -> Result<Response<v1::ListReplicasResponse>, Status> {
-        let error = self.store.authorize(request.into_inner().authority).await.err();
-        let replicas = match &error {
-            None => self.store.all().iter().map(|replica| replica.report()).collect(),
-            Some(_) => Vec::new(),
+        let v1::ListReplicasRequest { authority, shard_id } = request.into_inner();
+        let error = self.store.authorize(authority).await.err();
+        let asked = match shard_id {
+            _ if error.is_some() => Vec::new(),
+            0 => self.store.all(),
+            shard_id => self.store.replica(shard_id).into_iter().collect(),
         };
-        Ok(Response::new(v1::ListReplicasResponse { replicas, error }))
+        let replicas = asked.iter().map(|replica| replica.report()).collect();
+        Ok(Response::new(v1::ListReplicasResponse { replicas, error, shard_id }))
     }
 }
 
@@ -109,8 +113,20 @@ impl Store {
                 format!("this is store {}", self.names.store_id),
             ));
         }
+        // IMPORTANT: one that is not open yet would look missing, and be made again over its own log.
+        if !self.lifecycle.has_opened.load(Ordering::Acquire) {
+            return Err(wire_error(ErrorCode::RecoveryInProgress, "the store is still opening its replicas"));
+        }
+        self.admit(AuthoritySeen { incarnation: a.incarnation, control_lease: a.control_lease }).await
+    }
+
+    /// Takes note of an authority, or refuses it. Nearly always it is the known one, and no thread is needed.
+    pub(crate) async fn admit(self: &Arc<Self>, claimed: AuthoritySeen) -> Outcome {
+        if self.home.authority.try_lock().is_some_and(|seen| *seen == claimed) {
+            return Ok(());
+        }
         let store = self.clone();
-        tokio::task::spawn_blocking(move || store.home.admit(a.incarnation, a.control_lease))
+        tokio::task::spawn_blocking(move || store.home.admit(claimed.incarnation, claimed.control_lease))
             .await
             .unwrap_or_else(|e| Err(wire_error(ErrorCode::Internal, e.to_string())))
     }
@@ -120,7 +136,7 @@ impl Store {
         let (shard, descriptor) = wanted(&request)?;
         engine_kind(&descriptor.engine, &self.config)
             .map_err(|why| wire_error(ErrorCode::NotSupported, why))?;
-        let _one_at_a_time = self.shards.changing.lock().await;
+        let _one_at_a_time = self.shards.changing(descriptor.shard_id).lock().await;
         let id = descriptor.group();
         if self.shards.tombstones.lock().contains(&id) {
             let message = format!("replica {id} was destroyed here; replica ids are not used again");
@@ -146,7 +162,7 @@ impl Store {
         // The descriptor first: what has no descriptor is garbage of a crash, and may go.
         self.write_descriptor(descriptor.clone()).await?;
         let replica = self.open_replica(descriptor).await;
-        self.shards.replicas.write().insert(replica.id.shard.0, replica.clone());
+        self.shards.insert(replica.clone());
         tracing::info!(group = %replica.id, "replica created");
         Ok(replica)
     }
@@ -204,7 +220,7 @@ impl Store {
             Some(replica) => Some(replica.opening.lock().await),
             None => None,
         };
-        let _one_at_a_time = self.shards.changing.lock().await;
+        let _one_at_a_time = self.shards.changing(request.shard_id).lock().await;
         let there = here();
         let mut descriptor = match &there {
             Some(replica) => {
@@ -222,7 +238,7 @@ impl Store {
         self.write_descriptor(descriptor).await?;
         self.shards.tombstones.lock().insert(id);
         if let Some(replica) = there {
-            self.shards.replicas.write().remove(&request.shard_id);
+            self.shards.remove(request.shard_id);
             replica.quarantine("the replica was destroyed");
             self.bury(id).await?;
             tracing::info!(group = %id, "replica destroyed");

@@ -68,8 +68,7 @@ impl Store {
             );
             self.mend_later(&report.unreadable);
         }
-        // All of it: what is still wanted is asked for again.
-        *self.shards.purge_wanted.lock() = report.purge_wanted.iter().copied().collect();
+        self.shards.garbage_waits.store(!report.purge_wanted.is_empty(), Ordering::Relaxed);
     }
 
     fn mend_later(self: &Arc<Self>, unreadable: &[(GroupId, Bytes)]) {

@@ -285,7 +285,7 @@ pub struct LimitConfig {
     pub shard_queue: usize,
     /// Deadline of a request that names none, in ms.
     pub default_deadline_ms: u64,
-    /// Replicas opened at once when the store starts.
+    /// Replicas opened at once when the store starts. They share the flush that each ends with.
     pub open_concurrency: usize,
 }
 
@@ -328,7 +328,7 @@ impl Default for LimitConfig {
             entry_bytes: MIB as usize,
             shard_queue: 16_384,
             default_deadline_ms: 10_000,
-            open_concurrency: 8,
+            open_concurrency: 64,
         }
     }
 }

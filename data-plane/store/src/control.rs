@@ -1,8 +1,9 @@
-//! Speaking to cluster control: register once, then a heartbeat a second. When control is away the
-//! store keeps serving with the addresses it last heard.
+//! Speaking to cluster control: register once, then a heartbeat a second, and one soon after a replica has
+//! begun to lead. When control is away the store keeps serving with the addresses it last heard.
 
 use crate::directory::{AuthoritySeen, Identity};
 use crate::error::StoreError;
+use crate::reporter::{Reported, Reporter};
 use crate::stats;
 use crate::store::Store;
 use parking_lot::Mutex;
@@ -119,17 +120,30 @@ impl Control {
         .await
     }
 
-    async fn heartbeat(&self, request: v1::HeartbeatRequest) -> Result<v1::HeartbeatResponse, Trouble> {
-        let answer = self
-            .call(
-                request,
-                |mut client, request| async move { client.heartbeat(request).await },
-                |a: &v1::HeartbeatResponse| Verdict {
-                    error: a.error.clone(),
-                    owner_address: a.owner_address.clone(),
-                },
-            )
-            .await?;
+    /// A whole one, or with `changes` one that names only some replicas.
+    async fn heartbeat(
+        &self,
+        request: v1::HeartbeatRequest,
+        changes: Option<v1::HeartbeatChangesRequest>,
+    ) -> Result<v1::HeartbeatResponse, Trouble> {
+        let send = |mut client: ControlClient<AuthChannel>, (request, changes)| async move {
+            match changes {
+                None => client.heartbeat(request).await,
+                Some(changes) => {
+                    client
+                        .heartbeat_changes(v1::HeartbeatChangesRequest {
+                            heartbeat: Some(request),
+                            ..changes
+                        })
+                        .await
+                }
+            }
+        };
+        let verdict = |a: &v1::HeartbeatResponse| Verdict {
+            error: a.error.clone(),
+            owner_address: a.owner_address.clone(),
+        };
+        let answer = self.call((request, changes), send, verdict).await?;
         if answer.error.is_none() {
             let (lease, owner_ms) = (answer.control_lease, answer.now_ms);
             *self.echo.lock() = Some(Echo { lease, owner_ms, came: Instant::now() });
@@ -250,11 +264,12 @@ impl Store {
         identity: Identity,
         ended: Shutdown,
     ) {
+        let reporter = Arc::new(Mutex::new(Reporter::new(&self)));
         let mut registered = false;
         let mut away = false;
         loop {
             let outcome = match registered {
-                true => self.beat(&control).await,
+                true => self.beat(&control, &reporter).await,
                 false => self.announce(&control, &identity).await,
             };
             match outcome {
@@ -330,17 +345,41 @@ impl Store {
         }
     }
 
-    /// One heartbeat; true when control does not know this store and wants it to register.
-    async fn beat(self: &Arc<Self>, control: &Control) -> Result<bool, String> {
+    /// Sends a heartbeat; at once a whole one where control does not take changes.
+    async fn tell(
+        self: &Arc<Self>,
+        control: &Control,
+        reporter: &Arc<Mutex<Reporter>>,
+    ) -> Result<v1::HeartbeatResponse, String> {
+        loop {
+            let (request, changes) = self.gather(control, reporter.clone()).await?;
+            let is_whole = changes.is_none();
+            match control.heartbeat(request, changes).await {
+                Ok(answer) if is_whole || answer.error.is_none() => {
+                    reporter.lock().answered(&answer);
+                    return Ok(answer);
+                }
+                Err(trouble) if is_whole => return Err(trouble.to_string()),
+                Ok(_) | Err(_) => {}
+            }
+        }
+    }
+
+    async fn gather(
+        self: &Arc<Self>,
+        control: &Control,
+        reporter: Arc<Mutex<Reporter>>,
+    ) -> Result<(v1::HeartbeatRequest, Option<v1::HeartbeatChangesRequest>), String> {
         // Before anything is gathered: what follows was not said earlier.
         let echo = *control.echo.lock();
         let echo_ms_ago = echo.map_or(0, |e| u64::try_from(e.came.elapsed().as_millis()).unwrap_or(0));
         let store = self.clone();
         let collected = tokio::task::spawn_blocking(move || {
-            let replicas = store.all().iter().map(|replica| replica.report()).collect();
-            (stats::collect(&store), replicas)
+            let reported = reporter.lock().next(&store);
+            (stats::collect(&store, reported.live_bytes), reported)
         });
-        let (stats, replicas) = collected.await.map_err(|e| e.to_string())?;
+        let (stats, Reported { number, replicas, changes, .. }) =
+            collected.await.map_err(|e| e.to_string())?;
         let seen = *self.home.authority.lock();
         let request = v1::HeartbeatRequest {
             cluster_id: self.names.cluster_id.clone(),
@@ -356,8 +395,18 @@ impl Store {
             seen_incarnation: seen.incarnation,
             seen_control_lease: seen.control_lease,
             clock_ms: self.clock.now_ms(),
+            number,
         };
-        let answer = control.heartbeat(request).await.map_err(|e| e.to_string())?;
+        Ok((request, changes))
+    }
+
+    /// One heartbeat; true when control does not know this store and wants it to register.
+    async fn beat(
+        self: &Arc<Self>,
+        control: &Control,
+        reporter: &Arc<Mutex<Reporter>>,
+    ) -> Result<bool, String> {
+        let answer = self.tell(control, reporter).await?;
         self.addresses.learn(&answer.stores);
         if let Some(own) = answer.stores.iter().find(|s| s.store_id == self.names.store_id)
             && let Err(error) = refuse_removed(own, &self.names.uuid, &self.home.dir)
@@ -367,12 +416,10 @@ impl Store {
         if let Some(error) = answer.error {
             return self.heartbeat_refused(error);
         }
-        let store = self.clone();
-        let admitted = tokio::task::spawn_blocking(move || {
-            // An owner that lost its lease meanwhile is no authority, and no problem of ours either.
-            let _fenced = store.home.admit(answer.incarnation, answer.control_lease);
-        });
-        admitted.await.map_err(|e| e.to_string())?;
+        // An owner that lost its lease meanwhile is no authority, and no problem of ours either.
+        let _fenced = self
+            .admit(AuthoritySeen { incarnation: answer.incarnation, control_lease: answer.control_lease })
+            .await;
         Ok(false)
     }
 

@@ -18,6 +18,7 @@
 //!   control makes another, and the others go on.
 //! - **Start** at [`start()`], then `kv/session.rs` for a request's way.
 
+mod opening;
 mod start;
 mod store;
 
@@ -27,11 +28,14 @@ mod control;
 mod kv;
 mod maintain;
 mod stop;
+mod tend;
 
 mod addresses;
+mod agenda;
 mod barrier;
 mod batcher;
 mod budget;
+mod changed;
 mod check;
 mod chunk;
 mod collect;
@@ -48,6 +52,7 @@ mod parts;
 mod readiness;
 mod replica;
 mod report;
+mod reporter;
 mod retention;
 mod set_aside;
 mod stats;

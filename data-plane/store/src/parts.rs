@@ -3,11 +3,13 @@
 //! Locks are leaf locks (nothing else is locked while one is held) unless their field says otherwise.
 
 use crate::budget::Budget;
+use crate::changed::Notes;
 use crate::directory::{AuthoritySeen, Directory, Replicas, write_authority};
 use crate::disk::DiskGate;
 use crate::error::StoreError;
 use crate::large::Large;
 use crate::replica::Replica;
+use crate::retention::Retained;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
@@ -19,8 +21,15 @@ use undb_engine::gc::Throttle;
 use undb_proto::v1::ErrorCode;
 use undb_proto::{v1, wire_error};
 use undb_runtime::{Shutdown, Tasks};
-use undb_types::{GroupId, LogId};
+use undb_types::GroupId;
 use undb_vfs::{Cache, Fs};
+
+/// Shards that are searched for expired records at once.
+const LOOKS_MAX: usize = 16;
+/// Purges and descriptors that wait for the disk at once, each on a thread. Purges that wait together share a flush.
+const SYNCS_MAX: usize = 64;
+/// Replicas that may be made or destroyed at once.
+const CHANGING_MAX: usize = 128;
 
 /// How others know this store. Never changes while it runs.
 pub struct Names {
@@ -88,20 +97,64 @@ pub struct Shards {
     pub replicas: RwLock<BTreeMap<u64, Arc<Replica>>>,
     /// Replica ids that are spent.
     pub tombstones: Mutex<HashSet<GroupId>>,
-    /// Held while a replica is made or destroyed.
-    pub changing: tokio::sync::Mutex<()>,
-    /// Logs that garbage collection waits for, and how far.
-    pub purge_wanted: Mutex<BTreeMap<GroupId, LogId>>,
+    changing: [tokio::sync::Mutex<()>; CHANGING_MAX],
+    /// What happens to replicas beside their groups.
+    pub notes: Arc<Notes>,
+    /// The logs of those that had applied more than was durable when they were tended last, by shard.
+    pub unflushed: Mutex<BTreeMap<u64, Retained>>,
+    /// Garbage collection waits for logs to be purged.
+    pub garbage_waits: AtomicBool,
+    /// What tending has the disk do.
+    pub syncs: Semaphore,
     /// Looks into trees for what has expired: few threads at once.
     pub looks: Semaphore,
     /// Slices that are held for comparisons.
     pub slices: Arc<Semaphore>,
 }
 
+impl Default for Shards {
+    fn default() -> Self {
+        Self {
+            replicas: RwLock::default(),
+            tombstones: Mutex::default(),
+            changing: std::array::from_fn(|_| tokio::sync::Mutex::default()),
+            notes: Arc::default(),
+            unflushed: Mutex::default(),
+            garbage_waits: AtomicBool::new(false),
+            syncs: Semaphore::new(SYNCS_MAX),
+            looks: Semaphore::new(LOOKS_MAX),
+            slices: Arc::new(Semaphore::new(crate::compare::SLICES_MAX)),
+        }
+    }
+}
+
+impl Shards {
+    /// Held while a replica of this shard is made or destroyed, and while its descriptor is written. Shards share these
+    /// locks: nobody takes two.
+    pub fn changing(&self, shard: u64) -> &tokio::sync::Mutex<()> {
+        &self.changing[shard as usize % CHANGING_MAX]
+    }
+
+    /// From now on it is here.
+    pub fn insert(&self, replica: Arc<Replica>) {
+        let shard = replica.id.shard.0;
+        self.replicas.write().insert(shard, replica);
+        self.notes.note(shard);
+    }
+
+    /// From now on it is not.
+    pub fn remove(&self, shard: u64) {
+        self.replicas.write().remove(&shard);
+        self.notes.note(shard);
+    }
+}
+
 /// Where the store is between its start and its end.
 pub struct Lifecycle {
     pub tasks: Tasks,
     pub shutdown: Shutdown,
+    /// Every replica that the directory held at the start is here, open or faulty.
+    pub has_opened: AtomicBool,
     /// Control has answered since the start.
     pub registered: AtomicBool,
     /// It has been ready once since the start.
@@ -122,6 +175,7 @@ impl Lifecycle {
         Self {
             tasks: Tasks::new(shutdown.clone()),
             shutdown,
+            has_opened: AtomicBool::new(false),
             registered: AtomicBool::new(false),
             was_ready: AtomicBool::new(false),
             beat_now: Notify::new(),

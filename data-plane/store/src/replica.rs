@@ -6,7 +6,7 @@ use crate::machine::ShardMachine;
 use crate::writer::Writer;
 use parking_lot::{Mutex, RwLock};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 use undb_proto::v1::ErrorCode;
@@ -33,6 +33,8 @@ pub struct Replica {
     // Leaf lock; clones are taken out.
     serving: RwLock<Serving>,
     caught_up: AtomicBool,
+    /// The last term in which it was seen to lead.
+    led_term: AtomicU64,
     /// The fault may pass: a full disk.
     retry: AtomicBool,
     /// When it was opened last. Leaf lock.
@@ -78,6 +80,7 @@ impl Replica {
             descriptor: Mutex::new(descriptor),
             serving: RwLock::new(serving),
             caught_up: AtomicBool::new(false),
+            led_term: AtomicU64::new(0),
             retry: AtomicBool::new(false),
             tried: Mutex::default(),
             opening: tokio::sync::Mutex::default(),
@@ -111,6 +114,16 @@ impl Replica {
     /// Says whether its fault may pass by itself.
     pub fn set_retry(&self, retry: bool) {
         self.retry.store(retry, Ordering::Relaxed);
+    }
+
+    /// True while it is faulty and that may pass by itself.
+    pub fn may_pass(&self) -> bool {
+        self.retry.load(Ordering::Relaxed) && self.serving().is_err()
+    }
+
+    /// True once for each term in which it leads.
+    pub fn begins_to_lead(&self, term: u64) -> bool {
+        self.led_term.swap(term, Ordering::Relaxed) != term
     }
 
     /// True when opening it again makes sense now; then it counts as tried.
@@ -239,6 +252,7 @@ fn peers(status: &GroupStatus) -> Vec<v1::PeerProgress> {
         replica_id: peer.replica,
         match_index: peer.matched.unwrap_or(0),
         last_ack_ms_ago: peer.ack_age.map_or(u64::MAX, |age| age.as_millis() as u64),
+        asleep_on_store_id: if peer.is_asleep { peer.store } else { 0 },
     };
     status.peers.iter().map(progress).collect()
 }

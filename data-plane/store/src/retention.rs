@@ -10,13 +10,18 @@
 //! - Only what a flush releases makes one due. The tail stays after a flush, so counting it would flush every
 //!   written shard again in every pass; that is why all tails together fit below the thresholds for flushes.
 //! - A segment of the log is shared: the entry of an idle shard keeps the whole file. So a tail never reaches
-//!   behind the newest part of the log, however few entries it has.
+//!   behind the newest part of the log, however few entries it has. That is the one cap for all shards together.
+//! - A purge costs a snapshot and a record, and shards that are written evenly all have entries in each segment. So the
+//!   more replicas there are, the larger the steps in which that newest part moves on ([`Waves`]).
 
 use crate::config::LogConfig;
 use undb_log::SegmentInfo;
 
 /// Fewer entries are not worth a purge.
 const PURGE_STEP_ENTRIES: u64 = 256;
+/// Log that is written between two waves of purges, for each replica but the first few.
+const WAVE_BYTES_PER_REPLICA: u64 = 256 << 10;
+const WAVE_REPLICAS_FREE: usize = 16;
 
 /// One shard's log, as far as it is not purged.
 #[derive(Clone, Copy, Debug, Default)]
@@ -88,10 +93,33 @@ impl Window {
     }
 }
 
-/// Why a log should be shorter than it is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// What purges go by, until the next wave.
+#[derive(Debug, Default)]
+pub struct Waves {
+    pub window: Window,
+    pub pressure: Pressure,
+    /// What the log had written when the window was taken; none: it never was.
+    written_bytes: Option<u64>,
+}
+
+impl Waves {
+    /// True when the window is to be taken anew; then it counts as taken.
+    pub fn is_due(&mut self, written_bytes: u64, replicas: usize, log: &LogConfig) -> bool {
+        let step = (replicas.saturating_sub(WAVE_REPLICAS_FREE) as u64 * WAVE_BYTES_PER_REPLICA)
+            .min(log.retained_bytes / 8);
+        let is_due = self.written_bytes.is_none_or(|then| written_bytes.saturating_sub(then) > step);
+        if is_due {
+            self.written_bytes = Some(written_bytes);
+        }
+        is_due
+    }
+}
+
+/// Why a log should be shorter than it is; the most urgent last.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pressure {
     /// It should not.
+    #[default]
     None,
     /// Garbage collection could free segments.
     Garbage,
@@ -229,19 +257,60 @@ mod tests {
         assert_eq!(purge(9, 6), Some(50));
     }
 
-    #[test]
-    fn the_window_counts_from_the_newest_segment() {
-        let log = LogConfig { retained_bytes: 400, ..LogConfig::default() };
-        let segment = |id| SegmentInfo {
+    fn segment(id: u64, bytes: u64) -> SegmentInfo {
+        SegmentInfo {
             id,
-            bytes: 50,
+            bytes,
             sealed: true,
             purgeable: false,
             live_entries: 1,
             pins: 0,
             class: 0,
             age: Duration::ZERO,
-        };
+        }
+    }
+
+    /// Shards that each write 64 entries into each of 200 segments, and are flushed at once. The most bytes that
+    /// they keep together, and their purges.
+    fn written_evenly(shards: u64, pressure: Pressure, log: &LogConfig) -> (u64, u64) {
+        let entry_bytes = log.segment_bytes / shards / 64;
+        let (mut waves, mut purged) = (Waves::default(), vec![0; shards as usize]);
+        let (mut kept_bytes_max, mut purges) = (0, 0);
+        for full in 1..=200 {
+            let last = full * 64;
+            kept_bytes_max =
+                purged.iter().map(|purged| (last - purged) * entry_bytes).sum::<u64>().max(kept_bytes_max);
+            if waves.is_due(full * log.segment_bytes, shards as usize, log) {
+                waves.window = Window::of((1..=full).map(|id| segment(id, log.segment_bytes)).collect(), log);
+            }
+            for purged in &mut purged {
+                let now = retained((last - *purged) * entry_bytes, *purged, last, last);
+                if let Some(index) =
+                    purge_target(now, log, waves.window, pressure, |index| Some(index.div_ceil(64)))
+                {
+                    (*purged, purges) = (index, purges + 1);
+                }
+            }
+        }
+        (kept_bytes_max, purges)
+    }
+
+    #[test]
+    fn a_thousand_shards_keep_no_more_together_than_the_store_may_and_are_not_purged_with_each_segment() {
+        let log = LogConfig::default();
+        // What each may keep by itself would be 10 GB together.
+        for pressure in [Pressure::None, Pressure::Garbage] {
+            let (kept_bytes, purges) = written_evenly(1000, pressure, &log);
+            assert!(kept_bytes >= log.retained_bytes / 4, "{pressure:?}: {kept_bytes}");
+            assert!(kept_bytes <= log.retained_bytes / 4 * 3, "{pressure:?}: {kept_bytes}");
+            assert!(purges <= 1000 * 200 / 4, "{pressure:?}: {purges}");
+        }
+    }
+
+    #[test]
+    fn the_window_counts_from_the_newest_segment() {
+        let log = LogConfig { retained_bytes: 400, ..LogConfig::default() };
+        let segment = |id| segment(id, 50);
         assert_eq!(Window::of((1..=10).map(segment).collect(), &log), Window { keep: 9, due: 7 });
         assert_eq!(Window::of(vec![segment(3)], &log), Window { keep: 3, due: 3 });
         assert_eq!(Window::of(Vec::new(), &log), Window::default());

@@ -25,7 +25,7 @@ impl Store {
             tracing::error!(group = %id, why, "descriptor damaged; the replica is set aside, its data stays");
             self.meters.quarantined.increment(1);
             let replica = Arc::new(Replica::faulty(Descriptor::unknown(id), KeyRange::all(), why));
-            self.shards.replicas.write().insert(id.shard.0, replica);
+            self.shards.insert(replica);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! From a configuration to a store that serves, and back.
 //!
 //! ```text
-//! directory -> log, engine -> register (the first time: wait for control) -> replicas -> serve
+//! directory -> log, engine -> register (the first time: wait for control) -> serve -> replicas -> heartbeats
 //! ```
 
 use crate::addresses::Addresses;
@@ -9,17 +9,16 @@ use crate::admin::AdminService;
 use crate::budget::Budget;
 use crate::config::{CacheMode, Config, EngineConfig};
 use crate::control::{Control, registration};
-use crate::directory::{Descriptors, Directory, Identity, ReplicaState};
+use crate::directory::{Directory, Identity, ReplicaState};
 use crate::error::StoreError;
 use crate::kv::KvServer;
 use crate::large::Large;
 use crate::meters::Meters;
 use crate::parts::{Home, Intake, Lifecycle, Names, Shards};
 use crate::store::Store;
+use futures::FutureExt;
 use futures::future::BoxFuture;
-use futures::{FutureExt, StreamExt, stream};
-use parking_lot::{Mutex, RwLock};
-use std::collections::HashSet;
+use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,8 +36,6 @@ use undb_vfs::{Fs, OsFs, OsOptions, PageCache};
 
 /// Scans that read at once: each may hold a page of 8 MiB and one record more.
 const SCANS_MAX: usize = 16;
-/// Shards that are searched for expired records at once.
-const LOOKS_MAX: usize = 16;
 
 /// What a store takes from the machine; tests give their own.
 #[derive(Clone, Debug)]
@@ -96,7 +93,6 @@ pub async fn start(config: Config, shutdown: Shutdown) -> Result<Running, StoreE
 /// The same with files and time of the caller's.
 pub async fn start_with(mut config: Config, env: Env, shutdown: Shutdown) -> Result<Running, StoreError> {
     config.validate()?;
-    crate::memory::fit(&mut config, undb_runtime::memory_bytes());
     if let Some(file) = &config.zone_file {
         config.zone = crate::zone::wait_for(file).await?;
     }
@@ -136,8 +132,14 @@ pub async fn start_with(mut config: Config, env: Env, shutdown: Shutdown) -> Res
     let host =
         Host::start_with(host_options, env.clock.clone()).map_err(|e| StoreError::Raft(e.to_string()))?;
     let store = Arc::new(assemble(config, env, directory, log, engine, host, addresses, address, shutdown)?);
-    open_all(&store).await?;
-    serve(&store, listener, tls, checks, control, identity);
+    let found = store.find_replicas().await?;
+    let ended = serve(&store, listener, tls, checks);
+    if let Err(error) = store.open_found(found).await {
+        store.lifecycle.shutdown.begin();
+        store.stop_in_order(ended).await;
+        return Err(error);
+    }
+    look_after(&store, control, identity, ended);
     tracing::info!(
         store = store.names.store_id,
         address = store.names.address,
@@ -158,13 +160,13 @@ fn running(store: Arc<Store>) -> Running {
     Running::new(role, tasks, readiness)
 }
 
-/// Returns the configuration too, cut to the disks that were found.
+/// Returns the configuration too, cut to the memory and to the disks that were found.
 async fn open_disk(
     mut config: Config,
     env: &Env,
 ) -> Result<(Config, Directory, Log, Arc<Engine>), StoreError> {
     let fs = env.fs.clone();
-    let EngineConfig { cache, disk_bytes_per_s, memory_bytes, .. } = config.engine;
+    let EngineConfig { cache, disk_bytes_per_s, .. } = config.engine;
     let page_cache = match cache {
         CacheMode::Page => PageCache::Always,
         CacheMode::Block => PageCache::ExceptOverwrites,
@@ -175,7 +177,10 @@ async fn open_disk(
     let opened = tokio::task::spawn_blocking(move || {
         let mut directory = Directory::open(fs, &config.dir)?;
         directory.attach(&config.storage, options)?;
-        let memory_bytes = memory_bytes.saturating_sub(directory.attach_cache(&config));
+        let descriptors = directory.replicas().read_all()?.whole;
+        let replicas = descriptors.iter().filter(|d| d.state != ReplicaState::Destroyed).count();
+        crate::memory::fit(&mut config, undb_runtime::memory_bytes(), replicas);
+        let memory_bytes = config.engine.memory_bytes.saturating_sub(directory.attach_cache(&config));
         let fs = directory.fs.clone();
         let capacity =
             config.fit_log(&*fs).map_err(|source| StoreError::Io { path: directory.log(), source })?;
@@ -315,14 +320,7 @@ fn assemble(
             authority: Mutex::new(directory.authority()?),
             directory: Mutex::new(Some(directory)),
         },
-        shards: Shards {
-            replicas: RwLock::default(),
-            tombstones: Mutex::default(),
-            changing: tokio::sync::Mutex::default(),
-            purge_wanted: Mutex::default(),
-            looks: Semaphore::new(LOOKS_MAX),
-            slices: Arc::new(Semaphore::new(crate::compare::SLICES_MAX)),
-        },
+        shards: Shards::default(),
         lifecycle: Lifecycle::new(shutdown),
         log,
         engine,
@@ -333,39 +331,8 @@ fn assemble(
     })
 }
 
-/// Opens what the descriptors name, and ends destructions that a crash cut off.
-async fn open_all(store: &Arc<Store>) -> Result<(), StoreError> {
-    let descriptors = store.home.descriptors.clone();
-    let all = tokio::task::spawn_blocking(move || descriptors.read_all());
-    let all = all.await.map_err(|e| StoreError::Internal(e.to_string()))??;
-    let Descriptors { whole, damaged } = all;
-    let (gone, here): (Vec<_>, Vec<_>) = whole.into_iter().partition(|d| d.state == ReplicaState::Destroyed);
-    let left_over: HashSet<_> = store.log.groups().into_iter().chain(store.engine.groups()).collect();
-    // IMPORTANT: before anything is served. A late order must not make a replica again that was destroyed.
-    for descriptor in &gone {
-        store.shards.tombstones.lock().insert(descriptor.group());
-        if left_over.contains(&descriptor.group())
-            && let Err(error) = store.bury(descriptor.group()).await
-        {
-            tracing::warn!(group = %descriptor.group(), error = error.message, "destroyed replica not buried yet");
-        }
-    }
-    let opening = here.into_iter().map(|descriptor| store.open_replica(descriptor));
-    let concurrency = store.config.limits.open_concurrency;
-    let opened: Vec<_> = stream::iter(opening).buffer_unordered(concurrency).collect().await;
-    store.shards.replicas.write().extend(opened.into_iter().map(|replica| (replica.id.shard.0, replica)));
-    store.set_aside(damaged, &left_over);
-    Ok(())
-}
-
-fn serve(
-    store: &Arc<Store>,
-    listener: TcpListener,
-    tls: Option<Tls>,
-    checks: Checks,
-    control: Arc<Control>,
-    identity: Identity,
-) {
+/// Clients and peers are served from here on, each replica as soon as it is open. Returns what ends that.
+fn serve(store: &Arc<Store>, listener: TcpListener, tls: Option<Tls>, checks: Checks) -> Shutdown {
     let kv = KvServer { store: store.clone() };
     let admin = StoreServer::new(AdminService { store: store.clone() });
     let routes = Routes::new(InterceptedService::new(kv, checks.client))
@@ -374,11 +341,16 @@ fn serve(
     // The server outlives the beginning of the end: leaders move away while it serves.
     let ended = Shutdown::new(Duration::from_millis(store.config.stop_deadline_ms));
     store.lifecycle.tasks.spawn_critical("rpc", rpc::serve_over(listener, tls, routes, ended.clone()));
-    let loops: [(&str, BoxFuture<'static, ()>); 7] = [
+    store.lifecycle.tasks.spawn_lasting("watch", store.clone().watch());
+    store.lifecycle.tasks.spawn_lasting("upkeep", store.clone().upkeep());
+    ended
+}
+
+/// The loops that need all replicas to be here: control would take one that a heartbeat does not name for lost.
+fn look_after(store: &Arc<Store>, control: Arc<Control>, identity: Identity, ended: Shutdown) {
+    let loops: [(&str, BoxFuture<'static, ()>); 5] = [
         ("heartbeats", store.clone().heartbeats(control, identity, ended.clone()).boxed()),
-        ("watch", store.clone().watch().boxed()),
         ("tend", store.clone().tend().boxed()),
-        ("upkeep", store.clone().upkeep().boxed()),
         ("collect", store.clone().collect().boxed()),
         ("compare", store.clone().compare().boxed()),
         ("stop", store.clone().stop_in_order(ended).boxed()),

@@ -3,28 +3,22 @@
 use crate::directory::Tier;
 use crate::store::Store;
 use std::sync::atomic::Ordering;
+use undb_engine::EngineStats;
 use undb_proto::v1;
 
 /// Allocated by the log and the engine.
-fn disk_bytes(store: &Store) -> u64 {
-    let engine = store.engine.stats();
+fn disk_bytes(store: &Store, engine: &EngineStats) -> u64 {
     store.log.total_bytes() + store.log.spare_bytes() + engine.data_bytes + engine.index_bytes
 }
 
 /// The counters of a heartbeat. Blocks on the file system.
-pub fn collect(store: &Store) -> v1::StoreStats {
+pub fn collect(store: &Store, live_bytes: u64) -> v1::StoreStats {
     let log = store.log.counters();
     let engine = store.engine.stats();
     let relocated_bytes = store.meters.relocated_bytes.load(Ordering::Relaxed);
     let written = store.home.fs.counters().total.written_bytes;
     // Placement asks how much more a store can keep, and values end on this disk.
     let measured = store.measure(store.config.disk_of(Tier::Values)).unwrap_or_default();
-    let live_bytes = store
-        .all()
-        .iter()
-        .filter_map(|replica| replica.serving().ok())
-        .map(|open| open.machine.shard().stats().bytes)
-        .sum();
     v1::StoreStats {
         user_bytes: store.meters.user_bytes.load(Ordering::Relaxed),
         log_bytes: log.written_bytes,
@@ -33,7 +27,7 @@ pub fn collect(store: &Store) -> v1::StoreStats {
         // Files of the engine and small ones: all that is neither log nor moved values.
         other_bytes: written.saturating_sub(log.written_bytes + relocated_bytes),
         live_bytes,
-        disk_bytes: disk_bytes(store),
+        disk_bytes: disk_bytes(store, &engine),
         capacity_bytes: measured.capacity,
         free_bytes: measured.free,
         reads: store.meters.reads(),

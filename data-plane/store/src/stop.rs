@@ -2,7 +2,7 @@
 //! None of it is needed for safety; it makes a restart invisible to clients and quick to recover.
 //!
 //! ```text
-//! heartbeats say `stopping` -> leaders move away (64 at once, in half of the time) -> sessions end
+//! heartbeats say `stopping` -> leaders move away (256 at once, in half of the time) -> sessions end
 //!    -> groups close -> memtables are flushed -> the log closes
 //! ```
 
@@ -14,14 +14,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
-use undb_raft::{GroupStatus, RaftError};
+use undb_raft::{GroupStatus, PeerStatus, RaftError};
 use undb_runtime::Shutdown;
 
 /// Leaders moved at once.
-const MOVES_MAX: usize = 64;
+const MOVES_MAX: usize = 256;
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// A voter that has been silent for longer takes nothing over; where all have, there is nothing to wait for.
 const SILENT_AFTER: Duration = Duration::from_secs(2);
+/// Among voters that have answered within this, it does not matter who was last.
+const JUST_NOW: Duration = Duration::from_millis(750);
 
 impl Store {
     /// Waits for the end to begin, then ends everything in order. `rpc` is begun when the sessions are
@@ -89,7 +91,7 @@ async fn move_away(replica: &Arc<Replica>, until: Instant) -> bool {
             return had;
         }
         had = true;
-        let Some(to) = best_successor(&status) else { return false };
+        let Some(to) = best_successor(&status, replica.id.shard.0) else { return false };
         match timeout_at(until, open.group.transfer_leader(to)).await {
             Ok(Ok(()) | Err(RaftError::NotLeader { .. })) => return true,
             Ok(Err(error)) => tracing::debug!(group = %replica.id, %error, "leader not moved yet"),
@@ -100,9 +102,16 @@ async fn move_away(replica: &Arc<Replica>, until: Instant) -> bool {
     false
 }
 
-/// The voter that has most of the log, of those that answered lately.
-fn best_successor(status: &GroupStatus) -> Option<u64> {
+/// The voter that has most of the log, of those that answered lately. Equals take turns by shard: sleeping followers of
+/// one store all have the same age, and that store would get every leader.
+fn best_successor(status: &GroupStatus, shard: u64) -> Option<u64> {
     let answers = |age: Option<Duration>| age.is_some_and(|age| age < SILENT_AFTER);
-    let voters = status.peers.iter().filter(|p| status.voters.contains_key(&p.replica) && answers(p.ack_age));
-    voters.max_by_key(|p| (p.matched, std::cmp::Reverse(p.ack_age))).map(|p| p.replica)
+    let voters =
+        || status.peers.iter().filter(|p| status.voters.contains_key(&p.replica) && answers(p.ack_age));
+    let rank = |p: &PeerStatus| (p.matched, std::cmp::Reverse(p.ack_age.max(Some(JUST_NOW))));
+    let best = voters().map(rank).max()?;
+    let equals: Vec<u64> = voters().filter(|p| rank(p) == best).map(|p| p.replica).collect();
+    // Mixed, since the shards that one store leads may be every second or third.
+    let turn = shard.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+    equals.get(turn as usize % equals.len()).copied()
 }

@@ -50,6 +50,11 @@ impl Store {
         self.shards.replicas.read().get(&shard).cloned()
     }
 
+    /// The same, if it serves.
+    pub fn serving(&self, shard: u64) -> Option<Arc<Open>> {
+        self.replica(shard)?.serving().ok()
+    }
+
     /// All replicas.
     pub fn all(&self) -> Vec<Arc<Replica>> {
         self.shards.replicas.read().values().cloned().collect()
@@ -123,10 +128,12 @@ impl Store {
             return Err("its log is gone although it had one: the replica must be replaced".into());
         }
         let engine = self.engine.clone();
-        let threshold = u32::try_from(descriptor.threshold_bytes).unwrap_or(u32::MAX);
+        let threshold = descriptor.threshold();
         let options = ShardOptions { version_base: descriptor.version_base };
         let (user_bytes, care) = (self.meters.user_bytes.clone(), self.care(id));
-        let witness = Witness::new(self.shards.slices.clone(), &self.config.compare);
+        let notes = self.shards.notes.clone();
+        let asked = Box::new(move || notes.note(id.shard.0));
+        let witness = Witness::new(self.shards.slices.clone(), &self.config.compare, asked);
         let machine = tokio::task::spawn_blocking(move || {
             let tree = engine.open_tree(id, kind, threshold).map_err(|e| e.to_string())?;
             let shard = Shard::open(tree, options).map_err(|e| e.to_string())?;
@@ -183,6 +190,7 @@ impl Store {
             return;
         }
         replica.quarantine(why);
+        self.shards.notes.note(replica.id.shard.0);
         tracing::error!(group = %replica.id, why, "replica quarantined");
         self.meters.quarantined.increment(1);
         let (host, id) = (self.host.clone(), replica.id);

@@ -9,7 +9,8 @@
 //! - Only sums of one range, one log index and one format are compared. Who has none (it is down, behind, restarted, of an
 //!   older build, cannot read a value) is left out, and never differs.
 //! - The mark is an ordinary tick to who does not expect it: to older builds, and to a replay after a restart.
-//! - A store leads one comparison at a time and holds `SLICES_MAX` slices, each for seconds at most.
+//! - A store leads one comparison at a time and holds `SLICES_MAX` slices, each for seconds at most. So only a few of its groups
+//!   are awake for that, and each once in its interval.
 //! - A replica is set aside only when all other voters, two at least, agree against it twice. From its verdict on it gives no sum,
 //!   so there is no second one until it is replaced.
 //! - And only where its own store is set to: the gate may just have let another voter stop, and two stores of a bad build outvote
@@ -26,9 +27,11 @@ pub use witness::{SLICES_MAX, Witness};
 use crate::replica::{Open, Replica};
 use crate::store::Store;
 use message::Progress;
+use progress::Known;
 use round::{Finding, Round};
 use std::sync::Arc;
 use std::time::Duration;
+use undb_raft::GroupStatus;
 use undb_types::KeyRange;
 
 /// Between looks for shards that are due, and between writes of the progress.
@@ -48,9 +51,12 @@ impl Store {
         };
         self.load_progress().await;
         let comparing = async {
+            let mut known = Known::new(&self);
             loop {
                 tokio::time::sleep(every).await;
-                for (_, replica) in self.led_by_age() {
+                known.refresh(&self);
+                let due = known.led_for(self.config.compare.interval_ms, self.clock.now_ms());
+                for replica in due.into_iter().filter_map(|shard| self.replica(shard)) {
                     while self.compare_slice(&replica).await.is_some() {}
                 }
             }
@@ -62,19 +68,11 @@ impl Store {
         }
     }
 
-    /// The shards that are compared from here, with the ms since that was done last; the oldest first.
-    fn led_by_age(&self) -> Vec<(u64, Arc<Replica>)> {
-        let aged = |replica: Arc<Replica>| Some((self.age_ms(&*replica.serving().ok()?)?, replica));
-        let mut led: Vec<_> = self.all().into_iter().filter_map(aged).collect();
-        led.sort_by_key(|(age_ms, _)| std::cmp::Reverse(*age_ms));
-        led
-    }
-
     fn age_ms(&self, open: &Open) -> Option<u64> {
         let (status, now_ms) = (open.group.status(), self.clock.now_ms());
         // Either way: a clock that was years ahead once must not put it off for years.
         let age_ms = open.machine.witness.progress(now_ms).ended_ms.abs_diff(now_ms);
-        (status.is_leader && status.voters.len() > 1).then_some(age_ms)
+        leads_others(&status).then_some(age_ms)
     }
 
     /// Compares the next slice of a shard. None: there is no more to do until the next look.
@@ -88,7 +86,10 @@ impl Store {
         let bytes_max = (bytes_per_s / u64::from(SLICES_PER_S)).min(SLICE_BYTES_MAX);
         let (machine, start) = (open.machine.clone(), before.next.clone());
         let choose = move || machine.noting_damage(machine.shard().next_slice(start, bytes_max));
-        let (range, bytes) = tokio::task::spawn_blocking(choose).await.ok()?.ok()?;
+        let chosen = tokio::task::spawn_blocking(choose).await.ok()?;
+        // It may want a scrub now.
+        self.shards.notes.note(replica.id.shard.0);
+        let (range, bytes) = chosen.ok()?;
         // With room for what is written until the mark.
         let goes_on = match Round::run(&open, &range, 2 * bytes_max).await {
             // With the pause too: the index was read, and what stopped this shard may stop a thousand.
@@ -138,7 +139,7 @@ impl Store {
 
     /// Takes a replica out of service and writes that down: unlike other damage, this would not show again at a restart.
     pub(crate) async fn set_outvoted_aside(self: &Arc<Self>, replica: &Arc<Replica>, index: u64) {
-        let _one_at_a_time = self.shards.changing.lock().await;
+        let _one_at_a_time = self.shards.changing(replica.id.shard.0).lock().await;
         // IMPORTANT: a tombstone must not be overwritten.
         if self.replica(replica.id.shard.0).is_none_or(|there| !Arc::ptr_eq(&there, replica)) {
             return;
@@ -155,4 +156,8 @@ impl Store {
             tracing::warn!(group = %replica.id, error = error.message, "descriptor not written");
         }
     }
+}
+
+fn leads_others(status: &GroupStatus) -> bool {
+    status.is_leader && status.voters.len() > 1
 }

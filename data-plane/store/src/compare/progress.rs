@@ -2,12 +2,14 @@
 //!
 //! It is only a hint. One that is damaged, or of another format, is replaced, and the interval begins again.
 
+use super::leads_others;
 use super::message::Progress;
+use crate::changed::Changed;
 use crate::directory::sealed;
 use crate::error::StoreError;
 use crate::store::Store;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +23,54 @@ struct Compared {
     shards: BTreeMap<u64, Progress>,
 }
 
+/// How far the shards here are, without asking those that have not changed.
+pub(super) struct Known {
+    changed: Changed,
+    shards: BTreeMap<u64, Progress>,
+    /// Those that are compared from here: when that was done last, and the shard.
+    led: BTreeSet<(u64, u64)>,
+}
+
+impl Known {
+    pub fn new(store: &Store) -> Self {
+        Self { changed: store.changed(), shards: BTreeMap::new(), led: BTreeSet::new() }
+    }
+
+    /// True when some progress is another one now.
+    pub fn refresh(&mut self, store: &Store) -> bool {
+        let mut has_moved = false;
+        for shard in self.changed.take() {
+            let before = self.shards.remove(&shard);
+            if let Some(before) = &before {
+                self.led.remove(&(before.ended_ms, shard));
+            }
+            if let Some(open) = store.serving(shard) {
+                let progress = open.machine.witness.progress(store.clock.now_ms());
+                if leads_others(&open.group.status()) {
+                    self.led.insert((progress.ended_ms, shard));
+                }
+                self.shards.insert(shard, progress);
+            }
+            has_moved |= before.as_ref() != self.shards.get(&shard);
+        }
+        has_moved
+    }
+
+    /// The shards that are led here and were last compared so long ago, the oldest first; then those where that seems to
+    /// lie as far ahead.
+    pub fn led_for(&self, age_ms: u64, now_ms: u64) -> Vec<u64> {
+        let is_due = |(ended_ms, _): &&(u64, u64)| ended_ms.abs_diff(now_ms) >= age_ms;
+        let past = self.led.range(..(now_ms, 0)).take_while(is_due);
+        let ahead = self.led.range((now_ms, 0)..).rev().take_while(is_due);
+        past.chain(ahead).map(|(_, shard)| *shard).collect()
+    }
+
+    fn age_ms_max(&self, now_ms: u64) -> u64 {
+        let ends = self.led.first().into_iter().chain(self.led.last());
+        ends.map(|(ended_ms, _)| ended_ms.abs_diff(now_ms)).max().unwrap_or(0)
+    }
+}
+
 impl Store {
     pub(super) async fn load_progress(self: &Arc<Self>) {
         let store = self.clone();
@@ -31,30 +81,24 @@ impl Store {
 
     /// For ever: writes the progress down when it has changed, and shows how old it is.
     pub(super) async fn keep_progress(self: &Arc<Self>, every: Duration) {
-        let mut written = BTreeMap::new();
+        let (mut known, mut is_written) = (Known::new(self), true);
         loop {
             tokio::time::sleep(every).await;
-            let age_ms = self.led_by_age().first().map_or(0, |(age_ms, _)| *age_ms);
+            is_written &= !known.refresh(self);
+            let age_ms = known.age_ms_max(self.clock.now_ms());
             metrics::gauge!("undb_store_compared_age_seconds", "store" => self.names.label.clone())
                 .set(age_ms as f64 / 1000.0);
-            let shards = self.progress();
-            if shards == written {
+            if is_written {
                 continue;
             }
+            let shards = known.shards.clone();
             let (store, compared) = (self.clone(), Compared { format_version: FORMAT_VERSION, shards });
-            let write = move || store.write_progress(&compared).map(|()| compared.shards);
-            match tokio::task::spawn_blocking(write).await {
-                Ok(Ok(shards)) => written = shards,
+            match tokio::task::spawn_blocking(move || store.write_progress(&compared)).await {
+                Ok(Ok(())) => is_written = true,
                 Ok(Err(error)) => tracing::warn!(%error, "progress of comparisons not written"),
                 Err(_panicked) => {}
             }
         }
-    }
-
-    fn progress(&self) -> BTreeMap<u64, Progress> {
-        let open = self.all().into_iter().filter_map(|replica| replica.serving().ok());
-        open.map(|open| (open.group.id().shard.0, open.machine.witness.progress(self.clock.now_ms())))
-            .collect()
     }
 
     fn read_progress(&self) -> Result<(), StoreError> {
@@ -69,7 +113,7 @@ impl Store {
             return Err(StoreError::NewerFormat { path, found, known: FORMAT_VERSION });
         }
         for (shard, progress) in sealed::decode::<Compared>(&path, &bytes)?.shards {
-            if let Some(open) = self.replica(shard).and_then(|replica| replica.serving().ok()) {
+            if let Some(open) = self.serving(shard) {
                 open.machine.witness.progress_or(progress);
             }
         }

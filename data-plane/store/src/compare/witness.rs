@@ -18,6 +18,8 @@ pub struct Witness {
     /// Of the store.
     places: Arc<Semaphore>,
     takes_verdicts: bool,
+    /// Has the store look at this replica: questions do not wake its group.
+    asked: Box<dyn Fn() + Send + Sync>,
     // Rank: before the locks of the engine. Never held while a tree is read.
     state: Mutex<State>,
 }
@@ -25,6 +27,8 @@ pub struct Witness {
 #[derive(Default)]
 struct State {
     token: Option<u64>,
+    /// When its round began, until that is over or late.
+    since: Option<Instant>,
     held: Option<Held>,
     progress: Option<Progress>,
     outvoted_at: Option<u64>,
@@ -33,30 +37,35 @@ struct State {
 struct Held {
     mark: Bytes,
     range: KeyRange,
-    since: Instant,
     /// From the mark on.
     slice: Option<Result<Slice, ShardError>>,
     place: OwnedSemaphorePermit,
 }
 
 impl Witness {
-    pub fn new(places: Arc<Semaphore>, config: &CompareConfig) -> Self {
-        Self { places, takes_verdicts: config.set_aside, state: Mutex::default() }
+    pub fn new(places: Arc<Semaphore>, config: &CompareConfig, asked: Box<dyn Fn() + Send + Sync>) -> Self {
+        Self { places, takes_verdicts: config.set_aside, asked, state: Mutex::default() }
     }
 
     /// Answers the leader. Blocks while it reads a slice.
     pub fn answer(&self, token: u64, step: Step) -> Result<Reply, ShardError> {
+        let reply = self.take_step(token, step);
+        (self.asked)();
+        reply
+    }
+
+    fn take_step(&self, token: u64, step: Step) -> Result<Reply, ShardError> {
         let mut state = self.state.lock();
         let mut reply = Reply::default();
         match step {
             Step::Expect(Expect { format_version: SUM_FORMAT_VERSION, start, end })
                 if state.outvoted_at.is_none() =>
             {
-                (state.token, state.held) = (Some(token), None);
-                let (mark, range, since) = (mark(token), KeyRange { start, end }, Instant::now());
+                (state.token, state.since, state.held) = (Some(token), Some(Instant::now()), None);
+                let (mark, range) = (mark(token), KeyRange { start, end });
                 let place = self.places.clone().try_acquire_owned().ok();
                 (reply.expects, reply.ask_again) = (place.is_some(), place.is_none());
-                state.held = place.map(|place| Held { mark, range, since, slice: None, place });
+                state.held = place.map(|place| Held { mark, range, slice: None, place });
             }
             Step::Expect(_) => {}
             // IMPORTANT: also a verdict that comes late. In the round since, this replica may have outvoted another.
@@ -74,7 +83,7 @@ impl Witness {
             Step::End(End { progress, outvoted_at }) => {
                 let progress = progress.or(state.progress.take());
                 let outvoted_at = outvoted_at.filter(|_| self.takes_verdicts);
-                *state = State { token: None, held: None, progress, outvoted_at };
+                *state = State { token: None, since: None, held: None, progress, outvoted_at };
             }
         }
         Ok(reply)
@@ -92,9 +101,14 @@ impl Witness {
         }
     }
 
-    /// Lets go of what a leader has not come back for.
-    pub fn expire(&self, now: Instant) {
-        let _late = self.state.lock().held.take_if(|held| now > held.since + 3 * STEP_WITHIN);
+    /// Lets go of what a leader has not come back for. True while it may still come.
+    pub fn expire(&self, now: Instant) -> bool {
+        let mut state = self.state.lock();
+        let late =
+            state.since.take_if(|since| now > *since + 3 * STEP_WITHIN).and_then(|_| state.held.take());
+        let is_in_round = state.since.is_some();
+        drop((state, late));
+        is_in_round
     }
 
     /// The log index at which all others agreed against this replica.
@@ -122,7 +136,7 @@ mod tests {
     use undb_types::{GroupId, ReplicaId, ShardId};
 
     fn witness(places: Arc<Semaphore>) -> Witness {
-        Witness::new(places, &CompareConfig { set_aside: true, ..CompareConfig::default() })
+        Witness::new(places, &CompareConfig { set_aside: true, ..CompareConfig::default() }, Box::new(|| {}))
     }
 
     fn expect() -> Step {
@@ -138,9 +152,9 @@ mod tests {
         let places = Arc::new(Semaphore::new(1));
         let (one, other) = (witness(places.clone()), witness(places));
         assert!(ask(&one, 1, expect()).expects);
-        one.expire(Instant::now());
+        assert!(one.expire(Instant::now()));
         assert!(ask(&one, 1, Step::Read(1)).ask_again && ask(&other, 2, expect()).ask_again);
-        one.expire(Instant::now() + 4 * STEP_WITHIN);
+        assert!(!one.expire(Instant::now() + 4 * STEP_WITHIN));
         assert_eq!(ask(&one, 1, Step::Read(1)), Reply::default());
         assert!(ask(&other, 2, expect()).expects);
     }

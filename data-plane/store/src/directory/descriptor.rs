@@ -100,6 +100,11 @@ impl Descriptor {
         GroupId { shard: ShardId(self.shard_id), replica: ReplicaId(self.replica_id) }
     }
 
+    /// `threshold_bytes`, as the engine takes it.
+    pub fn threshold(&self) -> u32 {
+        u32::try_from(self.threshold_bytes).unwrap_or(u32::MAX)
+    }
+
     /// The keys that it holds.
     pub fn range(&self) -> Result<KeyRange, String> {
         Ok(KeyRange { start: from_hex(&self.start)?.into(), end: from_hex(&self.end)?.into() })

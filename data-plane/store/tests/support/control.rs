@@ -16,7 +16,12 @@ use undb_runtime::{Shutdown, rpc};
 #[derive(Default)]
 pub struct State {
     pub stores: BTreeMap<u64, v1::StoreRecord>,
+    /// The last of each store, with all its replicas.
     pub heartbeats: BTreeMap<u64, v1::HeartbeatRequest>,
+    /// The last of each store as it came, if it had only changes.
+    pub changes: BTreeMap<u64, v1::HeartbeatChangesRequest>,
+    /// It is of a build that knows only whole heartbeats.
+    pub is_older: bool,
     pub lease: u64,
     /// Registrations of copies: the store that they were made of is still heard from elsewhere.
     pub refused: usize,
@@ -93,6 +98,20 @@ impl FakeControl {
 
 struct Service(Arc<FakeControl>);
 
+impl Service {
+    fn take(&self, state: &mut State, whole: v1::HeartbeatRequest) -> v1::HeartbeatResponse {
+        let kept_number = if state.is_older { 0 } else { whole.number };
+        state.heartbeats.insert(whole.store_id, whole);
+        self.0.changed.send_modify(|n| *n += 1);
+        let (control_lease, stores) = (state.lease, state.stores.values().cloned().collect());
+        v1::HeartbeatResponse { control_lease, stores, incarnation: 1, kept_number, ..Default::default() }
+    }
+}
+
+fn shard_id(report: &v1::ReplicaReport) -> u64 {
+    report.shard.as_ref().expect("a shard").shard_id
+}
+
 #[tonic::async_trait]
 impl Control for Service {
     async fn register(
@@ -140,15 +159,36 @@ impl Control for Service {
         &self,
         request: Request<v1::HeartbeatRequest>,
     ) -> Result<Response<v1::HeartbeatResponse>, Status> {
-        let request = request.into_inner();
-        let answer = {
-            let mut state = self.0.state.lock();
-            state.heartbeats.insert(request.store_id, request);
-            let stores = state.stores.values().cloned().collect();
-            v1::HeartbeatResponse { control_lease: state.lease, stores, incarnation: 1, ..Default::default() }
+        let (request, mut state) = (request.into_inner(), self.0.state.lock());
+        state.changes.remove(&request.store_id);
+        Ok(Response::new(self.take(&mut state, request)))
+    }
+
+    async fn heartbeat_changes(
+        &self,
+        request: Request<v1::HeartbeatChangesRequest>,
+    ) -> Result<Response<v1::HeartbeatResponse>, Status> {
+        let (changes, mut state) = (request.into_inner(), self.0.state.lock());
+        if state.is_older {
+            return Err(Status::unimplemented(""));
+        }
+        let mut whole = changes.heartbeat.clone().expect("a heartbeat");
+        let Some(before) = state.heartbeats.get(&whole.store_id).filter(|h| h.number == changes.since_number)
+        else {
+            let error = Some(undb_proto::wire_error(v1::ErrorCode::Conflict, "send a whole one"));
+            return Ok(Response::new(v1::HeartbeatResponse { error, ..Default::default() }));
         };
-        self.0.changed.send_modify(|n| *n += 1);
-        Ok(Response::new(answer))
+        let mut replicas: BTreeMap<u64, _> =
+            before.replicas.iter().map(|r| (shard_id(r), r.clone())).collect();
+        replicas.retain(|shard, _| !changes.gone_shard_ids.contains(shard));
+        for peer in replicas.values_mut().flat_map(|r| &mut r.peers) {
+            peer.last_ack_ms_ago =
+                changes.pair_ms_ago.get(&peer.asleep_on_store_id).copied().unwrap_or(u64::MAX);
+        }
+        replicas.extend(whole.replicas.drain(..).map(|r| (shard_id(&r), r)));
+        whole.replicas = replicas.into_values().collect();
+        state.changes.insert(whole.store_id, changes);
+        Ok(Response::new(self.take(&mut state, whole)))
     }
 
     type WatchLeadersStream = Pin<Box<dyn futures::Stream<Item = Result<v1::LeadersEvent, Status>> + Send>>;

@@ -1,0 +1,83 @@
+//! The replicas of a store that starts: many at once, and those first that have least to apply again. Each serves as
+//! soon as it is open; orders of control are refused until all are.
+
+use crate::directory::{Descriptor, Descriptors, ReplicaState};
+use crate::error::StoreError;
+use crate::store::{Store, engine_kind};
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use tokio::task::JoinSet;
+use undb_types::GroupId;
+
+/// What the directory holds.
+pub(crate) struct Found {
+    /// In the order in which they are opened.
+    here: Vec<Descriptor>,
+    damaged: Vec<(GroupId, String)>,
+    /// What has a log or a tree.
+    held: HashSet<GroupId>,
+}
+
+impl Store {
+    /// Reads the descriptors, and ends destructions that a crash cut off.
+    pub(crate) async fn find_replicas(self: &Arc<Self>) -> Result<Found, StoreError> {
+        let store = self.clone();
+        let read = move || -> Result<_, StoreError> {
+            let Descriptors { whole, damaged } = store.home.descriptors.read_all()?;
+            let (gone, mut here): (Vec<_>, Vec<_>) =
+                whole.into_iter().partition(|d| d.state == ReplicaState::Destroyed);
+            let trees: HashSet<GroupId> = store.engine.groups().into_iter().collect();
+            // To ask for a tree that is not there would make it.
+            here.sort_by_cached_key(|d| {
+                trees.contains(&d.group()).then(|| store.entries_to_apply(d)).flatten()
+            });
+            let held = store.log.groups().into_iter().chain(trees).collect();
+            Ok((gone, Found { here, damaged, held }))
+        };
+        let (gone, found) =
+            tokio::task::spawn_blocking(read).await.map_err(|e| StoreError::Internal(e.to_string()))??;
+        // IMPORTANT: before anything is served. A late order must not make a replica again that was destroyed.
+        for id in gone.iter().map(Descriptor::group) {
+            self.shards.tombstones.lock().insert(id);
+            if found.held.contains(&id)
+                && let Err(error) = self.bury(id).await
+            {
+                tracing::warn!(group = %id, error = error.message, "destroyed replica not buried yet");
+            }
+        }
+        Ok(found)
+    }
+
+    /// None: it will not open, which takes no time.
+    fn entries_to_apply(&self, descriptor: &Descriptor) -> Option<u64> {
+        let (id, kind) = (descriptor.group(), engine_kind(&descriptor.engine, &self.config).ok()?);
+        let tree = self.engine.open_tree(id, kind, descriptor.threshold()).ok()?;
+        let retained = self.retained(id, tree.durable());
+        Some(retained.last.saturating_sub(retained.durable))
+    }
+
+    pub(crate) async fn open_found(
+        self: &Arc<Self>,
+        Found { here, damaged, held }: Found,
+    ) -> Result<(), StoreError> {
+        // Tasks, since applying takes a core. Each that has applied something ends with a flush, and those that wait for
+        // one together share it.
+        let (mut here, mut opening) = (here.into_iter(), JoinSet::new());
+        loop {
+            for descriptor in here.by_ref().take(self.config.limits.open_concurrency - opening.len()) {
+                let store = self.clone();
+                opening.spawn(async move { store.shards.insert(store.open_replica(descriptor).await) });
+            }
+            match opening.join_next().await {
+                Some(Ok(())) => {}
+                // IMPORTANT: not on without it. It would look missing.
+                Some(Err(error)) => return Err(StoreError::Internal(error.to_string())),
+                None => break,
+            }
+        }
+        self.set_aside(damaged, &held);
+        self.lifecycle.has_opened.store(true, Ordering::Release);
+        Ok(())
+    }
+}

@@ -1,0 +1,295 @@
+//! The loop over replicas: faults, who has started, deadlines, log purge, expiry sweeps.
+//!
+//! A pass looks at those that have changed (`changed.rs`) or are due (`agenda.rs`), all at once. One that waits for its
+//! quorum, or is opened again, holds up nobody: it has its next look when that is over.
+
+use crate::agenda::{Agenda, Next};
+use crate::directory::ReplicaState;
+use crate::error::StoreError;
+use crate::machine::panic_message;
+use crate::replica::{Open, Replica};
+use crate::retention::{Pressure, Retained, Waves, Window, purge_target};
+use crate::store::{Store, log_is_empty, may_pass};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use std::collections::{BTreeSet, HashMap};
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::Instant;
+use undb_engine::command::{Command, Outcome};
+use undb_engine::shard::{Shard, ShardError};
+use undb_types::{GroupId, LogId};
+
+/// Sweeps of one shard in one pass.
+const SWEEPS_MAX: usize = 16;
+/// A sweep that is not committed by then is tried again in the next pass.
+const SWEEP_DEADLINE: Duration = Duration::from_secs(5);
+/// For each so many replicas of a pass the next one comes one interval later, up to `INTERVALS_MAX`: a store whose
+/// shards are all written has better things to do than to look at them.
+const LOOKS_PER_INTERVAL: usize = 200;
+const INTERVALS_MAX: usize = 5;
+/// Later expiries are looked for again after this long: about 50 days.
+const QUIET_MS_MAX: u64 = 1 << 32;
+
+const UNFINISHED: Next =
+    Next { is_unfinished: true, expiry_ms: None, unflushed_behind: None, has_tail: false };
+
+impl Store {
+    pub(crate) async fn tend(self: Arc<Self>) {
+        let interval = Duration::from_millis(self.config.engine.maintain_ms);
+        let (changed, mut agenda, mut waves) = (self.changed(), Agenda::default(), Waves::default());
+        // Whether one was due again while it was looked at.
+        let (mut tending, mut busy) = (FuturesUnordered::new(), HashMap::<u64, bool>::new());
+        let mut rest = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
+        loop {
+            tokio::select! {
+                () = &mut rest => {}
+                Some((shard, next)) = tending.next() => {
+                    let next: Next = next;
+                    let was_due = busy.remove(&shard).unwrap_or(false);
+                    agenda.note(shard, Next { is_unfinished: next.is_unfinished || was_due, ..next });
+                    continue;
+                }
+                () = self.lifecycle.closing.cancelled() => break,
+            }
+            let mut due = changed.take();
+            due.append(&mut self.due(&mut agenda, &mut waves));
+            let intervals = (due.len() / LOOKS_PER_INTERVAL).clamp(1, INTERVALS_MAX);
+            rest.as_mut().reset(Instant::now() + interval * intervals as u32);
+            for shard in due {
+                if let Some(was_due) = busy.get_mut(&shard) {
+                    *was_due = true;
+                    self.expire(shard);
+                } else {
+                    busy.insert(shard, false);
+                    tending.push(self.tend_one(shard, waves.window, waves.pressure));
+                }
+            }
+        }
+        // IMPORTANT: to their end. A group that is being opened would go on, and nobody would know of it.
+        while tending.next().await.is_some() {}
+    }
+
+    /// Those that have not changed and are looked at all the same.
+    fn due(&self, agenda: &mut Agenda, waves: &mut Waves) -> BTreeSet<u64> {
+        let durable = |shard| Some(index(self.serving(shard)?.machine.shard().durable()));
+        let mut due = agenda.take(self.host.now_ms(), durable);
+        let pressure = match self.shards.garbage_waits.load(Ordering::Relaxed) {
+            _ if self.intake.disk.is_tight() => Pressure::Disk,
+            true => Pressure::Garbage,
+            false => Pressure::None,
+        };
+        let (log, replicas) = (&self.config.log, self.shards.replicas.read().len());
+        if waves.is_due(self.log.counters().written_bytes, replicas, log) {
+            let window = Window::of(self.log.segments(), log);
+            if std::mem::replace(&mut waves.window, window) != window {
+                due.extend(agenda.tails());
+            }
+        }
+        if std::mem::replace(&mut waves.pressure, pressure) < pressure {
+            due.extend(agenda.tails());
+        }
+        due
+    }
+
+    /// Answers and lets go of what is late.
+    fn expire(&self, shard: u64) {
+        let Some(open) = self.serving(shard) else { return };
+        open.writer.expire(Instant::now());
+        open.machine.witness.expire(Instant::now());
+    }
+
+    async fn tend_one(self: &Arc<Self>, shard: u64, window: Window, pressure: Pressure) -> (u64, Next) {
+        self.shards.unflushed.lock().remove(&shard);
+        let Some(replica) = self.replica(shard) else { return (shard, Next::default()) };
+        let tending = AssertUnwindSafe(self.tend_replica(&replica, window, pressure));
+        let next = tending.catch_unwind().await.unwrap_or_else(|panic| {
+            self.quarantine(&replica, &format!("panicked: {}", panic_message(&*panic)));
+            UNFINISHED
+        });
+        (shard, next)
+    }
+
+    async fn tend_replica(
+        self: &Arc<Self>,
+        replica: &Arc<Replica>,
+        window: Window,
+        pressure: Pressure,
+    ) -> Next {
+        let Ok(open) = replica.serving() else {
+            // Boxed, here and below: a future is as large as its rarest branch, and a pass makes a thousand.
+            Box::pin(self.try_again(replica)).await;
+            return Next { is_unfinished: replica.may_pass(), ..Next::default() };
+        };
+        if let Some(index) = open.machine.witness.outvoted_at() {
+            Box::pin(self.set_outvoted_aside(replica, index)).await;
+            return Next::default();
+        }
+        let status = open.group.status();
+        if let Some(why) = &status.fatal {
+            Box::pin(self.restart(replica, why)).await;
+            return UNFINISHED;
+        }
+        // Clients learn of a new leader from control.
+        if status.is_leader && replica.begins_to_lead(status.term) {
+            self.lifecycle.beat_now.notify_one();
+        }
+        let is_compared = open.machine.witness.expire(Instant::now());
+        open.writer.expire(Instant::now());
+        if open.machine.wants_scrub() {
+            let (store, replica, open) = (self.clone(), replica.clone(), open.clone());
+            self.lifecycle.tasks.spawn("scrub", async move { store.scrub(&replica, &open).await });
+        }
+        let retained = self.retained(replica.id, open.machine.shard().durable());
+        let is_unflushed = index(open.machine.shard().applied().log_id) > retained.durable;
+        if is_unflushed {
+            self.shards.unflushed.lock().insert(replica.id.shard.0, retained);
+        }
+        let is_noted = self.note_started(replica).await;
+        let has_purged = self.purge(&open, retained, window, pressure).await;
+        let sweeps =
+            status.is_leader && !self.lifecycle.is_stopping() && open.machine.shard().stats().timed_keys > 0;
+        let swept = if sweeps { Box::pin(self.sweep(&open)).await } else { Next::default() };
+        Next {
+            is_unfinished: is_compared || !is_noted || has_purged || swept.is_unfinished,
+            expiry_ms: swept.expiry_ms,
+            unflushed_behind: is_unflushed.then_some(retained.durable),
+            has_tail: retained.durable > retained.purged,
+        }
+    }
+
+    /// A group has stopped.
+    async fn restart(self: &Arc<Self>, replica: &Arc<Replica>, why: &str) {
+        if let Some(poison) = self.poisoned() {
+            return self.fail(StoreError::Poisoned(poison));
+        }
+        // A full disk is no damage: the replica comes back when there is room.
+        replica.set_retry(self.intake.disk.is_full() || may_pass(why));
+        // As after a restart of the process, most that stops a group is over when it begins anew.
+        if replica.may_reopen() && !self.lifecycle.is_stopping() {
+            tracing::warn!(group = %replica.id, why, "group stopped; opening it again");
+            match self.open_again(replica).await {
+                Ok(()) => return,
+                Err(error) => tracing::warn!(group = %replica.id, error, "replica not opened"),
+            }
+        }
+        self.quarantine(replica, why);
+    }
+
+    /// Writes down that a replica has begun, which its creation does only for the one that begins the group. False: not
+    /// now. A replica that is being created or destroyed is left to who does that: two writers of one descriptor get in
+    /// each other's way, and a tombstone would be overwritten.
+    async fn note_started(&self, replica: &Arc<Replica>) -> bool {
+        if replica.descriptor.lock().state != ReplicaState::Created || log_is_empty(&self.log, replica.id) {
+            return true;
+        }
+        let _turn = self.shards.syncs.acquire().await;
+        let Ok(_one_at_a_time) = self.shards.changing(replica.id.shard.0).try_lock() else { return false };
+        let is_here = self.replica(replica.id.shard.0).is_some_and(|there| Arc::ptr_eq(&there, replica));
+        if is_here && let Err(error) = Box::pin(self.mark_started(replica)).await {
+            tracing::warn!(group = %replica.id, error = error.message, "descriptor not written");
+        }
+        true
+    }
+
+    /// Opens a replica again that a full disk stopped.
+    async fn try_again(self: &Arc<Self>, replica: &Arc<Replica>) {
+        if self.intake.disk.is_full() || self.lifecycle.is_stopping() || !replica.retry() {
+            return;
+        }
+        if let Err(why) = self.open_again(replica).await {
+            tracing::warn!(group = %replica.id, why, "replica not opened");
+        }
+    }
+
+    async fn open_again(self: &Arc<Self>, replica: &Arc<Replica>) -> Result<(), String> {
+        // Not `changing`: applying again what was not flushed may take long, and orders for other replicas go on.
+        let _one_at_a_time = replica.opening.lock().await;
+        if self.replica(replica.id.shard.0).is_none_or(|there| !Arc::ptr_eq(&there, replica)) {
+            return Ok(());
+        }
+        let descriptor = replica.descriptor.lock().clone();
+        self.host.close(replica.id).await.map_err(|e| e.to_string())?;
+        replica.reopen(self.open_parts(&descriptor).await?);
+        self.shards.notes.note(replica.id.shard.0);
+        tracing::info!(group = %replica.id, "replica serves again");
+        Ok(())
+    }
+
+    /// What the log holds of a replica.
+    pub(crate) fn retained(&self, id: GroupId, durable: Option<LogId>) -> Retained {
+        let state = self.log.state(id);
+        Retained {
+            bytes: self.log.retained_bytes(id),
+            purged: index(state.purged),
+            last: index(state.last),
+            durable: index(durable),
+        }
+    }
+
+    /// True when a purge was due: a leader keeps what it is just sending, so there may be a rest.
+    async fn purge(&self, open: &Open, retained: Retained, window: Window, pressure: Pressure) -> bool {
+        let id = open.group.id();
+        let segment_of = |index| self.log.locate(id, index).map(|at| at.segment);
+        let Some(index) = purge_target(retained, &self.config.log, window, pressure, segment_of) else {
+            return false;
+        };
+        let Some(durable) = open.machine.shard().durable() else { return false };
+        let _turn = self.shards.syncs.acquire().await;
+        if !self.lifecycle.closing.is_cancelled()
+            && let Err(error) = Box::pin(open.group.purge_to_durable(LogId { index, ..durable })).await
+        {
+            tracing::debug!(group = %id, %error, "log not purged yet");
+        }
+        true
+    }
+
+    async fn sweep(&self, open: &Open) -> Next {
+        for _ in 0..SWEEPS_MAX {
+            let (machine, now_ms) = (open.machine.clone(), self.host.now_ms());
+            let look = move || quiet_until_ms(machine.shard(), now_ms).map_err(|e| e.to_string());
+            let turn = self.shards.looks.acquire().await;
+            let quiet = tokio::task::spawn_blocking(look).await.unwrap_or_else(|e| Err(e.to_string()));
+            drop(turn);
+            match quiet {
+                Ok(None) => {}
+                Ok(expiry_ms) => return Next { expiry_ms, ..Next::default() },
+                Err(error) => {
+                    tracing::warn!(group = %open.group.id(), error, "expiry index not read");
+                    break;
+                }
+            }
+            let deadline = Instant::now() + SWEEP_DEADLINE;
+            // Else leadership moved, or the quorum is away: whoever leads next sweeps.
+            let Ok(Outcome::Swept { removed, more }) = open.writer.write(Command::sweep(), deadline).await
+            else {
+                break;
+            };
+            metrics::counter!("undb_store_swept_records_total", "store" => self.names.label.clone())
+                .increment(removed.into());
+            if !more {
+                break;
+            }
+        }
+        UNFINISHED
+    }
+}
+
+/// A time at which to look again, half way to the first expiry at least and not behind it; none: that has come. A shard
+/// remembers where its expiries begin, so only two of these questions read its tree.
+fn quiet_until_ms(shard: &Shard, now_ms: u64) -> Result<Option<u64>, ShardError> {
+    if shard.sweep_due(now_ms)? {
+        return Ok(None);
+    }
+    let mut quiet_ms = 1;
+    while quiet_ms < QUIET_MS_MAX && !shard.sweep_due(now_ms.saturating_add(2 * quiet_ms))? {
+        quiet_ms *= 2;
+    }
+    Ok(Some(now_ms.saturating_add(quiet_ms)))
+}
+
+fn index(id: Option<LogId>) -> u64 {
+    id.map_or(0, |id| id.index)
+}
