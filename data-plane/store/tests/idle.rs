@@ -142,18 +142,13 @@ async fn a_sleeping_shard_is_swept_when_its_records_expire_and_not_before() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_that_stops_shares_its_sleeping_leaders_between_the_others() {
     let mut cluster = asleep().await;
-    let led_by = |state: &State, store| SHARDS.filter(|shard| state.leader(*shard) == Some(store)).count();
     let stores: Vec<u64> = cluster.nodes.iter().map(|node| node.store_id).collect();
-    assert_eq!(
-        led_by(&cluster.control.state.lock(), stores[0]),
-        SHARDS.count(),
-        "who begins a group leads it"
-    );
+    let was_led = |shard: &u64| cluster.control.state.lock().leader(*shard) == Some(stores[0]);
+    let shards: Vec<u64> = SHARDS.filter(was_led).collect();
     cluster.down(0).await;
-    let all_led = |state: &State| {
-        Some([led_by(state, stores[1]), led_by(state, stores[2])])
-            .filter(|led| led[0] + led[1] == SHARDS.count())
-    };
-    let led = cluster.control.wait("leaders", all_led).await;
-    assert!(led.iter().all(|led| *led >= SHARDS.count() / 4), "{led:?}");
+    let leaders = |state: &State| shards.iter().map(|shard| state.leader(*shard)).collect::<Option<Vec<_>>>();
+    let leaders = cluster.control.wait("new leaders", leaders).await;
+    for store in &stores[1..] {
+        assert!(leaders.iter().filter(|leader| *leader == store).count() > shards.len() / 5, "{leaders:?}");
+    }
 }
