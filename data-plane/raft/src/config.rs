@@ -27,7 +27,7 @@ impl AddressBook for LastKnown {
 /// How fast a group notices and reacts. The same on all members of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// How often an idle leader makes itself heard.
+    /// How often a leader that is awake makes itself heard. Stores ping each other half as often.
     pub heartbeat: Duration,
     /// A follower that hears nothing for at least this long may stand for election; more than twice
     /// the heartbeat.
@@ -38,6 +38,9 @@ pub struct Timing {
     pub transfer: Duration,
     /// How long `change_members` waits for new members to catch up; asked again, it goes on.
     pub catch_up: Duration,
+    /// Groups without work sleep, and a follower hears of a commit with the next message that it gets anyway. Off for a
+    /// single group whose followers must know at once.
+    pub sleeps: bool,
 }
 
 impl Default for Timing {
@@ -48,6 +51,7 @@ impl Default for Timing {
             election_max: Duration::from_millis(2000),
             transfer: Duration::from_secs(6),
             catch_up: Duration::from_secs(120),
+            sleeps: false,
         }
     }
 }
@@ -89,18 +93,25 @@ fn ms(duration: Duration) -> u64 {
 /// What openraft runs with. Each line that differs from its default says why.
 pub(crate) fn raft_config(cluster_id: &str, timing: &Timing) -> Result<Config, RaftError> {
     let heartbeat = ms(timing.heartbeat);
+    if timing.election_min <= timing.heartbeat * 3 / 2 {
+        let why = format!(
+            "timing: an election after {:?} leaves a heartbeat of {heartbeat} ms no time to arrive",
+            timing.election_min
+        );
+        return Err(RaftError::Refused(why));
+    }
     let election_max = ms(timing.election_max);
     let config = Config {
         cluster_name: cluster_id.to_owned(),
         heartbeat_interval: heartbeat,
-        // A follower that has just acknowledged entries needs no heartbeat.
-        heartbeat_min_interval: Some(heartbeat / 2),
+        // Heartbeats and elections are timed by `pulse`.
+        enable_tick: false,
         election_timeout_min: ms(timing.election_min),
         election_timeout_max: election_max,
         // A replica that was cut off does not depose a healthy leader when it comes back.
         enable_pre_vote: Some(true),
-        // Without it a leader that lost its quorum can keep a connected one from electing.
-        quorum_loss_probe_interval: Some(2 * election_max),
+        // It would take a leader that slept for one without a quorum; `pulse` has the same rule.
+        quorum_loss_probe_interval: None,
         // A restarted leader has an older state than it had, and no record of what it had committed.
         enable_leader_restore: Some(false),
         // A replica whose disk was lost comes back under a new id.
@@ -123,8 +134,7 @@ mod tests {
 
     #[test]
     fn the_default_timing_is_accepted_and_a_senseless_one_is_named() {
-        let config = raft_config("c", &Timing::default()).expect("default");
-        assert_eq!(config.quorum_loss_probe_interval, Some(4000));
+        raft_config("c", &Timing::default()).expect("default");
         let timing = Timing { election_min: Duration::from_millis(300), ..Timing::default() };
         assert!(matches!(raft_config("c", &timing), Err(RaftError::Refused(m)) if m.contains("timing")));
     }

@@ -182,8 +182,7 @@ fn position(group: &Group) -> Position {
 /// What this replica tells one that asks.
 pub(crate) fn own_answer(group: &Group) -> Answer {
     let position = position(group);
-    let metrics = group.inner.raft.metrics();
-    let metrics = metrics.borrow_watched();
+    let metrics = group.inner.metrics.borrow_watched();
     let vote = metrics.vote.leader_id();
     let voted_for = if vote.term == position.term { vote.node_id } else { 0 };
     Answer { position, voted_for, membership: (*metrics.membership_config).clone() }
@@ -291,9 +290,8 @@ async fn ask_one(group: &Group, replica: u64, member: &Member) -> Option<Answer>
     let within = group.inner.timing.heartbeat * 4;
     let header = peers.header(group.id(), replica, member.store);
     let link = peers.link(member, Traffic::Control);
-    let asked = async { link.send(header, Body::Position(Default::default())).await.within(within).await };
-    match timeout(within, asked).await {
-        Ok(Ok(Body::PositionReply(position))) => codec::decode_position(position).ok(),
+    match link.ask(header, Body::Position(Default::default()), within).await {
+        Ok(Body::PositionReply(position)) => codec::decode_position(position).ok(),
         _ => None,
     }
 }

@@ -2,20 +2,21 @@
 
 use crate::config::Timing;
 use crate::doubt::Doubt;
-use crate::host::{Raft, status_of};
-use crate::kinds::{Command, Kinds, from_raft};
+use crate::host::Raft;
+use crate::kinds::{Command, Kinds, Metrics, from_raft};
 use crate::neighbours::Neighbours;
 use crate::pause::Pauses;
+use crate::pulse::{Pulse, following};
 use crate::room::Room;
+use crate::runtime::Receiver;
 use crate::state_machine::Shared;
 use crate::status::GroupWatch;
-use crate::transport::{Peers, Traffic};
+use crate::transport::{LinkError, Peers, Traffic};
 use crate::{GroupStatus, Member, RaftError};
 use bytes::Bytes;
-use openraft::errors::{
-    ClientWriteError, Fatal, ForwardReason, ForwardToLeader, InitializeError, LinearizableReadError,
-};
-use openraft::{Instant as _, ReadPolicy};
+use openraft::Instant as _;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::{ClientWriteError, Fatal, ForwardReason, ForwardToLeader, InitializeError};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,15 +29,6 @@ use undb_types::{GroupId, LogId};
 /// Largest command. The rest of a message is for the smaller entries and messages that may go with it.
 pub const COMMAND_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 4 * 3;
 
-/// How a leader makes sure that it still is one before a read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Barrier {
-    /// By its lease: no message, but it trusts that clocks run at about the same speed.
-    Lease,
-    /// By asking a quorum: one round of messages, shared by reads that wait together.
-    ReadIndex,
-}
-
 /// One open group. Clones are the same group.
 #[derive(Clone)]
 pub struct Group {
@@ -46,6 +38,8 @@ pub struct Group {
 pub(crate) struct GroupInner {
     pub id: GroupId,
     pub raft: Raft,
+    pub metrics: Receiver<Metrics>,
+    pub pulse: Arc<Pulse>,
     pub shared: Shared,
     pub room: Room,
     pub log: Log,
@@ -98,33 +92,22 @@ impl Group {
         if !self.inner.room.is_there(self.inner.id) {
             return Err(RaftError::DiskFull);
         }
+        self.inner.shared.prefetch(&command);
+        match self.write(command.clone()).await {
+            // It was not appended.
+            Err(RaftError::Busy) => self.renew_for_writes().await?,
+            done => return done,
+        }
+        self.write(command).await
+    }
+
+    async fn write(&self, command: Bytes) -> Result<(LogId, Bytes), RaftError> {
         match self.inner.raft.client_write(Command(command)).await {
             Ok(done) => Ok((from_raft(done.log_id), done.data)),
             Err(openraft::errors::RaftError::APIError(e)) => Err(self.write_error(e)),
             // It may have been appended before the group stopped.
             Err(openraft::errors::RaftError::Fatal(Fatal::Stopped)) => Err(RaftError::Ambiguous),
             Err(openraft::errors::RaftError::Fatal(e)) => Err(self.stopped(&e)),
-        }
-    }
-
-    /// After `Ok` a read of the machine here is linearizable.
-    pub async fn barrier(&self, barrier: Barrier) -> Result<(), RaftError> {
-        let policy = match barrier {
-            // The lease of a machine that slept may be older than it looks.
-            Barrier::Lease if !self.inner.pauses.touch(self.inner.timing.election_max) => {
-                ReadPolicy::LeaseRead
-            }
-            Barrier::Lease | Barrier::ReadIndex => ReadPolicy::ReadIndex,
-        };
-        let asked = self.inner.raft.ensure_linearizable(policy);
-        match tokio::time::timeout(self.inner.timing.election_max, asked).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(openraft::errors::RaftError::APIError(e))) => Err(match e {
-                LinearizableReadError::ForwardToLeader(to) => self.forward(&to),
-                LinearizableReadError::QuorumNotEnough(_) => RaftError::Busy,
-            }),
-            Ok(Err(openraft::errors::RaftError::Fatal(e))) => Err(self.stopped(&e)),
-            Err(_) => Err(RaftError::Busy),
         }
     }
 
@@ -137,15 +120,12 @@ impl Group {
         within: Duration,
     ) -> Result<Bytes, RaftError> {
         let peers = &self.inner.peers;
-        let asked = async {
-            let header = peers.header(self.inner.id, replica, member.store);
-            peers.link(member, Traffic::Entries).send(header, Body::Ask(question)).await.within(within).await
-        };
-        match tokio::time::timeout(within, asked).await {
-            Ok(Ok(Body::AskReply(answer))) => Ok(answer),
-            Ok(Ok(_)) => Err(RaftError::Refused("an answer of another kind".into())),
-            Ok(Err(error)) => Err(RaftError::Refused(error.to_string())),
-            Err(_) => Err(RaftError::Deadline("the other replica does not answer")),
+        let header = peers.header(self.inner.id, replica, member.store);
+        match peers.link(member, Traffic::Entries).ask(header, Body::Ask(question), within).await {
+            Ok(Body::AskReply(answer)) => Ok(answer),
+            Ok(_) => Err(RaftError::Refused("an answer of another kind".into())),
+            Err(LinkError::TooLate(_)) => Err(RaftError::Deadline("the other replica does not answer")),
+            Err(error) => Err(RaftError::Refused(error.to_string())),
         }
     }
 
@@ -197,7 +177,7 @@ impl Group {
 
     /// The status now.
     pub fn status(&self) -> GroupStatus {
-        status_of(&self.inner.raft)
+        crate::status::now(&self.inner.metrics, &self.inner.pulse)
     }
 
     /// How long ago the leader that it follows was heard; of a leader, a quorum. None: it knows of none. The status goes
@@ -213,12 +193,19 @@ impl Group {
             false => None,
         };
         let last_contact = self.inner.raft.with_raft_state(last_contact).await.ok()??;
-        Some(last_contact.elapsed())
+        let (age, vouched) = (last_contact.elapsed(), self.vouched_leader_age());
+        Some(vouched.map_or(age, |vouched| vouched.min(age)))
+    }
+
+    /// How long ago the store of the leader that it follows vouched for it; none: it does not.
+    pub(crate) fn vouched_leader_age(&self) -> Option<Duration> {
+        let view = following(&self.inner.metrics.borrow_watched(), &self.inner.pulse.pairs);
+        self.inner.pulse.memory().leader_vouched_until(&view).map(|at| at.elapsed())
     }
 
     /// Follows the status.
     pub fn watch(&self) -> GroupWatch {
-        GroupWatch { metrics: self.inner.raft.metrics() }
+        GroupWatch { metrics: self.inner.metrics.clone(), pulse: self.inner.pulse.clone() }
     }
 
     /// Lets the log go up to `upto`, which must be durable in the machine: takes a snapshot there

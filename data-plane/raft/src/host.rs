@@ -1,5 +1,6 @@
 //! Many groups of one store: who is open, and the way for messages to find them.
 
+use crate::RaftError;
 use crate::codec;
 use crate::config::{HostOptions, raft_config};
 use crate::doubt::{self, Doubt};
@@ -8,25 +9,25 @@ use crate::kinds::{Kinds, Vote, to_raft};
 use crate::machine::Machine;
 use crate::neighbours::{DiskRoom, Neighbours};
 use crate::pause::Pauses;
+use crate::pulse::{self, Awake, Changes, Pairs, Pulse};
 use crate::room::Room;
 use crate::state_machine::{Applying, Shared, StateMachine};
 use crate::storage::{GroupLog, Queue, blocking, durable};
 use crate::transport::{Network, Peers, Service, Turns, received_bytes_max};
-use crate::{GroupStatus, RaftError};
-use futures::FutureExt;
-use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Wake;
+use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use undb_log::Log;
 use undb_runtime::Clock;
-use undb_types::{GroupId, ShardId};
+use undb_types::{GroupId, ReplicaId, ShardId};
 
 pub(crate) type Raft = openraft::Raft<Kinds, StateMachine>;
 
@@ -42,6 +43,8 @@ pub(crate) struct Inner {
     pub room: Room,
     pub neighbours: Arc<Neighbours>,
     pub pauses: Arc<Pauses>,
+    pub pairs: Arc<Pairs>,
+    pub awake: Arc<Awake>,
     queue: Queue,
     applying: Applying,
     /// Bytes of large messages from peers that are not answered yet.
@@ -91,6 +94,8 @@ impl Host {
             room,
             neighbours,
             pauses: Arc::new(Pauses::new()),
+            pairs: Arc::new(Pairs::new()),
+            awake: Arc::default(),
             queue: Queue::default(),
             applying: Applying::default(),
             received: Semaphore::new(received_bytes_max()),
@@ -102,7 +107,20 @@ impl Host {
             running: tokio::sync::RwLock::default(),
             turns: Mutex::default(),
         };
-        Ok(Host { inner: Arc::new(inner) })
+        let host = Host { inner: Arc::new(inner) };
+        host.spawn(pulse::run(&host.inner));
+        Ok(host)
+    }
+
+    /// Follows which groups may have changed.
+    pub fn changes(&self) -> Changes {
+        self.inner.awake.subscribe(|| self.inner.groups.read().keys().copied().collect())
+    }
+
+    /// The stores that are watched and answer, with the age of their last answer. IMPORTANT: ask before `Changes::take`. What
+    /// an answer has called into doubt is among the changes by the time that its age shows here.
+    pub fn pairs(&self) -> Vec<(u64, Duration)> {
+        self.inner.pairs.ages()
     }
 
     /// The time for commands and for what expires, in ms since 1970: what a majority of the stores that were
@@ -141,6 +159,7 @@ impl Host {
         }
         let opened = self.start_group(group, machine).await?;
         self.inner.groups.write().insert(group, opened.clone());
+        opened.inner.pulse.wake_by_ref();
         metrics::gauge!("undb_raft_open_groups", "store" => self.inner.options.store.to_string())
             .increment(1.0);
         tracing::info!(%group, "group opened");
@@ -163,16 +182,16 @@ impl Host {
         let doubt = Arc::new(blocking(move || Ok(Doubt::of(&log, group))).await.map_err(fatal)?);
         let in_doubt = doubt.is_open();
         let returning = in_doubt || options.log.state(group).vote.is_some();
-        let mut config = raft_config(&options.cluster_id, &options.timing)?;
+        let config = Arc::new(raft_config(&options.cluster_id, &options.timing)?);
+        let pulse = Pulse::new(group, options.timing, self.inner.pairs.clone(), self.inner.awake.clone());
         // A replica that returns may have backed a leader's lease just before: it neither stands nor
         // votes until that lease is over, or the leader could serve a stale read.
-        config.enable_elect = !returning;
-        let config = Arc::new(config);
+        pulse.memory().may_stand = !returning;
         let log = GroupLog::new(options.log.clone(), self.inner.queue.clone(), group);
         let start = || {
             let machine = || StateMachine::new(shared.clone(), options.log.clone(), group);
             let peers = self.inner.peers.clone();
-            let network = Network::new(peers, log.clone(), machine(), group, options.timing);
+            let network = Network::new(peers, log.clone(), machine(), pulse.clone(), options.timing);
             Raft::new(group.replica.0, config.clone(), network, log.clone(), machine())
         };
         let raft = match start().await.map_err(|e| RaftError::Fatal(e.to_string())) {
@@ -186,7 +205,7 @@ impl Host {
             }
         };
         log.note_started();
-        let quiet_until = match self.end_quiet(&raft, returning, group, &doubt).await {
+        let quiet_until = match self.end_quiet(&raft, returning, &pulse, &doubt).await {
             Ok(until) => until,
             Err(error) => {
                 // The group is not kept, and openraft must not run on its log a second time.
@@ -200,6 +219,8 @@ impl Host {
             id: group,
             log: options.log.clone(),
             doubt,
+            metrics: raft.metrics(),
+            pulse,
             raft,
             shared,
             room,
@@ -222,7 +243,7 @@ impl Host {
         &self,
         raft: &Raft,
         returning: bool,
-        group: GroupId,
+        pulse: &Arc<Pulse>,
         doubt: &Arc<Doubt>,
     ) -> Result<Option<Instant>, RaftError> {
         let replica = *raft.node_id();
@@ -242,16 +263,18 @@ impl Host {
         }
         if alone && committed {
             // Nobody else can lead.
-            raft.runtime_config().elect(true);
             raft.trigger().elect(false).await.map_err(|e| RaftError::Fatal(e.to_string()))?;
+            let mut memory = pulse.memory();
+            memory.may_stand = true;
+            memory.note_stood(Instant::now(), 0.0);
             return Ok(None);
         }
         let until = Instant::now() + self.inner.options.timing.election_max;
-        let (raft, doubt, log) = (raft.clone(), doubt.clone(), self.inner.options.log.clone());
+        let (pulse, doubt, log) = (pulse.clone(), doubt.clone(), self.inner.options.log.clone());
         self.spawn(async move {
             tokio::time::sleep_until(until).await;
-            let may = doubt.may_stand(|| log.state(group).last.map(to_raft)).await;
-            raft.runtime_config().elect(may);
+            let may = doubt.may_stand(|| log.state(pulse.id).last.map(to_raft)).await;
+            pulse.change(|memory| memory.may_stand = may);
         });
         Ok(Some(until))
     }
@@ -269,8 +292,8 @@ impl Host {
 
     /// The open group of a shard; of several replicas the newest.
     pub fn group(&self, shard: ShardId) -> Option<Group> {
-        let groups = self.inner.groups.read();
-        groups.iter().rev().find(|(id, _)| id.shard == shard).map(|(_, g)| g.clone())
+        let of = |replica| GroupId { shard, replica: ReplicaId(replica) };
+        self.inner.groups.read().range(of(0)..=of(u64::MAX)).next_back().map(|(_, group)| group.clone())
     }
 
     /// All open groups.
@@ -287,6 +310,7 @@ impl Host {
         metrics::gauge!("undb_raft_open_groups", "store" => self.inner.options.store.to_string())
             .decrement(1.0);
         open.stop().await;
+        open.inner.pulse.wake_by_ref();
         tracing::info!(%group, "group closed");
         Ok(())
     }
@@ -300,6 +324,8 @@ impl Host {
         futures::future::join_all(groups.values().map(Group::stop)).await;
         self.inner.tasks.close();
         self.inner.tasks.wait().await;
+        self.inner.pairs.clear();
+        self.inner.awake.clear();
     }
 }
 
@@ -361,16 +387,4 @@ impl std::fmt::Debug for Host {
         let groups: Vec<GroupId> = self.inner.groups.read().keys().copied().collect();
         f.debug_struct("Host").field("store", &self.inner.options.store).field("groups", &groups).finish()
     }
-}
-
-/// The status of a raft.
-pub(crate) fn status_of(raft: &Raft) -> GroupStatus {
-    let mut metrics = raft.metrics();
-    let mut status = GroupStatus::of(&metrics.borrow_and_update());
-    // A core that panicked had no time to say so, but its end of the channel is gone.
-    if status.running && matches!(metrics.changed().now_or_never(), Some(Err(_))) {
-        status.running = false;
-        status.fatal = Some("the group's task panicked".into());
-    }
-    status
 }

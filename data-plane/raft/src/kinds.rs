@@ -40,13 +40,14 @@ impl fmt::Display for Member {
 
 openraft::declare_raft_types!(
     /// Ids, votes and log ids carry (term, replica), totally ordered.
-    pub Kinds: D = Command, R = Bytes, NodeId = u64, Node = Member
+    pub Kinds: D = Command, R = Bytes, NodeId = u64, Node = Member, AsyncRuntime = crate::runtime::Runtime
 );
 
 pub(crate) type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
 pub(crate) type LogId = openraft::LogId<LeaderId>;
 pub(crate) type Vote = openraft::Vote<LeaderId>;
 pub(crate) type Entry = openraft::alias::EntryOf<Kinds>;
+pub(crate) type Metrics = openraft::RaftMetrics<Kinds>;
 pub(crate) type Membership = openraft::Membership<u64, Member>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<Kinds>;
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<Kinds>;

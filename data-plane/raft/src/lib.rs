@@ -18,7 +18,7 @@
 //! - A command's bytes are in the log unchanged: `Log::locate(index)` is the command's place.
 //! - A request of another cluster or for another store is refused before any group sees it.
 //! - A replica that comes back gives no vote until the lease it may have backed is over.
-//! - Reads by lease are linearizable as long as clocks run at about the same speed. A machine that was
+//! - Reads by lease are linearizable as long as clocks run at about the same speed (`lease.rs`). A machine that was
 //!   suspended asks a quorum first (`pause.rs`); one whose hypervisor stopped *all* its clocks cannot know,
 //!   and may answer from before the pause for one more lease. Where that happens, use `Barrier::ReadIndex`.
 //! - Time for commands (`Host::now_ms`) is what a majority of the stores says, never one clock
@@ -26,10 +26,10 @@
 //! - A replica whose log may have lost acknowledged entries gives no vote that could cost them (`doubt.rs`), and its
 //!   leader sends them again (`transport/network/refill.rs`). It follows no leader before it has asked which vote it may
 //!   have lost (`doubt/recall.rs`).
+//! - A group without work sleeps: it has no timer and sends nothing (`pulse/`).
 //! - purge floor <= snapshot position <= applied, always.
 //!
-//! Not yet: quiescent groups (an idle group costs heartbeats and ticks), packed heartbeats, a snapshot that
-//! goes on where it broke off (it starts over).
+//! Not yet: a snapshot that goes on where it broke off (it starts over).
 //!
 //! Where to start: `host.rs`, then `group.rs`; the wire is in `codec.rs` and `transport/`.
 
@@ -44,11 +44,14 @@ mod error;
 mod group;
 mod host;
 mod kinds;
+mod lease;
 mod machine;
 mod members;
 mod neighbours;
 mod pause;
+mod pulse;
 mod room;
+mod runtime;
 mod state_machine;
 mod status;
 mod storage;
@@ -57,10 +60,12 @@ mod transport;
 pub use codec::KIND_COMMAND;
 pub use config::{AddressBook, HostOptions, LastKnown, Timing};
 pub use error::RaftError;
-pub use group::{Barrier, COMMAND_BYTES_MAX, Group};
+pub use group::{COMMAND_BYTES_MAX, Group};
 pub use host::Host;
 pub use kinds::Member;
+pub use lease::Barrier;
 pub use machine::{Committed, Machine, Payload, SnapshotSource};
 pub use neighbours::DiskRoom;
+pub use pulse::Changes;
 pub use status::{GroupStatus, GroupWatch, PeerStatus};
 pub use transport::Service;

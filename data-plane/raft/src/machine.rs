@@ -7,7 +7,8 @@ use undb_types::LogId;
 
 /// The replicated state of one group.
 ///
-/// All calls but `grows` and `answer` come one at a time; all are synchronous, from threads that may block. An error from
+/// All calls but `grows`, `prefetch` and `answer` come one at a time; all are synchronous, and but for `try_apply` from threads that
+/// may block. An error from
 /// `applied`, `apply` or `snapshot` is fatal for the group: it stops, and its status says why.
 pub trait Machine: Send + Sync + 'static {
     /// The last entry that the state reflects, and the membership as of it (empty: none yet). After
@@ -23,6 +24,15 @@ pub trait Machine: Send + Sync + 'static {
     fn apply_or_wait(&self, entries: Vec<Committed>, _step_aside: &dyn Fn()) -> io::Result<Vec<Bytes>> {
         self.apply(entries)
     }
+
+    /// Applies one small entry on the thread that serves everybody, if that needs neither a disk nor a lock that is held for long.
+    /// None: nothing has changed, and the entry comes again through `apply`.
+    fn try_apply(&self, _entry: &Committed) -> Option<io::Result<Bytes>> {
+        None
+    }
+
+    /// A command is being synced, and `try_apply` has given up lately: reads what applying it will need.
+    fn prefetch(&self, _command: &Bytes) {}
 
     /// A view of the state that costs O(1): a position that is durable here, and a pin.
     fn snapshot(&self) -> io::Result<Box<dyn SnapshotSource>>;

@@ -1,4 +1,4 @@
-//! Whether this machine slept lately. A leader's lease is measured with CLOCK_MONOTONIC, which stands still
+//! Whether this machine slept lately. A leader's lease is measured with the runtime's clock, CLOCK_MONOTONIC, which stands still
 //! while a machine is suspended; the others' clocks went on, and may have elected somebody else meanwhile.
 //!
 //! CLOCK_BOOTTIME counts the sleep. How far the two are apart is constant until then.
@@ -10,6 +10,7 @@
 use rustix::time::{ClockId, clock_gettime};
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// The two clocks are read one after the other; a thread that was interrupted in between sees less than this,
 /// or asks a quorum for nothing.
@@ -17,33 +18,43 @@ const JITTER_NS: i64 = 10_000_000;
 
 /// Notices pauses. Shared by all groups of a host.
 pub(crate) struct Pauses {
+    began: Instant,
     /// CLOCK_BOOTTIME less CLOCK_MONOTONIC, when they were last read.
     apart_ns: AtomicI64,
     /// On CLOCK_MONOTONIC: when the last pause was noticed.
     noticed_ns: AtomicI64,
 }
 
-fn read_ns(clock: ClockId) -> i64 {
-    let time = clock_gettime(clock);
+fn boottime_ns() -> i64 {
+    let time = clock_gettime(ClockId::Boottime);
     time.tv_sec.saturating_mul(1_000_000_000).saturating_add(time.tv_nsec)
 }
 
 impl Pauses {
     pub fn new() -> Self {
-        let apart_ns = read_ns(ClockId::Boottime) - read_ns(ClockId::Monotonic);
-        Self { apart_ns: AtomicI64::new(apart_ns), noticed_ns: AtomicI64::new(i64::MIN) }
+        Self {
+            began: Instant::now(),
+            apart_ns: AtomicI64::new(boottime_ns()),
+            noticed_ns: AtomicI64::new(i64::MIN),
+        }
     }
 
     /// True when a lease of this length may have begun before a pause.
     pub fn touch(&self, lease: Duration) -> bool {
-        self.touch_at(lease, read_ns(ClockId::Monotonic), read_ns(ClockId::Boottime))
+        self.touch_at(
+            lease,
+            i64::try_from(self.began.elapsed().as_nanos()).unwrap_or(i64::MAX),
+            boottime_ns(),
+        )
     }
 
     fn touch_at(&self, lease: Duration, monotonic_ns: i64, boottime_ns: i64) -> bool {
         let apart_ns = boottime_ns - monotonic_ns;
-        if apart_ns > self.apart_ns.swap(apart_ns, Ordering::AcqRel) + JITTER_NS {
+        if apart_ns > self.apart_ns.load(Ordering::Acquire) + JITTER_NS {
             self.noticed_ns.fetch_max(monotonic_ns, Ordering::AcqRel);
         }
+        // IMPORTANT: after that, or another thread would find neither the distance grown nor a pause noticed.
+        self.apart_ns.store(apart_ns, Ordering::Release);
         let lease_ns = i64::try_from(lease.as_nanos()).unwrap_or(i64::MAX);
         monotonic_ns.saturating_sub(lease_ns) <= self.noticed_ns.load(Ordering::Acquire)
     }
@@ -55,7 +66,7 @@ mod tests {
 
     #[test]
     fn a_lease_from_before_a_pause_does_not_count_after_it() {
-        let pauses = Pauses { apart_ns: AtomicI64::new(7), noticed_ns: AtomicI64::new(i64::MIN) };
+        let pauses = Pauses { apart_ns: AtomicI64::new(7), ..Pauses::new() };
         let lease = Duration::from_secs(2);
         let second = 1_000_000_000;
         assert!(!pauses.touch_at(lease, second, second + 7));

@@ -16,6 +16,7 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use undb_log::Log;
 use undb_types::GroupId;
@@ -27,12 +28,17 @@ const APPLY_BYTES_MAX: usize = 1 << 20;
 const APPLYING_BYTES_MIN: usize = 24 << 20;
 /// Threads that have or wait for that memory. A thousand groups would take all threads that may block.
 const APPLYING_THREADS: usize = 64;
+/// Threads that fetch what entries will need. When all are at work, an entry does without.
+const PREFETCHING_THREADS: usize = 16;
+/// After an entry had to wait for the disk, so many are fetched for. Where all lies in memory that would only cost a thread.
+const PREFETCHES: u32 = 16;
 
 /// Memory for the commands of hollow entries while they are applied. Shared by all groups of a host.
 #[derive(Clone)]
 pub(crate) struct Applying {
     bytes: Arc<Semaphore>,
     threads: Arc<Semaphore>,
+    prefetching: Arc<Semaphore>,
 }
 
 impl Default for Applying {
@@ -41,6 +47,7 @@ impl Default for Applying {
         Self {
             bytes: Arc::new(Semaphore::new(bytes.max(APPLYING_BYTES_MIN))),
             threads: Arc::new(Semaphore::new(APPLYING_THREADS)),
+            prefetching: Arc::new(Semaphore::new(PREFETCHING_THREADS)),
         }
     }
 }
@@ -87,14 +94,21 @@ pub(crate) enum SnapshotData {
 pub(crate) struct Shared {
     machine: Arc<dyn Machine>,
     applying: Applying,
-    // Held across a call of the machine; taken by threads that may block, only. Guards the position.
+    // Held across a call of the machine; only threads that may block wait for it. Guards the position.
     applied: Arc<parking_lot::Mutex<Option<undb_types::LogId>>>,
+    /// Commands still to be fetched for.
+    prefetches: Arc<AtomicU32>,
 }
 
 impl Shared {
     pub fn new(machine: Arc<dyn Machine>, applying: Applying) -> io::Result<Self> {
         let (applied, _) = machine.applied()?;
-        Ok(Self { machine, applying, applied: Arc::new(parking_lot::Mutex::new(applied)) })
+        Ok(Self {
+            machine,
+            applying,
+            applied: Arc::new(parking_lot::Mutex::new(applied)),
+            prefetches: Arc::default(),
+        })
     }
 
     fn state(&self) -> io::Result<(Option<undb_types::LogId>, Bytes)> {
@@ -114,6 +128,43 @@ impl Shared {
 
     pub fn grows(&self, command: &Bytes) -> bool {
         self.machine.grows(command)
+    }
+
+    /// Has what a command will need read while it is being synced. Never waits.
+    pub fn prefetch(&self, command: &Bytes) {
+        if self.prefetches.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err() {
+            return;
+        }
+        let Ok(thread) = self.applying.prefetching.clone().try_acquire_owned() else { return };
+        let (machine, command) = (self.machine.clone(), command.clone());
+        tokio::task::spawn_blocking(move || {
+            machine.prefetch(&command);
+            drop(thread);
+        });
+    }
+
+    /// Applies an entry if that needs no waiting: to wake a thread for it costs more than a small one takes.
+    fn try_apply(
+        &self,
+        log: &Log,
+        group: GroupId,
+        entry: &Entry,
+        is_awaited: bool,
+    ) -> Option<io::Result<Bytes>> {
+        let mut applied = self.applied.try_lock()?;
+        if is_hollow(entry) || applied.is_some_and(|applied| entry.log_id.index <= applied.index) {
+            return None;
+        }
+        let entry = committed(log, group, (entry.clone(), is_awaited));
+        let response = self.machine.try_apply(&entry);
+        match response {
+            Some(Ok(_)) => *applied = Some(entry.id),
+            None if matches!(entry.payload, Payload::Command(_)) => {
+                self.prefetches.store(PREFETCHES, Relaxed)
+            }
+            Some(Err(_)) | None => {}
+        }
+        response
     }
 
     /// The last entry that the state reflects.
@@ -240,7 +291,20 @@ impl RaftStateMachine<Kinds> for StateMachine {
     {
         let mut batch = Vec::new();
         while let Some(next) = entries.next().await {
-            batch.push(next?);
+            let (entry, responder) = next?;
+            // Behind one that has to wait, all wait.
+            let tried = || self.shared.try_apply(&self.log, self.group, &entry, responder.is_some());
+            if let Some(response) = batch.is_empty().then(tried).flatten() {
+                let response = response?;
+                responder
+                    .into_iter()
+                    .zip([response])
+                    .for_each(|(responder, response)| responder.send(response));
+                // After a restart there are thousands.
+                tokio::task::coop::consume_budget().await;
+                continue;
+            }
+            batch.push((entry, responder));
             if batch.len() >= APPLY_LEN_MAX {
                 self.apply_batch(std::mem::take(&mut batch)).await?;
             }

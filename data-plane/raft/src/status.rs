@@ -1,12 +1,15 @@
 //! What a group looks like from here, and waiting for it to change.
 
-use crate::kinds::{Kinds, from_raft};
+use crate::kinds::{Metrics, from_raft};
+use crate::pulse::{Pulse, leading};
+use crate::runtime::Receiver;
 use crate::{Member, RaftError};
 use openraft::Instant;
+use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal;
-use openraft::{RaftMetrics, ServerState};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant as Deadline;
 use undb_types::LogId;
@@ -52,6 +55,8 @@ pub struct GroupStatus {
     pub fatal: Option<String>,
     /// The group runs.
     pub running: bool,
+    /// It has nothing to do, and sends nothing.
+    pub is_asleep: bool,
 }
 
 /// What a leader knows about another replica.
@@ -59,14 +64,48 @@ pub struct GroupStatus {
 pub struct PeerStatus {
     /// The replica.
     pub replica: u64,
+    /// Where it is.
+    pub store: u64,
     /// Its log is known to agree with the leader's up to here.
     pub matched: Option<u64>,
-    /// Since it last answered; `None`: never.
+    /// Since it last answered, or its store for it while the group slept; `None`: never.
     pub ack_age: Option<Duration>,
+    /// The group sleeps and this replica has everything: `ack_age` is that of its store in `Host::pairs`, and follows it.
+    pub is_asleep: bool,
+}
+
+/// A condition may be about ages, and they grow without a change.
+const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(250);
+
+/// The status of a group now.
+pub(crate) fn now(watch: &Receiver<Metrics>, pulse: &Pulse) -> GroupStatus {
+    let is_closed = watch.is_closed();
+    let metrics = watch.borrow_watched();
+    let mut status = GroupStatus::of(&metrics);
+    // A core that panicked had no time to say so, but its end of the channel is gone.
+    if status.running && is_closed {
+        status.running = false;
+        status.fatal = Some("the group's task panicked".into());
+    }
+    let leading = leading(&metrics, &pulse.pairs).filter(|_| status.running);
+    let memory = pulse.memory();
+    status.is_asleep = memory.is_asleep();
+    let Some(view) = leading else { return status };
+    let younger = |age: Option<Duration>, vouched: Option<Deadline>| {
+        age.into_iter().chain(vouched.map(|at| at.elapsed())).min()
+    };
+    status.quorum_age = younger(status.quorum_age, memory.quorum_vouched_until(&view, Deadline::now()));
+    for peer in &mut status.peers {
+        let Some(seen) = view.peers.iter().find(|seen| seen.replica == peer.replica) else { continue };
+        let vouched = memory.vouched_until(view.id, seen);
+        peer.ack_age = younger(peer.ack_age, vouched);
+        peer.is_asleep = status.is_asleep && seen.has_all && vouched.is_some();
+    }
+    status
 }
 
 impl GroupStatus {
-    pub(crate) fn of(metrics: &RaftMetrics<Kinds>) -> Self {
+    pub(crate) fn of(metrics: &Metrics) -> Self {
         let stored = &metrics.membership_config;
         let membership = stored.membership();
         let voter_ids: BTreeSet<u64> = membership.voter_ids().collect();
@@ -97,6 +136,7 @@ impl GroupStatus {
                 Err(fatal) => Some(fatal.to_string()),
             },
             running: metrics.running_state.is_ok(),
+            is_asleep: false,
         }
     }
 
@@ -123,15 +163,17 @@ impl GroupStatus {
     }
 }
 
-fn peers(metrics: &RaftMetrics<Kinds>) -> Vec<PeerStatus> {
+fn peers(metrics: &Metrics) -> Vec<PeerStatus> {
     let Some(replication) = &metrics.replication else { return Vec::new() };
     let acks = metrics.heartbeat.as_ref();
     let others = replication.iter().filter(|(id, _)| **id != metrics.id);
     others
         .map(|(id, matched)| PeerStatus {
             replica: *id,
+            store: metrics.membership_config.membership().get_node(id).map_or(0, |member| member.store),
             matched: matched.map(|id| id.index),
             ack_age: acks.and_then(|a| a.get(id).copied().flatten()).map(|at| at.elapsed()),
+            is_asleep: false,
         })
         .collect()
 }
@@ -139,13 +181,14 @@ fn peers(metrics: &RaftMetrics<Kinds>) -> Vec<PeerStatus> {
 /// Follows a group's status. Changes that come fast are seen as one.
 #[derive(Clone)]
 pub struct GroupWatch {
-    pub(crate) metrics: openraft::alias::WatchReceiverOf<Kinds, RaftMetrics<Kinds>>,
+    pub(crate) metrics: Receiver<Metrics>,
+    pub(crate) pulse: Arc<Pulse>,
 }
 
 impl GroupWatch {
     /// The status now.
     pub fn status(&self) -> GroupStatus {
-        GroupStatus::of(&self.metrics.borrow_watched())
+        now(&self.metrics, &self.pulse)
     }
 
     /// Waits for the next change since the last call; false when the group is gone. Safe to cancel.
@@ -173,8 +216,11 @@ impl GroupWatch {
             if !status.running {
                 return Err(RaftError::Closed);
             }
-            match tokio::time::timeout_at(deadline, self.changed()).await {
+            match tokio::time::timeout_at(deadline.min(Deadline::now() + LOOK_AGAIN_AFTER), self.changed())
+                .await
+            {
                 Ok(true) => {}
+                Err(_) if Deadline::now() < deadline => {}
                 Ok(false) => return Err(RaftError::Closed),
                 Err(_) => return Err(RaftError::Deadline(what)),
             }

@@ -401,12 +401,15 @@ mod tests {
             joint: false,
             config_committed: true,
             quorum_age: None,
+            is_asleep: false,
             peers: peers
                 .iter()
                 .map(|(replica, matched, age)| PeerStatus {
                     replica: *replica,
                     matched: *matched,
                     ack_age: age.map(Duration::from_millis),
+                    store: *replica,
+                    is_asleep: false,
                 })
                 .collect(),
             fatal: None,

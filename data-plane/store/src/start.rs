@@ -128,6 +128,7 @@ pub async fn start_with(mut config: Config, env: Env, shutdown: Shutdown) -> Res
             heartbeat: ms(raft.heartbeat_ms),
             election_min: ms(raft.election_min_ms),
             election_max: ms(raft.election_max_ms),
+            sleeps: true,
             ..Timing::default()
         },
         snapshot_bytes_per_s: raft.snapshot_bytes_per_s,

@@ -224,6 +224,7 @@ mod tests {
             joint: false,
             config_committed: true,
             quorum_age: None,
+            is_asleep: false,
             peers: Vec::new(),
             fatal: None,
             running: true,

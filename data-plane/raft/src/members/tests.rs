@@ -9,8 +9,13 @@ fn members(ids: &[u64]) -> Members {
 
 /// Replica 1 leads; peers are caught up except those in `behind`.
 fn status(voters: &[u64], learners: &[u64], behind: &[u64]) -> GroupStatus {
-    let peer =
-        |id: &u64| PeerStatus { replica: *id, matched: (!behind.contains(id)).then_some(999), ack_age: None };
+    let peer = |id: &u64| PeerStatus {
+        replica: *id,
+        matched: (!behind.contains(id)).then_some(999),
+        ack_age: None,
+        store: *id,
+        is_asleep: false,
+    };
     GroupStatus {
         replica: 1,
         term: 1,
@@ -28,6 +33,7 @@ fn status(voters: &[u64], learners: &[u64], behind: &[u64]) -> GroupStatus {
         joint: false,
         config_committed: true,
         quorum_age: None,
+        is_asleep: false,
         peers: voters.iter().chain(learners).filter(|id| **id != 1).map(peer).collect(),
         fatal: None,
         running: true,

@@ -21,7 +21,8 @@ use undb_proto::v1::{ErrorCode, RaftBatch, RaftGroup, RaftMessage};
 use undb_runtime::rpc::{AuthChannel, MESSAGE_BYTES_MAX, framing};
 use undb_runtime::{Backoff, Waiters};
 
-const QUEUE_LEN: usize = 256;
+/// A thousand groups have a message ready at the same moment.
+const QUEUE_LEN: usize = 4096;
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 const RETRY_FIRST: Duration = Duration::from_millis(50);
 const RETRY_CAP: Duration = Duration::from_secs(1);
@@ -81,11 +82,12 @@ pub(crate) struct Answer {
 
 impl Answer {
     pub async fn within(self, within: Duration) -> Result<Body, LinkError> {
-        match tokio::time::timeout(within, self.answer).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(_)) => Err(LinkError::Down { store: self.store, reason: "the host shuts down".into() }),
-            Err(_) => Err(LinkError::TooLate(within)),
-        }
+        tokio::time::timeout(within, self.wait()).await.unwrap_or(Err(LinkError::TooLate(within)))
+    }
+
+    async fn wait(self) -> Result<Body, LinkError> {
+        let Self { store, answer, _share } = self;
+        answer.await.unwrap_or_else(|_| Err(LinkError::Down { store, reason: "the host shuts down".into() }))
     }
 }
 
@@ -111,12 +113,14 @@ impl Link {
         }
     }
 
-    /// Queues a message; waits while the link has too much in flight. Messages of one caller keep
-    /// their order.
-    pub async fn send(&self, group: RaftGroup, body: Body) -> Answer {
+    /// Sends a message and waits for its answer; `within` includes the time for which the link has too much in flight.
+    pub async fn ask(&self, group: RaftGroup, body: Body, within: Duration) -> Result<Body, LinkError> {
         let message = RaftMessage { id: 0, group: Some(group), body: Some(body) };
-        let share = self.share(body_len(&message)).await;
-        self.send_in(share, message).await
+        let asked = async {
+            let share = self.share(body_len(&message)).await;
+            self.send_in(share, message).await.wait().await
+        };
+        tokio::time::timeout(within, asked).await.unwrap_or(Err(LinkError::TooLate(within)))
     }
 
     /// Waits until so many bytes more may be in flight.
@@ -126,7 +130,7 @@ impl Link {
         self.budget.clone().acquire_many_owned(bytes).await.ok().map(Arc::new)
     }
 
-    /// Queues a message that was made only when it had its share.
+    /// Queues a message that was made only when it had its share. Messages of one caller keep their order.
     pub async fn send_in(&self, share: Share, message: RaftMessage) -> Answer {
         let (tx, answer) = oneshot::channel();
         // The queue is closed at shutdown.

@@ -21,6 +21,7 @@ mod receive;
 mod service;
 mod turns;
 
+pub(crate) use link::LinkError;
 pub(crate) use network::Network;
 pub(crate) use peers::{Peers, Traffic};
 pub use service::Service;
@@ -55,8 +56,9 @@ fn body_len(message: &v1::RaftMessage) -> usize {
             | Ask(b)
             | AskReply(b)
             | Position(b)
-            | PositionReply(b),
+            | PositionReply(b)
+            | Leads(b),
         ) => b.len(),
-        Some(Error(_)) | None => 0,
+        Some(Error(_) | Ping(_) | PingReply(_) | LeadsReply(_)) | None => 0,
     }
 }

@@ -7,11 +7,12 @@
 
 mod refill;
 
-use super::link::LinkError;
+use super::link::{Link, LinkError};
 use super::peers::{Peers, Traffic};
 use crate::codec::{self, CodecError};
 use crate::config::Timing;
 use crate::kinds::{Kinds, LogId, Snapshot, Vote};
+use crate::pulse::{Ack, Pulse};
 use crate::state_machine::{SnapshotData, StateMachine};
 use crate::storage::{GroupLog, blocking};
 use crate::{Member, machine::SnapshotSource};
@@ -32,6 +33,7 @@ use std::future::Future;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use undb_proto::v1::raft_message::Body;
 use undb_proto::v1::raft_transport_client::RaftTransportClient;
@@ -81,30 +83,37 @@ struct Own {
 pub(crate) struct Network {
     peers: Peers,
     own: Arc<Own>,
-    from: GroupId,
+    pulse: Arc<Pulse>,
     timing: Timing,
     shared: HashMap<u64, Shared>,
 }
 
 impl Network {
-    pub fn new(peers: Peers, log: GroupLog, machine: StateMachine, from: GroupId, timing: Timing) -> Self {
-        Self { peers, own: Arc::new(Own { log, machine }), from, timing, shared: HashMap::new() }
+    pub fn new(
+        peers: Peers,
+        log: GroupLog,
+        machine: StateMachine,
+        pulse: Arc<Pulse>,
+        timing: Timing,
+    ) -> Self {
+        Self { peers, own: Arc::new(Own { log, machine }), pulse, timing, shared: HashMap::new() }
     }
 
     fn client(&mut self, to: u64, member: &Member, appends: Traffic) -> Client {
         let Shared { acked, refilling } = self.shared.entry(to).or_default().clone();
-        let Self { peers, own, from, timing, .. } = self;
-        Client {
+        let Self { peers, own, pulse, timing, .. } = self;
+        Client(Arc::new(Way {
             peers: peers.clone(),
             own: Arc::downgrade(own),
-            from: *from,
+            from: pulse.id,
+            pulse: pulse.clone(),
             to,
             member: member.clone(),
-            appends,
+            appends: peers.link(member, appends),
             timing: *timing,
             acked,
             refilling,
-        }
+        }))
     }
 }
 
@@ -120,17 +129,29 @@ impl RaftNetworkFactory<Kinds> for Network {
     }
 }
 
-/// One replica's way to another of its group.
+/// What openraft sends through. Each message on its way has a clone.
 #[derive(Clone)]
-pub(crate) struct Client {
+pub(crate) struct Client(Arc<Way>);
+
+impl std::ops::Deref for Client {
+    type Target = Way;
+
+    fn deref(&self) -> &Way {
+        &self.0
+    }
+}
+
+/// One replica's way to another of its group.
+pub(crate) struct Way {
     peers: Peers,
     /// Whoever still waits for an answer must not keep the log open when the group is closed.
     own: Weak<Own>,
     from: GroupId,
+    pulse: Arc<Pulse>,
     to: u64,
     member: Member,
     /// Where appends go: heartbeats do not wait behind entries.
-    appends: Traffic,
+    appends: Link,
     timing: Timing,
     acked: Acked,
     refilling: Arc<tokio::sync::Mutex<()>>,
@@ -154,13 +175,12 @@ impl Client {
         body: Body,
         within: Duration,
     ) -> Result<Body, RpcError> {
-        let asked = async {
-            let link = self.peers.link(&self.member, traffic);
-            let answer = link.send(self.peers.header(self.from, self.to, self.member.store), body).await;
-            answer.within(within).await
-        };
-        let answered = tokio::time::timeout(within, asked).await;
-        answered.unwrap_or(Err(LinkError::TooLate(within))).map_err(|e| self.rpc_error(e, action))
+        let header = self.peers.header(self.from, self.to, self.member.store);
+        self.peers
+            .link(&self.member, traffic)
+            .ask(header, body, within)
+            .await
+            .map_err(|e| self.rpc_error(e, action))
     }
 
     fn rpc_error(&self, error: LinkError, action: RPCTypes) -> RpcError {
@@ -176,14 +196,15 @@ impl Client {
     async fn start_append(self, request: AppendEntriesRequest<Kinds>) -> Result<PendingAppend, RpcError> {
         let (vote, prev) = (request.vote, request.prev_log_id);
         let last = request.entries.last().map(|e| e.log_id).or(prev);
-        let link = self.peers.link(&self.member, self.appends);
+        let (link, commit) = (&self.appends, request.leader_commit.map(|id| id.index));
+        let ack = Ack { replica: self.to, leader: *vote.leader_id(), sent: Instant::now(), commit };
         let bytes = self.own()?.log.bytes_of(&request.entries);
         // IMPORTANT: before the commands are read. For a store that comes back, all groups wait here at once.
         let share = link.share(bytes).await;
         let body = Some(self.encode(request).await?);
         let group = Some(self.peers.header(self.from, self.to, self.member.store));
         let answer = link.send_in(share, RaftMessage { id: 0, group, body }).await;
-        Ok(PendingAppend { client: self, vote, prev, last, answer })
+        Ok(PendingAppend { client: self, vote, prev, last, ack, answer })
     }
 
     /// With the commands of its hollow entries.
@@ -203,6 +224,8 @@ struct PendingAppend {
     vote: Vote,
     prev: Option<LogId>,
     last: Option<LogId>,
+    /// What it comes to if the peer takes it.
+    ack: Ack,
     answer: super::link::Answer,
 }
 
@@ -227,6 +250,7 @@ impl PendingAppend {
                     let result = reply.into_stream_result(self.prev, self.last);
                     if let Ok(matched) = &result {
                         acknowledge(&self.client.acked, self.vote, *matched);
+                        self.client.pulse.memory().acknowledge(self.ack);
                     }
                     Ok(result)
                 }
@@ -245,7 +269,7 @@ impl RaftNetworkV2<Kinds> for Client {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Kinds>, RpcError> {
         let body = self.encode(rpc).await?;
-        match self.ask(self.appends, RPCTypes::AppendEntries, body, option.soft_ttl()).await? {
+        match self.ask(Traffic::Entries, RPCTypes::AppendEntries, body, option.soft_ttl()).await? {
             Body::AppendReply(bytes) => Ok(codec::decode_append_reply(bytes)?),
             _ => Err(unreachable("an answer of another kind")),
         }
@@ -260,7 +284,14 @@ impl RaftNetworkV2<Kinds> for Client {
         S: Stream<Item = AppendEntriesRequest<Kinds>> + OptionalSend + Unpin + 'static,
     {
         let client = self.clone();
+        // Each commit would be a message to each follower, and an answer: as much again as a write to a quiet shard costs.
+        // The next append says the same, or a heartbeat when none comes. The first request of a stream is a question.
+        let (sleeps, mut is_first) = (self.timing.sleeps, true);
+        let is_needed = move |request: &AppendEntriesRequest<Kinds>| {
+            std::future::ready(std::mem::take(&mut is_first) || !sleeps || !request.entries.is_empty())
+        };
         let answers = input
+            .filter(is_needed)
             .then(move |request| client.clone().start_append(request))
             .map(|pending| async move { pending?.finish().await })
             .buffered(PIPELINE_LEN);
@@ -297,6 +328,8 @@ impl RaftNetworkV2<Kinds> for Client {
         req: TransferLeaderRequest<Kinds>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Kinds>, RpcError> {
+        // IMPORTANT: before anybody hears of it. The successor is elected within this leader's lease.
+        self.pulse.change(|memory| memory.hand_over(*req.from_leader().leader_id(), *req.to_node_id()));
         let body = Body::TransferLeader(codec::encode_transfer(&req));
         match self.ask(Traffic::Control, RPCTypes::TransferLeader, body, option.soft_ttl()).await? {
             Body::TransferLeaderReply(bytes) => Ok(codec::decode_transfer_reply(bytes)?),

@@ -8,13 +8,15 @@ use crate::codec;
 use crate::doubt::own_answer;
 use crate::group::Group;
 use crate::host::Inner;
-use crate::kinds::Entry;
+use crate::kinds::{Entry, Kinds, LeaderId};
 use crate::neighbours::DiskRoom;
 use crate::storage::blocking;
+use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{BoxStream, FuturesUnordered, StreamExt, TryStreamExt};
 use openraft::EntryPayload;
-use openraft::raft::AppendEntriesResponse;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::{AppendEntriesResponse, VoteResponse};
 use prost::Message;
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -156,7 +158,8 @@ type Called = (u64, u64);
 impl Unanswered {
     /// Whom a request waits for.
     fn called(message: &RaftMessage) -> Option<Called> {
-        let waits = !matches!(message.body, Some(Body::Ask(_) | Body::Position(_)));
+        let waits =
+            !matches!(message.body, Some(Body::Ask(_) | Body::Position(_) | Body::Ping(_) | Body::Leads(_)));
         message.group.as_ref().map(|group| (group.shard_id, group.to_replica)).filter(|_| waits)
     }
 
@@ -237,6 +240,12 @@ fn refused(id: u64) -> RaftMessage {
 
 /// The group that a request is for, if it is for this store and cluster.
 fn find(host: &Inner, group: Option<&RaftGroup>) -> Result<Group, Error> {
+    let id = check_address(host, group)?;
+    host.find(id)
+        .ok_or_else(|| wire_error(ErrorCode::ShardNotFound, format!("replica {id} is not open here")))
+}
+
+fn check_address(host: &Inner, group: Option<&RaftGroup>) -> Result<GroupId, Error> {
     let group = group.ok_or_else(|| wire_error(ErrorCode::InvalidArgument, "the message names no group"))?;
     if group.cluster_id != host.options.cluster_id {
         return Err(wire_error(ErrorCode::ClusterMismatch, "this store belongs to another cluster"));
@@ -249,8 +258,7 @@ fn find(host: &Inner, group: Option<&RaftGroup>) -> Result<Group, Error> {
         let message = format!("this is store {}, not {}", host.options.store, group.to_store);
         return Err(wire_error(ErrorCode::StoreMismatch, message));
     }
-    host.find(id)
-        .ok_or_else(|| wire_error(ErrorCode::ShardNotFound, format!("replica {id} is not open here")))
+    Ok(id)
 }
 
 async fn handle(host: Arc<Inner>, message: RaftMessage) -> RaftMessage {
@@ -259,11 +267,16 @@ async fn handle(host: Arc<Inner>, message: RaftMessage) -> RaftMessage {
         return refused(message.id);
     };
     let RaftMessage { id, group, body } = message;
-    let body = match find(&host, group.as_ref()) {
-        Ok(group) => answer(&group, body).await.unwrap_or_else(Body::Error),
-        Err(error) => Body::Error(error),
+    let answered = match body {
+        Some(Body::Ping(ping)) => {
+            check_address(&host, group.as_ref()).map(|_| Body::PingReply(host.pairs.answer(ping)))
+        }
+        body => match find(&host, group.as_ref()) {
+            Ok(group) => answer(&group, body).await,
+            Err(error) => Err(error),
+        },
     };
-    RaftMessage { id, group: None, body: Some(body) }
+    RaftMessage { id, group: None, body: Some(answered.unwrap_or_else(Body::Error)) }
 }
 
 /// A request's answer.
@@ -280,7 +293,11 @@ async fn answer(group: &Group, body: Option<Body>) -> Result<Body, Error> {
             // IMPORTANT: before the append. A vote that is recalled meanwhile has not judged it.
             let may_follow = group.inner.doubt.may_follow();
             refuse_in_doubt(may_follow || may_listen(group))?;
+            commands(&request.entries).for_each(|command| group.inner.shared.prefetch(command));
             let reply = raft.append_entries(request).await.map_err(|e| stopped(&e))?;
+            if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
+                group.inner.pulse.memory().hear_leader(Instant::now());
+            }
             // One that only listens says no more than where the leader has to begin.
             refuse_in_doubt(may_follow || matches!(reply, AppendEntriesResponse::Conflict))?;
             Ok(Body::AppendReply(codec::encode_append_reply(&reply)))
@@ -292,23 +309,35 @@ async fn answer(group: &Group, body: Option<Body>) -> Result<Body, Error> {
                 refuse_while_quiet(group)?;
             }
             refuse_in_doubt(group.inner.doubt.may_vote(&request, true))?;
-            let reply = raft.vote(request).await.map_err(|e| stopped(&e))?;
+            // Boxed, as all that is rare here: this future is made for each append, and is as large as its largest part.
+            let reply = Box::pin(raft.vote(request)).await.map_err(|e| stopped(&e))?;
+            if reply.vote_granted {
+                // IMPORTANT: before the answer leaves. openraft's metrics may still say that this replica leads.
+                group.inner.pulse.change(|memory| memory.grant(*reply.vote.leader_id()));
+            }
             Ok(Body::VoteReply(codec::encode_vote_reply(&reply)))
         }
         Some(Body::PreVote(bytes)) => {
             refuse_while_quiet(group)?;
             let request = codec::decode_vote_request(bytes).map_err(bad)?;
             refuse_in_doubt(group.inner.doubt.may_vote(&request, false))?;
-            let reply = raft.pre_vote(request).await.map_err(|e| stopped(&e))?;
+            let reply = match refuse_for_leader(group, request.vote.leader_id().node_id) {
+                Some(refusal) => refusal,
+                None => Box::pin(raft.pre_vote(request)).await.map_err(|e| stopped(&e))?,
+            };
             Ok(Body::PreVoteReply(codec::encode_vote_reply(&reply)))
         }
         Some(Body::TransferLeader(bytes)) => {
             let request = codec::decode_transfer(bytes).map_err(bad)?;
             refuse_in_doubt(group.inner.doubt.may_follow())?;
-            let reply = raft.handle_transfer_leader(request).await.map_err(|e| stopped(&e))?;
+            let reply = Box::pin(raft.handle_transfer_leader(request)).await.map_err(|e| stopped(&e))?;
             Ok(Body::TransferLeaderReply(codec::encode_transfer_reply(&reply)))
         }
         Some(Body::Position(_)) => Ok(Body::PositionReply(codec::encode_position(&own_answer(group)))),
+        Some(Body::Leads(vote)) => {
+            let leader = *codec::decode_vote(vote).map_err(bad)?.leader_id();
+            Ok(Body::LeadsReply(group.inner.pulse.memory().leads_as(leader)))
+        }
         Some(Body::Ask(question)) => {
             let shared = group.inner.shared.clone();
             let answered = blocking(move || shared.answer(question)).await;
@@ -318,6 +347,29 @@ async fn answer(group: &Group, body: Option<Body>) -> Result<Body, Error> {
     }
 }
 
+/// The leases of a group that sleeps are over, so openraft would help anybody to depose a leader that is well.
+fn refuse_for_leader(group: &Group, candidate: u64) -> Option<VoteResponse<Kinds>> {
+    let (status, pulse) = (group.status(), &group.inner.pulse);
+    let leader =
+        LeaderId { term: status.term, node_id: status.leader.filter(|leader| *leader != candidate)? };
+    let is_well = match status.is_leader {
+        true => pulse.memory().leads_as(leader),
+        false => group.vouched_leader_age().is_some_and(|age| age < group.inner.timing.election_max),
+    };
+    if status.is_leader && status.voters.contains_key(&candidate) {
+        // Either a heartbeat calms the candidate, or this leader finds that it has no quorum.
+        pulse.change(|memory| memory.want_quorum(Instant::now()));
+    }
+    is_well.then(|| VoteResponse::new(group.inner.metrics.borrow_watched().vote, None, false))
+}
+
+fn commands(entries: &[Entry]) -> impl Iterator<Item = &Bytes> {
+    entries.iter().filter_map(|entry| match &entry.payload {
+        EntryPayload::Normal(command) => Some(&command.0),
+        _ => None,
+    })
+}
+
 fn disk_full() -> Error {
     wire_error(ErrorCode::DiskFull, "the disk of this store is full")
 }
@@ -325,12 +377,9 @@ fn disk_full() -> Error {
 /// False when these entries would take what the store needs to free space. What removes data passes, or
 /// a full disk would stay full; the group goes on without this replica until it has room again.
 fn has_room(group: &Group, entries: &[Entry]) -> bool {
-    let grows = |entry: &Entry| match &entry.payload {
-        EntryPayload::Normal(command) => group.inner.shared.grows(&command.0),
-        _ => false,
-    };
+    let grows = |command| group.inner.shared.grows(command);
     let exhausted = group.inner.neighbours.disk() == DiskRoom::Exhausted;
-    !(exhausted && entries.iter().any(grows)) && group.inner.room.is_there(group.id())
+    !(exhausted && commands(entries).any(grows)) && group.inner.room.is_there(group.id())
 }
 
 /// True when it takes what a leader sends. A replica that knows no voters has no other way to learn whom to ask.

@@ -28,6 +28,7 @@ pub fn timing() -> Timing {
         election_max: Duration::from_millis(1000),
         transfer: Duration::from_secs(20),
         catch_up: LONG,
+        sleeps: true,
     }
 }
 

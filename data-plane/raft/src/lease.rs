@@ -1,0 +1,132 @@
+//! How a leader knows that it still is one: before a read, and before a write to a group that slept.
+//!
+//! A follower that takes a message gives no vote for `election_max` from then on. So a leader may read
+//! - by its **lease**: a quorum took messages that were sent less than that ago, or
+//! - by **read index**: a quorum took messages that were sent after the read came.
+//!
+//! ## Invariants
+//! - The times are our own, one for each message (`transport/network.rs`). openraft's `last_quorum_acked` is not used for reads:
+//!   it credits an answer to the newest request that ends at the same entry, which may have been made seconds later, after a
+//!   pause, and never have arrived.
+//! - Whoever this replica helps to get elected needs no lease to end. So the lease ends *before* a handover leaves this store,
+//!   which every transfer does through our network, openraft's own included; and before a vote that it gave does.
+//! - It has applied an entry of its own, and with that all that earlier leaders acknowledged. What it has acknowledged itself it
+//!   had applied before.
+
+use crate::kinds::{LeaderId, Metrics};
+use crate::{Group, GroupStatus, RaftError};
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{Instant as _, ServerState};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How a leader makes sure that it still is one before a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Barrier {
+    /// By its lease: no message, but it trusts that clocks run at about the same speed.
+    Lease,
+    /// By asking a quorum: one round of messages, shared by reads that wait together.
+    ReadIndex,
+}
+
+/// None: it does not lead.
+fn leader_id(metrics: &Metrics) -> Option<LeaderId> {
+    let leads = metrics.state == ServerState::Leader && metrics.running_state.is_ok();
+    leads.then_some(LeaderId { term: metrics.current_term, node_id: metrics.id })
+}
+
+impl Group {
+    /// True when a read of the machine here is linearizable, by a lease that holds. Never waits.
+    pub fn holds_lease(&self) -> bool {
+        let now = Instant::now();
+        let Some(acked) = self.quorum_acked(&self.inner.metrics.borrow_watched(), now) else { return false };
+        // A tenth is for clocks that run at different speeds.
+        let (age, lease) = (now - acked, self.inner.timing.election_max * 9 / 10);
+        // Renewed while it is used, and only then.
+        if age >= lease / 2 {
+            self.inner.pulse.change(|memory| memory.want_quorum(acked));
+        }
+        // The lease of a machine that slept may be older than it looks.
+        age < lease
+            && !self.inner.metrics.is_closed()
+            && !self.inner.pauses.touch(self.inner.timing.election_max)
+    }
+
+    /// After `Ok` a read of the machine here is linearizable.
+    pub async fn barrier(&self, barrier: Barrier) -> Result<(), RaftError> {
+        if barrier == Barrier::Lease && self.holds_lease() {
+            return Ok(());
+        }
+        let came = Instant::now();
+        // Followers may have applied what is committed, and shown it to somebody.
+        let committed = self.inner.metrics.borrow_watched().local_committed;
+        // The only voter is always later than the read, also by a clock that stands still.
+        let later = || Instant::now() + Duration::from_nanos(1);
+        self.ask_quorum(came, |metrics| {
+            metrics.last_applied >= committed && self.quorum_acked(metrics, later()) > Some(came)
+        })
+        .await
+    }
+
+    /// openraft takes no write without a lease by its own count, and that of a group that slept is over.
+    pub(crate) async fn renew_for_writes(&self) -> Result<(), RaftError> {
+        let half = self.inner.timing.election_max / 2;
+        self.ask_quorum(Instant::now(), |metrics| {
+            metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < half)
+        })
+        .await
+    }
+
+    /// None: whatever a quorum has said, it must not read.
+    fn quorum_acked(&self, metrics: &Metrics, now: Instant) -> Option<Instant> {
+        let leader =
+            leader_id(metrics).filter(|id| metrics.last_applied.is_some_and(|at| at.leader_id == *id))?;
+        let memory = self.inner.pulse.memory();
+        let configs = metrics.membership_config.membership().get_joint_config();
+        memory.quorum_acked(leader, configs, now).filter(|_| memory.successor(leader).is_none())
+    }
+
+    /// Sends heartbeats until `is_enough`, for one lease at most.
+    async fn ask_quorum(&self, came: Instant, is_enough: impl Fn(&Metrics) -> bool) -> Result<(), RaftError> {
+        let mut watch = self.inner.metrics.clone();
+        let mut is_asked = false;
+        loop {
+            let is_closed = watch.is_closed();
+            {
+                let metrics = watch.borrow_and_update();
+                self.refuse_unless_leading(&metrics, is_closed)?;
+                if is_enough(&metrics) {
+                    return Ok(());
+                }
+            }
+            if !std::mem::replace(&mut is_asked, true) {
+                // The pacemaker sends further ones, should this one be lost.
+                self.inner.pulse.change(|memory| {
+                    memory.want_quorum(came);
+                    memory.note_heartbeat(came);
+                });
+                self.inner.raft.trigger().heartbeat().await.map_err(|e| self.stopped(&e))?;
+            }
+            let until = came + self.inner.timing.election_max;
+            if tokio::time::timeout_at(until, watch.changed()).await.is_err() || Instant::now() >= until {
+                return Err(RaftError::Busy);
+            }
+        }
+    }
+
+    fn refuse_unless_leading(&self, metrics: &Metrics, is_closed: bool) -> Result<(), RaftError> {
+        if let Err(fatal) = &metrics.running_state {
+            return Err(self.stopped(fatal));
+        }
+        if is_closed {
+            return Err(RaftError::Closed);
+        }
+        let Some(leader) = leader_id(metrics) else { return Err(GroupStatus::of(metrics).not_leader()) };
+        let memory = self.inner.pulse.memory();
+        if let Some(successor) = memory.successor(leader) {
+            return Err(GroupStatus { leader: Some(successor), ..GroupStatus::of(metrics) }.not_leader());
+        }
+        // It must be quiet now and then, so that others can be elected.
+        if memory.falters_as(leader) { Err(RaftError::Busy) } else { Ok(()) }
+    }
+}

@@ -1,0 +1,91 @@
+//! When a group sends heartbeats, stands for election, or sleeps. openraft's own timer is off: it would wake every replica twenty
+//! times a second.
+//!
+//! ```text
+//!  anything that the group does ──┐                       ┌── heartbeat, election, "do you lead?"
+//!  a read that wants its lease ───┼─► awake ─► pacemaker ─┤   (`rules.rs` decides)
+//!  a pair: silence, restart, alarm┘     ▲                 └── asleep: no timer, no message
+//!                                       └── not settled yet ──┘
+//! ```
+//! Stores watch each other once a *pair* (`pairs.rs`), and a store raises an *alarm* for a shard when its replica stops being what
+//! others took it for: it closes, stops, changes its vote, hands its leadership over, or loses its quorum. So what a replica has
+//! answered once still holds as long as its store answers and raises no alarm: the store *vouches* for it.
+//!
+//! ## Invariants
+//! - An answer is vouched for only if its question was sent while the pair was watched, and after the last alarm.
+//! - Vouching decides who sleeps and who stands, never who may read or who is elected: a lease rests on the acknowledgements of
+//!   the group itself (`lease.rs`), and openraft judges votes. A mistake here costs time, not data.
+//! - A peer that cannot be watched (an older build, a host that does not sleep) is never vouched for, and gets plain Raft.
+//!
+//! ## Cost
+//! A sleeping group: nothing. One that is awake: a look of about a microsecond, four times a heartbeat. A pair: one message each
+//! way every other heartbeat, whatever the number of its groups.
+
+mod awake;
+mod pacemaker;
+mod pairs;
+mod rules;
+
+pub(crate) use awake::Awake;
+pub use awake::Changes;
+pub(crate) use pacemaker::{following, leading, run};
+pub(crate) use pairs::Pairs;
+pub(crate) use rules::{Ack, Memory};
+
+use crate::config::Timing;
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::task::Wake;
+use tokio::time::Instant;
+use undb_types::GroupId;
+
+/// What the pacemaker, the network and the readers of one group share.
+pub(crate) struct Pulse {
+    pub id: GroupId,
+    pub pairs: Arc<Pairs>,
+    awake: Arc<Awake>,
+    /// It is in the list of `awake`.
+    is_listed: AtomicBool,
+    /// The group has not taken what the pacemaker told it last. One that stands still gets no more.
+    is_busy: AtomicBool,
+    // Rank: after the group's metrics and after `Pairs`.
+    memory: Mutex<Memory>,
+}
+
+impl Pulse {
+    pub fn new(id: GroupId, timing: Timing, pairs: Arc<Pairs>, awake: Arc<Awake>) -> Arc<Self> {
+        let memory = Mutex::new(Memory::new(id.replica.0, timing, Instant::now()));
+        Arc::new(Self {
+            id,
+            pairs,
+            awake,
+            is_listed: AtomicBool::new(false),
+            is_busy: AtomicBool::new(false),
+            memory,
+        })
+    }
+
+    pub fn memory(&self) -> MutexGuard<'_, Memory> {
+        self.memory.lock()
+    }
+
+    /// Changes what is remembered, and has the pacemaker look at it.
+    pub fn change<T>(self: &Arc<Self>, change: impl FnOnce(&mut Memory) -> T) -> T {
+        let changed = change(&mut self.memory());
+        self.wake_by_ref();
+        changed
+    }
+}
+
+/// A sleeping group leaves this waker with openraft's metrics, which change with everything that it does. So no path into
+/// openraft has to remember to wake it.
+impl Wake for Pulse {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        self.awake.add(self);
+    }
+}

@@ -1,0 +1,434 @@
+//! What a replica remembers of its peers' answers, and what it does next. Pure.
+
+use crate::config::Timing;
+use crate::kinds::LeaderId;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// What is known of another store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Sight {
+    state: Watched,
+    /// Its last sign of life before the watch broke off last.
+    lost: Option<Instant>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Watched {
+    /// Not asked yet, or it does not understand the question.
+    #[default]
+    Unknown,
+    /// No alarm was missed after `since`, and it was alive at `alive` or later.
+    Answers {
+        since: Instant,
+        alive: Instant,
+    },
+    Silent,
+}
+
+impl Sight {
+    pub fn alive(&self) -> Option<Instant> {
+        let Watched::Answers { alive, .. } = self.state else { return None };
+        Some(alive)
+    }
+
+    pub fn since(&self) -> Option<Instant> {
+        let Watched::Answers { since, .. } = self.state else { return None };
+        Some(since)
+    }
+
+    pub fn answered(self, since: Instant, alive: Instant) -> Self {
+        self.then(Watched::Answers { since, alive })
+    }
+
+    pub fn unknown(self) -> Self {
+        self.then(Watched::Unknown)
+    }
+
+    pub fn silent(self) -> Self {
+        self.then(Watched::Silent)
+    }
+
+    fn then(self, state: Watched) -> Self {
+        let next = Self { state, ..self };
+        if self.goes_on_as(&next) { next } else { Self { lost: self.alive().or(self.lost), ..next } }
+    }
+
+    /// True when nothing but time has passed.
+    pub fn goes_on_as(&self, next: &Self) -> bool {
+        self.state == next.state || (self.since().is_some() && self.since() == next.since())
+    }
+}
+
+/// An append or heartbeat that a peer took.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ack {
+    pub replica: u64,
+    pub leader: LeaderId,
+    /// Not later than the message left. The peer gives no vote for one lease from then on.
+    pub sent: Instant,
+    /// The commit index that it carried.
+    pub commit: Option<u64>,
+}
+
+/// A replica that leads.
+pub(crate) struct Leading<'a> {
+    pub id: LeaderId,
+    /// The voters; two halves while they change.
+    pub configs: &'a [BTreeSet<u64>],
+    pub commit: Option<u64>,
+    pub peers: Vec<Peer>,
+}
+
+/// Another replica, and its store.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Peer {
+    pub replica: u64,
+    pub store: u64,
+    pub sight: Sight,
+    /// Its log is as long as the leader's.
+    pub has_all: bool,
+}
+
+/// A replica that does not lead.
+pub(crate) struct Following {
+    /// Who has its vote.
+    pub vote: LeaderId,
+    /// That one, if it was elected and is another member.
+    pub leader: Option<Peer>,
+    pub is_voter: bool,
+    /// No other replica votes.
+    pub is_alone: bool,
+}
+
+/// What a replica does now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    Sleep,
+    /// Nothing, but look again.
+    Wait,
+    Heartbeat,
+    /// For election.
+    Stand,
+    /// Ask the leader whether it leads; its store vouches for a yes.
+    Ask,
+}
+
+/// What others may take a replica for. Each change is an alarm.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Posture {
+    Leads(LeaderId),
+    /// It hands over, or has no quorum.
+    Falters(LeaderId),
+    VotedFor(LeaderId),
+}
+
+/// Of one replica.
+pub(crate) struct Memory {
+    replica: u64,
+    timing: Timing,
+    posture: Option<Posture>,
+    is_alarming: bool,
+    /// When each store last raised an alarm for this shard.
+    alarms: Vec<(u64, Instant)>,
+    /// The stores by whose fate it is woken.
+    pub watched: Vec<u64>,
+    is_asleep: bool,
+    /// Until then it slept, and had nothing to hear from anybody.
+    woke: Option<Instant>,
+    /// When its vote changed last.
+    voted: Instant,
+
+    /// The newest of each peer.
+    acks: Vec<Ack>,
+    beat: Option<Instant>,
+    /// Somebody waits for a quorum to take a message that is sent after this.
+    wanted: Option<Instant>,
+    /// It told another replica to take over from this leader: that one needs no lease to end.
+    handed_over: Option<(LeaderId, u64)>,
+    /// The highest vote that it gave to another.
+    granted: Option<LeaderId>,
+
+    /// False while a lease may rest on what it did before it was opened, or its log may lack something.
+    pub may_stand: bool,
+    heard: Instant,
+    /// A leader said yes to a question of this time.
+    trusted: Option<(LeaderId, Instant)>,
+    asked: Option<Instant>,
+    stood: Option<Instant>,
+    /// From 0 to 1: where in its span the next election is.
+    chance: f64,
+}
+
+impl Memory {
+    pub fn new(replica: u64, timing: Timing, now: Instant) -> Self {
+        Self {
+            replica,
+            timing,
+            posture: None,
+            is_alarming: false,
+            alarms: Vec::new(),
+            watched: Vec::new(),
+            is_asleep: false,
+            woke: None,
+            voted: now,
+            acks: Vec::new(),
+            beat: None,
+            wanted: None,
+            handed_over: None,
+            granted: None,
+            may_stand: false,
+            heard: now,
+            trusted: None,
+            asked: None,
+            stood: None,
+            chance: 0.0,
+        }
+    }
+
+    pub fn is_asleep(&self) -> bool {
+        self.is_asleep
+    }
+
+    /// True once after each change that others must hear of.
+    pub fn take_alarm(&mut self) -> bool {
+        std::mem::take(&mut self.is_alarming)
+    }
+
+    /// It was closed, or has stopped.
+    pub fn end(&mut self) {
+        self.take_posture(None);
+        self.is_asleep = false;
+    }
+
+    pub fn hear_alarm(&mut self, store: u64, now: Instant) {
+        self.alarms.retain(|(known, _)| *known != store);
+        self.alarms.push((store, now));
+    }
+
+    fn alarm(&self, store: u64) -> Option<Instant> {
+        self.alarms.iter().find(|(known, _)| *known == store).map(|(_, at)| *at)
+    }
+
+    /// Until when the peer's store vouches for its answer to a question of that time.
+    fn vouched(&self, peer: &Peer, asked: Instant) -> Option<Instant> {
+        let is_watched = peer.sight.since()? < asked && self.alarm(peer.store) < Some(asked);
+        peer.sight.alive().filter(|_| is_watched)
+    }
+
+    fn take_posture(&mut self, posture: Option<Posture>) {
+        self.is_alarming |= std::mem::replace(&mut self.posture, posture) != posture;
+    }
+
+    fn begin_look(&mut self, vote: LeaderId, now: Instant, chance: f64) {
+        let before =
+            self.posture.map(|(Posture::Leads(id) | Posture::Falters(id) | Posture::VotedFor(id))| id);
+        if before != Some(vote) {
+            (self.voted, self.heard, self.chance) = (now, now, chance);
+            // Nobody was vouched for to this leader, and what an earlier one knew of replicas that are gone can go.
+            self.woke = None;
+            self.acks.retain(|ack| ack.leader >= vote);
+        } else if self.is_asleep {
+            self.woke = Some(now);
+        }
+    }
+
+    fn end_look(&mut self, step: Step) -> Step {
+        self.is_asleep = step == Step::Sleep;
+        step
+    }
+}
+
+/// A leader.
+impl Memory {
+    pub fn acknowledge(&mut self, ack: Ack) {
+        match self.acks.iter_mut().find(|known| known.replica == ack.replica) {
+            // Heartbeats and appends travel apart, and overtake each other.
+            Some(known) if known.leader == ack.leader => {
+                (known.sent, known.commit) = (known.sent.max(ack.sent), known.commit.max(ack.commit));
+            }
+            Some(known) if known.leader < ack.leader => *known = ack,
+            Some(_) => {}
+            None => self.acks.push(ack),
+        }
+    }
+
+    fn ack(&self, leader: LeaderId, replica: u64) -> Option<&Ack> {
+        self.acks.iter().find(|ack| ack.replica == replica && ack.leader == leader)
+    }
+
+    /// A quorum took messages that were sent at this time or later.
+    pub fn quorum_acked(&self, leader: LeaderId, configs: &[BTreeSet<u64>], now: Instant) -> Option<Instant> {
+        self.of_quorum(configs, now, |replica| self.ack(leader, replica).map(|ack| ack.sent))
+    }
+
+    /// The latest time that a majority of each half has reached; this replica is always at `now`.
+    fn of_quorum(
+        &self,
+        configs: &[BTreeSet<u64>],
+        now: Instant,
+        time: impl Fn(u64) -> Option<Instant>,
+    ) -> Option<Instant> {
+        let time = |replica: &u64| if *replica == self.replica { Some(now) } else { time(*replica) };
+        let of_half = |voters: &BTreeSet<u64>| {
+            let is_reached =
+                |at: &Instant| voters.iter().filter(|v| time(v) >= Some(*at)).count() > voters.len() / 2;
+            voters.iter().filter_map(time).filter(is_reached).max()
+        };
+        configs.iter().map(of_half).min().flatten()
+    }
+
+    /// Asks for heartbeats until a quorum has taken one that is sent after `at`.
+    pub fn want_quorum(&mut self, at: Instant) {
+        self.wanted = self.wanted.max(Some(at));
+    }
+
+    /// Notes a heartbeat that somebody else sends.
+    pub fn note_heartbeat(&mut self, now: Instant) {
+        self.beat = Some(now);
+    }
+
+    pub fn hand_over(&mut self, leader: LeaderId, to: u64) {
+        self.handed_over = self.handed_over.max(Some((leader, to)));
+    }
+
+    pub fn grant(&mut self, candidate: LeaderId) {
+        self.granted = self.granted.max(Some(candidate));
+    }
+
+    /// Who may be elected with this leader's own help, and so within its lease.
+    pub fn successor(&self, leader: LeaderId) -> Option<u64> {
+        let handed = self.handed_over.filter(|(from, _)| *from >= leader).map(|(_, to)| to);
+        handed.or(self.granted.filter(|candidate| *candidate > leader).map(|candidate| candidate.node_id))
+    }
+
+    /// True when it was found leading and not faltering. Should that end, an alarm follows.
+    pub fn leads_as(&self, leader: LeaderId) -> bool {
+        self.posture == Some(Posture::Leads(leader))
+    }
+
+    pub fn falters_as(&self, leader: LeaderId) -> bool {
+        self.posture == Some(Posture::Falters(leader))
+    }
+
+    /// Until when a peer is known to have been there and to have had everything, by its store's word.
+    pub fn vouched_until(&self, leader: LeaderId, peer: &Peer) -> Option<Instant> {
+        let alive = self.vouched(peer, self.ack(leader, peer.replica)?.sent)?;
+        // Once there is work again, only its own answers count: it may be stuck, though its store is not.
+        if self.is_asleep { Some(alive) } else { self.woke.min(Some(alive)) }
+    }
+
+    /// The same of a quorum.
+    pub fn quorum_vouched_until(&self, view: &Leading, now: Instant) -> Option<Instant> {
+        let peer = |replica| view.peers.iter().find(|peer| peer.replica == replica);
+        self.of_quorum(view.configs, now, |replica| self.vouched_until(view.id, peer(replica)?))
+    }
+
+    pub fn look_leading(&mut self, view: &Leading, now: Instant, chance: f64) -> Step {
+        self.begin_look(view.id, now, chance);
+        let acked = self.quorum_acked(view.id, view.configs, now);
+        self.wanted = self.wanted.filter(|wanted| acked <= Some(*wanted));
+        let silence = now - acked.max(self.woke).unwrap_or(self.voted).max(self.voted);
+        let is_leaving = self.successor(view.id).is_some();
+        let is_cut_off = silence >= self.timing.election_max;
+        let posture = if is_leaving || is_cut_off { Posture::Falters } else { Posture::Leads };
+        self.take_posture(Some(posture(view.id)));
+        let step = match is_leaving || self.keeps_quiet(silence) {
+            true => Step::Wait,
+            false => self.lead(view, now, is_cut_off),
+        };
+        if step == Step::Heartbeat {
+            self.beat = Some(now);
+        }
+        self.end_look(step)
+    }
+
+    /// A leader without a quorum is quiet for half of the time. Its heartbeats would keep a follower that it still reaches from
+    /// voting, and with that one the others may be a quorum (openraft, issue 2080).
+    fn keeps_quiet(&self, silence: Duration) -> bool {
+        let lease = self.timing.election_max;
+        silence
+            .checked_sub(lease)
+            .is_some_and(|over| (over.as_nanos() / (2 * lease).as_nanos()).is_multiple_of(2))
+    }
+
+    fn lead(&self, view: &Leading, now: Instant, is_cut_off: bool) -> Step {
+        let ack = |peer: &Peer| self.ack(view.id, peer.replica);
+        let vouched = |peer: &Peer| self.vouched(peer, ack(peer)?.sent);
+        let peer = |replica| view.peers.iter().find(|peer| peer.replica == replica);
+        let has_quorum = !is_cut_off && self.of_quorum(view.configs, now, |r| vouched(peer(r)?)).is_some();
+        // A store that comes back wakes the group.
+        let counted = || view.peers.iter().filter(|peer| !has_quorum || peer.sight.state != Watched::Silent);
+        let is_settled = |peer: &Peer| {
+            peer.has_all && vouched(peer).is_some() && ack(peer).is_some_and(|ack| ack.commit >= view.commit)
+        };
+        if has_quorum && self.wanted.is_none() && counted().all(is_settled) {
+            return Step::Sleep;
+        }
+        let is_old = |at: Option<Instant>| at.is_none_or(|at| now - at >= self.timing.heartbeat);
+        let is_missed = self.wanted.is_some() || counted().any(|peer| is_old(ack(peer).map(|ack| ack.sent)));
+        if is_missed && is_old(self.beat) { Step::Heartbeat } else { Step::Wait }
+    }
+}
+
+/// A follower.
+impl Memory {
+    pub fn hear_leader(&mut self, now: Instant) {
+        self.heard = now;
+    }
+
+    pub fn trust(&mut self, leader: LeaderId, asked: Instant) {
+        self.trusted = Some((leader, asked));
+    }
+
+    /// openraft has begun the election. The next is timed from now, or a slow disk would never let one end.
+    pub fn note_stood(&mut self, now: Instant, chance: f64) {
+        (self.stood, self.chance) = (Some(now), chance);
+    }
+
+    /// Until when the leader is known to have led, by its store's word.
+    pub fn leader_vouched_until(&self, view: &Following) -> Option<Instant> {
+        let (_, asked) = self.trusted.filter(|(leader, _)| *leader == view.vote)?;
+        self.vouched(view.leader.as_ref()?, asked)
+    }
+
+    pub fn look_following(&mut self, view: &Following, now: Instant, chance: f64) -> Step {
+        self.begin_look(view.vote, now, chance);
+        self.take_posture(Some(Posture::VotedFor(view.vote)));
+        let step = self.follow(view, now);
+        if step == Step::Ask {
+            self.asked = Some(now);
+        }
+        self.end_look(step)
+    }
+
+    fn follow(&mut self, view: &Following, now: Instant) -> Step {
+        if !view.is_voter || self.leader_vouched_until(view).is_some() {
+            return Step::Sleep;
+        }
+        // Its silence begins where its store stopped vouching for it, not with its last message: that may be days old.
+        if let (Some(_), Some(leader)) = (self.trusted.take(), &view.leader) {
+            self.heard = self.alarm(leader.store).max(leader.sight.lost).unwrap_or(now).max(self.heard);
+        }
+        let Timing { heartbeat, election_min, election_max, .. } = self.timing;
+        let round = election_min + (election_max - election_min).mul_f64(self.chance);
+        let patience = match view.leader {
+            _ if view.is_alone => Duration::ZERO,
+            // The others refuse until their lease is over.
+            Some(_) => election_max + election_min.mul_f64(self.chance),
+            None => round,
+        };
+        if self.may_stand && now - self.heard >= patience && self.stood.is_none_or(|at| now - at >= round) {
+            return Step::Stand;
+        }
+        let can_ask = view.leader.is_some_and(|leader| leader.sight.alive().is_some());
+        match can_ask && self.asked.is_none_or(|at| now - at >= heartbeat) {
+            true => Step::Ask,
+            false => Step::Wait,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
