@@ -78,6 +78,11 @@ pub enum EngineError {
     },
 }
 
+/// Refuses on a thread that only tries (`undb_vfs::without_waiting`). Asked before whatever may take long.
+pub(crate) fn may_wait() -> Result<()> {
+    undb_vfs::may_wait().map_err(|source| EngineError::Io { what: String::new(), source })
+}
+
 impl EngineError {
     /// An I/O error with what was being done; a full disk keeps its own variant.
     pub fn io(what: impl Into<String>, source: std::io::Error) -> Self {

@@ -1,7 +1,7 @@
 //! Changes that readers see together.
 
 use crate::deletes::Key;
-use crate::memtable::Slot;
+use crate::memtable::{Slot, len_of};
 
 /// The longest key in bytes: 64 KiB, and room for what callers put before keys of their own.
 pub const KEY_BYTES_MAX: usize = (64 << 10) + 64;
@@ -15,7 +15,6 @@ pub const VALUE_BYTES_MAX: usize = 256 << 20;
 pub struct Batch {
     pub(crate) slots: Vec<Slot>,
     pub(crate) ranges: Vec<(Key, Key)>,
-    scratch: Vec<u8>,
 }
 
 impl Batch {
@@ -26,22 +25,23 @@ impl Batch {
 
     /// Sets a key.
     pub fn put(&mut self, key: &[u8], value: &[u8]) {
-        self.push(key, Some(value));
+        self.change(&[key], Some(&[value]));
     }
 
     /// Removes a key.
     pub fn delete(&mut self, key: &[u8]) {
-        self.push(key, None);
+        self.change(&[key], None);
     }
 
-    fn push(&mut self, key: &[u8], value: Option<&[u8]>) {
-        assert!(key.len() <= KEY_BYTES_MAX, "a key of {} bytes; the index takes {KEY_BYTES_MAX}", key.len());
-        let value_len = value.map_or(0, <[u8]>::len);
+    /// Sets or removes a key. Key and value are their parts, one behind the other.
+    pub fn change(&mut self, key: &[&[u8]], value: Option<&[&[u8]]>) {
+        let (key_len, value_len) = (len_of(key), value.map_or(0, len_of));
+        assert!(key_len <= KEY_BYTES_MAX, "a key of {key_len} bytes; the index takes {KEY_BYTES_MAX}");
         assert!(
             value_len <= VALUE_BYTES_MAX,
             "a value of {value_len} bytes; the index takes {VALUE_BYTES_MAX}"
         );
-        self.slots.push(Slot::new(key, value, &mut self.scratch));
+        self.slots.push(Slot::new(key, value));
     }
 
     /// Removes all keys from `low` up to, not including, `high`: one record, however many they are.

@@ -82,13 +82,18 @@ impl Index {
     /// Applies a batch. Readers see nothing of it, and then all of it. Never waits for the disk: whoever writes looks at
     /// [`memtable_bytes`](Index::memtable_bytes) and flushes in time.
     pub fn write(&self, batch: Batch) {
-        self.write_then(batch, || {});
+        self.write_with(|| batch);
     }
 
-    /// The same, and runs `then` before anybody else writes or seals: what it changes belongs to the batch. It must be quick,
-    /// and must not write here.
+    /// The same with a batch that is made while nobody else writes or seals: what `batch` changes belongs to it. It must be
+    /// quick, and must not write here.
+    pub fn write_with(&self, batch: impl FnOnce() -> Batch) {
+        self.core.write(batch, || {});
+    }
+
+    /// Applies a batch, and runs `then` before anybody else writes or seals, under the same rules.
     pub fn write_then(&self, batch: Batch, then: impl FnOnce()) {
-        self.core.write(batch, then);
+        self.core.write(|| batch, then);
     }
 
     /// Removes all keys from `low` up to, not including, `high`: one record. Tables that are covered as a whole go without

@@ -60,6 +60,11 @@ fn head(key: &[u8]) -> [u64; 2] {
     [(number >> 64) as u64, number as u64]
 }
 
+/// Bytes of all parts.
+pub(crate) fn len_of(parts: &[&[u8]]) -> usize {
+    parts.iter().map(|part| part.len()).sum()
+}
+
 /// By key, then from the newest down.
 fn compare(a: &(impl Place + ?Sized), b: &(impl Place + ?Sized)) -> Ordering {
     let heads = a.head().cmp(&b.head());
@@ -141,18 +146,18 @@ impl Ord for Slot {
 }
 
 impl Slot {
-    /// `scratch` is only memory.
-    pub(crate) fn new(key: &[u8], value: Option<&[u8]>, scratch: &mut Vec<u8>) -> Slot {
-        scratch.clear();
-        scratch.extend_from_slice(key);
-        scratch.extend_from_slice(value.unwrap_or_default());
-        Slot {
-            head: head(key),
-            number: 0,
-            bytes: scratch.as_slice().into(),
-            key_len: key.len() as u32,
-            is_tombstone: value.is_none(),
+    /// Key and value come in parts, which are copied once: to where they stay.
+    pub(crate) fn new(key: &[&[u8]], value: Option<&[&[u8]]>) -> Slot {
+        let (key_len, value_parts) = (len_of(key), value.unwrap_or_default());
+        let mut bytes: Arc<[u8]> = std::iter::repeat_n(0, key_len + len_of(value_parts)).collect();
+        let mut left = Arc::get_mut(&mut bytes).expect("nobody else has it yet");
+        for part in key.iter().chain(value_parts) {
+            let (place, rest) = left.split_at_mut(part.len());
+            place.copy_from_slice(part);
+            left = rest;
         }
+        let head = head(&bytes[..key_len]);
+        Slot { head, number: 0, bytes, key_len: key_len as u32, is_tombstone: value.is_none() }
     }
 
     pub(crate) fn key(&self) -> &[u8] {
@@ -317,10 +322,8 @@ mod tests {
 
     fn filled() -> Arc<Memtable> {
         let table = Arc::new(Memtable::default());
-        let mut scratch = Vec::new();
         for number in [1, 2, 3] {
-            let slots =
-                keys().iter().rev().map(|key| Slot::new(key, Some(&[number]), &mut scratch)).collect();
+            let slots = keys().iter().rev().map(|key| Slot::new(&[key], Some(&[&[number]]))).collect();
             table.add(slots, Vec::new(), number.into());
         }
         table

@@ -101,7 +101,8 @@ impl Home {
             return Ok(file);
         }
         let path = self.table_path(id);
-        let file = self.fs.open(&path, OpenHow::Read).map_err(|e| IndexError::read(&path, 0, e))?;
+        let file = undb_vfs::may_wait().and_then(|()| self.fs.open(&path, OpenHow::Read));
+        let file = file.map_err(|e| IndexError::read(&path, 0, e))?;
         files.insert(cache_id, Arc::clone(&file));
         Ok(file)
     }

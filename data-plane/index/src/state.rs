@@ -152,9 +152,9 @@ impl Core {
     }
 
     /// `then` runs before anybody else writes or seals.
-    pub(crate) fn write(&self, batch: Batch, then: impl FnOnce()) {
+    pub(crate) fn write(&self, batch: impl FnOnce() -> Batch, then: impl FnOnce()) {
         let _writer = self.writer.lock();
-        self.add(batch);
+        self.add(batch());
         then();
     }
 

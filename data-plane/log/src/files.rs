@@ -99,8 +99,9 @@ impl Files {
             slot.used.store(now, Ordering::Relaxed);
             return Ok(slot.file.clone());
         }
-        let _named = self.names.read();
         let path = self.path(segment);
+        undb_vfs::may_wait().map_err(LogError::io("open", &path))?;
+        let _named = self.names.read();
         let file = self.fs.open(&path, OpenHow::Read).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => LogError::SegmentGone { segment },
             _ => LogError::io("open", path)(error),
@@ -123,7 +124,8 @@ impl Files {
     }
 
     pub fn forget(&self, segment: u64) {
-        self.open.write().remove(&segment);
+        // Closed behind the lock, which readers take that must not wait.
+        let _slot = self.open.write().remove(&segment);
     }
 
     /// Makes a spare file of a segment.
@@ -162,7 +164,7 @@ impl Files {
             return Err(failed(io::ErrorKind::UnexpectedEof.into()));
         }
         let mut bytes = vec![0; len];
-        file.read_exact_at(&mut bytes, offset).map_err(failed)?;
+        undb_vfs::read_at(&*file, &mut bytes, offset).map_err(failed)?;
         Ok(bytes)
     }
 }

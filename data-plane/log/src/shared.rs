@@ -28,7 +28,7 @@ const FRAMES_MIN: u64 = 4;
 
 pub(crate) struct Shared {
     pub log_id: u64,
-    /// Lock order: this, then the reserve's, then nothing.
+    /// Leaf lock, never held over I/O: async threads take it.
     pub state: Mutex<State>,
     /// The writer waits here for something to do.
     pub work: Condvar,

@@ -233,9 +233,11 @@ impl Writer {
                 self.shared.counters.full(true);
             }
             // IMPORTANT: appends are refused by now, or they would take the room that this gives to votes and purges.
+            drop(state);
             if self.shared.reserve.release() {
                 continue;
             }
+            let mut state = self.shared.state.lock();
             if state.closing {
                 return Err(error);
             }

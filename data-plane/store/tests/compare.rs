@@ -79,7 +79,7 @@ async fn diverge(cluster: &mut Cluster, i: usize, change: fn(Row) -> TreeOp) {
     let group = GroupId { shard: ShardId(cluster.shard.shard_id), replica: ReplicaId(101 + i as u64) };
     let tree = engine.open_tree(group, EngineKind::Separated, 256).expect("tree");
     let row = tree.get(&encode_key(Partitioning::Range, LAST.as_bytes(), b"")).expect("read").expect("there");
-    tree.write(TreeBatch { ops: vec![change(row)], system: Vec::new(), applied: tree.applied() })
+    tree.write(TreeBatch { ops: vec![change(row)], applied: tree.applied(), ..TreeBatch::default() })
         .expect("written");
     tree.flush().expect("flushed");
     assert_eq!(engine.scrub().expect("read").problems, Vec::<String>::new());

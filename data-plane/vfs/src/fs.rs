@@ -94,6 +94,10 @@ pub trait Fs: Send + Sync + Debug + 'static {
 pub trait File: Send + Sync + Debug {
     /// Fills `buf` from `offset`, or fails with `UnexpectedEof`.
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()>;
+    /// The same if these bytes are in memory; never waits for a disk. False: read them the other way, also to learn of an error.
+    fn read_from_memory(&self, _buf: &mut [u8], _offset: u64) -> bool {
+        false
+    }
     /// Where the kernel finds these bytes while the file is open, for [`read_many`](crate::read_many). None: read them here.
     fn locate(&self, _offset: u64, _len: usize) -> Option<Located<'_>> {
         None

@@ -16,6 +16,8 @@
 //!
 //! Tiers lie over any of them: [`MountedFs`] has some directories elsewhere, [`CachedFs`] reads through a faster disk.
 //!
+//! A thread that must not wait for a disk tries its work [`without_waiting`].
+//!
 //! ## Invariants
 //! - Bytes are durable only after `sync_data` returned; a new, renamed or removed name only after
 //!   `sync_dir` of its directory returned. Code that holds under [`SimFs`] relies on nothing else.
@@ -29,6 +31,7 @@ mod device;
 mod fs;
 mod many;
 mod mounted;
+mod no_wait;
 mod os;
 mod sim;
 mod twice;
@@ -40,6 +43,7 @@ pub use device::{DeviceAccess, DeviceFs, DeviceOptions};
 pub use fs::{Advice, File, Fs, Locked, OpenHow, Space, is_disk_full, is_out_of_descriptors, is_unreadable};
 pub use many::{Located, Part, read_many};
 pub use mounted::MountedFs;
+pub use no_wait::{may_wait, read_at, was_refused, without_waiting};
 pub use os::{OsFs, OsOptions, PageCache};
 pub use sim::{Crashed, Fault, Loss, OpKind, SimFs};
 pub use twice::{Found, Lacks, copy_path, read_file_twice, write_file_twice};

@@ -41,19 +41,48 @@ impl DecodedCommand {
 
 /// Reads a payload; values share its memory.
 pub fn decode(payload: &Bytes) -> Result<Decoded, FormatError> {
-    let mut reader = Reader::new(WHAT, payload);
-    reader.version(FORMAT_VERSION)?;
-    let header = EntryHeader { now_ms: reader.u64()?, default_ttl_ms: reader.u64()? };
-    let count = reader.count("command count", COMMAND_BYTES_MIN)?;
-    let mut commands = Vec::with_capacity(count);
-    for _ in 0..count {
-        commands.push(read_command(&mut reader)?);
+    let mut decoder = Decoder::new(payload)?;
+    let mut commands = Vec::with_capacity(decoder.left);
+    while let Some(command) = decoder.next_command(None)? {
+        commands.push(command);
     }
-    reader.end()?;
-    Ok(Decoded { header, commands })
+    Ok(Decoded { header: decoder.header, commands })
 }
 
-fn read_command(reader: &mut Reader<'_>) -> Result<DecodedCommand, FormatError> {
+/// Reads a payload command by command.
+pub(crate) struct Decoder<'a> {
+    reader: Reader<'a>,
+    pub header: EntryHeader,
+    /// Commands that were not read yet.
+    pub left: usize,
+}
+
+impl<'a> Decoder<'a> {
+    pub(crate) fn new(payload: &'a Bytes) -> Result<Self, FormatError> {
+        let mut reader = Reader::new(WHAT, payload);
+        reader.version(FORMAT_VERSION)?;
+        let header = EntryHeader { now_ms: reader.u64()?, default_ttl_ms: reader.u64()? };
+        let left = reader.count("command count", COMMAND_BYTES_MIN)?;
+        Ok(Decoder { reader, header, left })
+    }
+
+    /// The next command, in the memory of one that is done with. Only when there is none is the payload known to be whole.
+    pub(crate) fn next_command(
+        &mut self,
+        done: Option<DecodedCommand>,
+    ) -> Result<Option<DecodedCommand>, FormatError> {
+        if self.left == 0 {
+            return self.reader.end().map(|()| None);
+        }
+        self.left -= 1;
+        read_command(&mut self.reader, done).map(Some)
+    }
+}
+
+fn read_command(
+    reader: &mut Reader<'_>,
+    done: Option<DecodedCommand>,
+) -> Result<DecodedCommand, FormatError> {
     let request = match reader.u8()? {
         0 => None,
         HAS_REQUEST => {
@@ -61,11 +90,18 @@ fn read_command(reader: &mut Reader<'_>) -> Result<DecodedCommand, FormatError> 
         }
         other => return Err(reader.bad("command flags", other.into(), 1)),
     };
-    let mut records = Vec::new();
+    let (mut mutations, mut records) = match done {
+        Some(DecodedCommand { command: Command { action: Action::Write(mutations), .. }, records }) => {
+            (mutations, records)
+        }
+        _ => Default::default(),
+    };
+    mutations.clear();
+    records.clear();
     let action = match reader.u8()? {
         1 => {
             let count = reader.count("mutation count", MUTATION_BYTES_MIN)?;
-            let mut mutations = Vec::with_capacity(count);
+            mutations.reserve_exact(count);
             records.reserve_exact(count);
             for _ in 0..count {
                 let (mutation, record) = read_mutation(reader)?;

@@ -17,13 +17,14 @@ mod wire;
 
 use bytes::Bytes;
 
+pub(crate) use decode::Decoder;
 pub use decode::{Decoded, DecodedCommand, decode};
 pub use encode::{FORMAT_VERSION, encode, encoded_len};
 pub use outcome::{
     MutationResult, OUTCOMES_FORMAT_VERSION, Outcome, Outcomes, Record, RejectCode, decode_outcomes,
     encode_outcomes,
 };
-pub(crate) use outcome::{put_outcome, read_outcome};
+pub(crate) use outcome::{begin_outcomes, put_outcome, read_outcome};
 pub use wire::FormatError;
 pub(crate) use wire::{Reader, put_bytes};
 

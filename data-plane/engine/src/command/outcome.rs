@@ -124,14 +124,21 @@ pub struct Record {
 
 /// Outcomes to bytes.
 pub fn encode_outcomes(outcomes: &Outcomes) -> Bytes {
-    let mut out = Vec::with_capacity(13 + 32 * outcomes.outcomes.len());
-    out.put_u8(OUTCOMES_FORMAT_VERSION);
-    out.put_u64_le(outcomes.now_ms);
-    out.put_u32_le(outcomes.outcomes.len() as u32);
+    let mut out = begin_outcomes(outcomes.now_ms, outcomes.outcomes.len());
     for outcome in &outcomes.outcomes {
         put_outcome(&mut out, outcome);
     }
     out.into()
+}
+
+/// What stands before so many outcomes.
+pub(crate) fn begin_outcomes(now_ms: u64, count: usize) -> Vec<u8> {
+    // Exactly what as many single puts take: `Bytes` needs no allocation for a vector that is full.
+    let mut out = Vec::with_capacity(13 + 22 * count);
+    out.put_u8(OUTCOMES_FORMAT_VERSION);
+    out.put_u64_le(now_ms);
+    out.put_u32_le(count as u32);
+    out
 }
 
 /// Bytes to outcomes.

@@ -332,7 +332,7 @@ fn decode_section(footer: &[u8], at: usize) -> Section {
 
 fn read(file: &dyn File, offset: u64, len: usize) -> Result<Vec<u8>> {
     let mut bytes = vec![0; len];
-    file.read_exact_at(&mut bytes, offset).map_err(read_failed)?;
+    undb_vfs::read_at(file, &mut bytes, offset).map_err(read_failed)?;
     Ok(bytes)
 }
 

@@ -4,37 +4,27 @@ use super::expiry::index_key;
 use super::overlay::{Current, Slot, Value};
 use super::state::State;
 use crate::error::EngineError;
-use crate::tree::{RecordMeta, TreeBatch, TreeOp};
-use bytes::Bytes;
-use std::collections::BTreeMap;
-
-/// System records that an entry writes or removes.
-pub(super) type SystemChanges = BTreeMap<Bytes, Option<Bytes>>;
+use crate::tree::{RecordMeta, SystemChanges, TreeBatch, TreeOp};
 
 pub(super) fn batch(
-    slots: BTreeMap<Bytes, Slot>,
+    slots: Vec<Slot>,
     mut system: SystemChanges,
     state: &mut State,
 ) -> Result<TreeBatch, EngineError> {
-    let mut ops = Vec::with_capacity(slots.len());
-    for (key, slot) in slots {
-        let now = slot.current.as_ref().map(|current| current.meta);
-        count(state, &key, slot.stored, now)?;
-        index(&mut system, &key, slot.stored, now);
-        match (slot.stored, slot.current) {
-            (None, None) => {}
-            (Some(_), None) => ops.push(TreeOp::Delete { key }),
-            (_, Some(Current { meta, value: Value::New(value, at) })) => {
-                ops.push(TreeOp::Put { key, meta, value, at });
-            }
-            (stored, Some(Current { meta, value: Value::Stored })) => {
-                if stored != Some(meta) {
-                    ops.push(TreeOp::SetMeta { key, meta });
-                }
-            }
-        }
+    let (mut ops, mut old) = (Vec::with_capacity(slots.len()), Vec::with_capacity(slots.len()));
+    for Slot { key, stored, current } in slots {
+        let (before, now) = (stored.meta(), current.as_ref().map(|current| current.meta));
+        count(state, &key, before, now)?;
+        index(&mut system, &key, before, now);
+        ops.push(match current {
+            Some(Current { meta, value: Value::New(value, at) }) => TreeOp::Put { key, meta, value, at },
+            _ if before == now => continue,
+            Some(Current { meta, value: Value::Stored }) => TreeOp::SetMeta { key, meta },
+            None => TreeOp::Delete { key },
+        });
+        old.push(stored);
     }
-    Ok(TreeBatch { ops, system: system.into_iter().collect(), applied: Default::default() })
+    Ok(TreeBatch { ops, old, system, applied: Default::default() })
 }
 
 /// An error means that the counts were wrong before. They may have come from a peer, in a snapshot, so this is the
@@ -65,16 +55,16 @@ fn count(
     Ok(())
 }
 
-fn index(system: &mut SystemChanges, key: &Bytes, stored: Option<RecordMeta>, now: Option<RecordMeta>) {
+fn index(system: &mut SystemChanges, key: &[u8], stored: Option<RecordMeta>, now: Option<RecordMeta>) {
     let expiry = |meta: Option<RecordMeta>| meta.map_or(0, |meta| meta.expire_at_ms);
     let (before, after) = (expiry(stored), expiry(now));
     if before == after {
         return;
     }
     if before != 0 {
-        system.insert(index_key(before, key), None);
+        system.remove(&index_key(before, key));
     }
     if after != 0 {
-        system.insert(index_key(after, key), Some(key.clone()));
+        system.put(&index_key(after, key), key);
     }
 }

@@ -33,12 +33,14 @@
 //! it is answered, not packed. A replica of an older build may get these records by a snapshot, and must read them when
 //! the request comes again. What is remembered changes answers only, so builds that forget more come to the same state.
 //!
+//! Whether a request is new is known from memory. Its record costs an entry one append to a buffer; the tree writes the last of
+//! each slot with the next flush (`tree/index/mod.rs`).
+//!
 //! A first attempt that is more than ten minutes ahead of the replicated time is refused.
 
-use super::batch::SystemChanges;
 use super::{Result, state::State};
 use crate::command::{FormatError, MutationResult, Outcome, Reader, RequestId};
-use crate::tree::Tree;
+use crate::tree::{SystemChanges, Tree};
 use bytes::{BufMut, Bytes};
 use std::collections::{BTreeSet, HashMap};
 
@@ -62,28 +64,53 @@ pub(super) const OUTCOME_BYTES_MAX: usize = 1024;
 const FORGET_PER_ENTRY_MAX: usize = 32;
 /// Records read at once; the largest have 17 KB.
 const LOAD_PAGE: usize = 256;
+/// Room for changes that a shard keeps between entries; there may be thousands of shards.
+const UNDO_LEN_KEPT: usize = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct Clients {
     by_id: HashMap<u64, Client>,
     /// (idle since, client), to find the longest idle.
     by_idle: BTreeSet<(u64, u64)>,
+    /// What the entry that is being applied has changed.
+    undo: Vec<Undo>,
 }
 
 #[derive(Debug, Default)]
 struct Client {
+    head: Head,
+    /// (seq, first attempt) by slot.
+    ring: Vec<(u64, u64)>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Head {
     seen_ms: u64,
     /// Writes run; the next takes slot `ordinal % WINDOW_LEN`.
     ordinal: u64,
-    /// (seq, first attempt) by slot.
-    ring: Vec<(u64, u64)>,
     floor_seq: u64,
     floor_ms: u64,
     /// The latest first attempt of all.
     latest_ms: u64,
+    /// None in the ring is higher. Most requests are, and need no search.
+    seq_max: u64,
 }
 
-impl Client {
+/// How a client was before a change.
+#[derive(Debug)]
+enum Undo {
+    Remembered { id: u64, head: Head, replaced: Option<(u64, u64)> },
+    Forgotten { id: u64, client: Client },
+}
+
+/// The key of a request's record.
+pub(super) type RecordKey = [u8; 10];
+
+impl Head {
+    fn slot(&self) -> usize {
+        (self.ordinal % WINDOW_LEN as u64) as usize
+    }
+
     /// Since when it counts as idle: when it was seen last, by the replicated time or by its own, whichever is later.
     fn idle_since_ms(&self) -> u64 {
         self.seen_ms.max(self.latest_ms)
@@ -95,7 +122,7 @@ impl Client {
 pub(super) enum Seen {
     Never,
     /// Run; its outcome is in the system record of this key.
-    Before(Bytes),
+    Before(RecordKey),
     /// Perhaps run.
     TooOld {
         watermark_ms: u64,
@@ -110,11 +137,13 @@ impl Clients {
     pub(super) fn seen(&self, request: &RequestId, state: &State) -> Seen {
         let mut watermark_ms = state.forgotten_ms;
         if let Some(client) = self.by_id.get(&request.client) {
-            if let Some(slot) = client.ring.iter().position(|(seq, _)| *seq == request.seq) {
+            if request.seq <= client.head.seq_max
+                && let Some(slot) = client.ring.iter().position(|(seq, _)| *seq == request.seq)
+            {
                 return Seen::Before(record_key(request.client, slot));
             }
-            if request.seq <= client.floor_seq {
-                watermark_ms = watermark_ms.max(client.floor_ms);
+            if request.seq <= client.head.floor_seq {
+                watermark_ms = watermark_ms.max(client.head.floor_ms);
             }
         }
         // A watermark of 0: nothing was ever forgotten.
@@ -126,7 +155,7 @@ impl Clients {
 
     /// True when there is a place for a request that is to be run now. There always is for one that is not ahead.
     pub(super) fn admits(&self, request: &RequestId, now_ms: u64) -> bool {
-        let is_ahead = |client: &Client| client.idle_since_ms() > now_ms;
+        let is_ahead = |client: &Client| client.head.idle_since_ms() > now_ms;
         if request.first_attempt_ms <= now_ms || self.by_id.get(&request.client).is_some_and(is_ahead) {
             return true;
         }
@@ -145,23 +174,54 @@ impl Clients {
         if !self.by_id.contains_key(&request.client) && self.by_id.len() >= CLIENTS_MAX {
             self.forget_idlest(state, system);
         }
-        let client = self.by_id.entry(request.client).or_default();
-        self.by_idle.remove(&(client.idle_since_ms(), request.client));
-        client.seen_ms = state.now_ms;
-        client.latest_ms = client.latest_ms.max(request.first_attempt_ms);
-        self.by_idle.insert((client.idle_since_ms(), request.client));
-        let slot = (client.ordinal % WINDOW_LEN as u64) as usize;
-        let mark = (request.seq, request.first_attempt_ms);
-        if let Some(old) = client.ring.get_mut(slot) {
-            client.floor_seq = client.floor_seq.max(old.0);
-            client.floor_ms = client.floor_ms.max(old.1);
-            *old = mark;
-        } else {
-            client.ring.push(mark);
+        let id = request.client;
+        let Client { head, ring } = self.by_id.entry(id).or_default();
+        let (before, mark) = (*head, (request.seq, request.first_attempt_ms));
+        let replaced = ring.get_mut(head.slot()).map(|old| std::mem::replace(old, mark));
+        match replaced {
+            Some((seq, first_ms)) => {
+                (head.floor_seq, head.floor_ms) = (head.floor_seq.max(seq), head.floor_ms.max(first_ms));
+            }
+            None => ring.push(mark),
         }
-        let value = encode_record(request, client, outcome);
-        client.ordinal += 1;
-        system.insert(record_key(request.client, slot), Some(value));
+        head.seen_ms = state.now_ms;
+        head.latest_ms = head.latest_ms.max(request.first_attempt_ms);
+        head.seq_max = head.seq_max.max(request.seq);
+        if before.ordinal == 0 || before.idle_since_ms() != head.idle_since_ms() {
+            self.by_idle.remove(&(before.idle_since_ms(), id));
+            self.by_idle.insert((head.idle_since_ms(), id));
+        }
+        system.put_with(&record_key(id, head.slot()), |out| put_record(out, request, head, outcome));
+        head.ordinal += 1;
+        self.undo.push(Undo::Remembered { id, head: before, replaced });
+    }
+
+    /// The entry is applied: its changes stay.
+    pub(super) fn commit(&mut self) {
+        self.undo.clear();
+        self.undo.shrink_to(UNDO_LEN_KEPT);
+    }
+
+    /// The entry is not applied: all is as it was before it.
+    pub(super) fn abort(&mut self) {
+        while let Some(undo) = self.undo.pop() {
+            let (id, client) = match undo {
+                Undo::Forgotten { id, client } => (id, client),
+                Undo::Remembered { id, head, replaced } => {
+                    let mut client = self.by_id.remove(&id).expect("later changes are taken back first");
+                    self.by_idle.remove(&(client.head.idle_since_ms(), id));
+                    match replaced {
+                        Some(mark) => client.ring[head.slot()] = mark,
+                        None => drop(client.ring.pop()),
+                    }
+                    (id, Client { head, ..client })
+                }
+            };
+            if client.head.ordinal > 0 {
+                self.by_idle.insert((client.head.idle_since_ms(), id));
+                self.by_id.insert(id, client);
+            }
+        }
     }
 
     /// Forgets clients that are idle for too long.
@@ -179,10 +239,11 @@ impl Clients {
     fn forget_idlest(&mut self, state: &mut State, system: &mut SystemChanges) {
         let Some((_, id)) = self.by_idle.pop_first() else { return };
         let Some(client) = self.by_id.remove(&id) else { return };
-        state.forgotten_ms = state.forgotten_ms.max(client.latest_ms).max(1);
+        state.forgotten_ms = state.forgotten_ms.max(client.head.latest_ms).max(1);
         for slot in 0..client.ring.len() {
-            system.insert(record_key(id, slot), None);
+            system.remove(&record_key(id, slot));
         }
+        self.undo.push(Undo::Forgotten { id, client });
     }
 
     /// Reads back what the tree holds.
@@ -199,7 +260,8 @@ impl Clients {
                 _ => break,
             }
         }
-        clients.by_idle = clients.by_id.iter().map(|(id, client)| (client.idle_since_ms(), *id)).collect();
+        clients.by_idle =
+            clients.by_id.iter().map(|(id, client)| (client.head.idle_since_ms(), *id)).collect();
         Ok(clients)
     }
 
@@ -220,26 +282,28 @@ impl Clients {
             client.ring.resize(slot + 1, (0, 0));
         }
         client.ring[slot] = mark;
-        client.latest_ms = client.latest_ms.max(mark.1).max(floor_ms);
+        let head = &mut client.head;
+        head.latest_ms = head.latest_ms.max(mark.1).max(floor_ms);
+        head.seq_max = head.seq_max.max(mark.0);
         // The newest record says what holds for the client.
-        if ordinal >= client.ordinal {
-            client.ordinal = ordinal + 1;
-            (client.seen_ms, client.floor_seq, client.floor_ms) = (seen_ms, floor_seq, floor_ms);
+        if ordinal >= head.ordinal {
+            head.ordinal = ordinal + 1;
+            (head.seen_ms, head.floor_seq, head.floor_ms) = (seen_ms, floor_seq, floor_ms);
         }
         Ok(())
     }
 }
 
-fn record_key(client: u64, slot: usize) -> Bytes {
-    let mut out = Vec::with_capacity(10);
+fn record_key(client: u64, slot: usize) -> RecordKey {
+    let mut key = RecordKey::default();
+    let mut out = &mut key[..];
     out.put_slice(PREFIX);
     out.put_u64(client);
     out.put_u8(slot as u8);
-    out.into()
+    key
 }
 
-fn encode_record(request: &RequestId, client: &Client, outcome: &Outcome) -> Bytes {
-    let mut out = Vec::with_capacity(96);
+fn put_record(out: &mut Vec<u8>, request: &RequestId, client: &Head, outcome: &Outcome) {
     out.put_u8(RECORD_FORMAT_VERSION);
     let ordinal = client.ordinal;
     for field in
@@ -248,12 +312,11 @@ fn encode_record(request: &RequestId, client: &Client, outcome: &Outcome) -> Byt
         out.put_u64_le(field);
     }
     let head = out.len();
-    crate::command::put_outcome(&mut out, outcome);
+    crate::command::put_outcome(out, outcome);
     if out.len() - head > OUTCOME_BYTES_MAX && !has_only_numbers(outcome) {
         out.truncate(head);
-        crate::command::put_outcome(&mut out, &Outcome::Forgotten);
+        crate::command::put_outcome(out, &Outcome::Forgotten);
     }
-    out.into()
 }
 
 /// True when `BATCH_LEN_MAX` alone bounds what an outcome takes.

@@ -12,18 +12,20 @@
 //! the expiry that it stands for: overwritten, removed, prolonged or swept.
 
 use crate::command::FormatError;
+use crate::tree::SystemChanges;
 use bytes::{BufMut, Bytes};
 use parking_lot::Mutex;
 
 /// What the keys of the index begin with.
 pub(super) const PREFIX: &[u8] = b"x";
 
-pub(super) fn index_key(expire_at_ms: u64, key: &[u8]) -> Bytes {
-    let mut out = Vec::with_capacity(25);
+pub(super) fn index_key(expire_at_ms: u64, key: &[u8]) -> [u8; 25] {
+    let mut bytes = [0; 25];
+    let mut out = &mut bytes[..];
     out.put_slice(PREFIX);
     out.put_u64(expire_at_ms);
     out.put_u128(xxhash_rust::xxh3::xxh3_128(key));
-    out.into()
+    bytes
 }
 
 /// Behind this key lies everything that expires from then on.
@@ -42,9 +44,9 @@ pub(super) fn expire_at_ms(index_key: &[u8]) -> Result<u64, FormatError> {
 }
 
 /// The earliest expiry that system records add to the index; `u64::MAX`: none.
-pub(super) fn first_added(system: &[(Bytes, Option<Bytes>)]) -> Result<u64, FormatError> {
+pub(super) fn first_added(system: &SystemChanges) -> Result<u64, FormatError> {
     let mut first_ms = u64::MAX;
-    for (key, value) in system {
+    for (key, value) in system.iter() {
         if value.is_some() && key.starts_with(PREFIX) {
             first_ms = first_ms.min(expire_at_ms(key)?);
         }

@@ -18,6 +18,7 @@
 //! - All writes of one entry share its version, version_base + raft index. Two commands on one key in it
 //!   would get the right values, but nobody could tell their versions apart: the store never puts them there.
 //! - What a replica is told by others about its entry (`verdicts.rs`) is what they found when they applied the same one.
+//! - An entry that fails, or that was only tried and would have had to wait, has changed nothing.
 //! - An entry that was applied changes nothing, a gap is an error, and one that does not decode is fatal to
 //!   the replica, never skipped.
 
@@ -33,7 +34,7 @@ mod sum;
 mod transfer;
 mod verdicts;
 
-use crate::command::{self, Outcomes, encode_outcomes};
+use crate::command::{self, Action, Decoder, begin_outcomes};
 use crate::tree::{Applied, Tree, TreeBatch, TreeOp};
 use bytes::Bytes;
 use clients::Clients;
@@ -105,6 +106,27 @@ pub struct ShardStats {
     pub clients: u64,
 }
 
+/// Whether somebody waits for the answer to an entry.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Answer {
+    Awaited,
+    Unwanted,
+}
+
+impl Answer {
+    /// What stands before so many outcomes.
+    fn begin(self, now_ms: u64, count: usize) -> Option<Vec<u8>> {
+        (self == Answer::Awaited).then(|| begin_outcomes(now_ms, count))
+    }
+
+    fn bytes_max(self) -> u64 {
+        match self {
+            Answer::Awaited => ANSWER_BYTES_MAX,
+            Answer::Unwanted => clients::OUTCOME_BYTES_MAX as u64,
+        }
+    }
+}
+
 /// One replica's state machine.
 pub struct Shard {
     tree: Arc<dyn Tree>,
@@ -125,7 +147,7 @@ pub struct Shard {
 struct Inner {
     state: State,
     clients: Clients,
-    /// Why the memory may be ahead of the tree: nothing more is applied.
+    /// Why the memory is not that of the tree: nothing more is applied.
     poisoned: Option<String>,
 }
 
@@ -154,42 +176,59 @@ impl Shard {
     /// A command whose answer would carry more than `ANSWER_BYTES_MAX` of values is applied all the same, as builds
     /// before did; the records that are left have no value in the answer.
     pub fn apply(&self, entry: AppliedEntry) -> Result<Bytes> {
-        self.apply_answering(entry, ANSWER_BYTES_MAX)
+        self.apply_locked(&mut self.inner.lock(), &entry, Answer::Awaited)
     }
 
     /// The same where nobody waits for the answer: on all replicas but one, and after a restart. The state becomes the
     /// same, but values that would only be answered are not read.
     pub fn apply_unanswered(&self, entry: AppliedEntry) -> Result<()> {
-        self.apply_answering(entry, clients::OUTCOME_BYTES_MAX as u64).map(drop)
+        self.apply_locked(&mut self.inner.lock(), &entry, Answer::Unwanted).map(drop)
     }
 
-    fn apply_answering(&self, entry: AppliedEntry, answer_bytes_max: u64) -> Result<Bytes> {
-        let mut inner = self.inner.lock();
+    /// Either of the two for a thread that must not wait; the answer that nobody awaits is empty. None: nothing has changed,
+    /// since the entry needs a disk, a scan, a flush, or a lock that is held over those. The work is that of the entry's size.
+    pub fn try_apply(&self, entry: &AppliedEntry, is_awaited: bool) -> Option<Result<Bytes>> {
+        let mut inner = self.inner.try_lock()?;
+        let answer = if is_awaited { Answer::Awaited } else { Answer::Unwanted };
+        undb_vfs::without_waiting(|| self.apply_locked(&mut inner, entry, answer))
+    }
+
+    /// Reads what applying these commands will look up in the index, so that it is in memory then. Blocks, but keeps nobody
+    /// waiting. What is wrong here is met again by the apply.
+    pub fn prefetch(&self, payload: &Bytes) {
+        let commands = command::decode(payload).map(|decoded| decoded.commands).unwrap_or_default();
+        for decoded in commands {
+            let Action::Write(mutations) = decoded.command.action else { continue };
+            for mutation in mutations.iter().filter(|mutation| !mutation.key.is_empty()) {
+                let _found = self.tree.meta(&mutation.key);
+            }
+        }
+    }
+
+    fn apply_locked(&self, inner: &mut Inner, entry: &AppliedEntry, answer: Answer) -> Result<Bytes> {
         if let Some(why) = &inner.poisoned {
             return Err(ShardError::Poisoned(why.clone()));
         }
         let applied = self.tree.applied();
         if let Some(last) = applied.log_id {
             if entry.id.index <= last.index {
-                return Ok(encode_outcomes(&Outcomes { now_ms: inner.state.now_ms, outcomes: Vec::new() }));
+                return Ok(answer.begin(inner.state.now_ms, 0).unwrap_or_default().into());
             }
             if entry.id.index != last.index + 1 {
                 return Err(ShardError::Gap { applied: last.index, got: entry.id.index });
             }
         }
-        let index = entry.id.index;
-        let result = self.apply_next(&mut inner, applied, entry, answer_bytes_max);
-        if let Err(e) = &result {
-            self.verdicts.stuck(index);
-            self.first_expiry.forget();
-            // The memory is ahead of the tree now; what the tree holds is the truth.
-            match Inner::load(self.tree.as_ref()) {
-                Ok(loaded) => *inner = loaded,
-                Err(_) => inner.poisoned = Some(e.to_string()),
-            }
+        let before = inner.state;
+        let result = self.apply_next(inner, applied, entry, answer);
+        if result.is_ok() {
+            inner.clients.commit();
+            self.publish(inner);
+            return result;
         }
-        if inner.poisoned.is_none() {
-            self.publish(&inner);
+        inner.state = before;
+        inner.clients.abort();
+        if !undb_vfs::was_refused() {
+            self.verdicts.stuck(entry.id.index);
         }
         result
     }
@@ -204,42 +243,39 @@ impl Shard {
         &self,
         inner: &mut Inner,
         applied: Applied,
-        entry: AppliedEntry,
-        answer_bytes_max: u64,
+        entry: &AppliedEntry,
+        answer: Answer,
     ) -> Result<Bytes> {
         let mut batch = TreeBatch::default();
         let mut first_expiry_ms = self.first_expiry.get();
         let mut membership = applied.membership;
-        let mut outcomes = Outcomes { now_ms: inner.state.now_ms, outcomes: Vec::new() };
+        let mut outcomes = None;
         let mut found = Vec::new();
-        match entry.body {
+        match &entry.body {
             Payload::Blank => {}
-            Payload::Membership(members) => membership = members,
+            Payload::Membership(members) => membership = members.clone(),
             Payload::Commands(payload) => {
-                let decoded = command::decode(&payload)?;
-                inner.state.now_ms = inner.state.now_ms.max(decoded.header.now_ms);
-                outcomes.now_ms = inner.state.now_ms;
+                let decoder = Decoder::new(payload)?;
+                inner.state.now_ms = inner.state.now_ms.max(decoder.header.now_ms);
+                outcomes = answer.begin(inner.state.now_ms, decoder.left);
                 let mut run = Run {
                     tree: self.tree.as_ref(),
                     state: &mut inner.state,
                     clients: &mut inner.clients,
                     version: self.options.version_base + entry.id.index,
-                    default_ttl_ms: decoded.header.default_ttl_ms,
-                    sweep_ms: decoded.header.now_ms,
+                    default_ttl_ms: decoder.header.default_ttl_ms,
+                    sweep_ms: decoder.header.now_ms,
                     first_expiry_ms,
                     at: entry.at,
-                    answer_bytes_max,
+                    answer_bytes_max: answer.bytes_max(),
                     answer_bytes: 0,
                     of_peers: self.verdicts.of_peers(entry.id.index),
                     found: Vec::new(),
-                    overlay: overlay::Overlay::default(),
+                    overlay: overlay::Overlay::with_capacity(decoder.left),
+                    results: Vec::new(),
                     system: Default::default(),
                 };
-                run.expire_clients();
-                for command in decoded.commands {
-                    let outcome = run.command(command)?;
-                    outcomes.outcomes.push(outcome);
-                }
+                run.commands(decoder, outcomes.as_mut())?;
                 first_expiry_ms = run.first_expiry_ms;
                 found = std::mem::take(&mut run.found);
                 batch = run.into_batch()?;
@@ -253,7 +289,7 @@ impl Shard {
         self.verdicts.applied(entry.id.index, found);
         self.first_expiry.written(first_expiry_ms, added_ms);
         self.written_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        Ok(encode_outcomes(&outcomes))
+        Ok(outcomes.or_else(|| answer.begin(inner.state.now_ms, 0)).unwrap_or_default().into())
     }
 
     /// What has been applied: the last entry and the members as of it.

@@ -1,20 +1,28 @@
-//! What an entry has changed so far, over the tree: the command that runs, over the commands before it.
+//! What an entry has changed so far, over the tree. The tree is asked once for each key.
 
 use super::expiry::expired;
 use crate::error::EngineError;
-use crate::tree::{RecordMeta, Row, Tree};
+use crate::tree::{Old, RecordMeta, Tree};
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use undb_log::LogOffset;
 
-/// A key that the entry has touched.
-#[derive(Clone, Debug)]
+/// So many keys are found without a map: most entries have one.
+const SEARCHED_LEN_MAX: usize = 8;
+
+/// A key that the entry has looked at.
+#[derive(Debug)]
 pub(super) struct Slot {
+    pub key: Bytes,
     /// What the tree holds.
-    pub stored: Option<RecordMeta>,
+    pub stored: Old,
     /// What it will hold.
     pub current: Option<Current>,
 }
+
+/// Which slot.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SlotId(usize);
 
 /// A record as it will be.
 #[derive(Clone, Debug)]
@@ -31,59 +39,72 @@ pub(super) enum Value {
     New(Bytes, Option<LogOffset>),
 }
 
-impl Slot {
-    /// The record, unless it has expired.
-    pub(super) fn live(&self, now_ms: u64) -> Option<&Current> {
-        self.current.as_ref().filter(|current| !expired(current.meta.expire_at_ms, now_ms))
-    }
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Overlay {
-    /// Changes of the commands before.
-    entry: BTreeMap<Bytes, Slot>,
-    /// Changes of the command that runs.
-    command: BTreeMap<Bytes, Slot>,
+    slots: Vec<Slot>,
+    /// Of the slots behind the first `SEARCHED_LEN_MAX`.
+    ids: HashMap<Bytes, SlotId>,
+    /// What the command that runs has replaced.
+    replaced: Vec<(SlotId, Option<Current>)>,
 }
 
 impl Overlay {
-    /// The key as the command that runs sees it.
-    pub(super) fn load(&self, tree: &dyn Tree, key: &[u8]) -> Result<Slot, EngineError> {
-        if let Some(slot) = self.command.get(key).or_else(|| self.entry.get(key)) {
-            return Ok(slot.clone());
-        }
-        // The empty key is where a delete-range may begin; no record has it.
-        let stored = if key.is_empty() { None } else { tree.meta(key)? };
-        Ok(Slot { stored, current: stored.map(|meta| Current { meta, value: Value::Stored }) })
+    /// With room for so many keys.
+    pub(super) fn with_capacity(keys: usize) -> Overlay {
+        let ids = HashMap::with_capacity(keys.saturating_sub(SEARCHED_LEN_MAX));
+        Overlay { slots: Vec::with_capacity(keys), ids, replaced: Vec::new() }
     }
 
-    pub(super) fn set(&mut self, key: Bytes, slot: Slot) {
-        self.command.insert(key, slot);
+    /// The slot of a key.
+    pub(super) fn load(&mut self, tree: &dyn Tree, key: &Bytes) -> Result<SlotId, EngineError> {
+        let near = self.slots.iter().take(SEARCHED_LEN_MAX).position(|slot| slot.key == key);
+        if let Some(id) = near.map(SlotId).or_else(|| self.ids.get(key).copied()) {
+            return Ok(id);
+        }
+        // The empty key is where a delete-range may begin; no record has it.
+        let stored = if key.is_empty() { Old::default() } else { tree.look(key)? };
+        let current = stored.meta().map(|meta| Current { meta, value: Value::Stored });
+        let id = SlotId(self.slots.len());
+        if id.0 >= SEARCHED_LEN_MAX {
+            self.ids.insert(key.clone(), id);
+        }
+        self.slots.push(Slot { key: key.clone(), stored, current });
+        Ok(id)
+    }
+
+    pub(super) fn slot(&self, id: SlotId) -> &Slot {
+        &self.slots[id.0]
+    }
+
+    /// The record as the command that runs sees it, unless it has expired.
+    pub(super) fn live(&self, id: SlotId, now_ms: u64) -> Option<Current> {
+        self.slot(id).current.clone().filter(|current| !expired(current.meta.expire_at_ms, now_ms))
+    }
+
+    pub(super) fn set(&mut self, id: SlotId, current: Option<Current>) {
+        self.replaced.push((id, std::mem::replace(&mut self.slots[id.0].current, current)));
     }
 
     /// The command's changes become the entry's.
     pub(super) fn commit(&mut self) {
-        if self.entry.is_empty() {
-            return std::mem::swap(&mut self.entry, &mut self.command);
-        }
-        // Not `append`, which builds the whole map anew: quadratic in the commands of an entry.
-        self.entry.extend(std::mem::take(&mut self.command));
+        self.replaced.clear();
     }
 
     /// The command changed nothing.
     pub(super) fn abort(&mut self) {
-        self.command.clear();
+        while let Some((id, before)) = self.replaced.pop() {
+            self.slots[id.0].current = before;
+        }
     }
 
-    /// The value of a record that `load` answered.
-    pub(super) fn value(&self, tree: &dyn Tree, key: &[u8], current: &Current) -> Result<Bytes, EngineError> {
-        if let Value::New(bytes, _) = &current.value {
+    /// The value of a slot that has a record.
+    pub(super) fn value(&self, tree: &dyn Tree, id: SlotId) -> Result<Bytes, EngineError> {
+        let slot = self.slot(id);
+        if let Some(Current { value: Value::New(bytes, _), .. }) = &slot.current {
             return Ok(bytes.clone());
         }
-        match tree.get(key)? {
-            Some(Row { value: Some(value), .. }) => Ok(value),
-            _ => Err(EngineError::corrupt("tree", "a key has a record but no value")),
-        }
+        let value = tree.value_of(&slot.key, &slot.stored)?;
+        value.ok_or_else(|| EngineError::corrupt("tree", "a key has a record but no value"))
     }
 
     /// The first `limit` keys from `start` to `end` (empty: no bound) that hold a record, expired or not.
@@ -93,11 +114,8 @@ impl Overlay {
         range: &undb_types::KeyRange,
         limit: usize,
     ) -> Result<Vec<Bytes>, EngineError> {
-        let touched: BTreeMap<&Bytes, &Slot> = [&self.entry, &self.command]
-            .into_iter()
-            .flat_map(|layer| layer.range(range.start.clone()..))
-            .filter(|(key, _)| range.contains(key))
-            .collect();
+        let inside = self.slots.iter().filter(|slot| range.contains(&slot.key));
+        let touched: BTreeMap<&Bytes, &Slot> = inside.map(|slot| (&slot.key, slot)).collect();
         let mut keys: Vec<Bytes> = Vec::new();
         for row in tree.scan(range, false, true)? {
             let row = row?;
@@ -114,8 +132,8 @@ impl Overlay {
         Ok(keys)
     }
 
-    /// Every key that the entry touched.
-    pub(super) fn into_slots(self) -> BTreeMap<Bytes, Slot> {
-        self.entry
+    /// Every key that the entry looked at, once.
+    pub(super) fn into_slots(self) -> Vec<Slot> {
+        self.slots
     }
 }

@@ -87,6 +87,16 @@ impl Shard {
         Ok(Reading { rows, needs_tick: sight.needs_tick })
     }
 
+    /// The same for a thread that must not wait. None: something is not in memory; `wants` may have been called.
+    pub fn try_get_where(
+        &self,
+        keys: &[Bytes],
+        now_ms: u64,
+        wants: impl FnMut(u64) -> bool,
+    ) -> Option<Result<Reading>> {
+        undb_vfs::without_waiting(|| self.get_where(keys, now_ms, wants))
+    }
+
     /// A page of live records as of `now_ms` on the reader's clock.
     pub fn scan(&self, request: &ScanRequest, now_ms: u64) -> Result<Page> {
         let (limit, bytes_max) = request.bounds();

@@ -1,17 +1,17 @@
 //! Running one entry's commands against the overlay.
 
-use super::batch::{SystemChanges, batch};
+use super::batch::batch;
 use super::clients::{CLOCK_AHEAD_MS_MAX, Clients, Seen, remembered_outcome};
 use super::expiry;
-use super::overlay::{Current, Overlay, Slot, Value};
+use super::overlay::{Current, Overlay, SlotId, Value};
 use super::state::State;
 use super::{Result, ShardError};
 use crate::command::{
-    Action, Condition, DecodedCommand, Expiry, Mutation, MutationResult, NewExpiry, Op, Outcome,
-    REMOVE_LEN_MAX, Record, RejectCode, RequestId,
+    Action, Condition, DecodedCommand, Decoder, Expiry, Mutation, MutationResult, NewExpiry, Op, Outcome,
+    REMOVE_LEN_MAX, Record, RejectCode, RequestId, put_outcome,
 };
 use crate::error::EngineError;
-use crate::tree::{RecordMeta, TREE_KEY_BYTES_MAX, Tree, TreeBatch};
+use crate::tree::{RecordMeta, SystemChanges, TREE_KEY_BYTES_MAX, Tree, TreeBatch};
 use bytes::Bytes;
 use undb_log::LogOffset;
 use undb_types::{BATCH_LEN_MAX, KeyRange, VALUE_BYTES_MAX};
@@ -39,6 +39,8 @@ pub(super) struct Run<'a> {
     pub found: Vec<bool>,
     pub overlay: Overlay,
     pub system: SystemChanges,
+    /// Memory for the results of the next command.
+    pub results: Vec<MutationResult>,
 }
 
 /// Why a mutation stops its command.
@@ -58,8 +60,25 @@ fn reject<T>(code: RejectCode, message: impl Into<String>) -> Result<T, Stop> {
 }
 
 impl Run<'_> {
-    pub(super) fn expire_clients(&mut self) {
+    /// Runs all commands of the entry, and appends their outcomes to the answer, if somebody waits for one.
+    pub(super) fn commands(
+        &mut self,
+        mut decoder: Decoder<'_>,
+        mut answer: Option<&mut Vec<u8>>,
+    ) -> Result<()> {
         self.clients.expire(self.state, &mut self.system);
+        let mut done = None;
+        while let Some(command) = decoder.next_command(done)? {
+            let outcome = self.command(&command)?;
+            if let Some(answer) = &mut answer {
+                put_outcome(answer, &outcome);
+            }
+            if let Outcome::Applied { results } = outcome {
+                self.results = results;
+            }
+            done = Some(command);
+        }
+        Ok(())
     }
 
     pub(super) fn into_batch(self) -> Result<TreeBatch, EngineError> {
@@ -67,7 +86,7 @@ impl Run<'_> {
     }
 
     /// Runs a command, unless an attempt before did.
-    pub(super) fn command(&mut self, command: DecodedCommand) -> Result<Outcome> {
+    fn command(&mut self, command: &DecodedCommand) -> Result<Outcome> {
         let DecodedCommand { command, records } = command;
         if let Some(request) = &command.request {
             let now_ms = self.state.now_ms;
@@ -84,10 +103,10 @@ impl Run<'_> {
             }
         }
         self.answer_bytes = 0;
-        let outcome = match command.action {
+        let outcome = match &command.action {
             Action::Tick => Outcome::Done,
-            Action::Sweep { limit } => self.sweep(limit)?,
-            Action::Write(mutations) => self.write(&mutations, &records)?,
+            Action::Sweep { limit } => self.sweep(*limit)?,
+            Action::Write(mutations) => self.write(mutations, records)?,
         };
         if let Some(request) = &command.request {
             // IMPORTANT: `answer_bytes_max` differs between replicas, what they remember must not. It is never less than
@@ -102,9 +121,9 @@ impl Run<'_> {
         self.clients.remember(request, outcome, self.state, &mut self.system);
     }
 
-    fn remembered(&self, key: &Bytes) -> Result<Outcome> {
-        let value = match self.system.get(key) {
-            Some(value) => value.clone(),
+    fn remembered(&self, key: &[u8]) -> Result<Outcome> {
+        let value = match self.system.iter().filter(|(changed, _)| *changed == key).last() {
+            Some((_, value)) => value.map(Bytes::copy_from_slice),
             None => self.tree.system(key)?,
         };
         match value {
@@ -134,15 +153,17 @@ impl Run<'_> {
         for (i, mutation) in mutations.iter().enumerate() {
             let Some(condition) = &mutation.condition else { continue };
             let slot = self.overlay.load(self.tree, &mutation.key)?;
-            if !self.holds(&mutation.key, &slot, condition)? {
-                let current = match slot.live(self.state.now_ms) {
-                    Some(current) => Some(self.record(&mutation.key, current, mutation.return_previous)?),
+            if !self.holds(slot, condition)? {
+                let current = match self.overlay.live(slot, self.state.now_ms) {
+                    Some(current) => Some(self.record(slot, &current, mutation.return_previous)?),
                     None => None,
                 };
                 return Ok(Outcome::ConditionFailed { failed: i as u32, current });
             }
         }
-        let mut results = Vec::with_capacity(mutations.len());
+        let mut results = std::mem::take(&mut self.results);
+        results.clear();
+        results.reserve_exact(mutations.len());
         for (i, mutation) in mutations.iter().enumerate() {
             let at = match (self.at, records.get(i)) {
                 (Some(at), Some(Some(place))) => {
@@ -155,8 +176,8 @@ impl Run<'_> {
         Ok(Outcome::Applied { results })
     }
 
-    fn holds(&mut self, key: &Bytes, slot: &Slot, condition: &Condition) -> Result<bool, Stop> {
-        let live = slot.live(self.state.now_ms);
+    fn holds(&mut self, slot: SlotId, condition: &Condition) -> Result<bool, Stop> {
+        let live = self.overlay.live(slot, self.state.now_ms);
         Ok(match condition {
             Condition::Absent => live.is_none(),
             Condition::Present => live.is_some(),
@@ -165,7 +186,7 @@ impl Run<'_> {
                 Some(current) if current.meta.value_len as usize == value.len() => {
                     let is_equal = match self.of_peers.get(self.found.len()) {
                         Some(of_peers) => *of_peers,
-                        None => self.overlay.value(self.tree, key, current)? == value,
+                        None => self.overlay.value(self.tree, slot)? == value,
                     };
                     self.found.push(is_equal);
                     is_equal
@@ -176,22 +197,22 @@ impl Run<'_> {
     }
 
     /// A record for the answer. A few bytes may ask for the same large value a thousand times.
-    fn record(&mut self, key: &Bytes, current: &Current, with_value: bool) -> Result<Record, Stop> {
+    fn record(&mut self, slot: SlotId, current: &Current, with_value: bool) -> Result<Record, Stop> {
         if with_value {
             self.answer_bytes += u64::from(current.meta.value_len);
         }
         let reads = with_value && self.answer_bytes <= self.answer_bytes_max;
-        let value = if reads { Some(self.overlay.value(self.tree, key, current)?) } else { None };
+        let value = if reads { Some(self.overlay.value(self.tree, slot)?) } else { None };
         Ok(Record { meta: current.meta, value })
     }
 
     fn mutate(&mut self, mutation: &Mutation, at: Option<LogOffset>) -> Result<MutationResult, Stop> {
         let key = &mutation.key;
         let slot = self.overlay.load(self.tree, key)?;
-        let live = slot.live(self.state.now_ms).cloned();
+        let live = self.overlay.live(slot, self.state.now_ms);
         let mut result = MutationResult { existed: live.is_some(), ..Default::default() };
         if let (true, Some(current)) = (mutation.return_previous, &live) {
-            result.previous = Some(self.record(key, current, true)?);
+            result.previous = Some(self.record(slot, current, true)?);
         }
         let next = match &mutation.op {
             Op::Check => {
@@ -202,7 +223,7 @@ impl Run<'_> {
             Op::Delete => None,
             Op::Put { value, kind, expiry } => self.put(value, *kind, *expiry, live.as_ref(), at),
             Op::Increment { by, initial, ttl_ms } => {
-                let (number, next) = self.increment(key, live.as_ref(), *by, *initial, *ttl_ms)?;
+                let (number, next) = self.increment(slot, live.as_ref(), *by, *initial, *ttl_ms)?;
                 result.number = number;
                 Some(next)
             }
@@ -211,7 +232,7 @@ impl Run<'_> {
         // An expiry that has passed already: there is no record.
         let next = next.filter(|current| !expiry::expired(current.meta.expire_at_ms, self.state.now_ms));
         result.version = next.as_ref().map_or(0, |current| current.meta.version);
-        self.overlay.set(key.clone(), Slot { stored: slot.stored, current: next });
+        self.overlay.set(slot, next);
         Ok(result)
     }
 
@@ -236,7 +257,7 @@ impl Run<'_> {
 
     fn increment(
         &self,
-        key: &Bytes,
+        slot: SlotId,
         live: Option<&Current>,
         by: i64,
         initial: i64,
@@ -246,7 +267,7 @@ impl Run<'_> {
             Some(current) if current.meta.kind != 0 => {
                 return reject(RejectCode::WrongKind, "the record is not a plain value");
             }
-            Some(current) => match self.number(key, current)? {
+            Some(current) => match self.number(slot, current)? {
                 Some(number) => (number, current.meta.expire_at_ms),
                 None => {
                     return reject(
@@ -267,11 +288,11 @@ impl Run<'_> {
     }
 
     /// A value as a number. One that is longer than any number is not read: it may lie where reading can fail.
-    fn number(&self, key: &Bytes, current: &Current) -> Result<Option<i64>, Stop> {
+    fn number(&self, slot: SlotId, current: &Current) -> Result<Option<i64>, Stop> {
         if current.meta.value_len as usize > NUMBER_LEN_MAX {
             return Ok(None);
         }
-        Ok(parse_number(&self.overlay.value(self.tree, key, current)?))
+        Ok(parse_number(&self.overlay.value(self.tree, slot)?))
     }
 
     fn set_expiry(&self, current: Current, expiry: NewExpiry) -> Current {
@@ -302,8 +323,8 @@ impl Run<'_> {
         let mut result = MutationResult { next, ..Default::default() };
         for key in keys {
             let slot = self.overlay.load(self.tree, &key)?;
-            result.number += i64::from(slot.live(self.state.now_ms).is_some());
-            self.overlay.set(key, Slot { stored: slot.stored, current: None });
+            result.number += i64::from(self.overlay.live(slot, self.state.now_ms).is_some());
+            self.overlay.set(slot, None);
         }
         result.existed = result.number > 0;
         Ok(result)
@@ -324,13 +345,14 @@ impl Run<'_> {
                 first_left_ms = expire_at_ms;
                 break;
             }
-            let slot = self.overlay.load(self.tree, &key)?;
+            let id = self.overlay.load(self.tree, &key)?;
+            let slot = self.overlay.slot(id);
             if slot.current.as_ref().is_some_and(|current| current.meta.expire_at_ms == expire_at_ms) {
-                self.overlay.set(key, Slot { stored: slot.stored, current: None });
+                self.overlay.set(id, None);
                 removed += 1;
-            } else if slot.stored.is_none_or(|meta| meta.expire_at_ms != expire_at_ms) {
+            } else if slot.stored.meta().is_none_or(|meta| meta.expire_at_ms != expire_at_ms) {
                 // It points at nothing; the record it was made for is gone.
-                self.system.insert(index_key, None);
+                self.system.remove(&index_key);
             }
         }
         self.overlay.commit();

@@ -123,27 +123,39 @@ impl Entry {
         }
     }
 
+    /// False when its value belongs into it and was left out.
+    pub fn is_whole(&self) -> bool {
+        !matches!(&self.place, Place::Inline(value) if value.len() != self.meta.value_len as usize)
+    }
+
     /// Encodes the entry.
     pub fn encode(&self) -> Vec<u8> {
         let inline_len = if let Place::Inline(value) = &self.place { value.len() } else { 16 };
         let mut out = Vec::with_capacity(24 + inline_len);
+        let value = self.encode_head(&mut out);
+        out.extend_from_slice(value);
+        out
+    }
+
+    /// Appends all of the entry but a value that is in it. Returns that, which belongs behind.
+    pub fn encode_head(&self, out: &mut Vec<u8>) -> &[u8] {
         out.push(match &self.place {
             Place::Inline(_) => INLINE,
             Place::At(pointer) => origin_byte(pointer.segment.origin),
         });
-        put_varint(&mut out, self.meta.version);
-        put_varint(&mut out, self.meta.expire_at_ms);
-        put_varint(&mut out, self.meta.kind.into());
-        put_varint(&mut out, self.meta.value_len.into());
+        put_varint(out, self.meta.version);
+        put_varint(out, self.meta.expire_at_ms);
+        put_varint(out, self.meta.kind.into());
+        put_varint(out, self.meta.value_len.into());
         match &self.place {
-            Place::Inline(value) => out.extend_from_slice(value),
+            Place::Inline(value) => value,
             Place::At(pointer) => {
-                put_varint(&mut out, pointer.segment.id);
-                put_varint(&mut out, pointer.offset);
-                put_varint(&mut out, pointer.record_len.into());
+                put_varint(out, pointer.segment.id);
+                put_varint(out, pointer.offset);
+                put_varint(out, pointer.record_len.into());
+                &[]
             }
         }
-        out
     }
 
     /// Decodes an entry.

@@ -25,39 +25,43 @@ pub struct KeyChange {
 
 /// Folds operations into one change per key, in order of first touch.
 pub fn fold(
-    ops: Vec<TreeOp>,
+    ops: &[TreeOp],
     threshold: u32,
     mut lookup: impl FnMut(&[u8]) -> Result<Option<Entry>>,
 ) -> Result<Vec<KeyChange>> {
     let mut changes: Vec<KeyChange> = Vec::with_capacity(ops.len());
-    let mut place_of: HashMap<Bytes, usize> = HashMap::with_capacity(ops.len());
+    let mut place_of: HashMap<&Bytes, usize> = HashMap::with_capacity(ops.len());
     for op in ops {
-        let key = op.key().clone();
-        check_key(&key)?;
-        let at = match place_of.get(&key) {
-            Some(&at) => at,
+        let key = op.key();
+        check_key(key)?;
+        match place_of.get(key) {
+            Some(&at) => changes[at].new = entry_after(op, changes[at].new.as_ref(), threshold),
             None => {
-                let old = lookup(&key)?;
-                changes.push(KeyChange { key: key.clone(), new: old.clone(), old });
-                place_of.insert(key, changes.len() - 1);
-                changes.len() - 1
+                place_of.insert(key, changes.len());
+                changes.push(KeyChange::of(op, lookup(key)?, threshold));
             }
-        };
-        let change = &mut changes[at];
-        match op {
-            TreeOp::Put { key, meta, value, at } => {
-                change.new = Some(entry_of(&key, meta, value, at, threshold));
-            }
-            TreeOp::SetMeta { meta, .. } => {
-                if let Some(entry) = &mut change.new {
-                    entry.meta = RecordMeta { value_len: entry.meta.value_len, ..meta };
-                }
-            }
-            TreeOp::Delete { .. } => change.new = None,
         }
     }
     changes.retain(|change| change.old != change.new);
     Ok(changes)
+}
+
+impl KeyChange {
+    /// What one operation makes of an entry.
+    pub fn of(op: &TreeOp, old: Option<Entry>, threshold: u32) -> KeyChange {
+        KeyChange { key: op.key().clone(), new: entry_after(op, old.as_ref(), threshold), old }
+    }
+}
+
+fn entry_after(op: &TreeOp, before: Option<&Entry>, threshold: u32) -> Option<Entry> {
+    match op {
+        TreeOp::Put { key, meta, value, at } => Some(entry_of(key, *meta, value, *at, threshold)),
+        TreeOp::SetMeta { meta, .. } => before.map(|entry| Entry {
+            meta: RecordMeta { value_len: entry.meta.value_len, ..*meta },
+            place: entry.place.clone(),
+        }),
+        TreeOp::Delete { .. } => None,
+    }
 }
 
 /// Refuses a key that the index cannot hold.
@@ -68,7 +72,7 @@ pub fn check_key(key: &[u8]) -> Result<()> {
     Ok(())
 }
 
-fn entry_of(key: &[u8], meta: RecordMeta, value: Bytes, at: Option<LogOffset>, threshold: u32) -> Entry {
+fn entry_of(key: &[u8], meta: RecordMeta, value: &Bytes, at: Option<LogOffset>, threshold: u32) -> Entry {
     let value_len = u32::try_from(value.len()).expect("values are bounded far below 4 GiB");
     let meta = RecordMeta { value_len, ..meta };
     let place = match at {
@@ -78,7 +82,7 @@ fn entry_of(key: &[u8], meta: RecordMeta, value: Bytes, at: Option<LogOffset>, t
             offset: at.offset,
             record_len: u32::try_from(record_len(key.len(), value.len())).expect("bounded likewise"),
         }),
-        _ => Place::Inline(value),
+        _ => Place::Inline(value.clone()),
     };
     Entry { meta, place }
 }
@@ -218,7 +222,7 @@ mod tests {
             TreeOp::Delete { key: Bytes::from_static(b"b") },
             TreeOp::SetMeta { key: Bytes::from_static(b"absent"), meta },
         ];
-        let changes = fold(ops, 100, |_| Ok(None)).expect("fold");
+        let changes = fold(&ops, 100, |_| Ok(None)).expect("fold");
         assert_eq!(changes.len(), 1);
         let entry = changes[0].new.as_ref().expect("a put");
         assert_eq!(entry.place, Place::Inline(Bytes::from_static(b"last")));
@@ -228,24 +232,24 @@ mod tests {
     #[test]
     fn values_from_the_threshold_on_stay_where_they_are() {
         for (threshold, pointed) in [(0, true), (4, true), (5, true), (6, false), (u32::MAX, false)] {
-            let changes = fold(vec![put(b"a", b"value", Some(7))], threshold, |_| Ok(None)).expect("fold");
+            let changes = fold(&[put(b"a", b"value", Some(7))], threshold, |_| Ok(None)).expect("fold");
             let entry = changes[0].new.as_ref().expect("a put");
             assert_eq!(entry.pointer().is_some(), pointed, "threshold {threshold}");
         }
-        let changes = fold(vec![put(b"a", b"", Some(7))], 0, |_| Ok(None)).expect("fold");
+        let changes = fold(&[put(b"a", b"", Some(7))], 0, |_| Ok(None)).expect("fold");
         assert!(changes[0].new.as_ref().expect("a put").pointer().is_none(), "an empty value is inline");
     }
 
     #[test]
     fn counts_follow_overwrites_and_deletes_exactly() {
         let mut ledger = Ledger::default();
-        let first = fold(vec![put(b"a", b"value", Some(0))], 1, |_| Ok(None)).expect("fold");
+        let first = fold(&[put(b"a", b"value", Some(0))], 1, |_| Ok(None)).expect("fold");
         ledger.record(&first[0]).expect("count");
         let segment = SegmentRef { origin: Origin::Log, id: 1 };
         assert_eq!(ledger.live.get(&segment), Some(&18));
         assert_eq!(ledger.counts, Counts { keys: 1, live_bytes: 6 });
         let delete = vec![TreeOp::Delete { key: Bytes::from_static(b"a") }];
-        let gone = fold(delete, 1, |_| Ok(first[0].new.clone())).expect("fold");
+        let gone = fold(&delete, 1, |_| Ok(first[0].new.clone())).expect("fold");
         ledger.record(&gone[0]).expect("count");
         assert!(ledger.live.is_empty() && ledger.touched.contains(&segment));
         assert_eq!(ledger.counts, Counts::default());
@@ -256,10 +260,10 @@ mod tests {
     #[test]
     fn empty_and_oversized_keys_are_refused() {
         for key in [Bytes::new(), Bytes::from(vec![b'k'; TREE_KEY_BYTES_MAX + 1])] {
-            let refused = fold(vec![TreeOp::Delete { key }], 1, |_| Ok(None));
+            let refused = fold(&[TreeOp::Delete { key }], 1, |_| Ok(None));
             assert!(matches!(refused, Err(EngineError::KeyLength { .. })));
         }
         let longest = Bytes::from(vec![b'k'; TREE_KEY_BYTES_MAX]);
-        assert!(fold(vec![TreeOp::Delete { key: longest }], 1, |_| Ok(None)).is_ok());
+        assert!(fold(&[TreeOp::Delete { key: longest }], 1, |_| Ok(None)).is_ok());
     }
 }

@@ -5,6 +5,7 @@
 //!
 //! ## Invariants
 //! - [`Tree::write`] is atomic, and has one caller at a time.
+//! - Inside of `undb_vfs::without_waiting`, reads and writes that would have to wait fail and change nothing.
 //! - What [`Tree::durable`] names survives a crash, together with exactly what it reflects; after a restart
 //!   [`Tree::applied`] equals it, and applying the entries behind it again gives the same state.
 //! - `TreeStats::live_by_segment` is exact at every moment: the sum over the index entries that point there.
@@ -21,15 +22,19 @@ mod rows;
 pub(crate) mod separated;
 pub(crate) mod shared;
 pub(crate) mod sled_tree;
+mod system;
 mod upkeep;
 pub(crate) mod values;
 
 use crate::error::{EngineError, Result};
 use bytes::Bytes;
+use entry::{Entry, Place};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use undb_log::LogOffset;
 use undb_types::{KeyRange, LogId};
+
+pub use system::SystemChanges;
 
 /// Which engine keeps a tree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -162,13 +167,31 @@ pub struct Applied {
     pub state: Bytes,
 }
 
+/// What the writer has found under a key. It hands this back, so that the tree need not search again.
+#[derive(Clone, Debug, Default)]
+pub struct Old {
+    /// Perhaps not whole.
+    entry: Option<Entry>,
+    /// How often the tree's values had been moved before the look.
+    moves: u64,
+}
+
+impl Old {
+    /// What is known of the value; none: there is no record.
+    pub fn meta(&self) -> Option<RecordMeta> {
+        self.entry.as_ref().map(|entry| entry.meta)
+    }
+}
+
 /// What applying one or more entries changes.
 #[derive(Clone, Debug, Default)]
 pub struct TreeBatch {
     /// Changes of keys, in order: of several to one key the last put or delete wins.
     pub ops: Vec<TreeOp>,
-    /// Records of the state machine apart from user keys; none removes.
-    pub system: Vec<(Bytes, Option<Bytes>)>,
+    /// Empty, or for each of `ops` what a look at its key has found since the batch before. No key comes twice then.
+    pub old: Vec<Old>,
+    /// Records of the state machine apart from user keys.
+    pub system: SystemChanges,
     /// What is applied after it.
     pub applied: Applied,
 }
@@ -251,6 +274,15 @@ pub trait Tree: Send + Sync {
     fn get_all(&self, keys: &[Bytes], wants: &mut Wants<'_>) -> Result<Vec<Option<Row>>>;
     /// What is known of a key's value; never reads the value.
     fn meta(&self, key: &[u8]) -> Result<Option<RecordMeta>>;
+    /// The same for the writer, before it changes the key.
+    fn look(&self, key: &[u8]) -> Result<Old> {
+        let entry = self.meta(key)?.map(|meta| Entry { meta, place: Place::Inline(Bytes::new()) });
+        Ok(Old { entry, moves: 0 })
+    }
+    /// The value of a key that the writer has looked at since its last batch.
+    fn value_of(&self, key: &[u8], _old: &Old) -> Result<Option<Bytes>> {
+        Ok(self.get(key)?.and_then(|row| row.value))
+    }
     /// The rows of a range as of now; `keys_only` reads no values.
     fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Result<Rows<'static>>;
     /// The same rows with their values, of which no more are read ahead than `expected`.

@@ -5,32 +5,31 @@
 //! gc ─────▶ swap: compare-and-set of pointers, on the same way
 //! ```
 //! ## Invariants
-//! - One writer at a time, from the look at old entries to the change that follows from it.
+//! - A change is counted against the entry that it replaces: what the writer saw before a swap is looked up again.
 //! - What cannot be counted changes nothing: so what the tree reflects is whole at any moment, and a flush of the index may
 //!   take it along although the tree is damaged.
 
 use super::entry::{Entry, Place, Pointer, system_key, user_key};
 use super::health::Health;
-use super::index::{Change, Content, Live};
+use super::index::{Content, Live};
 use super::ledger::{KeyChange, Ledger, check_key, fold};
 use super::rows::{IndexSnapshot, RowIter, RowOrder, system_bounds, system_rows, user_bounds};
 use super::shared::Shared;
 use super::{
-    Applied, EngineKind, Expected, Item, RecordMeta, Row, Rows, SegmentRef, Tree, TreeBatch, TreeOp,
-    TreeSnapshot, TreeStats, Wants,
+    Applied, EngineKind, Expected, Item, Old, RecordMeta, Row, Rows, SegmentRef, SystemChanges, Tree,
+    TreeBatch, TreeOp, TreeSnapshot, TreeStats, Wants,
 };
-use crate::error::Result;
+use crate::error::{Result, may_wait};
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use undb_index::DamagedTable;
 use undb_types::{GroupId, KeyRange, LogId};
 
-/// What is remembered of old entries between the look at them and the batch that changes them.
-const SEEN_LEN_MAX: usize = 1024;
-const SEEN_VALUE_BYTES_MAX: u32 = 1024;
+/// An entry of `lsm` has its value in it, however large. One with more is not kept from the look at it until its batch.
+const OLD_VALUE_BYTES_MAX: usize = 1024;
 
 /// A tree over the store's index.
 pub struct IndexTree {
@@ -40,11 +39,10 @@ pub struct IndexTree {
     pub(super) shared: Arc<Shared>,
     /// Replaced by install.
     content: RwLock<Arc<Content>>,
-    /// Held by whoever looks at old entries to change them. Lock rank: before those of the index.
-    ///
-    /// In it are the entries that the state machine has looked at for its next batch, which needs them again. IMPORTANT: whoever
-    /// changes entries empties it.
-    pub(super) writer: Mutex<BTreeMap<Vec<u8>, Option<Entry>>>,
+    /// Held by whoever changes entries, also over reads from the disk. Lock rank: before those of the index.
+    pub(super) writer: Mutex<()>,
+    /// How often entries were changed by others than the state machine. IMPORTANT: raised under `writer`, behind the change.
+    moves: AtomicU64,
     /// The manifest does not name it any more. Changed under `writer`.
     is_dropped: AtomicBool,
     pub health: Health,
@@ -78,6 +76,7 @@ impl IndexTree {
             shared: Arc::clone(shared),
             content: RwLock::new(Arc::new(content)),
             writer: Mutex::default(),
+            moves: AtomicU64::new(0),
             is_dropped: AtomicBool::new(false),
             health: Health::new(group),
         }
@@ -106,8 +105,7 @@ impl IndexTree {
 
     /// Replaces the content by one that the manifest names.
     pub(super) fn switch(&self, content: Arc<Content>) {
-        let mut seen = self.writer.lock();
-        seen.clear();
+        let _one = self.writer.lock();
         // IMPORTANT: not if it was only abandoned. Then the next start finds what the manifest names.
         let is_dropped = self.is_dropped.load(Ordering::Relaxed);
         content.set_doomed(is_dropped);
@@ -117,6 +115,7 @@ impl IndexTree {
         }
         let old = std::mem::replace(&mut *self.content.write(), content);
         old.set_doomed(true);
+        self.moves.fetch_add(1, Ordering::Release);
     }
 
     pub(super) fn check_usable(&self) -> Result<()> {
@@ -132,13 +131,12 @@ impl IndexTree {
         &self,
         content: &Arc<Content>,
         changes: &[KeyChange],
-        mut records: Vec<Change>,
+        system: &SystemChanges,
         applied: Option<Applied>,
     ) -> Result<()> {
         let counted = content.state(|state| state.ledger.count(changes));
         let counted = counted.map_err(|e| self.health.failed(&self.shared, e))?;
-        records.extend(changes.iter().map(|c| (user_key(&c.key), c.new.as_ref().map(Entry::encode))));
-        content.write(&records, |state| {
+        content.write(content.batch_of(changes), system, |state| {
             if !self.is_dropped.load(Ordering::Relaxed) {
                 self.shared.totals.follow(&state.ledger, &counted);
             }
@@ -163,8 +161,7 @@ impl IndexTree {
         let mut swapped = 0;
         for chunk in moves.chunks(SWAPS_PER_LOCK) {
             self.check_usable()?;
-            let mut seen = self.writer.lock();
-            seen.clear();
+            let _one = self.writer.lock();
             let content = self.content();
             let mut changes = Vec::with_capacity(chunk.len());
             for step in chunk {
@@ -176,7 +173,8 @@ impl IndexTree {
                 }
             }
             swapped += changes.len();
-            self.apply(&content, &changes, Vec::new(), None)?;
+            self.apply(&content, &changes, &SystemChanges::default(), None)?;
+            self.moves.fetch_add(1, Ordering::Release);
         }
         Ok(swapped)
     }
@@ -264,18 +262,59 @@ impl IndexTree {
                     return Ok(Some(Row { key: Bytes::copy_from_slice(key), meta: entry.meta, value }));
                 }
                 // Between the look-up and the read, the value may have been moved and its old file deleted.
-                Err(error) if failed_at == entry.pointer() => return Err(error),
+                Err(error) if failed_at == entry.pointer() || undb_vfs::was_refused() => return Err(error),
                 Err(_) => failed_at = entry.pointer(),
             }
         }
     }
 
     fn scan_rows(&self, range: &KeyRange, order: RowOrder) -> Result<RowIter> {
+        may_wait()?;
         self.check_readable()?;
         let pin = self.shared.pins.pin();
         let (low, high) = user_bounds(range);
         let pairs = self.content().range(low, high);
         Ok(RowIter::new(pairs, order, &self.shared, Some(pin)))
+    }
+
+    fn lock_writer(&self) -> Result<MutexGuard<'_, ()>> {
+        self.writer.try_lock().map_or_else(|| may_wait().map(|()| self.writer.lock()), Ok)
+    }
+
+    /// What becomes of each key. The caller holds `writer`.
+    fn changes(&self, content: &Content, ops: &[TreeOp], old: Vec<Old>) -> Result<Vec<KeyChange>> {
+        let threshold = self.threshold();
+        if old.is_empty() {
+            return fold(ops, threshold, |key| lookup(content, key));
+        }
+        assert_eq!(old.len(), ops.len(), "a look for each operation");
+        let moves = self.moves.load(Ordering::Relaxed);
+        let mut changes = Vec::with_capacity(ops.len());
+        for (op, old) in ops.iter().zip(old) {
+            check_key(op.key())?;
+            let keeps_value = matches!(op, TreeOp::SetMeta { .. });
+            // A swap makes no key, and leaves values alone that are in the index.
+            let is_enough = old.entry.as_ref().is_none_or(|entry| match entry.place {
+                Place::At(_) => old.moves == moves,
+                Place::Inline(_) => entry.is_whole() || !keeps_value,
+            });
+            let entry = if is_enough { old.entry } else { lookup(content, op.key())? };
+            changes.push(KeyChange::of(op, entry, threshold));
+        }
+        Ok(changes)
+    }
+
+    /// Tells the cache of values.
+    fn note_overwritten(&self, changes: &[KeyChange], ops: &[TreeOp]) {
+        let mut written = None;
+        for KeyChange { old, new, .. } in changes {
+            let [old, new] = [old, new].map(|entry| entry.as_ref().and_then(Entry::pointer));
+            let Some(old) = old.filter(|old| Some(*old) != new) else { continue };
+            self.shared.values.overwritten(old, || {
+                let (new, written) = (new?, written.get_or_insert_with(|| values_in_log(ops)));
+                Some((new, written.remove(&(new.segment.id, new.offset))?))
+            });
+        }
     }
 
     fn check_readable(&self) -> Result<()> {
@@ -292,7 +331,7 @@ fn values_in_log(ops: &[TreeOp]) -> BTreeMap<(u64, u64), Bytes> {
 }
 
 fn lookup(content: &Content, key: &[u8]) -> Result<Option<Entry>> {
-    content.get(&user_key(key))?.map(|bytes| Entry::decode(&bytes)).transpose()
+    content.get_user(key)?.map(|bytes| Entry::decode(&bytes)).transpose()
 }
 
 impl Tree for IndexTree {
@@ -326,16 +365,28 @@ impl Tree for IndexTree {
 
     fn meta(&self, key: &[u8]) -> Result<Option<RecordMeta>> {
         self.check_readable()?;
-        let mut seen = self.writer.lock();
-        let entry = self.entry(key)?;
-        let meta = entry.as_ref().map(|entry| entry.meta);
-        // An entry of `lsm` has its value in it, however large.
-        let is_small =
-            |entry: &Entry| entry.pointer().is_some() || entry.meta.value_len <= SEEN_VALUE_BYTES_MAX;
-        if seen.len() < SEEN_LEN_MAX && entry.as_ref().is_none_or(is_small) {
-            seen.insert(key.to_vec(), entry);
+        Ok(self.entry(key)?.map(|entry| entry.meta))
+    }
+
+    fn look(&self, key: &[u8]) -> Result<Old> {
+        self.check_readable()?;
+        let moves = self.moves.load(Ordering::Acquire);
+        let mut entry = self.entry(key)?;
+        if let Some(Entry { place: Place::Inline(value), .. }) = &mut entry
+            && value.len() > OLD_VALUE_BYTES_MAX
+        {
+            *value = Bytes::new();
         }
-        Ok(meta)
+        Ok(Old { entry, moves })
+    }
+
+    fn value_of(&self, key: &[u8], old: &Old) -> Result<Option<Bytes>> {
+        let whole = old.entry.as_ref().filter(|entry| entry.is_whole());
+        match whole.map(|entry| self.shared.values.read(key, entry)) {
+            Some(Ok(value)) => Ok(Some(value)),
+            // It may have been moved since the look.
+            Some(Err(_)) | None => Ok(self.get(key)?.and_then(|row| row.value)),
+        }
     }
 
     fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Result<Rows<'static>> {
@@ -348,7 +399,9 @@ impl Tree for IndexTree {
 
     fn system(&self, key: &[u8]) -> Result<Option<Bytes>> {
         self.check_readable()?;
-        Ok(self.content().get(&system_key(key))?.map(|value| Bytes::copy_from_slice(&value)))
+        let content = self.content();
+        content.write_system();
+        Ok(content.get(&system_key(key))?.map(|value| Bytes::copy_from_slice(&value)))
     }
 
     fn scan_system(
@@ -358,31 +411,21 @@ impl Tree for IndexTree {
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>> {
         self.check_readable()?;
-        let (low, high) = system_bounds(prefix, start_after);
-        system_rows(self.content().range(low, high), limit)
+        may_wait()?;
+        let (content, (low, high)) = (self.content(), system_bounds(prefix, start_after));
+        content.write_system();
+        system_rows(content.range(low, high), limit)
     }
 
     fn write(&self, batch: TreeBatch) -> Result<()> {
         self.check_usable()?;
         self.shared.help_out()?;
-        let mut writer = self.writer.lock();
-        let (content, mut seen) = (self.content(), std::mem::take(&mut *writer));
-        let old = |key: &[u8]| seen.remove(key).map_or_else(|| lookup(&content, key), Ok);
-        let written = values_in_log(&batch.ops);
-        let changes = fold(batch.ops, self.threshold(), old)?;
-        for KeyChange { old, new, .. } in &changes {
-            let [old, new] = [old, new].map(|entry| entry.as_ref().and_then(Entry::pointer));
-            if let Some(old) = old.filter(|old| Some(*old) != new) {
-                let value = |new: Pointer| written.get(&(new.segment.id, new.offset));
-                self.shared.values.overwritten(old, new.zip(new.and_then(value)));
-            }
-        }
-        let mut records = Vec::with_capacity(changes.len() + batch.system.len());
-        for (key, value) in batch.system {
-            check_key(&key)?;
-            records.push((system_key(&key), value.map(|value| value.to_vec())));
-        }
-        self.apply(&content, &changes, records, Some(batch.applied))
+        batch.system.iter().try_for_each(|(key, _)| check_key(key))?;
+        let _one = self.lock_writer()?;
+        let content = self.content();
+        let changes = self.changes(&content, &batch.ops, batch.old)?;
+        self.note_overwritten(&changes, &batch.ops);
+        self.apply(&content, &changes, &batch.system, Some(batch.applied))
     }
 
     fn flush(&self) -> Result<Option<LogId>> {
@@ -401,6 +444,7 @@ impl Tree for IndexTree {
             let _nobody_writes = self.writer.lock();
             let pin = self.shared.pins.pin();
             let content = self.content();
+            content.write_system();
             let applied = content.state(|state| state.applied.clone());
             IndexSnapshot { applied, view: content.view(), shared: Arc::clone(&self.shared), _pin: pin }
         };

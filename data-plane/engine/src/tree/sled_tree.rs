@@ -14,7 +14,7 @@ use super::ledger::{KeyChange, Ledger, check_key, fold};
 use super::rows::{Bounds, system_bounds, user_bounds, user_bounds_after};
 use super::shared::{Shared, Switch};
 use super::{Applied, Item, RecordMeta, Row, Rows, Tree, TreeBatch, TreeSnapshot, TreeStats, Wants};
-use crate::error::{EngineError, Result};
+use crate::error::{EngineError, Result, may_wait};
 use bytes::Bytes;
 use open::{flush_error, open_db, sled_error};
 use parking_lot::{Mutex, RwLock};
@@ -40,6 +40,8 @@ struct Core {
     /// Switched by install.
     db: RwLock<Arc<sled::Db>>,
     writer: Mutex<Writer>,
+    /// Changed under `writer`, which is held over I/O. Leaf lock.
+    applied: RwLock<Applied>,
     durable: RwLock<Option<LogId>>,
     generation: Mutex<u64>,
     health: Health,
@@ -47,7 +49,6 @@ struct Core {
 
 #[derive(Default)]
 struct Writer {
-    applied: Applied,
     counts: Counts,
     overlays: Vec<Weak<Overlay>>,
 }
@@ -63,7 +64,8 @@ impl SledTree {
             shared: Arc::clone(shared),
             db: RwLock::new(Arc::new(db)),
             durable: RwLock::new(applied.log_id),
-            writer: Mutex::new(Writer { applied, counts, overlays: Vec::new() }),
+            applied: RwLock::new(applied),
+            writer: Mutex::new(Writer { counts, overlays: Vec::new() }),
             generation: Mutex::new(generation),
             health: Health::new(group),
         };
@@ -104,10 +106,13 @@ impl Core {
     }
 
     fn check_usable(&self) -> Result<()> {
+        may_wait()?;
         self.health.check_usable(&self.shared)
     }
 
     fn check_readable(&self) -> Result<()> {
+        // Nobody knows when sled goes to the disk.
+        may_wait()?;
         self.health.check_readable()
     }
 
@@ -138,7 +143,7 @@ impl Core {
     }
 
     fn flush(&self) -> Result<Option<LogId>> {
-        let applied = self.writer.lock().applied.log_id;
+        let applied = self.applied.read().log_id;
         if *self.durable.read() == applied {
             return Ok(applied);
         }
@@ -278,7 +283,7 @@ fn system_pairs(mut rows: SledRows, limit: usize) -> Result<Vec<(Bytes, Bytes)>>
 
 impl Tree for SledTree {
     fn applied(&self) -> Applied {
-        self.core.writer.lock().applied.clone()
+        self.core.applied.read().clone()
     }
 
     fn durable(&self) -> Option<LogId> {
@@ -350,17 +355,16 @@ impl Tree for SledTree {
         core.shared.log.wait_durable(core.group, batch.applied.log_id)?;
         let mut writer = core.writer.lock();
         let db = core.db();
-        let changes = fold(batch.ops, u32::MAX, |key| lookup(&db, key))?;
+        let changes = fold(&batch.ops, u32::MAX, |key| lookup(&db, key))?;
         let mut ledger = Ledger { counts: writer.counts, ..Default::default() };
-        let mut pairs: Vec<(Vec<u8>, Option<Vec<u8>>)> =
-            Vec::with_capacity(changes.len() + batch.system.len());
+        let mut pairs: Vec<(Vec<u8>, Option<Vec<u8>>)> = Vec::with_capacity(changes.len() + 2);
         for change in &changes {
             ledger.record(change)?;
             pairs.push((user_key(&change.key), change.new.as_ref().map(Entry::encode)));
         }
-        for (key, value) in batch.system {
-            check_key(&key)?;
-            pairs.push((system_key(&key), value.map(|value| value.to_vec())));
+        for (key, value) in batch.system.iter() {
+            check_key(key)?;
+            pairs.push((system_key(key), value.map(<[u8]>::to_vec)));
         }
         writer.keep_old(&db, &pairs)?;
         pairs.push((APPLIED_KEY.to_vec(), Some(encode_applied(&batch.applied, ledger.counts))));
@@ -368,7 +372,7 @@ impl Tree for SledTree {
         let applied = db.apply_batch(sled_batch(pairs)).map_err(|e| sled_error("write", e));
         applied.map_err(|e| core.health.failed(&core.shared, e))?;
         writer.counts = ledger.counts;
-        writer.applied = batch.applied;
+        *core.applied.write() = batch.applied;
         Ok(())
     }
 
@@ -383,7 +387,7 @@ impl Tree for SledTree {
             let mut writer = self.core.writer.lock();
             let overlay = Arc::new(Overlay::default());
             writer.overlays.push(Arc::downgrade(&overlay));
-            (overlay, self.core.db(), writer.applied.clone())
+            (overlay, self.core.db(), self.applied())
         };
         self.core.flush()?;
         Ok(Arc::new(SledSnapshot { core: Arc::clone(&self.core), db, overlay, applied }))
@@ -416,7 +420,8 @@ impl Tree for SledTree {
         let mut writer = core.writer.lock();
         *core.durable.write() = applied.log_id;
         // Without the overlays: their readers keep the old content, and must not be given values of the new one.
-        *writer = Writer { applied, counts, overlays: Vec::new() };
+        *writer = Writer { counts, overlays: Vec::new() };
+        *core.applied.write() = applied;
         let old = std::mem::replace(&mut *core.db.write(), db);
         let old_generation = std::mem::replace(&mut *core.generation.lock(), generation);
         core.shared.doom(core.shared.tree_dir(core.group, old_generation), Arc::downgrade(&old) as _);

@@ -2,7 +2,7 @@
 
 use super::index::Reflected;
 use super::shared::Shared;
-use crate::error::{EngineError, Result};
+use crate::error::{EngineError, Result, may_wait};
 use std::sync::atomic::Ordering;
 
 /// Runs of the index above which writers merge. Where background work keeps up there are some ten.
@@ -24,6 +24,7 @@ impl Shared {
         if !is_due() {
             return Ok(());
         }
+        self.index.write_system();
         self.index.rotate(&mut sealed);
         // Or nobody tries again: on a full disk nobody writes, before what was deleted has given its space back.
         self.flush_sealed(&mut sealed).inspect_err(|_| self.index.want_flush())
@@ -68,6 +69,7 @@ impl Shared {
         let memtable_bytes = self.options.memtable_bytes;
         let is_over = || self.index.memtable_bytes() > 2 * memtable_bytes;
         if is_over() {
+            may_wait()?;
             self.flush_if(is_over)?;
         }
         // IMPORTANT: by what is written, and never a whole merge at once, which may take minutes: requests wait for seconds.
@@ -77,6 +79,7 @@ impl Shared {
         }
         // Somebody merges already. It stays due.
         let Some(_merging) = self.index.merging.try_lock() else { return Ok(()) };
+        may_wait()?;
         self.index.unmerged_bytes.store(0, Ordering::Relaxed);
         match self.compact() {
             // A write does without a merge for which there is no room.
@@ -175,11 +178,13 @@ mod tests {
         let place = || tree.entry(b"a").expect("read").and_then(|entry| entry.pointer()).expect("apart");
         let at = Some(LogOffset { segment: 7, offset: 0 });
         write(TreeOp::Put { key: "a".into(), meta: RecordMeta::default(), value: "value".into(), at });
-        let meta = tree.meta(b"a").expect("read").expect("there");
+        let look = tree.look(b"a").expect("read");
+        let meta = look.meta().expect("there");
         let (old, mut new) = (place(), place());
         new.segment.origin = Origin::Data;
         tree.swap(&[Move { key: "a".into(), old, new }]).expect("swap");
-        write(TreeOp::SetMeta { key: "a".into(), meta: RecordMeta { version: 1, ..meta } });
+        let ops = vec![TreeOp::SetMeta { key: "a".into(), meta: RecordMeta { version: 1, ..meta } }];
+        tree.write(TreeBatch { ops, old: vec![look], ..TreeBatch::default() }).expect("write");
         assert_eq!(place(), new);
     }
 

@@ -2,7 +2,7 @@
 
 use super::Origin;
 use super::entry::{Entry, Place, Pointer};
-use crate::error::{EngineError, Result};
+use crate::error::{EngineError, Result, may_wait};
 use crate::gc::data_file::DataReader;
 use crate::options::EngineOptions;
 use crate::record::decode_record;
@@ -16,6 +16,8 @@ use undb_vfs::{File, Fs, Part, read_many};
 
 /// Larger values are not cached.
 const CACHED_VALUE_BYTES_MAX: usize = 64 << 10;
+/// To copy and check a larger record takes as long as waiting for a disk.
+const QUICK_RECORD_BYTES_MAX: u32 = 256 << 10;
 /// Reads at the disk at once. Each may keep a file open.
 const SPANS_AT_ONCE: usize = 64;
 const SPAN_BYTES_MAX: u32 = 4 << 20;
@@ -77,11 +79,11 @@ impl Values {
 
     /// A key has another value, or none. If the old one was being read the new one will be, and the log may have written it past
     /// the page cache.
-    pub fn overwritten(&self, old: Pointer, new: Option<(Pointer, &Bytes)>) {
+    pub fn overwritten(&self, old: Pointer, new: impl FnOnce() -> Option<(Pointer, Bytes)>) {
         if self.cache.remove(&old).is_some()
-            && let Some((pointer, value)) = new
+            && let Some((pointer, value)) = new()
         {
-            self.keep(pointer, value);
+            self.keep(pointer, &value);
         }
     }
 
@@ -147,6 +149,9 @@ impl Values {
     }
 
     fn read_bytes(&self, pointer: Pointer) -> Result<Bytes> {
+        if pointer.record_len > QUICK_RECORD_BYTES_MAX {
+            may_wait()?;
+        }
         match pointer.segment.origin {
             Origin::Log => self.log.read(pointer.segment.id, pointer.offset, pointer.record_len),
             Origin::Data => self.data_file(pointer.segment.id)?.read(pointer),
@@ -171,6 +176,10 @@ impl Values {
     }
 
     fn data_file(&self, id: u64) -> Result<Arc<DataReader>> {
+        if let Some(file) = self.files.get(&id) {
+            return Ok(file);
+        }
+        may_wait()?;
         self.files.get_or_insert_with(&id, || DataReader::open(&*self.fs, &self.data_dir, id).map(Arc::new))
     }
 

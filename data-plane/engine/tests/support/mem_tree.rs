@@ -115,10 +115,10 @@ impl Tree for MemTree {
                 }
             }
         }
-        for (key, value) in batch.system {
+        for (key, value) in batch.system.iter() {
             match value {
-                Some(value) => content.system.insert(key, value),
-                None => content.system.remove(&key),
+                Some(value) => content.system.insert(key.to_vec().into(), value.to_vec().into()),
+                None => content.system.remove(key),
             };
         }
         content.applied = batch.applied;

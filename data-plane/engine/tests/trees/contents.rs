@@ -97,7 +97,7 @@ fn set_meta_keeps_the_value_and_ignores_absent_keys() {
                 TreeOp::SetMeta { key: key.clone().into(), meta },
                 TreeOp::SetMeta { key: Bytes::from_static(b"absent"), meta },
             ];
-            tree.write(TreeBatch { ops, system: vec![], applied }).expect("write");
+            tree.write(TreeBatch { ops, applied, ..TreeBatch::default() }).expect("write");
             let row = tree.get(key.as_bytes()).expect("get").expect("present");
             assert_eq!(row.meta, RecordMeta { value_len: len as u32, ..meta });
             assert_eq!(row.value.as_deref(), Some(&noise(1, len)[..]));
@@ -139,12 +139,13 @@ fn system_records_are_apart_from_keys_and_page() {
         let world = World::new();
         let tree = world.tree(1, kind);
         let system = (0..5u8).map(|n| (Bytes::from(vec![b's', n]), Some(Bytes::from(vec![n])))).collect();
-        tree.write(TreeBatch { ops: vec![], system, applied: Applied::default() }).expect("write");
+        tree.write(TreeBatch { system, ..TreeBatch::default() }).expect("write");
         let page = tree.scan_system(b"s", Some(b"s\x01"), 2).expect("scan");
         assert_eq!(page.iter().map(|(key, _)| key[1]).collect::<Vec<_>>(), [2, 3]);
         assert_eq!(tree.scan_system(b"t", None, 10).expect("scan"), []);
         let system = vec![(Bytes::from_static(b"s\x03"), None)];
-        tree.write(TreeBatch { ops: vec![], system, applied: Applied::default() }).expect("write");
+        tree.write(TreeBatch { system: system.into_iter().collect(), ..TreeBatch::default() })
+            .expect("write");
         assert_eq!(tree.system(b"s\x03").expect("system"), None);
         assert_eq!(tree.scan_system(b"", None, 10).expect("scan").len(), 4);
         assert_holds(&*tree, &Model::new());

@@ -127,7 +127,7 @@ fn every_field_of_a_record_survives_relocation_badger_1619() {
         .enumerate()
         .map(|(n, meta)| TreeOp::SetMeta { key: key(n).into(), meta: *meta })
         .collect();
-    tree.write(TreeBatch { ops, system: vec![], applied: tree.applied() }).expect("write");
+    tree.write(TreeBatch { ops, applied: tree.applied(), ..TreeBatch::default() }).expect("write");
     fill(&world, &*tree, &mut model, (0..90).filter(|n| n % 3 != 0), 2);
     assert!(settle(&world, &*tree) > 0);
     for (n, meta) in metas.iter().enumerate().step_by(3) {

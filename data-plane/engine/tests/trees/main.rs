@@ -11,6 +11,7 @@ mod install;
 mod jobs;
 mod limits;
 mod model;
+mod no_wait;
 mod recovery;
 mod shared;
 mod space;

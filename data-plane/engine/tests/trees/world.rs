@@ -254,7 +254,7 @@ fn batch(entry: &Entry, location: LogOffset) -> TreeBatch {
     let state = Bytes::from(format!("state {}", entry.id.index));
     let applied = Applied { log_id: Some(entry.id), membership: Bytes::from_static(b"members"), state };
     let mark = (Bytes::from_static(b"last"), Some(Bytes::from(entry.id.index.to_string())));
-    TreeBatch { ops, system: vec![mark], applied }
+    TreeBatch { ops, old: Vec::new(), system: [mark].into_iter().collect(), applied }
 }
 
 pub fn step_model(model: &mut Model, index: u64, changes: &[Change]) {

@@ -161,7 +161,7 @@ impl Table {
     fn read_span(&self, offset: u64, len: usize) -> Result<Bytes> {
         let mut bytes = vec![0; len];
         let file = self.home.file(self.id, self.cache_id)?;
-        let read = file.read_exact_at(&mut bytes, offset);
+        let read = undb_vfs::read_at(&*file, &mut bytes, offset);
         read.map_err(|e| IndexError::read(&self.home.table_path(self.id), offset, e))?;
         Ok(bytes.into())
     }

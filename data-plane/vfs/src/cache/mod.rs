@@ -167,6 +167,11 @@ impl File for CachedFile {
         Ok(())
     }
 
+    /// The cache is a disk too.
+    fn read_from_memory(&self, buf: &mut [u8], offset: u64) -> bool {
+        self.file.read_from_memory(buf, offset)
+    }
+
     /// So scans and garbage collection take from the cache what is there, and push nothing out.
     fn locate(&self, offset: u64, len: usize) -> Option<Located<'_>> {
         self.file.locate(offset, len).filter(|_| !self.is_cached(offset, len))

@@ -64,6 +64,15 @@ impl File for DeviceFile {
         self.read(buf, offset)
     }
 
+    fn read_from_memory(&self, buf: &mut [u8], offset: u64) -> bool {
+        // Held over the read, so that the extent does not become another file's meanwhile.
+        let Some(shape) = self.node.shape.try_read() else { return false };
+        let Some(end) = offset.checked_add(buf.len() as u64).filter(|end| *end <= shape.written) else {
+            return false;
+        };
+        matches!(&self.runs(&shape, offset..end)[..], [run] if self.reader().read_from_memory(buf, run.start))
+    }
+
     fn locate(&self, offset: u64, len: usize) -> Option<Located<'_>> {
         let shape = self.node.shape.read();
         let end = offset.checked_add(len as u64).filter(|end| *end <= shape.written)?;

@@ -47,7 +47,7 @@ impl OsFile {
 impl File for OsFile {
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
         // What the page cache has takes nothing from a neighbour.
-        if self.limit.is_some() && self.direct.is_none() && page_cache::read(&self.file, buf, offset) {
+        if self.limit.is_some() && self.read_from_memory(buf, offset) {
             return Ok(());
         }
         self.wait_for_disk(buf.len());
@@ -55,6 +55,10 @@ impl File for OsFile {
             Some(direct) => direct.read(&self.file, buf, offset),
             None => self.file.read_exact_at(buf, offset),
         }
+    }
+
+    fn read_from_memory(&self, buf: &mut [u8], offset: u64) -> bool {
+        self.direct.is_none() && page_cache::read(&self.file, buf, offset)
     }
 
     fn locate(&self, offset: u64, _len: usize) -> Option<Located<'_>> {

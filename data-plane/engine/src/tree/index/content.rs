@@ -2,11 +2,10 @@
 
 use super::store::{StoreIndex, Whole};
 use crate::error::{EngineError, Result};
-use crate::tree::Applied;
-use crate::tree::SegmentRef;
-use crate::tree::entry::{APPLIED_KEY, LIVE_PREFIX, LOST_KEY};
+use crate::tree::entry::{APPLIED_KEY, LIVE_PREFIX, LOST_KEY, SYSTEM_PREFIX, USER_PREFIX};
 use crate::tree::entry::{decode_applied, encode_applied, live_key, parse_live_key};
-use crate::tree::ledger::{Ledger, set_live};
+use crate::tree::ledger::{KeyChange, Ledger, set_live};
+use crate::tree::{Applied, SegmentRef, SystemChanges};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
@@ -18,8 +17,24 @@ use undb_types::{GroupId, LogId, prefix_end};
 
 pub use undb_index::Pair;
 
-/// A change of a content: none removes.
-pub type Change = (Vec<u8>, Option<Vec<u8>>);
+/// System records that wait with one content, as a memtable counts them: some 1,300 request ids, for which all writers of the
+/// store wait less than a millisecond.
+const SYSTEM_BYTES_MAX: u64 = 256 << 10;
+
+/// Changes of a content on their way into the index.
+#[derive(Default)]
+pub struct Changes {
+    batch: Batch,
+    /// Of their keys and values.
+    pub(super) bytes: u64,
+}
+
+impl Changes {
+    pub(super) fn add(&mut self, key: &[&[u8]], value: Option<&[&[u8]]>) {
+        self.bytes += key.iter().chain(value.unwrap_or_default()).map(|part| part.len() as u64).sum::<u64>();
+        self.batch.change(key, value);
+    }
+}
 
 /// What stands before the keys of a content: the fewer bytes the smaller its number is, in the order of the numbers.
 pub(super) fn prefix(generation: u64) -> Vec<u8> {
@@ -49,6 +64,8 @@ pub struct State {
     pub applied: Applied,
     /// Exact counts.
     pub ledger: Ledger,
+    /// Newer than what the index has.
+    system: SystemChanges,
     /// So many batches came to this.
     batches: u64,
     /// The next flush knows of it.
@@ -182,38 +199,76 @@ impl Content {
         self.durable.lock().batches >= batches
     }
 
+    /// The new entries of some keys.
+    pub fn batch_of(&self, keys: &[KeyChange]) -> Changes {
+        const HEAD_BYTES: usize = 64;
+        let mut changes = Changes { batch: Batch::with_capacity(keys.len()), bytes: 0 };
+        let mut head = Vec::with_capacity(HEAD_BYTES);
+        for KeyChange { key, new, .. } in keys {
+            head.clear();
+            let value = new.as_ref().map(|entry| entry.encode_head(&mut head));
+            let parts = value.map(|value| [&head[..], value]);
+            changes.add(&[&self.prefix, &USER_PREFIX, key], parts.as_ref().map(|parts| &parts[..]));
+        }
+        changes
+    }
+
     /// Applies a batch that readers see as a whole; `reflect` changes what the content reflects, for every flush that has it.
-    pub fn write(self: &Arc<Self>, changes: &[Change], reflect: impl FnOnce(&mut State)) {
+    pub fn write(
+        self: &Arc<Self>,
+        changes: Changes,
+        system: &SystemChanges,
+        reflect: impl FnOnce(&mut State),
+    ) {
+        let mut waiting_bytes = 0;
         self.add(changes, || {
             let mut state = self.state.lock();
             reflect(&mut state);
+            state.system.append(system);
+            self.store.system_bytes.fetch_add(system.memtable_bytes(), Ordering::Relaxed);
+            waiting_bytes = state.system.memtable_bytes();
             state.batches += 1;
             if !std::mem::replace(&mut state.is_noted, true) {
                 self.store.note_changed(self);
             }
         });
+        if waiting_bytes > SYSTEM_BYTES_MAX {
+            self.write_system();
+        }
     }
 
     /// Writes into a content that nobody sees yet.
-    pub fn fill(&self, changes: &[Change]) {
+    pub fn fill(&self, changes: Changes) {
         self.add(changes, || {});
     }
 
-    fn add(&self, changes: &[Change], then: impl FnOnce()) {
-        let mut batch = Batch::with_capacity(changes.len());
-        let (mut key, mut bytes) = (self.prefix.clone(), 0);
-        for (own, value) in changes {
-            key.truncate(self.prefix.len());
-            key.extend_from_slice(own);
-            match value {
-                Some(value) => batch.put(&key, value),
-                None => batch.delete(&key),
-            }
-            bytes += (key.len() + value.as_ref().map_or(0, Vec::len)) as u64;
-        }
-        self.store.unmerged_bytes.fetch_add(bytes, Ordering::Relaxed);
+    fn add(&self, changes: Changes, then: impl FnOnce()) {
+        self.store.unmerged_bytes.fetch_add(changes.bytes, Ordering::Relaxed);
         let _whole = Whole;
-        self.store.index.write_then(batch, then);
+        self.store.index.write_then(changes.batch, then);
+    }
+
+    /// Puts the system records that wait into the index, where readers find them.
+    pub fn write_system(&self) {
+        let _whole = Whole;
+        // IMPORTANT: also when none waits. Another thread may have taken them and be inserting them now.
+        self.store.index.write_with(|| {
+            let mut batch = Batch::default();
+            self.take_system(&mut batch);
+            batch
+        });
+    }
+
+    /// The caller holds the index's writer, and writes the batch before it lets go.
+    fn take_system(&self, batch: &mut Batch) {
+        let system = std::mem::take(&mut self.state.lock().system);
+        let mut changes = Changes { batch: std::mem::take(batch), bytes: 0 };
+        for (key, value) in system.latest() {
+            changes.add(&[&self.prefix, &SYSTEM_PREFIX, key], value.as_ref().map(std::slice::from_ref));
+        }
+        self.store.system_bytes.fetch_sub(system.memtable_bytes(), Ordering::Relaxed);
+        self.store.unmerged_bytes.fetch_add(changes.bytes, Ordering::Relaxed);
+        *batch = changes.batch;
     }
 
     /// Takes all out again, and says from now on why nothing is here.
@@ -226,6 +281,7 @@ impl Content {
 
     /// Writes down what it reflects. The caller holds the index's writer: nobody is in the midst of a batch.
     pub(super) fn reflect(self: &Arc<Self>, batch: &mut Batch) -> Reflected {
+        self.take_system(batch);
         let mut state = self.state.lock();
         state.is_noted = false;
         let touched = std::mem::take(&mut state.ledger.touched);
@@ -249,6 +305,10 @@ impl Content {
         Reflected { content: Arc::downgrade(self), group: self.group, log_id, batches, live }
     }
 
+    pub(super) fn prefix(&self) -> &[u8] {
+        &self.prefix
+    }
+
     fn key(&self, own: &[u8]) -> Vec<u8> {
         [&self.prefix[..], own].concat()
     }
@@ -256,6 +316,11 @@ impl Content {
     /// The value of a key.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         Ok(self.store.index.get(&self.key(key))?)
+    }
+
+    /// The entry of a user's key.
+    pub fn get_user(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        Ok(self.store.index.get(&[&self.prefix[..], &USER_PREFIX, key].concat())?)
     }
 
     /// The pairs between two keys as of now.
@@ -289,6 +354,7 @@ impl Content {
 
 impl Drop for Content {
     fn drop(&mut self) {
+        self.store.system_bytes.fetch_sub(self.state.get_mut().system.memtable_bytes(), Ordering::Relaxed);
         if *self.is_doomed.get_mut() {
             self.store.forget(self.generation);
         }

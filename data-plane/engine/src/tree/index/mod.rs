@@ -10,6 +10,9 @@
 //! A tree has a [`Content`]: the range of keys behind a number that the manifest names and that no other content ever gets. So
 //! nobody sees what a former replica of the same range has left, and a tree costs no files and no syncs of its own.
 //!
+//! - **System records**, one for each request id, are overwritten again and again and hardly ever read. They wait with their
+//!   content, unsorted, and count as memtable. The last of each key goes in before a flush, before somebody reads one, and when
+//!   there are many.
 //! - **Install** fills a new content beside the old one, flushes it, and lets the manifest name it.
 //! - **Drop**, and the end of a content that was replaced: out of the manifest first; once nobody reads it, one range delete.
 //!   Tables that it had alone go at once. Known limit: what it had in tables with others stays until those are merged.
@@ -35,7 +38,7 @@ use crate::error::EngineError;
 use std::ops::Bound;
 use undb_index::IndexError;
 
-pub use content::{Change, Content, Live, Pair, Range, Reflected, View};
+pub use content::{Content, Live, Pair, Range, Reflected, View};
 pub use convert::{convert, prepare};
 pub use filling::Filling;
 pub use store::StoreIndex;

@@ -24,6 +24,8 @@ pub struct StoreIndex {
     pub merging: Mutex<()>,
     /// Bytes written since a writer merged last.
     pub unmerged_bytes: AtomicU64,
+    /// What the system records that wait with their contents will add to the memtable.
+    pub(super) system_bytes: AtomicU64,
     /// The contents that somebody may still read; held while one is deleted.
     live: Mutex<BTreeSet<u64>>,
     /// Something was found that cannot be read.
@@ -48,6 +50,7 @@ impl StoreIndex {
             sealed: Mutex::default(),
             merging: Mutex::default(),
             unmerged_bytes: AtomicU64::new(0),
+            system_bytes: AtomicU64::new(0),
             live: Mutex::new(live),
             is_damaged: AtomicBool::new(false),
             wants_flush: AtomicBool::new(false),
@@ -115,6 +118,16 @@ impl StoreIndex {
         self.changed.lock().push(Arc::downgrade(content));
     }
 
+    /// The contents that have changed since the index was last sealed.
+    pub fn changed(&self) -> Vec<Arc<Content>> {
+        self.changed.lock().iter().filter_map(Weak::upgrade).collect()
+    }
+
+    /// Puts the system records that wait into the memtable, tree by tree: all writers wait for what is left to `rotate`.
+    pub fn write_system(&self) {
+        self.changed().iter().for_each(|content| content.write_system());
+    }
+
     /// Seals what was written, with what each tree reflects now.
     pub fn rotate(&self, sealed: &mut Vec<Reflected>) {
         self.wants_flush.store(false, Ordering::Release);
@@ -160,7 +173,7 @@ impl StoreIndex {
 
     /// Memory of all that is not durable.
     pub fn memtable_bytes(&self) -> u64 {
-        self.index.memtable_bytes()
+        self.index.memtable_bytes() + self.system_bytes.load(Ordering::Relaxed)
     }
 
     /// How many runs a read may have to look into.
