@@ -1,7 +1,8 @@
 //! A frame while it is filled.
 //!
 //! Its place (segment, offset) is fixed when it is begun, so an entry's place is known as soon as its payload
-//! is copied in; the header is written when the writer takes the frame.
+//! is added; the header is made when the writer takes the frame. Payloads are not copied here, under the lock that all groups
+//! share, but by the writer.
 
 use bytes::Bytes;
 use undb_types::GroupId;
@@ -21,20 +22,21 @@ pub(crate) struct Place {
     pub incarnation: u64,
 }
 
-/// A frame's bytes, and whose they are.
+/// A frame's parts, and whose they are.
 pub(crate) struct Frame {
     pub place: Place,
-    /// Header (blank until finished), body, and once finished the directory.
-    pub bytes: Vec<u8>,
+    /// Blank until finished.
+    header: [u8; FRAME_HEADER_LEN],
+    /// The payloads, back to back, each with its offset in the segment file.
+    body: Vec<(u64, Bytes)>,
+    directory: Vec<u8>,
     /// Groups with entries in this frame.
     pub groups: Vec<GroupId>,
-    pub entries: u64,
     pub payload_bytes: usize,
 }
 
 pub(crate) struct FrameBuilder {
     pub frame: Frame,
-    directory: Vec<u8>,
     pub dones: Vec<Answer>,
 }
 
@@ -46,49 +48,52 @@ pub(crate) struct Answer {
 }
 
 impl FrameBuilder {
-    /// `buffer` is reused memory.
-    pub fn new(place: Place, mut buffer: Vec<u8>) -> Self {
-        buffer.clear();
-        buffer.resize(FRAME_HEADER_LEN, 0);
-        let frame = Frame { place, bytes: buffer, groups: Vec::new(), entries: 0, payload_bytes: 0 };
-        FrameBuilder { frame, directory: Vec::new(), dones: Vec::new() }
+    pub fn new(place: Place) -> Self {
+        let frame = Frame {
+            place,
+            header: [0; FRAME_HEADER_LEN],
+            body: Vec::new(),
+            directory: Vec::new(),
+            groups: Vec::new(),
+            payload_bytes: 0,
+        };
+        FrameBuilder { frame, dones: Vec::new() }
     }
 
     /// Length of the frame if it were finished now.
     pub fn len(&self) -> usize {
-        self.frame.bytes.len() + self.directory.len()
+        self.frame.len()
     }
 
     pub fn has_records(&self) -> bool {
-        !self.directory.is_empty()
+        !self.frame.directory.is_empty()
     }
 
     pub fn record(&mut self, record: &Record) {
-        record.encode(&mut self.directory);
+        record.encode(&mut self.frame.directory);
     }
 
     pub fn begin_run(&mut self, start: &RunStart, count: usize) {
-        put_run_start(&mut self.directory, start, count);
+        put_run_start(&mut self.frame.directory, start, count);
         if self.frame.groups.last() != Some(&start.group) {
             self.frame.groups.push(start.group);
         }
     }
 
-    /// Copies a payload in; gives its offset in the segment file.
+    /// Adds a payload; gives its offset in the segment file.
     pub fn entry(&mut self, kind: u8, payload: &Bytes, crc: u32) -> u64 {
         let frame = &mut self.frame;
-        let offset = frame.place.offset + frame.bytes.len() as u64;
-        frame.bytes.extend_from_slice(payload);
-        frame.entries += 1;
+        let offset = frame.place.offset + (FRAME_HEADER_LEN + frame.payload_bytes) as u64;
+        frame.body.push((offset, payload.clone()));
         frame.payload_bytes += payload.len();
         let salted = crc ^ salt(frame.place.log_id, frame.place.segment, offset);
-        put_entry(&mut self.directory, EntryMeta { kind, len: payload.len() as u32, crc: salted });
+        put_entry(&mut frame.directory, EntryMeta { kind, len: payload.len() as u32, crc: salted });
         offset
     }
 
-    /// Appends the directory and fills the header in: the complete frame, and who waits for it.
+    /// Fills the header in: the complete frame, and who waits for it.
     pub fn finish(self, durable_seq: u64) -> (Frame, Vec<Answer>) {
-        let FrameBuilder { mut frame, directory, dones } = self;
+        let FrameBuilder { mut frame, dones } = self;
         let Place { log_id, segment, offset, seq, incarnation } = frame.place;
         let header = FrameHeader {
             class: CLASS_HOT,
@@ -97,28 +102,71 @@ impl FrameBuilder {
             seq,
             durable_seq,
             incarnation,
-            body_len: (frame.bytes.len() - FRAME_HEADER_LEN) as u32,
-            dir_len: directory.len() as u32,
-            dir_crc: FrameHeader::directory_crc(log_id, segment, offset, &directory),
+            body_len: frame.payload_bytes as u32,
+            dir_len: frame.directory.len() as u32,
+            dir_crc: FrameHeader::directory_crc(log_id, segment, offset, &frame.directory),
         };
-        frame.bytes.extend_from_slice(&directory);
-        frame.bytes[..FRAME_HEADER_LEN].copy_from_slice(&header.encode(log_id));
+        frame.header = header.encode(log_id);
         (frame, dones)
     }
 }
 
 impl Frame {
-    /// Where the frame ends in the segment file.
-    pub fn end(&self) -> u64 {
-        self.place.offset + self.bytes.len() as u64
+    pub fn len(&self) -> usize {
+        FRAME_HEADER_LEN + self.payload_bytes + self.directory.len()
     }
 
-    /// A copy of `len` bytes at `offset` of the segment, if they are a part of this frame's body.
-    pub fn slice(&self, segment: u64, offset: u64, len: usize) -> Option<Bytes> {
-        if segment != self.place.segment {
+    pub fn entries(&self) -> u64 {
+        self.body.len() as u64
+    }
+
+    /// Where the frame ends in the segment file.
+    pub fn end(&self) -> u64 {
+        self.place.offset + self.len() as u64
+    }
+
+    /// Appends the bytes of a finished frame.
+    pub fn put(&self, out: &mut Vec<u8>) {
+        out.reserve(self.len());
+        out.extend_from_slice(&self.header);
+        self.body.iter().for_each(|(_, payload)| out.extend_from_slice(payload));
+        out.extend_from_slice(&self.directory);
+    }
+
+    /// `len` bytes at `offset` of the segment in their pieces, if they are a part of this frame's body.
+    pub fn slices(&self, segment: u64, offset: u64, len: usize) -> Option<Vec<Bytes>> {
+        let (begin, end) = (self.place.offset + FRAME_HEADER_LEN as u64, offset.checked_add(len as u64)?);
+        if segment != self.place.segment || offset < begin || end > begin + self.payload_bytes as u64 {
             return None;
         }
-        let from = usize::try_from(offset.checked_sub(self.place.offset)?).ok()?;
-        Some(Bytes::copy_from_slice(self.bytes.get(from..from.checked_add(len)?)?))
+        let first = self.body.partition_point(|(at, payload)| at + payload.len() as u64 <= offset);
+        let inside = self.body[first..].iter().take_while(|(at, _)| *at < end);
+        let slice = |(at, payload): &(u64, Bytes)| {
+            payload.slice(offset.saturating_sub(*at) as usize..payload.len().min((end - at) as usize))
+        };
+        Some(inside.map(slice).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_part_of_the_body_reads_before_it_is_written_as_it_will_be_written() {
+        let mut frame =
+            FrameBuilder::new(Place { log_id: 1, segment: 2, offset: 100, seq: 3, incarnation: 4 });
+        for payload in ["first", "", "second", "3"] {
+            frame.entry(0, &payload.into(), 0);
+        }
+        let ((frame, _), mut file) = (frame.finish(2), vec![0; 100]);
+        frame.put(&mut file);
+        assert_eq!(file.len() as u64, frame.end());
+        let body = 100 + FRAME_HEADER_LEN..=100 + FRAME_HEADER_LEN + 12;
+        for (from, to) in (99..file.len()).flat_map(|from| (from..file.len()).map(move |to| (from, to))) {
+            let expected = (body.contains(&from) && body.contains(&to)).then(|| file[from..to].to_vec());
+            assert_eq!(frame.slices(2, from as u64, to - from).map(|parts| parts.concat()), expected);
+        }
+        assert_eq!(frame.slices(1, *body.start() as u64, 1), None);
     }
 }

@@ -40,7 +40,7 @@ impl Log {
     /// damaged, foreign, newer or in use.
     pub fn open(fs: Arc<dyn Fs>, dir: &Path, options: LogOptions) -> Result<Log, LogError> {
         let (shared, segment, file) = Shared::open(fs, dir, options)?;
-        let writer = Writer { shared: shared.clone(), segment, file, is_recycled: false };
+        let writer = Writer { shared: shared.clone(), segment, file, is_recycled: false, buffer: Vec::new() };
         let thread = std::thread::Builder::new()
             .name("undb-log".into())
             .spawn(move || writer.run())
@@ -68,7 +68,7 @@ impl Log {
     /// Readable at once; `done` is called when synced. Waits while too much is queued. On a full disk it is
     /// refused with [`LogError::DiskFull`] and nothing is changed.
     pub fn append(&self, group: GroupId, entries: Vec<Entry>, done: Done) {
-        // Outside the lock: this is most of the work beside the copy.
+        // Outside the lock: this is most of the work.
         let crcs: Vec<u32> = entries.iter().map(|entry| crc32c::crc32c(&entry.payload)).collect();
         let mut state = self.wait_for_queue();
         if state.full {
@@ -79,7 +79,7 @@ impl Log {
         match self.refuse_append(&state, group, &entries) {
             Some(error) => self.refuse(state, done, error),
             None => {
-                state.append(group, entries, &crcs);
+                state.append(group, &entries, &crcs);
                 self.enqueue(state, done);
             }
         }
@@ -278,9 +278,9 @@ impl Log {
         let shared = &self.0.shared;
         let mut state = shared.state.lock();
         // The writer's callbacks may append; it must not wait for itself.
-        let may_wait = shared.writer_thread.get() != Some(&std::thread::current().id());
-        while may_wait
-            && state.queued_bytes > shared.options.queue_bytes_max
+        let may_wait = || shared.writer_thread.get() != Some(&std::thread::current().id());
+        while state.queued_bytes > shared.options.queue_bytes_max
+            && may_wait()
             && state.refusal().is_none()
             && !state.full
         {

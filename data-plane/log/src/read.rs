@@ -131,10 +131,11 @@ impl Log {
     pub fn read_at(&self, segment: u64, offset: u64, len: usize) -> Result<Bytes, LogError> {
         let shared = self.shared();
         let end = offset.checked_add(len as u64);
-        if end.is_none_or(|end| !shared.files.is_written(segment, end))
-            && let Some(bytes) = shared.state.lock().unwritten(segment, offset, len)
-        {
-            return Ok(bytes);
+        if end.is_none_or(|end| !shared.files.is_written(segment, end)) {
+            let pieces = shared.state.lock().unwritten(segment, offset, len);
+            if let Some(pieces) = pieces {
+                return Ok(pieces.concat().into());
+            }
         }
         shared.files.read(segment, offset, len).map(Bytes::from)
     }

@@ -56,13 +56,15 @@ impl FirstBytes {
         // beginning rotted from one whose beginning never reached the disk.
         let (mark, _) = begin.mark.finish(checkpoint_seq);
         let mut head = begin.header.encode().to_vec();
-        head.extend_from_slice(&checkpoint.bytes);
+        checkpoint.put(&mut head);
+        let mut mark_bytes = Vec::new();
+        mark.put(&mut mark_bytes);
         let (end, mark_seq) = (mark.end(), mark.place.seq);
         FirstBytes {
             log_id: begin.header.log_id,
             segment: begin.header.segment,
             head,
-            mark: mark.bytes,
+            mark: mark_bytes,
             end,
             mark_seq,
         }

@@ -31,8 +31,6 @@ use crate::recover::count_run;
 const ENTRY_OVERHEAD_MAX: usize = 80;
 /// What a cached payload takes beside its bytes.
 const CACHE_OVERHEAD: usize = 64;
-/// Buffers kept for the next frames.
-const SPARE_BUFFERS_MAX: usize = 4;
 
 pub(crate) struct State {
     pub log_id: u64,
@@ -60,7 +58,6 @@ pub(crate) struct State {
     pub unproven: bool,
     /// Groups whose `committed` changed since it was last put into a frame.
     committed_dirty: BTreeSet<GroupId>,
-    spare: Vec<Vec<u8>>,
 
     /// Cached payloads, oldest first: group, index, length.
     cache_order: VecDeque<(GroupId, u64, usize)>,
@@ -174,7 +171,6 @@ impl State {
             queued_bytes: 0,
             unproven: false,
             committed_dirty: BTreeSet::new(),
-            spare: Vec::new(),
             cache_order: VecDeque::new(),
             cache_bytes: 0,
             full: false,
@@ -237,14 +233,14 @@ impl State {
             frames: 0,
             groups: BTreeMap::new(),
         };
-        let mut checkpoint = FrameBuilder::new(self.place(), Vec::new());
+        let mut checkpoint = FrameBuilder::new(self.place());
         for (group, state) in &self.groups {
             checkpoint.record(&Record::Checkpoint(*group, state.checkpoint()));
         }
         // The checkpoint has just said it.
         self.committed_dirty.clear();
         self.active.next_offset += checkpoint.len() as u64;
-        let mark = FrameBuilder::new(self.place(), Vec::new());
+        let mark = FrameBuilder::new(self.place());
         self.active.next_offset += mark.len() as u64;
         self.segments.insert(id, Segment::new(self.active.next_offset, false, &header));
         Begin { header, checkpoint, mark }
@@ -282,8 +278,7 @@ impl State {
                 self.queue.push_back(Job::Roll(Box::new(Roll { seal, begin })));
             }
             self.active.frames += 1;
-            let buffer = self.spare.pop().unwrap_or_default();
-            let frame = FrameBuilder::new(self.place(), buffer);
+            let frame = FrameBuilder::new(self.place());
             return self.open.insert(frame);
         }
         self.open.as_mut().expect("it is some")
@@ -348,52 +343,47 @@ impl State {
     }
 
     /// Puts entries into frames; `crcs` are of their payloads. The caller has checked that they fit on.
-    pub fn append(&mut self, id: GroupId, entries: Vec<Entry>, crcs: &[u32]) {
-        let mut entries = entries.into_iter().zip(crcs.iter().copied()).peekable();
-        if let Some((first, _)) = entries.peek() {
+    pub fn append(&mut self, id: GroupId, mut entries: &[Entry], mut crcs: &[u32]) {
+        if let Some(first) = entries.first() {
             // What is replaced counts until the frame with the first new entry is durable: its segment must not go
             // before.
             let index = first.id.index;
             let seq = self.frame(first.payload.len() + ENTRY_OVERHEAD_MAX).frame.place.seq;
             self.cut(id, seq, |group, gone| group.truncate_from(index, gone));
         }
-        let mut run: Vec<(Entry, u32)> = Vec::new();
-        while let Some((first, crc)) = entries.next() {
+        while let Some((first, others)) = entries.split_first() {
             let mut bytes = self.frame(first.payload.len() + ENTRY_OVERHEAD_MAX).len();
             let len_max = self.frame_len_max();
             bytes += first.payload.len() + ENTRY_OVERHEAD_MAX;
-            let (term, leader) = (first.id.term, first.id.leader);
-            run.push((first, crc));
-            while let Some((next, _)) = entries.peek() {
+            let joins = |next: &&Entry| {
                 bytes += next.payload.len() + ENTRY_OVERHEAD_MAX;
-                if (next.id.term, next.id.leader) != (term, leader) || bytes > len_max {
-                    break;
-                }
-                run.extend(entries.next());
-            }
-            self.append_run(id, &mut run);
+                (next.id.term, next.id.leader) == (first.id.term, first.id.leader) && bytes <= len_max
+            };
+            let len = 1 + others.iter().take_while(joins).count();
+            self.append_run(id, &entries[..len], crcs);
+            (entries, crcs) = (&entries[len..], &crcs[len..]);
         }
         self.evict();
     }
 
     /// Puts entries of one term into the open frame.
-    fn append_run(&mut self, id: GroupId, run: &mut Vec<(Entry, u32)>) {
+    fn append_run(&mut self, id: GroupId, run: &[Entry], crcs: &[u32]) {
         let Some(frame) = &mut self.open else { unreachable!("append begins a frame first") };
-        let Some((first, _)) = run.first() else { return };
+        let Some(first) = run.first() else { return };
         let (term, leader, index) = (first.id.term, first.id.leader, first.id.index);
         frame.begin_run(&RunStart { group: id, term, leader, index }, run.len());
         let (seq, segment) = (frame.frame.place.seq, frame.frame.place.segment);
         let group = self.groups.entry(id).or_default();
         let run_len = run.len();
         let (mut last, mut total, count) = (index, 0, run_len as u64);
-        for (entry, crc) in run.drain(..) {
+        for (entry, crc) in run.iter().zip(crcs.iter().copied()) {
             let offset = frame.entry(entry.kind, &entry.payload, crc);
             let len = entry.payload.len();
             last = entry.id.index;
             total += len;
             self.cache_order.push_back((id, last, len));
             let at = Location { segment, offset, len: len as u32, crc, term, leader, kind: entry.kind };
-            group.push(last, at, entry.payload);
+            group.push(last, at, entry.payload.clone());
         }
         // One note a run: a frame is durable as a whole.
         group.pending.push_back((seq, last));
@@ -470,7 +460,7 @@ impl State {
     }
 
     /// Everything up to frame `seq` is synced; `frames` were in flight.
-    pub fn synced(&mut self, seq: u64, frames: Vec<Arc<Frame>>) {
+    pub fn synced(&mut self, seq: u64, frames: &[Arc<Frame>]) {
         self.durable_seq = self.durable_seq.max(seq);
         self.in_flight.retain(|frame| frame.place.seq > seq);
         for frame in frames {
@@ -480,24 +470,18 @@ impl State {
                     group.durable_through(seq);
                 }
             }
-            if let Ok(frame) = Arc::try_unwrap(frame)
-                && self.spare.len() < SPARE_BUFFERS_MAX
-                && frame.bytes.capacity() <= 2 * self.frame_bytes_max
-            {
-                self.spare.push(frame.bytes);
-            }
         }
         self.evict();
     }
 
-    /// Bytes that are not in a file yet.
-    pub fn unwritten(&self, segment: u64, offset: u64, len: usize) -> Option<Bytes> {
+    /// Bytes that are not in a file yet, in their pieces.
+    pub fn unwritten(&self, segment: u64, offset: u64, len: usize) -> Option<Vec<Bytes>> {
         let queued = self.queue.iter().filter_map(|job| match job {
             Job::Frame(builder) => Some(&builder.frame),
             _ => None,
         });
         let in_flight = self.in_flight.iter().map(|frame| &**frame);
         let open = self.open.iter().map(|builder| &builder.frame);
-        in_flight.chain(queued).chain(open).find_map(|frame| frame.slice(segment, offset, len))
+        in_flight.chain(queued).chain(open).find_map(|frame| frame.slices(segment, offset, len))
     }
 }

@@ -31,6 +31,8 @@ pub(crate) struct Writer {
     pub file: Arc<dyn File>,
     /// The file has the bytes of an older segment behind its frames.
     pub is_recycled: bool,
+    /// Memory in which frames are put together.
+    pub buffer: Vec<u8>,
 }
 
 /// What is written and not synced, and who waits for it.
@@ -140,14 +142,18 @@ impl Writer {
     }
 
     fn write(&mut self, frame: &Frame) -> io::Result<()> {
-        let marker = end_marker(self.shared.log_id, self.segment, frame.end());
-        self.with_room(|| match self.is_recycled {
-            true => self.file.write_parts_at(&[&frame.bytes, &marker], frame.place.offset),
-            false => self.file.write_all_at(&frame.bytes, frame.place.offset),
-        })?;
+        self.buffer.clear();
+        frame.put(&mut self.buffer);
+        if self.is_recycled {
+            self.buffer.extend_from_slice(&end_marker(self.shared.log_id, self.segment, frame.end()));
+        }
+        self.with_room(|| self.file.write_all_at(&self.buffer, frame.place.offset))?;
+        // An entry may be much larger than frames are otherwise.
+        self.buffer.clear();
+        self.buffer.shrink_to(2 * self.shared.options.frame_bytes_max);
         self.shared.files.tail_is_written(frame.end());
-        self.shared.counters.wrote(frame.bytes.len());
-        self.shared.counters.frame(frame.entries, frame.payload_bytes);
+        self.shared.counters.wrote(frame.len());
+        self.shared.counters.frame(frame.entries(), frame.payload_bytes);
         Ok(())
     }
 
@@ -156,7 +162,7 @@ impl Writer {
         if let Some(last) = frames.last() {
             let seq = last.place.seq;
             sync(&*self.file, &self.shared.counters)?;
-            self.shared.state.lock().synced(seq, frames);
+            self.shared.state.lock().synced(seq, &frames);
             self.shared.durable.notify_all();
             self.shared.room.notify_all();
         }
@@ -189,7 +195,7 @@ impl Writer {
             segment.sealed = true;
             segment.bytes = sealed;
         }
-        state.synced(first.mark_seq, Vec::new());
+        state.synced(first.mark_seq, &[]);
         drop(state);
         tracing::debug!(segment = first.segment, "log segment begun");
         (self.segment, self.file, self.is_recycled) = (first.segment, file, is_recycled);
