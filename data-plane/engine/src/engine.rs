@@ -40,7 +40,7 @@ use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use undb_index::{DamagedTable, LIST_FILE};
 use undb_log::Log;
 use undb_types::GroupId;
@@ -51,10 +51,16 @@ pub struct Engine {
     pub(crate) shared: Arc<Shared>,
     /// Lock rank: never held while a tree is used.
     trees: RwLock<BTreeMap<GroupId, Handle>>,
+    /// Those of them that are of sled, which need upkeep one by one. Leaf lock.
+    sled: Mutex<BTreeMap<GroupId, Arc<SledTree>>>,
     /// Trees that the manifest names and that could not be read at open, and why. Leaf lock.
     damaged: Mutex<BTreeMap<GroupId, Damage>>,
-    /// Serialises opening and dropping of trees; taken before everything else.
+    /// Serialises creating and dropping of trees; taken before everything else.
     admin: Mutex<()>,
+    /// Trees of the index whose callers wait for `admin` to create them, with kind and threshold. Leaf lock.
+    wanted: Mutex<BTreeMap<GroupId, (EngineKind, u32)>>,
+    /// The log's bytes and the number of changed trees when the log's tail was last found short enough. Leaf lock.
+    tail_checked: Mutex<(u64, usize)>,
     /// Serialises garbage collection; taken before any tree's locks.
     pub(crate) gc: Mutex<GcState>,
     /// What may still be written to the disk, as its owner said last.
@@ -113,6 +119,13 @@ impl Handle {
         }
     }
 
+    fn sled(&self) -> Option<Arc<SledTree>> {
+        match self {
+            Handle::Index(..) => None,
+            Handle::Sled(tree) => Some(Arc::clone(tree)),
+        }
+    }
+
     pub(crate) fn index(&self) -> Option<&Arc<IndexTree>> {
         match self {
             Handle::Index(tree, _) => Some(tree),
@@ -152,9 +165,12 @@ impl Engine {
         tracing::info!(trees = handles.len(), damaged = damaged.len(), "engine opened");
         Ok(Arc::new(Engine {
             shared,
+            sled: Mutex::new(handles.iter().filter_map(|(group, h)| Some((*group, h.sled()?))).collect()),
             trees: RwLock::new(handles),
             damaged: Mutex::new(damaged),
             admin: Mutex::default(),
+            wanted: Mutex::default(),
+            tail_checked: Mutex::default(),
             gc: Mutex::default(),
             free_bytes: AtomicU64::new(u64::MAX),
             log_room_bytes: AtomicU64::new(u64::MAX),
@@ -162,38 +178,65 @@ impl Engine {
     }
 
     /// The tree of a replica; created if there is none. A damaged one stays refused until it is dropped.
+    ///
+    /// One that is there costs no file operation. Those that are asked for while the manifest is written share its next write.
     pub fn open_tree(&self, group: GroupId, kind: EngineKind, threshold: u32) -> Result<Arc<dyn Tree>> {
-        let _admin = self.admin.lock();
-        if let Some(handle) = self.handle(group) {
-            if handle.kind() != kind {
-                let (found, asked) = (handle.kind().name(), kind.name());
-                return Err(EngineError::KindDiffers { group, found, asked });
-            }
-            if let Some(damage) = handle.health().damage() {
-                return Err(damage.into());
-            }
-            if let Handle::Index(tree, _) = &handle {
-                tree.set_threshold(threshold);
-            }
-            return Ok(handle.tree());
+        if let Some(tree) = self.known_tree(group, kind, threshold)? {
+            return Ok(tree);
         }
-        if let Some(damage) = self.damaged.lock().get(&group).cloned() {
+        if kind.is_indexed() {
+            self.wanted.lock().insert(group, (kind, threshold));
+        }
+        let _admin = self.admin.lock();
+        self.wanted.lock().remove(&group);
+        if let Some(tree) = self.known_tree(group, kind, threshold)? {
+            return Ok(tree);
+        }
+        // If this fails, each of the others tries for itself.
+        let mut wanted = std::mem::take(&mut *self.wanted.lock());
+        wanted.retain(|other, _| self.handle(*other).is_none() && !self.damaged.lock().contains_key(other));
+        wanted.insert(group, (kind, threshold));
+        self.create_trees(wanted)?;
+        self.known_tree(group, kind, threshold)?.ok_or(EngineError::NoTree(group))
+    }
+
+    fn known_tree(&self, group: GroupId, kind: EngineKind, threshold: u32) -> Result<Option<Arc<dyn Tree>>> {
+        let Some(handle) = self.handle(group) else {
+            return self.damaged.lock().get(&group).cloned().map_or(Ok(None), |damage| Err(damage.into()));
+        };
+        if handle.kind() != kind {
+            let (found, asked) = (handle.kind().name(), kind.name());
+            return Err(EngineError::KindDiffers { group, found, asked });
+        }
+        if let Some(damage) = handle.health().damage() {
             return Err(damage.into());
         }
-        let generation = self.shared.next_generation();
-        let record = TreeRecord { kind, threshold, generation };
-        let dir = self.shared.tree_dir(group, generation);
-        let made = Handle::create(&self.shared, group, record).and_then(|handle| {
-            self.shared.change_manifest(|manifest| {
-                manifest.trees.insert(group, record);
-            })?;
-            Ok(handle)
+        if let Handle::Index(tree, _) = &handle {
+            tree.set_threshold(threshold);
+        }
+        Ok(Some(handle.tree()))
+    }
+
+    /// All or none. The caller holds `admin`.
+    fn create_trees(&self, wanted: BTreeMap<GroupId, (EngineKind, u32)>) -> Result<()> {
+        let shared = &self.shared;
+        let record = |(kind, threshold)| TreeRecord { kind, threshold, generation: shared.next_generation() };
+        let records: Vec<_> = wanted.into_iter().map(|(group, wish)| (group, record(wish))).collect();
+        let made: Result<Vec<_>> =
+            records.iter().map(|(group, record)| Handle::create(shared, *group, *record)).collect();
+        let named = made.and_then(|handles| {
+            shared.change_manifest(|manifest| manifest.trees.extend(records.iter().copied()))?;
+            Ok(handles)
         });
         // A full disk is asked again and again: what was begun must not stay.
-        let handle = made.inspect_err(|_| self.shared.doom_unused(dir))?;
-        self.trees.write().insert(group, handle.clone());
-        tracing::info!(%group, kind = kind.name(), "tree created");
-        Ok(handle.tree())
+        let dirs = records.iter().map(|(group, record)| shared.tree_dir(*group, record.generation));
+        let handles = named.inspect_err(|_| dirs.for_each(|dir| shared.doom_unused(dir)))?;
+        for ((group, record), handle) in records.into_iter().zip(handles) {
+            self.sled.lock().extend(handle.sled().map(|tree| (group, tree)));
+            self.trees.write().insert(group, handle);
+            tracing::info!(%group, kind = record.kind.name(), "tree created");
+        }
+        Ok(())
     }
 
     /// Removes a replica's tree, durably. Nothing happens when there is none.
@@ -205,6 +248,7 @@ impl Engine {
             manifest.trees.remove(&group);
         })?;
         let handle = self.trees.write().remove(&group);
+        self.sled.lock().remove(&group);
         self.damaged.lock().remove(&group);
         let dir = self.shared.tree_dir(group, record.generation);
         match handle {
@@ -238,9 +282,10 @@ impl Engine {
     /// peers, then drop them.
     pub fn damaged(&self) -> Vec<(GroupId, String)> {
         let mut damaged = self.damaged.lock().clone();
-        damaged.extend(
-            self.handles().into_iter().filter_map(|(group, handle)| Some((group, handle.health().damage()?))),
-        );
+        if self.shared.has_damage.load(Ordering::SeqCst) {
+            let handles = self.handles().into_iter();
+            damaged.extend(handles.filter_map(|(group, handle)| Some((group, handle.health().damage()?))));
+        }
         damaged.into_iter().map(|(group, d)| (group, format!("{}: {}", d.what, d.detail))).collect()
     }
 
@@ -252,35 +297,40 @@ impl Engine {
         self.trees.read().iter().map(|(group, handle)| (*group, handle.clone())).collect()
     }
 
-    /// The trees that background work is for. One that cannot be flushed must not hide the others.
-    fn usable(&self) -> impl Iterator<Item = (GroupId, Handle)> {
-        self.handles().into_iter().filter(|(_, handle)| handle.health().damage().is_none())
+    fn sled_trees(&self) -> Vec<Arc<SledTree>> {
+        self.sled.lock().values().cloned().collect()
     }
 
     /// One round of background work: flushes by size and by log tail, and merges. True: there is more to do at once.
     pub fn maintain(&self) -> Result<bool> {
         self.shared.sweep_doomed()?;
-        let bytes = self.log_tail_bytes();
-        if bytes > self.shared.options.log_tail_bytes_max {
-            tracing::info!(bytes, "flush to release the log");
-            self.shared.flush()?;
-        }
+        self.release_log()?;
         let more = self.shared.maintain_index()?;
         self.note_damage();
         self.flush_sled()?;
         Ok(more)
     }
 
-    /// Bytes of the log behind the oldest position that a flush would move on.
+    /// Flushes if the log's tail is too long. It gets longer only when the log grows, or another tree begins to change.
+    fn release_log(&self) -> Result<()> {
+        let now = (self.shared.log.payload_bytes(), self.shared.index.changed_len());
+        if *self.tail_checked.lock() == now {
+            return Ok(());
+        }
+        let bytes = self.log_tail_bytes();
+        if bytes > self.shared.options.log_tail_bytes_max {
+            tracing::info!(bytes, "flush to release the log");
+            return self.shared.flush();
+        }
+        *self.tail_checked.lock() = now;
+        Ok(())
+    }
+
+    /// Bytes of the log behind the oldest position that a flush of the index would move on.
     fn log_tail_bytes(&self) -> u64 {
-        let behind = self.usable().filter_map(|(group, handle)| {
-            let tree = handle.tree();
-            let durable = tree.durable();
-            if durable == tree.applied().log_id {
-                None
-            } else {
-                self.shared.log.segment_behind(group, durable)
-            }
+        let behind = self.shared.index.changed().into_iter().filter_map(|content| {
+            let (group, durable) = content.behind()?;
+            self.shared.log.segment_behind(group, durable)
         });
         let Some(first) = behind.min() else { return 0 };
         self.shared.log.segments().into_iter().filter(|s| s.id > first).map(|s| s.bytes).sum()
@@ -295,10 +345,9 @@ impl Engine {
     }
 
     fn flush_sled(&self) -> Result<()> {
-        for (_, handle) in self.usable() {
-            if let Handle::Sled(tree) = &handle {
-                unless_lost(tree.health().guard(|| tree.flush()))?;
-            }
+        // One that cannot be flushed must not hide the others.
+        for tree in self.sled_trees().iter().filter(|tree| tree.health().damage().is_none()) {
+            unless_lost(tree.health().guard(|| tree.flush()))?;
         }
         Ok(())
     }
@@ -317,13 +366,12 @@ impl Engine {
     /// What the store has on disk and in memory. Costs nothing for a tree, but for those of sled.
     pub fn stats(&self) -> EngineStats {
         let index = &self.shared.index;
-        let sled = self.handles().into_iter().filter(|(_, handle)| handle.index().is_none());
-        let sled_bytes: u64 = sled.map(|(_, handle)| handle.tree().stats().index_bytes).sum();
+        let sled_bytes: u64 = self.sled_trees().iter().map(|tree| tree.stats().index_bytes).sum();
         EngineStats {
             memtable_bytes: index.memtable_bytes(),
             index_bytes: index.disk_bytes() + sled_bytes,
             index_written_bytes: index.written_bytes(),
-            data_bytes: self.shared.manifest().data.values().map(|file| file.bytes).sum(),
+            data_bytes: self.shared.data_bytes(),
         }
     }
 }

@@ -79,6 +79,12 @@ impl Index {
         View::open(&self.core)
     }
 
+    /// A view of what a crash would leave. Waits for a flush that is under way.
+    pub fn durable_view(&self) -> View {
+        let _nobody_flushes = self.core.flushing.lock();
+        View::of_tables(&self.core)
+    }
+
     /// Applies a batch. Readers see nothing of it, and then all of it. Never waits for the disk: whoever writes looks at
     /// [`memtable_bytes`](Index::memtable_bytes) and flushes in time.
     pub fn write(&self, batch: Batch) {

@@ -33,6 +33,13 @@ impl View {
         View { core: Arc::clone(core), number }
     }
 
+    /// The caller holds `flushing`: no table has anything newer, so no compaction has hidden what this sees.
+    pub(crate) fn of_tables(core: &Arc<Core>) -> View {
+        let number = core.current.load().shape.flushed;
+        *core.views.lock().entry(number).or_default() += 1;
+        View { core: Arc::clone(core), number }
+    }
+
     /// The value of a key as of the view.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         self.core.current.load().get(key, self.number)

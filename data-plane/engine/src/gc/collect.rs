@@ -116,7 +116,7 @@ impl Engine {
         }
     }
 
-    /// What is alive where. Costs a step for each file and each tree, and for each pair of a tree and a dying file.
+    /// What is alive where. Costs a step for each file; trees are asked only about files that have begun to die.
     fn survey(&self, gc: &mut GcState, now_ms: u64) -> Vec<FileState> {
         // IMPORTANT: the files first, then the trees. A file that is finished has all the pointers it will ever
         // get, so from here on its live bytes only fall.
@@ -125,15 +125,10 @@ impl Engine {
         if head != gc.head.0 || now_ms < gc.head.1 {
             gc.head = (head, now_ms);
         }
-        // The store's totals say which files look dead. Whether they are is asked of every tree.
+        // The store's totals say which files look dead. Whether they are is asked of the trees.
         let totals = self.shared.totals.read();
         files.iter_mut().for_each(|f| f.file.live_bytes = totals.get(&f.file.segment).copied().unwrap_or(0));
-        let mut live: Live =
-            files.iter().filter(|f| f.is_dying()).map(|f| (f.file.segment, Default::default())).collect();
-        self.handles()
-            .iter()
-            .filter_map(|(_, handle)| handle.index())
-            .for_each(|tree| tree.add_live(&mut live));
+        let live = self.ask_trees(gc, files.iter().filter(|f| f.is_dying()).map(|f| f.file.segment));
         // IMPORTANT: asked behind the counts: a tree whose damage is found meanwhile may have counted wrongly.
         let damaged: BTreeSet<GroupId> = self.damaged().into_iter().map(|(group, _)| group).collect();
         for state in &mut files {
@@ -143,6 +138,25 @@ impl Engine {
             state.collectable = state.collectable && !self.may_hold(gc, state.file.segment, &damaged);
         }
         files
+    }
+
+    /// What lives in files that look dead. One is dead only when every tree says so; that it is not, one tree can say, step
+    /// after step until the next flush.
+    fn ask_trees(&self, gc: &mut GcState, dying: impl Iterator<Item = SegmentRef>) -> Live {
+        let held = |segment| {
+            let mut live = Live::from([(segment, Default::default())]);
+            self.handle(*gc.holders.get(&segment)?)?.index()?.add_live(&mut live);
+            live.remove(&segment).filter(|live| live.holder.is_some())
+        };
+        let (held, mut live): (Live, Live) = dying
+            .map(|segment| (segment, held(segment).unwrap_or_default()))
+            .partition(|(_, live)| live.holder.is_some());
+        if !live.is_empty() {
+            self.handles().iter().filter_map(|(_, h)| h.index()).for_each(|tree| tree.add_live(&mut live));
+        }
+        live.extend(held);
+        gc.holders = live.iter().filter_map(|(segment, live)| Some((*segment, live.holder?))).collect();
+        live
     }
 
     /// All files of values, without their live bytes.

@@ -36,6 +36,8 @@ impl Engine {
         }
         self.shared.commit_data(output.sync()?, |_| {})?;
         let mended = tree.swap(&moves)?;
+        // Snapshots show what is durable, which has the old pointers.
+        self.shared.index.want_flush();
         // Their files may be collected again; what else cannot be read in them is met anew.
         let mut state = self.gc.lock();
         moves.iter().for_each(|step| {

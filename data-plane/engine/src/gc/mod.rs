@@ -41,6 +41,8 @@ use undb_types::{GroupId, LogId};
 pub(crate) struct GcState {
     /// Files found dead, with the moment of the pins then.
     dying: BTreeMap<SegmentRef, u64>,
+    /// For files that only wait for a flush: a tree that was seen to point into it.
+    holders: BTreeMap<SegmentRef, GroupId>,
     /// Victims that are still there, and count as freed already.
     emptied: BTreeSet<SegmentRef>,
     /// Since when files are known that do not say when they were made.

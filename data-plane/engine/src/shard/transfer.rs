@@ -119,7 +119,7 @@ impl ShardSnapshot {
 }
 
 impl Shard {
-    /// A frozen view; what it reflects is durable here.
+    /// A frozen view of what is durable here, which costs no sync. Who wants all that is applied flushes first.
     pub fn snapshot(&self) -> Result<ShardSnapshot> {
         let snapshot = self.tree.snapshot()?;
         let applied = snapshot.applied();

@@ -5,8 +5,8 @@
 use super::shared::Shared;
 use crate::error::{EngineError, Result};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use undb_types::GroupId;
 
 /// What is wrong with a tree.
@@ -30,12 +30,14 @@ pub struct Health {
     group: GroupId,
     gone: AtomicBool,
     damage: OnceLock<Damage>,
+    /// Of all trees of the store.
+    has_damage: Arc<AtomicBool>,
 }
 
 impl Health {
     /// A tree that was just opened.
-    pub fn new(group: GroupId) -> Self {
-        Self { group, gone: AtomicBool::new(false), damage: OnceLock::new() }
+    pub fn new(group: GroupId, has_damage: Arc<AtomicBool>) -> Self {
+        Self { group, gone: AtomicBool::new(false), damage: OnceLock::new(), has_damage }
     }
 
     /// The tree was dropped.
@@ -83,6 +85,7 @@ impl Health {
         if self.damage.get().is_none() {
             tracing::error!(group = %self.group, what = damage.what, detail = damage.detail, "tree is damaged");
         }
+        self.has_damage.store(true, Ordering::SeqCst);
         self.damage.get_or_init(|| damage);
     }
 
@@ -129,7 +132,7 @@ mod tests {
 
     #[test]
     fn a_panic_half_way_through_a_change_closes_the_tree() {
-        let health = Health::new(GroupId { shard: ShardId(1), replica: ReplicaId(2) });
+        let health = Health::new(GroupId { shard: ShardId(1), replica: ReplicaId(2) }, Arc::default());
         drop(health.change());
         assert!(health.damage().is_none() && health.check_readable().is_ok());
         let caught = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {

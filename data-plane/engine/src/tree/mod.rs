@@ -304,7 +304,7 @@ pub trait Tree: Send + Sync {
     /// Makes all that is applied durable; returns the new P. Trees that share an index are flushed together: one that was
     /// taken along has nothing to do.
     fn flush(&self) -> Result<Option<LogId>>;
-    /// A view at P, after a flush.
+    /// A view at P. Trees of the index flush nothing for it; those of sled flush first.
     fn snapshot(&self) -> Result<Arc<dyn TreeSnapshot>>;
     /// Replaces the whole content, atomically and durably. Rows come in key order.
     fn install(&self, applied: Applied, items: &mut dyn Iterator<Item = Result<Item>>) -> Result<()>;

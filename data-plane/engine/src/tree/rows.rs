@@ -155,7 +155,9 @@ impl TreeSnapshot for IndexSnapshot {
     fn rows(&self, start_after: Option<&[u8]>) -> Result<Rows<'_>> {
         let (low, high) = user_bounds_after(start_after);
         let order = RowOrder { reverse: false, keys_only: false, expected: None };
-        Ok(Box::new(RowIter::new(self.view.range(low, high), order, &self.shared, None)))
+        let rows = RowIter::new(self.view.range(low, high), order, &self.shared, None);
+        // A value that cannot be read may have been overwritten since P. Nobody mends that one: P must move on.
+        Ok(Box::new(rows.map(|row| row.inspect_err(|_| self.shared.index.want_flush()))))
     }
 
     fn system(&self, start_after: Option<&[u8]>, limit: usize) -> Result<Vec<(Bytes, Bytes)>> {

@@ -78,7 +78,7 @@ impl IndexTree {
             writer: Mutex::default(),
             moves: AtomicU64::new(0),
             is_dropped: AtomicBool::new(false),
-            health: Health::new(group),
+            health: Health::new(group, Arc::clone(&shared.has_damage)),
         }
     }
 
@@ -439,17 +439,11 @@ impl Tree for IndexTree {
     }
 
     fn snapshot(&self) -> Result<Arc<dyn TreeSnapshot>> {
+        let pin = self.shared.pins.pin();
+        let (view, applied) = self.content().durable_view();
+        // IMPORTANT: behind it. After a flush that failed half way, position and view may not belong together.
         self.check_usable()?;
-        let snapshot = {
-            let _nobody_writes = self.writer.lock();
-            let pin = self.shared.pins.pin();
-            let content = self.content();
-            content.write_system();
-            let applied = content.state(|state| state.applied.clone());
-            IndexSnapshot { applied, view: content.view(), shared: Arc::clone(&self.shared), _pin: pin }
-        };
-        self.flush()?;
-        Ok(Arc::new(snapshot))
+        Ok(Arc::new(IndexSnapshot { applied, view, shared: Arc::clone(&self.shared), _pin: pin }))
     }
 
     fn install(&self, applied: Applied, items: &mut dyn Iterator<Item = Result<Item>>) -> Result<()> {

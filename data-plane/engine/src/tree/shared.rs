@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use undb_index::IndexShared;
 use undb_types::GroupId;
@@ -42,6 +43,8 @@ pub struct Shared {
     manifest: Mutex<Manifest>,
     /// Directories that nobody names any more, with their last users.
     doomed: Mutex<Vec<Doomed>>,
+    /// Raised when a tree that is open turns out to be damaged: until then nobody needs to ask thousands.
+    pub has_damage: Arc<AtomicBool>,
     /// Why nothing may be written any more.
     poison: Mutex<Option<String>>,
 }
@@ -71,6 +74,7 @@ impl Shared {
             unfinished: Mutex::default(),
             manifest: Mutex::new(manifest),
             doomed: Mutex::default(),
+            has_damage: Arc::default(),
             poison: Mutex::default(),
         }))
     }
@@ -88,6 +92,11 @@ impl Shared {
     /// A copy of the manifest.
     pub fn manifest(&self) -> Manifest {
         self.manifest.lock().clone()
+    }
+
+    /// Bytes of all data files.
+    pub fn data_bytes(&self) -> u64 {
+        self.manifest.lock().data.values().map(|file| file.bytes).sum()
     }
 
     /// Changes the manifest durably, or not at all.

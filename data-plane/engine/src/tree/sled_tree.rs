@@ -67,7 +67,7 @@ impl SledTree {
             applied: RwLock::new(applied),
             writer: Mutex::new(Writer { counts, overlays: Vec::new() }),
             generation: Mutex::new(generation),
-            health: Health::new(group),
+            health: Health::new(group, Arc::clone(&shared.has_damage)),
         };
         Ok(SledTree { core: Arc::new(core) })
     }

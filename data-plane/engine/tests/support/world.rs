@@ -179,6 +179,7 @@ impl World {
 
     /// A snapshot of this shard becomes another one's content; that one goes on from there.
     pub fn move_into(&mut self, mut home: Box<dyn Home>) {
+        self.flush();
         let mut snapshot = self.shard().snapshot().expect("snapshot");
         let (log_id, membership) = (snapshot.log_id(), snapshot.membership().clone());
         let mut chunks = std::iter::from_fn(|| snapshot.next_chunk(300).expect("chunk").map(Ok));

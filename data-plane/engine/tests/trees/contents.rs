@@ -164,7 +164,7 @@ fn a_snapshot_shows_its_moment_and_installs_into_every_kind() {
                 let index = world.put(1, &*source, &changes);
                 step_model(&mut model, index, &changes);
             }
-            let snapshot = source.snapshot().expect("snapshot");
+            let snapshot = source.flushed_snapshot().expect("snapshot");
             assert_eq!(source.durable(), Some(log_id(400)));
             for n in 0..300u64 {
                 world.put(1, &*source, &[delete(&format!("k{n:03}"))]);
@@ -288,7 +288,7 @@ fn empty_and_tiny_values_are_cached_moved_and_installed_at_any_threshold_rocksdb
         assert_holds(&*tree, &model);
         assert!(world.settle(1, &*tree) > 0);
         assert_holds(&*tree, &model);
-        let snapshot = tree.snapshot().expect("snapshot");
+        let snapshot = tree.flushed_snapshot().expect("snapshot");
         tree.install(
             snapshot.applied(),
             &mut snapshot.rows(None).expect("rows").map(|row| row.map(Item::Row)),
@@ -307,8 +307,10 @@ fn a_reader_from_before_an_install_sees_nothing_of_the_new_content() {
         let (world, mut model) = (World::new(), Model::new());
         let (tree, changes) = (world.tree(1, kind), [change("a", noise(1, 100))]);
         step_model(&mut model, world.put(1, &*tree, &changes), &changes);
-        let (snapshot, scan) =
-            (tree.snapshot().expect("snapshot"), tree.scan(&KeyRange::all(), false, false).expect("scan"));
+        let (snapshot, scan) = (
+            tree.flushed_snapshot().expect("snapshot"),
+            tree.scan(&KeyRange::all(), false, false).expect("scan"),
+        );
         tree.install(tree.applied(), &mut std::iter::empty()).expect("install");
         world.put(1, &*tree, &[change("a", "new")]);
         assert_eq!(read_all(scan), model, "{kind:?}");

@@ -61,7 +61,7 @@ impl Run {
         shard: u64,
         tree: &dyn Tree,
     ) -> Result<(), Failed> {
-        let snapshot = from.snapshot()?;
+        let snapshot = from.flushed_snapshot()?;
         let index = world.log.state(group(shard)).last.map_or(0, |id| id.index) + 10;
         let model = self.model(1);
         self.models.entry(shard).or_default().insert(index, model);

@@ -144,7 +144,7 @@ fn an_open_scan_and_a_snapshot_finish_although_everything_was_collected_titan_21
     let mut model = Model::new();
     fill(&world, &*tree, &mut model, 0..150, 1);
     let before = model.clone();
-    let snapshot = tree.snapshot().expect("snapshot");
+    let snapshot = tree.flushed_snapshot().expect("snapshot");
     let mut scan = tree.scan(&KeyRange::all(), false, false).expect("scan");
     let first = scan.next().expect("a row").expect("row");
     fill(&world, &*tree, &mut model, 0..150, 2);
@@ -168,7 +168,7 @@ fn readers_of_a_dropped_tree_finish_and_its_files_go_with_them_titan_212() {
     fill(&world, &*tree, &mut model, 0..100, 1);
     fill(&world, &*tree, &mut model, (0..100).filter(|n| n % 3 != 0), 2);
     settle(&world, &*tree);
-    let snapshot = tree.snapshot().expect("snapshot");
+    let snapshot = tree.flushed_snapshot().expect("snapshot");
     let scan = tree.scan(&KeyRange::all(), false, false).expect("scan");
     world.engine.drop_tree(group(1)).expect("drop");
     world.collect();

@@ -44,7 +44,7 @@ fn many_files(count: usize) {
         let changes = [change(&format!("k{n}"), noise(n as u64, 8200))];
         step_model(&mut model, world.put(1, &*world.tree(1, KIND), &changes), &changes);
     }
-    let snapshot = world.tree(1, KIND).snapshot().expect("snapshot");
+    let snapshot = world.tree(1, KIND).flushed_snapshot().expect("snapshot");
     world
         .tree(2, KIND)
         .install(snapshot.applied(), &mut snapshot.rows(None).expect("rows").map(|row| row.map(Item::Row)))

@@ -10,6 +10,7 @@ mod garbage;
 mod install;
 mod jobs;
 mod limits;
+mod many;
 mod model;
 mod no_wait;
 mod recovery;

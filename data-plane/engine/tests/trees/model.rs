@@ -87,7 +87,7 @@ fn live(
             13 => world.engine.set_free_bytes(one_of(rng, &[0, u64::MAX])),
             14 => run.install(world, &*trees[0], 2, &*trees[1])?,
             15..17 => match held.take() {
-                None => held = Some((tree.snapshot()?, run.model(shard))),
+                None => held = Some((tree.flushed_snapshot()?, run.model(shard))),
                 Some((snapshot, model)) => assert!(read_all(snapshot.rows(None)?) == model),
             },
             17..20 => wander(tree, &run.model(shard), rng),

@@ -215,7 +215,7 @@ fn no_pointer_is_durable_before_its_value_badger_1954() {
 #[test]
 fn no_snapshot_install_drop_or_stop_puts_a_position_ahead_of_the_log_tikv_14437() {
     with_log_behind(Fault::new(OpKind::Write, ErrorKind::StorageFull), |Store { shard, world, .. }| {
-        assert!(shard.tree().snapshot().is_err());
+        assert!(shard.tree().flushed_snapshot().is_err());
         assert!(world.tree(2, KIND).install(shard.applied(), &mut std::iter::empty()).is_err());
         world.engine.drop_tree(group(2)).expect("drop");
         assert!(world.engine.maintain().is_err() && world.engine.flush_all().is_err());

@@ -149,8 +149,10 @@ fn garbage_that_a_busy_store_keeps_goes_when_it_is_idle_or_its_disk_nearly_full(
 fn the_space_that_is_reported_is_that_on_the_disk_after_installs_and_drops_rocksdb_10296() {
     let mut store = Store::new(World::new());
     store.put(0..1500);
-    let (other, snapshot) =
-        (store.world.tree(2, EngineKind::Separated), store.shard.tree().snapshot().expect("snapshot"));
+    let (other, snapshot) = (
+        store.world.tree(2, EngineKind::Separated),
+        store.shard.tree().flushed_snapshot().expect("snapshot"),
+    );
     for _ in 0..2 {
         let rows = snapshot.rows(None).expect("rows").take(100);
         other.install(snapshot.applied(), &mut rows.map(|row| row.map(Item::Row))).expect("install");
@@ -171,7 +173,7 @@ fn a_scan_reads_neighbours_together_and_a_bad_sector_costs_the_values_on_it() {
     let mut store = Store::new(World::open(Arc::new(fs.clone()), dir.path(), options()).expect("open"));
     store.put(0..30);
     // A snapshot's values lie in a data file, in the order of their keys.
-    let (tree, snapshot) = (store.shard.tree(), store.shard.tree().snapshot().expect("snapshot"));
+    let (tree, snapshot) = (store.shard.tree(), store.shard.tree().flushed_snapshot().expect("snapshot"));
     tree.install(snapshot.applied(), &mut snapshot.rows(None).expect("rows").map(|row| row.map(Item::Row)))
         .expect("install");
     let page =
@@ -192,7 +194,7 @@ fn on_a_full_disk_copies_wait_for_a_snapshot_that_keeps_their_victims() {
     let mut store = Store::new(World::new());
     store.put(0..300);
     store.put((0..300).step_by(2));
-    let snapshot = store.shard.tree().snapshot().expect("snapshot");
+    let snapshot = store.shard.tree().flushed_snapshot().expect("snapshot");
     store.world.engine.set_free_bytes(0);
     assert!(store.settle(1).moved_bytes < store.world.log.segment_bytes());
     drop(snapshot);

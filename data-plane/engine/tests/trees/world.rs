@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use undb_engine::record::{decode_record, encode_record};
-use undb_engine::tree::{Applied, EngineKind, RecordMeta, Row, Tree, TreeBatch, TreeOp};
+use undb_engine::tree::{Applied, EngineKind, RecordMeta, Row, Tree, TreeBatch, TreeOp, TreeSnapshot};
 use undb_engine::{Engine, EngineError, EngineOptions};
 use undb_log::{Entry, Log, LogError, LogOffset, LogOptions};
 use undb_types::{GroupId, KeyRange, LogId, ReplicaId, ShardId};
@@ -213,6 +213,17 @@ impl World {
     pub fn check(&self) {
         let report = self.engine.scrub().expect("check");
         assert!(report.problems.is_empty(), "{:#?}", report.problems);
+    }
+}
+
+pub trait FlushedSnapshot {
+    /// A snapshot of all that is applied.
+    fn flushed_snapshot(&self) -> Result<Arc<dyn TreeSnapshot>, EngineError>;
+}
+
+impl FlushedSnapshot for dyn Tree + '_ {
+    fn flushed_snapshot(&self) -> Result<Arc<dyn TreeSnapshot>, EngineError> {
+        self.flush().and_then(|_| self.snapshot())
     }
 }
 

@@ -75,7 +75,7 @@ pub struct State {
 /// What a crash would leave.
 #[derive(Clone, Debug, Default)]
 struct Durable {
-    log_id: Option<LogId>,
+    applied: Applied,
     /// Of what is being flushed too, wherever that is more.
     live: BTreeMap<SegmentRef, u64>,
     batches: u64,
@@ -91,6 +91,8 @@ pub struct LiveBytes {
     pub now: u64,
     /// As they would be after a crash.
     pub durable: u64,
+    /// A tree that has some of either.
+    pub holder: Option<GroupId>,
 }
 
 /// What a sealed memtable says of a content.
@@ -98,7 +100,7 @@ pub struct Reflected {
     /// Gone when nobody uses it any more.
     content: Weak<Content>,
     group: GroupId,
-    log_id: Option<LogId>,
+    applied: Applied,
     batches: u64,
     /// Of the segments where they have changed.
     live: Vec<(SegmentRef, u64)>,
@@ -107,14 +109,14 @@ pub struct Reflected {
 impl Reflected {
     /// Up to where the log must be durable before this may be.
     pub fn position(&self) -> (GroupId, Option<LogId>) {
-        (self.group, self.log_id)
+        (self.group, self.applied.log_id)
     }
 
     /// It is durable now.
     pub fn settle(self) {
         let Some(content) = self.content.upgrade() else { return };
         let mut durable = content.durable.lock();
-        (durable.log_id, durable.batches) = (self.log_id, self.batches);
+        (durable.applied, durable.batches) = (self.applied, self.batches);
         for (segment, bytes) in self.live {
             set_live(&mut durable.live, segment, bytes);
         }
@@ -153,7 +155,7 @@ impl Content {
                 .map_err(|_| EngineError::corrupt("index", "live bytes of a wrong length"))?;
             live.insert(parse_live_key(&key[content.prefix.len()..])?, u64::from_le_bytes(bytes));
         }
-        *content.durable.lock() = Durable { log_id: applied.log_id, live: live.clone(), batches: 0 };
+        *content.durable.lock() = Durable { applied: applied.clone(), live: live.clone(), batches: 0 };
         let ledger = Ledger { counts, live, ..Ledger::default() };
         *content.state.lock() = State { applied, ledger, ..State::default() };
         Ok(content)
@@ -177,15 +179,18 @@ impl Content {
 
     /// What would be applied after a crash now.
     pub fn durable(&self) -> Option<LogId> {
-        self.durable.lock().log_id
+        self.durable.lock().applied.log_id
     }
 
     /// Adds its live bytes in these segments to those of others.
     pub fn add_live(&self, live: &mut Live) {
         let (state, durable) = (self.state.lock(), self.durable.lock());
         for (segment, sum) in live {
-            sum.now += state.ledger.live.get(segment).unwrap_or(&0);
-            sum.durable += durable.live.get(segment).unwrap_or(&0);
+            let [now, kept] = [&state.ledger.live, &durable.live].map(|live| live.get(segment).unwrap_or(&0));
+            (sum.now, sum.durable) = (sum.now + now, sum.durable + kept);
+            if now + kept > 0 {
+                sum.holder = Some(self.group);
+            }
         }
     }
 
@@ -301,8 +306,8 @@ impl Content {
         }
         drop(durable);
         batch.put(&self.key(&APPLIED_KEY), &encode_applied(&state.applied, state.ledger.counts));
-        let (log_id, batches) = (state.applied.log_id, state.batches);
-        Reflected { content: Arc::downgrade(self), group: self.group, log_id, batches, live }
+        let (applied, batches) = (state.applied.clone(), state.batches);
+        Reflected { content: Arc::downgrade(self), group: self.group, applied, batches, live }
     }
 
     pub(super) fn prefix(&self) -> &[u8] {
@@ -349,6 +354,19 @@ impl Content {
     /// A view as of now.
     pub fn view(self: &Arc<Self>) -> View {
         View { view: self.store.index.view(), content: Arc::clone(self) }
+    }
+
+    /// A view of what a crash would leave, and what that reflects. Waits for a flush that is under way.
+    pub fn durable_view(self: &Arc<Self>) -> (View, Applied) {
+        let _nobody_flushes = self.store.sealed.lock();
+        let view = View { view: self.store.index.durable_view(), content: Arc::clone(self) };
+        (view, self.durable.lock().applied.clone())
+    }
+
+    /// Its group and durable position, if a flush would move that on.
+    pub fn behind(&self) -> Option<(GroupId, Option<LogId>)> {
+        let durable = self.durable();
+        (durable != self.state.lock().applied.log_id).then_some((self.group, durable))
     }
 }
 

@@ -123,6 +123,11 @@ impl StoreIndex {
         self.changed.lock().iter().filter_map(Weak::upgrade).collect()
     }
 
+    /// How many they are.
+    pub fn changed_len(&self) -> usize {
+        self.changed.lock().len()
+    }
+
     /// Puts the system records that wait into the memtable, tree by tree: all writers wait for what is left to `rotate`.
     pub fn write_system(&self) {
         self.changed().iter().for_each(|content| content.write_system());
