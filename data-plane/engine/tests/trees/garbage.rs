@@ -127,7 +127,7 @@ fn every_field_of_a_record_survives_relocation_badger_1619() {
         .enumerate()
         .map(|(n, meta)| TreeOp::SetMeta { key: key(n).into(), meta: *meta })
         .collect();
-    tree.write(TreeBatch { ops, system: vec![], applied: tree.applied() }).expect("write");
+    tree.write(TreeBatch { ops, applied: tree.applied(), ..TreeBatch::default() }).expect("write");
     fill(&world, &*tree, &mut model, (0..90).filter(|n| n % 3 != 0), 2);
     assert!(settle(&world, &*tree) > 0);
     for (n, meta) in metas.iter().enumerate().step_by(3) {
@@ -144,7 +144,7 @@ fn an_open_scan_and_a_snapshot_finish_although_everything_was_collected_titan_21
     let mut model = Model::new();
     fill(&world, &*tree, &mut model, 0..150, 1);
     let before = model.clone();
-    let snapshot = tree.snapshot().expect("snapshot");
+    let snapshot = tree.flushed_snapshot().expect("snapshot");
     let mut scan = tree.scan(&KeyRange::all(), false, false).expect("scan");
     let first = scan.next().expect("a row").expect("row");
     fill(&world, &*tree, &mut model, 0..150, 2);
@@ -168,7 +168,7 @@ fn readers_of_a_dropped_tree_finish_and_its_files_go_with_them_titan_212() {
     fill(&world, &*tree, &mut model, 0..100, 1);
     fill(&world, &*tree, &mut model, (0..100).filter(|n| n % 3 != 0), 2);
     settle(&world, &*tree);
-    let snapshot = tree.snapshot().expect("snapshot");
+    let snapshot = tree.flushed_snapshot().expect("snapshot");
     let scan = tree.scan(&KeyRange::all(), false, false).expect("scan");
     world.engine.drop_tree(group(1)).expect("drop");
     world.collect();

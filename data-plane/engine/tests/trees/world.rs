@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use undb_engine::record::{decode_record, encode_record};
-use undb_engine::tree::{Applied, EngineKind, RecordMeta, Row, Tree, TreeBatch, TreeOp};
+use undb_engine::tree::{Applied, EngineKind, RecordMeta, Row, Tree, TreeBatch, TreeOp, TreeSnapshot};
 use undb_engine::{Engine, EngineError, EngineOptions};
 use undb_log::{Entry, Log, LogError, LogOffset, LogOptions};
 use undb_types::{GroupId, KeyRange, LogId, ReplicaId, ShardId};
@@ -216,6 +216,17 @@ impl World {
     }
 }
 
+pub trait FlushedSnapshot {
+    /// A snapshot of all that is applied.
+    fn flushed_snapshot(&self) -> Result<Arc<dyn TreeSnapshot>, EngineError>;
+}
+
+impl FlushedSnapshot for dyn Tree + '_ {
+    fn flushed_snapshot(&self) -> Result<Arc<dyn TreeSnapshot>, EngineError> {
+        self.flush().and_then(|_| self.snapshot())
+    }
+}
+
 pub fn encode(changes: &[Change]) -> Bytes {
     let mut out = Vec::new();
     for (key, value) in changes {
@@ -254,7 +265,7 @@ fn batch(entry: &Entry, location: LogOffset) -> TreeBatch {
     let state = Bytes::from(format!("state {}", entry.id.index));
     let applied = Applied { log_id: Some(entry.id), membership: Bytes::from_static(b"members"), state };
     let mark = (Bytes::from_static(b"last"), Some(Bytes::from(entry.id.index.to_string())));
-    TreeBatch { ops, system: vec![mark], applied }
+    TreeBatch { ops, old: Vec::new(), system: [mark].into_iter().collect(), applied }
 }
 
 pub fn step_model(model: &mut Model, index: u64, changes: &[Change]) {
