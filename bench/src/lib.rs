@@ -22,9 +22,9 @@ mod undb_target;
 mod values;
 
 pub use keys::{Zipf, name, starts};
-pub use measure::{Progress, Tally, run};
-pub use plan::{Plan, Workload};
+pub use measure::{Load, OPEN_SHARE, Progress, Tally, run};
+pub use plan::{Draw, Plan, Workload};
 pub use report::{Amplification, Latencies, Report};
 pub use target::{Target, TargetError};
-pub use undb_target::{Counters, UndbTarget};
+pub use undb_target::{Counters, UndbTarget, key_of_each_shard, make_table};
 pub use values::value;

@@ -2,9 +2,13 @@
 
 mod engines;
 mod servers;
+mod shards;
+mod size;
 
 use clap::{Parser, Subcommand};
+use std::path::Path;
 use std::process::ExitCode;
+use tokio::signal::unix::{SignalKind, signal};
 
 type Result<T, E = Box<dyn std::error::Error + Send + Sync>> = std::result::Result<T, E>;
 
@@ -21,6 +25,7 @@ struct Args {
 enum Command {
     Engines(engines::Args),
     Servers(servers::Args),
+    Shards(shards::Args),
     /// One engine, in the process that `engines` starts for it
     #[command(hide = true)]
     Measure {
@@ -32,7 +37,8 @@ enum Command {
 fn main() -> ExitCode {
     let result = match Args::parse().command {
         Command::Engines(args) => until_interrupted(engines::run(args)),
-        Command::Servers(args) => until_interrupted(servers::run(args)),
+        Command::Servers(args) => in_directory(async |dir| servers::run(args, dir).await),
+        Command::Shards(args) => in_directory(async |dir| shards::run(args, dir).await),
         Command::Measure { job } => engines::measure(&job),
     };
     match result {
@@ -44,10 +50,18 @@ fn main() -> ExitCode {
     }
 }
 
+/// The directory goes after the runtime, whose tasks may keep processes that still write to it.
+fn in_directory(work: impl AsyncFnOnce(&Path) -> Result<()>) -> Result<()> {
+    let dir = tempfile::Builder::new().prefix("undb-bench-").tempdir_in(std::env::current_dir()?)?;
+    until_interrupted(work(dir.path()))
+}
+
 /// The processes that it started, and their files, go when `work` is dropped.
 #[tokio::main]
 async fn until_interrupted(work: impl Future<Output = Result<()>>) -> Result<()> {
+    let mut terminated = signal(SignalKind::terminate())?;
     tokio::select! {
+        _ = terminated.recv() => Err("terminated".into()),
         result = work => result,
         _ = tokio::signal::ctrl_c() => Err("interrupted".into()),
     }

@@ -1,19 +1,23 @@
 //! The two loops.
 
 use crate::keys::{Zipf, name};
-use crate::plan::{Op, Plan, Workload};
+use crate::plan::{Draw, Op, Plan, Workload};
 use crate::report::{Amplification, Latencies, Report};
 use crate::target::{Target, TargetError};
 use crate::values::value;
 use hdrhistogram::Histogram;
+use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+use tokio::task::JoinSet;
 
 /// Share of the closed loop's throughput that the open loop asks for.
-const OPEN_SHARE: f64 = 0.7;
+pub const OPEN_SHARE: f64 = 0.7;
+/// The timer counts whole milliseconds. Taken for latency, that would make a slow target look like a fast one.
+const TIMER_LATE_MAX: Duration = Duration::from_millis(2);
 const MAX_US: u64 = 600_000_000;
 
 /// How far a run is: a phase, what is done of it, and how much there is.
@@ -26,8 +30,10 @@ pub struct Tally {
     pub read: Histogram<u64>,
     /// The same of writes.
     pub write: Histogram<u64>,
-    errors: u64,
-    error: Option<String>,
+    /// Requests that failed.
+    pub errors: u64,
+    /// One of them.
+    pub error: Option<String>,
 }
 
 impl Default for Tally {
@@ -44,11 +50,13 @@ impl Tally {
                 let histogram = if op == Op::Read { &mut self.read } else { &mut self.write };
                 histogram.saturating_record(took.as_micros() as u64);
             }
-            Err(error) => {
-                self.errors += 1;
-                self.error = Some(error.to_string());
-            }
+            Err(error) => self.fail(error.to_string()),
         }
+    }
+
+    fn fail(&mut self, error: String) {
+        self.errors += 1;
+        self.error = Some(error);
     }
 
     /// And what another has measured.
@@ -59,7 +67,8 @@ impl Tally {
         self.error = other.error.or(self.error.take());
     }
 
-    fn done(&self) -> u64 {
+    /// Requests that were answered.
+    pub fn done(&self) -> u64 {
         self.read.len() + self.write.len()
     }
 }
@@ -71,18 +80,18 @@ pub async fn run<T: Target>(
     plan: &Plan,
     progress: Progress,
 ) -> Result<Report, TargetError> {
-    let shared = Arc::new(Shared::new(target, plan, progress));
+    let load = Load::new(target, plan, progress);
     let mut report = Report::empty(target_name, plan);
     if plan.load_first && plan.workload != Workload::Load {
-        let loaded = shared.load("load").await;
+        let loaded = load.fill(None).await;
         report.errors += loaded.errors;
         report.error = loaded.error;
     }
-    let before = shared.target.counters().await?;
+    let before = load.target.counters().await?;
     let started = Instant::now();
     let closed = match plan.workload {
-        Workload::Load => shared.load("load").await,
-        _ => shared.closed(plan.duration / 2).await,
+        Workload::Load => load.fill(plan.load_duration_max).await,
+        _ => load.closed(plan.duration / 2).await,
     };
     let took = started.elapsed().as_secs_f64();
     report.throughput_per_s = closed.done() as f64 / took;
@@ -91,7 +100,7 @@ pub async fn run<T: Target>(
     if plan.workload != Workload::Load {
         let rate = plan.rate.unwrap_or(report.throughput_per_s * OPEN_SHARE);
         report.rate_per_s = rate;
-        let open = shared.open(rate, plan.duration / 2).await;
+        let open = load.open(rate, plan.duration / 2).await;
         report.errors += measured.errors;
         report.error = measured.error.or(report.error);
         measured = open;
@@ -100,22 +109,111 @@ pub async fn run<T: Target>(
     report.write = Latencies::from(&measured.write);
     report.errors += measured.errors;
     report.error = measured.error.or(report.error);
-    if let (Some(before), Some(after)) = (before, shared.target.counters().await?) {
+    if let (Some(before), Some(after)) = (before, load.target.counters().await?) {
         report.amplification = Amplification::between(before, after);
     }
     Ok(report)
 }
 
-struct Shared<T> {
+/// The loops of a plan, each by itself. In them the workload `load` is writes alone.
+pub struct Load<T: ?Sized> {
     target: Arc<T>,
     plan: Plan,
-    zipf: Zipf,
+    /// None: uniform.
+    zipf: Option<Zipf>,
     progress: Progress,
+    /// Of the loop that runs. One for all: hundreds of workers would spend their time on making and adding histograms.
+    tally: Mutex<Tally>,
 }
 
-impl<T: Target> Shared<T> {
-    fn new(target: Arc<T>, plan: &Plan, progress: Progress) -> Self {
-        Self { target, plan: plan.clone(), zipf: Zipf::new(plan.keys), progress }
+impl<T: Target + ?Sized> Load<T> {
+    /// Nothing is sent yet. One loop runs at a time.
+    pub fn new(target: Arc<T>, plan: &Plan, progress: Progress) -> Arc<Self> {
+        let zipf = (plan.draw == Draw::Zipf).then(|| Zipf::new(plan.keys));
+        Arc::new(Self { target, plan: plan.clone(), zipf, progress, tally: Mutex::default() })
+    }
+
+    /// Every key once, or as many as there is time for.
+    pub async fn fill(self: &Arc<Self>, duration_max: Option<Duration>) -> Tally {
+        let next = Arc::new(AtomicU64::new(0));
+        let (keys, started) = (self.plan.keys, Instant::now());
+        self.workers(1, move |load, mut rng| {
+            let next = next.clone();
+            async move {
+                while duration_max.is_none_or(|max| started.elapsed() < max) {
+                    let key = next.fetch_add(1, Ordering::Relaxed);
+                    if key >= keys {
+                        return;
+                    }
+                    load.one(Op::Update, key, Instant::now(), &mut rng).await;
+                    (load.progress)("load", key + 1, keys);
+                }
+            }
+        })
+        .await
+    }
+
+    /// As fast as the answers come.
+    pub async fn closed(self: &Arc<Self>, duration: Duration) -> Tally {
+        let started = Instant::now();
+        self.workers(2, move |load, mut rng| async move {
+            loop {
+                let now = Instant::now();
+                let passed = now - started;
+                if passed >= duration {
+                    return;
+                }
+                (load.progress)("closed loop", passed.as_millis() as u64, duration.as_millis() as u64);
+                load.drawn(now, &mut rng).await;
+            }
+        })
+        .await
+    }
+
+    /// At fixed times. A request that starts late counts from when it was due.
+    pub async fn open(self: &Arc<Self>, rate: f64, duration: Duration) -> Tally {
+        let total = (rate * duration.as_secs_f64()) as u64;
+        let next = Arc::new(AtomicU64::new(0));
+        let started = Instant::now();
+        self.workers(3, move |load, mut rng| {
+            let next = next.clone();
+            async move {
+                loop {
+                    let n = next.fetch_add(1, Ordering::Relaxed);
+                    if n >= total {
+                        return;
+                    }
+                    let since = wait_until(started + Duration::from_secs_f64(n as f64 / rate)).await;
+                    load.drawn(since, &mut rng).await;
+                    (load.progress)("open loop", n + 1, total);
+                }
+            }
+        })
+        .await
+    }
+
+    async fn drawn(&self, since: Instant, rng: &mut SmallRng) {
+        let op = self.plan.workload.op(rng.random_range(0..100));
+        let key = match &self.zipf {
+            Some(zipf) => zipf.next(rng),
+            None => rng.random_range(0..self.plan.keys.max(1)),
+        };
+        self.one(op, key, since, rng).await;
+    }
+
+    async fn one(&self, op: Op, key: u64, since: Instant, rng: &mut SmallRng) {
+        let request = async {
+            if op != Op::Update {
+                self.target.read(name(key)).await?;
+            }
+            if op != Op::Read {
+                self.target.write(name(key), value(self.plan.value_bytes, rng)).await?;
+            }
+            Ok(())
+        };
+        let result = request.await;
+        let took = since.elapsed();
+        self.tally.lock().note(op, took, result);
     }
 
     fn rng(&self, worker: usize, salt: u64) -> SmallRng {
@@ -124,108 +222,29 @@ impl<T: Target> Shared<T> {
         )
     }
 
-    async fn one(&self, op: Op, key: u64, rng: &mut SmallRng) -> Result<(), TargetError> {
-        if op != Op::Update {
-            self.target.read(name(key)).await?;
-        }
-        if op != Op::Read {
-            self.target.write(name(key), value(self.plan.value_bytes, rng)).await?;
-        }
-        Ok(())
-    }
-
-    /// Every key once.
-    async fn load(self: &Arc<Self>, phase: &'static str) -> Tally {
-        let next = Arc::new(AtomicU64::new(0));
-        let keys = self.plan.keys;
-        self.workers(1, move |shared, mut rng| {
-            let next = next.clone();
-            async move {
-                let mut tally = Tally::default();
-                loop {
-                    let key = next.fetch_add(1, Ordering::Relaxed);
-                    if key >= keys {
-                        return tally;
-                    }
-                    let started = Instant::now();
-                    let result = shared.one(Op::Update, key, &mut rng).await;
-                    tally.note(Op::Update, started.elapsed(), result);
-                    (shared.progress)(phase, key + 1, keys);
-                }
-            }
-        })
-        .await
-    }
-
-    /// As fast as the answers come.
-    async fn closed(self: &Arc<Self>, duration: Duration) -> Tally {
-        let started = Instant::now();
-        self.workers(2, move |shared, mut rng| async move {
-            let mut tally = Tally::default();
-            while started.elapsed() < duration {
-                let op = shared.plan.workload.op(rng.random_range(0..100));
-                let key = shared.zipf.next(&mut rng);
-                let began = Instant::now();
-                let result = shared.one(op, key, &mut rng).await;
-                tally.note(op, began.elapsed(), result);
-                (shared.progress)(
-                    "closed loop",
-                    started.elapsed().as_millis() as u64,
-                    duration.as_millis() as u64,
-                );
-            }
-            tally
-        })
-        .await
-    }
-
-    /// At fixed times. A request that starts late counts from when it was due.
-    async fn open(self: &Arc<Self>, rate: f64, duration: Duration) -> Tally {
-        let total = (rate * duration.as_secs_f64()) as u64;
-        let next = Arc::new(AtomicU64::new(0));
-        let started = Instant::now();
-        self.workers(3, move |shared, mut rng| {
-            let next = next.clone();
-            async move {
-                let mut tally = Tally::default();
-                loop {
-                    let n = next.fetch_add(1, Ordering::Relaxed);
-                    if n >= total {
-                        return tally;
-                    }
-                    let due = started + Duration::from_secs_f64(n as f64 / rate);
-                    tokio::time::sleep_until(due.into()).await;
-                    let op = shared.plan.workload.op(rng.random_range(0..100));
-                    let key = shared.zipf.next(&mut rng);
-                    let result = shared.one(op, key, &mut rng).await;
-                    tally.note(op, due.elapsed(), result);
-                    (shared.progress)("open loop", n + 1, total);
-                }
-            }
-        })
-        .await
-    }
-
     async fn workers<F, W>(self: &Arc<Self>, salt: u64, worker: F) -> Tally
     where
         F: Fn(Arc<Self>, SmallRng) -> W,
-        W: Future<Output = Tally> + Send + 'static,
+        W: Future<Output = ()> + Send + 'static,
     {
-        let running: Vec<_> = (0..self.plan.threads.max(1))
-            .map(|i| tokio::spawn(worker(self.clone(), self.rng(i, salt))))
-            .collect();
-        let mut sum = Tally::default();
-        for task in running {
-            match task.await {
-                Ok(tally) => sum.add(tally),
-                Err(error) => {
-                    sum.errors += 1;
-                    sum.error = Some(format!("a worker ended: {error}"));
-                }
+        let mut running: JoinSet<()> =
+            (0..self.plan.threads.max(1)).map(|i| worker(self.clone(), self.rng(i, salt))).collect();
+        while let Some(ended) = running.join_next().await {
+            if let Err(error) = ended {
+                self.tally.lock().fail(format!("a worker ended: {error}"));
             }
         }
-        sum
+        std::mem::take(&mut *self.tally.lock())
     }
+}
+
+/// Says from when the latency of a request counts that is due then.
+async fn wait_until(due: Instant) -> Instant {
+    if Instant::now() >= due {
+        return due;
+    }
+    tokio::time::sleep_until(due.into()).await;
+    Instant::now().min(due + TIMER_LATE_MAX)
 }
 
 #[cfg(test)]
@@ -258,9 +277,11 @@ mod tests {
         Plan {
             workload,
             keys: 100,
+            draw: Draw::Zipf,
             value_bytes: 10,
             threads: 4,
             duration: Duration::from_millis(40),
+            load_duration_max: None,
             rate: Some(1000.0),
             load_first: true,
             seed: 7,
@@ -274,6 +295,25 @@ mod tests {
             run(map.clone(), "map", &plan(Workload::Load), Arc::new(|_, _, _| {})).await.expect("no error");
         assert_eq!((report.write.count, report.errors), (100, 0));
         assert_eq!(map.records.lock().expect("not poisoned").len(), 100);
+    }
+
+    #[tokio::test]
+    async fn a_load_ends_when_its_time_is_over_but_not_one_that_another_workload_needs() {
+        let cut = |workload| Plan { load_duration_max: Some(Duration::ZERO), ..plan(workload) };
+        for (workload, keys) in [(Workload::Load, 0), (Workload::C, 100)] {
+            let map = Arc::new(Map::default());
+            run(map.clone(), "map", &cut(workload), Arc::new(|_, _, _| {})).await.expect("no error");
+            assert_eq!(map.records.lock().expect("not poisoned").len(), keys);
+        }
+    }
+
+    #[tokio::test]
+    async fn uniform_keys_are_seldom_drawn_twice() {
+        let map = Arc::new(Map::default());
+        let plan = Plan { keys: 1_000_000, draw: Draw::Uniform, ..plan(Workload::Load) };
+        let load = Load::new(map.clone(), &plan, Arc::new(|_, _, _| {}));
+        assert_eq!(load.open(1e6, Duration::from_millis(1)).await.done(), 1000);
+        assert!(map.records.lock().expect("not poisoned").len() > 980);
     }
 
     #[tokio::test]

@@ -52,6 +52,15 @@ impl Workload {
     }
 }
 
+/// How the next key is chosen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Draw {
+    /// Few keys are hot, as in YCSB.
+    Zipf,
+    /// Each as often as any other, and so each shard.
+    Uniform,
+}
+
 /// A run.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -59,12 +68,16 @@ pub struct Plan {
     pub workload: Workload,
     /// Records.
     pub keys: u64,
+    /// Which of them is next.
+    pub draw: Draw,
     /// Bytes of each value.
     pub value_bytes: usize,
     /// Requests under way at one time in the closed loop, and at most in the open loop's workers.
     pub threads: usize,
-    /// Time of the whole run, half of it for each loop. Ignored by `load`, which ends with its keys.
+    /// Time of the whole run, half of it for each loop. Not for `load`.
     pub duration: Duration,
+    /// The workload `load` ends then, if its keys have not ended before. What is loaded before another one is never cut.
+    pub load_duration_max: Option<Duration>,
     /// Requests a second in the open loop; None: 70% of what the closed loop reached.
     pub rate: Option<f64>,
     /// Insert the keys before a workload other than `load`.

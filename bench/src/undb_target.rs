@@ -3,8 +3,11 @@
 use crate::target::{Target, TargetError};
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use std::time::{Duration, Instant};
 use undb_proto::v1::StoreStats;
-use undb_sdk::{Client, Error, Table};
+use undb_sdk::{Admin, Client, Error, Key, Table};
+
+const TABLE_PATIENCE: Duration = Duration::from_secs(300);
 
 /// What all stores have counted, added up. Each replica counts for itself, so ratios are per replica.
 #[derive(Clone, Copy, Debug, Default)]
@@ -70,4 +73,36 @@ impl Target for UndbTarget {
             Ok(Some(sum))
         })
     }
+}
+
+/// Makes a hash table of so many shards, or finds it, and waits until each has a leader.
+pub async fn make_table(admin: &Admin, name: &str, shards: u32) -> Result<(), Error> {
+    let object = serde_json::json!({
+        "apiVersion": "undb.io/v1alpha1", "kind": "Table", "metadata": {"name": name},
+        "spec": {"partitioning": {"type": "hash", "shards": shards}},
+    });
+    admin.apply(object.to_string(), false).await?;
+    let since = Instant::now();
+    loop {
+        let found = admin.get("tables", name, "").await?.pop().unwrap_or_default();
+        let status = serde_json::from_str::<serde_json::Value>(&found).unwrap_or_default()["status"].take();
+        if status["ready"] == true {
+            return Ok(());
+        }
+        if since.elapsed() > TABLE_PATIENCE {
+            let last = format!("table {name} is not ready: {}", status["reason"]);
+            return Err(Error::DeadlineExceeded { waited: TABLE_PATIENCE, last });
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+/// Keys that begin with `prefix`, one in each shard of a hash table.
+pub fn key_of_each_shard(table: &Table, prefix: &str) -> Vec<String> {
+    let encoded = |key: &String| undb_types::encode_key(undb_types::Partitioning::Hash, key.as_bytes(), &[]);
+    // The chance that a shard gets none of twenty for each is two in a billion.
+    let mut keys: Vec<String> = (0..table.shard_count() * 20).map(|n| format!("{prefix}{n}")).collect();
+    keys.sort_by_cached_key(encoded);
+    keys.dedup_by(|a, b| table.same_shard(&Key::from(a.clone()), &Key::from(b.clone())));
+    keys
 }

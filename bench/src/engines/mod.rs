@@ -11,7 +11,6 @@ mod job;
 mod mixed;
 mod peer;
 mod phases;
-mod size;
 mod svg;
 mod table;
 mod usage;
@@ -19,6 +18,7 @@ mod usage;
 pub use child::measure;
 
 use crate::Result;
+use crate::size;
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressStyle};
 use job::{Figures, Job, Sample};

@@ -1,18 +1,19 @@
 //! `servers`: UNDB, redis-server and etcd under the same load, one after the other, in one table.
 
-mod peers;
+pub mod peers;
+pub mod program;
 
 use peers::{Etcd, Process, Redis};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use undb_bench::{Plan, Report, Target, TargetError, UndbTarget, Workload, run as run_plan};
+use undb_bench::{Draw, Plan, Report, Target, TargetError, UndbTarget, Workload, run as run_plan};
 use undb_sdk::{Client, Options};
 
 const EXAMPLES: &str = "\
 Example:
-  cargo build --release && cargo run --release -p undb-bench -- servers --sizes 1024,4096 --seconds 20";
+  cargo run --release -p undb-bench -- servers --sizes 1024,4096 --seconds 20";
 
 /// UNDB, redis-server and etcd under YCSB's workloads
 ///
@@ -42,23 +43,21 @@ pub struct Args {
     /// Where keys and values come from
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// The binary to measure
-    #[arg(long, default_value = "target/release/undb")]
-    undb: PathBuf,
+    #[command(flatten)]
+    undb: program::Program,
     /// One JSON object a run instead of the table
     #[arg(long)]
     json: bool,
 }
 
 /// Runs them in turn and prints a line for each run.
-pub async fn run(args: Args) -> crate::Result<()> {
-    let dir = tempfile::tempdir_in(".")?;
+pub async fn run(args: Args, dir: &Path) -> crate::Result<()> {
     if !args.json {
         println!("{}", Report::header());
     }
     for size in &args.sizes {
         for peer in &args.peers {
-            let home = dir.path().join(format!("{peer}-{size}"));
+            let home = dir.join(format!("{peer}-{size}"));
             if let Err(error) = one_peer(&args, peer, *size, &home).await {
                 eprintln!("{peer} left out: {error}");
             }
@@ -85,12 +84,10 @@ async fn start_undb(args: &Args, home: &Path) -> Result<(UndbTarget, Process), T
     let failed = |e: io::Error| TargetError(e.to_string());
     let ports = peers::free_ports(3).map_err(failed)?;
     let at = |i: usize| format!("127.0.0.1:{}", ports[i]);
-    let program = std::fs::canonicalize(&args.undb).map_err(|e| {
-        TargetError(format!("{}: {e}; build it with 'cargo build --release'", args.undb.display()))
-    })?;
+    let program = args.undb.find().map_err(failed)?;
     let words =
         ["dev", "--dir", "data", "--api", &at(0), "--resp", &at(1), "--http", &at(2)].map(str::to_owned);
-    let process = peers::start(&program.to_string_lossy(), &words, home).map_err(failed)?;
+    let process = peers::start(&program, &words, home).map_err(failed)?;
     peers::listening(ports[2]).await?;
     let mut options = Options::new([at(0)]);
     options.timeouts.connect = Duration::from_secs(30);
@@ -110,9 +107,11 @@ async fn workloads<T: Target>(
         let plan = Plan {
             workload: *workload,
             keys: (args.data_mib << 20) / size.max(1) as u64,
+            draw: Draw::Zipf,
             value_bytes: size,
             threads: args.threads,
             duration: Duration::from_secs(args.seconds),
+            load_duration_max: None,
             rate: None,
             load_first: !loaded,
             seed: args.seed,

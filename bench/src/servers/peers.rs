@@ -1,12 +1,12 @@
 //! Redis and etcd as targets, and how they are started for a fair comparison.
 //!
 //! Fair means: a write is answered when it has been synced to disk. Redis runs alone with
-//! `appendfsync always`; etcd with three members, each on its own directory, syncs by itself.
+//! `appendfsync always`; etcd with three members, each on its own directory, syncs by itself. And their clients
+//! hold nothing back: Redis gets all requests pipelined, etcd's go straight to its leader.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::io;
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -18,8 +18,12 @@ mod etcd {
 }
 
 use etcd::kv_client::KvClient;
+use etcd::maintenance_client::MaintenanceClient;
 
 const START_PATIENCE: Duration = Duration::from_secs(20);
+const CONNECTIONS: usize = 4;
+const ANSWER_PATIENCE: Duration = Duration::from_secs(10);
+const PIPELINE_LEN_MAX: usize = 4096;
 
 fn failed(error: impl std::fmt::Display) -> TargetError {
     TargetError(error.to_string())
@@ -28,10 +32,25 @@ fn failed(error: impl std::fmt::Display) -> TargetError {
 /// A process that ends with us.
 pub struct Process(Child);
 
-impl Drop for Process {
-    fn drop(&mut self) {
+impl Process {
+    pub fn id(&self) -> u32 {
+        self.0.id()
+    }
+
+    /// `kill -9`, and waits until it is gone.
+    pub fn kill(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
+    }
+
+    pub fn has_ended(&mut self) -> bool {
+        !matches!(self.0.try_wait(), Ok(None))
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.kill();
     }
 }
 
@@ -52,9 +71,7 @@ pub fn start(program: &str, args: &[String], dir: &Path) -> io::Result<Process> 
 
 /// Ports that were free a moment ago.
 pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
-    let listeners: Vec<_> =
-        (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<io::Result<_>>()?;
-    listeners.iter().map(|l| Ok(l.local_addr()?.port())).collect()
+    (0..count).map(|_| Ok(undb_runtime::listen::unused_address()?.port())).collect()
 }
 
 /// Waits until something listens.
@@ -72,7 +89,7 @@ pub async fn listening(port: u16) -> Result<(), TargetError> {
 /// One redis-server, synced at every write.
 pub struct Redis {
     connections: Vec<redis::aio::MultiplexedConnection>,
-    _process: Process,
+    process: Process,
 }
 
 impl Redis {
@@ -86,10 +103,18 @@ impl Redis {
         listening(port).await?;
         let client = redis::Client::open(format!("redis://127.0.0.1:{port}")).map_err(failed)?;
         let mut connections = Vec::new();
-        for _ in 0..4 {
-            connections.push(client.get_multiplexed_async_connection().await.map_err(failed)?);
+        let config = redis::AsyncConnectionConfig::new()
+            .set_response_timeout(Some(ANSWER_PATIENCE))
+            .set_pipeline_buffer_size(PIPELINE_LEN_MAX);
+        for _ in 0..CONNECTIONS {
+            connections
+                .push(client.get_multiplexed_async_connection_with_config(&config).await.map_err(failed)?);
         }
-        Ok(Self { connections, _process: process })
+        Ok(Self { connections, process })
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.process.id()
     }
 
     fn connection(&self, key: &[u8]) -> redis::aio::MultiplexedConnection {
@@ -119,7 +144,8 @@ impl Target for Redis {
 /// Three etcd members.
 pub struct Etcd {
     clients: Vec<KvClient<tonic::transport::Channel>>,
-    _processes: Vec<Process>,
+    /// The leader first.
+    processes: Vec<Process>,
 }
 
 const MEMBERS: usize = 3;
@@ -155,30 +181,44 @@ impl Etcd {
             .map(str::to_owned);
             processes.push(start("etcd", &args, &dir.join(format!("m{i}"))).map_err(failed)?);
         }
+        let urls: Vec<String> = client_ports.iter().map(url).collect();
+        let leader = wait_for_leader(&urls).await?;
+        processes.swap(0, leader);
         let mut clients = Vec::new();
-        for port in client_ports {
-            listening(*port).await?;
-            clients.push(KvClient::connect(url(port)).await.map_err(failed)?);
+        for _ in 0..CONNECTIONS {
+            clients.push(KvClient::connect(urls[leader].clone()).await.map_err(failed)?);
         }
-        let started = Self { clients, _processes: processes };
-        started.wait_for_leader().await?;
-        Ok(started)
+        Ok(Self { clients, processes })
     }
 
-    async fn wait_for_leader(&self) -> Result<(), TargetError> {
-        let since = Instant::now();
-        loop {
-            match self.write("ready".into(), "yes".into()).await {
-                Ok(()) => return Ok(()),
-                Err(error) if since.elapsed() > START_PATIENCE => return Err(error),
-                Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
-            }
-        }
+    /// The one that led at the start comes first.
+    pub fn pids(&self) -> Vec<u32> {
+        self.processes.iter().map(Process::id).collect()
     }
 
     fn client(&self, key: &[u8]) -> KvClient<tonic::transport::Channel> {
-        self.clients[usize::from(key.last().copied().unwrap_or(0)) % MEMBERS].clone()
+        self.clients[usize::from(key.last().copied().unwrap_or(0)) % CONNECTIONS].clone()
     }
+}
+
+/// Which of the members leads.
+async fn wait_for_leader(urls: &[String]) -> Result<usize, TargetError> {
+    let since = Instant::now();
+    while since.elapsed() < START_PATIENCE {
+        for (member, url) in urls.iter().enumerate() {
+            if tokio::time::timeout(Duration::from_secs(1), leads(url)).await == Ok(Some(true)) {
+                return Ok(member);
+            }
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    Err(failed(format!("etcd has no leader after {START_PATIENCE:?}")))
+}
+
+async fn leads(url: &str) -> Option<bool> {
+    let mut client = MaintenanceClient::connect(url.to_owned()).await.ok()?;
+    let status = client.status(etcd::StatusRequest {}).await.ok()?.into_inner();
+    Some(status.header?.member_id == status.leader)
 }
 
 impl Target for Etcd {

@@ -1,0 +1,207 @@
+//! A store with many replicas: what it uses when idle, how soon it is back, and how soon others lead in its place.
+
+use super::cluster::{Cluster, PATIENCE, STORES, store_id};
+use super::cpu::Meter;
+use super::table::{Findings, Goal, Row, median, shards_shown};
+use super::{Args, Part, say};
+use crate::Result;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::task::JoinSet;
+use undb_bench::{Load, Plan, Progress, UndbTarget, Workload, key_of_each_shard};
+use undb_proto::v1::{StoreAction, StoreStats};
+use undb_sdk::Table;
+
+/// What the targets are set for.
+const SHARDS: usize = 1000;
+const DATA_BYTES: u64 = 16_000_000_000;
+/// With values of 1 KB filling would take longer than all the rest.
+const FILL_VALUE_BYTES: usize = 16 << 10;
+/// Longer than the time between two reports of a store, and than a group stays awake.
+const STILL: Duration = Duration::from_secs(4);
+const STILL_PATIENCE: Duration = Duration::from_secs(120);
+const ASK_INTERVAL: Duration = Duration::from_millis(500);
+
+struct Many<'a> {
+    args: &'a Args,
+    cluster: Cluster,
+    table: Table,
+    /// One in each shard.
+    keys: Vec<String>,
+    findings: &'a mut Findings,
+}
+
+/// Starts a cluster below `dir`, and adds its rows.
+pub async fn run(args: &Args, program: &str, dir: &Path, findings: &mut Findings) -> Result<()> {
+    let cluster = Cluster::start(program, dir).await?;
+    let table = cluster.table(args.shards.last().copied().unwrap_or(1)).await?;
+    let mut many = Many { args, cluster, keys: key_of_each_shard(&table, "probe-"), table, findings };
+    if args.wants(&[Part::Idle]) {
+        many.fill().await;
+        many.idle().await?;
+    }
+    if args.wants(&[Part::Restart]) {
+        many.restart().await?;
+    }
+    if args.wants(&[Part::Failover]) {
+        many.failover().await?;
+    }
+    Ok(())
+}
+
+impl Many<'_> {
+    fn load(&self, plan: &Plan, progress: Progress) -> Arc<Load<UndbTarget>> {
+        Load::new(Arc::new(UndbTarget::new(self.cluster.client.clone(), self.table.clone())), plan, progress)
+    }
+
+    async fn fill(&mut self) {
+        let keys = self.args.idle_data.div_ceil(FILL_VALUE_BYTES as u64);
+        let plan = Plan { keys, value_bytes: FILL_VALUE_BYTES, ..self.args.plan(Workload::Load, 0) };
+        let progress = Arc::new(|_, done: u64, all: u64| {
+            if done.is_multiple_of(all.div_ceil(10)) {
+                say(format_args!("filling: {done} of {all} keys"));
+            }
+        });
+        let tally = self.load(&plan, progress).fill(None).await;
+        self.findings.note_errors("filling", &tally);
+    }
+
+    async fn idle(&mut self) -> Result<()> {
+        self.cluster.wait_balanced().await?;
+        self.wait_still().await?;
+        let mut percents = Vec::new();
+        for _ in 0..self.args.rounds {
+            let stores = Meter::start(&self.cluster.store_pids())?;
+            let others = Meter::start(&self.cluster.control_plane_pids())?;
+            tokio::time::sleep(self.args.duration()).await;
+            let stores: Vec<f64> = stores.shares()?.iter().map(|share| share * 100.0).collect();
+            let others = others.shares()?.iter().sum::<f64>() * 100.0;
+            say(format_args!("idle: stores {stores:.1?} % of a core, control plane {others:.1} %"));
+            percents.push(stores.into_iter().fold(0.0, f64::max));
+        }
+        let (percent, bytes) = (median(&percents).unwrap_or_default(), self.live_bytes().await?);
+        let what =
+            format!("CPU of a store with {} idle replicas that hold {}", self.keys.len(), gigabytes(bytes));
+        let row = Row::new(what, percent, format!("{percent:.1} % of a core"), Some(Goal::AtMost(2.0)));
+        self.findings.rows.push(Row { is_smaller: self.keys.len() < SHARDS || bytes < DATA_BYTES, ..row });
+        Ok(())
+    }
+
+    /// Until flushes, compaction and garbage collection write nothing more.
+    async fn wait_still(&mut self) -> Result<()> {
+        let written = |stats: StoreStats| stats.log_bytes + stats.index_bytes + stats.relocated_bytes;
+        let (since, mut before) = (Instant::now(), None);
+        while since.elapsed() < STILL_PATIENCE {
+            let stores = self.cluster.status().await?;
+            let now = Some(stores.iter().filter_map(|store| store.stats).map(written).sum::<u64>());
+            if now == before {
+                return Ok(());
+            }
+            before = now;
+            tokio::time::sleep(STILL).await;
+        }
+        self.findings
+            .notes
+            .push(format!("the idle stores still wrote to their files after {STILL_PATIENCE:?}"));
+        Ok(())
+    }
+
+    /// Of the store that has least.
+    async fn live_bytes(&self) -> Result<u64> {
+        let stores = self.cluster.status().await?;
+        Ok(stores.iter().map(|store| store.stats.map_or(0, |stats| stats.live_bytes)).min().unwrap_or(0))
+    }
+
+    async fn restart(&mut self) -> Result<()> {
+        let mut seconds = Vec::new();
+        for round in 0..self.args.rounds {
+            // So that there is a log to replay.
+            let plan = self.args.plan(Workload::Load, round);
+            let tally = self.load(&plan, Arc::new(|_, _, _| {})).closed(plan.duration).await;
+            self.findings.note_errors("before a restart", &tally);
+            let store = &mut self.cluster.stores[round as usize % STORES];
+            let killed = Instant::now();
+            store.kill();
+            store.start_again()?;
+            say(format_args!("restart: the store has pid {} now", store.pid()));
+            store.wait_ready().await?;
+            let ready = killed.elapsed();
+            self.write_to_each_shard().await?;
+            say(format_args!(
+                "restart: caught up after {ready:.2?}, all serve after {:.2?}",
+                killed.elapsed()
+            ));
+            seconds.push(killed.elapsed().as_secs_f64());
+        }
+        let (shards, held) = (shards_shown(self.keys.len() as u32), gigabytes(self.live_bytes().await?));
+        let what = format!("restart of a store with {shards} and {held} after kill -9, until all serve");
+        self.add_seconds(what, &seconds, Goal::AtMost(10.0), self.keys.len());
+        Ok(())
+    }
+
+    async fn failover(&mut self) -> Result<()> {
+        let (mut seconds, mut led_min) = (Vec::new(), usize::MAX);
+        for _ in 0..self.args.rounds {
+            self.move_leaders_to_first_store().await?;
+            // From this the client knows the leaders, as one does that has been at work.
+            self.write_to_each_shard().await?;
+            tokio::time::sleep(STILL).await;
+            let led = self.cluster.led(&self.table).await?[0];
+            let killed = Instant::now();
+            self.cluster.stores[0].kill();
+            self.write_to_each_shard().await?;
+            seconds.push(killed.elapsed().as_secs_f64());
+            say(format_args!("failover: it led {led} shards; all answer after {:.2?}", killed.elapsed()));
+            led_min = led_min.min(led);
+            self.cluster.stores[0].start_again()?;
+            self.cluster.stores[0].wait_ready().await?;
+        }
+        let what = format!(
+            "failover of {led_min} sleeping shards after kill -9 of their leader, until all take writes"
+        );
+        self.add_seconds(what, &seconds, Goal::AtMost(5.0), led_min);
+        Ok(())
+    }
+
+    /// A store that is drained gives up its leaders; its replicas have nowhere to go. One that is cordoned gets none back.
+    async fn move_leaders_to_first_store(&self) -> Result<()> {
+        let others: Vec<u64> = self.cluster.status().await?[1..].iter().map(store_id).collect();
+        let set = async |action| {
+            for store in &others {
+                self.cluster.client.admin().set_store(*store, action, false).await?;
+            }
+            Result::<()>::Ok(())
+        };
+        set(StoreAction::StoreDrain).await?;
+        let since = Instant::now();
+        while self.cluster.led(&self.table).await?[0] < self.keys.len() && since.elapsed() < PATIENCE {
+            tokio::time::sleep(ASK_INTERVAL).await;
+        }
+        set(StoreAction::StoreUncordon).await?;
+        set(StoreAction::StoreCordon).await
+    }
+
+    /// All at once.
+    async fn write_to_each_shard(&self) -> Result<()> {
+        let write = |key: &String| {
+            let (table, key) = (self.table.clone(), key.clone());
+            async move { table.put(key, "here").await }
+        };
+        for written in self.keys.iter().map(write).collect::<JoinSet<_>>().join_all().await {
+            written?;
+        }
+        Ok(())
+    }
+
+    fn add_seconds(&mut self, what: String, seconds: &[f64], goal: Goal, shards: usize) {
+        let (figure, longest) =
+            (median(seconds).unwrap_or_default(), seconds.iter().copied().fold(0.0, f64::max));
+        let row = Row::new(what, figure, format!("{figure:.1} s, longest {longest:.1}"), Some(goal));
+        self.findings.rows.push(Row { is_smaller: shards < SHARDS, ..row });
+    }
+}
+
+fn gigabytes(bytes: u64) -> String {
+    format!("{:.1} GB", bytes as f64 / 1e9)
+}

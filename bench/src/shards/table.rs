@@ -1,0 +1,197 @@
+//! What was found, as Markdown. Pure.
+
+use std::fmt;
+use undb_bench::Tally;
+
+/// Everything that is printed.
+#[derive(Default)]
+pub struct Findings {
+    pub rows: Vec<Row>,
+    /// Of a write, by who took it.
+    pub costs: Vec<(String, Cost)>,
+    /// What makes a figure doubtful.
+    pub notes: Vec<String>,
+}
+
+impl Findings {
+    pub fn note_errors(&mut self, who: &str, tally: &Tally) {
+        if let Some(error) = &tally.error {
+            self.notes.push(format!("{who}: {} requests failed, one of them: {error}", tally.errors));
+        }
+    }
+}
+
+/// A target. What a load is put on has that name already.
+#[derive(Clone, Copy)]
+pub enum Goal {
+    AtLeast(f64),
+    AtMost(f64),
+}
+
+/// One figure.
+pub struct Row {
+    pub what: String,
+    pub figure: f64,
+    /// With its unit, and what it is made of.
+    pub shown: String,
+    pub goal: Option<Goal>,
+    /// With fewer shards or less data than the target is set for.
+    pub is_smaller: bool,
+}
+
+impl Row {
+    pub fn new(what: String, figure: f64, shown: String, goal: Option<Goal>) -> Self {
+        Self { what, figure, shown, goal, is_smaller: false }
+    }
+
+    /// With nothing to compare it to.
+    pub fn alone(what: String, shown: String) -> Self {
+        Self::new(what, 0.0, shown, None)
+    }
+
+    fn cells(&self) -> Vec<String> {
+        let (goal, is_reached) = match self.goal {
+            None => ("-".into(), None),
+            Some(Goal::AtLeast(least)) => (format!(">= {least}"), Some(self.figure >= least)),
+            Some(Goal::AtMost(most)) => (format!("<= {most}"), Some(self.figure <= most)),
+        };
+        let reached = match is_reached {
+            None => "-",
+            // Nothing was answered on one side of a ratio.
+            Some(_) if !self.figure.is_finite() => "unknown",
+            Some(true) if self.is_smaller => "at this size",
+            Some(true) => "yes",
+            Some(false) => "no",
+        };
+        vec![self.what.clone(), self.shown.clone(), goal, reached.into()]
+    }
+}
+
+/// CPU microseconds of one request.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Cost {
+    client_us: f64,
+    /// None where each server leads some shards and follows others.
+    leader_us: Option<f64>,
+    follower_us: Option<f64>,
+    servers_us: f64,
+}
+
+impl Cost {
+    /// From the CPU seconds of so many requests; `leader` says which of the servers led.
+    pub fn of(requests: u64, client_s: f64, servers_s: &[f64], leader: Option<usize>) -> Self {
+        let us = |seconds: f64| seconds * 1e6 / requests as f64;
+        let (servers_us, leader_us) = (us(servers_s.iter().sum()), leader.map(|at| us(servers_s[at])));
+        let followers = servers_s.len().saturating_sub(1);
+        let follower_us = leader_us.filter(|_| followers > 0).map(|us| (servers_us - us) / followers as f64);
+        Self { client_us: us(client_s), leader_us, follower_us, servers_us }
+    }
+
+    /// Of each column by itself.
+    pub fn median(costs: &[Cost]) -> Option<Self> {
+        let of =
+            |field: fn(&Cost) -> Option<f64>| median(&costs.iter().filter_map(field).collect::<Vec<_>>());
+        Some(Self {
+            client_us: of(|cost| Some(cost.client_us))?,
+            leader_us: of(|cost| cost.leader_us),
+            follower_us: of(|cost| cost.follower_us),
+            servers_us: of(|cost| Some(cost.servers_us))?,
+        })
+    }
+
+    fn cells(&self) -> [String; 4] {
+        [Some(self.client_us), self.leader_us, self.follower_us, Some(self.servers_us)]
+            .map(|us| us.map_or("-".into(), |us| format!("{us:.1}")))
+    }
+}
+
+impl fmt::Display for Cost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [client, leader, follower, servers] = self.cells();
+        write!(
+            f,
+            "CPU us each: client {client}, leader {leader}, a follower {follower}, all servers {servers}"
+        )
+    }
+}
+
+impl fmt::Display for Findings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        markdown(f, &["", "measured", "target", "reached"], self.rows.iter().map(Row::cells))?;
+        if !self.costs.is_empty() {
+            writeln!(f)?;
+            let cells =
+                |(name, cost): &(String, Cost)| [name.clone()].into_iter().chain(cost.cells()).collect();
+            let names = ["CPU us a write", "client", "leader", "each follower", "all servers"];
+            markdown(f, &names, self.costs.iter().map(cells))?;
+            writeln!(
+                f,
+                "\nWhere every store leads some shards and follows others, only their sum is known."
+            )?;
+        }
+        self.notes.iter().try_for_each(|note| writeln!(f, "Note: {note}"))
+    }
+}
+
+fn markdown(
+    f: &mut fmt::Formatter<'_>,
+    names: &[&str],
+    rows: impl Iterator<Item = Vec<String>>,
+) -> fmt::Result {
+    let mut lines: Vec<Vec<String>> = vec![names.iter().map(|name| name.to_string()).collect()];
+    lines.extend(rows);
+    let width = |column: usize| lines.iter().map(|line| line[column].len()).fold(1, usize::max);
+    let widths: Vec<usize> = (0..names.len()).map(width).collect();
+    lines.insert(1, widths.iter().map(|width| "-".repeat(*width)).collect());
+    lines.iter().try_for_each(|line| {
+        let padded: Vec<String> =
+            line.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
+        writeln!(f, "| {} |", padded.join(" | "))
+    })
+}
+
+pub fn shards_shown(shards: u32) -> String {
+    if shards == 1 { "1 shard".into() } else { format!("{shards} shards") }
+}
+
+/// None of nothing.
+pub fn median(values: &[f64]) -> Option<f64> {
+    let mut sorted = values.to_vec();
+    sorted.sort_by(f64::total_cmp);
+    Some((sorted.get(sorted.len() / 2)? + sorted[(sorted.len() - 1) / 2]) / 2.0)
+}
+
+/// The median of the rounds' ratios.
+pub fn ratio(ours: &[f64], theirs: &[f64]) -> Option<f64> {
+    median(&ours.iter().zip(theirs).map(|(ours, theirs)| ours / theirs).collect::<Vec<_>>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ratio_is_taken_within_each_round() {
+        assert_eq!(ratio(&[10.0, 40.0, 90.0], &[1.0, 20.0, 10.0]), Some(9.0));
+        assert_eq!((median(&[4.0, 1.0]), median(&[])), (Some(2.5), None));
+    }
+
+    #[test]
+    fn a_row_says_whether_its_target_is_reached_and_at_what_size() {
+        let row = |figure, goal| Row::new(String::new(), figure, String::new(), Some(goal));
+        let reached = |row: Row| row.cells()[3].clone();
+        assert_eq!(reached(row(10.0, Goal::AtLeast(10.0))), "yes");
+        assert_eq!(reached(row(9.9, Goal::AtLeast(10.0))), "no");
+        assert_eq!(reached(row(2.1, Goal::AtMost(2.0))), "no");
+        assert_eq!(reached(row(f64::INFINITY, Goal::AtLeast(10.0))), "unknown");
+        assert_eq!(reached(Row { is_smaller: true, ..row(1.0, Goal::AtMost(2.0)) }), "at this size");
+    }
+
+    #[test]
+    fn cpu_is_told_apart_only_where_one_server_leads() {
+        let cells = |servers_s: &[f64], leader| Cost::of(1_000_000, 5.0, servers_s, leader).cells();
+        assert_eq!(cells(&[4.0, 20.0, 6.0], Some(1)), ["5.0", "20.0", "5.0", "30.0"]);
+        assert_eq!(cells(&[4.0, 20.0, 6.0], None), ["5.0", "-", "-", "30.0"]);
+        assert_eq!(cells(&[7.0], Some(0)), ["5.0", "7.0", "-", "7.0"]);
+    }
+}
