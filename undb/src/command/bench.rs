@@ -7,12 +7,15 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
-use undb_bench::{Plan, Progress, Report, UndbTarget, Workload};
+use undb_bench::{Draw, Plan, Progress, Report, UndbTarget, Workload};
+
+const DURATION: Duration = Duration::from_secs(30);
 
 const EXAMPLES: &str = "\
 Examples:
   undb bench kv --workload load --value-size 4096 --keys 100000
   undb bench kv --workload a --value-size 4096 --keys 100000 --threads 32 --duration 60
+  undb bench kv --workload load --keys 10000000 --duration 20 --shards 64
   undb bench kv --workload b --rate 5000 --json      latencies at 5,000 requests a second
 
 Workloads (YCSB): a 50% reads 50% updates, b 95/5, c reads only, f 50% read-modify-write, load
@@ -51,9 +54,12 @@ pub struct KvArgs {
     /// Requests under way at once
     #[arg(long, default_value_t = 16, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=10_000))]
     threads: u64,
-    /// Seconds of both loops together; `load` ends with its keys
-    #[arg(long, default_value_t = 30, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
-    duration: u64,
+    /// Seconds of both loops together [default: 30]; `load` ends then or with its keys, without it only with its keys
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    duration: Option<u64>,
+    /// Make a hash table of so many shards and measure that; it stays, and is called bench-N unless --table names it
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1024))]
+    shards: Option<u32>,
     /// Requests a second in the open loop
     #[arg(long, value_name = "N")]
     rate: Option<PerSecond>,
@@ -89,13 +95,22 @@ impl FromStr for PerSecond {
 pub async fn run(args: Args) -> Outcome {
     let Command::Kv(args) = args.command;
     let client = args.on.connect.client().await?;
-    let table = client.table(&args.on.table).await?;
+    let name = table_name(&args.on.table, args.shards);
+    if let Some(shards) = args.shards {
+        undb_bench::make_table(&client.admin(), &name, shards).await?;
+        output::note(format_args!(
+            "table {name} has {shards} shards; `undb delete table {name} --now` removes it"
+        ));
+    }
+    let table = client.table(&name).await?;
     let plan = Plan {
         workload: args.workload,
         keys: args.keys,
+        draw: Draw::Zipf,
         value_bytes: usize::try_from(args.value_size).map_err(Failure::usage)?,
         threads: usize::try_from(args.threads).map_err(Failure::usage)?,
-        duration: Duration::from_secs(args.duration),
+        duration: args.duration.map_or(DURATION, Duration::from_secs),
+        load_duration_max: args.duration.map(Duration::from_secs),
         rate: args.rate.map(|rate| rate.0),
         load_first: !args.no_load,
         seed: args.seed,
@@ -105,6 +120,10 @@ pub async fn run(args: Args) -> Outcome {
     let report = undb_bench::run(target, "undb", &plan, progress).await;
     bar.finish_and_clear();
     let report = report.map_err(|e| Failure::new(Exit::Unavailable, e))?;
+    let tried = report.write.count + report.errors;
+    if plan.workload == Workload::Load && tried < plan.keys {
+        output::note(format_args!("the time was over after {tried} of {} keys", plan.keys));
+    }
     if args.json {
         output::line(serde_json::to_string(&report).map_err(Failure::internal)?)?;
     } else {
@@ -117,6 +136,14 @@ pub async fn run(args: Args) -> Outcome {
             format!("{} requests failed, one of them: {error}", report.errors),
         )),
         None => Ok(Exit::Ok),
+    }
+}
+
+/// The table `default` is there already, with the shards that it has.
+fn table_name(given: &str, shards: Option<u32>) -> String {
+    match shards {
+        Some(shards) if given == "default" => format!("bench-{shards}"),
+        _ => given.to_owned(),
     }
 }
 
