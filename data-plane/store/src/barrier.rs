@@ -35,8 +35,16 @@ impl BarrierGate {
         Self { inner: Arc::new(Inner { group, kind, tasks, state: Mutex::default() }) }
     }
 
+    /// True when `pass` would have nothing to wait for.
+    pub fn is_passed(&self) -> bool {
+        self.inner.kind == Barrier::Lease && self.inner.group.holds_lease()
+    }
+
     /// After `Ok` what is applied here is as new as everything acknowledged before the call. Cancel safe.
     pub async fn pass(&self) -> Result<(), RaftError> {
+        if self.is_passed() {
+            return Ok(());
+        }
         let (sender, receiver) = oneshot::channel();
         let idle = {
             let mut state = self.inner.state.lock();

@@ -28,6 +28,8 @@ pub struct Batcher<T> {
     queue: VecDeque<Waiting<T>>,
     /// Request ids of `queue`.
     requests: HashSet<(u64, u64)>,
+    /// Its weight.
+    bytes: usize,
 }
 
 /// What became of a command that was pushed.
@@ -80,7 +82,12 @@ fn weight(command: &Command) -> usize {
 impl<T> Batcher<T> {
     /// Nothing waits.
     pub fn new(bounds: Bounds) -> Self {
-        Self { bounds, queue: VecDeque::new(), requests: HashSet::new() }
+        Self { bounds, queue: VecDeque::new(), requests: HashSet::new(), bytes: 0 }
+    }
+
+    /// About the size of all that waits.
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Adds a command.
@@ -95,6 +102,7 @@ impl<T> Batcher<T> {
         }
         self.requests.extend(request);
         let bytes = weight(&command);
+        self.bytes += bytes;
         self.queue.push_back(Waiting { command, bytes, token });
         Pushed::Queued
     }
@@ -107,6 +115,7 @@ impl<T> Batcher<T> {
         let (out, left): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.queue).into_iter().partition(|w| gone(&w.token));
         self.queue = left.into();
+        self.bytes -= out.iter().map(|w| w.bytes).sum::<usize>();
         out.iter().filter_map(|w| request_of(&w.command)).for_each(|request| {
             self.requests.remove(&request);
         });
@@ -141,6 +150,7 @@ impl<T> Batcher<T> {
         while let Some(waiting) = left.pop_back() {
             self.queue.push_front(waiting);
         }
+        self.bytes -= batch.bytes;
         (!batch.commands.is_empty()).then_some(batch)
     }
 }
@@ -161,11 +171,9 @@ impl Footprint {
             self.everything = true;
             return first;
         }
-        let mut free = true;
-        let own: HashSet<_> = mutations.iter().map(|m| m.key.clone()).collect();
-        for key in own {
-            free &= self.keys.insert(key);
-        }
+        // All are looked for first: a command may name a key twice.
+        let free = !mutations.iter().any(|m| self.keys.contains(&m.key));
+        self.keys.extend(mutations.iter().map(|m| m.key.clone()));
         free
     }
 }

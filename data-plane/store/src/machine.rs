@@ -123,17 +123,24 @@ impl ShardMachine {
         let (id, at) = (entry.id, entry.at);
         // An entry that was applied before changes nothing, its counts included.
         let again = self.shard.applied().log_id.is_some_and(|last| id.index <= last.index);
-        let before = self.shard.written_bytes();
         let applied = AppliedEntry { id, body, at };
-        let answer = self.apply_mending(&applied, entry.is_awaited, step_aside).map_err(to_io)?;
+        let answer =
+            self.counting(|| self.apply_mending(&applied, entry.is_awaited, step_aside)).map_err(to_io)?;
         if let Payload::Commands(payload) = &applied.body {
             self.witness.applied(payload, &self.shard);
         }
-        self.user_bytes.fetch_add(self.shard.written_bytes() - before, Ordering::Relaxed);
         if let Some(conf) = conf.filter(|_| !again) {
             self.conf.store(conf, Ordering::Release);
         }
         Ok(answer)
+    }
+
+    /// Adds what `apply` writes to the store's count.
+    fn counting<T>(&self, apply: impl FnOnce() -> T) -> T {
+        let before = self.shard.written_bytes();
+        let applied = apply();
+        self.user_bytes.fetch_add(self.shard.written_bytes() - before, Ordering::Relaxed);
+        applied
     }
 
     /// Some commands read. Where that fails the entry has changed nothing, and is applied again once the others have
@@ -182,6 +189,27 @@ impl Machine for ShardMachine {
 
     fn apply_or_wait(&self, entries: Vec<Committed>, step_aside: &dyn Fn()) -> io::Result<Vec<Bytes>> {
         self.guard(|| entries.into_iter().map(|entry| self.apply_one(entry, step_aside)).collect())
+    }
+
+    fn try_apply(&self, entry: &Committed) -> Option<io::Result<Bytes>> {
+        let body = match &entry.payload {
+            undb_raft::Payload::Blank => Payload::Blank,
+            undb_raft::Payload::Command(payload) if !self.witness.awaits(payload) => {
+                Payload::Commands(payload.clone())
+            }
+            _ => return None,
+        };
+        let applied = AppliedEntry { id: entry.id, body, at: entry.at };
+        let tried = self.guard(|| match self.counting(|| self.shard.try_apply(&applied, entry.is_awaited)) {
+            // Nothing has changed, and the long way mends it.
+            Some(Err(error)) if is_unreadable(&error) => Ok(None),
+            tried => tried.transpose().map_err(to_io),
+        });
+        tried.transpose()
+    }
+
+    fn prefetch(&self, command: &Bytes) {
+        self.shard.prefetch(command);
     }
 
     fn snapshot(&self) -> io::Result<Box<dyn SnapshotSource>> {

@@ -1,7 +1,7 @@
 //! The writes of one shard: queued, put together into entries, proposed, answered.
 //!
 //! ```text
-//! submit -> Batcher --(fewer than N entries in flight)--> large ones take turns -> propose -> each one's answer
+//! submit -> Batcher --(none in flight, or enough waits)--> large ones take turns -> propose -> each one's answer
 //!    ^--- a further attempt joins the one that waits or is in flight
 //! ```
 //! ## Invariants
@@ -69,6 +69,8 @@ struct Inner {
 struct State {
     batcher: Batcher<Ticket>,
     in_flight: usize,
+    /// Those of them below `SMALL_BYTES`.
+    small_in_flight: usize,
     /// Further attempts of the writes in flight.
     joined: HashMap<Request, Vec<Ticket>>,
 }
@@ -101,6 +103,7 @@ pub struct WriterParts {
 struct InFlight {
     inner: Arc<Inner>,
     requests: Vec<Option<Request>>,
+    is_small: bool,
 }
 
 impl InFlight {
@@ -120,6 +123,7 @@ impl Drop for InFlight {
     fn drop(&mut self) {
         let mut state = self.inner.state.lock();
         state.in_flight -= 1;
+        state.small_in_flight -= usize::from(self.is_small);
         let left: Vec<_> =
             self.requests.iter().flatten().filter_map(|request| state.joined.remove(request)).collect();
         drop(state);
@@ -132,7 +136,12 @@ impl Drop for InFlight {
 impl Writer {
     /// Nothing waits. `default_ttl_ms` is the table's.
     pub fn new(group: Group, parts: WriterParts, default_ttl_ms: u64) -> Self {
-        let state = State { batcher: Batcher::new(parts.bounds), in_flight: 0, joined: HashMap::new() };
+        let state = State {
+            batcher: Batcher::new(parts.bounds),
+            in_flight: 0,
+            small_in_flight: 0,
+            joined: HashMap::new(),
+        };
         Self {
             inner: Arc::new(Inner {
                 group,
@@ -182,28 +191,38 @@ impl Writer {
         }
     }
 
-    /// Starts as many entries as may be in flight.
+    /// Starts as many entries as may be in flight. Their tasks go on with what has come meanwhile.
     pub fn pump(&self) {
-        loop {
-            let (batch, place) = {
-                let mut state = self.inner.state.lock();
-                if state.in_flight >= self.inner.in_flight_max {
-                    return;
-                }
-                let Some(batch) = state.batcher.next() else { return };
-                let request = |command: &Command| command.request.map(|r| (r.client, r.seq));
-                let requests: Vec<Option<Request>> = batch.commands.iter().map(request).collect();
-                state.in_flight += 1;
-                state.joined.extend(requests.iter().flatten().map(|request| (*request, Vec::new())));
-                (batch, InFlight { inner: self.inner.clone(), requests })
-            };
+        while let Some(first) = self.next_entry() {
             let writer = self.clone();
             self.inner.tasks.spawn("propose", async move {
-                writer.inner.send(batch, &place).await;
-                drop(place);
-                writer.pump();
+                let mut next = Some(first);
+                while let Some((batch, place)) = next {
+                    writer.inner.send(batch, &place).await;
+                    drop(place);
+                    next = writer.next_entry();
+                    writer.pump();
+                }
             });
         }
+    }
+
+    /// An entry costs three replicas many times what a command in it does. So while a small one is being synced, the next
+    /// collects what comes, until it is worth its own way. Nothing waits for a timer.
+    fn next_entry(&self) -> Option<(Batch<Ticket>, InFlight)> {
+        let mut state = self.inner.state.lock();
+        let collects = state.small_in_flight > 0 && state.batcher.bytes() < SMALL_BYTES;
+        if collects || state.in_flight >= self.inner.in_flight_max {
+            return None;
+        }
+        let batch = state.batcher.next()?;
+        let request = |command: &Command| command.request.map(|r| (r.client, r.seq));
+        let requests: Vec<Option<Request>> = batch.commands.iter().map(request).collect();
+        let is_small = batch.bytes < SMALL_BYTES;
+        state.in_flight += 1;
+        state.small_in_flight += usize::from(is_small);
+        state.joined.extend(requests.iter().flatten().map(|request| (*request, Vec::new())));
+        Some((batch, InFlight { inner: self.inner.clone(), requests, is_small }))
     }
 
     /// One command that adds no data; answers when it is applied. Dropping it leaves
@@ -261,12 +280,13 @@ impl Inner {
         };
         let began = Instant::now();
         let count = batch.tokens.len();
-        let mut answers: Vec<Answer> = vec![Err(late("the deadline was over before it was proposed")); count];
+        let too_late = || Err(late("the deadline was over before it was proposed"));
+        let mut answers: Vec<Option<Answer>> = vec![None; count];
         let (mut commands, mut proposed, mut tickets) = (Vec::new(), Vec::new(), Vec::new());
         let mut held = self.budget.nothing();
         for (i, (command, ticket)) in batch.commands.into_iter().zip(batch.tokens).enumerate() {
             if ticket.deadline <= began {
-                (ticket.answer)(answers[i].clone());
+                (ticket.answer)(too_late());
                 continue;
             }
             commands.push(command);
@@ -283,12 +303,14 @@ impl Inner {
             held.settle(outcome.as_ref().map_or(0, |(_, answers)| answers.len() as u64));
             self.meters.commit_seconds.record(began.elapsed().as_secs_f64());
             for (i, answer) in proposed.iter().zip(self.answers(outcome, proposed.len())) {
-                answers[*i] = answer;
+                answers[*i] = Some(answer);
             }
         }
-        tickets.extend(place.joined());
+        for (i, ticket) in place.joined() {
+            (ticket.answer)(answers[i].clone().unwrap_or_else(too_late));
+        }
         for (i, ticket) in tickets {
-            (ticket.answer)(answers[i].clone());
+            (ticket.answer)(answers[i].take().unwrap_or_else(too_late));
         }
     }
 
@@ -339,6 +361,8 @@ impl Inner {
     }
 }
 
+/// Below this an entry costs more than its bytes do.
+const SMALL_BYTES: usize = 32 << 10;
 /// A write waits so long for garbage collection at most. Beyond that new ones are refused, with the reason.
 const THROTTLED_MAX: Duration = Duration::from_secs(1);
 /// After a refusal for want of time: about what a large entry takes.

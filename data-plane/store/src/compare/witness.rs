@@ -80,6 +80,11 @@ impl Witness {
         Ok(reply)
     }
 
+    /// True when `applied` will take a slice behind this entry.
+    pub fn awaits(&self, payload: &Bytes) -> bool {
+        self.state.lock().held.as_ref().is_some_and(|held| held.mark == payload)
+    }
+
     /// By the shard's writer, behind each entry with commands.
     pub fn applied(&self, payload: &Bytes, shard: &Shard) {
         let range = match &self.state.lock().held {

@@ -1,4 +1,5 @@
-//! Reads: a barrier for all that wait, then the tree on a thread that may block.
+//! Reads: a barrier for all that wait, then the tree on a thread that may block. A small get under a lease that holds is answered
+//! on the spot, if memory has it.
 //!
 //! A read that met an expiry which only its own clock knew first commits a tick, and reads again as of the
 //! same time.
@@ -13,6 +14,7 @@ use crate::store::Store;
 use crate::wire::{check_key, raft_error, row_to_wire};
 use crate::writer::busy;
 use bytes::Bytes;
+use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::time::Instant;
 use undb_engine::command::Command;
@@ -20,17 +22,23 @@ use undb_engine::shard::{Page, Reading, ScanRequest, Shard, ShardError};
 use undb_engine::{EngineError, tree::Row};
 use undb_proto::v1::ErrorCode;
 use undb_proto::{v1, wire_error};
-use undb_types::KeyRange;
 use undb_types::VALUE_BYTES_MAX;
+use undb_types::{GroupId, KeyRange};
 use v1::kv_response::Result as Answer;
 
 /// Every full page ends a little behind what was paid for; that alone must not get it refused.
 const UNPAID_BYTES_MAX: u64 = 1 << 20;
 
+/// More keys, or more bytes of values, are read on a thread: everybody waits for what is read on the spot.
+const AT_ONCE_KEYS_MAX: usize = 16;
+const AT_ONCE_BYTES_MAX: u64 = 64 << 10;
+
 /// The gets of one message, by shard: one barrier and one turn of a thread serve all of a shard.
 #[derive(Default)]
 pub struct Reads {
-    by_shard: Vec<Gets>,
+    by_shard: HashMap<GroupId, Gets>,
+    /// Agreed on once a message.
+    now_ms: Option<u64>,
 }
 
 struct Gets {
@@ -41,9 +49,10 @@ struct Gets {
 }
 
 impl Reads {
-    /// Adds a get.
+    /// Answers a get, or adds it.
     pub fn add(
         &mut self,
+        store: &Store,
         replica: Arc<Replica>,
         open: Arc<Open>,
         get: v1::GetRequest,
@@ -53,21 +62,43 @@ impl Reads {
         if let Some(error) = get.keys.iter().find_map(|key| check_key(key, &replica.range).err()) {
             return reply.send(Err(error));
         }
-        match self.by_shard.iter_mut().find(|g| Arc::ptr_eq(&g.open, &open)) {
-            Some(found) => {
-                found.deadline = found.deadline.max(deadline);
-                found.gets.push((get, reply));
-            }
-            None => self.by_shard.push(Gets { replica, open, deadline, gets: vec![(get, reply)] }),
+        let now_ms = *self.now_ms.get_or_insert_with(|| store.host.now_ms());
+        if let Some(loaded) = get_at_once(&reply.answers, &open, &get, now_ms) {
+            return loaded.answer(reply);
         }
+        let found = self.by_shard.entry(replica.id).or_insert_with(|| Gets {
+            replica,
+            open,
+            deadline,
+            gets: Vec::new(),
+        });
+        found.deadline = found.deadline.max(deadline);
+        found.gets.push((get, reply));
     }
 
     /// Serves them.
     pub fn start(self, store: &Arc<Store>) {
-        for gets in self.by_shard {
+        for gets in self.by_shard.into_values() {
             store.lifecycle.tasks.spawn("kv get", serve_gets(store.clone(), gets));
         }
     }
+}
+
+/// None: it has to go the long way, which also knows what to do about errors and expiries.
+fn get_at_once(budget: &Budget, open: &Open, get: &v1::GetRequest, now_ms: u64) -> Option<Loaded> {
+    if get.keys.len() > AT_ONCE_KEYS_MAX || !open.barrier.is_passed() {
+        return None;
+    }
+    let (mut held, mut bytes, mut fits) = (budget.nothing(), 0, true);
+    let wants = |len: u64| {
+        if !get.no_value {
+            bytes += len;
+            fits = fits && bytes <= AT_ONCE_BYTES_MAX && (len <= GET_COST_BYTES || held.add(len));
+        }
+        fits && !get.no_value
+    };
+    let reading = open.machine.shard().try_get_where(&get.keys, now_ms, wants)?.ok()?;
+    (fits && !reading.needs_tick).then_some(Loaded { reading, held })
 }
 
 async fn serve_gets(store: Arc<Store>, gets: Gets) {
@@ -104,11 +135,7 @@ async fn serve_gets(store: Arc<Store>, gets: Gets) {
     answers.resize_with(replies.len(), || Err(Failure::Wire(wire_error(ErrorCode::Internal, "read failed"))));
     for (answer, reply) in answers.into_iter().zip(replies) {
         match answer {
-            // `held` stands for the values until the reply does.
-            Ok(Loaded { reading, held }) => {
-                reply.send(Ok(Answer::Get(get_to_wire(reading))));
-                drop(held);
-            }
+            Ok(loaded) => loaded.answer(reply),
             Err(failure) => reply.send(Err(store.read_failed(&replica, failure))),
         }
     }
@@ -126,6 +153,14 @@ pub enum Failure {
 struct Loaded {
     reading: Reading,
     held: Permit,
+}
+
+impl Loaded {
+    fn answer(self, reply: Reply) {
+        reply.send(Ok(Answer::Get(get_to_wire(self.reading))));
+        // It stands for the values until the reply does.
+        drop(self.held);
+    }
 }
 
 /// True when a value may be readable elsewhere.

@@ -245,7 +245,7 @@ impl Session {
         };
         let deadline = Instant::now() + Duration::from_millis(wait_ms);
         match op {
-            Op::Get(get) => begun.reads.add(replica, open, get, deadline, reply),
+            Op::Get(get) => begun.reads.add(&self.store, replica, open, get, deadline, reply),
             Op::Scan(scan) => {
                 let store = self.store.clone();
                 self.store
@@ -255,7 +255,8 @@ impl Session {
             }
             Op::Write(write) => {
                 write::submit(&self.store, &replica, &open, write, header.request_id, deadline, reply);
-                if !begun.written.iter().any(|w| Arc::ptr_eq(w, &open)) {
+                // To pump a writer twice costs less than to look for it among a thousand.
+                if !begun.written.last().is_some_and(|last| Arc::ptr_eq(last, &open)) {
                     begun.written.push(open);
                 }
             }
