@@ -32,6 +32,12 @@ fn orders(run: &Run) -> Vec<(u64, bool)> {
     tasks.into_iter().filter_map(|task| order(task.action)).collect()
 }
 
+fn report_all(run: &mut Run) {
+    for id in run.world.stores.keys() {
+        run.seen.note_report(*id, run.now_ms, run.settings.disconnected_ms, run.world.reports(*id));
+    }
+}
+
 /// The store of a replica says that it is there, and whether it knows its members.
 fn says(run: &mut Run, replica: v1::Replica, members: Vec<v1::Replica>) {
     let shard = v1::Shard { replicas: members, ..first_shard(run) };
@@ -74,17 +80,51 @@ fn the_next_one_begins_when_the_store_of_the_founder_is_away() {
 #[test]
 fn the_founders_of_a_table_are_spread_evenly() {
     for stores in [3, 6, 9] {
-        let mut run = placed(stores, 90);
+        let mut run = placed(stores, 54);
         run.round(0);
-        run.world.stores.keys().copied().collect::<Vec<_>>().into_iter().for_each(|id| {
-            run.seen.note_report(id, run.now_ms, run.settings.disconnected_ms, run.world.reports(id));
-        });
+        report_all(&mut run);
         let mut founded = BTreeMap::<u64, usize>::new();
         for (store_id, begins) in orders(&run) {
             *founded.entry(store_id).or_default() += usize::from(begins);
         }
-        assert_eq!(founded.into_values().collect::<Vec<_>>(), vec![90 / stores; stores]);
+        assert_eq!(founded.into_values().collect::<Vec<_>>(), vec![54 / stores; stores]);
     }
+}
+
+#[test]
+fn a_large_table_is_made_a_part_at_a_time_and_holds_up_no_other() {
+    let mut run = placed(3, 200);
+    assert_eq!(orders(&run).len(), 2 * 64);
+    run.create_table("small", 1);
+    let tasks = plan(&run.state, &run.seen, &run.settings, run.now());
+    let places = tasks.into_iter().filter(|task| matches!(task.action, Action::PlaceReplicas { .. }));
+    places.for_each(|task| run.execute(task));
+    assert_eq!(orders(&run).len(), 2 * 65);
+    run.settle(12);
+    run.assert_settled(0);
+}
+
+#[test]
+fn no_leader_is_moved_because_the_shards_of_one_store_were_made_first() {
+    let mut run = placed(3, 30);
+    let first = first_shard(&run).replicas[0].store_id;
+    let records: Vec<_> = run.state.shards().cloned().collect();
+    for record in records {
+        let shard = record.shard.clone().expect("a shard");
+        if shard.replicas[0].store_id == first {
+            shard
+                .replicas
+                .iter()
+                .for_each(|r| assert!(run.world.create_replica(r.store_id, &shard, r.replica_id, true)));
+            let made = v1::ShardRecord { bootstrapping: false, ..record };
+            run.apply(v1::meta_command::Op::PutShards(v1::PutShards { shards: vec![made] }));
+        }
+    }
+    run.world.tick();
+    report_all(&mut run);
+    assert_eq!(run.world.reports(first).iter().filter(|report| report.is_leader).count(), 10);
+    let tasks = plan(&run.state, &run.seen, &run.settings, run.now());
+    assert!(!tasks.iter().any(|task| matches!(task.action, Action::TransferLeader { .. })), "{tasks:?}");
 }
 
 #[test]

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 use undb_proto::v1::ErrorCode;
 use undb_proto::{v1, wire_error};
@@ -17,6 +18,8 @@ use undb_types::{GroupId, KeyRange, ReplicaId, ShardId};
 
 /// A replica that lags more than this does not count as caught up.
 const CAUGHT_UP_LAG_MAX: u64 = 1000;
+/// How long a new replica waits to hear where its peers are.
+const ADDRESSES_WITHIN: Duration = Duration::from_millis(500);
 
 /// The service.
 pub struct AdminService {
@@ -136,7 +139,8 @@ impl Store {
         let (shard, descriptor) = wanted(&request)?;
         engine_kind(&descriptor.engine, &self.config)
             .map_err(|why| wire_error(ErrorCode::NotSupported, why))?;
-        let _one_at_a_time = self.shards.changing(descriptor.shard_id).lock().await;
+        self.learn_addresses(&shard).await;
+        let one_at_a_time = self.shards.changing(descriptor.shard_id).lock().await;
         let id = descriptor.group();
         if self.shards.tombstones.lock().contains(&id) {
             let message = format!("replica {id} was destroyed here; replica ids are not used again");
@@ -154,8 +158,26 @@ impl Store {
         let open = replica.serving()?;
         if request.bootstrap {
             self.initialize(&replica, &open, &shard).await?;
+            drop(one_at_a_time);
+            // Control asks what has come of it at once, and then goes on to other shards.
+            let soon = Duration::from_millis(self.config.raft.heartbeat_ms);
+            let _not_yet = open.group.watch().wait_for("an election", soon, |s| s.leader.is_some()).await;
         }
         Ok(())
+    }
+
+    /// A store that has just come is not known here before the next heartbeat, and a first election without it would be
+    /// lost. Goes on without, too.
+    async fn learn_addresses(&self, shard: &v1::Shard) {
+        let are_known = || shard.replicas.iter().all(|r| !self.member(r.store_id).address.is_empty());
+        if are_known() {
+            return;
+        }
+        self.lifecycle.beat_now.notify_one();
+        let until = Instant::now() + ADDRESSES_WITHIN;
+        while !are_known() && Instant::now() < until {
+            tokio::time::sleep(ADDRESSES_WITHIN / 50).await;
+        }
     }
 
     async fn make_replica(self: &Arc<Self>, descriptor: Descriptor) -> Result<Arc<Replica>, v1::Error> {

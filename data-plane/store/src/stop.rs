@@ -2,7 +2,7 @@
 //! None of it is needed for safety; it makes a restart invisible to clients and quick to recover.
 //!
 //! ```text
-//! heartbeats say `stopping` -> leaders move away (256 at once, in half of the time) -> sessions end
+//! heartbeats say `stopping` -> leaders move away (64 at once, in half of the time) -> sessions end
 //!    -> groups close -> memtables are flushed -> the log closes
 //! ```
 
@@ -18,7 +18,7 @@ use undb_raft::{GroupStatus, PeerStatus, RaftError};
 use undb_runtime::Shutdown;
 
 /// Leaders moved at once.
-const MOVES_MAX: usize = 256;
+const MOVES_MAX: usize = 64;
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// A voter that has been silent for longer takes nothing over; where all have, there is nothing to wait for.
 const SILENT_AFTER: Duration = Duration::from_secs(2);

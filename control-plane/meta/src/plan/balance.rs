@@ -19,6 +19,9 @@ impl Planner<'_> {
         for (_, leader) in self.view.leaders() {
             *led.entry(leader.store_id).or_default() += 1;
         }
+        for store_id in self.view.founders() {
+            led.entry(store_id).and_modify(|led| *led += 1);
+        }
         let mut moved = BTreeSet::new();
         for _ in 0..self.view.settings.leader_moves_max {
             let Some((shard_id, from, to, replica_id)) = self.best_move(&led, &moved) else { return };

@@ -9,11 +9,11 @@ use crate::state::shard_of;
 use std::collections::BTreeMap;
 use undb_proto::v1::{self, DisruptionPhase as Phase, Role, StoreState};
 
-/// Shards led by each store.
+/// Shards that each store leads, or is about to.
 pub(super) fn led(view: &View<'_>) -> BTreeMap<u64, u64> {
     let mut led = BTreeMap::new();
-    for (_, leader) in view.leaders() {
-        *led.entry(leader.store_id).or_default() += 1;
+    for store_id in view.leaders().map(|(_, leader)| leader.store_id).chain(view.founders()) {
+        *led.entry(store_id).or_default() += 1;
     }
     led
 }

@@ -3,9 +3,26 @@
 //! late one would depose the winner.
 //!
 //! The founder is the first listed whose store is not away. Where it does not come to lead, the others begin too.
+//!
+//! Only so many shards of a table are on their way to a leader at a time. A thousand elections at once outlast their
+//! timeouts on a slow machine, and each that is repeated makes the others later still.
 
-use super::{Action, Lost, Planner};
+use super::{Action, Lost, Planner, View};
+use crate::state::shard_of;
 use undb_proto::v1;
+
+/// Of one table, so that one which cannot be made holds up no other.
+const FOUNDING_MAX: usize = 64;
+
+impl View<'_> {
+    /// For each new shard without a leader the store that is to lead it. They count as its leaders, or those of a table
+    /// that is half made would be moved for balance, and back.
+    pub(super) fn founders(&self) -> impl Iterator<Item = u64> + '_ {
+        let new = self.state.shards().filter(|record| record.bootstrapping).map(shard_of);
+        new.filter(|shard| self.leader(shard.shard_id).is_none())
+            .filter_map(|shard| Some(shard.replicas.first()?.store_id))
+    }
+}
 
 impl Planner<'_> {
     /// Puts the store first that leads least.
@@ -29,6 +46,17 @@ impl Planner<'_> {
                     || view.silent_ms(r.store_id) < view.settings.disconnected_ms)
         };
         shard.replicas.iter().filter(is_awaited).collect()
+    }
+
+    /// False while enough shards before it are on their way. One that waits for stores takes nobody's turn.
+    pub(super) fn has_turn(&mut self, shard: &v1::Shard) -> bool {
+        let fresh = shard.replicas.iter().filter(|r| self.view.is_fresh(r.store_id)).count();
+        if self.view.leader(shard.shard_id).is_some() || fresh <= shard.replicas.len() / 2 {
+            return true;
+        }
+        let founding = self.founding.entry(shard.table_id).or_default();
+        *founding += 1;
+        *founding <= FOUNDING_MAX
     }
 
     /// Asks for the next step of a new shard.

@@ -213,8 +213,8 @@ pub fn plan(state: &State, observations: &Observations, settings: &Settings, now
 /// The same, with what waits.
 pub fn plan_and_waits(state: &State, observations: &Observations, settings: &Settings, now: Now) -> Plan {
     let view = View::new(state, observations, settings, now);
-    let mut planner =
-        Planner { load: place::Load::count(&view), led: evacuate::led(&view), view, plan: Plan::default() };
+    let (load, led) = (place::Load::count(&view), evacuate::led(&view));
+    let mut planner = Planner { view, load, led, founding: BTreeMap::new(), plan: Plan::default() };
     planner.evacuate();
     planner.shards();
     planner.moves();
@@ -232,6 +232,8 @@ struct Planner<'a> {
     load: place::Load,
     /// Shards led by each store, those included that this plan moves.
     led: BTreeMap<u64, u64>,
+    /// New shards without a leader that this plan has come past, by table.
+    founding: BTreeMap<u64, usize>,
     plan: Plan,
 }
 

@@ -55,6 +55,9 @@ impl Planner<'_> {
             }
             return;
         }
+        if !self.has_turn(shard) {
+            return;
+        }
         let awaited = self.awaited(shard);
         self.found(shard, &awaited);
         let all_there = awaited.iter().all(|r| self.view.report(r.store_id, r.replica_id).is_some());

@@ -15,8 +15,8 @@ use undb_meta::DEFAULT_NAME;
 use undb_meta::plan::{Action, Subject, Task, plan_and_waits};
 use undb_proto::v1::{self, meta_command::Op};
 
-/// A round begins no more than these, and a table of a thousand shards takes three thousand.
-const CALLS_MAX: usize = 256;
+/// Enough for the new shards of a table whose turn it is (`undb_meta::plan`).
+const CALLS_MAX: usize = 128;
 const DEBOUNCE: Duration = Duration::from_millis(20);
 /// Of the time, one part is for planning. A plan looks at every shard, and heartbeats wait for it and wake the next one.
 const PLANNING_PART: u32 = 5;
