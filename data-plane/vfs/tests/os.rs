@@ -73,3 +73,18 @@ fn every_way_to_read_gives_the_same_bytes_and_the_same_end() {
         }
     }
 }
+
+#[test]
+fn a_read_that_must_not_wait_gives_the_right_bytes_or_leaves_it_to_one_that_may() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let file = OsFs::default().open(&dir.path().join("file"), OpenHow::CreateNew).expect("create");
+    file.write_all_at(b"some bytes", 0).expect("write");
+    let read = |offset| {
+        let mut buf = [0; 5];
+        undb_vfs::without_waiting(|| undb_vfs::read_at(&*file, &mut buf, offset))
+            .map(|read| (read.is_ok(), buf))
+    };
+    // Not every file system can say what it has in memory.
+    assert!(read(5).is_none_or(|read| read == (true, *b"bytes")));
+    assert_eq!(read(6), None, "a part is not enough");
+}

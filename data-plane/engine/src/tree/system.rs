@@ -74,6 +74,12 @@ impl SystemChanges {
         self.len += later.len;
     }
 
+    /// Takes out what it had when `first` was copied from it.
+    pub(crate) fn remove_first(&mut self, first: &SystemChanges) {
+        self.bytes = self.bytes.split_off(first.bytes.len());
+        self.len -= first.len;
+    }
+
     /// The most that they take once they are in a memtable.
     pub(crate) fn memtable_bytes(&self) -> u64 {
         (self.bytes.len() + self.len * RECORD_OVERHEAD_BYTES) as u64
@@ -109,5 +115,9 @@ mod tests {
         changes.append(&later);
         let expected = [(&b"a"[..], None), (b"b", Some(&b""[..])), (b"c", Some(b"last"))];
         assert_eq!(changes.latest(), expected);
+        let first = changes.clone();
+        changes.put(b"d", b"left");
+        changes.remove_first(&first);
+        assert_eq!(changes.latest(), [(&b"d"[..], Some(&b"left"[..]))]);
     }
 }

@@ -1,9 +1,10 @@
 //! What a tree costs among a thousand: no syncs and no memory of its own.
 
 use crate::world::*;
+use bytes::Bytes;
 use std::sync::Arc;
 use undb_engine::EngineOptions;
-use undb_engine::tree::{EngineKind, Tree};
+use undb_engine::tree::{EngineKind, Tree, TreeBatch};
 use undb_log::Entry;
 use undb_vfs::OpKind;
 
@@ -122,4 +123,34 @@ fn trees_that_are_created_together_share_writes_of_the_manifest() {
     assert!(writes < 150, "{writes} writes");
     fs.heal();
     assert_eq!(world.reopen(options()).engine.groups().len(), 200);
+}
+
+#[test]
+fn a_system_record_never_goes_back_while_others_flush_and_read() {
+    let world = World::new();
+    let tree = world.tree(1, KIND);
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            for n in 0..3000u32 {
+                let value = Some(Bytes::from(n.to_string()));
+                let system = [("n".into(), value.clone())].into_iter().collect();
+                tree.write(TreeBatch { system, ..TreeBatch::default() }).expect("write");
+                if n % 3 == 0 {
+                    assert_eq!(tree.system(b"n").expect("read"), value);
+                }
+            }
+        });
+        for round in (0..).take_while(|_| !writer.is_finished()) {
+            tree.system(b"n").expect("read");
+            if round % 200 == 0 {
+                tree.flush().expect("flush");
+            }
+        }
+    });
+    tree.flush().expect("flush");
+    assert_eq!(world.engine.stats().memtable_bytes, 0);
+    assert_eq!(
+        tree.snapshot().expect("snapshot").system(None, 9).expect("read"),
+        [("n".into(), "2999".into())]
+    );
 }

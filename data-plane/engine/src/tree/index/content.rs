@@ -66,6 +66,8 @@ pub struct State {
     pub ledger: Ledger,
     /// Newer than what the index has.
     system: SystemChanges,
+    /// How often some of them have gone there.
+    system_writes: u64,
     /// So many batches came to this.
     batches: u64,
     /// The next flush knows of it.
@@ -255,25 +257,42 @@ impl Content {
 
     /// Puts the system records that wait into the index, where readers find them.
     pub fn write_system(&self) {
+        // Sorted and copied before the lock: a flush does this for a thousand trees in a row, and writers must get in between.
+        let (system, writes) = self.state(|state| (state.system.clone(), state.system_writes));
+        let mut changes = Changes::default();
+        self.add_system(&mut changes, &system);
         let _whole = Whole;
         // IMPORTANT: also when none waits. Another thread may have taken them and be inserting them now.
         self.store.index.write_with(|| {
-            let mut batch = Batch::default();
-            self.take_system(&mut batch);
-            batch
+            let mut state = self.state.lock();
+            if state.system_writes == writes {
+                return self.system_written(&mut state, &system, changes);
+            }
+            // Somebody else was faster, and may have written newer ones.
+            self.take_system(&mut state, Batch::default())
         });
     }
 
-    /// The caller holds the index's writer, and writes the batch before it lets go.
-    fn take_system(&self, batch: &mut Batch) {
-        let system = std::mem::take(&mut self.state.lock().system);
-        let mut changes = Changes { batch: std::mem::take(batch), bytes: 0 };
+    fn add_system(&self, changes: &mut Changes, system: &SystemChanges) {
         for (key, value) in system.latest() {
             changes.add(&[&self.prefix, &SYSTEM_PREFIX, key], value.as_ref().map(std::slice::from_ref));
         }
-        self.store.system_bytes.fetch_sub(system.memtable_bytes(), Ordering::Relaxed);
+    }
+
+    /// Adds all that wait to a batch. The caller holds the index's writer, and writes the batch before it lets go.
+    fn take_system(&self, state: &mut State, batch: Batch) -> Batch {
+        let (system, mut changes) = (state.system.clone(), Changes { batch, bytes: 0 });
+        self.add_system(&mut changes, &system);
+        self.system_written(state, &system, changes)
+    }
+
+    /// The first of those that wait are in `changes`.
+    fn system_written(&self, state: &mut State, first: &SystemChanges, changes: Changes) -> Batch {
+        state.system.remove_first(first);
+        state.system_writes += 1;
+        self.store.system_bytes.fetch_sub(first.memtable_bytes(), Ordering::Relaxed);
         self.store.unmerged_bytes.fetch_add(changes.bytes, Ordering::Relaxed);
-        *batch = changes.batch;
+        changes.batch
     }
 
     /// Takes all out again, and says from now on why nothing is here.
@@ -286,8 +305,8 @@ impl Content {
 
     /// Writes down what it reflects. The caller holds the index's writer: nobody is in the midst of a batch.
     pub(super) fn reflect(self: &Arc<Self>, batch: &mut Batch) -> Reflected {
-        self.take_system(batch);
         let mut state = self.state.lock();
+        *batch = self.take_system(&mut state, std::mem::take(batch));
         state.is_noted = false;
         let touched = std::mem::take(&mut state.ledger.touched);
         let bytes_in = |segment| state.ledger.live.get(&segment).copied().unwrap_or(0);
