@@ -10,7 +10,6 @@ use tokio::time::Instant;
 use undb_runtime::{Clock, Credentials, rpc};
 
 use crate::admin::Admin;
-use crate::request_id::RequestIds;
 use crate::retry::Budget;
 use crate::route::{Cache, Discovery, LiveRoute, RouteTable, discover, resolve, subscribe};
 use crate::session::Session;
@@ -30,7 +29,6 @@ pub(crate) struct Core {
     pub credentials: Credentials,
     pub time: Arc<ClusterTime>,
     pub cache: Cache,
-    pub request_ids: Arc<RequestIds>,
     pub discovery: ArcSwap<Discovery>,
     pub tables_changed: Arc<Notify>,
     // All leaf locks, none held with another.
@@ -78,7 +76,6 @@ impl Client {
             credentials,
             time: Arc::new(ClusterTime::new(Clock::real())),
             cache,
-            request_ids: RequestIds::new(rand::random::<u64>),
             discovery: ArcSwap::from_pointee(Discovery::from(&response)),
             tables_changed: Arc::new(Notify::new()),
             budget: Mutex::new(Budget::new(std::time::Instant::now())),
@@ -141,7 +138,7 @@ impl Core {
         };
         let table = RouteTable::from_snapshot(route)
             .map_err(|refused| Error::invalid(format!("the route of table {name:?}: {refused}")))?;
-        self.cache.save_route(&table.to_snapshot());
+        self.cache.save_route(|| table.to_snapshot());
         let route = Arc::new(LiveRoute::new(table));
         let route = {
             // Two calls may open a table at once. All its handles share the first route, and what it learns.

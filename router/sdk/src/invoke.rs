@@ -26,6 +26,7 @@
 //! An id from a clock that is far ahead is refused in the same way. With the refusal comes the time, so the next id is right.
 
 use bytes::Bytes;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -33,7 +34,7 @@ use undb_proto::v1::{self, kv_request, kv_response};
 
 use crate::client::Core;
 use crate::request_id::Ticket;
-use crate::retry::{Step, Trouble, attempt_timeout, backoff, next_step, settles_doubt};
+use crate::retry::{Step, Trouble, attempt_timeout, backoff, leaderless_pause_max, next_step, settles_doubt};
 use crate::route::{LiveRoute, RouteTable, ShardRoute, pick};
 use crate::session::op_bytes;
 use crate::table::{ValueWanted, get_op};
@@ -101,7 +102,13 @@ struct Progress {
     doubt: bool,
     /// Of the attempts before the last one.
     doubt_before: bool,
-    last: String,
+    last: Option<Trouble>,
+}
+
+impl Progress {
+    fn last(&self) -> String {
+        self.last.as_ref().map_or("no attempt".into(), Trouble::to_string)
+    }
 }
 
 impl Call<'_> {
@@ -117,9 +124,9 @@ impl Call<'_> {
             Ok(_) | Err(Unanswered::Regroup) => "ok",
             Err(Unanswered::Error(error) | Unanswered::WrongTime { error, .. }) => error.code_name(),
         };
-        metrics::counter!("undb_sdk_calls_total", "op" => self.name, "result" => label).increment(1);
-        let seconds = self.started.elapsed().as_secs_f64();
-        metrics::histogram!("undb_sdk_call_seconds", "op" => self.name).record(seconds);
+        let (calls, seconds) = meters(self.name, label);
+        calls.increment(1);
+        seconds.record(self.started.elapsed().as_secs_f64());
         result
     }
 
@@ -134,7 +141,7 @@ impl Call<'_> {
             asked: Vec::new(),
             doubt: false,
             doubt_before: false,
-            last: "no attempt".into(),
+            last: None,
         };
         loop {
             let began = Instant::now();
@@ -153,7 +160,7 @@ impl Call<'_> {
                 return Err(if progress.doubt { self.late(&progress).into() } else { Unanswered::Regroup });
             };
             let Some(store) = self.pick(&shard, &progress) else {
-                self.next_round(&mut progress, Duration::ZERO).await;
+                self.next_round(&mut progress, Duration::ZERO..=leaderless_pause_max(rand::random())).await;
                 continue;
             };
             let is_leader = shard.leader_store() == Some(store);
@@ -179,7 +186,7 @@ impl Call<'_> {
             progress.doubt_before = progress.doubt;
             progress.doubt |= trouble.leaves_doubt() && !self.repeatable && !only_asks;
             progress.timeouts += u32::from(matches!(trouble, Trouble::TimedOut));
-            progress.last = trouble.to_string();
+            progress.last = Some(trouble.clone());
             self.react(&trouble, &shard, store, began, &mut progress).await?;
         }
     }
@@ -218,7 +225,7 @@ impl Call<'_> {
                 progress.asked.push(store);
                 self.refresh(began).await;
             }
-            Step::Wait(wait) => self.next_round(progress, wait).await,
+            Step::Wait(wait) => self.next_round(progress, wait..=Duration::MAX).await,
             Step::Stop(error) => {
                 let error = self.stop(error, progress);
                 // IMPORTANT: a new id only if no earlier attempt can have been applied. Else the write happens twice.
@@ -288,16 +295,16 @@ impl Call<'_> {
     }
 
     /// Nobody is left to ask, or a pause was asked for: wait, and begin anew with everybody.
-    async fn next_round(&self, progress: &mut Progress, at_least: Duration) {
+    async fn next_round(&self, progress: &mut Progress, bounds: RangeInclusive<Duration>) {
         // Stores were asked in vain, so the route may be old. A store that is only busy was the right one: no
         // router is asked then, or an overloaded cluster would overload its routers too.
         if !progress.asked.is_empty() {
             self.route.refresh_soon(self.core);
         }
         progress.asked.clear();
-        let planned = backoff(progress.round, rand::random()).max(at_least);
+        let planned = backoff(progress.round, rand::random()).max(*bounds.start());
         progress.round += 1;
-        let pause = self.core.budget.lock().pace(std::time::Instant::now(), planned);
+        let pause = self.core.budget.lock().pace(std::time::Instant::now(), planned).min(*bounds.end());
         tokio::time::sleep_until((Instant::now() + pause).min(self.deadline)).await;
     }
 
@@ -310,9 +317,9 @@ impl Call<'_> {
     fn late(&self, progress: &Progress) -> Error {
         let waited = self.deadline.saturating_duration_since(self.started);
         if progress.doubt {
-            Error::Ambiguous { reason: format!("no settling answer within {waited:?}: {}", progress.last) }
+            Error::Ambiguous { reason: format!("no settling answer within {waited:?}: {}", progress.last()) }
         } else {
-            Error::DeadlineExceeded { waited, last: progress.last.clone() }
+            Error::DeadlineExceeded { waited, last: progress.last() }
         }
     }
 
@@ -323,6 +330,21 @@ impl Call<'_> {
             return Error::Ambiguous { reason: format!("an earlier attempt did not answer; then: {error}") };
         }
         error
+    }
+}
+
+/// Labels that are literals make a key once; others allocate one for every call.
+fn meters(name: &'static str, result: &'static str) -> (metrics::Counter, metrics::Histogram) {
+    macro_rules! of {
+        ($name:tt, $result:tt) => {(
+            metrics::counter!("undb_sdk_calls_total", "op" => $name, "result" => $result),
+            metrics::histogram!("undb_sdk_call_seconds", "op" => $name),
+        )};
+    }
+    match (name, result) {
+        ("get", "ok") => of!("get", "ok"),
+        ("write", "ok") => of!("write", "ok"),
+        _ => of!(name, result),
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! a call       10 s by default; its attempts 1 s, 2 s, then 4 s each, and longer for a large request
-//! a round      every replica of the shard once; between rounds 2 to 500 ms
+//! a round      every replica of the shard once; between rounds 2 to 200 ms, or to 500 ms where a store is busy
 //! a store      three failures in a row keep it out for 0.5 to 5 s
 //! a client     over its budget of retries (10 % of successes and 10/s) it slows down, and does not fail
 //! ```
@@ -124,6 +124,14 @@ pub(crate) fn backoff(round: u32, draw: f64) -> Duration {
     full.mul_f64(0.5 + draw.clamp(0.0, 1.0) / 2.0)
 }
 
+/// While a shard elects, its replicas refuse at next to no cost, and every pause is added to the failover.
+const LEADERLESS_PAUSE_MAX: Duration = Duration::from_millis(200);
+
+/// The longest pause after a round that found no leader. Drawn, since the calls of many shards lose theirs at once.
+pub(crate) fn leaderless_pause_max(draw: f64) -> Duration {
+    LEADERLESS_PAUSE_MAX.mul_f64(0.75 + draw.clamp(0.0, 1.0) / 4.0)
+}
+
 /// What one of several large writers gets of a cluster that has too much to do: stores took 7 MiB a second from all
 /// of them. Whoever gives up sooner sends the same again, and the cluster does nothing else. A store that is gone is
 /// not waited for: keep-alive ends its stream after 4 s.
@@ -195,6 +203,11 @@ impl Breaker {
     }
 
     pub(crate) fn failure(&mut self, now: Instant) {
+        // Calls that were under way fail together. Counted each, one stall of a store that has just won a thousand
+        // elections would keep it out for the longest time.
+        if self.is_open(now) {
+            return;
+        }
         self.failures = self.failures.saturating_add(1);
         if self.failures >= BREAKER_FAILURES {
             let doublings = (self.failures - BREAKER_FAILURES).min(4);
@@ -267,6 +280,14 @@ mod tests {
         (0..11).for_each(|_| budget.success());
         assert_eq!(budget.pace(now, short), short);
         assert_eq!(budget.pace(now + Duration::from_secs(1), short), short);
+    }
+
+    #[test]
+    fn calls_that_fail_together_open_a_breaker_for_the_shortest_time() {
+        let now = Instant::now();
+        let mut breaker = Breaker::default();
+        (0..512).for_each(|_| breaker.failure(now));
+        assert!(breaker.is_open(now) && !breaker.is_open(now + BREAKER_PAUSE));
     }
 
     #[test]

@@ -5,7 +5,8 @@
 //!              ^                │ fails
 //!              └── pause, doubling to 1 s ──┘   calls in the pause fail at once
 //! ```
-//! Whatever is queued when a stream is ready to take more goes out as one message.
+//! Whatever is queued when a stream is ready to take more goes out as one message; callers that are ready to run
+//! come first.
 //!
 //! Large requests have a connection of their own, made when it is first needed, and few are under way at a time. Else all
 //! that is small would wait until they are sent, and they would run out of time together.
@@ -265,12 +266,18 @@ fn messages(
     waiting: Arc<Waiters<Answer>>,
 ) -> impl Stream<Item = v1::KvRequests> + Send + 'static {
     futures::stream::unfold((requests, waiting), |(mut requests, waiting)| async move {
+        let was_idle = requests.is_empty();
         let first = loop {
             let next = requests.recv().await?;
             if waiting.is_wanted(next.id) {
                 break next;
             }
         };
+        // A task that is woken runs next, ahead of all callers that the last answers woke: each of their requests would be
+        // a message, a system call and a wake-up of the store. Where nobody else is ready, this returns at once.
+        if was_idle {
+            tokio::task::yield_now().await;
+        }
         let mut size = request_bytes(&first);
         let mut message = v1::KvRequests { requests: vec![first] };
         // It never waits for more: while one message is being written, the next one fills by itself.
@@ -323,6 +330,23 @@ mod tests {
         let messages: Vec<_> = messages(requests, waiting).collect().await;
         assert_eq!(messages.len(), 10, "two go together");
         assert!(messages.iter().all(|message| message.encoded_len() <= 256 << 10));
+    }
+
+    /// With one worker the order of tasks is always the same.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn callers_that_are_ready_together_share_messages() {
+        let (queue, requests) = mpsc::channel(QUEUE_LEN_MAX);
+        let waiting = Arc::new(Waiters::default());
+        let _answers: Vec<_> = (0..200).map(|id| waiting.wait(id)).collect();
+        let stream = tokio::spawn(messages(requests, waiting).collect::<Vec<_>>());
+        tokio::spawn(async move {
+            for id in 0..200 {
+                let queue = queue.clone();
+                tokio::spawn(async move { queue.send(v1::KvRequest { id, header: None, op: None }).await });
+            }
+        });
+        let lens: Vec<usize> = stream.await.expect("it ends").iter().map(|m| m.requests.len()).collect();
+        assert!(lens.iter().sum::<usize>() == 200 && lens.len() <= 20, "{lens:?}");
     }
 
     #[tokio::test(start_paused = true)]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use undb_proto::v1::{self, kv_request, kv_response};
-use undb_types::Partitioning;
+use undb_types::{Partitioning, ShardId};
 
 use crate::client::Core;
 use crate::invoke::{Anchor, Call, Unanswered};
@@ -209,9 +209,8 @@ impl Table {
         let mut ids = 1;
         loop {
             // The refusal of one id says what time the next ones need.
-            let shard = anchor.locate(&self.route.current()).id;
-            let young_ms = self.route.young_ms(shard);
-            let ticket = self.core.request_ids.take(self.core.time.stamp_ms().max(young_ms));
+            let shard = ShardId(anchor.locate(&self.route.current()).id);
+            let ticket = self.route.request_ids.take(shard, self.core.time.stamp_ms());
             let mut call = self.call("write", self.core.options.timeouts.write);
             (call.ticket, call.repeatable) = (Some(&ticket), false);
             return match call.run(&anchor, op).await {
@@ -221,7 +220,7 @@ impl Table {
                 Ok(_) => Err(unfit()),
                 Err(Unanswered::WrongTime { forgotten_ms, .. }) if ids < REQUEST_IDS_MAX => {
                     ids += 1;
-                    self.route.learn_young(shard, forgotten_ms.saturating_add(FORGETS_MS));
+                    self.route.request_ids.learn_young(shard, forgotten_ms.saturating_add(FORGETS_MS));
                     continue;
                 }
                 Err(Unanswered::WrongTime { error, .. }) => Err(Error::Rejected {

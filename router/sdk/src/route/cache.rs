@@ -50,8 +50,12 @@ impl Cache {
         self.read(format!("{ROUTE_PREFIX}{table}").as_bytes())
     }
 
-    pub fn save_route(&self, route: &v1::TableRoute) {
-        self.write(format!("{ROUTE_PREFIX}{}", route.name).as_bytes(), route);
+    /// Most clients have no cache, and a route may have a thousand shards: it is made only where it is kept.
+    pub fn save_route(&self, route: impl FnOnce() -> v1::TableRoute) {
+        if self.0.is_some() {
+            let route = route();
+            self.write(format!("{ROUTE_PREFIX}{}", route.name).as_bytes(), &route);
+        }
     }
 
     pub fn forget_route(&self, table: &str) {
@@ -83,7 +87,7 @@ mod tests {
         let cache = Cache::open(Some(dir.path())).await;
         assert!(cache.discovery().is_none());
         cache.save_discovery(&v1::DiscoverResponse { cluster_id: "c".into(), ..Default::default() });
-        cache.save_route(&v1::TableRoute { name: "t".into(), table_id: 3, ..Default::default() });
+        cache.save_route(|| v1::TableRoute { name: "t".into(), table_id: 3, ..Default::default() });
         drop(cache);
         let cache = Cache::open(Some(dir.path())).await;
         assert_eq!(cache.discovery().expect("saved").cluster_id, "c");

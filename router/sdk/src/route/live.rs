@@ -4,7 +4,6 @@
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -14,6 +13,7 @@ use undb_proto::v1::{self, ErrorCode};
 use super::table::{Refused, RouteTable};
 use super::{Cache, resolve};
 use crate::client::Core;
+use crate::request_id::RequestIds;
 use crate::{Error, Result};
 
 /// Routers are not asked more often than this for one table, give or take half.
@@ -30,8 +30,8 @@ pub(crate) struct LiveRoute {
     refreshing: tokio::sync::Mutex<Option<Instant>>,
     refresh_runs: AtomicBool,
     gone: AtomicBool,
-    /// By shard, where one has refused an id: the time that the next ones need. Leaf lock.
-    young_ms: Mutex<HashMap<u64, u64>>,
+    /// Here, so that they go with the table.
+    pub request_ids: Arc<RequestIds>,
 }
 
 impl LiveRoute {
@@ -43,7 +43,7 @@ impl LiveRoute {
             refreshing: tokio::sync::Mutex::new(None),
             refresh_runs: AtomicBool::new(false),
             gone: AtomicBool::new(false),
-            young_ms: Mutex::default(),
+            request_ids: RequestIds::new(rand::random::<u64>),
         }
     }
 
@@ -85,17 +85,6 @@ impl LiveRoute {
         self.learn(|now| now.with_proven_leader(shard, store));
     }
 
-    /// The least time that ids for a shard are stamped with; 0: any.
-    pub fn young_ms(&self, shard: u64) -> u64 {
-        self.young_ms.lock().get(&shard).copied().unwrap_or_default()
-    }
-
-    /// Learns that from a refusal. The clocks of a shard's stores may have been ahead: then it refuses what everybody's
-    /// clock says, for as long as they were.
-    pub fn learn_young(&self, shard: u64, young_ms: u64) {
-        self.young_ms.lock().insert(shard, young_ms);
-    }
-
     fn change(
         &self,
         cache: &Cache,
@@ -106,7 +95,7 @@ impl LiveRoute {
         let label = if result.is_ok() { "taken" } else { "refused" };
         metrics::counter!("undb_sdk_route_updates_total", "result" => label).increment(1);
         let table = result?;
-        cache.save_route(&table.to_snapshot());
+        cache.save_route(|| table.to_snapshot());
         self.current.store(Arc::new(table));
         self.gone.store(false, Ordering::Relaxed);
         Ok(())

@@ -43,6 +43,12 @@ impl ShardRoute {
         self.replicas.iter().find(|r| r.replica_id == self.leader && self.leader != 0).map(|r| r.store_id)
     }
 
+    /// None: known already, or older than what is known.
+    fn with_leader(&self, leader: u64, term: u64) -> Option<Self> {
+        let is_news = term > self.term || (term == self.term && self.leader == 0 && leader != 0);
+        is_news.then(|| Self { leader, term, ..self.clone() })
+    }
+
     /// True when `self` must not be replaced by `other`.
     fn is_newer_than(&self, other: &ShardRoute) -> bool {
         self.epoch != other.epoch && self.epoch.covers(other.epoch)
@@ -158,13 +164,8 @@ impl RouteTable {
     /// With this leader. `None`: known already, or older than what is known.
     pub fn with_leader(&self, shard: u64, replica: u64, term: u64) -> Option<Self> {
         let index = self.shards.iter().position(|s| s.id == shard)?;
-        let known = &self.shards[index];
-        if term < known.term || (term == known.term && (known.leader != 0 || replica == 0)) {
-            return None;
-        }
+        let changed = self.shards[index].with_leader(replica, term)?;
         let mut next = self.clone();
-        let mut changed = ShardRoute::clone(known);
-        (changed.leader, changed.term) = (replica, term);
         next.shards[index] = Arc::new(changed);
         Some(next)
     }
@@ -184,19 +185,18 @@ impl RouteTable {
         Some(next)
     }
 
+    /// In time linear in the shards: when a store dies, a router sends update after update.
     fn keep_newer_of(&mut self, old: &RouteTable) {
-        let newer: Vec<_> = old
-            .shards
-            .iter()
-            .filter(|s| self.shards.iter().any(|n| n.id == s.id && s.is_newer_than(n)))
-            .cloned()
-            .collect();
-        if let Some(kept) = self.overlay(newer) {
+        let known: HashMap<u64, &Arc<ShardRoute>> = old.shards.iter().map(|s| (s.id, s)).collect();
+        let newer =
+            |ours: &Arc<ShardRoute>| known.get(&ours.id).filter(|s| s.is_newer_than(ours)).copied().cloned();
+        if let Some(kept) = self.overlay(self.shards.iter().filter_map(newer).collect()) {
             *self = kept;
         }
-        for known in old.shards.iter().filter(|s| s.leader != 0) {
-            if let Some(kept) = self.with_leader(known.id, known.leader, known.term) {
-                *self = kept;
+        for shard in &mut self.shards {
+            let led = known.get(&shard.id).filter(|known| known.leader != 0);
+            if let Some(kept) = led.and_then(|known| shard.with_leader(known.leader, known.term)) {
+                *shard = Arc::new(kept);
             }
         }
     }
