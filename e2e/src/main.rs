@@ -23,6 +23,9 @@ struct Args {
     /// Decides what the cases do at random; printed, so that a run can be repeated
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
+    /// Shards of the table of kill9 and frozen
+    #[arg(long, default_value_t = 6, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1024))]
+    shards: u32,
     /// List the cases and end
     #[arg(long)]
     list: bool,
@@ -85,7 +88,7 @@ async fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let seed = args.seed.unwrap_or_else(rand::random);
-    let run = Run { duration: Duration::from_secs(args.seconds.max(1)), seed };
+    let run = Run { duration: Duration::from_secs(args.seconds.max(1)), seed, shards: args.shards };
     let local = || Case::value_variants().iter().copied().filter(|case| !case.is_kubernetes()).collect();
     let cases: Vec<Case> = if args.cases.is_empty() { local() } else { args.cases };
     let mut ended = Vec::new();

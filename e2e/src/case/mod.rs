@@ -1,6 +1,7 @@
 //! The cases. Each answers with its figure, or with what it found wrong.
 
 pub mod clocks;
+pub mod frozen;
 pub mod hostile;
 pub mod import;
 pub mod kill9;
@@ -13,6 +14,9 @@ use crate::harness::HarnessError;
 use crate::k8s::case as k8s;
 use std::time::Duration;
 
+/// Without work for so long, every group sleeps.
+const ASLEEP_AFTER: Duration = Duration::from_secs(3);
+
 /// What every case is given.
 #[derive(Clone, Copy, Debug)]
 pub struct Run {
@@ -20,6 +24,8 @@ pub struct Run {
     pub duration: Duration,
     /// Decides everything random that the case itself decides.
     pub seed: u64,
+    /// Of the table of kill9 and frozen.
+    pub shards: u32,
 }
 
 /// How a case ended without a figure.
@@ -39,8 +45,10 @@ pub enum Failure {
 /// A case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Case {
-    /// Separate processes under writes, one killed with -9 every 1-3 s: nothing acknowledged is lost, and the history is linearizable
+    /// Separate processes under writes and with groups asleep, one killed with -9 every 1-3 s: nothing acknowledged is lost, and the history is linearizable
     Kill9,
+    /// Leaders are frozen for longer than their lease while others write, and asked as they thaw: no read is stale, by lease or by read index
+    Frozen,
     /// The Debian package index, imported with an interruption, every value compared with the source
     Import,
     /// Every store loses its disk in turn and comes back empty: nothing acknowledged is lost, and nobody helps
@@ -84,14 +92,18 @@ pub enum Case {
 impl Case {
     /// Needs a Kubernetes cluster.
     pub fn is_kubernetes(self) -> bool {
-        use Case::{Clocks, Hostile, Import, Kill9, LostDisk, Memory, RedisDiff, RedisSuite};
-        !matches!(self, Kill9 | Import | LostDisk | Clocks | RedisDiff | RedisSuite | Hostile | Memory)
+        use Case::{Clocks, Frozen, Hostile, Import, Kill9, LostDisk, Memory, RedisDiff, RedisSuite};
+        !matches!(
+            self,
+            Kill9 | Frozen | Import | LostDisk | Clocks | RedisDiff | RedisSuite | Hostile | Memory
+        )
     }
 
     /// Runs it; the answer is its last line.
     pub async fn run(self, run: Run) -> Result<String, Failure> {
         match self {
             Case::Kill9 => kill9::run(run).await,
+            Case::Frozen => frozen::run(run).await,
             Case::Import => import::run(run).await,
             Case::LostDisk => lost_disk::run(run).await,
             Case::Clocks => clocks::run(run).await,

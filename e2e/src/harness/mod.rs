@@ -13,7 +13,7 @@ pub use cluster::{Cluster, Shape};
 pub use dev::Dev;
 pub use process::{Env, Process, Ready};
 pub use roles::{Port, Role, Speaks, Tokens};
-pub use table::{apply, wait_for_table};
+pub use table::{apply, hash_table, wait_for_table};
 
 use std::path::PathBuf;
 

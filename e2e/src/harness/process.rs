@@ -125,6 +125,35 @@ impl Process {
         }
     }
 
+    /// SIGSTOP, and waits until it stands. Its clocks go on, and the kernel takes what is sent to it.
+    pub async fn freeze(&self) -> Result<()> {
+        let id = self.signal("STOP")?;
+        let deadline = Instant::now() + READY_WAIT;
+        while !stands(id) {
+            if Instant::now() >= deadline {
+                return Err(self.failed("does not stop"));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// SIGCONT.
+    pub fn thaw(&self) -> Result<()> {
+        self.signal("CONT").map(drop)
+    }
+
+    /// Says to which process id it went.
+    fn signal(&self, name: &str) -> Result<u32> {
+        let id = self.id().ok_or_else(|| self.failed("does not run"))?;
+        // The shell's own: not every machine has a program `kill`.
+        let sent = Command::new("/bin/sh").args(["-c", &format!("kill -{name} {id}")]).status();
+        match sent.map_err(HarnessError::io("starting a shell"))?.success() {
+            true => Ok(id),
+            false => Err(self.failed(&format!("does not take SIG{name}"))),
+        }
+    }
+
     /// An error about it, with the end of its log.
     pub fn failed(&self, problem: &str) -> HarnessError {
         let tail = tail(&self.log).unwrap_or_else(|e| format!("(unreadable: {e})"));
@@ -141,6 +170,14 @@ impl Drop for Process {
     fn drop(&mut self) {
         self.kill();
     }
+}
+
+/// True when every thread of a process is stopped.
+fn stands(id: u32) -> bool {
+    let Ok(threads) = std::fs::read_dir(format!("/proc/{id}/task")) else { return false };
+    let mut states =
+        threads.flatten().flat_map(|thread| std::fs::read_to_string(thread.path().join("status")));
+    states.all(|status| status.contains("State:\tT"))
 }
 
 /// The whole answer, if its status is 200.

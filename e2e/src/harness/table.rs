@@ -21,6 +21,16 @@ pub async fn apply(options: &Options, object_json: &str) -> Result<()> {
     }
 }
 
+/// A new hash table with three copies, once each of its shards has a leader.
+pub async fn hash_table(options: &Options, name: &str, shards: u32) -> Result<Table> {
+    // By then the control plane is there, and knows the stores.
+    wait_for_table(options, "default").await?;
+    let admin = Admin::new(options).map_err(HarnessError::client("reaching the admin API"))?;
+    let made = undb_bench::make_table(&admin, name, shards).await;
+    made.map_err(HarnessError::client(format!("making table {name}")))?;
+    wait_for_table(options, name).await
+}
+
 /// The table, once a write to it was acknowledged and removed again.
 pub async fn wait_for_table(options: &Options, name: &str) -> Result<Table> {
     let deadline = Instant::now() + TABLE_WAIT;

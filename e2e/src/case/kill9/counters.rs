@@ -26,6 +26,7 @@ pub(super) async fn client(table: Table, shared: Arc<Shared>, first: u64) -> Cou
     let mut counted = Counted::default();
     let mut turn = first;
     while !shared.is_over() {
+        let _works = shared.work.read().await;
         turn += 1;
         let counter = turn % COUNTERS;
         match table.increment(key(counter), 1).await {

@@ -4,6 +4,9 @@
 //! compare-and-set, whose history must be linearizable; on keys of their own that are written once, of
 //! which each acknowledged one must be there afterwards and none may be half there; and on counters, which
 //! must have counted every acknowledged increment once.
+//!
+//! Some of the first kind go slowly over a key in each shard, so that among many shards most sleep and are woken one by
+//! one. And before every fourth kill all clients rest, until every group sleeps.
 
 mod chaos;
 mod counters;
@@ -12,21 +15,21 @@ mod uniques;
 mod value;
 
 use super::{Failure, Run, say};
-use crate::harness::{Cluster, HarnessError, Shape, apply, wait_for_table};
+use crate::harness::{Cluster, HarnessError, Shape, hash_table, wait_for_table};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use registers::Pace;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+use tokio::sync::RwLock;
 use undb_sdk::{Client, Options, Table};
 
 const CASE: &str = "kill9";
 const SHAPE: Shape = Shape { members: 3, stores: 3, tokens: None, descriptors: None };
 const TABLE: &str = "kill9";
-const TABLE_JSON: &str = r#"{"apiVersion": "undb.io/v1alpha1", "kind": "Table", "metadata": {"name": "kill9"},
-    "spec": {"storeCluster": "default", "replication": {"factor": 3, "minAvailable": 2},
-             "partitioning": {"type": "hash", "shards": 6}}}"#;
 const REGISTER_CLIENTS: u64 = 8;
+const SPARSE_CLIENTS: u64 = 4;
 const UNIQUE_WRITERS: u64 = 8;
 const COUNTING_CLIENTS: u64 = 4;
 
@@ -38,6 +41,10 @@ struct Shared {
     acknowledged: AtomicU64,
     /// The last value id that was given out.
     values: AtomicU64,
+    /// The keys of the registers, by number.
+    registers: Vec<String>,
+    /// Clients hold it to read for each operation; who holds it to write makes them all rest.
+    work: RwLock<()>,
 }
 
 impl Shared {
@@ -75,8 +82,7 @@ pub async fn run(run: Run) -> Result<String, Failure> {
 
 async fn work(cluster: &mut Cluster, run: Run, rng: &mut StdRng) -> Result<String, Failure> {
     let options = Options::new([cluster.endpoint()]);
-    apply(&options, TABLE_JSON).await?;
-    let table = wait_for_table(&options, TABLE).await?;
+    let table = hash_table(&options, TABLE, run.shards).await?;
     say(
         CASE,
         format_args!("table of {} shards is there; writing for {:?}", table.shard_count(), run.duration),
@@ -86,13 +92,15 @@ async fn work(cluster: &mut Cluster, run: Run, rng: &mut StdRng) -> Result<Strin
         stop: AtomicBool::new(false),
         acknowledged: AtomicU64::new(0),
         values: AtomicU64::new(0),
+        registers: registers::keys(&table),
+        work: RwLock::new(()),
     });
     let clients = Clients::start(&options, &shared, rng).await?;
     let kills = chaos::run(cluster, &shared, run.duration, rng).await;
     shared.stop.store(true, Ordering::Relaxed);
     let (histories, written, counted) = clients.join().await?;
     let kills = kills?;
-    say(CASE, format_args!("{kills} kills; waiting for every process to be ready"));
+    say(CASE, format_args!("{kills}; waiting for every process to be ready"));
     cluster.wait_ready().await?;
     let table = wait_for_table(&options, TABLE).await?;
     let open = registers::finish(&table, &shared, &histories).await?;
@@ -102,7 +110,8 @@ async fn work(cluster: &mut Cluster, run: Run, rng: &mut StdRng) -> Result<Strin
     registers::verify(&histories, open)?;
     let acknowledged = shared.acknowledged.load(Ordering::Relaxed);
     Ok(format!(
-        "{kills} kills, {acknowledged} acknowledged writes, longest unavailability {} ms, linearizable",
+        "{} shards, {kills}, {acknowledged} acknowledged writes, longest unavailability {} ms, linearizable",
+        run.shards,
         longest.as_millis()
     ))
 }
@@ -124,16 +133,13 @@ impl Clients {
             tables.push(client.table(TABLE).await.map_err(HarnessError::client("opening the table"))?);
         }
         let table = |i: u64| tables[i as usize % tables.len()].clone();
-        let seeds: Vec<u64> = (0..REGISTER_CLIENTS + UNIQUE_WRITERS).map(|_| rng.random()).collect();
-        let seed = |i: u64| StdRng::seed_from_u64(seeds[i as usize]);
-        let registers = (0..REGISTER_CLIENTS)
-            .map(|i| tokio::spawn(registers::client(table(i), Arc::clone(shared), seed(i))))
+        let mut seed = || StdRng::seed_from_u64(rng.random());
+        let pace = |i| if i < REGISTER_CLIENTS { Pace::Contended } else { Pace::Sparse };
+        let registers = (0..REGISTER_CLIENTS + SPARSE_CLIENTS)
+            .map(|i| tokio::spawn(registers::client(table(i), Arc::clone(shared), pace(i), seed())))
             .collect();
         let uniques = (0..UNIQUE_WRITERS)
-            .map(|i| {
-                let rng = seed(REGISTER_CLIENTS + i);
-                tokio::spawn(uniques::writer(table(i), Arc::clone(shared), i, rng))
-            })
+            .map(|i| tokio::spawn(uniques::writer(table(i), Arc::clone(shared), i, seed())))
             .collect();
         let counters = (0..COUNTING_CLIENTS)
             .map(|i| tokio::spawn(counters::client(table(i), Arc::clone(shared), i)))

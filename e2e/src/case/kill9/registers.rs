@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use undb_sdk::{Error, Expect, Record, Table, WriteOutcome};
 
-const KEYS: u32 = 36;
+const CONTENDED_KEYS: u32 = 36;
 const STEPS_MAX: u64 = 20_000_000;
 const VALUE_BYTES_MAX: usize = 3000;
 
@@ -23,17 +23,38 @@ pub(super) struct History {
     wrong: Vec<String>,
 }
 
-fn key(number: u32) -> String {
-    format!("register-{number}")
+/// Which keys a client takes, and how often.
+#[derive(Clone, Copy)]
+pub(super) enum Pace {
+    Contended,
+    /// All together come to each of 500 shards every six seconds.
+    Sparse,
+}
+
+/// The contended ones, then one in each shard.
+pub(super) fn keys(table: &Table) -> Vec<String> {
+    let contended = (0..CONTENDED_KEYS).map(|number| format!("register-{number}"));
+    contended.chain(undb_bench::key_of_each_shard(table, "sparse-")).collect()
+}
+
+impl Shared {
+    fn key(&self, number: u32) -> &String {
+        &self.registers[number as usize]
+    }
 }
 
 /// Works until the case is over.
-pub(super) async fn client(table: Table, shared: Arc<Shared>, mut rng: StdRng) -> History {
+pub(super) async fn client(table: Table, shared: Arc<Shared>, pace: Pace, mut rng: StdRng) -> History {
+    let (numbers, pause_ms_max) = match pace {
+        Pace::Contended => (0..CONTENDED_KEYS, 4),
+        Pace::Sparse => (CONTENDED_KEYS..shared.registers.len() as u32, 100),
+    };
     let mut history = History::default();
     // What this client read last, by key: what it hopes to replace.
     let mut last: BTreeMap<u32, Option<(u64, u64)>> = BTreeMap::new();
     while !shared.is_over() {
-        let number = rng.random_range(0..KEYS);
+        let _works = shared.work.read().await;
+        let number = rng.random_range(numbers.clone());
         let known = last.get(&number).copied();
         match (rng.random_range(0..20), known) {
             (0..9, _) => {
@@ -45,7 +66,7 @@ pub(super) async fn client(table: Table, shared: Arc<Shared>, mut rng: StdRng) -
             (17, _) => remove(&table, &shared, number, &mut history).await,
             _ => write(&table, &shared, number, &mut rng, &mut history).await,
         }
-        pause(&mut rng, 4).await;
+        pause(&mut rng, pause_ms_max).await;
     }
     history
 }
@@ -81,7 +102,7 @@ async fn read(
     history: &mut History,
 ) -> Option<Option<(u64, u64)>> {
     let called = shared.now_us();
-    let record = table.get(key(number)).await.ok()?;
+    let record = table.get(shared.key(number)).await.ok()?;
     let returned = Some(shared.now_us());
     let seen = match record {
         Some(record) => Some((history.id(number, &record)?, record.version)),
@@ -95,7 +116,7 @@ async fn write(table: &Table, shared: &Shared, number: u32, rng: &mut StdRng, hi
     let id = shared.next_value();
     let value = encode(id, rng.random_range(0..VALUE_BYTES_MAX));
     let called = shared.now_us();
-    match table.put(key(number), value).await {
+    match table.put(shared.key(number), value).await {
         Ok(_) => {
             shared.acknowledge();
             history.add(number, called, Some(shared.now_us()), Action::Write(id));
@@ -106,7 +127,7 @@ async fn write(table: &Table, shared: &Shared, number: u32, rng: &mut StdRng, hi
 
 async fn remove(table: &Table, shared: &Shared, number: u32, history: &mut History) {
     let called = shared.now_us();
-    match table.delete(key(number)).await {
+    match table.delete(shared.key(number)).await {
         Ok(_) => {
             shared.acknowledge();
             history.add(number, called, Some(shared.now_us()), Action::Delete);
@@ -131,7 +152,7 @@ async fn swap(
     };
     let swap = |swapped| Action::Swap { expect: seen.map(|(id, _)| id), new, swapped };
     let called = shared.now_us();
-    match table.compare_and_set(key(number), expect, value).await {
+    match table.compare_and_set(shared.key(number), expect, value).await {
         Ok(outcome) => {
             let swapped = matches!(outcome, WriteOutcome::Applied(_));
             if swapped {
@@ -151,11 +172,13 @@ pub(super) async fn finish(
 ) -> Result<History, Failure> {
     let count: usize = histories.iter().map(|h| h.operations.len()).sum();
     let open = histories.iter().flat_map(|h| &h.operations).filter(|(_, op)| op.returned.is_none()).count();
-    say(CASE, format_args!("judging {count} operations on {KEYS} keys, {open} of unknown outcome"));
+    let keys = shared.registers.len() as u32;
+    say(CASE, format_args!("judging {count} operations on {keys} keys, {open} of unknown outcome"));
     let mut history = History::default();
-    for number in 0..KEYS {
+    for number in 0..keys {
         let called = shared.now_us();
-        let record = table.get(key(number)).await.map_err(HarnessError::client("reading a register"))?;
+        let record =
+            table.get(shared.key(number)).await.map_err(HarnessError::client("reading a register"))?;
         let seen = record.and_then(|record| history.id(number, &record));
         history.add(number, called, Some(shared.now_us()), Action::Read(seen));
     }

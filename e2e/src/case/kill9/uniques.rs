@@ -25,7 +25,7 @@ pub(super) struct Written {
     writer: u64,
     /// Value id and fate by number.
     fates: BTreeMap<u64, (u64, Fate)>,
-    /// The longest time between two acknowledged writes: its keys lie in one shard, so this is how long
+    /// The longest time between two acknowledged writes, without rests: its keys lie in one shard, so this is how long
     /// that shard was not available.
     pub longest_gap: Duration,
 }
@@ -44,6 +44,9 @@ pub(super) async fn writer(table: Table, shared: Arc<Shared>, writer: u64, mut r
     let mut last = Instant::now();
     let mut number = 0;
     while !shared.is_over() {
+        let rests = Instant::now();
+        let _works = shared.work.read().await;
+        last += rests.elapsed();
         number += 1;
         let id = shared.next_value();
         let len = if rng.random_bool(0.1) { 20_000 } else { rng.random_range(0..2000) };
