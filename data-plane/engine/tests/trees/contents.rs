@@ -97,7 +97,7 @@ fn set_meta_keeps_the_value_and_ignores_absent_keys() {
                 TreeOp::SetMeta { key: key.clone().into(), meta },
                 TreeOp::SetMeta { key: Bytes::from_static(b"absent"), meta },
             ];
-            tree.write(TreeBatch { ops, system: vec![], applied }).expect("write");
+            tree.write(TreeBatch { ops, applied, ..TreeBatch::default() }).expect("write");
             let row = tree.get(key.as_bytes()).expect("get").expect("present");
             assert_eq!(row.meta, RecordMeta { value_len: len as u32, ..meta });
             assert_eq!(row.value.as_deref(), Some(&noise(1, len)[..]));
@@ -139,12 +139,13 @@ fn system_records_are_apart_from_keys_and_page() {
         let world = World::new();
         let tree = world.tree(1, kind);
         let system = (0..5u8).map(|n| (Bytes::from(vec![b's', n]), Some(Bytes::from(vec![n])))).collect();
-        tree.write(TreeBatch { ops: vec![], system, applied: Applied::default() }).expect("write");
+        tree.write(TreeBatch { system, ..TreeBatch::default() }).expect("write");
         let page = tree.scan_system(b"s", Some(b"s\x01"), 2).expect("scan");
         assert_eq!(page.iter().map(|(key, _)| key[1]).collect::<Vec<_>>(), [2, 3]);
         assert_eq!(tree.scan_system(b"t", None, 10).expect("scan"), []);
         let system = vec![(Bytes::from_static(b"s\x03"), None)];
-        tree.write(TreeBatch { ops: vec![], system, applied: Applied::default() }).expect("write");
+        tree.write(TreeBatch { system: system.into_iter().collect(), ..TreeBatch::default() })
+            .expect("write");
         assert_eq!(tree.system(b"s\x03").expect("system"), None);
         assert_eq!(tree.scan_system(b"", None, 10).expect("scan").len(), 4);
         assert_holds(&*tree, &Model::new());
@@ -163,7 +164,7 @@ fn a_snapshot_shows_its_moment_and_installs_into_every_kind() {
                 let index = world.put(1, &*source, &changes);
                 step_model(&mut model, index, &changes);
             }
-            let snapshot = source.snapshot().expect("snapshot");
+            let snapshot = source.flushed_snapshot().expect("snapshot");
             assert_eq!(source.durable(), Some(log_id(400)));
             for n in 0..300u64 {
                 world.put(1, &*source, &[delete(&format!("k{n:03}"))]);
@@ -287,7 +288,7 @@ fn empty_and_tiny_values_are_cached_moved_and_installed_at_any_threshold_rocksdb
         assert_holds(&*tree, &model);
         assert!(world.settle(1, &*tree) > 0);
         assert_holds(&*tree, &model);
-        let snapshot = tree.snapshot().expect("snapshot");
+        let snapshot = tree.flushed_snapshot().expect("snapshot");
         tree.install(
             snapshot.applied(),
             &mut snapshot.rows(None).expect("rows").map(|row| row.map(Item::Row)),
@@ -306,8 +307,10 @@ fn a_reader_from_before_an_install_sees_nothing_of_the_new_content() {
         let (world, mut model) = (World::new(), Model::new());
         let (tree, changes) = (world.tree(1, kind), [change("a", noise(1, 100))]);
         step_model(&mut model, world.put(1, &*tree, &changes), &changes);
-        let (snapshot, scan) =
-            (tree.snapshot().expect("snapshot"), tree.scan(&KeyRange::all(), false, false).expect("scan"));
+        let (snapshot, scan) = (
+            tree.flushed_snapshot().expect("snapshot"),
+            tree.scan(&KeyRange::all(), false, false).expect("scan"),
+        );
         tree.install(tree.applied(), &mut std::iter::empty()).expect("install");
         world.put(1, &*tree, &[change("a", "new")]);
         assert_eq!(read_all(scan), model, "{kind:?}");
