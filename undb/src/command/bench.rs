@@ -106,7 +106,8 @@ pub async fn run(args: Args) -> Outcome {
     let plan = Plan {
         workload: args.workload,
         keys: args.keys,
-        draw: Draw::Zipf,
+        // A load draws no keys, and Zipf's distribution takes a while for many.
+        draw: if args.workload == Workload::Load { Draw::Uniform } else { Draw::Zipf },
         value_bytes: usize::try_from(args.value_size).map_err(Failure::usage)?,
         threads: usize::try_from(args.threads).map_err(Failure::usage)?,
         duration: args.duration.map_or(DURATION, Duration::from_secs),
