@@ -100,13 +100,19 @@ pub(crate) fn raft_config(cluster_id: &str, timing: &Timing) -> Result<Config, R
         );
         return Err(RaftError::Refused(why));
     }
-    let election_max = ms(timing.election_max);
+    if timing.election_max <= timing.election_min {
+        return Err(RaftError::Refused(
+            "timing: the longest election must be longer than the shortest".into(),
+        ));
+    }
+    let election_max = ms(timing.election_max).max(1);
     let config = Config {
         cluster_name: cluster_id.to_owned(),
-        heartbeat_interval: heartbeat,
-        // Heartbeats and elections are timed by `pulse`.
+        // Heartbeats and elections are timed by `pulse`. So the next two say only how long their answers are waited for, and
+        // that is long: a store that is overloaded must not throw away the answers that it has worked for.
         enable_tick: false,
-        election_timeout_min: ms(timing.election_min),
+        heartbeat_interval: election_max / 2,
+        election_timeout_min: election_max - 1,
         election_timeout_max: election_max,
         // A replica that was cut off does not depose a healthy leader when it comes back.
         enable_pre_vote: Some(true),

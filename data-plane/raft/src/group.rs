@@ -95,7 +95,7 @@ impl Group {
         self.inner.shared.prefetch(&command);
         match self.write(command.clone()).await {
             // It was not appended.
-            Err(RaftError::Busy) => self.renew_for_writes().await?,
+            Err(RaftError::Busy) => Box::pin(self.renew_for_writes()).await?,
             done => return done,
         }
         self.write(command).await
@@ -119,6 +119,8 @@ impl Group {
         question: Bytes,
         within: Duration,
     ) -> Result<Bytes, RaftError> {
+        // The question may be about what is committed, which followers otherwise hear of late.
+        self.inner.pulse.change(|memory| memory.want_quorum(Instant::now()));
         let peers = &self.inner.peers;
         let header = peers.header(self.inner.id, replica, member.store);
         match peers.link(member, Traffic::Entries).ask(header, Body::Ask(question), within).await {

@@ -108,8 +108,12 @@ impl Host {
             turns: Mutex::default(),
         };
         let host = Host { inner: Arc::new(inner) };
-        host.spawn(pulse::run(&host.inner));
+        host.start_pacemaker();
         Ok(host)
+    }
+
+    fn start_pacemaker(&self) {
+        self.spawn(pulse::run(&self.inner));
     }
 
     /// Follows which groups may have changed.

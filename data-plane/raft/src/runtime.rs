@@ -1,8 +1,7 @@
-//! Tokio as openraft's runtime, with a `watch` channel of our own.
-//!
-//! openraft publishes up to ten values each time that a group does anything, and nearly always nobody waits for them.
-//! Tokio's channel takes eight locks to find that out.
+//! Tokio as openraft's runtime, with channels of our own: tokio's are made for a few that are busy, and here are thousands that
+//! are nearly always empty.
 
+mod mpsc;
 mod watch;
 
 pub(crate) use watch::Receiver;
@@ -12,7 +11,7 @@ use openraft::async_runtime::AsyncRuntime;
 use openraft::impls::TokioRuntime as Tokio;
 use std::time::Duration;
 
-/// Everything but `Watch` is tokio's.
+/// Everything but `Watch` and `Mpsc` is tokio's.
 #[derive(Debug)]
 pub struct Runtime(Tokio);
 
@@ -24,7 +23,7 @@ impl AsyncRuntime for Runtime {
     type TimeoutError = <Tokio as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = <Tokio as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = <Tokio as AsyncRuntime>::ThreadLocalRng;
-    type Mpsc = <Tokio as AsyncRuntime>::Mpsc;
+    type Mpsc = mpsc::Mpsc;
     type Watch = watch::Watch;
     type Oneshot = <Tokio as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <Tokio as AsyncRuntime>::Mutex<T>;

@@ -88,6 +88,18 @@ impl GroupLog {
 
     /// As `read`, but many bytes are left in the log.
     async fn read_hollow(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
+        // The usual case, in one look: a few small entries that were appended just now.
+        if let Some(cached) = self.log.read_cached(self.group, start..end, bytes_max.min(WHOLE_BYTES_MAX))
+            && cached.len() as u64 == end - start
+            && cached.iter().map(|entry| entry.payload.len()).sum::<usize>() <= WHOLE_BYTES_MAX
+        {
+            return decode(cached);
+        }
+        // Boxed, or each replica would carry this large future around.
+        Box::pin(self.read_heads(start, end, bytes_max)).await
+    }
+
+    async fn read_heads(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let heads = self.log.heads(self.group, start..end, bytes_max);
         let bytes: usize = heads.iter().map(|head| head.len).sum();
         if bytes <= WHOLE_BYTES_MAX {
@@ -115,6 +127,9 @@ impl GroupLog {
 
     /// Payload bytes of these entries, hollow or not.
     pub fn bytes_of(&self, entries: &[Entry]) -> usize {
+        if !entries.iter().any(is_hollow) {
+            return entries.iter().map(|entry| codec::encode_payload(entry).1.len()).sum();
+        }
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return 0 };
         let heads = self.log.heads(self.group, first.log_id.index..last.log_id.index + 1, usize::MAX);
         heads.iter().map(|head| head.len).sum()
@@ -146,9 +161,12 @@ impl GroupLog {
             Some(entries) => entries,
             None => blocking(move || log.read(group, start..end, bytes_max).map_err(log_io)).await?,
         };
-        let decode = |e: undb_log::Entry| Ok(codec::decode_entry(to_raft(e.id), e.kind, e.payload)?);
-        entries.into_iter().map(decode).collect()
+        decode(entries)
     }
+}
+
+fn decode(entries: Vec<undb_log::Entry>) -> io::Result<Vec<Entry>> {
+    entries.into_iter().map(|e| Ok(codec::decode_entry(to_raft(e.id), e.kind, e.payload)?)).collect()
 }
 
 /// Also true of a command that was proposed empty: to read that again does no harm.

@@ -18,10 +18,11 @@
 //! - A peer that cannot be watched (an older build, a host that does not sleep) is never vouched for, and gets plain Raft.
 //!
 //! ## Cost
-//! A sleeping group: nothing. One that is awake: a look of about a microsecond, four times a heartbeat. A pair: one message each
+//! A sleeping group: nothing. One that is awake: a look of a few microseconds, one to four times a heartbeat. A pair: one message each
 //! way every other heartbeat, whatever the number of its groups.
 
 mod awake;
+mod election;
 mod pacemaker;
 mod pairs;
 mod rules;
@@ -35,7 +36,7 @@ pub(crate) use rules::{Ack, Memory};
 use crate::config::Timing;
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::task::Wake;
 use tokio::time::Instant;
 use undb_types::GroupId;
@@ -49,6 +50,10 @@ pub(crate) struct Pulse {
     is_listed: AtomicBool,
     /// The group has not taken what the pacemaker told it last. One that stands still gets no more.
     is_busy: AtomicBool,
+    /// Its election waits for its turn, or is under way.
+    is_standing: AtomicBool,
+    /// Voters that have not given their vote in that election.
+    pub refusals: AtomicUsize,
     // Rank: after the group's metrics and after `Pairs`.
     memory: Mutex<Memory>,
 }
@@ -62,6 +67,8 @@ impl Pulse {
             awake,
             is_listed: AtomicBool::new(false),
             is_busy: AtomicBool::new(false),
+            is_standing: AtomicBool::new(false),
+            refusals: AtomicUsize::new(0),
             memory,
         })
     }

@@ -1,5 +1,6 @@
 //! One task a host: looks at the groups that are awake, and does what the rules say.
 
+use super::election::Elections;
 use super::rules::{Following, Leading, Peer, Step};
 use super::{Awake, Pairs, Pulse};
 use crate::Member;
@@ -26,6 +27,8 @@ use undb_types::GroupId;
 
 /// Looks in one heartbeat. What is due together goes out together, in one message to each store.
 const LOOKS: u32 = 4;
+/// For each so many groups that are awake the looks are further apart, up to a heartbeat.
+const GROUPS_PER_PAUSE: usize = 100;
 
 /// Runs until it is dropped, or the host is.
 pub(crate) fn run(host: &Arc<Inner>) -> impl Future<Output = ()> + use<> {
@@ -40,8 +43,9 @@ pub(crate) fn run(host: &Arc<Inner>) -> impl Future<Output = ()> + use<> {
 }
 
 async fn beat(host: Weak<Inner>, awake: Arc<Awake>, pause: Duration) {
-    let mut pacemaker = Pacemaker::default();
+    let (mut pacemaker, mut pauses) = (Pacemaker::default(), 1);
     loop {
+        let pause = pause * pauses;
         let mut due = std::pin::pin!(async {
             awake.any().await;
             tokio::time::sleep(pause).await;
@@ -55,6 +59,7 @@ async fn beat(host: Weak<Inner>, awake: Arc<Awake>, pause: Duration) {
         }
         let Some(host) = host.upgrade() else { return };
         let mut pulses = awake.take();
+        pauses = (pulses.len() / GROUPS_PER_PAUSE).clamp(1, LOOKS as usize) as u32;
         pulses.retain(|pulse| {
             let is_asleep = pacemaker.look(&host, pulse);
             if !is_asleep {
@@ -70,6 +75,7 @@ async fn beat(host: Weak<Inner>, awake: Arc<Awake>, pause: Duration) {
 struct Pacemaker {
     /// What was decided and may have to wait; also the watches of the pairs.
     errands: FuturesUnordered<BoxFuture<'static, ()>>,
+    elections: Elections,
     /// Each holds the waker of its group.
     sleepers: HashMap<GroupId, Receiver<Metrics>>,
 }
@@ -130,18 +136,23 @@ impl Pacemaker {
     fn begin(&mut self, step: Step, group: &Group, metrics: &Metrics) {
         let (group, pulse) = (group.clone(), group.inner.pulse.clone());
         let errand = match step {
-            Step::Sleep | Step::Wait => return,
-            Step::Heartbeat => async move { drop(group.inner.raft.trigger().heartbeat().await) }.boxed(),
-            Step::Stand => stand(group, is_alone(metrics)).boxed(),
-            Step::Ask => {
-                let Some((_, member)) = leader(metrics) else { return };
-                // Beside other errands: an answer that never comes must not hold up an election.
-                return self.errands.push(ask(group, vote(metrics), member.clone()).boxed());
+            Step::Heartbeat if !pulse.is_busy.swap(true, Relaxed) => async move {
+                // An error says that the group has stopped, which the next look finds.
+                let _stopped = group.inner.raft.trigger().heartbeat().await;
+                pulse.is_busy.store(false, Relaxed);
             }
+            .boxed(),
+            Step::Stand if !pulse.is_standing.swap(true, Relaxed) => {
+                let standing = self.elections.stand(group, is_alone(metrics));
+                standing.map(move |()| pulse.is_standing.store(false, Relaxed)).boxed()
+            }
+            Step::Ask => match leader(metrics) {
+                Some((_, member)) => ask(group, vote(metrics), member.clone()).boxed(),
+                None => return,
+            },
+            _ => return,
         };
-        if !pulse.is_busy.swap(true, Relaxed) {
-            self.errands.push(errand.map(move |()| pulse.is_busy.store(false, Relaxed)).boxed());
-        }
+        self.errands.push(errand);
     }
 }
 
@@ -156,15 +167,6 @@ fn end(pulse: &Arc<Pulse>) -> bool {
     // Also when it ended before its first look: it may have acknowledged something by then.
     pulse.pairs.raise_alarm(pulse.id.shard);
     true
-}
-
-/// Errors say that the group has stopped, which the next look finds.
-async fn stand(group: Group, is_alone: bool) {
-    let raft = &group.inner.raft;
-    // Others are asked first whether they would vote, so that one who was cut off deposes nobody.
-    let _stopped = raft.trigger().elect(!is_alone).await;
-    let _stopped = raft.with_raft_state(|_| ()).await;
-    group.inner.pulse.memory().note_stood(Instant::now(), rand::random());
 }
 
 async fn ask(group: Group, leader: LeaderId, member: Member) {

@@ -135,7 +135,7 @@ pub(crate) struct Memory {
     /// The stores by whose fate it is woken.
     pub watched: Vec<u64>,
     is_asleep: bool,
-    /// Until then it slept, and had nothing to hear from anybody.
+    /// Until then it slept or waited for a write, and had nothing to hear from anybody.
     woke: Option<Instant>,
     /// When its vote changed last.
     voted: Instant,
@@ -353,18 +353,24 @@ impl Memory {
             .is_some_and(|over| (over.as_nanos() / (2 * lease).as_nanos()).is_multiple_of(2))
     }
 
-    fn lead(&self, view: &Leading, now: Instant, is_cut_off: bool) -> Step {
+    fn lead(&mut self, view: &Leading, now: Instant, is_cut_off: bool) -> Step {
         let ack = |peer: &Peer| self.ack(view.id, peer.replica);
         let vouched = |peer: &Peer| self.vouched(peer, ack(peer)?.sent);
         let peer = |replica| view.peers.iter().find(|peer| peer.replica == replica);
         let has_quorum = !is_cut_off && self.of_quorum(view.configs, now, |r| vouched(peer(r)?)).is_some();
         // A store that comes back wakes the group.
         let counted = || view.peers.iter().filter(|peer| !has_quorum || peer.sight.state != Watched::Silent);
-        let is_settled = |peer: &Peer| {
-            peer.has_all && vouched(peer).is_some() && ack(peer).is_some_and(|ack| ack.commit >= view.commit)
-        };
-        if has_quorum && self.wanted.is_none() && counted().all(is_settled) {
-            return Step::Sleep;
+        if has_quorum
+            && self.wanted.is_none()
+            && counted().all(|peer| peer.has_all && vouched(peer).is_some())
+        {
+            let untold = counted().filter_map(ack).filter(|ack| ack.commit < view.commit);
+            let Some(last_message) = untold.map(|ack| ack.sent).min() else { return Step::Sleep };
+            // Only the commit is left to tell. The next write would, and a heartbeat costs half as much as one.
+            if now - last_message < self.timing.election_max / 2 {
+                self.woke = Some(now);
+                return Step::Wait;
+            }
         }
         let is_old = |at: Option<Instant>| at.is_none_or(|at| now - at >= self.timing.heartbeat);
         let is_missed = self.wanted.is_some() || counted().any(|peer| is_old(ack(peer).map(|ack| ack.sent)));
@@ -382,7 +388,12 @@ impl Memory {
         self.trusted = Some((leader, asked));
     }
 
-    /// openraft has begun the election. The next is timed from now, or a slow disk would never let one end.
+    /// An election that had to wait for its turn is not needed when a leader or a candidate was heard meanwhile.
+    pub fn has_heard_since(&self, at: Instant) -> bool {
+        self.heard > at || self.trusted.is_some()
+    }
+
+    /// An election is over. The next is timed from now, or a slow disk would never let one end.
     pub fn note_stood(&mut self, now: Instant, chance: f64) {
         (self.stood, self.chance) = (Some(now), chance);
     }

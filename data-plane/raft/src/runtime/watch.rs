@@ -1,5 +1,8 @@
 //! One value, and those who wait for it to change. It behaves as `tokio::sync::watch` does.
 //!
+//! openraft publishes up to ten values each time that a group does anything, and nearly always nobody waits for them. Tokio's
+//! channel takes eight locks to find that out.
+//!
 //! ## Invariants
 //! - `version` changes under the value's write lock, so who holds the read lock sees the two agree.
 //! - A receiver looks at `version` again after it has joined `waiting`, and a sender at `is_awaited` after it has changed

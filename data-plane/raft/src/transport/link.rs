@@ -5,6 +5,7 @@
 
 use super::peers::{Peers, Traffic};
 use super::{BATCH_BYTES_MAX, BATCH_LEN_MAX, LINK_BYTES_MAX, body_len};
+use futures::FutureExt;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -240,7 +241,8 @@ impl Session {
             let message = match next.take() {
                 Some(message) => message,
                 None => match messages.recv().await {
-                    Some(message) => message,
+                    // This task would run next, ahead of the other groups that are about to send.
+                    Some(message) => tokio::task::yield_now().map(|()| message).await,
                     None => return Status::cancelled("the host shuts down"),
                 },
             };

@@ -30,6 +30,7 @@ use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::future::Future;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -183,6 +184,22 @@ impl Client {
             .map_err(|e| self.rpc_error(e, action))
     }
 
+    async fn ask_for_vote(&self, body: Body, option: RPCOption) -> Result<VoteResponse<Kinds>, RpcError> {
+        let is_real = matches!(body, Body::Vote(_));
+        let reply =
+            self.ask(Traffic::Control, RPCTypes::Vote, body, option.soft_ttl()).await.and_then(|body| {
+                match body {
+                    Body::VoteReply(bytes) if is_real => Ok(codec::decode_vote_reply(bytes)?),
+                    Body::PreVoteReply(bytes) if !is_real => Ok(codec::decode_vote_reply(bytes)?),
+                    _ => Err(unreachable("an answer of another kind")),
+                }
+            });
+        if !reply.as_ref().is_ok_and(|reply| reply.vote_granted) {
+            self.pulse.refusals.fetch_add(1, Ordering::Relaxed);
+        }
+        reply
+    }
+
     fn rpc_error(&self, error: LinkError, action: RPCTypes) -> RpcError {
         match error {
             LinkError::TooLate(timeout) => {
@@ -304,11 +321,7 @@ impl RaftNetworkV2<Kinds> for Client {
         rpc: VoteRequest<Kinds>,
         option: RPCOption,
     ) -> Result<VoteResponse<Kinds>, RpcError> {
-        let body = Body::Vote(codec::encode_vote_request(&rpc));
-        match self.ask(Traffic::Control, RPCTypes::Vote, body, option.soft_ttl()).await? {
-            Body::VoteReply(bytes) => Ok(codec::decode_vote_reply(bytes)?),
-            _ => Err(unreachable("an answer of another kind")),
-        }
+        self.ask_for_vote(Body::Vote(codec::encode_vote_request(&rpc)), option).await
     }
 
     async fn pre_vote(
@@ -316,11 +329,7 @@ impl RaftNetworkV2<Kinds> for Client {
         rpc: VoteRequest<Kinds>,
         option: RPCOption,
     ) -> Result<VoteResponse<Kinds>, RpcError> {
-        let body = Body::PreVote(codec::encode_vote_request(&rpc));
-        match self.ask(Traffic::Control, RPCTypes::Vote, body, option.soft_ttl()).await? {
-            Body::PreVoteReply(bytes) => Ok(codec::decode_vote_reply(bytes)?),
-            _ => Err(unreachable("an answer of another kind")),
-        }
+        self.ask_for_vote(Body::PreVote(codec::encode_vote_request(&rpc)), option).await
     }
 
     async fn transfer_leader(

@@ -194,6 +194,10 @@ async fn exchange(host: Arc<Inner>, mut incoming: Batches, out: mpsc::Sender<Res
             Some((called, weight, answer)) = pending.next(), if !pending.is_empty() => {
                 unanswered.remove(called, weight);
                 ready.push(answer);
+                // One sync ends the appends of many groups: their answers go together.
+                if !pending.is_empty() {
+                    tokio::task::yield_now().await;
+                }
             }
             batch = incoming.try_next() => {
                 let Ok(Some(batch)) = batch else { return };

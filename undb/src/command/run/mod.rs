@@ -85,7 +85,8 @@ pub async fn run(args: Args) -> Outcome {
         return Ok(Exit::Ok);
     }
     let path = args.config.ok_or_else(|| Failure::usage("give --config FILE"))?;
-    args.process.log.start("info,openraft=warn")?;
+    // openraft warns of each message that fails: a thousand lines a second for one store that is away. Our links say it once.
+    args.process.log.start("info,openraft=error")?;
     undb_runtime::make_files_private();
     let shutdown = Shutdown::on_signals(GRACE);
     let (readiness, pages) = (Readiness::default(), Pages::default());

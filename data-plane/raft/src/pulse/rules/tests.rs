@@ -65,6 +65,19 @@ fn a_leader_sleeps_only_when_each_follower_has_all_knows_the_commit_and_is_vouch
 }
 
 #[test]
+fn a_commit_waits_a_while_for_a_write_that_tells_of_it() {
+    let (mut memory, view) =
+        (sleeping_leader(), Leading { commit: Some(10), ..leading(answers(0, 0), answers(0, 0)) });
+    assert_eq!(memory.look_leading(&view, at(1_000), 0.0), Step::Wait);
+    assert_eq!(memory.look_leading(&view, at(1_100), 0.0), Step::Heartbeat);
+    assert_eq!(
+        memory.look_leading(&view, at(2_900), 0.0),
+        Step::Heartbeat,
+        "to wait was no loss of the quorum"
+    );
+}
+
+#[test]
 fn a_store_vouches_for_an_answer_until_it_raises_an_alarm() {
     let (mut memory, third) = (sleeping_leader(), peer(3, answers(0, 60_000)));
     assert_eq!(memory.vouched_until(ONE, &third), Some(at(60_000)));
