@@ -78,6 +78,24 @@ fn the_next_one_begins_when_the_store_of_the_founder_is_away() {
 }
 
 #[test]
+fn those_who_voted_begin_when_their_founder_is_lost_before_its_first_entry() {
+    let mut run = placed(3, 1);
+    let shard = first_shard(&run);
+    run.now_ms += run.settings.disconnected_ms;
+    for replica in &shard.replicas[1..] {
+        let unknown = Some(v1::Shard { replicas: Vec::new(), ..shard.clone() });
+        let report = v1::ReplicaReport {
+            shard: unknown,
+            replica_id: replica.replica_id,
+            term: 1,
+            ..Default::default()
+        };
+        run.seen.note_report(replica.store_id, run.now_ms, run.settings.disconnected_ms, vec![report]);
+    }
+    assert_eq!(orders(&run), [(shard.replicas[1].store_id, true), (shard.replicas[2].store_id, true)]);
+}
+
+#[test]
 fn the_founders_of_a_table_are_spread_evenly() {
     for stores in [3, 6, 9] {
         let mut run = placed(stores, 54);

@@ -83,6 +83,11 @@ pub(crate) fn may_wait() -> Result<()> {
     undb_vfs::may_wait().map_err(|source| EngineError::Io { what: String::new(), source })
 }
 
+/// The same before so many bytes are read, if that takes long.
+pub(crate) fn may_read(bytes: u64) -> Result<()> {
+    undb_vfs::may_read(bytes).map_err(|source| EngineError::Io { what: String::new(), source })
+}
+
 impl EngineError {
     /// An I/O error with what was being done; a full disk keeps its own variant.
     pub fn io(what: impl Into<String>, source: std::io::Error) -> Self {

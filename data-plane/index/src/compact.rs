@@ -102,7 +102,8 @@ impl Core {
     /// Drops tables whose keys were all deleted with their ranges, without reading them.
     fn drop_covered(&self) -> Result<bool> {
         let shape = Arc::clone(&self.current.load().shape);
-        let oldest_view = self.oldest_view();
+        // A view of the tables alone may open meanwhile, as far back as the last flush.
+        let oldest_view = self.oldest_view().min(shape.flushed);
         if shape.without_covered(oldest_view).is_none() {
             return Ok(false);
         }

@@ -102,6 +102,7 @@ impl Group {
     }
 
     async fn write(&self, command: Bytes) -> Result<(LogId, Bytes), RaftError> {
+        let _writing = self.inner.pulse.begin_write();
         match self.inner.raft.client_write(Command(command)).await {
             Ok(done) => Ok((from_raft(done.log_id), done.data)),
             Err(openraft::errors::RaftError::APIError(e)) => Err(self.write_error(e)),

@@ -5,7 +5,7 @@ use crate::codec;
 use crate::config::{HostOptions, raft_config};
 use crate::doubt::{self, Doubt};
 use crate::group::{Group, GroupInner};
-use crate::kinds::{Kinds, Vote, to_raft};
+use crate::kinds::{Entry, Kinds, Member, Vote, to_raft};
 use crate::machine::Machine;
 use crate::neighbours::{DiskRoom, Neighbours};
 use crate::pause::Pauses;
@@ -14,6 +14,7 @@ use crate::room::Room;
 use crate::state_machine::{Applying, Shared, StateMachine};
 use crate::storage::{GroupLog, Queue, blocking, durable};
 use crate::transport::{Network, Peers, Service, Turns, received_bytes_max};
+use openraft::EntryPayload;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -168,6 +169,27 @@ impl Host {
             .increment(1.0);
         tracing::info!(%group, "group opened");
         Ok(opened)
+    }
+
+    /// As `Group::initialize`, for a replica that has voted for a founder of whom it then heard no more: openraft refuses that one.
+    /// Does nothing to one that is open, or has an entry.
+    pub async fn initialize_closed(
+        &self,
+        group: GroupId,
+        voters: BTreeMap<u64, Member>,
+    ) -> Result<(), RaftError> {
+        let (turn, log) = (self.inner.turn(group), &self.inner.options.log);
+        let _one_at_a_time = turn.lock().await;
+        let state = log.state(group);
+        if self.inner.find(group).is_some() || state.last.or(state.purged).is_some() {
+            return Ok(());
+        }
+        // Below the first entry of any founder, so the vote is one that it could have given with this entry too.
+        let id = undb_types::LogId { term: 0, leader: 0, index: 0 };
+        let first = Entry { log_id: to_raft(id), payload: EntryPayload::Membership(voters.into()) };
+        let (kind, payload) = codec::encode_payload(&first);
+        let appended = durable(|done| log.append(group, vec![undb_log::Entry { id, kind, payload }], done));
+        appended.await.map_err(|e| RaftError::Refused(e.to_string()))
     }
 
     async fn start_group(&self, group: GroupId, machine: Arc<dyn Machine>) -> Result<Group, RaftError> {
@@ -351,11 +373,13 @@ async fn keep_known_vote(log: &Log, group: GroupId) -> io::Result<()> {
     durable(|done| log.save_vote(group, vote, done)).await
 }
 
-/// Purges what the machine holds durably. Those entries are there for followers that lag, who can have a snapshot:
+/// Purges what the machine holds. Those entries are there for followers that lag, who can have a snapshot:
 /// one that cannot be read is no reason to stay closed. False when there is nothing to purge.
 async fn forget_durable(log: &Log, group: GroupId, shared: &Shared) -> io::Result<bool> {
     let machine = shared.clone();
-    let durable_id = blocking(move || machine.snapshot().map(|snapshot| snapshot.log_id())).await?;
+    let durable_id =
+        blocking(move || machine.flush().and_then(|()| machine.snapshot()).map(|snapshot| snapshot.log_id()))
+            .await?;
     let purged = log.state(group).purged;
     let Some(upto) = durable_id.filter(|id| purged.is_none_or(|purged| purged.index < id.index)) else {
         return Ok(false);

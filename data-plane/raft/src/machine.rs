@@ -34,6 +34,11 @@ pub trait Machine: Send + Sync + 'static {
     /// A command is being synced, and `try_apply` has given up lately: reads what applying it will need.
     fn prefetch(&self, _command: &Bytes) {}
 
+    /// Makes all that is applied durable, so that the next snapshot has it. Not needed where every snapshot has.
+    fn flush(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// A view of the state that costs O(1): a position that is durable here, and a pin.
     fn snapshot(&self) -> io::Result<Box<dyn SnapshotSource>>;
 

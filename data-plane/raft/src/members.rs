@@ -141,6 +141,7 @@ impl Group {
 
     /// One change as openraft makes it: through a joint configuration if voters change.
     async fn change(&self, change: ChangeMembers<u64, Member>, retain: bool) -> Result<(), RaftError> {
+        self.renew_for_writes().await?;
         match self.inner.raft.change_membership(change, retain).await {
             Ok(_) => Ok(()),
             Err(openraft::errors::RaftError::Fatal(e)) => Err(self.stopped(&e)),

@@ -121,6 +121,11 @@ impl Shared {
         self.machine.snapshot()
     }
 
+    pub fn flush(&self) -> io::Result<()> {
+        let _alone = self.applied.lock();
+        self.machine.flush()
+    }
+
     /// Beside what is applied meanwhile.
     pub fn answer(&self, question: Bytes) -> io::Result<Bytes> {
         self.machine.answer(question)

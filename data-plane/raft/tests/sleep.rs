@@ -2,6 +2,7 @@
 
 mod support;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 use support::registers::Op;
 use support::{Cluster, LONG, SHARD, group, leader_of, timing};
@@ -83,6 +84,38 @@ async fn sleeping_groups_elect_unasked_when_a_store_dies_sleep_without_it_and_br
     }
     cluster.applied(dead, SHARD, last).await;
     all_sleep(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_members_of_a_sleeping_group_can_be_changed() {
+    let mut cluster = Cluster::start([1, 2, 3]).await;
+    cluster.found(SHARD).await;
+    let leader = all_sleep(&cluster).await;
+    cluster.start_store(4).await;
+    cluster.open(4, group(SHARD, 4)).await;
+    let voters = [leader, leader % 3 + 1, 4].map(|store| (store, cluster.member(store)));
+    cluster
+        .group(leader, SHARD)
+        .change_members(voters.into(), [].into())
+        .await
+        .expect("at the first attempt");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicas_that_are_told_their_members_while_closed_elect_without_their_founder() {
+    let mut cluster = Cluster::start([1, 2, 3]).await;
+    let voters: BTreeMap<_, _> = (1..=3).map(|store| (store, cluster.member(store))).collect();
+    for store in [2, 3] {
+        let host = cluster.stores[&store].host.clone();
+        host.initialize_closed(group(SHARD, store), voters.clone()).await.expect("it is told");
+        host.initialize_closed(group(SHARD, store), [(store, cluster.member(store))].into())
+            .await
+            .expect("once");
+        assert_eq!(cluster.open(store, group(SHARD, store)).await.status().voters, voters);
+    }
+    let (last, _) = cluster.put(SHARD, put(1)).await;
+    cluster.open(1, group(SHARD, 1)).await;
+    cluster.applied(1, SHARD, last).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -159,6 +159,11 @@ impl Store {
         if request.bootstrap {
             self.initialize(&replica, &open, &shard).await?;
             drop(one_at_a_time);
+            if open.group.status().voters.is_empty() && self.has_only_voted(id) {
+                let begun =
+                    self.open_again_after(&replica, self.host.initialize_closed(id, self.voters(&shard)));
+                return begun.await.map_err(|why| wire_error(ErrorCode::Unavailable, why));
+            }
             // Control asks what has come of it at once, and then goes on to other shards.
             let soon = Duration::from_millis(self.config.raft.heartbeat_ms);
             let _not_yet = open.group.watch().wait_for("an election", soon, |s| s.leader.is_some()).await;
@@ -197,14 +202,19 @@ impl Store {
         if !log_is_empty(&self.log, replica.id) {
             return self.mark_started(replica).await;
         }
-        let voters: BTreeMap<u64, Member> = shard
-            .replicas
-            .iter()
-            .filter(|r| r.role() == v1::Role::Voter)
-            .map(|r| (r.replica_id, self.member(r.store_id)))
-            .collect();
-        open.group.initialize(voters).await.map_err(raft_error)?;
+        open.group.initialize(self.voters(shard)).await.map_err(raft_error)?;
         self.mark_started(replica).await
+    }
+
+    fn voters(&self, shard: &v1::Shard) -> BTreeMap<u64, Member> {
+        let voters = shard.replicas.iter().filter(|r| r.role() == v1::Role::Voter);
+        voters.map(|r| (r.replica_id, self.member(r.store_id))).collect()
+    }
+
+    /// Its founder was lost before it sent the first entry. A replica that has lost entries must not begin anything.
+    fn has_only_voted(&self, id: GroupId) -> bool {
+        let state = self.log.state(id);
+        state.vote.is_some() && state.last.or(state.purged).is_none() && !self.log.has_forgotten(id)
     }
 
     /// From here an empty log is a fault. Only under `changing`.

@@ -80,9 +80,9 @@ impl Agenda {
         due
     }
 
-    /// Whom a wave of purges is for.
-    pub fn tails(&self) -> impl Iterator<Item = u64> + '_ {
-        self.tails.iter().copied()
+    /// Whom a wave of purges is for. Also who stands in line: it may have been flushed behind one that was not.
+    pub fn for_wave(&self) -> impl Iterator<Item = u64> + '_ {
+        self.tails.union(&self.lined_up).copied()
     }
 }
 
@@ -126,6 +126,6 @@ mod tests {
             [due(99), due(100), due(199), due(500), due(900)],
             [vec![3], vec![1], vec![], vec![2], vec![]]
         );
-        assert_eq!(agenda.tails().collect::<Vec<_>>(), [1, 2]);
+        assert_eq!(agenda.for_wave().collect::<Vec<_>>(), [1, 2]);
     }
 }

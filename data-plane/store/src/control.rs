@@ -284,6 +284,7 @@ impl Store {
                         continue;
                     }
                 }
+                Err(_) if self.lifecycle.closing.is_cancelled() => return,
                 Err(problem) if !std::mem::replace(&mut away, true) => {
                     tracing::warn!(
                         store = self.names.store_id,
@@ -353,6 +354,10 @@ impl Store {
     ) -> Result<v1::HeartbeatResponse, String> {
         loop {
             let (request, changes) = self.gather(control, reporter.clone()).await?;
+            // IMPORTANT: after they are gathered. A store that ends lets go of its replicas, and they would look lost.
+            if self.lifecycle.closing.is_cancelled() {
+                return Err("the store ends".into());
+            }
             let is_whole = changes.is_none();
             match control.heartbeat(request, changes).await {
                 Ok(answer) if is_whole || answer.error.is_none() => {

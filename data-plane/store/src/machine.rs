@@ -208,6 +208,10 @@ impl Machine for ShardMachine {
         tried.transpose()
     }
 
+    fn flush(&self) -> io::Result<()> {
+        self.upkeep(|shard| shard.flush()).map(drop).map_err(to_io)
+    }
+
     fn prefetch(&self, command: &Bytes) {
         self.shard.prefetch(command);
     }

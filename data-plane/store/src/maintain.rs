@@ -9,7 +9,7 @@
 
 use crate::error::StoreError;
 use crate::replica::{Open, Replica};
-use crate::retention::{Retained, to_flush};
+use crate::retention::{Pressure, Retained, to_flush};
 use crate::store::Store;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -130,7 +130,8 @@ impl Store {
     fn due_for_flush(&self) -> Vec<(Arc<Replica>, Arc<Open>, Option<LogId>)> {
         let (shards, seen): (Vec<u64>, Vec<Retained>) =
             self.shards.unflushed.lock().iter().map(|(s, r)| (*s, *r)).unzip();
-        if to_flush(&seen, &self.config.log).is_empty() {
+        let pressure = if self.intake.disk.is_tight() { Pressure::Disk } else { Pressure::None };
+        if to_flush(&seen, &self.config.log, pressure).is_empty() {
             return Vec::new();
         }
         // There may have been a flush since they were looked at.
@@ -138,7 +139,7 @@ impl Store {
         let open: Vec<_> = here.filter_map(|r| r.serving().ok().map(|open| (r, open))).collect();
         let retained: Vec<Retained> =
             open.iter().map(|(r, open)| self.retained(r.id, open.machine.shard().durable())).collect();
-        let due = to_flush(&retained, &self.config.log).into_iter().map(|due| open[due].clone());
+        let due = to_flush(&retained, &self.config.log, pressure).into_iter().map(|due| open[due].clone());
         due.map(|(replica, open)| {
             let applied = open.machine.shard().applied().log_id;
             (replica, open, applied)

@@ -5,8 +5,9 @@ use crate::config::Config;
 /// For the program itself and for what is on its way: messages of clients and peers, frames of the log, entries that are applied,
 /// snapshots, a job of garbage collection. Each of these holds a few of the largest values, however small the store is.
 const UNDER_WAY_BYTES: u64 = 272 << 20;
-/// What a replica takes however idle it is, most of it the channels of its Raft group.
-const REPLICA_BYTES: u64 = 200 << 10;
+/// What a replica can come to take. An idle one has an eighth of it, but openraft gives each group queues for thousands of commands,
+/// and one that is written to goes round through all their pages.
+const REPLICA_BYTES: u64 = 1700 << 10;
 
 /// Makes all budgets smaller by the same factor, if they do not fit into `limit_bytes` beside the replicas that are there at
 /// the start. Those that come later count from the next start on.
@@ -52,7 +53,7 @@ mod tests {
 
     #[test]
     fn a_thousand_replicas_take_their_memory_from_the_budgets() {
-        assert_eq!(mib_beside(1 << 30, 1000), [190, 190, 47]);
-        assert_eq!(mib_beside(2 << 30, 1000), [256, 256, 64]);
+        assert_eq!(mib_beside(1 << 30, 300), [113, 113, 28]);
+        assert_eq!(mib_beside(4 << 30, 1000), [256, 256, 64]);
     }
 }

@@ -65,7 +65,10 @@ impl Store {
         // one together share it.
         let (mut here, mut opening) = (here.into_iter(), JoinSet::new());
         loop {
-            for descriptor in here.by_ref().take(self.config.limits.open_concurrency - opening.len()) {
+            // It leads and takes writes already, so it must end in order and in time.
+            let is_ending = self.lifecycle.shutdown.is_begun();
+            let room = if is_ending { 0 } else { self.config.limits.open_concurrency - opening.len() };
+            for descriptor in here.by_ref().take(room) {
                 let store = self.clone();
                 opening.spawn(async move { store.shards.insert(store.open_replica(descriptor).await) });
             }
@@ -73,6 +76,9 @@ impl Store {
                 Some(Ok(())) => {}
                 // IMPORTANT: not on without it. It would look missing.
                 Some(Err(error)) => return Err(StoreError::Internal(error.to_string())),
+                None if here.len() > 0 => {
+                    return Err(self.lifecycle.fatal.lock().take().unwrap_or(StoreError::Stopped));
+                }
                 None => break,
             }
         }

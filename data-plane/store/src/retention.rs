@@ -50,12 +50,15 @@ impl Retained {
 
 /// The shards to flush now, as indexes into `shards`: those that hold too much themselves, then the largest
 /// until all together are within their budget.
-pub fn to_flush(shards: &[Retained], log: &LogConfig) -> Vec<usize> {
+pub fn to_flush(shards: &[Retained], log: &LogConfig, pressure: Pressure) -> Vec<usize> {
     let mut behind: Vec<(u64, usize)> =
         shards.iter().enumerate().map(|(i, shard)| (shard.unflushed_bytes(), i)).collect();
     behind.retain(|(bytes, _)| *bytes > 0);
     behind.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
-    let mut over = behind.iter().map(|(bytes, _)| bytes).sum::<u64>().saturating_sub(log.retained_bytes / 2);
+    let all: u64 = behind.iter().map(|(bytes, _)| bytes).sum();
+    // What is not flushed can be neither purged nor collected, and on a full disk no more writes come to make it due.
+    let is_in_the_way = pressure == Pressure::Disk && all >= log.segment_bytes;
+    let mut over = if is_in_the_way { all } else { all.saturating_sub(log.retained_bytes / 2) };
     let mut due = Vec::new();
     for (bytes, i) in behind {
         if bytes <= log.retained_bytes_per_shard / 2 && over == 0 {
@@ -198,10 +201,10 @@ mod tests {
         let log = LogConfig::default();
         for entry_bytes in [100, 1000, 32 << 10, 1 << 20, 16 << 20] {
             let mut shard = settled(1_000_000, entry_bytes, &log);
-            assert!(to_flush(&[shard], &log).is_empty());
+            assert!(to_flush(&[shard], &log, Pressure::None).is_empty());
             // One more entry is not worth a flush either.
             shard = Retained { last: shard.last + 1, bytes: shard.bytes + 1000, ..shard };
-            assert!(to_flush(&[shard], &log).is_empty(), "{entry_bytes}: {shard:?}");
+            assert!(to_flush(&[shard], &log, Pressure::None).is_empty(), "{entry_bytes}: {shard:?}");
         }
     }
 
@@ -209,10 +212,12 @@ mod tests {
     fn flushes_are_due_by_what_a_shard_holds_and_by_what_all_hold() {
         let log = LogConfig::default();
         let unflushed = |mib: u64| retained(mib * MIB, 0, 1000, 0);
-        assert_eq!(to_flush(&[unflushed(10), unflushed(65), unflushed(64)], &log), [1]);
+        assert_eq!(to_flush(&[unflushed(10), unflushed(65), unflushed(64)], &log, Pressure::None), [1]);
         let many = vec![unflushed(50); 30];
         // 1500 MiB where 1024 may be: ten shards suffice.
-        assert_eq!(to_flush(&many, &log).len(), 10);
+        assert_eq!(to_flush(&many, &log, Pressure::None).len(), 10);
+        assert_eq!(to_flush(&[unflushed(40), unflushed(40)], &log, Pressure::Disk), [0, 1], "a full disk");
+        assert!(to_flush(&[unflushed(1)], &log, Pressure::Disk).is_empty(), "that frees no segment");
     }
 
     #[test]

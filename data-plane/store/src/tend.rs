@@ -85,11 +85,11 @@ impl Store {
         if waves.is_due(self.log.counters().written_bytes, replicas, log) {
             let window = Window::of(self.log.segments(), log);
             if std::mem::replace(&mut waves.window, window) != window {
-                due.extend(agenda.tails());
+                due.extend(agenda.for_wave());
             }
         }
         if std::mem::replace(&mut waves.pressure, pressure) < pressure {
-            due.extend(agenda.tails());
+            due.extend(agenda.for_wave());
         }
         due
     }
@@ -205,6 +205,15 @@ impl Store {
     }
 
     async fn open_again(self: &Arc<Self>, replica: &Arc<Replica>) -> Result<(), String> {
+        self.open_again_after(replica, std::future::ready(Ok(()))).await
+    }
+
+    /// Closes a replica, does something that needs it closed, and opens it whatever came of that.
+    pub(crate) async fn open_again_after(
+        self: &Arc<Self>,
+        replica: &Arc<Replica>,
+        meanwhile: impl Future<Output = Result<(), undb_raft::RaftError>>,
+    ) -> Result<(), String> {
         // Not `changing`: applying again what was not flushed may take long, and orders for other replicas go on.
         let _one_at_a_time = replica.opening.lock().await;
         if self.replica(replica.id.shard.0).is_none_or(|there| !Arc::ptr_eq(&there, replica)) {
@@ -212,10 +221,11 @@ impl Store {
         }
         let descriptor = replica.descriptor.lock().clone();
         self.host.close(replica.id).await.map_err(|e| e.to_string())?;
+        let done = meanwhile.await;
         replica.reopen(self.open_parts(&descriptor).await?);
         self.shards.notes.note(replica.id.shard.0);
         tracing::info!(group = %replica.id, "replica serves again");
-        Ok(())
+        done.map_err(|e| e.to_string())
     }
 
     /// What the log holds of a replica.

@@ -43,7 +43,7 @@ pub use device::{DeviceAccess, DeviceFs, DeviceOptions};
 pub use fs::{Advice, File, Fs, Locked, OpenHow, Space, is_disk_full, is_out_of_descriptors, is_unreadable};
 pub use many::{Located, Part, read_many};
 pub use mounted::MountedFs;
-pub use no_wait::{may_wait, read_at, was_refused, without_waiting};
+pub use no_wait::{may_read, may_wait, read_at, was_refused, without_waiting};
 pub use os::{OsFs, OsOptions, PageCache};
 pub use sim::{Crashed, Fault, Loss, OpKind, SimFs};
 pub use twice::{Found, Lacks, copy_path, read_file_twice, write_file_twice};

@@ -9,6 +9,8 @@ use std::io;
 
 use crate::File;
 
+const QUICK_BYTES_MAX: u64 = 256 << 10;
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
     Waits,
@@ -43,6 +45,11 @@ pub fn may_wait() -> io::Result<()> {
     }
     MODE.set(Mode::Refused);
     Err(io::ErrorKind::WouldBlock.into())
+}
+
+/// Refuses inside of [`without_waiting`] to copy and check so many bytes: that takes long even where memory has them.
+pub fn may_read(bytes: u64) -> io::Result<()> {
+    if bytes > QUICK_BYTES_MAX { may_wait() } else { Ok(()) }
 }
 
 /// True when the work that runs has met a refusal: trying again is of no use.

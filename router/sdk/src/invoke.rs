@@ -302,9 +302,9 @@ impl Call<'_> {
             self.route.refresh_soon(self.core);
         }
         progress.asked.clear();
-        let planned = backoff(progress.round, rand::random()).max(*bounds.start());
+        let planned = backoff(progress.round, rand::random()).min(*bounds.end()).max(*bounds.start());
         progress.round += 1;
-        let pause = self.core.budget.lock().pace(std::time::Instant::now(), planned).min(*bounds.end());
+        let pause = self.core.budget.lock().pace(std::time::Instant::now(), planned);
         tokio::time::sleep_until((Instant::now() + pause).min(self.deadline)).await;
     }
 

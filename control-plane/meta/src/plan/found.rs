@@ -80,7 +80,8 @@ impl Planner<'_> {
                     (all_begin || voters_are_there)
                         && view.is_fresh(r.store_id)
                         && !is_faulty(r)
-                        && !has_begun(r)
+                        // One that has only voted may have lost its founder before the first entry came.
+                        && !report(r).is_some_and(knows_members)
                 }
                 false => is_missing(r),
             };
@@ -95,5 +96,9 @@ impl Planner<'_> {
 
 /// It knows its members, or has voted.
 fn has_begun(report: &v1::ReplicaReport) -> bool {
-    report.term > 0 || report.shard.as_ref().is_some_and(|shard| !shard.replicas.is_empty())
+    report.term > 0 || knows_members(report)
+}
+
+fn knows_members(report: &v1::ReplicaReport) -> bool {
+    report.shard.as_ref().is_some_and(|shard| !shard.replicas.is_empty())
 }

@@ -290,7 +290,8 @@ pub(super) async fn who_answers(control: &Control, epoch: u64, store_id: u64, ad
             Err(_) => return Answers::Unknown,
         };
     match refused {
-        v1::ErrorCode::Fenced => Answers::Itself,
+        // Both are said only by the store that was meant.
+        v1::ErrorCode::Fenced | v1::ErrorCode::RecoveryInProgress => Answers::Itself,
         v1::ErrorCode::StoreMismatch | v1::ErrorCode::ClusterMismatch => Answers::Another,
         _ => Answers::Unknown,
     }

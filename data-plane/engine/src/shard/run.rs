@@ -202,6 +202,9 @@ impl Run<'_> {
             self.answer_bytes += u64::from(current.meta.value_len);
         }
         let reads = with_value && self.answer_bytes <= self.answer_bytes_max;
+        if reads {
+            crate::error::may_read(self.answer_bytes)?;
+        }
         let value = if reads { Some(self.overlay.value(self.tree, slot)?) } else { None };
         Ok(Record { meta: current.meta, value })
     }

@@ -2,7 +2,7 @@
 
 use super::Origin;
 use super::entry::{Entry, Place, Pointer};
-use crate::error::{EngineError, Result, may_wait};
+use crate::error::{EngineError, Result, may_read, may_wait};
 use crate::gc::data_file::DataReader;
 use crate::options::EngineOptions;
 use crate::record::decode_record;
@@ -16,8 +16,6 @@ use undb_vfs::{File, Fs, Part, read_many};
 
 /// Larger values are not cached.
 const CACHED_VALUE_BYTES_MAX: usize = 64 << 10;
-/// To copy and check a larger record takes as long as waiting for a disk.
-const QUICK_RECORD_BYTES_MAX: u32 = 256 << 10;
 /// Reads at the disk at once. Each may keep a file open.
 const SPANS_AT_ONCE: usize = 64;
 const SPAN_BYTES_MAX: u32 = 4 << 20;
@@ -149,9 +147,7 @@ impl Values {
     }
 
     fn read_bytes(&self, pointer: Pointer) -> Result<Bytes> {
-        if pointer.record_len > QUICK_RECORD_BYTES_MAX {
-            may_wait()?;
-        }
+        may_read(pointer.record_len.into())?;
         match pointer.segment.origin {
             Origin::Log => self.log.read(pointer.segment.id, pointer.offset, pointer.record_len),
             Origin::Data => self.data_file(pointer.segment.id)?.read(pointer),

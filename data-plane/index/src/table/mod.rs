@@ -159,10 +159,11 @@ impl Table {
     }
 
     fn read_span(&self, offset: u64, len: usize) -> Result<Bytes> {
+        let failed = |e| IndexError::read(&self.home.table_path(self.id), offset, e);
+        undb_vfs::may_read(len as u64).map_err(failed)?;
         let mut bytes = vec![0; len];
         let file = self.home.file(self.id, self.cache_id)?;
-        let read = undb_vfs::read_at(&*file, &mut bytes, offset);
-        read.map_err(|e| IndexError::read(&self.home.table_path(self.id), offset, e))?;
+        undb_vfs::read_at(&*file, &mut bytes, offset).map_err(failed)?;
         Ok(bytes.into())
     }
 

@@ -83,6 +83,22 @@ impl Pulse {
         self.wake_by_ref();
         changed
     }
+
+    /// Keeps the group awake until the write has its outcome. openraft tells nothing while it waits for a disk that hangs, so
+    /// without this it would look settled, and its followers would go on trusting it.
+    pub fn begin_write(self: &Arc<Self>) -> Writing<'_> {
+        self.change(|memory| memory.writes += 1);
+        Writing(self)
+    }
+}
+
+/// A write that has no outcome yet.
+pub(crate) struct Writing<'a>(&'a Pulse);
+
+impl Drop for Writing<'_> {
+    fn drop(&mut self) {
+        self.0.memory().writes -= 1;
+    }
 }
 
 /// A sleeping group leaves this waker with openraft's metrics, which change with everything that it does. So no path into

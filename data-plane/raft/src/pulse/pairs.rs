@@ -136,20 +136,19 @@ impl Pairs {
                 Ok(Body::PingReply(reply)) => {
                     ping = Ping { run: reply.run, heard: reply.raised };
                     let since = reply.is_complete.then_some(sight).and_then(|sight| sight.since());
-                    self.see(store, &reply.shards, sight.answered(since.unwrap_or_else(Instant::now), sent));
+                    self.see(
+                        store,
+                        &reply.shards,
+                        Sight::Answers { since: since.unwrap_or_else(Instant::now), alive: sent },
+                    );
                 }
                 // An older build, or another store at its address.
-                Ok(_) | Err(LinkError::Refused { .. }) => self.see(store, &[], sight.unknown()),
-                Err(_) if sight.alive().is_some_and(|at| at.elapsed() < timing.election_max) => {}
-                Err(_) => self.see(store, &[], sight.silent()),
+                Ok(_) | Err(LinkError::Refused { .. }) => self.see(store, &[], Sight::Unknown),
+                // One connection may break. A process that is dead also refuses the next.
+                Err(LinkError::Down { .. }) if sight.alive().is_some_and(|at| at.elapsed() < every * 2) => {}
+                Err(_) => self.see(store, &[], Sight::Silent),
             }
-            // A death is noticed when it is due, also where each ping is refused at once.
-            let due = self
-                .sight(store)
-                .alive()
-                .map(|at| at + timing.election_max)
-                .filter(|due| *due > Instant::now());
-            tokio::time::sleep_until(due.map_or(sent + every, |due| due.min(sent + every))).await;
+            tokio::time::sleep_until(sent + every).await;
         }
     }
 

@@ -8,14 +8,7 @@ use tokio::time::Instant;
 
 /// What is known of another store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Sight {
-    state: Watched,
-    /// Its last sign of life before the watch broke off last.
-    lost: Option<Instant>,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Watched {
+pub(crate) enum Sight {
     /// Not asked yet, or it does not understand the question.
     #[default]
     Unknown,
@@ -29,35 +22,18 @@ enum Watched {
 
 impl Sight {
     pub fn alive(&self) -> Option<Instant> {
-        let Watched::Answers { alive, .. } = self.state else { return None };
-        Some(alive)
+        let Self::Answers { alive, .. } = self else { return None };
+        Some(*alive)
     }
 
     pub fn since(&self) -> Option<Instant> {
-        let Watched::Answers { since, .. } = self.state else { return None };
-        Some(since)
-    }
-
-    pub fn answered(self, since: Instant, alive: Instant) -> Self {
-        self.then(Watched::Answers { since, alive })
-    }
-
-    pub fn unknown(self) -> Self {
-        self.then(Watched::Unknown)
-    }
-
-    pub fn silent(self) -> Self {
-        self.then(Watched::Silent)
-    }
-
-    fn then(self, state: Watched) -> Self {
-        let next = Self { state, ..self };
-        if self.goes_on_as(&next) { next } else { Self { lost: self.alive().or(self.lost), ..next } }
+        let Self::Answers { since, .. } = self else { return None };
+        Some(*since)
     }
 
     /// True when nothing but time has passed.
     pub fn goes_on_as(&self, next: &Self) -> bool {
-        self.state == next.state || (self.since().is_some() && self.since() == next.since())
+        self == next || (self.since().is_some() && self.since() == next.since())
     }
 }
 
@@ -143,6 +119,8 @@ pub(crate) struct Memory {
     /// The newest of each peer.
     acks: Vec<Ack>,
     beat: Option<Instant>,
+    /// Those that have no outcome yet.
+    pub writes: usize,
     /// Somebody waits for a quorum to take a message that is sent after this.
     wanted: Option<Instant>,
     /// It told another replica to take over from this leader: that one needs no lease to end.
@@ -152,7 +130,10 @@ pub(crate) struct Memory {
 
     /// False while a lease may rest on what it did before it was opened, or its log may lack something.
     pub may_stand: bool,
+    /// When its leader was heard last, or raised an alarm.
     heard: Instant,
+    /// When that one's store stopped vouching for it.
+    doubted: Instant,
     /// A leader said yes to a question of this time.
     trusted: Option<(LeaderId, Instant)>,
     asked: Option<Instant>,
@@ -175,11 +156,13 @@ impl Memory {
             voted: now,
             acks: Vec::new(),
             beat: None,
+            writes: 0,
             wanted: None,
             handed_over: None,
             granted: None,
             may_stand: false,
             heard: now,
+            doubted: now,
             trusted: None,
             asked: None,
             stood: None,
@@ -359,9 +342,10 @@ impl Memory {
         let peer = |replica| view.peers.iter().find(|peer| peer.replica == replica);
         let has_quorum = !is_cut_off && self.of_quorum(view.configs, now, |r| vouched(peer(r)?)).is_some();
         // A store that comes back wakes the group.
-        let counted = || view.peers.iter().filter(|peer| !has_quorum || peer.sight.state != Watched::Silent);
+        let counted = || view.peers.iter().filter(|peer| !has_quorum || peer.sight != Sight::Silent);
         if has_quorum
             && self.wanted.is_none()
+            && self.writes == 0
             && counted().all(|peer| peer.has_all && vouched(peer).is_some())
         {
             let untold = counted().filter_map(ack).filter(|ack| ack.commit < view.commit);
@@ -418,19 +402,20 @@ impl Memory {
         if !view.is_voter || self.leader_vouched_until(view).is_some() {
             return Step::Sleep;
         }
-        // Its silence begins where its store stopped vouching for it, not with its last message: that may be days old.
         if let (Some(_), Some(leader)) = (self.trusted.take(), &view.leader) {
-            self.heard = self.alarm(leader.store).max(leader.sight.lost).unwrap_or(now).max(self.heard);
+            self.doubted = now;
+            // After an alarm a successor may be on its way. Nobody waits for a store that has died.
+            self.heard = self.alarm(leader.store).map_or(self.heard, |alarm| alarm.max(self.heard));
         }
         let Timing { heartbeat, election_min, election_max, .. } = self.timing;
         let round = election_min + (election_max - election_min).mul_f64(self.chance);
-        let patience = match view.leader {
-            _ if view.is_alone => Duration::ZERO,
-            // The others refuse until their lease is over.
-            Some(_) => election_max + election_min.mul_f64(self.chance),
-            None => round,
+        let due = match view.leader {
+            _ if view.is_alone => now,
+            // The others refuse until their lease is over, which that of a group that slept is.
+            Some(_) => self.doubted.max(self.heard + election_max) + election_min.mul_f64(self.chance),
+            None => self.heard + round,
         };
-        if self.may_stand && now - self.heard >= patience && self.stood.is_none_or(|at| now - at >= round) {
+        if self.may_stand && now >= due && self.stood.is_none_or(|at| now - at >= round) {
             return Step::Stand;
         }
         let can_ask = view.leader.is_some_and(|leader| leader.sight.alive().is_some());

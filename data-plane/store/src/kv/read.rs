@@ -15,6 +15,7 @@ use crate::wire::{check_key, raft_error, row_to_wire};
 use crate::writer::busy;
 use bytes::Bytes;
 use std::collections::HashMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use tokio::time::Instant;
 use undb_engine::command::Command;
@@ -63,7 +64,9 @@ impl Reads {
             return reply.send(Err(error));
         }
         let now_ms = *self.now_ms.get_or_insert_with(|| store.host.now_ms());
-        if let Some(loaded) = get_at_once(&reply.answers, &open, &get, now_ms) {
+        // A panic comes again on the long way, where it costs this answer and not the session.
+        let tried = catch_unwind(AssertUnwindSafe(|| get_at_once(&reply.answers, &open, &get, now_ms)));
+        if let Ok(Some(loaded)) = tried {
             return loaded.answer(reply);
         }
         let found = self.by_shard.entry(replica.id).or_insert_with(|| Gets {

@@ -13,7 +13,7 @@ fn at(ms: u64) -> Instant {
 }
 
 fn answers(since: u64, alive: u64) -> Sight {
-    Sight::default().answered(at(since), at(alive))
+    Sight::Answers { since: at(since), alive: at(alive) }
 }
 
 fn peer(replica: u64, sight: Sight) -> Peer {
@@ -59,9 +59,9 @@ fn a_leader_sleeps_only_when_each_follower_has_all_knows_the_commit_and_is_vouch
     let peers = vec![peer(2, well), Peer { has_all: false, ..peer(3, well) }];
     assert_eq!(step(Leading { peers, ..leading(well, well) }), Step::Heartbeat);
     assert_eq!(step(leading(well, answers(50_000, 60_000))), Step::Heartbeat, "its store has started again");
-    assert_eq!(step(leading(well, well.unknown())), Step::Heartbeat, "an older build");
-    assert_eq!(step(leading(well, well.silent())), Step::Sleep, "a dead store is not called in vain");
-    assert_eq!(step(leading(well.silent(), well.silent())), Step::Heartbeat);
+    assert_eq!(step(leading(well, Sight::Unknown)), Step::Heartbeat, "an older build");
+    assert_eq!(step(leading(well, Sight::Silent)), Step::Sleep, "a dead store is not called in vain");
+    assert_eq!(step(leading(Sight::Silent, Sight::Silent)), Step::Heartbeat);
 }
 
 #[test]
@@ -115,6 +115,15 @@ fn a_leader_without_a_quorum_raises_one_alarm_and_is_quiet_half_of_the_time() {
 }
 
 #[test]
+fn a_leader_that_is_stuck_in_a_write_falters_though_it_looks_settled() {
+    let (mut memory, view) = (sleeping_leader(), leading(answers(0, 0), answers(0, 0)));
+    memory.writes = 1;
+    assert_eq!(memory.look_leading(&view, at(60_000), 0.0), Step::Heartbeat);
+    memory.look_leading(&view, at(62_000), 0.0);
+    assert!(memory.take_alarm() && memory.falters_as(ONE));
+}
+
+#[test]
 fn a_leader_that_hands_over_or_votes_has_a_successor_and_a_later_leadership_has_none() {
     let later = LeaderId { term: 6, node_id: 1 };
     let helps: [fn(&mut Memory); 2] =
@@ -145,11 +154,12 @@ fn a_quorum_is_a_majority_of_each_half_and_of_this_leaders_answers() {
 }
 
 #[test]
-fn a_sleeping_follower_counts_its_leaders_silence_from_the_last_word_of_its_store() {
+fn a_sleeping_follower_stands_soon_when_its_leaders_store_is_gone_and_later_after_an_alarm() {
     let well = answers(0, 60_000);
     assert_eq!(sleeping_follower().look_following(&following(well), at(60_400), 0.0), Step::Sleep);
-    for sight in [well.silent(), well.answered(at(61_000), at(61_000))] {
+    for sight in [Sight::Silent, answers(61_000, 61_000)] {
         let mut memory = sleeping_follower();
+        assert_ne!(memory.look_following(&following(sight), at(62_000), 0.0), Step::Stand);
         assert_ne!(memory.look_following(&following(sight), at(62_400), 0.0), Step::Stand);
         assert_eq!(memory.look_following(&following(sight), at(62_500), 0.0), Step::Stand);
     }
@@ -162,8 +172,9 @@ fn a_sleeping_follower_counts_its_leaders_silence_from_the_last_word_of_its_stor
 
 #[test]
 fn nobody_stands_who_may_not_and_an_election_gets_its_time() {
-    let (mut memory, dead) = (sleeping_follower(), following(answers(0, 0).silent()));
+    let (mut memory, dead) = (sleeping_follower(), following(Sight::Silent));
     memory.may_stand = false;
+    assert_eq!(memory.look_following(&dead, at(5_000), 0.0), Step::Wait);
     assert_eq!(memory.look_following(&dead, at(9_000), 0.0), Step::Wait);
     memory.may_stand = true;
     memory.note_stood(at(9_000), 0.0);

@@ -94,7 +94,8 @@ impl Client {
     /// Sends a snapshot; the last entry that is in it.
     async fn send_state(&self, vote: Vote, own: &Own) -> Result<Option<LogId>, RpcError> {
         let snapshot = own.machine.snapshot().await.map_err(unreachable)?;
-        let snapshot = snapshot.ok_or_else(|| unreachable("no state is durable yet"))?;
+        // Nothing is durable, so nothing is purged: it gets the log from its first entry.
+        let Some(snapshot) = snapshot else { return Ok(None) };
         // IMPORTANT: after it was taken. One with entries of a later leader, sent as this one's, is a panic there.
         if !own.log.follows(&vote) {
             return Err(unreachable("somebody else leads by now"));
