@@ -167,9 +167,9 @@ impl File for CachedFile {
         Ok(())
     }
 
-    /// The cache is a disk too.
+    /// The cache is a disk too. What it lacks goes the long way, or it would never get what is read most.
     fn read_from_memory(&self, buf: &mut [u8], offset: u64) -> bool {
-        self.file.read_from_memory(buf, offset)
+        self.is_cached(offset, buf.len()) && self.file.read_from_memory(buf, offset)
     }
 
     /// So scans and garbage collection take from the cache what is there, and push nothing out.
