@@ -227,7 +227,7 @@ pub struct LogConfig {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RaftConfig {
-    /// Time between a leader's heartbeats, in ms.
+    /// Time between the heartbeats of a leader that is awake, in ms. Stores ping each other half as often.
     pub heartbeat_ms: u64,
     /// Shortest wait for a silent leader, in ms; at least twice the heartbeat.
     pub election_min_ms: u64,
