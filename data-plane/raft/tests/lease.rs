@@ -77,6 +77,7 @@ fn a_leader_whose_clock_stood_still_with_it_gives_no_stale_read() {
 }
 
 /// openraft counts such an answer from the time of the commit that the other one made, which is after the pause.
+/// It takes the right order of the two answers: with that lease in place of ours, this fails one time in six.
 #[test]
 fn answers_that_waited_out_a_pause_renew_no_lease() {
     let freezer = Freezer::start();
