@@ -194,7 +194,11 @@ impl Cluster {
             group.initialize(voters.clone()).await.expect("initializes");
         }
         // Each stands for election at once; the first write shows who stays.
-        self.put(shard, Op::Put("founded".into(), 1)).await;
+        let (first, _) = self.put(shard, Op::Put("founded".into(), 1)).await;
+        // One that won before may not have heard of it yet.
+        for id in &ids {
+            self.applied(*id, shard, first).await;
+        }
         self.leader(shard).await
     }
 
