@@ -14,6 +14,7 @@
 //!   had applied before.
 
 use crate::kinds::{LeaderId, Metrics};
+use crate::pulse::is_alone;
 use crate::{Group, GroupStatus, RaftError};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Instant as _, ServerState};
@@ -71,10 +72,11 @@ impl Group {
     /// openraft takes no write without a lease by its own count, and that of a group that slept is over.
     pub(crate) async fn renew_for_writes(&self) -> Result<(), RaftError> {
         let half = self.inner.timing.election_max / 2;
-        self.ask_quorum(Instant::now(), |metrics| {
-            metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < half)
-        })
-        .await
+        // The only voter needs none, and has nobody to get one from.
+        let has_lease = |metrics: &Metrics| {
+            is_alone(metrics) || metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < half)
+        };
+        self.ask_quorum(Instant::now(), has_lease).await
     }
 
     /// None: whatever a quorum has said, it must not read.

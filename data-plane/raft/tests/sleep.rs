@@ -87,18 +87,20 @@ async fn sleeping_groups_elect_unasked_when_a_store_dies_sleep_without_it_and_br
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_members_of_a_sleeping_group_can_be_changed() {
-    let mut cluster = Cluster::start([1, 2, 3]).await;
+async fn the_members_of_a_sleeping_group_can_be_changed_also_of_a_group_of_one() {
+    let mut cluster = Cluster::start([1]).await;
     cluster.found(SHARD).await;
-    let leader = all_sleep(&cluster).await;
-    cluster.start_store(4).await;
-    cluster.open(4, group(SHARD, 4)).await;
-    let voters = [leader, leader % 3 + 1, 4].map(|store| (store, cluster.member(store)));
-    cluster
-        .group(leader, SHARD)
-        .change_members(voters.into(), [].into())
-        .await
-        .expect("at the first attempt");
+    for voters in [vec![1, 2, 3], vec![1, 2, 4]] {
+        assert_eq!(all_sleep(&cluster).await, 1);
+        for store in &voters {
+            if !cluster.stores.contains_key(store) {
+                cluster.start_store(*store).await;
+                cluster.open(*store, group(SHARD, *store)).await;
+            }
+        }
+        let voters = voters.into_iter().map(|store| (store, cluster.member(store))).collect();
+        cluster.group(1, SHARD).change_members(voters, [].into()).await.expect("at the first attempt");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -29,7 +29,7 @@ mod rules;
 
 pub(crate) use awake::Awake;
 pub use awake::Changes;
-pub(crate) use pacemaker::{following, leading, run};
+pub(crate) use pacemaker::{following, is_alone, leading, run};
 pub(crate) use pairs::Pairs;
 pub(crate) use rules::{Ack, Memory};
 

@@ -186,7 +186,8 @@ fn others(metrics: &Metrics) -> impl Iterator<Item = (&u64, &Member)> {
     metrics.membership_config.membership().nodes().filter(|(replica, _)| **replica != metrics.id)
 }
 
-fn is_alone(metrics: &Metrics) -> bool {
+/// True when no other replica votes.
+pub(crate) fn is_alone(metrics: &Metrics) -> bool {
     metrics.membership_config.membership().voter_ids().eq([metrics.id])
 }
 
