@@ -4,6 +4,7 @@
 
 mod id;
 mod key;
+mod level;
 mod limit;
 mod log_id;
 mod rate_limit;
@@ -13,6 +14,7 @@ pub use key::{
     KeyError, KeyRange, Partitioning, decode_key, encode_key, hash_split_points, key_prefix, prefix_end,
     split_point,
 };
+pub use level::{Feature, LEVEL};
 pub use limit::{BATCH_BYTES_MAX, BATCH_LEN_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 pub use log_id::{Epoch, GroupId, LogId};
 pub use rate_limit::RateLimit;

@@ -10,14 +10,20 @@ use crate::{ImageError, State};
 use prost::Message;
 use undb_proto::v1;
 
-/// The format version that this build writes, and the highest that it reads.
-pub const FORMAT_VERSION: u32 = 1;
+/// The highest format version that this build writes and reads.
+pub const FORMAT_VERSION: u32 = 2;
 
 impl State {
+    /// The one of this state's image. Once the level rises older builds must refuse it: they would drop what they do not
+    /// know.
+    pub fn format_version(&self) -> u32 {
+        if self.cluster.level_coming > 0 { FORMAT_VERSION } else { 1 }
+    }
+
     /// The whole state.
     pub fn image(&self) -> v1::MetaImage {
         v1::MetaImage {
-            format_version: FORMAT_VERSION,
+            format_version: self.format_version(),
             revision: self.revision,
             cluster: Some(self.cluster.clone()),
             stores: self.stores.values().cloned().collect(),

@@ -37,13 +37,16 @@ pub mod gate;
 mod image;
 mod mirror;
 pub mod plan;
+mod roll_group;
 mod room;
 mod state;
 
 pub use apply::{DECISION_MS_MAX, GIVEN_UP, era};
 pub use error::{ImageError, Reject};
 pub use image::FORMAT_VERSION;
+pub use roll_group::{ROLL_GROUPS_MAX, RollGroup, roll_group};
 pub use state::{Applied, State, TABLE_RETENTION_MS};
+pub use undb_types::Feature;
 
 /// Name of the store cluster and of the table that exist from the start.
 pub const DEFAULT_NAME: &str = "default";

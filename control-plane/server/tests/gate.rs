@@ -84,7 +84,7 @@ async fn no_store_stops_by_the_memory_of_a_process_that_has_lost_the_control_lea
     let address = running.address.to_string();
     let taken = v1::AcquireControlLease { owner: "another".into(), address, ttl_ms: 60_000 };
     let command = Some(v1::MetaCommand { op: Some(Op::AcquireControlLease(taken)), ..Default::default() });
-    let request = v1::ProposeRequest { command, ..Default::default() };
+    let request = v1::ProposeRequest { command, level: undb_types::LEVEL, ..Default::default() };
     let taken = MetaClient::new(channel(running.address)).propose(request).await.expect("an answer");
     assert_eq!(taken.into_inner().error, None);
     let answer = may_stop(0).await;

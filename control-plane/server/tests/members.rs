@@ -185,7 +185,11 @@ async fn one_control_process_works_and_the_other_names_it_until_it_is_gone() {
     let world = Shared::new(parking_lot::Mutex::new(World::default()));
     let stores = start_stores(&world, 1, owner.address.to_string()).await;
     let other = control_process(&addresses).await;
-    let request = || v1::RegisterStoreRequest { uuid: stores[0].uuid.clone(), ..Default::default() };
+    let request = || v1::RegisterStoreRequest {
+        uuid: stores[0].uuid.clone(),
+        level: undb_types::LEVEL,
+        ..Default::default()
+    };
     eventually("a redirect", || async {
         let answer = ControlClient::new(channel(other.address)).register(request()).await;
         let answer = answer.map_err(|e| e.to_string())?.into_inner();

@@ -262,7 +262,13 @@ async fn a_store_that_lost_its_disk_is_replaced_by_an_empty_one_at_its_address()
 /// What a store says that begins with its directory at another address.
 fn moved(store: &FakeStore, address: &str) -> v1::RegisterStoreRequest {
     let (uuid, address) = (store.uuid.clone(), address.to_owned());
-    v1::RegisterStoreRequest { uuid, address, store_id: store.id, ..Default::default() }
+    v1::RegisterStoreRequest {
+        uuid,
+        address,
+        store_id: store.id,
+        level: undb_types::LEVEL,
+        ..Default::default()
+    }
 }
 
 async fn register(running: &Running, request: &v1::RegisterStoreRequest) -> Result<v1::StoreRecord, String> {
@@ -322,6 +328,7 @@ async fn a_store_from_after_the_copy_comes_back_though_its_shards_are_not_led() 
     stores[0].kill();
     stores[1].kill();
     let later = v1::RegisterStoreRequest {
+        level: undb_types::LEVEL,
         uuid: "from-after-the-copy".into(),
         address: stores[0].address.clone(),
         store_id: 1_000_000,

@@ -219,6 +219,7 @@ pub fn registration(
         seen_incarnation: seen.incarnation,
         seen_control_lease: seen.control_lease,
         store_id: store.store_id,
+        level: undb_types::LEVEL,
     }
 }
 
@@ -421,6 +422,7 @@ impl Store {
         if let Some(error) = answer.error {
             return self.heartbeat_refused(error);
         }
+        self.learn_level(&answer).await;
         // An owner that lost its lease meanwhile is no authority, and no problem of ours either.
         let _fenced = self
             .admit(AuthoritySeen { incarnation: answer.incarnation, control_lease: answer.control_lease })

@@ -44,6 +44,7 @@ pub mod directory;
 mod disk;
 mod error;
 mod large;
+mod level;
 mod machine;
 mod memory;
 mod mend;

@@ -8,6 +8,7 @@ use crate::directory::{AuthoritySeen, Directory, Replicas, write_authority};
 use crate::disk::DiskGate;
 use crate::error::StoreError;
 use crate::large::Large;
+use crate::level::Level;
 use crate::replica::Replica;
 use crate::retention::Retained;
 use parking_lot::{Mutex, RwLock};
@@ -48,6 +49,7 @@ pub struct Home {
     pub fs: Arc<dyn Fs>,
     pub cache: Option<Arc<Cache>>,
     pub descriptors: Replicas,
+    pub level: Level,
     /// Rank: before the file system; held while the newest authority is written down.
     pub authority: Mutex<AuthoritySeen>,
     /// Keeps the directory locked until the end.

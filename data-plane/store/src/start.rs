@@ -318,6 +318,7 @@ fn assemble(
             fs: directory.fs.clone(),
             cache: directory.cache.clone(),
             descriptors: directory.replicas(),
+            level: crate::level::Level::new(directory.identity.level),
             authority: Mutex::new(directory.authority()?),
             directory: Mutex::new(Some(directory)),
         },

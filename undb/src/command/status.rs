@@ -52,6 +52,7 @@ fn as_text(s: &v1::StatusResponse) -> String {
             meta.revision
         ));
     }
+    out.push_str(&level_lines(s));
     out.push_str(&format!("tables    {}\n", s.tables));
     out.push_str(&format!(
         "shards    {} of {} available, {} under-replicated\n",
@@ -72,6 +73,19 @@ fn as_text(s: &v1::StatusResponse) -> String {
     }
     out.push_str(&output::aligned(&rows));
     out
+}
+
+fn level_lines(s: &v1::StatusResponse) -> String {
+    if s.level >= s.level_wanted {
+        return format!("level     {}\n", s.level);
+    }
+    let why = if s.level_holders.is_empty() {
+        "it is being raised"
+    } else {
+        "held back, so the new features wait:"
+    };
+    let holders: String = s.level_holders.iter().map(|holder| format!("  - {holder}\n")).collect();
+    format!("level     {} of {}; {why}\n{holders}", s.level, s.level_wanted)
 }
 
 fn store_row(s: &v1::StoreStatus) -> Vec<String> {
@@ -107,6 +121,7 @@ fn as_json(s: &v1::StatusResponse) -> Value {
         "clusterId": s.cluster_id, "healthy": s.healthy, "problems": s.problems, "meta": meta,
         "tables": s.tables, "shards": s.shards, "shardsAvailable": s.shards_available,
         "shardsUnderReplicated": s.shards_under_replicated, "stores": stores,
+        "level": s.level, "levelWanted": s.level_wanted, "levelHolders": s.level_holders,
     })
 }
 

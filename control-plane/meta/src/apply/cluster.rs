@@ -41,12 +41,8 @@ impl State {
             let message = format!("this is cluster {}, not {}", self.cluster.cluster_id, op.cluster_id);
             return Err(Reject::new(ErrorCode::ClusterMismatch, message));
         }
-        self.cluster = v1::ClusterRecord {
-            cluster_id: op.cluster_id,
-            incarnation: 1,
-            next_id: 1,
-            default_table_created: false,
-        };
+        self.cluster =
+            v1::ClusterRecord { cluster_id: op.cluster_id, incarnation: 1, next_id: 1, ..Default::default() };
         Ok((v1::MetaResult::default(), self.cluster_change()))
     }
 

@@ -5,6 +5,7 @@
 
 mod cluster;
 mod disruption;
+mod level;
 mod moves;
 mod shard;
 mod store;
@@ -38,6 +39,7 @@ impl State {
             Op::RaiseIncarnation(op) => self.raise_incarnation(op),
             Op::AcquireControlLease(op) => self.acquire_control_lease(op),
             Op::AllocateIds(op) => self.allocate_ids(op),
+            Op::RaiseLevel(op) => self.raise_level(op),
             Op::RegisterStore(op) => self.register_store(op),
             Op::SetStoreState(op) => self.set_store_state(op),
             Op::NoteSilence(op) => self.note_silence(op),

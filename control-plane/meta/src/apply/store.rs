@@ -186,6 +186,12 @@ impl State {
             record.revision = revision;
             self.stores.insert(record.store_id, record.clone());
         }
+        for numbered in self.give_roll_groups() {
+            match records.iter_mut().find(|record| record.store_id == numbered.store_id) {
+                Some(record) => *record = numbered,
+                None => records.insert(0, numbered),
+            }
+        }
         let result = records.last().cloned().map(store_result).unwrap_or_default();
         Ok((result, v1::MetaChange { stores: records, ..Default::default() }))
     }

@@ -43,6 +43,11 @@ impl Run {
             address: "a".into(),
             ttl_ms: 1000,
         }));
+        run.apply(Op::RaiseLevel(v1::RaiseLevel {
+            level: undb_types::LEVEL,
+            stores: Vec::new(),
+            kept: true,
+        }));
         let store_cluster = v1::StoreClusterRecord { name: DEFAULT_NAME.into(), ..Default::default() };
         run.apply(Op::PutStoreCluster(v1::PutStoreCluster { store_cluster: Some(store_cluster) }));
         run

@@ -32,6 +32,7 @@ async fn watch_once(client: &MetaClient) -> bool {
         cluster_id: cluster.cluster_id.clone(),
         from_revision: state.revision(),
         incarnation: cluster.incarnation,
+        level: undb_types::LEVEL,
     };
     // The mirror is changed in place only while nobody else holds it. Held during the watch, it would be
     // copied as a whole at the first change.

@@ -113,7 +113,8 @@ impl MetaClient {
     /// answers CONFLICT, and the caller looks at the mirror.
     pub async fn propose(&self, lease: u64, op: Op) -> Result<v1::MetaResult, CallError> {
         let command = v1::MetaCommand { now_ms: 0, control_lease: lease, op: Some(op) };
-        let request = v1::ProposeRequest { command: Some(command), cluster_id: String::new() };
+        let request =
+            v1::ProposeRequest { command: Some(command), level: undb_types::LEVEL, ..Default::default() };
         let deadline = Instant::now() + PROPOSE_WITHIN;
         let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_CAP);
         loop {

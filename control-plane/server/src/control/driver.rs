@@ -157,6 +157,8 @@ async fn ensure_defaults(control: &Control, epoch: u64) {
         return;
     }
     if state.store_cluster(DEFAULT_NAME).is_none() {
+        // No store can come before this, so a new cluster has its level from the start.
+        super::level::raise(control, epoch).await;
         let spec = undb_spec::StoreCluster::new(
             undb_spec::StoreCluster::KIND,
             DEFAULT_NAME,

@@ -23,6 +23,7 @@ mod gate_seen;
 mod kept;
 mod kind;
 mod lease;
+mod level;
 mod moves;
 mod registration;
 mod reports;
@@ -90,6 +91,7 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
     let keep = async move { lease::keep(&own.0.lease, &own.0.meta, || own.now().wall_ms).await };
     shell.tasks.spawn_until_end("control-lease", keep);
     shell.tasks.spawn_until_end("control-driver", driver::drive(control.clone()));
+    shell.tasks.spawn_until_end("control-level", level::keep(control.clone()));
     shell.tasks.spawn_until_end("control-gate-gauges", gate::keep_gauges(control.clone()));
     // Ready also without the lease, since it names the holder. Else only one process could ever be ready, and
     // a rollout of several would never end.

@@ -34,6 +34,7 @@ impl Control {
         for _ in 0..ATTEMPTS_MAX {
             let state = self.0.meta.state();
             let now_ms = self.monotonic_ms();
+            state.admit_build("this store", request.level)?;
             if state.store_cluster(&store_cluster).is_none() && store_cluster == DEFAULT_NAME {
                 return Err(again("the cluster is being set up; ask again"));
             }
@@ -69,6 +70,8 @@ impl Control {
             let Some(store) = store else {
                 return Err(wire_error(ErrorCode::Internal, "metadata registered no store"));
             };
+            // Again: the level may have risen just before it was written down.
+            self.0.meta.state().admit_build("this store", request.level)?;
             self.0.reports.registered(store.store_id, epoch, now_ms);
             if request.empty {
                 self.0.reports.listed(store.store_id, v1::ListReplicasResponse::default(), now_ms);

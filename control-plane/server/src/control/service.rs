@@ -55,6 +55,8 @@ impl Control {
             stores: state.stores().filter(part).cloned().collect(),
             incarnation: state.cluster().incarnation,
             kept_number,
+            level: state.cluster().level,
+            level_coming: state.cluster().level_coming,
             ..Default::default()
         })
     }

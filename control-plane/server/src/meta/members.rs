@@ -17,6 +17,8 @@ impl MetaService {
         let (_, status) = self.leading()?;
         // As it was some seconds ago (`survey`): whoever looks does not wait for machines that are away.
         let lost = self.0.around.lock().lost.clone();
+        let mut level_holders = self.0.around.lock().level_holders.clone();
+        level_holders.extend(self.0.watchers.below(undb_types::LEVEL));
         let mut members = Vec::new();
         for (id, member) in status.voters.iter().chain(&status.learners) {
             let silent = silent(&status, *id);
@@ -32,6 +34,7 @@ impl MetaService {
             members,
             leader_address: self.leader_address(),
             leader_member_id: status.replica,
+            level_holders,
             ..Default::default()
         })
     }
@@ -99,6 +102,9 @@ impl MetaService {
         if there.cluster_id != self.0.cluster_id {
             let message = format!("the process at {address} is of cluster {}", there.cluster_id);
             return Err(wire_error(ErrorCode::ClusterMismatch, message));
+        }
+        if let Some(error) = self.refuse_older(&format!("the process at {address}"), there.level) {
+            return Err(error);
         }
         if let Some((id, member)) = known.iter().find(|(_, m)| m.store == there.volume) {
             return Ok((*id, member.clone()));

@@ -16,6 +16,7 @@ mod directory;
 mod disk;
 mod image_file;
 mod join;
+mod level;
 mod machine;
 mod members;
 mod own;
@@ -124,6 +125,7 @@ pub(crate) async fn open(config: Config, shell: &Shell, fs: Arc<dyn Fs>) -> Resu
         identity: file.clone(),
         peers: Peers::new(identity.cluster_id.clone(), shell.credentials.clone(), identity.incarnation_seen),
         around: Mutex::default(),
+        watchers: level::Watchers::default(),
         recovers: Arc::default(),
         time: LeaderTime::new(Clock::real()),
         tasks: shell.tasks.clone(),

@@ -3,6 +3,7 @@
 use super::Config;
 use super::directory::IdentityFile;
 use super::disk::Disk;
+use super::level::Watchers;
 use super::machine::{MetaMachine, Next};
 use super::peers::{Peers, member_of};
 use super::survey::Around;
@@ -56,6 +57,7 @@ pub(super) struct Parts {
     pub peers: Peers,
     // Leaf lock.
     pub around: Mutex<Around>,
+    pub watchers: Watchers,
     // Held from the first question to the others until the group has begun anew, or has not.
     pub recovers: Arc<tokio::sync::Mutex<()>>,
     pub time: LeaderTime,
@@ -170,6 +172,12 @@ impl MetaService {
             let error = Some(wire_error(ErrorCode::NotSupported, message));
             return Ok(v1::ProposeResponse { error, ..Default::default() });
         }
+        self.0.watchers.note_leading(status.term);
+        if let Some(v1::meta_command::Op::RaiseLevel(raise)) = &command.op
+            && let Some(error) = self.refuse_raise(raise, &status).await
+        {
+            return Ok(v1::ProposeResponse { error: Some(error), ..Default::default() });
+        }
         let reached_ms = self.machine().read(undb_meta::State::now_ms);
         command.now_ms = self.0.time.now_ms(&status, &self.0.peers, reached_ms).await;
         // For the time a new leader has asked the others, and one of them may have said that this group is given up.
@@ -228,7 +236,8 @@ impl MetaService {
     }
 
     async fn feed(self, request: v1::WatchRequest, events: mpsc::Sender<Result<v1::WatchEvent, Status>>) {
-        if let Some(error) = self.wrong_cluster(&request.cluster_id) {
+        let is_older = || self.refuse_older("this process", request.level);
+        if let Some(error) = self.wrong_cluster(&request.cluster_id).or_else(is_older) {
             let _gone = events.send(Ok(self.refused_event(error))).await;
             return;
         }
@@ -370,6 +379,9 @@ impl v1::meta_server::Meta for MetaService {
             let error = wire_error(ErrorCode::InvalidArgument, "the command is missing");
             return Ok(Response::new(refused(error)));
         };
+        if let Some(error) = self.refuse_older_control(command.op.as_ref(), request.level) {
+            return Ok(Response::new(refused(error)));
+        }
         let response = match MetaService::propose(self, command).await {
             Ok(response) => response,
             Err(error) => v1::ProposeResponse {
@@ -388,7 +400,13 @@ impl v1::meta_server::Meta for MetaService {
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let (events, receiver) = mpsc::channel(EVENTS_QUEUED_MAX);
         // Ends with its watcher, with this member's leadership, or with the server.
-        self.0.tasks.spawn("meta-watch", self.clone().feed(request.into_inner(), events));
+        let from = request.extensions().get::<undb_runtime::listen::Peer>().map(|peer| peer.address);
+        let watching = self.0.watchers.enter(request.get_ref().level, from);
+        let feed = self.clone().feed(request.into_inner(), events);
+        self.0.tasks.spawn("meta-watch", async move {
+            feed.await;
+            drop(watching);
+        });
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
 
@@ -409,6 +427,7 @@ impl v1::meta_server::Meta for MetaService {
             incarnation: self.incarnation().max(self.0.peers.incarnation()),
             last_term: last.term,
             last_index: last.index,
+            level: undb_types::LEVEL,
             ..Default::default()
         };
         let Ok(status) = status else { return Ok(Response::new(response)) };

@@ -1,5 +1,6 @@
 //! What a member finds when it asks the others who they are. Pure.
 
+use super::level::member_holds;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use undb_proto::v1::{self, meta_command::Op};
@@ -21,12 +22,20 @@ pub(super) struct Around {
     pub lost: BTreeSet<u64>,
     /// Whether members know every operation. Who does not answer keeps what it has shown.
     current: BTreeMap<u64, bool>,
+    /// Members that are of an older build, or may be, for a person.
+    pub level_holders: Vec<String>,
 }
 
 impl Default for Around {
     fn default() -> Self {
         let way_back = super::NO_MAJORITY.into();
-        Self { lone_rounds: 0, way_back, lost: BTreeSet::new(), current: BTreeMap::new() }
+        Self {
+            lone_rounds: 0,
+            way_back,
+            lost: BTreeSet::new(),
+            current: BTreeMap::new(),
+            level_holders: Vec::new(),
+        }
     }
 }
 
@@ -39,6 +48,10 @@ impl Around {
         // Builds that do not name an incarnation are from before the newest operation. One without a group has none to name.
         let in_group = survey.answers.iter().filter(|(_, there)| !there.members.is_empty());
         self.current.extend(in_group.map(|(id, there)| (*id, there.incarnation > 0)));
+        let others = survey.members().map(|(id, _)| *id).filter(|id| *id != survey.status.replica);
+        let holds =
+            |id| member_holds(id, survey.answers.get(&id).map(|there| there.level), undb_types::LEVEL);
+        self.level_holders = others.filter_map(holds).collect();
     }
 
     /// No majority has answered for a while.

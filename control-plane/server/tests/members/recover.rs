@@ -186,7 +186,7 @@ async fn members_of_before_step_back_though_only_stores_know_better() {
     let seen = v1::RaiseIncarnation { seen_incarnation, ..Default::default() };
     let op = Some(v1::meta_command::Op::RaiseIncarnation(seen));
     let command = Some(v1::MetaCommand { op, ..Default::default() });
-    let request = v1::ProposeRequest { command, ..Default::default() };
+    let request = v1::ProposeRequest { command, level: undb_types::LEVEL, ..Default::default() };
     eventually("it hears of it", || async {
         let proposed = MetaClient::new(channel(three.address(2))).propose(request.clone()).await;
         proposed.map_err(|e| e.to_string())?;

@@ -120,6 +120,7 @@ pub async fn start_store(world: &Shared, control: &str, listen: &str) -> FakeSto
         address: address.clone(),
         zone: address.clone(),
         empty: true,
+        level: undb_types::LEVEL,
         ..Default::default()
     };
     let registered = eventually("registration", || async {

@@ -1,4 +1,4 @@
-//! identity.json: who this store is. Format version 1, or 2 with tiers; an unknown version is refused.
+//! identity.json: who this store is. Format version 1, 2 with tiers, or 3 with a level; an unknown version is refused.
 //!
 //! Without it a store is lost with all that it holds, so there is a second copy: identity.json.copy.
 
@@ -9,7 +9,9 @@ use std::path::Path;
 use undb_vfs::{Found, Fs, Lacks, read_file_twice};
 
 /// Version of the whole directory's layout.
-pub const FORMAT_VERSION: u32 = 2;
+pub const FORMAT_VERSION: u32 = 3;
+/// That of a store with tiers in a cluster without a level.
+pub(super) const FORMAT_WITH_TIERS: u32 = 2;
 /// That of a store without tiers, which builds that know of none may open.
 const FORMAT_WITHOUT_TIERS: u32 = 1;
 
@@ -32,6 +34,13 @@ pub struct Identity {
     /// What of it lies outside its directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tiers: Option<Tiers>,
+    /// What its cluster may have written to it (`undb_types::LEVEL`). Older builds do not open it.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub level: u32,
+}
+
+fn is_zero(level: &u32) -> bool {
+    *level == 0
 }
 
 impl Identity {
@@ -45,6 +54,7 @@ impl Identity {
             store_id: 0,
             address,
             tiers: None,
+            level: 0,
         }
     }
 
@@ -111,7 +121,16 @@ fn decode(path: &Path, bytes: &[u8]) -> Result<Identity, StoreError> {
     if found > FORMAT_VERSION {
         return Err(StoreError::NewerFormat { path: path.to_path_buf(), found, known: FORMAT_VERSION });
     }
-    sealed::decode(path, bytes)
+    let identity: Identity = sealed::decode(path, bytes)?;
+    if identity.level > undb_types::LEVEL {
+        return Err(StoreError::Config(format!(
+            "{} is of a cluster at level {}, and this version has level {}; start the version that the cluster runs",
+            path.display(),
+            identity.level,
+            undb_types::LEVEL
+        )));
+    }
+    Ok(identity)
 }
 
 fn random_uuid() -> String {

@@ -107,6 +107,12 @@ impl Directory {
         self.identity.write(&*self.fs, &self.path)
     }
 
+    /// From now on builds below this level do not open it.
+    pub fn keep_level(&mut self, level: u32) -> Result<(), StoreError> {
+        (self.identity.format_version, self.identity.level) = (FORMAT_VERSION, level);
+        self.identity.write(&*self.fs, &self.path)
+    }
+
     /// The newest authority that was written down.
     pub fn authority(&self) -> Result<AuthoritySeen, StoreError> {
         let path = self.path.join("authority.json");
@@ -241,7 +247,17 @@ mod tests {
             std::fs::write(path, format!("{newer}\n}}")).expect("write");
         }
         let error = Directory::open(fs(), dir.path()).err().expect("refused").to_string();
-        assert!(error.contains("version 9") && error.contains("up to 2"), "{error}");
+        assert!(error.contains("version 9") && error.contains("up to 3"), "{error}");
+    }
+
+    #[test]
+    fn a_directory_of_a_higher_level_is_not_opened() {
+        let dir = tempfile::tempdir().expect("tempdir");
+        let open = || Directory::open(fs(), dir.path());
+        open().expect("new directory").keep_level(undb_types::LEVEL).expect("written");
+        open().expect("of this level").keep_level(undb_types::LEVEL + 1).expect("written");
+        let error = open().err().expect("refused").to_string();
+        assert!(error.contains("start the version that the cluster runs"), "{error}");
     }
 
     #[test]

@@ -11,7 +11,7 @@
 //! - Each start gives identity and tiers a new number, so a part that was restored alone from before the last start is noticed. An
 //!   old log has forgotten votes; an old index would have newer values deleted as garbage.
 
-use super::{Directory, FORMAT_VERSION, Identity, identity, lock, sealed};
+use super::{Directory, Identity, identity, lock, sealed};
 use crate::config::StorageConfig;
 use crate::error::StoreError;
 use serde::{Deserialize, Serialize};
@@ -166,7 +166,7 @@ impl Directory {
             paths.insert(place.tier, path.map_err(|e| place.failed(e))?);
         }
         self.identity.tiers = Some(Tiers { paths, numbers: number..=number });
-        self.identity.format_version = FORMAT_VERSION;
+        self.identity.format_version = self.identity.format_version.max(identity::FORMAT_WITH_TIERS);
         self.identity.write(&*self.fs, &self.path)
     }
 }

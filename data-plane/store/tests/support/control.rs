@@ -104,7 +104,16 @@ impl Service {
         state.heartbeats.insert(whole.store_id, whole);
         self.0.changed.send_modify(|n| *n += 1);
         let (control_lease, stores) = (state.lease, state.stores.values().cloned().collect());
-        v1::HeartbeatResponse { control_lease, stores, incarnation: 1, kept_number, ..Default::default() }
+        let (level, level_coming) = (undb_types::LEVEL, undb_types::LEVEL);
+        v1::HeartbeatResponse {
+            control_lease,
+            stores,
+            incarnation: 1,
+            kept_number,
+            level,
+            level_coming,
+            ..Default::default()
+        }
     }
 }
 

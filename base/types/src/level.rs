@@ -1,0 +1,34 @@
+//! Upgrade levels: what a build can read, and from which level on a cluster may write it.
+//!
+//! Every process says its [`LEVEL`]; builds from before there were levels say 0. A cluster has the level that all its
+//! processes have had at one time, and never a lower one again. Until then it writes nothing that the older ones could
+//! not read, so every process can be taken back (docs/upgrades.md).
+
+/// Of this build. Whoever adds a log command, a record of metadata or a format on a disk after a release raises it by
+/// one, and adds a [`Feature`].
+pub const LEVEL: u32 = 2;
+
+/// Something that older builds cannot read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Feature {
+    /// Splits, merges, moves of tables and for balance, quotas, bulk load, partitions of control.
+    Motion,
+}
+
+impl Feature {
+    /// The level from which on a cluster may use it.
+    pub const fn level(self) -> u32 {
+        match self {
+            Self::Motion => 2,
+        }
+    }
+
+    /// For whoever asked for `what` in a cluster of a lower level.
+    pub fn refusal(self, what: &str, cluster_level: u32) -> String {
+        format!(
+            "{what} needs level {}, and this cluster is at level {cluster_level}; upgrade what `undb status` names as \
+             holding it back",
+            self.level()
+        )
+    }
+}

@@ -1,0 +1,59 @@
+//! The level of the cluster rises in two steps, and never falls.
+//!
+//! ```text
+//! every process says that it has it --> level_coming --> every store has marked its directory --> level
+//! ```
+//! Without the first step a store that is taken back just then would open a directory that nothing marks, and get entries
+//! that it cannot read.
+
+use super::{Done, unchanged};
+use crate::{Reject, State};
+use std::collections::BTreeSet;
+use undb_proto::v1::{self, ErrorCode, StoreState};
+use undb_types::Feature;
+
+impl State {
+    /// True when every process can read what the feature writes, now and for ever.
+    pub fn allows(&self, feature: Feature) -> bool {
+        self.cluster.level >= feature.level()
+    }
+
+    /// The same as a refusal with the next step. `what` was asked for: "a split".
+    pub fn require(&self, feature: Feature, what: &str) -> Result<(), Reject> {
+        match self.allows(feature) {
+            true => Ok(()),
+            false => Err(Reject::new(ErrorCode::NotSupported, feature.refusal(what, self.cluster.level))),
+        }
+    }
+
+    /// Refuses a process whose build is too old for this cluster. `who`: "this store".
+    pub fn admit_build(&self, who: &str, level: u32) -> Result<(), Reject> {
+        if level >= self.cluster.level {
+            return Ok(());
+        }
+        let message = format!(
+            "{who} is of a version of level {level}, and the cluster has been at level {} since all its processes were \
+             upgraded; start it with their version",
+            self.cluster.level
+        );
+        Err(Reject::new(ErrorCode::NotSupported, message))
+    }
+
+    pub(super) fn raise_level(&mut self, op: v1::RaiseLevel) -> Done {
+        if op.level <= if op.kept { self.cluster.level } else { self.cluster.level_coming } {
+            return unchanged(v1::MetaResult::default());
+        }
+        let named: BTreeSet<u64> = op.stores.into_iter().collect();
+        let is_new =
+            |s: &&v1::StoreRecord| s.state() != StoreState::StoreRemoved && !named.contains(&s.store_id);
+        if let Some(store) = self.stores.values().find(is_new) {
+            return Err(Reject::conflict(format!("store {} has not said its level", store.store_id)));
+        }
+        self.cluster.level_coming = self.cluster.level_coming.max(op.level);
+        if op.kept {
+            self.cluster.level = op.level;
+        }
+        let stores = self.give_roll_groups();
+        Ok((v1::MetaResult::default(), v1::MetaChange { stores, ..self.cluster_change() }))
+    }
+}

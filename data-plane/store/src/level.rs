@@ -1,0 +1,53 @@
+//! The level of the cluster, as this store has heard it (docs/upgrades.md).
+
+use crate::store::Store;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use undb_proto::v1;
+use undb_types::{Feature, LEVEL};
+
+/// What this store may write, and which builds may open its directory.
+#[derive(Debug)]
+pub struct Level {
+    /// 0 from the start until control has answered.
+    cluster: AtomicU32,
+    kept: AtomicU32,
+}
+
+impl Level {
+    /// `kept`: as the directory says.
+    pub fn new(kept: u32) -> Self {
+        Self { cluster: AtomicU32::new(0), kept: AtomicU32::new(kept) }
+    }
+
+    /// True when every store can read what the feature writes into a log or a snapshot. False from a start until control
+    /// has answered. An order of control needs no such check: it knows the level a heartbeat earlier.
+    #[allow(dead_code)]
+    pub fn allows(&self, feature: Feature) -> bool {
+        self.cluster.load(Ordering::Relaxed) >= feature.level()
+    }
+
+    /// Builds below it do not open this directory.
+    pub fn kept(&self) -> u32 {
+        self.kept.load(Ordering::Relaxed)
+    }
+}
+
+impl Store {
+    /// From the answer to a heartbeat. What cannot be written down now is with the next one.
+    pub(crate) async fn learn_level(self: &Arc<Self>, answer: &v1::HeartbeatResponse) {
+        let coming = answer.level_coming.min(LEVEL);
+        if coming > self.home.level.kept() {
+            let store = self.clone();
+            let marked = tokio::task::spawn_blocking(move || {
+                store.home.directory.lock().as_mut().map(|directory| directory.keep_level(coming))
+            });
+            match marked.await {
+                Ok(Some(Ok(()))) => self.home.level.kept.store(coming, Ordering::Relaxed),
+                Ok(Some(Err(error))) => tracing::warn!(%error, "level not written down"),
+                Ok(None) | Err(_) => {}
+            }
+        }
+        self.home.level.cluster.fetch_max(answer.level, Ordering::Relaxed);
+    }
+}
