@@ -124,6 +124,13 @@ pub fn decode_key(partitioning: Partitioning, key: &[u8]) -> Result<(Bytes, Byte
     Err(KeyError::Unterminated(key.len()))
 }
 
+/// The first encoded key of the hash key of `key`, which is how `key` begins; none: it is no encoded key.
+pub fn hash_key_start(partitioning: Partitioning, key: &[u8]) -> Option<&[u8]> {
+    let skip = if partitioning == Partitioning::Hash { HASH_LEN } else { 0 };
+    let at = key.get(skip..)?.windows(TERMINATOR.len()).position(|pair| pair == TERMINATOR)?;
+    key.get(..skip + at + TERMINATOR.len())
+}
+
 /// The bytes that the encoded keys of a range table with this prefix of the hash key begin with.
 pub fn key_prefix(hash_key_prefix: &[u8]) -> Bytes {
     let mut out = Vec::with_capacity(hash_key_prefix.len());
@@ -172,6 +179,8 @@ mod tests {
                     let key = encode_key(partitioning, hash_key, sort_key);
                     let (h, s) = decode_key(partitioning, &key).expect("our own encoding");
                     assert_eq!((&h[..], &s[..]), (hash_key, sort_key));
+                    let start = encode_key(partitioning, hash_key, b"");
+                    assert_eq!(hash_key_start(partitioning, &key), Some(&start[..]));
                 }
             }
         }

@@ -11,8 +11,8 @@ mod rate_limit;
 
 pub use id::{ReplicaId, ShardId, StoreId, TableId};
 pub use key::{
-    KeyError, KeyRange, Partitioning, decode_key, encode_key, hash_split_points, key_prefix, prefix_end,
-    split_point,
+    KeyError, KeyRange, Partitioning, decode_key, encode_key, hash_key_start, hash_split_points, key_prefix,
+    prefix_end, split_point,
 };
 pub use level::{Feature, LEVEL};
 pub use limit::{BATCH_BYTES_MAX, BATCH_LEN_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};

@@ -45,6 +45,7 @@ mod disk;
 mod error;
 mod large;
 mod level;
+mod load;
 mod machine;
 mod memory;
 mod mend;

@@ -112,6 +112,8 @@ pub struct Shards {
     pub looks: Semaphore,
     /// Slices that are held for comparisons.
     pub slices: Arc<Semaphore>,
+    /// Were idle and are asked now; `load` has not looked at them yet.
+    pub asked: Mutex<Vec<Arc<Replica>>>,
 }
 
 impl Default for Shards {
@@ -126,6 +128,7 @@ impl Default for Shards {
             syncs: Semaphore::new(SYNCS_MAX),
             looks: Semaphore::new(LOOKS_MAX),
             slices: Arc::new(Semaphore::new(crate::compare::SLICES_MAX)),
+            asked: Mutex::default(),
         }
     }
 }

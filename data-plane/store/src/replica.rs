@@ -41,6 +41,8 @@ pub struct Replica {
     tried: Mutex<Option<Instant>>,
     /// Held while it is opened again, and while it is destroyed. Rank: before `Shards::changing`.
     pub opening: tokio::sync::Mutex<()>,
+    /// What it is asked.
+    pub load: Arc<crate::load::Load>,
 }
 
 #[derive(Clone)]
@@ -84,6 +86,7 @@ impl Replica {
             retry: AtomicBool::new(false),
             tried: Mutex::default(),
             opening: tokio::sync::Mutex::default(),
+            load: Arc::default(),
         }
     }
 
@@ -231,6 +234,7 @@ impl Replica {
             joint: status.joint,
             live_keys: stats.keys,
             live_bytes: stats.bytes,
+            load: self.load.said(),
             voters_outgoing: half(&status, 0),
             voters_incoming: half(&status, 1),
             change_pending: status.is_leader && !status.config_committed,

@@ -350,9 +350,10 @@ fn serve(store: &Arc<Store>, listener: TcpListener, tls: Option<Tls>, checks: Ch
 
 /// The loops that need all replicas to be here: control would take one that a heartbeat does not name for lost.
 fn look_after(store: &Arc<Store>, control: Arc<Control>, identity: Identity, ended: Shutdown) {
-    let loops: [(&str, BoxFuture<'static, ()>); 5] = [
+    let loops: [(&str, BoxFuture<'static, ()>); _] = [
         ("heartbeats", store.clone().heartbeats(control, identity, ended.clone()).boxed()),
         ("tend", store.clone().tend().boxed()),
+        ("weigh", store.clone().weigh().boxed()),
         ("collect", store.clone().collect().boxed()),
         ("compare", store.clone().compare().boxed()),
         ("stop", store.clone().stop_in_order(ended).boxed()),

@@ -6,6 +6,7 @@
 
 use super::connection::Flow;
 use crate::budget::{Budget, Permit};
+use crate::load::Tally;
 use crate::meters::{Kind, Meters};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -132,6 +133,8 @@ pub struct Reply {
     pub(super) kind: Kind,
     pub(super) began: Instant,
     pub(super) meters: Arc<Meters>,
+    /// From when its replica is known.
+    pub(super) tally: Option<Tally>,
 }
 
 impl Reply {
@@ -147,6 +150,9 @@ impl Reply {
                 Answer::Error(error)
             }
         };
+        if let Some(tally) = self.tally {
+            tally.answered(&answer);
+        }
         let response = v1::KvResponse { id: self.id, result: Some(answer), now_ms: 0 };
         let (mut held, bytes) = (self.answers.nothing(), size_of_answer(&response));
         held.settle(bytes as u64);

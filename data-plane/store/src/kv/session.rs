@@ -213,6 +213,7 @@ impl Session {
                 kind,
                 began: Instant::now(),
                 meters: self.store.meters.clone(),
+                tally: None,
             };
             if over {
                 let retry_ms = 50 + u32::try_from(cost / RETRY_BYTES_PER_MS).unwrap_or(1000).min(1000);
@@ -224,7 +225,7 @@ impl Session {
         begun.go(&self.store);
     }
 
-    fn dispatch(&self, request: KvRequest, reply: Reply, begun: &mut Begun) {
+    fn dispatch(&self, request: KvRequest, mut reply: Reply, begun: &mut Begun) {
         let header = request.header.unwrap_or_default();
         let Some(op) = request.op else {
             return reply
@@ -238,6 +239,7 @@ impl Session {
             Ok(open) => open,
             Err(error) => return reply.send(Err(error)),
         };
+        reply.tally = Some(self.store.tally(&replica, &op));
         // A length of time, since the caller's clock is another one.
         let wait_ms = match header.deadline_ms {
             0 => self.store.config.limits.default_deadline_ms,
