@@ -81,7 +81,7 @@ impl State {
     }
 
     fn check_shards(&self, broken: &mut Vec<String>) {
-        for (shard_id, record) in &self.shards {
+        for (shard_id, record) in self.shards.iter() {
             let shard = shard_of(record);
             if shard.shard_id != *shard_id || !self.tables.contains_key(&shard.table_id) {
                 broken.push(format!("shard {shard_id} belongs to no table"));
@@ -135,7 +135,7 @@ impl State {
     }
 
     fn check_moves(&self, broken: &mut Vec<String>) {
-        for (shard_id, replica_move) in &self.replica_moves {
+        for (shard_id, replica_move) in self.replica_moves.iter() {
             let (from, to) = (replica_move.from_store_id, replica_move.to_store_id);
             if replica_move.shard_id != *shard_id || !self.shards.contains_key(shard_id) {
                 broken.push(format!("a move is of shard {shard_id}, which does not exist"));

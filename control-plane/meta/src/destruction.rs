@@ -69,7 +69,7 @@ pub enum StoreHolds {
 impl StoreHolds {
     /// `reported`: the replica ids of its last report, if there was one.
     pub fn of(state: &State, store_id: u64, reported: Option<BTreeSet<u64>>) -> Self {
-        let all = state.shards().flat_map(replicas).filter(|r| r.store_id == store_id);
+        let all = state.shards_on(store_id).flat_map(replicas).filter(|r| r.store_id == store_id);
         let mut held: BTreeSet<u64> = all.map(|r| r.replica_id).collect();
         let emptied = state.store(store_id).is_some_and(|s| s.emptied);
         let known = reported.is_some() || emptied;

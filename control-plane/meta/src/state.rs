@@ -1,27 +1,29 @@
 //! The records, by id, and the ways to read them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use crate::id_map::{IdMap, IdSet};
+use crate::index::{Shards, Tables};
+use std::collections::BTreeMap;
 use undb_proto::v1;
 
 /// How long a deleted table can be recovered.
 pub const TABLE_RETENTION_MS: u64 = 7 * 24 * 3600 * 1000;
 
 /// Everything that metadata knows. Only `apply` (on members) and `absorb` (on mirrors) change it, and `begin_anew`
-/// before there is a group.
+/// before there is a group. A copy shares the records (`id_map`); more ways to find them are in `index`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct State {
     pub(crate) revision: u64,
     pub(crate) now_ms: u64,
     pub(crate) cluster: v1::ClusterRecord,
-    pub(crate) stores: BTreeMap<u64, v1::StoreRecord>,
+    pub(crate) stores: IdMap<v1::StoreRecord>,
     pub(crate) store_clusters: BTreeMap<String, v1::StoreClusterRecord>,
-    pub(crate) tables: BTreeMap<u64, v1::TableRecord>,
-    pub(crate) shards: BTreeMap<u64, v1::ShardRecord>,
+    pub(crate) tables: Tables,
+    pub(crate) shards: Shards,
     pub(crate) control_lease: v1::ControlLease,
-    pub(crate) purged_shards: BTreeSet<u64>,
+    pub(crate) purged_shards: IdSet,
     pub(crate) disruption_leases: BTreeMap<u64, v1::DisruptionLease>,
     /// By shard.
-    pub(crate) replica_moves: BTreeMap<u64, v1::ReplicaMove>,
+    pub(crate) replica_moves: IdMap<v1::ReplicaMove>,
 }
 
 /// What an accepted command did.
@@ -95,14 +97,14 @@ impl State {
 
     /// The table that has this name now, and is not deleted.
     pub fn live_table(&self, name: &str) -> Option<&v1::TableRecord> {
-        self.tables.values().find(|t| t.name == name && t.state() != v1::TableState::TableDeleted)
+        self.tables.named(name).find(|t| t.state() != v1::TableState::TableDeleted)
     }
 
     /// The table of this name that was deleted last and is still kept.
     pub fn deleted_table(&self, name: &str) -> Option<&v1::TableRecord> {
         self.tables
-            .values()
-            .filter(|t| t.name == name && t.state() == v1::TableState::TableDeleted)
+            .named(name)
+            .filter(|t| t.state() == v1::TableState::TableDeleted)
             .max_by_key(|t| (t.deleted_at_ms, t.table_id))
     }
 
@@ -117,7 +119,7 @@ impl State {
 
     /// A table's shards in key order.
     pub fn table_shards(&self, table_id: u64) -> Vec<&v1::ShardRecord> {
-        let mut shards: Vec<_> = self.shards.values().filter(|s| shard_of(s).table_id == table_id).collect();
+        let mut shards: Vec<_> = self.shards_of_table(table_id).collect();
         shards.sort_by(|a, b| range_of(a).0.cmp(range_of(b).0));
         shards
     }

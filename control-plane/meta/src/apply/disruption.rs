@@ -199,7 +199,7 @@ impl State {
     }
 
     fn holds_replicas(&self, store_id: u64) -> bool {
-        self.shards.values().any(|s| super::replicas(s).iter().any(|r| r.store_id == store_id))
+        self.replica_count(store_id) > 0
     }
 
     fn write_lease(&mut self, mut lease: v1::DisruptionLease) -> Done {

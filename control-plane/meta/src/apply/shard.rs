@@ -87,7 +87,7 @@ impl State {
         };
         let tables: BTreeSet<u64> = put.iter().filter(|s| moved(s)).map(|s| shard_of(s).table_id).collect();
         for table_id in tables {
-            let kept = self.shards.values().filter(|s| !ids.contains(&shard_of(s).shard_id));
+            let kept = self.shards_of_table(table_id).filter(|s| !ids.contains(&shard_of(s).shard_id));
             check_cover(kept.chain(put).filter(|s| shard_of(s).table_id == table_id))?;
         }
         Ok(())
@@ -161,13 +161,9 @@ pub(super) fn check_replica_ids(state: &State, put: &[v1::ShardRecord]) -> Resul
             }
         }
     }
-    if new.is_empty() {
-        return Ok(());
-    }
     // The plan finds replicas and moves by this id alone, without their shard.
-    let taken = state.shards.values().flat_map(replicas).find(|r| new.contains(&r.replica_id));
-    match taken {
-        Some(replica) => Err(Reject::conflict(format!("replica id {} is taken", replica.replica_id))),
+    match new.into_iter().find(|id| state.shard_of_replica(*id).is_some()) {
+        Some(id) => Err(Reject::conflict(format!("replica id {id} is taken"))),
         None => Ok(()),
     }
 }

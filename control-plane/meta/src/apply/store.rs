@@ -151,8 +151,7 @@ impl State {
     }
 
     fn refuse_while_listed(&self, store_id: u64) -> Result<(), Reject> {
-        let holds = |s: &&v1::ShardRecord| super::shard::replicas(s).iter().any(|r| r.store_id == store_id);
-        let count = self.shards.values().filter(holds).count();
+        let count = self.replica_count(store_id);
         if count > 0 {
             let message = format!("store {store_id} still holds {count} replicas; drain it first");
             return Err(Reject::conflict(message));

@@ -172,8 +172,7 @@ impl State {
         if known.state() == TableState::TableDeleted || !kept {
             return Err(Reject::invalid("a table becomes deleted, and returns, by its own commands only"));
         }
-        let unready = |s: &&v1::ShardRecord| s.bootstrapping && shard_of(s).table_id == op.table_id;
-        if wanted == TableState::TableReady && self.shards.values().any(|s| unready(&s)) {
+        if wanted == TableState::TableReady && self.has_new_shards(op.table_id) {
             return Err(Reject::conflict(format!("table {} has shards without replicas", known.name)));
         }
         self.finish_table(v1::TableRecord { state: wanted as i32, condition: op.condition, ..known })
@@ -200,9 +199,8 @@ impl State {
         if known.state() != TableState::TableDeleted || self.now_ms < known.purge_after_ms {
             return Err(Reject::conflict(format!("table {} is kept; delete it with --now", known.name)));
         }
-        let of_table = |s: &&v1::ShardRecord| shard_of(s).table_id == op.table_id;
         let deleted_shards: Vec<u64> =
-            self.shards.values().filter(of_table).map(|s| shard_of(s).shard_id).collect();
+            self.shards_of_table(op.table_id).map(|s| shard_of(s).shard_id).collect();
         self.tables.remove(&op.table_id);
         let mut deleted_replica_moves = Vec::new();
         for shard_id in &deleted_shards {

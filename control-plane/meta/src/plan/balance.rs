@@ -2,10 +2,12 @@
 //! just back, or behind; nothing moves twice within the cool-down, and nothing at all in a shard with a
 //! replica on a store under a disruption lease.
 
-use super::{Action, LeaderView, Planner};
+use super::{Action, Due, LeaderView, Planner};
 use crate::state::shard_of;
 use std::collections::{BTreeMap, BTreeSet};
 use undb_proto::v1::{self, Role};
+
+pub(super) const RULE: &str = "balance";
 
 impl Planner<'_> {
     pub(super) fn balance(&mut self) {
@@ -71,6 +73,9 @@ impl Planner<'_> {
             .moved
             .get(&shard_id)
             .is_none_or(|at| now_ms.saturating_sub(*at) >= self.view.settings.leader_cooldown_ms);
+        if !cool {
+            self.again(Due::Rule(RULE), self.view.settings.leader_cooldown_ms / 4);
+        }
         let settled = self.view.state.shard(shard_id).is_some_and(|r| {
             let calm = |r: &v1::Replica| r.role() == Role::Voter && self.view.lease(r.store_id).is_none();
             !r.bootstrapping && shard_of(r).replicas.iter().all(calm)

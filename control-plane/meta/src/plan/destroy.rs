@@ -1,7 +1,7 @@
 //! Replicas that must go. Each for a positive reason: a record of the same shard that lists others,
 //! in agreement with its leader; a table whose time is over; the tombstone of a purged one.
 
-use super::{Action, Planner};
+use super::{Action, Due, Planner};
 use crate::destruction::is_of_table;
 use crate::state::{epoch_of, shard_of};
 use undb_proto::v1;
@@ -9,20 +9,17 @@ use undb_types::Epoch;
 
 impl Planner<'_> {
     pub(super) fn destroy(&mut self) {
-        let state = self.view.state;
-        for store in state.stores() {
-            let Some(seen) = self.view.fresh(store.store_id) else { continue };
-            for report in seen.replicas.values() {
-                if let Some((epoch, reason)) = self.unwanted(report) {
-                    let shard_id = report.shard.as_ref().map_or(0, |s| s.shard_id);
-                    let action = Action::DestroyReplica {
-                        store_id: store.store_id,
-                        shard_id,
-                        replica_id: report.replica_id,
-                        epoch,
-                    };
-                    self.push(action, reason);
-                }
+        let observations = self.view.observations;
+        let reports: Vec<_> = self.scope.shards.iter().flat_map(|id| observations.reports_of(*id)).collect();
+        for (store_id, report) in reports {
+            if self.view.is_fresh(store_id)
+                && let Some((epoch, reason)) = self.unwanted(report)
+            {
+                let (shard_id, replica_id) =
+                    (report.shard.as_ref().map_or(0, |s| s.shard_id), report.replica_id);
+                // No record leads from this replica to its shard.
+                self.again(Due::Shard(shard_id), 0);
+                self.push(Action::DestroyReplica { store_id, shard_id, replica_id, epoch }, reason);
             }
         }
     }

@@ -11,8 +11,8 @@ use undb_proto::v1::{self, DisruptionPhase as Phase, Role, StoreState};
 
 /// Shards that each store leads, or is about to.
 pub(super) fn led(view: &View<'_>) -> BTreeMap<u64, u64> {
-    let mut led = BTreeMap::new();
-    for store_id in view.leaders().map(|(_, leader)| leader.store_id).chain(view.founders()) {
+    let mut led: BTreeMap<u64, u64> = view.part().map(|s| (s.store_id, view.led_count(s.store_id))).collect();
+    for store_id in view.founders() {
         *led.entry(store_id).or_default() += 1;
     }
     led
@@ -38,9 +38,8 @@ impl View<'_> {
 
 impl Planner<'_> {
     pub(super) fn evacuate(&mut self) {
-        let leaders: Vec<_> = self.view.leaders().collect();
-        for (shard_id, leader) in leaders {
-            let Some(record) = self.view.state.shard(shard_id).filter(|r| !r.bootstrapping) else { continue };
+        for record in self.due_shards().into_iter().filter(|r| !r.bootstrapping) {
+            let Some(leader) = self.view.leader(shard_of(record).shard_id) else { continue };
             if let Some(reason) = self.view.leaders_leave(leader.store_id) {
                 self.hand_over(shard_of(record), &leader, &reason);
             }

@@ -18,7 +18,7 @@ impl View<'_> {
     /// For each new shard without a leader the store that is to lead it. They count as its leaders, or those of a table
     /// that is half made would be moved for balance, and back.
     pub(super) fn founders(&self) -> impl Iterator<Item = u64> + '_ {
-        let new = self.state.shards().filter(|record| record.bootstrapping).map(shard_of);
+        let new = self.state.stores().flat_map(|store| self.state.founded_by(store.store_id)).map(shard_of);
         new.filter(|shard| self.leader(shard.shard_id).is_none())
             .filter_map(|shard| Some(shard.replicas.first()?.store_id))
     }

@@ -25,10 +25,13 @@
 //! What is wanted and cannot be done is a [`Wait`], which `undb explain` shows. At most `moves_per_store_max`
 //! replicas enter a store at a time, and as many leave one that still serves.
 //!
+//! Cluster control plans only for what has changed or is due (`agenda`). Who writes a rule reads `scope` first.
+//!
 //! Never: destroys a replica because a record is missing. Only a record that lists others, with the leader's
 //! agreement, or the tombstone of a purged table does. A replica of a shard that metadata does not know at
 //! all is kept, and `undb status` says so.
 
+mod agenda;
 mod balance;
 mod destroy;
 mod evacuate;
@@ -37,18 +40,22 @@ mod lost;
 mod moves;
 mod observe;
 mod place;
+mod scope;
 mod shard;
 mod store;
 mod table;
 mod view;
 
+pub use agenda::Agenda;
 pub use lost::Lost;
 pub use moves::{MoveStep, move_step};
 pub use observe::{Observations, StoreSeen};
 pub use place::first_shards;
+pub use scope::Due;
 pub use view::{LeaderView, View};
 
 use crate::State;
+use scope::Scope;
 use std::collections::BTreeMap;
 use undb_proto::v1;
 use undb_types::Epoch;
@@ -210,25 +217,34 @@ pub fn plan(state: &State, observations: &Observations, settings: &Settings, now
     plan_and_waits(state, observations, settings, now).tasks
 }
 
-/// The same, with what waits.
+/// The same, with what waits. It looks at every shard; an [`Agenda`] does not.
 pub fn plan_and_waits(state: &State, observations: &Observations, settings: &Settings, now: Now) -> Plan {
     let view = View::new(state, observations, settings, now);
+    let scope = Scope::whole(&view);
+    plan_within(view, scope).0
+}
+
+/// All rules, in the order of their urgency.
+fn plan_within(view: View<'_>, scope: Scope) -> (Plan, Scope) {
     let (load, led) = (place::Load::count(&view), evacuate::led(&view));
-    let mut planner = Planner { view, load, led, founding: BTreeMap::new(), plan: Plan::default() };
+    let mut planner = Planner { view, scope, load, led, founding: BTreeMap::new(), plan: Plan::default() };
     planner.evacuate();
     planner.shards();
     planner.moves();
     planner.stores();
     planner.tables();
     planner.destroy();
-    planner.balance();
+    if planner.is_turn(balance::RULE) {
+        planner.balance();
+    }
     planner.silences();
-    planner.plan
+    (planner.plan, planner.scope)
 }
 
 /// A plan in the making.
 struct Planner<'a> {
     view: View<'a>,
+    scope: Scope,
     load: place::Load,
     /// Shards led by each store, those included that this plan moves.
     led: BTreeMap<u64, u64>,

@@ -1,9 +1,11 @@
 //! Soft state: what stores said last, and when. Lost with the process, and built again from
 //! heartbeats within seconds. Only how long a store has said nothing takes longer: of that metadata keeps a few steps.
+//!
+//! A copy costs nothing (`id_map`): plan and status work on one, and heartbeats do not wait for them.
 
-use crate::State;
 use crate::destruction::is_superseded;
-use std::collections::BTreeMap;
+use crate::{IdMap, State};
+use std::collections::BTreeSet;
 use undb_proto::v1::{self, StoreState};
 
 /// What is known of one store from itself.
@@ -23,20 +25,24 @@ pub struct StoreSeen {
     pub clock_ms: u64,
     pub stats: v1::StoreStats,
     /// Its replicas, by replica id.
-    pub replicas: BTreeMap<u64, v1::ReplicaReport>,
+    pub replicas: IdMap<v1::ReplicaReport>,
+    /// So many of them say that they lead.
+    pub led: u64,
 }
 
 /// What cluster control has been told. Times are of its monotonic clock.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Observations {
     pub(super) started_ms: u64,
-    pub(super) stores: BTreeMap<u64, StoreSeen>,
+    pub(super) stores: IdMap<StoreSeen>,
+    /// By shard: the stores and replicas that report it, ascending. Written whenever one of these reports is.
+    holders: IdMap<Vec<(u64, u64)>>,
     /// When a shard's leader was last moved for balance.
-    pub(super) moved: BTreeMap<u64, u64>,
+    pub(super) moved: IdMap<u64>,
     /// When a replica of a new shard was last told to begin its group.
-    pub(super) founded: BTreeMap<u64, u64>,
+    pub(super) founded: IdMap<u64>,
     /// How long stores had been silent before this began. One that is heard of leaves it.
-    silent_before_ms: BTreeMap<u64, u64>,
+    silent_before_ms: IdMap<u64>,
 }
 
 impl Observations {
@@ -68,10 +74,11 @@ impl Observations {
     ) -> &mut StoreSeen {
         let seen = self.touch(store_id, now_ms, disconnected_ms);
         if now_ms >= seen.last_ms || !seen.reported {
-            seen.replicas = replicas.into_iter().map(|r| (r.replica_id, r)).collect();
             seen.reported = true;
+            let before = seen.replicas.keys().copied().collect();
+            self.replace(store_id, before, replicas);
         }
-        seen
+        self.stores.get_or_insert_with(store_id, StoreSeen::default)
     }
 
     /// A store's answer about one shard, asked for at `now_ms`. It adds to the last whole report, unless that is newer.
@@ -82,15 +89,74 @@ impl Observations {
         now_ms: u64,
         replicas: Vec<v1::ReplicaReport>,
     ) {
-        let Some(seen) = self.stores.get_mut(&store_id).filter(|seen| now_ms >= seen.last_ms) else { return };
-        seen.replicas.retain(|_, r| r.shard.as_ref().is_none_or(|s| s.shard_id != shard_id));
-        seen.replicas.extend(replicas.into_iter().map(|r| (r.replica_id, r)));
+        if self.stores.get(&store_id).is_some_and(|seen| now_ms >= seen.last_ms) {
+            self.replace(store_id, self.replicas_of(store_id, shard_id).collect(), replicas);
+        }
+    }
+
+    fn replicas_of(&self, store_id: u64, shard_id: u64) -> impl Iterator<Item = u64> + '_ {
+        let holders = self.holders.get(&shard_id).into_iter().flatten();
+        holders.filter(move |(store, _)| *store == store_id).map(|(_, replica_id)| *replica_id)
+    }
+
+    /// These reports take the place of those of the replicas `before`.
+    fn replace(&mut self, store_id: u64, mut before: BTreeSet<u64>, reports: Vec<v1::ReplicaReport>) {
+        for report in reports {
+            before.remove(&report.replica_id);
+            self.put(store_id, report);
+        }
+        before.into_iter().for_each(|replica_id| self.forget(store_id, replica_id));
+    }
+
+    /// One that says the same as before is no change.
+    fn put(&mut self, store_id: u64, report: v1::ReplicaReport) {
+        let (replica_id, shard_id) = (report.replica_id, shard_id(&report));
+        match self.stores.get(&store_id).and_then(|seen| seen.replicas.get(&replica_id)) {
+            Some(known) if *known == report => return,
+            Some(known) if self::shard_id(known) != shard_id => self.forget(store_id, replica_id),
+            _ => {}
+        }
+        let Some(seen) = self.stores.get_mut(&store_id) else { return };
+        seen.led -= u64::from(seen.replicas.get(&replica_id).is_some_and(|known| known.is_leader));
+        seen.led += u64::from(report.is_leader);
+        seen.replicas.insert(replica_id, report);
+        let holders = self.holders.get_or_insert_with(shard_id, Vec::new);
+        if let Err(at) = holders.binary_search(&(store_id, replica_id)) {
+            holders.insert(at, (store_id, replica_id));
+        }
+    }
+
+    fn forget(&mut self, store_id: u64, replica_id: u64) {
+        let Some(seen) = self.stores.get_mut(&store_id) else { return };
+        let Some(report) = seen.replicas.remove(&replica_id) else { return };
+        seen.led -= u64::from(report.is_leader);
+        let Some(holders) = self.holders.get_mut(&shard_id(&report)) else { return };
+        holders.retain(|holder| *holder != (store_id, replica_id));
+        if holders.is_empty() {
+            self.holders.remove(&shard_id(&report));
+        }
+    }
+
+    /// What stores said last of a shard, however long ago, by store.
+    pub fn reports_of(&self, shard_id: u64) -> impl Iterator<Item = (u64, &v1::ReplicaReport)> {
+        let holders = self.holders.get(&shard_id).into_iter().flatten();
+        holders.filter_map(|(store, replica)| Some((*store, self.stores.get(store)?.replicas.get(replica)?)))
+    }
+
+    /// All shards that are reported.
+    pub fn shard_ids(&self) -> impl Iterator<Item = u64> + '_ {
+        self.holders.keys().copied()
+    }
+
+    /// Shards of which something else is reported since `old` was a copy of this.
+    pub fn shards_changed_since(&self, old: &Self) -> Vec<u64> {
+        self.holders.changed_since(&old.holders)
     }
 
     fn touch(&mut self, store_id: u64, now_ms: u64, disconnected_ms: u64) -> &mut StoreSeen {
         self.silent_before_ms.remove(&store_id);
         let fresh = StoreSeen { last_ms: now_ms, since_ms: now_ms, ..StoreSeen::default() };
-        let seen = self.stores.entry(store_id).or_insert(fresh);
+        let seen = self.stores.get_or_insert_with(store_id, || fresh);
         if now_ms.saturating_sub(seen.last_ms) >= disconnected_ms {
             (seen.since_ms, seen.returned) = (now_ms, true);
         }
@@ -132,4 +198,8 @@ impl Observations {
     pub fn silent_before_ms(&self, store_id: u64) -> u64 {
         self.silent_before_ms.get(&store_id).copied().unwrap_or(0)
     }
+}
+
+fn shard_id(report: &v1::ReplicaReport) -> u64 {
+    report.shard.as_ref().map_or(0, |shard| shard.shard_id)
 }

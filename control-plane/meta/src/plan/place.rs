@@ -29,17 +29,17 @@ impl Load {
     pub fn count(view: &View<'_>) -> Self {
         let (replicas, learners, leaving) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let mut load = Self { replicas, learners, leaving, coming_bytes: BTreeMap::new() };
-        for record in view.state.shards() {
+        for record in view.state.shards_with_learner() {
             let replicas = crate::apply::replicas(record);
-            for replica in replicas {
+            for replica in replicas.iter().filter(|r| r.role() == Role::Learner) {
                 load.add(replica.store_id, replica.role(), view.live_bytes(shard_of(record).shard_id));
             }
-            if replicas.iter().any(|r| r.role() == Role::Learner)
-                && let Some(store_id) = leaves(view, replicas)
-            {
+            if let Some(store_id) = leaves(view, replicas) {
                 *load.leaving.entry(store_id).or_default() += 1;
             }
         }
+        let listed = view.state.stores().map(|s| (s.store_id, view.state.replica_count(s.store_id) as u64));
+        load.replicas = listed.filter(|(_, count)| *count > 0).collect();
         load
     }
 

@@ -9,7 +9,7 @@ use undb_types::Epoch;
 impl Planner<'_> {
     pub(super) fn shards(&mut self) {
         let state = self.view.state;
-        for record in state.shards() {
+        for record in self.due_shards() {
             let Some(table) = state.table(shard_of(record).table_id) else { continue };
             // A deleted table is kept whole until its time is over: it may be wanted back, it must not hold up
             // a drain, and the gate, which counts it, must not wait for copies that nobody makes.

@@ -2,10 +2,9 @@
 //!
 //! Where no store can take a lost replica, the table says `InsufficientStores` and keeps its members.
 
-use super::{Action, Planner};
+use super::{Action, Due, Planner};
 use crate::destruction::table_is_due;
 use crate::state::shard_of;
-use std::collections::BTreeSet;
 use undb_proto::v1::{self, StoreState, TableState};
 
 impl Planner<'_> {
@@ -28,18 +27,24 @@ impl Planner<'_> {
 
     pub(super) fn tables(&mut self) {
         let state = self.view.state;
-        for table in state.tables() {
+        for table in self.due_tables() {
             if table.state() == TableState::TableDeleted {
                 self.purge(table);
                 continue;
             }
-            let shards = self.view.table_shards(table.table_id);
-            let created = shards.iter().all(|s| !s.bootstrapping);
-            let led = || shards.iter().all(|s| self.view.leader(shard_of(s).shard_id).is_some());
+            let created = !state.has_new_shards(table.table_id);
+            let led = || {
+                state
+                    .shards_of_table(table.table_id)
+                    .all(|s| self.view.leader(shard_of(s).shard_id).is_some())
+            };
             // Once ready a table stays so: a shard without leader is a matter of seconds, and of status.
             let ready = created && (table.state() == TableState::TableReady || led());
             let wanted = if ready { TableState::TableReady } else { TableState::TableCreating };
-            let condition = self.plan.short.get(&table.table_id).cloned().unwrap_or_default();
+            // The shard that is short of stores may be among those that this plan has not looked at.
+            let stays = self.scope.in_part.contains(&table.table_id) && !table.condition.is_empty();
+            let short = if stays { Some(&table.condition) } else { self.plan.short.get(&table.table_id) };
+            let condition = short.cloned().unwrap_or_default();
             if table.state() != wanted || table.condition != condition {
                 let reason = match (&condition[..], ready) {
                     ("", true) => "all shards have their replicas and a leader".to_owned(),
@@ -62,7 +67,8 @@ impl Planner<'_> {
     fn purge(&mut self, table: &v1::TableRecord) {
         if !table.purging {
             let now_ms = self.view.now.wall_ms;
-            // This runs for each deleted table in each round, so the clocks are compared only when it is due.
+            self.again(Due::Table(table.table_id), table.purge_after_ms.saturating_sub(now_ms));
+            // The clocks of all stores are compared only when it is due.
             let clock_ms = if now_ms < table.purge_after_ms { 0 } else { self.view.clock_ms() };
             if table_is_due(table, now_ms, clock_ms).is_ok() {
                 let op = v1::BeginPurge { table_id: table.table_id, clock_ms };
@@ -73,19 +79,12 @@ impl Planner<'_> {
             }
             return;
         }
-        let state = self.view.state;
-        let shards = self.view.table_shards(table.table_id);
-        let ids: BTreeSet<u64> = shards.iter().map(|s| shard_of(s).shard_id).collect();
-        let waits = state.stores().filter(|s| s.state() != StoreState::StoreRemoved).any(|store| match self
-            .view
-            .fresh(store.store_id)
-        {
-            Some(seen) => {
-                let of = |r: &v1::ReplicaReport| r.shard.as_ref().map_or(0, |s| s.shard_id);
-                seen.replicas.values().any(|r| ids.contains(&of(r)))
-            }
-            None => self.view.silent_ms(store.store_id) < self.view.settings.disconnected_ms,
-        });
+        self.again(Due::Table(table.table_id), 0);
+        let view = &self.view;
+        let is_held = |s| view.observations.reports_of(shard_of(s).shard_id).any(|(id, _)| view.is_fresh(id));
+        let may_speak = |id| !view.is_fresh(id) && view.silent_ms(id) < view.settings.disconnected_ms;
+        let waits = view.state.shards_of_table(table.table_id).any(is_held)
+            || view.state.stores().any(|s| s.state() != StoreState::StoreRemoved && may_speak(s.store_id));
         if !waits {
             let action = Action::PurgeTable { table_id: table.table_id };
             self.push(action, format!("table {} was deleted and its replicas are gone", table.name));

@@ -63,62 +63,43 @@ pub struct View<'a> {
     pub observations: &'a Observations,
     pub settings: &'a Settings,
     pub now: Now,
-    leaders: BTreeMap<u64, LeaderView<'a>>,
     /// By store. An expired lease is one: its store counts as down until it is gone.
     leases: BTreeMap<u64, &'a v1::DisruptionLease>,
-    /// Replicas that a person is having moved to another store.
-    moving: BTreeSet<u64>,
     /// So many stores fell silent at once that the fault is more likely ours.
     blind: bool,
-    /// A store that has a replica, by table and shard. Made when somebody asks: it takes a pass over all replicas.
-    holders: OnceCell<BTreeMap<(u64, u64), u64>>,
-    /// Likewise.
-    by_table: OnceCell<BTreeMap<u64, Vec<&'a v1::ShardRecord>>>,
+    /// Sorted when somebody asks.
+    by_table: Memo<Vec<&'a v1::ShardRecord>>,
 }
 
 impl<'a> View<'a> {
     pub fn new(state: &'a State, observations: &'a Observations, settings: &'a Settings, now: Now) -> Self {
         let leases =
             state.disruption_leases().flat_map(|l| l.stores.iter().map(move |id| (*id, l))).collect();
-        let moving = state.replica_moves().map(|m| m.from_replica_id).collect();
-        let (leaders, holders, by_table) = (BTreeMap::new(), OnceCell::new(), OnceCell::new());
         let mut view = Self {
             state,
             observations,
             settings,
             now,
-            leaders,
             leases,
-            moving,
             blind: false,
-            holders,
-            by_table,
+            by_table: Memo(OnceCell::new()),
         };
         let part: Vec<u64> = view.part().map(|s| s.store_id).collect();
         // A store under a lease is expected to be silent, and says nothing about us.
         let free: Vec<u64> = part.iter().copied().filter(|id| view.lease(*id).is_none()).collect();
         let silent = free.iter().filter(|id| view.silent_ms(**id) >= settings.disconnected_ms).count();
         view.blind = silent * 100 > free.len() * 35;
-        for store_id in part {
-            if !view.is_fresh(store_id) {
-                continue;
-            }
-            let Some(seen) = observations.store(store_id) else { continue };
-            for report in seen.replicas.values().filter(|r| r.is_leader) {
-                view.note_leader(LeaderView { store_id, report });
-            }
-        }
         view
     }
 
     /// Stores that belong to the cluster now.
     pub fn part(&self) -> impl Iterator<Item = &'a v1::StoreRecord> + use<'a> {
-        self.state.stores().filter(|s| s.state() != StoreState::StoreRemoved && !is_superseded(s))
+        self.state.stores().filter(|s| is_part(s))
     }
 
     /// The shards of a table, in the order of their keys.
     pub fn table_shards(&self, table_id: u64) -> &[&'a v1::ShardRecord] {
-        self.by_table.get_or_init(|| self.state.shards_by_table()).get(&table_id).map_or(&[], Vec::as_slice)
+        self.by_table.get(table_id, || self.state.table_shards(table_id)).as_slice()
     }
 
     /// The replicas that a store says now that it holds.
@@ -136,7 +117,9 @@ impl<'a> View<'a> {
             return None;
         }
         let (id, table_id) = (shard_of(record).shard_id, shard_of(record).table_id);
-        if let Some(store_id) = self.holders.get_or_init(|| self.find_holders()).get(&(table_id, id)) {
+        let is_it =
+            |report: &v1::ReplicaReport| report.shard.as_ref().is_some_and(|s| s.table_id == table_id);
+        if let Some((store_id, _)) = self.reports_of(id).filter(|(_, report)| is_it(report)).last() {
             return Some(format!("is on store {store_id} and has no leader yet"));
         }
         let has_spoken = |id: u64| self.fresh(id).is_some_and(|seen| seen.reported);
@@ -149,12 +132,10 @@ impl<'a> View<'a> {
         })
     }
 
-    fn find_holders(&self) -> BTreeMap<(u64, u64), u64> {
-        let fresh = self.part().filter_map(|s| Some((s.store_id, self.fresh(s.store_id)?)));
-        let shards = fresh.flat_map(|(store_id, seen)| seen.replicas.values().map(move |r| (store_id, r)));
-        shards
-            .filter_map(|(store_id, r)| r.shard.as_ref().map(|s| ((s.table_id, s.shard_id), store_id)))
-            .collect()
+    /// What the stores of the cluster say now of a shard, by store.
+    pub fn reports_of(&self, shard_id: u64) -> impl Iterator<Item = (u64, &'a v1::ReplicaReport)> + '_ {
+        let counts = |id: u64| self.is_fresh(id) && self.state.store(id).is_some_and(is_part);
+        self.observations.reports_of(shard_id).filter(move |(store_id, _)| counts(*store_id))
     }
 
     /// What the clocks of most stores say now; 0: too few do.
@@ -166,17 +147,11 @@ impl<'a> View<'a> {
         majority_ms(clocks, self.part().count()).unwrap_or(0)
     }
 
-    fn note_leader(&mut self, leader: LeaderView<'a>) {
-        let Some(shard) = leader.shard() else { return };
-        let known = self.leaders.get(&shard.shard_id);
-        if known.is_none_or(|known| known.report.term < leader.report.term) {
-            self.leaders.insert(shard.shard_id, leader);
-        }
-    }
-
     /// The leader of a shard, from a fresh report.
     pub fn leader(&self, shard_id: u64) -> Option<LeaderView<'a>> {
-        self.leaders.get(&shard_id).copied()
+        let leaders = self.reports_of(shard_id).filter(|(_, report)| report.is_leader);
+        let newest = leaders.min_by_key(|(store_id, report)| (std::cmp::Reverse(report.term), *store_id));
+        newest.map(|(store_id, report)| LeaderView { store_id, report })
     }
 
     /// The same, if a majority follows it.
@@ -184,8 +159,21 @@ impl<'a> View<'a> {
         self.leader(shard_id).filter(|leader| leader.has_quorum(self.settings.fresh_ms()))
     }
 
+    /// A pass over all shards.
     pub fn leaders(&self) -> impl Iterator<Item = (u64, LeaderView<'a>)> + '_ {
-        self.leaders.iter().map(|(id, leader)| (*id, *leader))
+        self.observations.shard_ids().filter_map(|id| Some((id, self.leader(id)?)))
+    }
+
+    /// The same of one store, by a pass over its replicas.
+    pub fn led_by(&self, store_id: u64) -> impl Iterator<Item = (u64, LeaderView<'a>)> + '_ {
+        let reports = self.fresh(store_id).into_iter().flat_map(|seen| seen.replicas.values());
+        let shard_ids = reports.filter(|r| r.is_leader).filter_map(|r| Some(r.shard.as_ref()?.shard_id));
+        shard_ids.filter_map(move |id| Some((id, self.leader(id).filter(|l| l.store_id == store_id)?)))
+    }
+
+    /// How many shards a store says that it leads, at no cost. One that was deposed a moment ago may be among them.
+    pub fn led_count(&self, store_id: u64) -> u64 {
+        self.fresh(store_id).map_or(0, |seen| seen.led)
     }
 
     /// How long a store has been silent.
@@ -301,7 +289,10 @@ impl<'a> View<'a> {
                 self.fresh(replica.store_id).filter(|seen| seen.reported && replica.role() == Role::Voter)?;
             (!seen.replicas.contains_key(&replica.replica_id)).then_some(Lost::Missing)
         };
-        let moving = || self.moving.contains(&replica.replica_id).then_some(Lost::Moved);
+        let moving = || {
+            let replica_move = self.state.replica_move(self.state.shard_of_replica(replica.replica_id)?)?;
+            (replica_move.from_replica_id == replica.replica_id).then_some(Lost::Moved)
+        };
         self.lost(replica.store_id).or_else(missing).or_else(faulty).or_else(moving)
     }
 
@@ -322,5 +313,25 @@ impl<'a> View<'a> {
     pub fn live_voters(&self, record: &v1::ShardRecord) -> usize {
         let voters = shard_of(record).replicas.iter().filter(|r| r.role() == Role::Voter);
         voters.filter(|r| self.report(r.store_id, r.replica_id).is_some_and(|r| r.fault.is_empty())).count()
+    }
+}
+
+fn is_part(store: &v1::StoreRecord) -> bool {
+    store.state() != StoreState::StoreRemoved && !is_superseded(store)
+}
+
+/// Values by id that are made once and then lent: a search tree over the bits of the ids, which only grows.
+struct Memo<V>(OnceCell<Box<(u64, V, [Memo<V>; 2])>>);
+
+impl<V> Memo<V> {
+    fn get(&self, id: u64, make: impl Fn() -> V) -> &V {
+        let (mut memo, mut bits) = (self, id);
+        loop {
+            let node = memo.0.get_or_init(|| Box::new((id, make(), [(); 2].map(|()| Memo(OnceCell::new())))));
+            if node.0 == id {
+                return &node.1;
+            }
+            (memo, bits) = (&node.2[(bits % 2) as usize], bits / 2);
+        }
     }
 }

@@ -192,7 +192,7 @@ pub(super) fn store_counts(view: &View<'_>, store_id: u64) -> (u64, u64) {
         StoreHolds::Replicas(count) => count as u64,
         StoreHolds::Nothing | StoreHolds::Unknown => 0,
     };
-    let leaders = view.leaders().filter(|(_, l)| l.store_id == store_id).count() as u64;
+    let leaders = view.led_by(store_id).count() as u64;
     (replicas, leaders)
 }
 

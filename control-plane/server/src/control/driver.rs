@@ -12,13 +12,13 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use undb_meta::DEFAULT_NAME;
-use undb_meta::plan::{Action, Subject, Task, plan_and_waits};
+use undb_meta::plan::{Action, Agenda, Subject, Task};
 use undb_proto::v1::{self, meta_command::Op};
 
 /// Enough for the new shards of a table whose turn it is (`undb_meta::plan`).
 const CALLS_MAX: usize = 128;
 const DEBOUNCE: Duration = Duration::from_millis(20);
-/// Of the time, one part is for planning. A plan looks at every shard, and heartbeats wait for it and wake the next one.
+/// Of the time, one part is for planning. A plan looks at every store, and each heartbeat with news wakes the next one.
 const PLANNING_PART: u32 = 5;
 
 /// Subjects that a call works on now.
@@ -49,12 +49,13 @@ async fn own(control: &Control, epoch: u64) {
     let calls = Arc::new(Semaphore::new(CALLS_MAX));
     let interval = Duration::from_millis(control.0.tuning.plan_interval_ms);
     let mut seen = control.0.meta.seen();
+    let mut agenda = Agenda::default();
     loop {
         seen.borrow_and_update();
         let mut planned = Duration::ZERO;
         if control.0.lease.held() == Some(epoch) {
             ensure_defaults(control, epoch).await;
-            planned = round(control, epoch, &busy, &calls).await;
+            planned = round(control, epoch, &mut agenda, &busy, &calls).await;
         }
         tokio::select! {
             () = control.0.reports.stirred.notified() => {}
@@ -70,10 +71,19 @@ fn rest_after(planned: Duration) -> Duration {
 }
 
 /// Gives the time that the plan took.
-async fn round(control: &Control, epoch: u64, busy: &Busy, calls: &Arc<Semaphore>) -> Duration {
+async fn round(
+    control: &Control,
+    epoch: u64,
+    agenda: &mut Agenda,
+    busy: &Busy,
+    calls: &Arc<Semaphore>,
+) -> Duration {
     let state = control.0.meta.state();
     let (now, began) = (control.now(), Instant::now());
-    let plan = control.0.reports.read(|seen| plan_and_waits(&state, seen, &control.0.settings, now));
+    let plan = control.0.reports.read(|seen| agenda.plan(&state, seen, &control.0.settings, now));
+    if agenda.has_more() {
+        control.0.reports.stirred.notify_one();
+    }
     let planned = began.elapsed();
     metrics::gauge!("undb_control_planned_tasks").set(plan.tasks.len() as f64);
     metrics::gauge!("undb_control_waiting_tasks").set(plan.waits.len() as f64);

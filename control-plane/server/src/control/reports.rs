@@ -45,9 +45,10 @@ impl Reports {
         self.leaders.send_replace(Arc::default());
     }
 
-    /// Plans or describes with what was heard; heartbeats wait meanwhile.
+    /// Plans or describes with a copy of what was heard: no heartbeat waits for it.
     pub fn read<T>(&self, read: impl FnOnce(&Observations) -> T) -> T {
-        read(&self.observations.lock())
+        let copy = self.observations.lock().clone();
+        read(&copy)
     }
 
     /// The same for the gate, of what was heard under this lease.

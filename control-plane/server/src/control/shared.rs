@@ -66,7 +66,7 @@ impl Control {
         self.0.reports.read(|seen| seen.awaited(&state, now_ms, patience_ms)).is_some()
     }
 
-    /// Metadata together with what stores said. Heartbeats wait meanwhile: no I/O in `read`.
+    /// Metadata together with what stores said.
     pub(super) fn view<T>(&self, state: &State, read: impl FnOnce(&View<'_>) -> T) -> T {
         let now = self.now();
         self.0.reports.read(|seen| read(&View::new(state, seen, &self.0.settings, now)))

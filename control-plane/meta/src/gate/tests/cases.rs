@@ -404,8 +404,8 @@ fn a_drained_store_stops_once_it_is_written_down_that_it_is_empty() {
 fn a_shard_whose_first_replicas_are_being_created_blocks() {
     let mut world = World::new();
     assert_eq!(world.restart(1), Ok(()));
-    let record = world.state.shards.get_mut(&world.shard).expect("there");
-    record.bootstrapping = true;
+    let record = world.state.shards.get(&world.shard).expect("there").clone();
+    world.state.shards.insert(world.shard, v1::ShardRecord { bootstrapping: true, ..record });
     assert_eq!(world.restart(1), Err(Reason::BeingCreated));
 }
 
