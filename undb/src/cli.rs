@@ -2,7 +2,7 @@
 
 use crate::command::{
     apply, bench, cordon, delete, describe, dev, drain, explain, get, import, inspect, kv, meta,
-    move_replica, release, remove, resp, run, status, undelete, unsupported,
+    move_replica, move_table, release, remove, resp, run, status, undelete, unsupported,
 };
 use clap::{Parser, Subcommand};
 
@@ -45,7 +45,9 @@ pub enum Command {
     Drain(drain::Args),
     Remove(remove::Args),
     Release(release::Args),
-    Move(move_replica::Args),
+    /// Move a table to another StoreCluster, or one replica to another store
+    #[command(subcommand)]
+    Move(Move),
     Meta(meta::Args),
     Kv(kv::Args),
     Resp(resp::Args),
@@ -56,6 +58,16 @@ pub enum Command {
     Help(crate::command::help::Args),
     #[command(flatten)]
     Unsupported(unsupported::Command),
+}
+
+/// What can be moved.
+#[derive(Debug, Subcommand)]
+pub enum Move {
+    /// Move a table to another StoreCluster or replication factor, while it is used
+    #[command(alias = "tables", after_help = move_table::EXAMPLES)]
+    Table(move_table::Args),
+    #[command(alias = "replicas")]
+    Replica(move_replica::Args),
 }
 
 #[cfg(test)]

@@ -70,7 +70,7 @@ fn refusals(dev: &Dev) {
         (&["remove", "store", &holds], 6, "undb drain store"),
         (&["remove", "store", &holds, "--lost"], 6, "it is not lost"),
         (&["move", "replica", "--shard", "99999", "--from", "1", "--to", "2"], 5, "there is no"),
-        (&["move", "shard", "--shard", "1", "--from", "1", "--to", "2"], 2, "undb move replica"),
+        (&["move", "shard", "--shard", "1", "--from", "1", "--to", "2"], 2, "undb move"),
         (&["move", "replica", "--shard", "1"], 2, "--from"),
     ] {
         let ran = dev.run(args);

@@ -1,7 +1,7 @@
 //! What an update may do to an object that exists. Pure: old and new in, the changes or the refusals
 //! out.
 
-use crate::{Object, StoreClusterSpec, TableSpec, Violation};
+use crate::{Object, StoreClusterSpec, TableMigrationSpec, TableSpec, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
@@ -23,6 +23,7 @@ pub fn changes(old: &Object, new: &Object) -> Result<Vec<Change>, Vec<Violation>
     match (old, new) {
         (Object::StoreCluster(a), Object::StoreCluster(b)) => store_cluster(&mut diff, &a.spec, &b.spec),
         (Object::Table(a), Object::Table(b)) => table(&mut diff, &a.spec, &b.spec),
+        (Object::TableMigration(a), Object::TableMigration(b)) => migration(&mut diff, &a.spec, &b.spec),
         _ => {
             diff.refuse("kind", format!("a {} cannot become a {}; use another name", old.kind(), new.kind()))
         }
@@ -86,7 +87,7 @@ fn store_cluster(diff: &mut Diff, old: &StoreClusterSpec, new: &StoreClusterSpec
         "spec.engine.type",
         old.engine.kind.as_str(),
         new.engine.kind.as_str(),
-        "create another StoreCluster and a table there, and import into it",
+        "create another StoreCluster, and `undb move table` moves tables there",
     );
     let threshold = |spec: &StoreClusterSpec| spec.engine.separation.threshold;
     diff.allow("spec.engine.separation.threshold", threshold(old), threshold(new));
@@ -105,12 +106,7 @@ fn store_cluster(diff: &mut Diff, old: &StoreClusterSpec, new: &StoreClusterSpec
 }
 
 fn table(diff: &mut Diff, old: &TableSpec, new: &TableSpec) {
-    diff.fixed(
-        "spec.storeCluster",
-        &old.store_cluster,
-        &new.store_cluster,
-        "moving a table between StoreClusters is not supported yet; create another table and import into it",
-    );
+    diff.allow("spec.storeCluster", &old.store_cluster, &new.store_cluster);
     diff.allow("spec.replication.factor", old.replication.factor, new.replication.factor);
     diff.allow(
         "spec.replication.minAvailable",
@@ -142,4 +138,17 @@ fn table(diff: &mut Diff, old: &TableSpec, new: &TableSpec) {
     );
     let policy = |spec: &TableSpec| format!("{:?}", spec.deletion_policy);
     diff.allow("spec.deletionPolicy", policy(old), policy(new));
+}
+
+fn migration(diff: &mut Diff, old: &TableMigrationSpec, new: &TableMigrationSpec) {
+    let instead = "apply another TableMigration, under another name";
+    diff.fixed("spec.table", &old.table, &new.table, instead);
+    diff.fixed("spec.to", &old.to, &new.to, instead);
+    let factors = (or_unset(old.replication_factor), or_unset(new.replication_factor));
+    diff.fixed("spec.replicationFactor", factors.0, factors.1, instead);
+    diff.allow("spec.bytesPerSecond", or_unset(old.bytes_per_second), or_unset(new.bytes_per_second));
+    diff.allow("spec.window", or_unset(old.window.as_ref()), or_unset(new.window.as_ref()));
+    diff.allow("spec.concurrency", or_unset(old.concurrency), or_unset(new.concurrency));
+    diff.allow("spec.paused", old.paused, new.paused);
+    diff.allow("spec.cancel", old.cancel, new.cancel);
 }

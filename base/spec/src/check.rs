@@ -3,12 +3,13 @@
 use crate::kubernetes::is_default;
 use crate::{
     API_VERSION, EngineType, Metadata, Object, PartitioningSpec, PartitioningType, ReplicationSpec,
-    StoreClusterSpec, TableSpec, Violation,
+    StoreClusterSpec, TableMigrationSpec, TableSpec, Violation, Window,
 };
 
 const NAME_LEN_MAX: usize = 63;
 const REPLICAS_MAX: u32 = 1000;
 const SHARDS_MAX: u32 = 1024;
+const CONCURRENCY_MAX: u32 = 1024;
 const SPLIT_KEY_BYTES_MAX: usize = 64 * 1024;
 const THRESHOLD_BYTES_MAX: u64 = 1 << 20;
 const DISK_BYTES_PER_S_MIN: u64 = 8 << 20;
@@ -39,6 +40,10 @@ pub(crate) fn violations(object: &Object) -> Vec<Violation> {
         Object::Table(o) => {
             envelope(&mut rules, &o.api_version, &o.metadata);
             table(&mut rules, &o.spec);
+        }
+        Object::TableMigration(o) => {
+            envelope(&mut rules, &o.api_version, &o.metadata);
+            migration(&mut rules, &o.spec);
         }
     }
     rules.0
@@ -107,6 +112,27 @@ fn table(rules: &mut Rules, spec: &TableSpec) {
         rules.require(quota.requests_per_second != Some(0), "spec.quota.requestsPerSecond", || {
             "0 would refuse every request; leave it out for no bound".into()
         });
+    }
+}
+
+fn migration(rules: &mut Rules, spec: &TableMigrationSpec) {
+    name(rules, "spec.table", &spec.table);
+    name(rules, "spec.to", &spec.to);
+    if let Some(factor) = spec.replication_factor {
+        rules.require(matches!(factor, 1 | 3 | 5 | 7), "spec.replicationFactor", || {
+            format!("{factor} is not possible; write 1, 3, 5 or 7")
+        });
+    }
+    rules.require(spec.bytes_per_second.is_none_or(|rate| rate.0 > 0), "spec.bytesPerSecond", || {
+        "0 would move nothing; leave it out for no limit, or write paused: true".into()
+    });
+    if let Some(count) = spec.concurrency {
+        rules.require((1..=CONCURRENCY_MAX).contains(&count), "spec.concurrency", || {
+            format!("{count} is not possible; write 1 to {CONCURRENCY_MAX}")
+        });
+    }
+    if let Some(Err(why)) = spec.window.as_deref().map(str::parse::<Window>) {
+        rules.require(false, "spec.window", || why);
     }
 }
 
@@ -199,6 +225,10 @@ pub(crate) fn warnings(object: &Object) -> Vec<String> {
             if o.spec.replication.factor == 1 {
                 out.push("spec.replication.factor: 1 keeps one copy; a lost disk loses data".into());
             }
+        }
+        Object::TableMigration(o) => {
+            ignored(&mut out, kubernetes_metadata(&o.metadata).into_iter());
+            server_side(&mut out, o.status.is_some());
         }
     }
     out

@@ -1,4 +1,4 @@
-//! What a user writes: StoreClusters and Tables, as YAML or JSON, with the rules beside the fields.
+//! What a user writes: StoreClusters, Tables and TableMigrations, as YAML or JSON, with the rules beside the fields.
 //!
 //! ```text
 //! text --parse_yaml/parse_json--> Parsed { object, warnings } --to_json--> the wire, metadata
@@ -21,6 +21,7 @@ mod error;
 pub mod k8s;
 mod kubernetes;
 mod manifest;
+mod migration;
 mod parse;
 mod quantity;
 mod store_cluster;
@@ -36,6 +37,7 @@ pub use kubernetes::{
     UpdateStrategyType, VolumeRetention, VolumeRetentionSpec,
 };
 pub use manifest::{API_VERSION, Manifest, Metadata, Object, Parsed};
+pub use migration::{MigrationPhase, MigrationProgress, TableMigration, TableMigrationSpec, Window};
 pub use parse::{parse_json, parse_stored, parse_yaml};
 pub use quantity::{ByteSize, QuantityError};
 pub use store_cluster::{

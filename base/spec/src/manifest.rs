@@ -1,6 +1,6 @@
 //! The envelope that every object has: apiVersion, kind, metadata, spec, and a status on the way out.
 
-use crate::{SpecError, StoreCluster, Table, Violation};
+use crate::{SpecError, StoreCluster, Table, TableMigration, Violation};
 use crate::{check, unknown};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ pub const API_VERSION: &str = "undb.io/v1alpha1";
 pub struct Manifest<S> {
     /// `undb.io/v1alpha1`.
     pub api_version: String,
-    /// `StoreCluster` or `Table`.
+    /// `StoreCluster`, `Table` or `TableMigration`.
     pub kind: String,
     /// What it is called.
     pub metadata: Metadata,
@@ -96,6 +96,8 @@ pub enum Object {
     StoreCluster(StoreCluster),
     /// A table.
     Table(Table),
+    /// A move of a table.
+    TableMigration(TableMigration),
 }
 
 /// An object that keeps the rules, and what its writer should know.
@@ -110,11 +112,12 @@ pub struct Parsed {
 }
 
 impl Object {
-    /// `StoreCluster` or `Table`.
+    /// `StoreCluster`, `Table` or `TableMigration`.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::StoreCluster(_) => StoreCluster::KIND,
             Self::Table(_) => Table::KIND,
+            Self::TableMigration(_) => TableMigration::KIND,
         }
     }
 
@@ -123,6 +126,7 @@ impl Object {
         match self {
             Self::StoreCluster(object) => object.name(),
             Self::Table(object) => object.name(),
+            Self::TableMigration(object) => object.name(),
         }
     }
 
@@ -141,6 +145,7 @@ impl Object {
         match self {
             Self::StoreCluster(object) => &object.newer,
             Self::Table(object) => &object.newer,
+            Self::TableMigration(object) => &object.newer,
         }
     }
 

@@ -4,7 +4,7 @@
 use crate::advice::{advised, missing};
 use crate::tree::{Tree, field_of};
 use crate::unknown::{self, Unknown};
-use crate::{Manifest, Object, Parsed, Problem, SpecError, StoreCluster, Table, Violation};
+use crate::{Manifest, Object, Parsed, Problem, SpecError, StoreCluster, Table, TableMigration, Violation};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -70,6 +70,9 @@ fn read_json(json: &str) -> Result<Object, SpecError> {
             Object::StoreCluster(Manifest { newer, ..serde_json::from_str(json).map_err(refuse)? })
         }
         Kind::Table => Object::Table(Manifest { newer, ..serde_json::from_str(json).map_err(refuse)? }),
+        Kind::TableMigration => {
+            Object::TableMigration(Manifest { newer, ..serde_json::from_str(json).map_err(refuse)? })
+        }
     })
 }
 
@@ -77,6 +80,7 @@ fn read_json(json: &str) -> Result<Object, SpecError> {
 enum Kind {
     StoreCluster,
     Table,
+    TableMigration,
 }
 
 impl Kind {
@@ -84,9 +88,11 @@ impl Kind {
     fn schema(self) -> &'static Value {
         static STORE_CLUSTER: LazyLock<Value> = LazyLock::new(unknown::schema_of::<StoreCluster>);
         static TABLE: LazyLock<Value> = LazyLock::new(unknown::schema_of::<Table>);
+        static MIGRATION: LazyLock<Value> = LazyLock::new(unknown::schema_of::<TableMigration>);
         match self {
             Self::StoreCluster => &STORE_CLUSTER,
             Self::Table => &TABLE,
+            Self::TableMigration => &MIGRATION,
         }
     }
 }
@@ -102,7 +108,8 @@ fn kind_of(head: &Head) -> Result<Kind, Problem> {
     match head.kind.as_deref() {
         Some(StoreCluster::KIND) => Ok(Kind::StoreCluster),
         Some(Table::KIND) => Ok(Kind::Table),
-        Some(known @ ("ControlPlane" | "Router" | "Store" | "TableMigration" | "Backup" | "Restore")) => {
+        Some(TableMigration::KIND) => Ok(Kind::TableMigration),
+        Some(known @ ("ControlPlane" | "Router" | "Store" | "Backup" | "Restore")) => {
             refuse(format!("{known} is not supported here; apply StoreCluster and Table objects"))
         }
         Some(other) => refuse(format!(
@@ -166,6 +173,7 @@ fn parse_document(document: &Document<'_>) -> Result<Object, Vec<Problem>> {
             match kind {
                 Kind::StoreCluster => Object::StoreCluster(typed(document, &tree)?),
                 Kind::Table => Object::Table(typed(document, &tree)?),
+                Kind::TableMigration => Object::TableMigration(typed(document, &tree)?),
             }
         }
         Err(mut refused) => {

@@ -26,7 +26,7 @@
 //!
 //! Where to start: a command -> `apply/`; a file or a wire form -> `image`; a copy -> `mirror`;
 //! what cluster control will do -> `plan/`; whether a store may be stopped -> `gate/`; whose clock counts
-//! -> `clock`; when data may go -> `destruction`.
+//! -> `clock`; when data may go -> `destruction`; a table that moves -> `migration`.
 
 mod apply;
 mod check;
@@ -37,6 +37,7 @@ pub mod gate;
 mod id_map;
 mod image;
 mod index;
+pub mod migration;
 mod mirror;
 pub mod plan;
 mod roll_group;

@@ -31,6 +31,7 @@ fn shard_record() -> impl Strategy<Value = v1::ShardRecord> {
                 }),
                 revision,
                 bootstrapping,
+                ..Default::default()
             }
         },
     )

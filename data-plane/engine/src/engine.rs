@@ -239,6 +239,11 @@ impl Engine {
         Ok(())
     }
 
+    /// Makes durable what a replica's tree has applied.
+    pub fn flush_tree(&self, group: GroupId) -> Result<()> {
+        self.handle(group).ok_or(EngineError::NoTree(group))?.tree().flush().map(drop)
+    }
+
     /// Removes a replica's tree, durably. Nothing happens when there is none.
     pub fn drop_tree(&self, group: GroupId) -> Result<()> {
         let _admin = self.admin.lock();

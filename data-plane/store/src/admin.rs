@@ -4,6 +4,7 @@
 use crate::directory::{AuthoritySeen, Descriptor, ReplicaState};
 use crate::replica::{Open, Replica};
 use crate::store::{Store, engine_kind, log_is_empty};
+use crate::trash::Trashed;
 use crate::wire::raft_error;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -72,6 +73,16 @@ impl v1::store_server::Store for AdminService {
         request: Request<v1::TransferLeaderRequest>,
     ) -> Result<Response<v1::Outcome>, Status> {
         answer(self.store.transfer_leader(request.into_inner()).await)
+    }
+
+    async fn compare_replicas(
+        &self,
+        request: Request<v1::CompareReplicasRequest>,
+    ) -> Result<Response<v1::Outcome>, Status> {
+        let (store, request) = (&self.store, request.into_inner());
+        let leading =
+            store.authorize(request.authority.clone()).await.and_then(|()| store.leading(request.shard_id));
+        answer(leading.and_then(|(replica, _)| store.compare_whole(replica, request)))
     }
 
     async fn list_replicas(
@@ -267,24 +278,37 @@ impl Store {
             }
         };
         descriptor.state = ReplicaState::Destroyed;
-        self.write_descriptor(descriptor).await?;
+        // One that never had a record is no evidence of anything.
+        let kept = there
+            .as_ref()
+            .map(|replica| replica.report())
+            .filter(|r| request.trash_ms > 0 && r.applied_index > 0);
+        let until_ms = self.clock.now_ms().saturating_add(request.trash_ms);
+        descriptor.trash = kept.map(|report| Trashed { until_ms, bytes: report.live_bytes });
+        self.write_descriptor(descriptor.clone()).await?;
         self.shards.tombstones.lock().insert(id);
         if let Some(replica) = there {
             self.shards.remove(request.shard_id);
             replica.quarantine("the replica was destroyed");
-            self.bury(id).await?;
+            self.bury(&descriptor).await?;
             tracing::info!(group = %id, "replica destroyed");
         }
         Ok(())
     }
 
-    /// Closes a destroyed replica and moves its data to the trash. Also ends what a crash cut off.
-    pub(crate) async fn bury(&self, id: GroupId) -> Outcome {
+    /// Closes a destroyed replica and removes its data, or leaves its tree to the trash. Also ends what a crash cut off.
+    pub(crate) async fn bury(&self, tombstone: &Descriptor) -> Outcome {
+        let id = tombstone.group();
         let internal = |message: String| wire_error(ErrorCode::Internal, message);
         self.host.close(id).await.map_err(raft_error)?;
         let (engine, log) = (self.engine.clone(), self.log.clone());
+        let is_kept = tombstone.trash.is_some();
         let buried = tokio::task::spawn_blocking(move || {
-            engine.drop_tree(id).map_err(|e| e.to_string())?;
+            // What is not flushed would be gone with its log. A tree that cannot be flushed is not kept.
+            let is_kept = is_kept && engine.flush_tree(id).is_ok();
+            if !is_kept {
+                engine.drop_tree(id).map_err(|e| e.to_string())?;
+            }
             let (sender, receiver) = std::sync::mpsc::channel();
             log.drop_group(
                 id,
@@ -292,9 +316,12 @@ impl Store {
                     let _gone = sender.send(done);
                 }),
             );
-            receiver.recv().map_err(|e| e.to_string())?.map_err(|e| e.to_string())
+            receiver.recv().map_err(|e| e.to_string())?.map(|()| is_kept).map_err(|e| e.to_string())
         });
-        buried.await.map_err(|e| internal(e.to_string()))?.map_err(internal)
+        if buried.await.map_err(|e| internal(e.to_string()))?.map_err(internal)? {
+            self.shards.trash.note(tombstone);
+        }
+        Ok(())
     }
 
     async fn change_members(self: &Arc<Self>, request: v1::ChangeMembersRequest) -> Outcome {

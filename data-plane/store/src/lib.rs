@@ -3,7 +3,7 @@
 //! - **What**: the role `store`. It registers with cluster control, keeps the replicas it is told to
 //!   keep, serves the `Kv`, `Store` and `RaftTransport` services, and looks after its disk.
 //! - **What not**: it never decides where replicas live, and never deletes data because it is missing
-//!   from somebody's list: only an explicit order with a covering epoch moves a copy to the trash.
+//!   from somebody's list: only an explicit order with a covering epoch destroys a copy.
 //! - **Picture**:
 //! ```text
 //! client --Session--> check --read---> barrier ------------> Shard (engine) --> answer
@@ -29,6 +29,7 @@ mod kv;
 mod maintain;
 mod stop;
 mod tend;
+mod trash;
 
 mod addresses;
 mod agenda;

@@ -38,10 +38,11 @@ impl Store {
         let (gone, found) =
             tokio::task::spawn_blocking(read).await.map_err(|e| StoreError::Internal(e.to_string()))??;
         // IMPORTANT: before anything is served. A late order must not make a replica again that was destroyed.
-        for id in gone.iter().map(Descriptor::group) {
+        for tombstone in &gone {
+            let id = tombstone.group();
             self.shards.tombstones.lock().insert(id);
             if found.held.contains(&id)
-                && let Err(error) = self.bury(id).await
+                && let Err(error) = self.bury(tombstone).await
             {
                 tracing::warn!(group = %id, error = error.message, "destroyed replica not buried yet");
             }

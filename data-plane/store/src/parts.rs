@@ -99,6 +99,8 @@ pub struct Shards {
     pub replicas: RwLock<BTreeMap<u64, Arc<Replica>>>,
     /// Replica ids that are spent.
     pub tombstones: Mutex<HashSet<GroupId>>,
+    /// Of those whose tree is kept for a while.
+    pub trash: crate::trash::Trash,
     changing: [tokio::sync::Mutex<()>; CHANGING_MAX],
     /// What happens to replicas beside their groups.
     pub notes: Arc<Notes>,
@@ -121,6 +123,7 @@ impl Default for Shards {
         Self {
             replicas: RwLock::default(),
             tombstones: Mutex::default(),
+            trash: Default::default(),
             changing: std::array::from_fn(|_| tokio::sync::Mutex::default()),
             notes: Arc::default(),
             unflushed: Mutex::default(),

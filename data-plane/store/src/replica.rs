@@ -41,6 +41,8 @@ pub struct Replica {
     tried: Mutex<Option<Instant>>,
     /// Held while it is opened again, and while it is destroyed. Rank: before `Shards::changing`.
     pub opening: tokio::sync::Mutex<()>,
+    /// The last one that control has asked for (`compare/whole.rs`). Leaf lock.
+    pub comparison: Mutex<Option<v1::Comparison>>,
     /// What it is asked.
     pub load: Arc<crate::load::Load>,
 }
@@ -86,6 +88,7 @@ impl Replica {
             retry: AtomicBool::new(false),
             tried: Mutex::default(),
             opening: tokio::sync::Mutex::default(),
+            comparison: Mutex::default(),
             load: Arc::default(),
         }
     }
@@ -239,6 +242,7 @@ impl Replica {
             voters_incoming: half(&status, 1),
             change_pending: status.is_leader && !status.config_committed,
             catching_up: !self.has_caught_up(&status),
+            comparison: self.comparison.lock().clone().filter(|_| status.is_leader),
             // Said at once; whether it can be opened again shows later.
             fault: status.fatal.unwrap_or_default(),
         }

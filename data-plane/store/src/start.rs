@@ -356,6 +356,7 @@ fn look_after(store: &Arc<Store>, control: Arc<Control>, identity: Identity, end
         ("weigh", store.clone().weigh().boxed()),
         ("collect", store.clone().collect().boxed()),
         ("compare", store.clone().compare().boxed()),
+        ("trash", store.clone().empty_trash().boxed()),
         ("stop", store.clone().stop_in_order(ended).boxed()),
     ];
     for (name, run) in loops {

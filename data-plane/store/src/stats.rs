@@ -35,6 +35,7 @@ pub fn collect(store: &Store, live_bytes: u64) -> v1::StoreStats {
         memory_bytes: resident_bytes(),
         segments: store.log.segments().len() as u64,
         disk_full: store.intake.disk.refuses(),
+        trash_bytes: store.shards.trash.bytes(),
         level: undb_types::LEVEL,
         level_kept: store.home.level.kept(),
     }

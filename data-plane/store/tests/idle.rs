@@ -78,7 +78,8 @@ async fn heartbeats_name_no_sleeping_replica_and_control_learns_all_the_same_wha
     assert!(live_bytes(&cluster.control.state.lock()) >= 100);
 
     let (authority, epoch) = (cluster.authority(store), cluster.shard.epoch);
-    let order = v1::DestroyReplicaRequest { authority, shard_id: 30, replica_id: 103, epoch };
+    let order =
+        v1::DestroyReplicaRequest { authority, shard_id: 30, replica_id: 103, epoch, ..Default::default() };
     assert_eq!(cluster.admin(2).destroy_replica(order).await.expect("an answer").into_inner().error, None);
     let is_gone = |state: &State| (state.report(store, 30).is_none() && live_bytes(state) == 0).then_some(());
     cluster.control.wait("the replica to be gone", is_gone).await;

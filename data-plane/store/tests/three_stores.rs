@@ -239,6 +239,7 @@ async fn a_replica_moves_to_a_fourth_store_and_the_old_copy_goes_only_by_order()
         shard_id: cluster.shard.shard_id,
         replica_id: 101 + leaving as u64,
         epoch: Some(epoch),
+        ..Default::default()
     };
     let older = v1::Epoch { version: 0, conf: 9 };
     let refused =

@@ -19,7 +19,7 @@ Examples:
 
 Everything is read and checked before the first object is sent. StoreClusters go first.";
 
-/// Create or change StoreClusters and Tables from YAML or JSON files
+/// Create or change StoreClusters, Tables and TableMigrations from YAML or JSON files
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -56,8 +56,12 @@ pub async fn run(args: Args) -> Outcome {
     if objects.is_empty() {
         return Err(Failure::invalid("the files hold no object; see `undb help apply`"));
     }
-    // A table needs its StoreCluster; the order within a kind stays.
-    objects.sort_by_key(|(_, parsed)| matches!(parsed.object, Object::Table(_)));
+    // A table needs its StoreCluster, and a migration its table; the order within a kind stays.
+    objects.sort_by_key(|(_, parsed)| match parsed.object {
+        Object::StoreCluster(_) => 0,
+        Object::Table(_) => 1,
+        Object::TableMigration(_) => 2,
+    });
     let admin = args.connect.admin()?;
     let mut failed: Vec<Failure> = Vec::new();
     let mut tables = Vec::new();

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 const EXAMPLES: &str = "\
 Examples:
-  undb describe table packages        its settings, its state, and each of its shards
+  undb describe table packages        its settings, its state, how far it has moved, and each of its shards
   undb describe store 2
   undb describe shard 7";
 
@@ -17,7 +17,7 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// table, store, shard or storecluster
+    /// table, store, shard, storecluster or migration
     kind: String,
     /// Its name or number
     name: String,

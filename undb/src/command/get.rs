@@ -13,13 +13,14 @@ Examples:
   undb get shards --table packages
   undb get table packages -o yaml > packages.yaml     `undb apply -f packages.yaml` takes it back
   undb get storeclusters,tables
+  undb get migrations                                 tables that move, and how far they are
   undb get leases                                     who may have which stores down";
 
-/// List tables, stores, shards, storeclusters or leases
+/// List tables, stores, shards, storeclusters, leases or migrations
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// tables, stores, shards, storeclusters or leases; several separated by commas
+    /// tables, stores, shards, storeclusters, leases or migrations; several separated by commas
     #[arg(value_name = "KIND")]
     kinds: String,
     /// Only the one of this name or number
@@ -27,7 +28,7 @@ pub struct Args {
     /// How to print
     #[arg(short, long, default_value = "table", value_enum)]
     output: Format,
-    /// Only shards of this table
+    /// Only shards or migrations of this table
     #[arg(long, value_name = "NAME")]
     table: Option<String>,
     #[command(flatten)]
@@ -42,6 +43,7 @@ pub enum Kind {
     Shards,
     StoreClusters,
     Leases,
+    Migrations,
 }
 
 impl Kind {
@@ -53,8 +55,9 @@ impl Kind {
             "shard" | "shards" => Ok(Self::Shards),
             "storecluster" | "storeclusters" | "usc" => Ok(Self::StoreClusters),
             "lease" | "leases" => Ok(Self::Leases),
+            "migration" | "migrations" | "tablemigration" | "tablemigrations" => Ok(Self::Migrations),
             _ => Err(Failure::usage(format!(
-                "`{text}` is not a kind; write tables, stores, shards, storeclusters or leases"
+                "`{text}` is not a kind; write tables, stores, shards, storeclusters, leases or migrations"
             ))),
         }
     }
@@ -67,6 +70,7 @@ impl Kind {
             Self::Shards => "shards",
             Self::StoreClusters => "storeclusters",
             Self::Leases => "leases",
+            Self::Migrations => "migrations",
         }
     }
 
@@ -77,6 +81,7 @@ impl Kind {
             Self::Shards => SHARDS,
             Self::StoreClusters => STORE_CLUSTERS,
             Self::Leases => LEASES,
+            Self::Migrations => MIGRATIONS,
         }
     }
 }
@@ -244,5 +249,24 @@ const LEASES: &[Column] = &[
         let left_ms = o.pointer("/status/leftMs").and_then(Value::as_u64);
         left_ms.map_or("-".into(), |ms| format!("{} s", ms.div_ceil(1000)))
     }),
+    REASON,
+];
+
+const MIGRATIONS: &[Column] = &[
+    NAME,
+    column("TABLE", |o| field(o, "/spec/table")),
+    column("FROM", |o| field(o, "/status/from")),
+    column("TO", |o| field(o, "/spec/to")),
+    column("PHASE", |o| field(o, "/status/phase")),
+    column("DONE", |o| format!("{}%", field(o, "/status/percent"))),
+    column("SHARDS", |o| of(o, "/status/shardsDone", "/status/shards")),
+    column("RATE", |o| format!("{}/s", bytes_field(o, "/status/bytesPerSecond"))),
+    column("LEFT", |o| {
+        o.pointer("/status/secondsLeft").and_then(Value::as_u64).map_or("-".into(), super::move_table::about)
+    }),
+    wide("MOVED", |o| bytes_field(o, "/status/movedBytes")),
+    wide("COMPARED", |o| field(o, "/status/replicasCompared")),
+    wide("WINDOW", |o| field(o, "/spec/window")),
+    wide("BANDWIDTH", |o| field(o, "/spec/bytesPerSecond")),
     REASON,
 ];

@@ -15,6 +15,7 @@ pub mod inspect;
 pub mod kv;
 pub mod meta;
 pub mod move_replica;
+pub mod move_table;
 pub mod recover;
 pub mod release;
 pub mod remove;
@@ -25,7 +26,7 @@ pub mod store_action;
 pub mod undelete;
 pub mod unsupported;
 
-use crate::cli::Command;
+use crate::cli::{Command, Move};
 use crate::exit::Outcome;
 use undb_proto::v1::StoreAction;
 
@@ -46,7 +47,8 @@ pub async fn run(command: Command) -> Outcome {
         Command::Drain(args) => drain::run(args).await,
         Command::Remove(args) => remove::run(args).await,
         Command::Release(args) => release::run(args).await,
-        Command::Move(args) => move_replica::run(args).await,
+        Command::Move(Move::Table(args)) => move_table::run(args).await,
+        Command::Move(Move::Replica(args)) => move_replica::run(args).await,
         Command::Meta(args) => meta::run(args).await,
         Command::Kv(args) => kv::run(args).await,
         Command::Resp(args) => resp::run(args).await,

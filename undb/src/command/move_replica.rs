@@ -15,9 +15,6 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// replica
-    #[arg(value_name = "replica")]
-    kind: String,
     /// The shard
     #[arg(long, value_name = "ID")]
     shard: u64,
@@ -36,12 +33,6 @@ pub struct Args {
 
 /// Begins the move, or gives it up.
 pub async fn run(args: Args) -> Outcome {
-    if !matches!(&args.kind[..], "replica" | "replicas") {
-        return Err(Failure::usage(format!(
-            "`{}` cannot be moved; write `undb move replica --shard S --from A --to B`",
-            args.kind
-        )));
-    }
     let admin = args.connect.admin()?;
     let message = match (args.cancel, args.from, args.to) {
         (true, ..) => admin.cancel_move(args.shard).await?,

@@ -21,9 +21,6 @@ pub enum Command {
     /// Not supported yet: join two shards
     #[command(hide = true, disable_help_flag = true)]
     Merge(Anything),
-    /// Not supported yet: move a table to another StoreCluster
-    #[command(hide = true, disable_help_flag = true)]
-    Migrate(Anything),
     /// Not supported yet: back up a table
     #[command(hide = true, disable_help_flag = true)]
     Backup(Anything),
@@ -38,7 +35,6 @@ pub fn run(command: &Command) -> Outcome {
         Command::Export(_) => ("export", "`undb kv scan --json > FILE` writes a table as JSON lines"),
         Command::Split(_) => ("split", "give a new table splitKeys, or hash partitioning with enough shards"),
         Command::Merge(_) => ("merge", "shards stay as the table was created"),
-        Command::Migrate(_) => ("migrate", "create another table and import into it"),
         Command::Backup(_) => (
             "backup",
             "stop the process and copy its directory, or write each table with `undb kv scan --json > FILE`",

@@ -150,7 +150,13 @@ impl State {
             let message = format!("there is no store cluster {name}");
             return Err(Reject::new(ErrorCode::NotFound, message));
         }
-        if let Some(table) = self.tables.values().find(|t| t.store_cluster == name) {
+        // A cancel would bring the table back.
+        let leaves = |t: &v1::TableRecord| {
+            crate::migration::under_way(t)
+                .and_then(|m| m.from.as_ref())
+                .is_some_and(|from| from.store_cluster == name)
+        };
+        if let Some(table) = self.tables.values().find(|t| t.store_cluster == name || leaves(t)) {
             let message = format!("store cluster {name} holds table {}; delete it first", table.name);
             return Err(Reject::conflict(message));
         }

@@ -6,6 +6,7 @@
 mod cluster;
 mod disruption;
 mod level;
+mod migration;
 mod moves;
 mod shard;
 mod store;
@@ -58,6 +59,8 @@ impl State {
             Op::ReleaseDisruption(op) => self.release_disruption(op),
             Op::StartMove(op) => self.start_move(op),
             Op::EndMove(op) => self.end_move(op),
+            Op::MoveTable(op) => self.move_table(op),
+            Op::StepMigration(op) => self.step_migration(op),
         }
     }
 

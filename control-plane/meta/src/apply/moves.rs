@@ -33,6 +33,7 @@ impl State {
             from_replica_id: self.check_move(&op)?,
             started_at_ms: self.now_ms,
             revision: self.next_revision(),
+            ..Default::default()
         };
         self.replica_moves.insert(id, replica_move);
         let change = v1::MetaChange { replica_moves: vec![replica_move], ..Default::default() };

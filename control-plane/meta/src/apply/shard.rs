@@ -32,6 +32,7 @@ impl State {
         let mut shards = op.shards;
         for record in &mut shards {
             record.revision = revision;
+            record.classes = self.classes_after(record);
             self.shards.insert(shard_of(record).shard_id, record.clone());
         }
         Ok((v1::MetaResult::default(), v1::MetaChange { shards, ..Default::default() }))

@@ -82,7 +82,7 @@ impl State {
         if known.revision != op.expected_revision {
             return Err(Reject::conflict(format!("table {} is at revision {}", known.name, known.revision)));
         }
-        // Replicas get the options of their table when they are created. Nothing tells them of a change.
+        // These change by `MoveTable`, which older members refuse.
         let fixed =
             |t: &v1::TableRecord| (t.table_id, t.options.clone(), t.partitioning, t.store_cluster.clone());
         if fixed(&known) != fixed(&wanted) {
@@ -224,7 +224,7 @@ impl State {
         Ok(())
     }
 
-    fn finish_table(&mut self, mut table: v1::TableRecord) -> Done {
+    pub(super) fn finish_table(&mut self, mut table: v1::TableRecord) -> Done {
         table.revision = self.next_revision();
         let change = self.write_table(table.clone());
         Ok((table_result(table), change))
@@ -236,10 +236,10 @@ impl State {
     }
 }
 
-fn table_result(table: v1::TableRecord) -> v1::MetaResult {
+pub(super) fn table_result(table: v1::TableRecord) -> v1::MetaResult {
     v1::MetaResult { table: Some(table), ..Default::default() }
 }
 
-fn not_found(name: &str) -> Reject {
+pub(super) fn not_found(name: &str) -> Reject {
     Reject::new(ErrorCode::TableNotFound, format!("there is no table {name}"))
 }

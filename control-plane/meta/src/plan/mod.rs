@@ -33,13 +33,16 @@
 
 mod agenda;
 mod balance;
+mod compared;
 mod destroy;
 mod evacuate;
 mod found;
 mod lost;
+mod migrate;
 mod moves;
 mod observe;
 mod place;
+mod progress;
 mod scope;
 mod shard;
 mod store;
@@ -51,6 +54,7 @@ pub use lost::Lost;
 pub use moves::{MoveStep, move_step};
 pub use observe::{Observations, StoreSeen};
 pub use place::first_shards;
+pub use progress::{Progress, progress};
 pub use scope::Due;
 pub use view::{LeaderView, View};
 
@@ -140,6 +144,10 @@ pub enum Action {
     PurgeTable { table_id: u64 },
     /// A move that a person asked for is over.
     EndMove { shard_id: u64, from_replica_id: u64 },
+    /// Write down a step of a table that moves; shard 0: one of the table as a whole.
+    StepMigration { shard_id: u64, op: v1::StepMigration },
+    /// Ask the leader to compare checksums.
+    CompareReplicas { store_id: u64, request: v1::CompareReplicasRequest },
 }
 
 /// What an action works on; two actions on one subject never run at the same time.
@@ -169,6 +177,9 @@ impl Action {
             Self::SetStore(op) => Subject::Store(op.store_id),
             Self::NoteSilence(op) => Subject::Store(op.store_id),
             Self::EndMove { shard_id, .. } => Subject::Move(*shard_id),
+            Self::StepMigration { shard_id: 0, op } => Subject::Table(op.table_id),
+            Self::StepMigration { shard_id, .. } => Subject::Move(*shard_id),
+            Self::CompareReplicas { request, .. } => Subject::Shard(request.shard_id),
         }
     }
 
@@ -187,6 +198,8 @@ impl Action {
             Self::BeginPurge(_) => "begin_purge",
             Self::PurgeTable { .. } => "purge_table",
             Self::EndMove { .. } => "end_move",
+            Self::StepMigration { .. } => "step_migration",
+            Self::CompareReplicas { .. } => "compare_replicas",
         }
     }
 }
@@ -231,6 +244,7 @@ fn plan_within(view: View<'_>, scope: Scope) -> (Plan, Scope) {
     planner.evacuate();
     planner.shards();
     planner.moves();
+    planner.migrations();
     planner.stores();
     planner.tables();
     planner.destroy();

@@ -85,8 +85,12 @@ pub fn move_step(view: &View<'_>, replica_move: &v1::ReplicaMove) -> MoveStep {
     if leader.report.joint || leader.report.change_pending && is_voter(actual, to) {
         return MoveStep::Switching;
     }
+    let voters = shard.replicas.iter().filter(|r| r.role() == Role::Voter).count();
+    let has_too_many = view.state.table(shard.table_id).is_some_and(|t| voters > t.replication as usize);
     match arrived {
         None => MoveStep::Placing,
+        // The only voter goes in two steps.
+        Some(r) if r.role() == Role::Voter && has_too_many => MoveStep::Switching,
         Some(r) if r.role() == Role::Voter && epoch_of(actual).covers(epoch_of(shard)) => {
             MoveStep::Over("the replica that was made took the place of another that was lost")
         }

@@ -230,5 +230,7 @@ pub fn first_shards(table_id: u64, first_id: u64, split_points: &[Bytes]) -> Vec
         replicas: Vec::new(),
         version_base: 0,
     });
-    shards.map(|shard| v1::ShardRecord { shard: Some(shard), revision: 0, bootstrapping: true }).collect()
+    shards
+        .map(|shard| v1::ShardRecord { shard: Some(shard), bootstrapping: true, ..Default::default() })
+        .collect()
 }

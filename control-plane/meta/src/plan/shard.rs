@@ -1,5 +1,6 @@
 //! One shard at a time: from nothing to replicated, and back to it after a loss.
 
+use super::migrate::changes_factor;
 use super::place::Choice;
 use super::{Action, LeaderView, Lost, Planner};
 use crate::state::{epoch_of, shard_of};
@@ -196,11 +197,12 @@ impl Planner<'_> {
             let replicas = self.wanted(table, shard, actual, leader);
             let kept = |id| replicas.iter().any(|r| r.replica_id == id);
             // A leader that is removed from its group steps down, and the shard would wait for an election.
-            if !kept(leader.report.replica_id) {
+            // The only voter has nobody to hand over to: its store makes the learner a voter first.
+            if !kept(leader.report.replica_id) && voters().count() > 1 {
                 self.hand_over(shard, leader, "its store is to give its replica away");
-                return true;
+            } else if !self.awaits_checksums(table, shard, leader, &replicas) {
+                self.change(leader, shard, epoch_of(actual), replicas, "the new replica has caught up");
             }
-            self.change(leader, shard, epoch_of(actual), replicas, "the new replica has caught up");
         }
         true
     }
@@ -231,6 +233,7 @@ impl Planner<'_> {
         let (count, wanted) = (voters().count(), table.replication as usize);
         let reason = match lost {
             Some((why, store_id)) => format!("store {store_id} {why}"),
+            None if changes_factor(table, count) => return,
             None if count < wanted => format!("{count} of {wanted} replicas are there"),
             None if count > wanted => format!("{count} replicas are there, {wanted} are wanted"),
             None => return,
@@ -341,7 +344,7 @@ impl Planner<'_> {
         leader.has_caught_up(replica_id, settings.lag_entries_max, settings.fresh_ms())
     }
 
-    fn change(
+    pub(super) fn change(
         &mut self,
         leader: &LeaderView<'_>,
         shard: &v1::Shard,

@@ -15,6 +15,10 @@ pub struct World {
     pub groups: BTreeMap<u64, Group>,
     /// What must never happen and did.
     pub violations: Vec<String>,
+    /// Stores whose replicas hold other records than everybody else's.
+    pub corrupting: BTreeSet<u64>,
+    /// Replicas that took part in a comparison which found them equal.
+    pub compared: BTreeSet<u64>,
 }
 
 #[derive(Default)]
@@ -37,6 +41,8 @@ pub struct Group {
     pub has: BTreeMap<u64, u64>,
     /// Its table was deleted: replicas may go.
     pub doomed: bool,
+    /// What was asked of a leader, and of which. It is finished by the next tick.
+    pub comparison: Option<(u64, v1::Comparison)>,
 }
 
 fn epoch(shard: &v1::Shard) -> (u64, u64) {
@@ -78,10 +84,43 @@ impl World {
                 group.term += 1;
             }
             group.last_index += 1;
-            for replica in there {
-                group.has.insert(replica, group.last_index);
+            for replica in &there {
+                group.has.insert(*replica, group.last_index);
             }
+            self.finish_comparison(id, &there);
         }
+    }
+
+    pub fn compare_replicas(&mut self, store_id: u64, request: v1::CompareReplicasRequest) -> bool {
+        let v1::CompareReplicasRequest { shard_id, epoch, attempt, replica_ids, .. } = request;
+        let Some(group) = self.groups.get_mut(&shard_id) else { return false };
+        let leads =
+            group.shard.replicas.iter().any(|r| r.replica_id == group.leader && r.store_id == store_id);
+        let state = v1::ComparisonState::ComparisonRunning as i32;
+        let is_taken = leads && group.shard.epoch == epoch;
+        if is_taken {
+            let order = v1::Comparison { state, epoch, attempt, replica_ids, ..Default::default() };
+            group.comparison = Some((group.leader, order));
+        }
+        is_taken
+    }
+
+    fn finish_comparison(&mut self, shard_id: u64, there: &[u64]) {
+        let Some(group) = self.groups.get_mut(&shard_id) else { return };
+        let is_running =
+            |c: &mut (u64, v1::Comparison)| c.1.state() == v1::ComparisonState::ComparisonRunning;
+        let Some((leader, mut found)) = group.comparison.take_if(is_running) else { return };
+        if leader != group.leader || !found.replica_ids.iter().all(|id| there.contains(id)) {
+            return;
+        }
+        let mut asked = group.shard.replicas.iter().filter(|r| found.replica_ids.contains(&r.replica_id));
+        if asked.any(|r| self.corrupting.contains(&r.store_id)) {
+            found.set_state(v1::ComparisonState::ComparisonDifferent);
+        } else {
+            found.set_state(v1::ComparisonState::ComparisonEqual);
+            self.compared.extend(&found.replica_ids);
+        }
+        group.comparison = Some((leader, found));
     }
 
     pub fn create_replica(
@@ -102,6 +141,7 @@ impl World {
                 last_index: 0,
                 has: BTreeMap::new(),
                 doomed: false,
+                comparison: None,
             };
             self.groups.insert(shard.shard_id, group);
         }
@@ -185,6 +225,11 @@ impl World {
                 committed_index: index,
                 applied_index: index,
                 is_leader,
+                comparison: group
+                    .comparison
+                    .clone()
+                    .filter(|(by, _)| by == replica_id)
+                    .map(|(_, found)| found),
                 peers: peers
                     .map(|r| v1::PeerProgress {
                         replica_id: r.replica_id,

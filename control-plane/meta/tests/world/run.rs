@@ -180,6 +180,12 @@ impl Run {
             Action::EndMove { shard_id, from_replica_id } => {
                 self.apply(Op::EndMove(v1::EndMove { shard_id, from_replica_id }));
             }
+            Action::StepMigration { op, .. } => {
+                let _overtaken = self.try_apply(Op::StepMigration(op));
+            }
+            Action::CompareReplicas { store_id, request } => {
+                self.world.compare_replicas(store_id, request);
+            }
             Action::SetStore(op) => {
                 self.apply(Op::SetStoreState(op));
             }

@@ -1,6 +1,7 @@
 //! What people and the operator ask for: objects in, objects out.
 
 use super::kind::Kind;
+use super::migrations::ATTEMPTS_MAX;
 use super::shared::Control;
 use super::table_spec::parse_stored;
 use super::{describe, explain, gate, status};
@@ -20,23 +21,41 @@ enum Applied {
     Unchanged,
 }
 
+impl Applied {
+    fn word(self) -> &'static str {
+        match self {
+            Self::Created => "created",
+            Self::Configured => "configured",
+            Self::Unchanged => "unchanged",
+        }
+    }
+}
+
 impl Control {
     async fn apply_object(&self, request: v1::ApplyRequest) -> Result<v1::ApplyResponse, v1::Error> {
         let epoch = self.owned().map_err(|(error, _)| error)?;
         let invalid = |e: undb_spec::SpecError| wire_error(ErrorCode::InvalidArgument, e.to_string());
         let parsed = undb_spec::parse_json(&request.object_json).map_err(invalid)?;
-        let mut warnings = parsed.warnings;
-        let applied = match &parsed.object {
-            Object::StoreCluster(object) => self.apply_store_cluster(epoch, object, request.dry_run).await?,
-            Object::Table(object) => {
-                self.warn_of_table(object, &mut warnings);
-                self.apply_table(epoch, object, request.dry_run).await?
+        let (mut warnings, dry_run) = (parsed.warnings, request.dry_run);
+        if let Object::Table(object) = &parsed.object {
+            self.warn_of_table(object, &mut warnings);
+        }
+        let mut attempts = 1;
+        let result = loop {
+            let revision = self.0.meta.state().revision();
+            let result = match &parsed.object {
+                Object::StoreCluster(object) => {
+                    break self.apply_store_cluster(epoch, object, dry_run).await?.word();
+                }
+                Object::Table(object) => self.apply_table(epoch, object, dry_run).await.map(Applied::word),
+                Object::TableMigration(object) => self.apply_migration(epoch, object, dry_run).await,
+            };
+            let was_overtaken = result.as_ref().is_err_and(|error| error.code() == ErrorCode::Conflict)
+                && self.0.meta.state().revision() != revision;
+            if !was_overtaken || attempts == ATTEMPTS_MAX {
+                break result?;
             }
-        };
-        let result = match applied {
-            Applied::Created => "created",
-            Applied::Configured => "configured",
-            Applied::Unchanged => "unchanged",
+            attempts += 1;
         };
         Ok(v1::ApplyResponse { result: result.into(), warnings, ..Default::default() })
     }
@@ -103,6 +122,14 @@ impl Control {
         if matches!(applied, Applied::Unchanged) {
             return Ok(applied);
         }
+        if self.needs_move(known, object) {
+            let table = Some(self.moved_record(known, object)?);
+            if !dry_run {
+                let op = v1::MoveTable { table, expected_revision: known.revision, ..Default::default() };
+                self.propose_move(epoch, op).await?;
+            }
+            return Ok(applied);
+        }
         let record = self.altered_record(known, object)?;
         if !dry_run {
             let alter =
@@ -125,6 +152,11 @@ impl Control {
             Kind::Stores => {
                 let message =
                     format!("`undb drain store {name}` empties a store, `undb remove store {name}` ends it");
+                Err(wire_error(ErrorCode::NotSupported, message))
+            }
+            Kind::Migrations => {
+                let message =
+                    "`undb move table T --cancel` ends a migration; the last few of a table stay listed";
                 Err(wire_error(ErrorCode::NotSupported, message))
             }
             Kind::Shards | Kind::Leases => {

@@ -2,8 +2,10 @@
 //! is fine, and if not why.
 
 use super::kind::Kind;
+use super::migrations;
 use serde_json::{Value, json};
 use undb_meta::destruction::{StoreHolds, is_superseded};
+use undb_meta::migration::class_of;
 use undb_meta::plan::{Lost, View, move_step};
 use undb_proto::v1::{self, ErrorCode, Role, StoreState, TableState};
 use undb_proto::wire_error;
@@ -17,6 +19,9 @@ pub(super) fn objects(view: &View<'_>, kind: Kind, name: &str, table: &str) -> R
         Kind::Shards => shards(view, name, table),
         Kind::StoreClusters => store_clusters(view, name),
         Kind::Leases => leases(view, name),
+        Kind::Migrations => {
+            named(migrations::objects(view, name, table), ErrorCode::NotFound, "migration", name)
+        }
     }
 }
 
@@ -100,13 +105,16 @@ fn table(view: &View<'_>, record: &v1::TableRecord) -> Value {
         }
         () => String::new(),
     };
-    let status = json!({
+    let mut status = json!({
         "ready": ready, "reason": reason, "state": state_word(record.state()), "tableId": record.table_id,
         "shards": health.shards, "shardsAvailable": health.available,
         "shardsUnderReplicated": health.under_replicated, "liveKeys": health.live_keys,
         "liveBytes": health.live_bytes, "replication": record.replication,
         "storeCluster": record.store_cluster, "createdAtMs": record.created_at_ms,
     });
+    if let Some(migration) = migrations::of_table(view, record) {
+        status["migration"] = migration;
+    }
     applied(&record.spec_json, status)
 }
 
@@ -276,6 +284,11 @@ fn shard(view: &View<'_>, table: &v1::TableRecord, record: &v1::ShardRecord, sha
     let spec = json!({
         "table": table.name, "start": readable(&range.start), "end": readable(&range.end),
     });
+    let with_class = |r: &v1::Replica| {
+        let (mut object, class) = (replica(view, r, leader), class_of(table, record, r.store_id));
+        (object["storeCluster"], object["engine"]) = (class.store_cluster.into(), class.engine.into());
+        object
+    };
     let status = json!({
         "ready": view.serving_leader(shard.shard_id).is_some() && !record.bootstrapping, "reason": reason,
         "epoch": {"version": epoch.version, "conf": epoch.conf},
@@ -285,7 +298,7 @@ fn shard(view: &View<'_>, table: &v1::TableRecord, record: &v1::ShardRecord, sha
             "from": m.from_store_id, "to": m.to_store_id, "step": move_step(view, m).to_string(),
         })),
         "liveKeys": leader.map(|l| l.report.live_keys), "liveBytes": leader.map(|l| l.report.live_bytes),
-        "replicas": shard.replicas.iter().map(|r| replica(view, r, leader)).collect::<Vec<_>>(),
+        "replicas": shard.replicas.iter().map(with_class).collect::<Vec<_>>(),
     });
     object("Shard", shard.shard_id.to_string(), spec, status)
 }

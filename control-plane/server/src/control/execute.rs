@@ -56,6 +56,10 @@ pub(super) fn how(action: &Action) -> How {
             let (shard_id, from_replica_id) = (*shard_id, *from_replica_id);
             record_by(shard_id, Op::EndMove(v1::EndMove { shard_id, from_replica_id }))
         }
+        Action::StepMigration { op, .. } => record_by(op.table_id, Op::StepMigration(op.clone())),
+        Action::CompareReplicas { store_id, request } => {
+            How::Call(On { store_id: *store_id, shard_id: request.shard_id })
+        }
         Action::CreateReplica { store_id, shard, .. } => {
             How::Call(On { store_id: *store_id, shard_id: shard.shard_id })
         }
@@ -222,14 +226,15 @@ async fn run(control: &Control, epoch: u64, store_id: u64, action: Action) -> Re
     let mut client = client(control, store_id)?;
     match action {
         Action::CreateReplica { shard, replica_id, bootstrap, .. } => {
-            let table = state.table(shard.table_id).and_then(|t| t.options.clone());
+            let table = state.replica_options(shard.shard_id, store_id);
             let request =
                 v1::CreateReplicaRequest { authority, shard: Some(shard), replica_id, table, bootstrap };
             outcome(within(CALL_TIMEOUT, client.create_replica(request)).await?)
         }
         Action::DestroyReplica { shard_id, replica_id, epoch, .. } => {
             let epoch = Some(epoch.into());
-            let request = v1::DestroyReplicaRequest { authority, shard_id, replica_id, epoch };
+            let trash_ms = state.trash_ms(store_id, shard_id, replica_id);
+            let request = v1::DestroyReplicaRequest { authority, shard_id, replica_id, epoch, trash_ms };
             outcome(within(CALL_TIMEOUT, client.destroy_replica(request)).await?)
         }
         Action::TransferLeader { shard_id, to_replica_id, .. } => {
@@ -242,8 +247,13 @@ async fn run(control: &Control, epoch: u64, store_id: u64, action: Action) -> Re
             let response = within(CHANGE_TIMEOUT, client.change_members(request)).await?;
             outcome(v1::Outcome { error: response.error })
         }
+        Action::CompareReplicas { request, .. } => {
+            let request = v1::CompareReplicasRequest { authority, ..request };
+            outcome(within(CALL_TIMEOUT, client.compare_replicas(request)).await?)
+        }
         // What `how` calls no call.
         Action::PlaceReplicas { .. }
+        | Action::StepMigration { .. }
         | Action::PutShard { .. }
         | Action::SetTable { .. }
         | Action::SetStore(_)

@@ -11,6 +11,7 @@ pub(super) enum Kind {
     Shards,
     StoreClusters,
     Leases,
+    Migrations,
 }
 
 impl Kind {
@@ -22,9 +23,10 @@ impl Kind {
             "shard" | "shards" => Ok(Self::Shards),
             "storecluster" | "storeclusters" | "usc" => Ok(Self::StoreClusters),
             "lease" | "leases" | "disruptionlease" | "disruptionleases" => Ok(Self::Leases),
+            "migration" | "migrations" | "tablemigration" | "tablemigrations" => Ok(Self::Migrations),
             _ => {
                 let message = format!(
-                    "`{text}` is not a kind; ask for tables, stores, shards, storeclusters or leases"
+                    "`{text}` is not a kind; ask for tables, stores, shards, storeclusters, leases or migrations"
                 );
                 Err(wire_error(ErrorCode::InvalidArgument, message))
             }

@@ -24,6 +24,7 @@ mod kept;
 mod kind;
 mod lease;
 mod level;
+mod migrations;
 mod moves;
 mod registration;
 mod reports;

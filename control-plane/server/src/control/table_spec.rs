@@ -2,11 +2,12 @@
 
 use super::shared::{Control, again};
 use bytes::Bytes;
+use undb_meta::State;
 use undb_meta::plan::first_shards;
 use undb_proto::v1::{self, ErrorCode, meta_command::Op};
 use undb_proto::wire_error;
 use undb_spec::{Object, PartitioningType, StoreCluster, Table};
-use undb_types::{hash_split_points, split_point};
+use undb_types::{Feature, hash_split_points, split_point};
 
 const SHARDS_PER_TABLE_MAX: usize = 4096;
 
@@ -33,16 +34,7 @@ impl Control {
     pub(super) fn first_record(&self, table: &Table) -> Result<v1::TableRecord, v1::Error> {
         let spec = &table.spec;
         let state = self.0.meta.state();
-        let Some(store_cluster) = state.store_cluster(&spec.store_cluster) else {
-            let known: Vec<&str> = state.store_clusters().map(|s| &s.name[..]).collect();
-            let message = format!(
-                "spec.storeCluster: there is no StoreCluster `{}`; apply it first, or name one of: {}",
-                spec.store_cluster,
-                known.join(", ")
-            );
-            return Err(wire_error(ErrorCode::NotFound, message));
-        };
-        let engine = engine_of(store_cluster)?;
+        let engine = engine_in(&state, &spec.store_cluster)?;
         if split_points(table).len() >= SHARDS_PER_TABLE_MAX {
             let message = format!("spec.partitioning: at most {SHARDS_PER_TABLE_MAX} shards are possible");
             return Err(wire_error(ErrorCode::InvalidArgument, message));
@@ -78,13 +70,6 @@ impl Control {
         table: &Table,
     ) -> Result<v1::TableRecord, v1::Error> {
         let spec = &table.spec;
-        // Replicas get the options of their table when they are created, and nothing sends them new ones yet.
-        let ttl_ms = known.options.as_ref().map_or(0, |o| o.ttl_ms);
-        if spec.ttl_seconds.saturating_mul(1000) != ttl_ms {
-            let message = "spec.ttlSeconds: the default expiry of a table that exists cannot change yet; give \
-                           records their own, or create another table";
-            return Err(wire_error(ErrorCode::NotSupported, message));
-        }
         let state = self.0.meta.state();
         let factor = spec.replication.factor;
         let shards = state.table_shards(known.table_id);
@@ -92,8 +77,8 @@ impl Control {
             shards.iter().filter_map(|s| s.shard.as_ref()).map(|s| s.replicas.len()).max().unwrap_or(0);
         if factor < known.replication && (factor as usize) < copies {
             let message = format!(
-                "spec.replication.factor: cannot shrink from {copies} to {factor} yet; create another table and import \
-                 into it"
+                "spec.replication.factor: cannot shrink from {copies} to {factor} while processes of an older version \
+                 take part; finish the upgrade"
             );
             return Err(wire_error(ErrorCode::NotSupported, message));
         }
@@ -107,19 +92,53 @@ impl Control {
             );
             return Err(wire_error(ErrorCode::Conflict, message));
         }
+        self.with_spec(known, table)
+    }
+
+    /// True when replicas have to move, or be made or removed, for this Table.
+    pub(super) fn needs_move(&self, known: &v1::TableRecord, table: &Table) -> bool {
+        // While older builds take part, a higher factor is reached by repair, as they do it.
+        let may_move = self.0.meta.state().allows(Feature::Motion);
+        table.spec.store_cluster != known.store_cluster
+            || may_move && table.spec.replication.factor != known.replication
+    }
+
+    /// The record with all of a Table but its StoreCluster.
+    pub(super) fn with_spec(
+        &self,
+        known: &v1::TableRecord,
+        table: &Table,
+    ) -> Result<v1::TableRecord, v1::Error> {
+        let spec = &table.spec;
+        // Replicas get the options of their table when they are created, and nothing sends them new ones yet.
+        let ttl_ms = known.options.as_ref().map_or(0, |o| o.ttl_ms);
+        if spec.ttl_seconds.saturating_mul(1000) != ttl_ms {
+            let message = "spec.ttlSeconds: the default expiry of a table that exists cannot change yet; give \
+                           records their own, or create another table";
+            return Err(wire_error(ErrorCode::NotSupported, message));
+        }
         Ok(v1::TableRecord {
             spec_json: Object::Table(table.clone()).to_json(),
-            replication: factor,
+            replication: spec.replication.factor,
             min_available: spec.replication.min_available(),
             ..known.clone()
         })
     }
 }
 
-fn engine_of(record: &v1::StoreClusterRecord) -> Result<undb_spec::EngineSpec, v1::Error> {
+/// The engine of the StoreCluster that a Table names.
+pub(super) fn engine_in(state: &State, name: &str) -> Result<undb_spec::EngineSpec, v1::Error> {
+    let Some(record) = state.store_cluster(name) else {
+        let known: Vec<&str> = state.store_clusters().map(|s| &s.name[..]).collect();
+        let message = format!(
+            "spec.storeCluster: there is no StoreCluster `{name}`; apply it first, or name one of: {}",
+            known.join(", ")
+        );
+        return Err(wire_error(ErrorCode::NotFound, message));
+    };
     match parse_stored(&record.spec_json)? {
         Object::StoreCluster(StoreCluster { spec, .. }) => Ok(spec.engine),
-        Object::Table(_) => Err(wire_error(ErrorCode::Internal, "a StoreCluster record holds a Table")),
+        _ => Err(wire_error(ErrorCode::Internal, "a StoreCluster record holds another kind")),
     }
 }
 

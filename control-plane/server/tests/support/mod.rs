@@ -239,6 +239,13 @@ impl v1::store_server::Store for Calls {
         outcome(self.world.lock().transfer_leader(self.id, r.shard_id, r.to_replica_id))
     }
 
+    async fn compare_replicas(
+        &self,
+        r: Request<v1::CompareReplicasRequest>,
+    ) -> Result<Response<v1::Outcome>, Status> {
+        outcome(self.world.lock().compare_replicas(self.id, r.into_inner()))
+    }
+
     async fn list_replicas(
         &self,
         _: Request<v1::ListReplicasRequest>,

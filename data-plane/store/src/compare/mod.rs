@@ -19,6 +19,7 @@
 mod message;
 mod progress;
 mod round;
+mod whole;
 mod witness;
 
 pub use message::Question;

@@ -49,6 +49,17 @@ impl<'a> Round<'a> {
         let heard = status.peers.iter().filter(|peer| peer.ack_age.is_some_and(|age| age < STEP_WITHIN));
         let heard: Vec<u64> = heard.map(|peer| peer.replica).chain([status.replica]).collect();
         let asked = status.voters.keys().copied().filter(|id| heard.contains(id)).collect();
+        Self::run_among(open, asked, range, bytes_max).await
+    }
+
+    /// The same among these replicas, which may be learners.
+    pub async fn run_among(
+        open: &'a Open,
+        asked: Vec<u64>,
+        range: &KeyRange,
+        bytes_max: u64,
+    ) -> Option<Round<'a>> {
+        let status = open.group.status();
         let (token, sums) = (rand::random(), BTreeMap::new());
         let mut round = Round { open, status, token, asked, sums, index: 0, bytes_max };
         let Some(index) = round.freeze(range.clone()).await else {
@@ -95,6 +106,12 @@ impl<'a> Round<'a> {
         }
     }
 
+    /// The leader's count, if each of these has given a sum.
+    pub fn records_of_all(&self, ids: &[u64]) -> Option<u64> {
+        let own = self.sums.get(&self.status.replica)?;
+        ids.iter().all(|id| self.sums.contains_key(id)).then_some(own.records)
+    }
+
     /// Where equal sums stopped before the end of the range.
     pub fn next(&self) -> Option<Bytes> {
         self.sums.values().next()?.next.clone()
@@ -102,7 +119,8 @@ impl<'a> Round<'a> {
 
     /// Who said what, for a person.
     pub fn describe(&self) -> String {
-        let lines = self.status.voters.iter().map(|(id, member)| {
+        let learners = self.status.learners.iter().filter(|(id, _)| self.sums.contains_key(id));
+        let lines = self.status.voters.iter().chain(learners).map(|(id, member)| {
             let sum = self.sums.get(id).map(|sum| format!("{} records, sum {:016x}", sum.records, sum.hash));
             format!("{id} on store {}: {}", member.store, sum.as_deref().unwrap_or("no answer"))
         });
@@ -139,7 +157,8 @@ impl<'a> Round<'a> {
             let machine = self.open.machine.clone();
             tokio::task::spawn_blocking(move || machine.answer(question)).await.ok()?.ok()?
         } else {
-            self.open.group.ask(id, self.status.voters.get(&id)?, question, STEP_WITHIN).await.ok()?
+            let member = self.status.voters.get(&id).or_else(|| self.status.learners.get(&id))?;
+            self.open.group.ask(id, member, question, STEP_WITHIN).await.ok()?
         };
         Reply::decode(answer).ok()
     }

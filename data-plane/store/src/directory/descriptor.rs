@@ -26,7 +26,7 @@ pub enum ReplicaState {
     Created,
     /// Its log has entries: from here an empty log is a fault.
     Started,
-    /// In the trash; the id is spent.
+    /// The id is spent.
     Destroyed,
 }
 
@@ -64,6 +64,9 @@ pub struct Descriptor {
     /// Why it does not serve while `compare.set_aside` is on, although its files can be read. Older builds pass over it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub set_aside: Option<String>,
+    /// Of a tombstone whose tree is kept for a while (`trash.rs`). Older builds pass over it, and remove the tree.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trash: Option<crate::trash::Trashed>,
 }
 
 impl Descriptor {
@@ -86,6 +89,7 @@ impl Descriptor {
             hash: table.partitioning == v1::Partitioning::Hash as i32,
             state: ReplicaState::Created,
             set_aside: None,
+            trash: None,
         }
     }
 

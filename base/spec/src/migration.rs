@@ -1,0 +1,164 @@
+//! TableMigration: how a table moves, and how far it is.
+//!
+//! Where a table belongs stands in its `spec.storeCluster` and nowhere else. A new TableMigration edits that first; one that
+//! finds the table on its way there already, because the Table was edited, takes that move over. Applied again it changes
+//! the pace, and one that has ended moves nothing, however often it is applied.
+
+use crate::kubernetes::is_default;
+use crate::{ByteSize, Manifest};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::str::FromStr;
+
+/// The object.
+pub type TableMigration = Manifest<TableMigrationSpec>;
+
+impl TableMigration {
+    /// Its kind.
+    pub const KIND: &'static str = "TableMigration";
+}
+
+/// What is wanted of a move.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct TableMigrationSpec {
+    /// The Table that moves; it cannot be changed later.
+    pub table: String,
+    /// The StoreCluster that it goes to; it cannot be changed later.
+    pub to: String,
+    /// Copies of each shard afterwards: 1, 3, 5 or 7; it cannot be changed later; unset: as many as now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 7))]
+    pub replication_factor: Option<u32>,
+    /// What is copied in a second, on average and all copies together; unset: as fast as the stores' budgets allow.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes_per_second: Option<ByteSize>,
+    /// The hours of each day in which copies begin, in UTC, for example `22:00-06:00`; unset: all day.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub window: Option<String>,
+    /// Shards that move at a time, 1 to 1024; unset: 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 1024))]
+    pub concurrency: Option<u32>,
+    /// No copy begins while it is true; those under way are finished; unset: false.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub paused: bool,
+    /// True puts the Table back where it was, and what has moved returns; it cannot be undone; unset: false.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cancel: bool,
+}
+
+/// The `status` of a TableMigration, as cluster control gives it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct MigrationProgress {
+    /// What it does.
+    pub phase: MigrationPhase,
+    /// It has ended, in whatever way.
+    pub ready: bool,
+    /// What it waits for, or why it has stopped; empty: nothing.
+    pub reason: String,
+    /// The StoreCluster that the table came from, where a cancel puts it back.
+    pub from: String,
+    /// The replication factor that it had there.
+    pub from_replication_factor: u32,
+    /// Of the bytes, 0 to 100; after a cancel, of the way back.
+    pub percent: u32,
+    /// The table's shards now; they may split meanwhile.
+    pub shards: u64,
+    /// Those whose replicas are all where they belong.
+    pub shards_done: u64,
+    /// Those of which a copy is on its way.
+    pub shards_moving: u64,
+    /// Keys and values that are still to be copied, each copy counted.
+    pub left_bytes: u64,
+    /// New copies whose checksums were found equal to the old ones'.
+    pub replicas_compared: u64,
+    /// What these held.
+    pub moved_bytes: u64,
+    /// How fast they were copied and compared, pauses left out.
+    pub bytes_per_second: u64,
+    /// An estimate, hours outside the window included; unset: not known, or it stands still.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub seconds_left: Option<u64>,
+    /// From its beginning until now, or until its end.
+    pub seconds_elapsed: u64,
+}
+
+/// What a move does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum MigrationPhase {
+    /// Replicas move, or wait for the window or for stores.
+    #[default]
+    Moving,
+    /// By `spec.paused`.
+    Paused,
+    /// Checksums differed. Pausing and resuming it tries again.
+    Halted,
+    /// It was cancelled, and what has moved returns.
+    Returning,
+    /// The table is where it was sent.
+    Done,
+    /// The table is back where it was.
+    Cancelled,
+    /// The Table was sent elsewhere before it had arrived.
+    Superseded,
+}
+
+/// Hours of each day, in minutes since midnight UTC. It may go past midnight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Window {
+    /// The first minute within.
+    pub from_minute: u32,
+    /// The first one behind.
+    pub until_minute: u32,
+}
+
+impl FromStr for Window {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let below = |digits: &str, limit: u32| {
+            let is_two_digits = digits.len() == 2 && digits.bytes().all(|b| b.is_ascii_digit());
+            digits.parse::<u32>().ok().filter(|number| is_two_digits && *number < limit)
+        };
+        let minute = |time: &str| {
+            let (hours, minutes) = time.split_once(':')?;
+            Some(below(hours, 24)? * 60 + below(minutes, 60)?)
+        };
+        match text.split_once('-').and_then(|(from, until)| minute(from).zip(minute(until))) {
+            Some((from_minute, until_minute)) if from_minute != until_minute => {
+                Ok(Self { from_minute, until_minute })
+            }
+            _ => Err(format!(
+                "`{}` is no window; write two different times of the day in UTC, for example 22:00-06:00",
+                text.chars().take(40).collect::<String>()
+            )),
+        }
+    }
+}
+
+impl fmt::Display for Window {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (from, until) = (self.from_minute, self.until_minute);
+        write!(f, "{:02}:{:02}-{:02}:{:02}", from / 60, from % 60, until / 60, until % 60)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_window_is_written_back_as_it_was_read_and_anything_else_is_refused() {
+        let window: Window = "22:30-06:05".parse().expect("a window");
+        assert_eq!(window, Window { from_minute: 1350, until_minute: 365 });
+        assert_eq!(window.to_string(), "22:30-06:05");
+        for text in
+            ["", "22-06", "24:00-06:00", "22:60-06:00", "+1:00-06:00", "06:00-06:00", "1:00-2:00-3:00"]
+        {
+            assert!(text.parse::<Window>().is_err(), "{text}");
+        }
+    }
+}

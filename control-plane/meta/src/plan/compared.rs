@@ -1,0 +1,139 @@
+//! No copy goes for a migration before checksums of the whole shard were found equal.
+//!
+//! ```text
+//! CompareReplicas --> the leader's report: running --> equal --> CopyCompared (written down) --> the members change
+//!                                                  '-> different --> the migration halts, and the new copy goes
+//! ```
+//! The new replica is compared with a majority of the voters, among them the one that goes. A leader that falls forgets how
+//! far it was, and the next one is asked from the beginning. Repair and drains do not wait for any of this.
+
+use super::migrate::Home;
+use super::{Action, LeaderView, Planner};
+use crate::migration::under_way;
+use crate::state::{epoch_of, shard_of};
+use undb_proto::v1::step_migration::Step;
+use undb_proto::v1::{self, ComparisonState, Role};
+
+impl Planner<'_> {
+    /// True while the change to the members `wanted` waits for checksums.
+    pub(super) fn awaits_checksums(
+        &mut self,
+        table: &v1::TableRecord,
+        shard: &v1::Shard,
+        leader: &LeaderView<'_>,
+        wanted: &[v1::Replica],
+    ) -> bool {
+        let shard_id = shard.shard_id;
+        let goes = |m: &&v1::ReplicaMove| wanted.iter().all(|r| r.replica_id != m.from_replica_id);
+        let Some(moved) = self.view.state.replica_move(shard_id).filter(|m| m.of_migration).filter(goes)
+        else {
+            return false;
+        };
+        let Some(new) = shard.replicas.iter().find(|r| r.role() == Role::Learner) else { return false };
+        let old = shard.replicas.iter().find(|r| r.replica_id == moved.from_replica_id);
+        let is_repair = old.and_then(|old| self.view.lost_replica(old)).is_some_and(|why| !why.is_planned());
+        if is_repair || moved.compared_replica_id == new.replica_id {
+            return false;
+        }
+        let mut asked = self.answering(shard, leader);
+        asked.sort_by_key(|id| (*id != leader.report.replica_id, *id != moved.from_replica_id));
+        asked.truncate(majority(shard));
+        asked.push(new.replica_id);
+        match self.compare(table, leader, &[new.replica_id], asked, majority(shard) + 1) {
+            Some(found) if found.state() == ComparisonState::ComparisonEqual => {
+                let copy = v1::CopyCompared {
+                    shard_id,
+                    replica_id: new.replica_id,
+                    bytes: leader.report.live_bytes,
+                };
+                let reason =
+                    format!("the checksums of {} records of shard {shard_id} are equal", found.records);
+                self.step_migration(table, shard_id, Step::CopyCompared(copy), reason);
+            }
+            // Only once the halt is written down, or the same copy would begin again.
+            Some(_) if under_way(table).is_some_and(|migration| !migration.halted.is_empty()) => {
+                let action = Action::EndMove { shard_id, from_replica_id: moved.from_replica_id };
+                self.push(action, format!("the new replica of shard {shard_id} differs; the old one stays"));
+            }
+            _ => {}
+        }
+        true
+    }
+
+    /// Takes away the voters that a lower factor has no use for, once those that stay are found equal to them.
+    pub(super) fn shrink(
+        &mut self,
+        table: &v1::TableRecord,
+        record: &v1::ShardRecord,
+        leader: &LeaderView<'_>,
+    ) {
+        let (shard, home) = (shard_of(record), Home::of(&self.view, table));
+        let asked = self.answering(shard, leader);
+        let mut kept = shard.replicas.clone();
+        let is_leader = |r: &v1::Replica| r.replica_id == leader.report.replica_id;
+        kept.sort_by_key(|r| {
+            (!asked.contains(&r.replica_id), !home.has(record, r), !is_leader(r), r.replica_id)
+        });
+        kept.truncate(table.replication as usize);
+        let ids: Vec<u64> = kept.iter().map(|r| r.replica_id).collect();
+        let found = self.compare(table, leader, &ids, asked, majority(shard).max(ids.len()));
+        if found.is_some_and(|found| found.state() == ComparisonState::ComparisonEqual) {
+            self.change(leader, shard, epoch_of(shard), kept, "its table is to have fewer replicas");
+        }
+    }
+
+    fn answering(&self, shard: &v1::Shard, leader: &LeaderView<'_>) -> Vec<u64> {
+        let voters = shard.replicas.iter().filter(|r| r.role() == Role::Voter);
+        voters.map(|r| r.replica_id).filter(|id| self.caught_up(leader, *id)).collect()
+    }
+
+    /// What a comparison has found that `needed` took part in. Without one, it is asked for among `asked`.
+    fn compare<'r>(
+        &mut self,
+        table: &v1::TableRecord,
+        leader: &LeaderView<'r>,
+        needed: &[u64],
+        asked: Vec<u64>,
+        asked_min: usize,
+    ) -> Option<&'r v1::Comparison> {
+        let (actual, migration) = (leader.shard()?, under_way(table)?);
+        let (shard_id, store_id) = (actual.shard_id, leader.store_id);
+        let counts = |found: &&v1::Comparison| {
+            (found.attempt, found.epoch) == (migration.attempt, actual.epoch)
+                && needed.iter().all(|id| found.replica_ids.contains(id))
+        };
+        let Some(found) = leader.report.comparison.as_ref().filter(counts) else {
+            if asked.len() < asked_min {
+                self.wait(shard_id, 0, "too few of its replicas answer to compare their checksums");
+                return None;
+            }
+            let request = v1::CompareReplicasRequest {
+                authority: None,
+                shard_id,
+                epoch: actual.epoch,
+                attempt: migration.attempt,
+                replica_ids: asked,
+            };
+            let reason = format!("an old copy of shard {shard_id} is to go");
+            self.push(Action::CompareReplicas { store_id, request }, reason);
+            return None;
+        };
+        match found.state() {
+            ComparisonState::ComparisonEqual => {}
+            ComparisonState::ComparisonDifferent if migration.halted.is_empty() => {
+                let why = format!("the replicas of shard {shard_id} differ: {}", found.difference);
+                self.step_migration(table, 0, Step::Halt(why.clone()), why);
+            }
+            ComparisonState::ComparisonDifferent => {}
+            ComparisonState::ComparisonRunning | ComparisonState::Unspecified => {
+                self.wait(shard_id, 0, "the checksums of its replicas are being compared");
+                return None;
+            }
+        }
+        Some(found)
+    }
+}
+
+fn majority(shard: &v1::Shard) -> usize {
+    shard.replicas.iter().filter(|r| r.role() == Role::Voter).count() / 2 + 1
+}

@@ -1,0 +1,238 @@
+//! A table that moves: which copy begins next, and when it is over.
+//!
+//! ```text
+//! each shard:  too many or too few voters --> one replica after the other, the leader's last --> arrived
+//! each replica: BeginCopy (a ReplicaMove) --> the steps of `shard` --> compared (`compared`) --> members --> trash
+//! ```
+//! Nothing is remembered of a shard but its record and its move. So one that splits meanwhile is two that have not
+//! arrived, and a cancel needs no steps of its own: other replicas are astray then.
+//!
+//! Pause, window and bandwidth say when a copy may *begin*. Repair does not ask them, and comes first.
+//!
+//! Costs nothing for a table that stays, and a look at each shard of one that moves; stores are gone through for
+//! `concurrency` and `TRIES_MAX` of these.
+
+use super::place::Choice;
+use super::{Action, Due, Planner, View, move_step};
+use crate::migration::{has_engine, under_way, window_minutes};
+use crate::state::{epoch_of, shard_of};
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+use undb_proto::v1::step_migration::Step;
+use undb_proto::v1::{self, Role, TableState};
+
+const CONCURRENCY: u32 = 4;
+/// Copies may begin so far ahead of the bandwidth: plans are about so far apart, and small shards would wait for them.
+const AHEAD_MS: u64 = 1000;
+/// Shards for which one plan looks for a store in vain.
+const TRIES_MAX: usize = 64;
+
+/// Where the replicas of a table belong.
+pub(super) struct Home<'a> {
+    table: &'a v1::TableRecord,
+    stores: BTreeSet<u64>,
+}
+
+impl<'a> Home<'a> {
+    pub fn of(view: &View<'_>, table: &'a v1::TableRecord) -> Self {
+        Self { table, stores: view.stores_of(&table.store_cluster).map(|store| store.store_id).collect() }
+    }
+
+    pub fn has(&self, record: &v1::ShardRecord, replica: &v1::Replica) -> bool {
+        self.stores.contains(&replica.store_id) && has_engine(self.table, record, replica.store_id)
+    }
+
+    /// How many copies of a shard are still to be made.
+    pub fn copies_left(&self, record: &v1::ShardRecord) -> usize {
+        let there =
+            shard_of(record).replicas.iter().filter(|r| r.role() == Role::Voter && self.has(record, r));
+        (self.table.replication as usize).saturating_sub(there.count())
+    }
+
+    pub fn has_arrived(&self, view: &View<'_>, record: &v1::ShardRecord) -> bool {
+        let shard = shard_of(record);
+        !record.bootstrapping
+            && self.copies_left(record) == 0
+            && shard.replicas.iter().all(|replica| self.has(record, replica))
+            && shard.replicas.iter().filter(|r| r.role() == Role::Voter).count()
+                == self.table.replication as usize
+            && view.state.replica_move(shard.shard_id).is_none_or(|m| !m.of_migration)
+    }
+}
+
+/// A copy of it is on its way, for whatever reason.
+pub(super) fn is_moving(view: &View<'_>, record: &v1::ShardRecord) -> bool {
+    let shard = shard_of(record);
+    view.state.replica_move(shard.shard_id).is_some()
+        || shard.replicas.iter().any(|r| r.role() == Role::Learner)
+}
+
+/// Minutes until the window opens; none: too few stores say what time it is.
+pub(super) fn window_opens_in(view: &View<'_>, pace: &v1::MigrationPace) -> Option<u64> {
+    if pace.window_from_minute == pace.window_until_minute {
+        return Some(0);
+    }
+    // Not the time of metadata, which may be far from that of people.
+    Some(view.clock_ms()).filter(|ms| *ms > 0).map(|ms| window_minutes(pace, ms).1)
+}
+
+/// True when it is the migration that brings a shard with so many voters to the table's factor, at its pace, and not repair.
+pub(super) fn changes_factor(table: &v1::TableRecord, voters: usize) -> bool {
+    let factor =
+        |place: &Option<v1::TablePlace>| place.as_ref().map_or(0, |place| place.replication as usize);
+    let is_safe = |m: &v1::Migration| voters >= factor(&m.from).min(factor(&m.to));
+    table.state() != TableState::TableDeleted && under_way(table).is_some_and(is_safe)
+}
+
+impl Planner<'_> {
+    pub(super) fn migrations(&mut self) {
+        for table in self.due_tables().into_iter().filter(|table| table.state() != TableState::TableDeleted) {
+            if let Some(migration) = under_way(table) {
+                // A window opens, bandwidth is free again, and stores come, without any change of the table.
+                self.again(Due::Table(table.table_id), AHEAD_MS);
+                self.migrate(table, migration);
+            }
+        }
+    }
+
+    fn migrate(&mut self, table: &v1::TableRecord, migration: &v1::Migration) {
+        let home = Home::of(&self.view, table);
+        let mut left = self.view.table_shards(table.table_id).to_vec();
+        left.retain(|record| !home.has_arrived(&self.view, record));
+        if left.is_empty() {
+            let reason =
+                format!("all replicas of table {} are in store cluster {}", table.name, table.store_cluster);
+            return self.step_migration(table, 0, Step::End(v1::Empty {}), reason);
+        }
+        let (moving, waiting): (Vec<_>, Vec<_>) = left.into_iter().partition(|r| is_moving(&self.view, r));
+        moving.iter().for_each(|record| self.give_up_useless(&home, record));
+        let pace = migration.pace.unwrap_or_default();
+        if pace.paused || !migration.halted.is_empty() || window_opens_in(&self.view, &pace) != Some(0) {
+            return;
+        }
+        let concurrency = if pace.concurrency == 0 { CONCURRENCY } else { pace.concurrency };
+        let (mut free, mut tries) = ((concurrency as usize).saturating_sub(moving.len()), TRIES_MAX);
+        let mut ahead_ms = migration.paid_until_ms.saturating_sub(self.view.now.wall_ms);
+        for record in waiting {
+            if free == 0 || tries == 0 || ahead_ms >= AHEAD_MS {
+                return;
+            }
+            if !self.is_at_rest(shard_of(record)) || record.bootstrapping {
+                continue;
+            }
+            match self.begin_next(&home, record) {
+                Some(bytes) => {
+                    free -= 1;
+                    ahead_ms += bytes.saturating_mul(1000).checked_div(pace.bytes_per_s).unwrap_or(0);
+                }
+                None => tries -= 1,
+            }
+        }
+    }
+
+    /// Nothing else is done to it, and nothing more urgent is to be.
+    fn is_at_rest(&self, shard: &v1::Shard) -> bool {
+        let agrees = |leader: super::LeaderView<'_>| {
+            let is_same = |actual: &v1::Shard| {
+                epoch_of(actual) == epoch_of(shard) && actual.replicas.len() == shard.replicas.len()
+            };
+            !leader.report.joint && !leader.report.change_pending && leader.shard().is_some_and(is_same)
+        };
+        self.view.serving_leader(shard.shard_id).is_some_and(agrees)
+            && self.view.held_by(shard).is_none()
+            && shard.replicas.iter().all(|replica| self.view.lost_replica(replica).is_none())
+    }
+
+    /// Gives the bytes that will be copied for it; none: nothing can begin.
+    fn begin_next(&mut self, home: &Home<'_>, record: &v1::ShardRecord) -> Option<u64> {
+        let (table, shard) = (home.table, shard_of(record));
+        let (shard_id, leader) = (shard.shard_id, self.view.leader(shard.shard_id)?);
+        let from_store_id = match shard.replicas.len().cmp(&(table.replication as usize)) {
+            Ordering::Greater => {
+                self.shrink(table, record, &leader);
+                return Some(0);
+            }
+            Ordering::Less if changes_factor(table, shard.replicas.len()) => 0,
+            Ordering::Less => return None,
+            Ordering::Equal => {
+                let astray =
+                    shard.replicas.iter().filter(|r| !home.has(record, r) && self.gives_more(r.store_id));
+                // The leader's last, so that clients change over once.
+                astray.min_by_key(|r| (r.store_id == leader.store_id, r.replica_id))?.store_id
+            }
+        };
+        let to = self.choose_at_home(home, record)?;
+        let bytes = self.view.live_bytes(shard_id);
+        let reason = format!("table {} moves: shard {shard_id} gets a replica on store {to}", table.name);
+        let to_store_id = if from_store_id == 0 { 0 } else { to };
+        let copy = v1::BeginCopy { shard_id, from_store_id, to_store_id, bytes };
+        self.step_migration(table, shard_id, Step::BeginCopy(copy), reason.clone());
+        match from_store_id {
+            0 => {
+                let action =
+                    Action::PlaceReplicas { record: record.clone(), stores: vec![to], role: Role::Learner };
+                self.push(action, reason);
+            }
+            store_id => self.note_leaving(store_id),
+        }
+        Some(bytes)
+    }
+
+    fn choose_at_home(&mut self, home: &Home<'_>, record: &v1::ShardRecord) -> Option<u64> {
+        // Zones are spread among the replicas that stay.
+        let mut staying = record.clone();
+        staying.shard.as_mut()?.replicas.retain(|replica| home.stores.contains(&replica.store_id));
+        let why = match self.choose(&staying, 1, Role::Learner) {
+            Choice::Stores(stores) => return stores.first().copied(),
+            Choice::Busy => "every store that could take it receives others first".to_owned(),
+            Choice::Short(_, why) => {
+                self.note_short_of_spare(home.table, "it moves");
+                format!("no store can take its replica: {why}")
+            }
+        };
+        self.wait(shard_of(record).shard_id, 0, format!("its table moves; {why}"));
+        None
+    }
+
+    /// Ends a move that leads where the table no longer belongs, or to a store that has gone away. Another one begins then.
+    fn give_up_useless(&mut self, home: &Home<'_>, record: &v1::ShardRecord) {
+        let (view, shard) = (&self.view, shard_of(record));
+        let Some(moved) = view.state.replica_move(shard.shard_id).filter(|m| m.of_migration) else { return };
+        let on = |store_id: u64| shard.replicas.iter().find(|replica| replica.store_id == store_id);
+        let why = match on(moved.to_store_id) {
+            _ if on(moved.from_store_id).is_some_and(|old| home.has(record, old)) => "its table stays",
+            Some(new) if !home.has(record, new) => "its table belongs elsewhere now",
+            None if !home.stores.contains(&moved.to_store_id) => "its table belongs elsewhere now",
+            None if view.lease(moved.to_store_id).is_some() || view.lost(moved.to_store_id).is_some() => {
+                "the store that it was to go to goes away"
+            }
+            None if view.refuses(moved.to_store_id).is_some() && self.is_older(moved) => {
+                "the store that it was to go to takes no replicas"
+            }
+            _ => return,
+        };
+        if move_step(view, moved).is_cancellable() {
+            let action = Action::EndMove { shard_id: shard.shard_id, from_replica_id: moved.from_replica_id };
+            self.push(action, format!("the move of shard {} is given up: {why}", shard.shard_id));
+        }
+    }
+
+    /// To a control process that has just begun every store is silent.
+    fn is_older(&self, moved: &v1::ReplicaMove) -> bool {
+        let (view, to) = (&self.view, moved.to_store_id);
+        view.is_fresh(to) || view.silent_ms(to) >= view.settings.disconnected_ms
+    }
+
+    /// Shard 0: it is about the table.
+    pub(super) fn step_migration(
+        &mut self,
+        table: &v1::TableRecord,
+        shard_id: u64,
+        step: Step,
+        reason: String,
+    ) {
+        let attempt = under_way(table).map_or(0, |migration| migration.attempt);
+        let op = v1::StepMigration { table_id: table.table_id, attempt, step: Some(step) };
+        self.push(Action::StepMigration { shard_id, op }, reason);
+    }
+}

@@ -1,0 +1,78 @@
+//! How far a table that moves is, from its records and its leaders' reports. A look at each of its shards.
+
+use super::View;
+use super::migrate::{Home, is_moving, window_opens_in};
+use crate::migration::{is_under_way, window_minutes};
+use crate::state::shard_of;
+use undb_proto::v1;
+
+const MINUTES_PER_DAY: u64 = 24 * 60;
+
+/// Of one migration.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    pub shards: u64,
+    pub shards_done: u64,
+    pub shards_moving: u64,
+    /// Each copy counted.
+    pub left_bytes: u64,
+    pub percent: u32,
+    /// Of the copies so far; 0: there was none.
+    pub bytes_per_s: u64,
+    /// None: not known, or it stands still.
+    pub seconds_left: Option<u64>,
+    /// Minutes until copies may begin; none: too few stores say what time it is.
+    pub window_opens_in: Option<u64>,
+}
+
+pub fn progress(view: &View<'_>, table: &v1::TableRecord, migration: &v1::Migration) -> Progress {
+    let pace = migration.pace.unwrap_or_default();
+    let measured = migration.compared_bytes.saturating_mul(1000).checked_div(migration.busy_ms).unwrap_or(0);
+    let bytes_per_s = if pace.bytes_per_s == 0 { measured } else { measured.min(pace.bytes_per_s) };
+    let records = view.table_shards(table.table_id);
+    let shards = records.len() as u64;
+    let mut progress = Progress { shards, bytes_per_s, window_opens_in: Some(0), ..Progress::default() };
+    if !is_under_way(migration) {
+        return Progress { shards_done: shards, percent: 100, ..progress };
+    }
+    let home = Home::of(view, table);
+    // An empty shard takes its time too.
+    let (mut weight, mut weight_left) = (0_u128, 0_u128);
+    for record in records {
+        let (bytes, copies) = (view.live_bytes(shard_of(record).shard_id), home.copies_left(record) as u64);
+        let has_arrived = home.has_arrived(view, record);
+        progress.shards_done += u64::from(has_arrived);
+        progress.shards_moving += u64::from(!has_arrived && is_moving(view, record));
+        progress.left_bytes = progress.left_bytes.saturating_add(bytes.saturating_mul(copies));
+        weight += u128::from(bytes.max(1)) * u128::from(table.replication);
+        weight_left += u128::from(bytes.max(1)) * u128::from(copies);
+    }
+    let percent = ((weight - weight_left) * 100).checked_div(weight).unwrap_or(0);
+    progress.percent = percent.min(99) as u32;
+    progress.window_opens_in = window_opens_in(view, &pace);
+    let expected = if bytes_per_s == 0 { pace.bytes_per_s } else { bytes_per_s };
+    let goes_on = expected > 0 && !pace.paused && migration.halted.is_empty();
+    progress.seconds_left = progress.window_opens_in.filter(|_| goes_on).map(|wait_minutes| {
+        let open_minutes = window_minutes(&pace, 0).0;
+        with_closed_hours(progress.left_bytes.div_ceil(expected), open_minutes, wait_minutes)
+    });
+    progress
+}
+
+/// Each window that is used up is followed by the rest of its day.
+fn with_closed_hours(work_s: u64, open_minutes: u64, wait_minutes: u64) -> u64 {
+    let closed_minutes = (work_s / (open_minutes * 60)).saturating_mul(MINUTES_PER_DAY - open_minutes);
+    work_s.saturating_add(closed_minutes.saturating_add(wait_minutes).saturating_mul(60))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_time_left_counts_the_hours_outside_the_window() {
+        assert_eq!(with_closed_hours(100_000, MINUTES_PER_DAY, 0), 100_000);
+        assert_eq!(with_closed_hours(3600, 8 * 60, 120), 3 * 3600);
+        assert_eq!(with_closed_hours(20 * 3600, 8 * 60, 0), (20 + 2 * 16) * 3600);
+    }
+}

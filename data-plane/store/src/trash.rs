@@ -1,0 +1,113 @@
+//! Copies that a table's move has replaced: kept for a while as evidence, never as a way back.
+//!
+//! Such a replica is destroyed like any other: its tombstone is written, its group closed, its log dropped. Only its tree
+//! stays in the engine, where `undb inspect` finds it, and the tombstone says until when. Nothing ever opens it again.
+//!
+//! It goes when its time is over, and sooner, the oldest first, when the disk gets tight: before any write is refused.
+
+use crate::directory::Descriptor;
+use crate::store::Store;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use undb_types::GroupId;
+
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// The longest that anything is kept, whatever the clock said when it came.
+const KEPT_MS_MAX: u64 = 7 * 24 * 3600 * 1000;
+
+/// What a tombstone says of a tree that is kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trashed {
+    /// By this store's clock.
+    pub until_ms: u64,
+    /// Of its keys and values.
+    pub bytes: u64,
+}
+
+/// What is kept now. Leaf lock.
+#[derive(Default)]
+pub struct Trash(Mutex<BTreeMap<GroupId, Trashed>>);
+
+impl Trash {
+    /// Takes note of a tombstone, if it keeps its tree.
+    pub fn note(&self, tombstone: &Descriptor) {
+        self.0.lock().extend(tombstone.trash.map(|trashed| (tombstone.group(), trashed)));
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.0.lock().values().map(|trashed| trashed.bytes).sum()
+    }
+
+    /// Those whose time is over.
+    fn due(&self, now_ms: u64) -> Vec<GroupId> {
+        let is_due = |t: &Trashed| t.until_ms <= now_ms || t.until_ms - now_ms > KEPT_MS_MAX;
+        self.0.lock().iter().filter(|(_, trashed)| is_due(trashed)).map(|(id, _)| *id).collect()
+    }
+
+    /// The oldest ones that together hold `bytes`, or all.
+    fn oldest(&self, bytes: u64) -> Vec<GroupId> {
+        let mut all: Vec<(GroupId, Trashed)> = self.0.lock().iter().map(|(id, t)| (*id, *t)).collect();
+        all.sort_by_key(|(_, trashed)| trashed.until_ms);
+        let mut before = 0;
+        let is_needed = |(_, trashed): &(GroupId, Trashed)| {
+            before += trashed.bytes;
+            before - trashed.bytes < bytes
+        };
+        all.into_iter().take_while(is_needed).map(|(id, _)| id).collect()
+    }
+}
+
+impl Store {
+    /// The loop that empties it.
+    pub(crate) async fn empty_trash(self: Arc<Self>) {
+        let gauge = metrics::gauge!("undb_store_trash_bytes", "store" => self.names.label.clone());
+        loop {
+            let trash = &self.shards.trash;
+            let (due, why) = match (self.intake.disk.is_full(), self.intake.disk.is_tight()) {
+                (true, _) => (trash.oldest(u64::MAX), "the disk is full"),
+                // A part in each look: garbage collection frees its space a moment later.
+                (false, true) => (trash.oldest(trash.bytes() / 4 + 1), "the disk is nearly full"),
+                (false, false) => (trash.due(self.clock.now_ms()), "its time is over"),
+            };
+            for id in due {
+                let engine = self.engine.clone();
+                match tokio::task::spawn_blocking(move || engine.drop_tree(id)).await {
+                    Ok(Ok(())) => {
+                        trash.0.lock().remove(&id);
+                        tracing::info!(group = %id, why, "copy removed from the trash");
+                    }
+                    Ok(Err(error)) => tracing::warn!(group = %id, %error, "copy stays in the trash for now"),
+                    Err(_ended) => return,
+                }
+            }
+            gauge.set(trash.bytes() as f64);
+            tokio::select! {
+                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = self.lifecycle.closing.cancelled() => return,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use undb_types::{ReplicaId, ShardId};
+
+    fn id(number: u64) -> GroupId {
+        GroupId { shard: ShardId(number), replica: ReplicaId(number) }
+    }
+
+    #[test]
+    fn the_oldest_copies_go_first_and_a_clock_that_was_far_ahead_keeps_none_for_years() {
+        let kept = [(1, 300), (2, 100), (3, 200), (4, u64::MAX)];
+        let trash =
+            Trash(Mutex::new(kept.map(|(n, until_ms)| (id(n), Trashed { until_ms, bytes: 10 })).into()));
+        assert_eq!(trash.oldest(11), [id(2), id(3)]);
+        assert_eq!(trash.oldest(u64::MAX).len(), 4);
+        assert_eq!(trash.due(150), [id(2), id(4)]);
+    }
+}

@@ -1,0 +1,188 @@
+//! `undb move table`: a table to another StoreCluster or replication factor, while it is used.
+//!
+//! Each form reads the table's last migration and applies a TableMigration: a file can do whatever this can.
+
+use super::get::{Kind, fetch};
+use crate::bytes_text;
+use crate::connect::Connect;
+use crate::exit::{Exit, Failure, Outcome};
+use crate::output;
+use std::time::Duration;
+use undb_sdk::Admin;
+use undb_spec::{
+    ByteSize, MigrationPhase, MigrationProgress, Object, TableMigration, TableMigrationSpec, Window,
+};
+
+pub(crate) const EXAMPLES: &str = "\
+Examples:
+  undb move table orders --to fast --wait
+  undb move table orders --to fast --bandwidth 50Mi --window 22:00-06:00
+  undb move table orders --factor 5                more copies, or fewer, where it is
+  undb move table orders --bandwidth 200Mi         another pace for the move under way
+  undb move table orders --pause                   --resume goes on; --cancel brings it back
+  undb get migrations                              how far moves are
+
+It edits spec.storeCluster of the Table. Edit your file too, or applying it moves the table back.";
+
+const ASK_EVERY: Duration = Duration::from_millis(250);
+/// Of the table's name, in that of its migration.
+const NAME_PART_LEN_MAX: usize = 40;
+
+/// What can be typed.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Its name
+    table: String,
+    /// Where it is to be
+    #[arg(long, value_name = "STORECLUSTER")]
+    to: Option<String>,
+    /// How many copies it is to have: 1, 3, 5 or 7
+    #[arg(long, value_name = "N")]
+    factor: Option<u32>,
+    /// Bytes a second, on average, for example 50Mi; 0: no limit
+    #[arg(long, value_name = "BYTES")]
+    bandwidth: Option<ByteSize>,
+    /// The hours in which copies begin, in UTC, for example 22:00-06:00; `always`: all day
+    #[arg(long, value_name = "FROM-UNTIL", value_parser = window)]
+    window: Option<String>,
+    /// Shards that move at a time [default: 4]
+    #[arg(long, value_name = "N")]
+    concurrency: Option<u32>,
+    /// Begin no more copies
+    #[arg(long, conflicts_with_all = ["resume", "wait"])]
+    pause: bool,
+    /// Go on after a pause, or after checksums differed
+    #[arg(long)]
+    resume: bool,
+    /// Put the table back; what has moved returns
+    #[arg(long, conflicts_with_all = ["to", "factor"])]
+    cancel: bool,
+    /// Stay until it is over, and say how far it is
+    #[arg(long)]
+    wait: bool,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+const ALWAYS: &str = "always";
+
+fn window(text: &str) -> Result<String, String> {
+    if text == ALWAYS { Ok(text.into()) } else { text.parse::<Window>().map(|window| window.to_string()) }
+}
+
+/// Begins a move, or steers the one under way.
+pub async fn run(args: Args) -> Outcome {
+    let admin = args.connect.admin()?;
+    let table = fetch(&admin, Kind::Tables, &args.table, "").await?.pop().unwrap_or_default();
+    let last = read(&admin, "", &args.table).await?;
+    let is_meant = |(known, progress): &(TableMigration, MigrationProgress)| {
+        let names_place = args.to.is_some() || args.factor.is_some();
+        let is_same = args.to.as_ref().is_none_or(|to| *to == known.spec.to)
+            && args.factor.is_none_or(|factor| table["spec"]["replication"]["factor"] == factor);
+        !progress.ready && (!names_place || is_same && !known.spec.cancel)
+    };
+    let mut migration = match last.filter(is_meant) {
+        Some((known, progress)) => {
+            // Only a pause that ends lifts a halt.
+            if args.resume && progress.phase == MigrationPhase::Halted {
+                let spec = TableMigrationSpec { paused: true, ..known.spec.clone() };
+                apply(&admin, &TableMigration { spec, ..known.clone() }).await?;
+            }
+            known
+        }
+        None => new(&args, &table)?,
+    };
+    steer(&mut migration.spec, &args);
+    apply(&admin, &migration).await?;
+    follow(&admin, migration.name(), &args).await
+}
+
+fn new(args: &Args, table: &serde_json::Value) -> Outcome<TableMigration> {
+    let name = &args.table;
+    if args.to.is_none() && args.factor.is_none() {
+        let message = format!(
+            "table {name} is not being moved; `undb move table {name} --to STORECLUSTER` begins that"
+        );
+        return Err(Failure::new(Exit::NotFound, message));
+    }
+    let to = args.to.clone().unwrap_or_else(|| output::field(table, "/spec/storeCluster"));
+    let spec =
+        TableMigrationSpec { table: name.clone(), to, replication_factor: args.factor, ..Default::default() };
+    let part: String = name.chars().take(NAME_PART_LEN_MAX).collect();
+    let unique = format!("{part}-{:x}", undb_runtime::Clock::real().now_ms());
+    Ok(TableMigration::new(TableMigration::KIND, &unique, spec))
+}
+
+/// What is not typed stays as it is; but a way back does not begin paused.
+fn steer(spec: &mut TableMigrationSpec, args: &Args) {
+    spec.bytes_per_second = args.bandwidth.or(spec.bytes_per_second).filter(|rate| rate.bytes() > 0);
+    spec.window = args.window.clone().or(spec.window.take()).filter(|window| window != ALWAYS);
+    spec.concurrency = args.concurrency.or(spec.concurrency);
+    spec.paused = args.pause || spec.paused && !args.resume && !args.cancel;
+    spec.cancel |= args.cancel;
+}
+
+async fn apply(admin: &Admin, migration: &TableMigration) -> Outcome<()> {
+    admin.apply(Object::TableMigration(migration.clone()).to_json(), false).await?;
+    Ok(())
+}
+
+/// The one of a name, or the last of a table.
+async fn read(
+    admin: &Admin,
+    name: &str,
+    table: &str,
+) -> Outcome<Option<(TableMigration, MigrationProgress)>> {
+    let Some(object) = fetch(admin, Kind::Migrations, name, table).await?.pop() else { return Ok(None) };
+    let bad = |error: serde_json::Error| Failure::internal(format!("bad object: {error}"));
+    let mut migration: TableMigration = serde_json::from_value(object).map_err(bad)?;
+    let progress = serde_json::from_value(migration.status.take().unwrap_or_default()).map_err(bad)?;
+    Ok(Some((migration, progress)))
+}
+
+async fn follow(admin: &Admin, name: &str, args: &Args) -> Outcome {
+    let mut said = None;
+    while let Some((migration, progress)) = read(admin, name, "").await? {
+        let now = Some((progress.phase, progress.percent, progress.reason.clone()));
+        if said != now {
+            output::line(line(&migration, &progress))?;
+            said = now;
+        }
+        match progress.phase {
+            _ if !args.wait => break,
+            MigrationPhase::Done => break,
+            MigrationPhase::Cancelled if args.cancel || args.to.is_none() => break,
+            MigrationPhase::Halted | MigrationPhase::Cancelled | MigrationPhase::Superseded => {
+                return Err(Failure::new(Exit::Unhealthy, format!("table {} has not arrived", args.table)));
+            }
+            _ => tokio::time::sleep(ASK_EVERY).await,
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+fn line(migration: &TableMigration, progress: &MigrationProgress) -> String {
+    let MigrationProgress { phase, from, percent, shards, shards_done, replicas_compared, reason, .. } =
+        progress;
+    let (name, table, to) = (migration.name(), &migration.spec.table, &migration.spec.to);
+    let mut line = format!("migration {name}: table {table}, {from} -> {to}: {phase:?}");
+    if !progress.ready {
+        line += &format!(", {percent} %, {shards_done} of {shards} shards");
+    }
+    if *replicas_compared > 0 {
+        let (moved, rate) =
+            (bytes_text::size(progress.moved_bytes), bytes_text::size(progress.bytes_per_second));
+        line += &format!(", {replicas_compared} copies with equal checksums, {moved} at {rate}/s");
+    }
+    line.extend(progress.seconds_left.map(|seconds| format!(", {} left", about(seconds))));
+    if reason.is_empty() { line } else { format!("{line}; {reason}") }
+}
+
+/// A time that is only an estimate.
+pub(super) fn about(seconds: u64) -> String {
+    match seconds {
+        0..120 => format!("{seconds} s"),
+        120..7200 => format!("{} min", seconds / 60),
+        _ => format!("{} h", seconds / 3600),
+    }
+}
