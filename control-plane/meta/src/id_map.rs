@@ -308,6 +308,10 @@ impl IdSet {
         self.0.keys()
     }
 
+    pub fn iter_from(&self, first: u64) -> impl Iterator<Item = &u64> {
+        self.0.iter_from(first).map(|(id, ())| id)
+    }
+
     pub fn len(&self) -> usize {
         self.0.len()
     }

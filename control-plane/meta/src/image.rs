@@ -1,4 +1,4 @@
-//! The state as one message: the image file of a member, its snapshots, and what watchers get first.
+//! The state as one message, or in parts: the image file of a member, its snapshots, and what watchers get first.
 //!
 //! Format version 1 is `v1::MetaImage` in protobuf; fields are added, never reused. A member writes
 //! a higher number only when an older build would misread the image.
@@ -13,7 +13,73 @@ use undb_proto::v1;
 /// The highest format version that this build writes and reads.
 pub const FORMAT_VERSION: u32 = 2;
 
+/// A part ends with the record that takes it beyond this.
+const PART_BYTES: usize = 256 << 10;
+
+/// An image, made part by part from a copy of the state. The last part has all that is not a table, a shard or a tombstone,
+/// and it alone has a format version. Encoded one behind the other they are the image, since protobuf merges.
+pub struct ImageParts(Option<(State, [u64; 3])>);
+
+impl Iterator for ImageParts {
+    type Item = v1::MetaImage;
+
+    fn next(&mut self) -> Option<v1::MetaImage> {
+        let (state, next) = self.0.as_mut()?;
+        let mut room = PART_BYTES;
+        let part = v1::MetaImage {
+            tables: fill(state.tables.iter_from(next[0]), &mut next[0], &mut room),
+            shards: fill(state.shards.iter_from(next[1]), &mut next[1], &mut room),
+            purged_shards: fill(
+                state.purged_shards.iter_from(next[2]).map(|id| (id, id)),
+                &mut next[2],
+                &mut room,
+            ),
+            ..Default::default()
+        };
+        if room < PART_BYTES {
+            return Some(part);
+        }
+        let (state, _) = self.0.take()?;
+        let (tables, shards, purged_shards) = Default::default();
+        Some(State { tables, shards, purged_shards, ..state }.image())
+    }
+}
+
+fn fill<'a, R: Message + Clone + 'a>(
+    records: impl Iterator<Item = (&'a u64, &'a R)>,
+    next_id: &mut u64,
+    room: &mut usize,
+) -> Vec<R> {
+    let mut taken = Vec::new();
+    for (id, record) in records {
+        if *room == 0 {
+            break;
+        }
+        (*next_id, *room) = (id + 1, room.saturating_sub(record.encoded_len() + 1));
+        taken.push(record.clone());
+    }
+    taken
+}
+
+/// Puts what came `before` into a part.
+pub fn join_parts(mut before: v1::MetaImage, mut part: v1::MetaImage) -> v1::MetaImage {
+    before.tables.append(&mut part.tables);
+    before.shards.append(&mut part.shards);
+    before.purged_shards.append(&mut part.purged_shards);
+    v1::MetaImage {
+        tables: before.tables,
+        shards: before.shards,
+        purged_shards: before.purged_shards,
+        ..part
+    }
+}
+
 impl State {
+    /// The whole state, in parts of bounded size.
+    pub fn image_parts(&self) -> ImageParts {
+        ImageParts(Some((self.clone(), [0; 3])))
+    }
+
     /// The one of this state's image. Once the level rises older builds must refuse it: they would drop what they do not
     /// know.
     pub fn format_version(&self) -> u32 {

@@ -47,7 +47,7 @@ mod state;
 pub use apply::{DECISION_MS_MAX, GIVEN_UP, era};
 pub use error::{ImageError, Reject};
 pub use id_map::IdMap;
-pub use image::FORMAT_VERSION;
+pub use image::{FORMAT_VERSION, ImageParts, join_parts};
 pub use index::Changed;
 pub use roll_group::{ROLL_GROUPS_MAX, RollGroup, roll_group};
 pub use state::{Applied, State, TABLE_RETENTION_MS};

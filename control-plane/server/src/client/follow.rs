@@ -3,7 +3,7 @@
 use super::{BACKOFF_CAP, BACKOFF_FIRST, MetaClient, Seen};
 use std::sync::Arc;
 use std::time::Duration;
-use undb_meta::State;
+use undb_meta::{State, join_parts};
 use undb_proto::v1::{self, ErrorCode, watch_event::Event};
 use undb_runtime::Backoff;
 
@@ -32,10 +32,10 @@ async fn watch_once(client: &MetaClient) -> bool {
         cluster_id: cluster.cluster_id.clone(),
         from_revision: state.revision(),
         incarnation: cluster.incarnation,
+        takes_parts: true,
         level: undb_types::LEVEL,
     };
-    // The mirror is changed in place only while nobody else holds it. Held during the watch, it would be
-    // copied as a whole at the first change.
+    // Held during the watch, it would keep every record that is replaced meanwhile.
     drop(state);
     let mut stream = match tokio::time::timeout(SILENCE_MAX, rpc.watch(request)).await {
         Ok(Ok(response)) => response.into_inner(),
@@ -51,8 +51,9 @@ async fn watch_once(client: &MetaClient) -> bool {
         }
     };
     let mut has_received = false;
+    let mut parts = v1::MetaImage::default();
     loop {
-        let event = match tokio::time::timeout(SILENCE_MAX, stream.message()).await {
+        let mut event = match tokio::time::timeout(SILENCE_MAX, stream.message()).await {
             Ok(Ok(Some(event))) => event,
             Ok(Ok(None)) => return has_received,
             Ok(Err(_)) | Err(_) => {
@@ -71,6 +72,16 @@ async fn watch_once(client: &MetaClient) -> bool {
             }
             return has_received;
         }
+        event.event = match event.event {
+            Some(Event::SnapshotPart(part)) => {
+                parts = join_parts(parts, part);
+                continue;
+            }
+            Some(Event::Snapshot(last)) => {
+                Some(Event::Snapshot(join_parts(std::mem::take(&mut parts), last)))
+            }
+            other => other,
+        };
         if !client.take(event) {
             let _turned_to_the_next = client.failed(&address, "its metadata cannot be followed");
             return has_received;
@@ -100,7 +111,7 @@ impl MetaClient {
                 Some(Event::Change(change)) if event.revision > state.revision() => {
                     Arc::make_mut(&mut state).absorb(event.revision, change);
                 }
-                Some(Event::Change(_) | Event::KeepAlive(_)) | None => {}
+                Some(Event::Change(_) | Event::KeepAlive(_) | Event::SnapshotPart(_)) | None => {}
             }
             state.revision()
         };

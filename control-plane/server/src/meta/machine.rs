@@ -11,13 +11,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
-use undb_meta::State;
+use undb_meta::{ImageParts, State};
 use undb_proto::{v1, wire_error};
 use undb_raft::{Committed, Machine, Payload, SnapshotSource};
 use undb_types::LogId;
 use undb_vfs::{Fs, read_file, write_file_atomic};
 
-const CHUNK_BYTES: usize = 1 << 20;
 const SNAPSHOT_BYTES_MAX: usize = 1 << 30;
 const CHANGES_PER_READ_MAX: usize = 1000;
 
@@ -43,7 +42,7 @@ struct Inner {
 
 /// What a watcher gets next.
 pub(super) enum Next {
-    Snapshot(Box<v1::MetaImage>),
+    Snapshot(Box<State>),
     Changes(Vec<(u64, v1::MetaChange)>),
 }
 
@@ -108,7 +107,7 @@ impl MetaMachine {
         let inner = self.inner.lock();
         match revision.and_then(|r| inner.ring.after(r, CHANGES_PER_READ_MAX)) {
             Some(changes) => Next::Changes(changes),
-            None => Next::Snapshot(Box::new(inner.state.image())),
+            None => Next::Snapshot(Box::new(inner.state.clone())),
         }
     }
 
@@ -141,6 +140,7 @@ impl Inner {
         Ok(Self { applied: (file.term > 0).then_some(id), membership: file.membership, state, ring })
     }
 
+    /// Still without its image.
     fn file(&self) -> v1::MetaImageFile {
         let id = self.applied.unwrap_or_default();
         v1::MetaImageFile {
@@ -148,7 +148,7 @@ impl Inner {
             leader: id.leader,
             index: id.index,
             membership: self.membership.clone(),
-            image: Some(self.state.image()),
+            image: None,
         }
     }
 
@@ -215,13 +215,17 @@ impl Machine for MetaMachine {
     }
 
     fn snapshot(&self) -> io::Result<Box<dyn SnapshotSource>> {
-        let file = self.inner.lock().file();
-        self.write_image(&file)?;
+        // Commands go on while the image is made.
+        let (file, state) = {
+            let inner = self.inner.lock();
+            (inner.file(), inner.state.clone())
+        };
+        self.write_image(&v1::MetaImageFile { image: Some(state.image()), ..file.clone() })?;
         let log_id = LogId { term: file.term, leader: file.leader, index: file.index };
         let source = Source {
             log_id: (file.term > 0).then_some(log_id),
             membership: file.membership.clone(),
-            rest: file.encode_to_vec().into(),
+            rest: state.image_parts(),
         };
         Ok(Box::new(source))
     }
@@ -276,7 +280,7 @@ fn is_of_newer(command: &[u8]) -> bool {
 struct Source {
     log_id: Option<LogId>,
     membership: Bytes,
-    rest: Bytes,
+    rest: ImageParts,
 }
 
 impl SnapshotSource for Source {
@@ -289,10 +293,10 @@ impl SnapshotSource for Source {
     }
 
     fn next_chunk(&mut self) -> io::Result<Option<Bytes>> {
-        if self.rest.is_empty() {
-            return Ok(None);
-        }
-        Ok(Some(self.rest.split_to(self.rest.len().min(CHUNK_BYTES))))
+        // Which entry it reflects travels beside the chunks.
+        let chunk =
+            |part| v1::MetaImageFile { image: Some(part), ..Default::default() }.encode_to_vec().into();
+        Ok(self.rest.next().map(chunk))
     }
 }
 
@@ -300,6 +304,35 @@ impl SnapshotSource for Source {
 mod tests {
     use super::*;
     use undb_vfs::OsFs;
+
+    #[test]
+    fn a_large_state_travels_in_bounded_parts_to_members_and_to_watchers() {
+        let table =
+            |table_id| v1::TableRecord { table_id, spec_json: "x".repeat(1000), ..Default::default() };
+        let shard = |shard_id| v1::ShardRecord {
+            shard: Some(v1::Shard { shard_id, ..Default::default() }),
+            ..Default::default()
+        };
+        let (tables, shards) = ((1..2000).map(table).collect(), (2000..5000).map(shard).collect());
+        let purged_shards = (5000..6000).collect();
+        let image = v1::MetaImage {
+            format_version: 1,
+            revision: 9,
+            tables,
+            shards,
+            purged_shards,
+            ..Default::default()
+        };
+        let state = State::from_image(image).expect("whole");
+        let dir = tempfile::tempdir().expect("a directory");
+        let empty = MetaMachine::open(Arc::new(OsFs::default()), dir.path().join("a"), 10).expect("new");
+        let mut source = empty.successor("b", state.clone()).snapshot().expect("written");
+        let chunks: Vec<Bytes> = std::iter::from_fn(|| source.next_chunk().expect("in memory")).collect();
+        assert!(chunks.len() > 5 && chunks.iter().all(|chunk| chunk.len() < 300 << 10));
+        empty.install(None, Bytes::new(), &mut chunks.into_iter().map(Ok)).expect("whole");
+        assert!(empty.read(|installed| *installed == state));
+        assert!(state.image_parts().reduce(undb_meta::join_parts) == Some(state.image()));
+    }
 
     #[test]
     fn a_member_stops_at_what_only_newer_ones_know() {

@@ -261,7 +261,7 @@ impl MetaService {
         let from = is_known.then_some(request.from_revision);
         tokio::select! {
             () = self.0.tasks.shutdown().begun() => {}
-            () = self.follow(from, &events) => {}
+            () = self.follow(from, &request, &events) => {}
         }
     }
 
@@ -294,7 +294,12 @@ impl MetaService {
     }
 
     /// Sends until the watcher is gone or this member no longer leads.
-    async fn follow(&self, mut at: Option<u64>, events: &mpsc::Sender<Result<v1::WatchEvent, Status>>) {
+    async fn follow(
+        &self,
+        mut at: Option<u64>,
+        request: &v1::WatchRequest,
+        events: &mpsc::Sender<Result<v1::WatchEvent, Status>>,
+    ) {
         let Ok(mut group) = self.group().map(|group| group.watch()) else { return };
         let mut changes = self.machine().changes();
         loop {
@@ -302,8 +307,8 @@ impl MetaService {
             changes.borrow_and_update();
             // Until there is nothing left: each read gives a bounded number, and nothing may wake this loop again.
             loop {
-                let due = self.due(&mut at);
-                if due.is_empty() {
+                let mut due = self.due(&mut at, request).peekable();
+                if due.peek().is_none() {
                     break;
                 }
                 for event in due {
@@ -340,25 +345,38 @@ impl MetaService {
         }
     }
 
-    fn due(&self, at: &mut Option<u64>) -> Vec<v1::WatchEvent> {
+    fn due(
+        &self,
+        at: &mut Option<u64>,
+        request: &v1::WatchRequest,
+    ) -> Box<dyn Iterator<Item = v1::WatchEvent> + Send> {
         let machine = self.machine();
         let incarnation = machine.read(|s| s.cluster().incarnation);
         match machine.next_for(*at) {
-            Next::Snapshot(image) => {
-                *at = Some(image.revision);
-                let revision = image.revision;
-                let event = Some(v1::watch_event::Event::Snapshot(*image));
-                vec![v1::WatchEvent { revision, incarnation, event, ..Default::default() }]
+            Next::Snapshot(state) => {
+                let revision = *at.insert(state.revision());
+                let event = move |image: v1::MetaImage| {
+                    let event = Some(match image.format_version {
+                        0 => v1::watch_event::Event::SnapshotPart(image),
+                        _ => v1::watch_event::Event::Snapshot(image),
+                    });
+                    v1::WatchEvent { revision, incarnation, event, ..Default::default() }
+                };
+                match request.takes_parts {
+                    // Each is made when there is room for it.
+                    true => Box::new(state.image_parts().map(event)),
+                    false => Box::new(std::iter::once(event(state.image()))),
+                }
             }
             Next::Changes(changes) => {
                 if let Some((revision, _)) = changes.last() {
                     *at = Some(*revision);
                 }
-                let events = changes.into_iter().map(|(revision, change)| {
+                let events = changes.into_iter().map(move |(revision, change)| {
                     let event = Some(v1::watch_event::Event::Change(change));
                     v1::WatchEvent { revision, incarnation, event, ..Default::default() }
                 });
-                events.collect()
+                Box::new(events)
             }
         }
     }

@@ -5,7 +5,7 @@
 //! shard's term and one for a known leader. Every part only grows, and something grows with each change.
 
 use std::collections::{BTreeMap, BTreeSet};
-use undb_meta::State;
+use undb_meta::{IdMap, State};
 use undb_proto::v1;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -13,7 +13,7 @@ const TABLE_SHIFT: u32 = 40;
 
 pub(super) fn table_route(
     state: &State,
-    leaders: &BTreeMap<u64, v1::LeaderInfo>,
+    leaders: &IdMap<v1::LeaderInfo>,
     table: &v1::TableRecord,
     records: &[&v1::ShardRecord],
 ) -> v1::TableRoute {
@@ -44,7 +44,7 @@ pub(super) fn table_route(
     route
 }
 
-fn route_shard(shard: &v1::Shard, leaders: &BTreeMap<u64, v1::LeaderInfo>) -> v1::RouteShard {
+fn route_shard(shard: &v1::Shard, leaders: &IdMap<v1::LeaderInfo>) -> v1::RouteShard {
     let leader = leaders.get(&shard.shard_id).copied().unwrap_or_default();
     let is_listed = shard.replicas.iter().any(|r| r.replica_id == leader.replica_id);
     v1::RouteShard {

@@ -3,7 +3,7 @@
 //! metadata is away. A file that cannot be used is as good as none.
 
 use super::Routing;
-use super::publish::Published;
+use super::publish::{Published, key};
 use crate::ServerError;
 use crate::sealed::Seal;
 use prost::Message;
@@ -16,6 +16,8 @@ use undb_vfs::{Fs, OsFs, read_file, write_file_atomic};
 
 const SEAL: Seal = Seal { magic: b"UNDBROUT", version: 1, what: "a file of routes" };
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+/// The file is written as a whole, so a large one less often.
+const SAVING_PART: u32 = 10;
 
 /// The file, if one was asked for.
 #[derive(Clone)]
@@ -77,7 +79,7 @@ fn published(file: v1::LastGoodRoutes) -> Published {
     Published {
         cluster_id: file.cluster_id,
         incarnation: file.incarnation,
-        routes: file.routes.into_iter().map(|r| (r.name.clone(), Arc::new(r))).collect(),
+        routes: file.routes.into_iter().map(|r| (key(&r.name), Arc::new(r))).collect(),
         begun: true,
         stale: true,
         ..Published::default()
@@ -94,9 +96,10 @@ pub(super) async fn save(routing: Routing, last_good: LastGood, shutdown: Shutdo
             () = shutdown.begun() => {}
         }
         let now = routes.borrow_and_update().clone();
+        let began = tokio::time::Instant::now();
         save_if_changed(&mut saved, now, &last_good).await;
         tokio::select! {
-            () = tokio::time::sleep(SAVE_INTERVAL) => {}
+            () = tokio::time::sleep(SAVE_INTERVAL.max(began.elapsed() * SAVING_PART)) => {}
             () = shutdown.begun() => {}
         }
     }
@@ -104,10 +107,10 @@ pub(super) async fn save(routing: Routing, last_good: LastGood, shutdown: Shutdo
     save_if_changed(&mut saved, now, &last_good).await;
 }
 
-async fn save_if_changed(saved: &mut Arc<Published>, now: Arc<Published>, last_good: &LastGood) {
+async fn save_if_changed(saved: &mut Published, now: Published, last_good: &LastGood) {
     // Whether they are stale is about the moment, not about the routes.
-    if (&now.cluster_id, now.incarnation, &now.routes)
-        == (&saved.cluster_id, saved.incarnation, &saved.routes)
+    if (&now.cluster_id, now.incarnation) == (&saved.cluster_id, saved.incarnation)
+        && now.routes.changed_since(&saved.routes).is_empty()
     {
         return;
     }
@@ -131,13 +134,13 @@ mod tests {
         let routes = Published {
             cluster_id: "c".into(),
             incarnation: 2,
-            routes: [("t".to_owned(), Arc::new(route))].into(),
+            routes: [(key("t"), Arc::new(route))].into_iter().collect(),
             ..Published::default()
         };
         file.store(&routes);
         let loaded = file.load().expect("saved");
         assert!(loaded.stale && loaded.begun && loaded.incarnation == 2);
-        assert_eq!(loaded.routes["t"].table_id, 7);
+        assert_eq!(loaded.routes[&key("t")].table_id, 7);
         std::fs::write(dir.path().join("sub/routes"), b"UNDBROUT then nonsense").expect("writable");
         assert!(file.load().is_none());
     }

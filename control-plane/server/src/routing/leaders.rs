@@ -1,10 +1,9 @@
 //! Who leads each shard, as control says. A term never goes back, and within a term the leader does not change.
 
 use super::Routing;
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use undb_meta::IdMap;
 use undb_proto::v1::{self, ErrorCode, control_client::ControlClient};
 use undb_runtime::{Backoff, Credentials, rpc};
 
@@ -12,7 +11,7 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 const BACKOFF_FIRST: Duration = Duration::from_millis(50);
 const BACKOFF_CAP: Duration = Duration::from_secs(1);
 
-type Map = Arc<BTreeMap<u64, v1::LeaderInfo>>;
+type Map = IdMap<v1::LeaderInfo>;
 
 /// The leaders known.
 #[derive(Default)]
@@ -40,7 +39,7 @@ impl Leaders {
                         || (info.term == old.term && old.replica_id == 0 && info.replica_id != 0)
                 });
                 if newer {
-                    Arc::make_mut(known).insert(info.shard_id, info);
+                    known.insert(info.shard_id, info);
                     changed = true;
                 }
             }

@@ -1,37 +1,53 @@
 //! From the sources to what is served, in one place and one order.
+//!
+//! Only routes that somebody has asked for are made and held. One is made again when something in it has changed, at the
+//! cost of its table's shards; with 100,000 shards of which nothing changes, nothing is done.
 
 use super::Routing;
 use super::build::{is_whole, table_route};
-use std::collections::BTreeMap;
+use parking_lot::Mutex;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Notify, watch};
-use undb_meta::State;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use undb_meta::{IdMap, State};
 use undb_proto::v1::{self, ErrorCode, TableState};
 use undb_proto::wire_error;
 
-/// All routes at one time. Cheap to share.
+/// Long, since only what is held is among the last good routes: a job that runs every night must find its table there.
+const UNASKED_MAX: Duration = Duration::from_secs(48 * 3600);
+const FORGET_EVERY: Duration = Duration::from_secs(600);
+
+/// The routes at one time. Cheap to copy.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Published {
     pub cluster_id: String,
     pub incarnation: u32,
-    /// By table name.
-    pub routes: BTreeMap<String, Arc<v1::TableRoute>>,
-    /// Tables that exist and cannot be served yet, and why.
-    pub creating: BTreeMap<String, String>,
+    /// By `key` of the table's name.
+    pub routes: IdMap<Arc<v1::TableRoute>>,
     /// There was a source once, or a last-good file.
     pub begun: bool,
     /// Metadata is not followed now.
     pub stale: bool,
+    /// Rises when a table may have come or gone, which `routes` says only of those that it holds.
+    pub tables_changed: u64,
+    /// What the routes were made from.
+    pub state: Arc<State>,
+    pub leaders: IdMap<v1::LeaderInfo>,
+}
+
+pub(super) fn key(table: &str) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(table.as_bytes())
 }
 
 impl Published {
     /// The route of a table, or why there is none.
     pub fn find(&self, table: &str) -> Result<Arc<v1::TableRoute>, v1::Error> {
-        if let Some(route) = self.routes.get(table) {
-            return Ok(route.clone());
+        if let Some(route) = self.held(table).cloned().or_else(|| self.make(table).map(Arc::new)) {
+            return Ok(route);
         }
-        if let Some(condition) = self.creating.get(table) {
+        if let Some(v1::TableRecord { condition, .. }) = self.state.live_table(table) {
             let why = if condition.is_empty() { "its replicas are being made" } else { condition };
             let error = wire_error(ErrorCode::Unavailable, format!("table {table} is not ready: {why}"));
             return Err(v1::Error { retry_after_ms: 100, ..error });
@@ -47,101 +63,132 @@ impl Published {
     pub fn as_sent(&self, route: &v1::TableRoute) -> v1::TableRoute {
         v1::TableRoute { stale: self.stale, ..route.clone() }
     }
+
+    fn held(&self, table: &str) -> Option<&Arc<v1::TableRoute>> {
+        self.routes.get(&key(table)).filter(|route| route.name == table)
+    }
+
+    fn make(&self, table: &str) -> Option<v1::TableRoute> {
+        let table = self.state.live_table(table).filter(|t| t.state() == TableState::TableReady)?;
+        metrics::counter!("undb_router_routes_made_total").increment(1);
+        Some(table_route(&self.state, &self.leaders, table, &self.state.table_shards(table.table_id)))
+    }
+
+    /// Follows the sources. True when what is served has changed.
+    fn advance(&mut self, state: Arc<State>, leaders: IdMap<v1::LeaderInfo>, following: bool) -> bool {
+        let cluster = state.cluster();
+        if cluster.cluster_id.is_empty() {
+            // No source yet: the last good routes stay.
+            return self.begun && !std::mem::replace(&mut self.stale, true);
+        }
+        let same_cluster = self.cluster_id == cluster.cluster_id;
+        if same_cluster && cluster.incarnation < self.incarnation {
+            metrics::counter!("undb_router_refused_updates_total", "reason" => "incarnation").increment(1);
+            return false;
+        }
+        let old = self.clone();
+        (self.cluster_id, self.incarnation) = (cluster.cluster_id.clone(), cluster.incarnation);
+        (self.state, self.leaders, self.begun, self.stale) = (state, leaders, true, !following);
+        let changed = self.state.changed_since(&old.state);
+        let is_anew = old.state.cluster().incarnation != self.incarnation || !same_cluster;
+        self.tables_changed += u64::from(is_anew || !changed.tables.is_empty() || old.stale != self.stale);
+        let keys = if is_anew { old.routes.keys().copied().collect() } else { self.keys_of(&changed, &old) };
+        let mut is_other = self.tables_changed != old.tables_changed;
+        for (key, known) in keys.into_iter().filter_map(|key| Some((key, old.routes.get(&key)?))) {
+            match self.make(&known.name).map(|new| chosen(same_cluster.then_some(known), new)) {
+                Some(route) if Arc::ptr_eq(&route, known) => continue,
+                Some(route) => self.routes.insert(key, route),
+                None => drop(self.routes.remove(&key)),
+            }
+            is_other = true;
+        }
+        is_other
+    }
+
+    /// Of the tables in whose routes something may have changed.
+    fn keys_of(&self, changed: &undb_meta::Changed, old: &Self) -> BTreeSet<u64> {
+        let led = self.leaders.changed_since(&old.leaders);
+        let shards = changed.shards.iter().chain(&led).filter_map(|id| self.state.shard(*id));
+        let shards = shards.chain(changed.stores.iter().flat_map(|id| self.state.shards_on(*id)));
+        let ids: BTreeSet<u64> = shards
+            .filter_map(|r| Some(r.shard.as_ref()?.table_id))
+            .chain(changed.tables.iter().copied())
+            .collect();
+        let tables = ids.into_iter().filter_map(|id| self.state.table(id).or_else(|| old.state.table(id)));
+        tables.map(|table| key(&table.name)).collect()
+    }
 }
 
 /// The current routes.
 pub(super) struct Publisher {
-    current: watch::Sender<Arc<Published>>,
-    /// A client's hint said something new.
-    pub hinted: Notify,
+    current: watch::Sender<Published>,
+    // Leaf lock. When each route that is held was last asked for.
+    asked: Mutex<HashMap<u64, Instant>>,
 }
 
 impl Publisher {
     /// Begins with the last good routes, if there are any.
     pub fn new(last_good: Option<Published>) -> Self {
-        let current = watch::Sender::new(Arc::new(last_good.unwrap_or_default()));
-        Self { current, hinted: Notify::new() }
+        Self { current: watch::Sender::new(last_good.unwrap_or_default()), asked: Mutex::default() }
     }
 
-    pub fn now(&self) -> Arc<Published> {
+    pub fn now(&self) -> Published {
         self.current.borrow().clone()
     }
 
-    pub fn follow(&self) -> watch::Receiver<Arc<Published>> {
+    pub fn follow(&self) -> watch::Receiver<Published> {
         self.current.subscribe()
+    }
+
+    /// From now on the route of this table is held, if it has one.
+    pub fn hold(&self, table: &str) {
+        let is_missing = |now: &Published| !now.routes.contains_key(&key(table));
+        if is_missing(&self.current.borrow()) {
+            // Asked again: of a thousand clients that start together one makes it.
+            self.current.send_if_modified(|now| {
+                let made = is_missing(now).then(|| now.make(table)).flatten();
+                made.map(|route| now.routes.insert(key(table), Arc::new(route))).is_some()
+            });
+        }
+        if !is_missing(&self.current.borrow()) {
+            self.asked.lock().insert(key(table), Instant::now());
+        }
+    }
+
+    fn forget_unasked(&self, at: Instant) {
+        let now = self.now();
+        let mut asked = self.asked.lock();
+        asked.retain(|key, _| now.routes.contains_key(key));
+        // While metadata is away what is forgotten could not be made again.
+        let mut is_unasked = |key: u64| !now.stale && at - *asked.entry(key).or_insert(at) >= UNASKED_MAX;
+        let unasked: Vec<u64> = now.routes.keys().copied().filter(|key| is_unasked(*key)).collect();
+        drop(asked);
+        self.current
+            .send_if_modified(|now| unasked.iter().filter_map(|key| now.routes.remove(key)).count() > 0);
     }
 }
 
-/// Rebuilds after every change of a source. Ends with the process.
+/// Follows every change of a source. Ends with the process.
 pub(super) async fn publish(routing: Routing) {
+    let publisher = &routing.0.publisher;
     let mut seen = routing.0.meta.seen();
     let mut leaders = routing.0.leaders.follow();
     let coalesce = Duration::from_millis(routing.0.config.coalesce_ms);
+    let mut forget = tokio::time::interval(FORGET_EVERY);
     loop {
         let following = seen.borrow_and_update().following;
         leaders.borrow_and_update();
-        let state = routing.0.meta.state();
-        let old = routing.0.publisher.now();
-        if let Some(new) = next(&old, &state, &routing.0.leaders.now(), following) {
-            metrics::gauge!("undb_router_tables").set(new.routes.len() as f64);
-            routing.0.publisher.current.send_replace(Arc::new(new));
-        }
+        let (state, led) = (routing.0.meta.state(), routing.0.leaders.now());
+        publisher.current.send_if_modified(|now| now.advance(state, led, following));
+        metrics::gauge!("undb_router_tables").set(publisher.now().routes.len() as f64);
         tokio::select! {
             changed = seen.changed() => if changed.is_err() { return },
             changed = leaders.changed() => if changed.is_err() { return },
-            () = routing.0.publisher.hinted.notified() => {}
+            at = forget.tick() => publisher.forget_unasked(at),
         }
         // When a store fails, many shards elect leaders within moments. Clients get them in one update.
         tokio::time::sleep(coalesce).await;
     }
-}
-
-/// What is served next; `None`: nothing changed.
-fn next(
-    old: &Published,
-    state: &State,
-    leaders: &BTreeMap<u64, v1::LeaderInfo>,
-    following: bool,
-) -> Option<Published> {
-    let cluster = state.cluster();
-    if cluster.cluster_id.is_empty() {
-        // No source yet: the last good routes stay.
-        return (old.begun && !old.stale).then(|| Published { stale: true, ..old.clone() });
-    }
-    let same_cluster = old.cluster_id == cluster.cluster_id;
-    if same_cluster && cluster.incarnation < old.incarnation {
-        metrics::counter!("undb_router_refused_updates_total", "reason" => "incarnation").increment(1);
-        return None;
-    }
-    let mut new = Published {
-        cluster_id: cluster.cluster_id.clone(),
-        incarnation: cluster.incarnation,
-        begun: true,
-        stale: !following,
-        ..Published::default()
-    };
-    let shards = state.shards_by_table();
-    for table in state.tables() {
-        match table.state() {
-            TableState::TableReady => {
-                let known = old.routes.get(&table.name).filter(|_| same_cluster);
-                let records = shards.get(&table.table_id).map_or(&[][..], Vec::as_slice);
-                let route = table_route(state, leaders, table, records);
-                new.routes.insert(table.name.clone(), chosen(known, route));
-            }
-            TableState::TableCreating => {
-                new.creating.insert(table.name.clone(), table.condition.clone());
-            }
-            TableState::TableDeleted | TableState::Unspecified => {}
-        }
-    }
-    let unchanged = same_cluster
-        && new.stale == old.stale
-        && new.begun == old.begun
-        && new.creating == old.creating
-        && new.routes.len() == old.routes.len()
-        && new.routes.iter().all(|(name, route)| old.routes.get(name).is_some_and(|o| Arc::ptr_eq(o, route)));
-    (!unchanged).then_some(new)
 }
 
 /// The old route when the new one says nothing new, or would take something back.
@@ -181,6 +228,72 @@ mod tests {
             version: Some(v1::RouteVersion { incarnation: 1, version }),
             ..Default::default()
         }
+    }
+
+    /// Tables `t1` to `t3`, each with the one shard of ten times its id.
+    fn publisher() -> (Publisher, Arc<State>) {
+        let state = TableState::TableReady as i32;
+        let table = |table_id| v1::TableRecord {
+            table_id,
+            name: format!("t{table_id}"),
+            state,
+            ..Default::default()
+        };
+        let shard = |table_id| v1::ShardRecord {
+            shard: Some(v1::Shard {
+                shard_id: 10 * table_id,
+                table_id,
+                range: Some(Default::default()),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        let cluster =
+            Some(v1::ClusterRecord { cluster_id: "c".into(), incarnation: 1, ..Default::default() });
+        let (tables, shards) = ((1..=3).map(table).collect(), (1..=3).map(shard).collect());
+        let image = v1::MetaImage { format_version: 1, cluster, tables, shards, ..Default::default() };
+        let (state, mut now) = (Arc::new(State::from_image(image).expect("whole")), Published::default());
+        assert!(now.advance(state.clone(), IdMap::new(), true));
+        (Publisher::new(Some(now)), state)
+    }
+
+    #[test]
+    fn only_routes_that_were_asked_for_are_held_and_only_those_that_change_are_made_again() {
+        let (publisher, state) = publisher();
+        ["t1", "t2", "none"].into_iter().for_each(|table| publisher.hold(table));
+        let (before, mut now) = (publisher.now(), publisher.now());
+        assert_eq!(now.routes.len(), 2);
+        let led = |shard_id| (shard_id, v1::LeaderInfo { shard_id, term: 2, ..Default::default() });
+        assert!(!now.advance(state.clone(), IdMap::from_iter([led(30)]), true), "nobody has asked for t3");
+        assert!(now.advance(state.clone(), IdMap::from_iter([led(20), led(30)]), true));
+        assert_eq!(now.routes.changed_since(&before.routes), [key("t2")]);
+        assert_eq!(now.find("t3").expect("made when asked").shards[0].term, 2);
+        let mut purged = State::clone(&state);
+        purged.absorb(
+            1,
+            v1::MetaChange { deleted_tables: vec![1], deleted_shards: vec![10], ..Default::default() },
+        );
+        assert!(now.advance(Arc::new(purged), now.leaders.clone(), true));
+        assert_eq!(now.find("t1").map_err(|e| e.code()), Err(ErrorCode::TableNotFound));
+    }
+
+    #[test]
+    fn a_route_that_nobody_asks_for_is_forgotten_but_not_while_metadata_is_away() {
+        let (publisher, state) = publisher();
+        publisher.hold("t1");
+        let held_after = |time, following| {
+            publisher.current.send_if_modified(|now| now.advance(state.clone(), IdMap::new(), following));
+            publisher.forget_unasked(Instant::now() + time);
+            publisher.now().routes.len()
+        };
+        assert_eq!(
+            [
+                held_after(UNASKED_MAX / 2, true),
+                held_after(UNASKED_MAX, false),
+                held_after(UNASKED_MAX, true)
+            ],
+            [1, 1, 0]
+        );
     }
 
     #[test]

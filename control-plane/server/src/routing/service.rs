@@ -31,6 +31,7 @@ impl v1::router_server::Router for Routing {
     ) -> Result<Response<v1::ResolveResponse>, Status> {
         let request = request.into_inner();
         metrics::counter!("undb_router_resolves_total").increment(1);
+        self.0.publisher.hold(&request.table);
         let routes = self.0.publisher.now();
         let found = match self.wrong_cluster(&request.cluster_id) {
             Some(error) => Err(error),
@@ -72,7 +73,6 @@ impl v1::router_server::Router for Routing {
     /// leader that is made up would mislead all others.
     async fn report(&self, _request: Request<v1::RouteReport>) -> Result<Response<v1::Empty>, Status> {
         metrics::counter!("undb_router_reports_total").increment(1);
-        self.0.publisher.hinted.notify_one();
         Ok(Response::new(v1::Empty {}))
     }
 }

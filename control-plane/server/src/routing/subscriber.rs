@@ -5,7 +5,7 @@
 
 use super::Routing;
 use super::build::delta;
-use super::publish::Published;
+use super::publish::{Published, key};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -43,6 +43,8 @@ pub(super) struct Subscriber {
     routing: Routing,
     updates: Updates,
     tables: BTreeMap<String, Has>,
+    /// The routes when its tables were last looked at; none: it has named others since.
+    looked_at: Option<Published>,
     counted: Counted,
 }
 
@@ -91,6 +93,7 @@ impl Subscriber {
             routing,
             updates,
             tables: BTreeMap::new(),
+            looked_at: None,
             counted,
         })
     }
@@ -103,7 +106,7 @@ impl Subscriber {
         let mut digests = tokio::time::interval_at(tokio::time::Instant::now() + every, every);
         loop {
             let now = routes.borrow_and_update().clone();
-            if !self.send_due(&now).await {
+            if !self.send_due(now).await {
                 return;
             }
             tokio::select! {
@@ -127,6 +130,7 @@ impl Subscriber {
             return false;
         }
         let old = std::mem::take(&mut self.tables);
+        self.looked_at = None;
         for wanted in request.tables {
             let has = match (wanted.known, old.get(&wanted.table)) {
                 (None, _) => Has::Nothing,
@@ -140,12 +144,27 @@ impl Subscriber {
         true
     }
 
-    async fn send_due(&mut self, now: &Published) -> bool {
-        let names: Vec<String> = self.tables.keys().cloned().collect();
+    /// Its tables of which there may be news.
+    fn names_due(&self, now: &Published) -> Vec<String> {
+        let Some(old) = self.looked_at.as_ref().filter(|old| old.tables_changed == now.tables_changed) else {
+            return self.tables.keys().cloned().collect();
+        };
+        let changed = now.routes.changed_since(&old.routes);
+        let routes = changed.iter().filter_map(|key| now.routes.get(key).or_else(|| old.routes.get(key)));
+        routes.filter(|route| self.tables.contains_key(&route.name)).map(|route| route.name.clone()).collect()
+    }
+
+    async fn send_due(&mut self, mut now: Published) -> bool {
+        let names = self.names_due(&now);
+        self.looked_at = Some(now.clone());
         for name in names {
+            if !now.routes.contains_key(&key(&name)) {
+                self.routing.0.publisher.hold(&name);
+                now = self.routing.0.publisher.now();
+            }
             let has = self.tables.get(&name).cloned().unwrap_or(Has::Nothing);
             let (update, next) = match now.find(&name) {
-                Ok(route) => match due(now, &has, &route) {
+                Ok(route) => match due(&now, &has, &route) {
                     Some(update) => (update, Has::Sent(route, now.stale)),
                     None => {
                         self.tables.insert(name, Has::Sent(route, now.stale));
@@ -172,6 +191,7 @@ impl Subscriber {
     }
 
     async fn send_digests(&self) -> bool {
+        self.tables.keys().for_each(|table| self.routing.0.publisher.hold(table));
         let digests = self.tables.iter().filter_map(|(table, has)| match has {
             Has::Sent(route, _) => {
                 Some(v1::TableDigest { table: table.clone(), version: route.version, digest: route.digest })
