@@ -136,6 +136,9 @@ fn table(diff: &mut Diff, old: &TableSpec, new: &TableSpec) {
         or_unset(quota(old).requests_per_second),
         or_unset(quota(new).requests_per_second),
     );
+    diff.allow("spec.quota.softBytes", or_unset(quota(old).soft_bytes), or_unset(quota(new).soft_bytes));
+    let rate = |spec: &TableSpec| or_unset(quota(spec).bytes_per_second);
+    diff.allow("spec.quota.bytesPerSecond", rate(old), rate(new));
     let policy = |spec: &TableSpec| format!("{:?}", spec.deletion_policy);
     diff.allow("spec.deletionPolicy", policy(old), policy(new));
 }

@@ -112,6 +112,13 @@ fn table(rules: &mut Rules, spec: &TableSpec) {
         rules.require(quota.requests_per_second != Some(0), "spec.quota.requestsPerSecond", || {
             "0 would refuse every request; leave it out for no bound".into()
         });
+        rules.require(quota.bytes_per_second.is_none_or(|b| b.0 > 0), "spec.quota.bytesPerSecond", || {
+            "0 would refuse every request; leave it out for no bound".into()
+        });
+        let is_earlier = quota.soft_bytes.zip(quota.bytes).is_none_or(|(soft, hard)| soft <= hard);
+        rules.require(is_earlier, "spec.quota.softBytes", || {
+            "the warning would come after writes are refused; write at most as much as bytes".into()
+        });
     }
 }
 
@@ -219,9 +226,6 @@ pub(crate) fn warnings(object: &Object) -> Vec<String> {
             let reference = ("spec.controlPlaneRef", o.spec.control_plane_ref.is_some());
             ignored(&mut out, kubernetes_metadata(&o.metadata).into_iter().chain([reference]));
             server_side(&mut out, o.status.is_some());
-            if o.spec.quota.is_some() {
-                out.push("spec.quota is kept but not enforced yet".into());
-            }
             if o.spec.replication.factor == 1 {
                 out.push("spec.replication.factor: 1 keeps one copy; a lost disk loses data".into());
             }

@@ -47,7 +47,7 @@ pub struct TableSpec {
     /// Seconds until a record that sets no TTL of its own expires; 0: never.
     #[serde(default)]
     pub ttl_seconds: u64,
-    /// Upper bounds for the table as a whole. Kept, not enforced yet.
+    /// Upper bounds for the table as a whole; they may be changed at any time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota: Option<QuotaSpec>,
     /// What happens to data when the object is deleted: it stays for seven days and can be brought back, or it goes at
@@ -152,12 +152,18 @@ impl PartitioningSpec {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct QuotaSpec {
-    /// Size of keys and values, one copy counted; unset: no bound.
+    /// Size of keys and values, one copy counted, from which on it takes deletes and no other writes; unset: no bound.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<ByteSize>,
-    /// Reads and writes together; unset: no bound.
+    /// The size from which on its status warns, at most `bytes`; unset: it does not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub soft_bytes: Option<ByteSize>,
+    /// Reads and writes together, each key of a request counted; more are told how long to wait. Unset: no bound.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requests_per_second: Option<u64>,
+    /// Keys and values that are read and written in a second; unset: no bound.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes_per_second: Option<ByteSize>,
 }
 
 /// What happens to data when its object is deleted.

@@ -48,13 +48,13 @@ fn the_documented_yaml_is_read() {
 }
 
 #[test]
-fn fields_of_kubernetes_and_features_to_come_are_warned_about() {
+fn fields_of_kubernetes_are_warned_about() {
     let parsed = parse_yaml(ISSUE, "issue.yaml").expect("fits");
     assert_eq!(
         parsed[0].warnings,
         ["no effect outside Kubernetes: spec.engine.memory, spec.storage.size, spec.storage.class"]
     );
-    assert_eq!(parsed[1].warnings, ["spec.quota is kept but not enforced yet"]);
+    assert_eq!(parsed[1].warnings, [""; 0]);
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn every_unknown_field_of_a_file_is_named_at_once() {
     );
     assert_eq!(
         lines[1],
-        "t.yaml:6:11: spec.quota.byte: unknown field `byte`; there are bytes, requestsPerSecond"
+        "t.yaml:6:11: spec.quota.byte: unknown field `byte`; there are bytes, softBytes, requestsPerSecond, bytesPerSecond"
     );
 }
 
@@ -251,6 +251,8 @@ fn layouts_that_do_not_fit_their_type_are_refused() {
         ("  partitioning: {splitKeys: [\"\"]}\n", "remove it"),
         ("  storeCluster: Small\n", "`Small` is not a name"),
         ("  quota: {requestsPerSecond: 0}\n", "leave it out for no bound"),
+        ("  quota: {bytesPerSecond: 0}\n", "leave it out for no bound"),
+        ("  quota: {bytes: 1Gi, softBytes: 2Gi}\n", "at most as much as bytes"),
     ] {
         let text = refused(&table(spec));
         assert!(text.contains(want), "{spec} -> {text}");

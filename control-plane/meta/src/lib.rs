@@ -40,6 +40,7 @@ mod index;
 pub mod migration;
 mod mirror;
 pub mod plan;
+pub mod quota;
 mod roll_group;
 mod room;
 mod state;

@@ -132,7 +132,6 @@ async fn a_table_is_applied_described_routed_deleted_and_brought_back() {
     });
     let created = apply(&mut client, table("packages", spec.clone())).await.expect("good");
     assert_eq!(created.result, "created");
-    assert!(created.warnings.iter().any(|w| w.contains("quota")), "{:?}", created.warnings);
     assert_eq!(apply(&mut client, table("packages", spec.clone())).await.expect("good").result, "unchanged");
     let mut more = spec.clone();
     more["replication"] = json!({"factor": 3, "minAvailable": 3});

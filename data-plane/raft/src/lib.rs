@@ -41,6 +41,7 @@ mod codec;
 mod config;
 mod doubt;
 mod error;
+mod follow;
 mod group;
 mod host;
 mod kinds;

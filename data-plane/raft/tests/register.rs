@@ -78,6 +78,23 @@ async fn read(replicas: Replicas, history: Arc<History>, barrier: Barrier) {
     }
 }
 
+/// At every replica in turn, whether it leads or not.
+async fn read_anywhere(replicas: Replicas, history: Arc<History>) {
+    let mut followed = 0;
+    for turn in (0..).take_while(|_| !history.over.load(Ordering::SeqCst)) {
+        let Some((group, machine)) = any(&replicas, turn) else { continue };
+        let at_least = history.acknowledged.load(Ordering::SeqCst);
+        if group.catch_up(Duration::from_millis(500)).await.is_err() {
+            pause(&group).await;
+            continue;
+        }
+        let value = machine.get("r");
+        assert!(value >= at_least, "{group:?} has caught up to {value}, not {at_least}");
+        followed += u64::from(!group.leads());
+    }
+    assert!(followed > 0);
+}
+
 /// Waits until so many more writes are acknowledged.
 async fn progress(history: &History, writes: u64) {
     let until = history.acknowledged.load(Ordering::SeqCst) + writes;
@@ -100,6 +117,7 @@ async fn reads_are_linearizable_while_stores_restart() {
     for barrier in [Barrier::Lease, Barrier::ReadIndex, Barrier::Lease] {
         tasks.push(tokio::spawn(read(replicas.clone(), history.clone(), barrier)));
     }
+    tasks.push(tokio::spawn(read_anywhere(replicas.clone(), history.clone())));
     progress(&history, 20).await;
     for _ in 0..2 {
         for store in 1..=3 {

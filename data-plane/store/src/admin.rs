@@ -114,7 +114,7 @@ impl Store {
         receiver.await.unwrap_or_else(|_| Err(wire_error(ErrorCode::Internal, "the work broke off")))
     }
 
-    async fn authorize(self: &Arc<Self>, authority: Option<v1::Authority>) -> Outcome {
+    pub(crate) async fn authorize(self: &Arc<Self>, authority: Option<v1::Authority>) -> Outcome {
         let a =
             authority.ok_or_else(|| wire_error(ErrorCode::InvalidArgument, "the call names no authority"))?;
         if a.cluster_id != self.names.cluster_id {

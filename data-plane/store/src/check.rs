@@ -46,7 +46,7 @@ fn hull<'a>(keys: impl Iterator<Item = &'a Bytes> + Clone) -> KeyRange {
     KeyRange { start, end }
 }
 
-/// Refuses reads that nobody answers yet, and requests without content.
+/// Refuses reads of an unknown consistency, and requests without content.
 pub fn check_op(op: &v1::kv_request::Op) -> Result<(), v1::Error> {
     let consistency = match op {
         v1::kv_request::Op::Get(get) => get.consistency,
@@ -57,8 +57,8 @@ pub fn check_op(op: &v1::kv_request::Op) -> Result<(), v1::Error> {
         v1::kv_request::Op::Write(_) => return Ok(()),
     };
     // Refused and not served otherwise: who asks for less may rely on its being fast.
-    if consistency != v1::Consistency::Linearizable as i32 {
-        let message = "only linearizable reads are served";
+    if v1::Consistency::try_from(consistency).is_err() {
+        let message = "this store does not know the consistency that is asked for";
         return Err(wire_error(ErrorCode::NotSupported, message));
     }
     match op {
@@ -109,9 +109,10 @@ mod tests {
     }
 
     #[test]
-    fn reads_that_are_not_linearizable_are_not_supported_yet() {
-        for consistency in [1, 2, 77] {
-            let get = v1::GetRequest { keys: vec![Bytes::from_static(b"k")], consistency, no_value: false };
+    fn reads_of_an_unknown_consistency_are_not_supported() {
+        for consistency in [-1, 3, 77] {
+            let get =
+                v1::GetRequest { keys: vec![Bytes::from_static(b"k")], consistency, ..Default::default() };
             let error = check_op(&v1::kv_request::Op::Get(get)).expect_err("refused");
             assert_eq!(error.code(), ErrorCode::NotSupported);
         }

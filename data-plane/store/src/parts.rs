@@ -116,6 +116,8 @@ pub struct Shards {
     pub slices: Arc<Semaphore>,
     /// Were idle and are asked now; `load` has not looked at them yet.
     pub asked: Mutex<Vec<Arc<Replica>>>,
+    /// Some share of a quota is not what is written down.
+    pub shares_changed: Notify,
 }
 
 impl Default for Shards {
@@ -132,6 +134,7 @@ impl Default for Shards {
             looks: Semaphore::new(LOOKS_MAX),
             slices: Arc::new(Semaphore::new(crate::compare::SLICES_MAX)),
             asked: Mutex::default(),
+            shares_changed: Notify::new(),
         }
     }
 }

@@ -63,6 +63,8 @@ pub struct Open {
     pub writer: Writer,
     /// The read path.
     pub barrier: BarrierGate,
+    /// That of reads that allow staleness.
+    pub stale: crate::stale::StaleGate,
 }
 
 impl Replica {
@@ -238,6 +240,7 @@ impl Replica {
             live_keys: stats.keys,
             live_bytes: stats.bytes,
             load: self.load.said(),
+            share: self.load.share(),
             voters_outgoing: half(&status, 0),
             voters_incoming: half(&status, 1),
             change_pending: status.is_leader && !status.config_committed,

@@ -27,6 +27,7 @@ use tokio::sync::Semaphore;
 use tonic::service::interceptor::InterceptedService;
 use undb_engine::{Engine, EngineError, EngineOptions};
 use undb_log::{Log, LogError, LogOptions};
+use undb_proto::v1::quotas_server::QuotasServer;
 use undb_proto::v1::store_server::StoreServer;
 use undb_raft::{Host, HostOptions, Timing};
 use undb_runtime::admin::Readiness;
@@ -337,8 +338,10 @@ fn assemble(
 fn serve(store: &Arc<Store>, listener: TcpListener, tls: Option<Tls>, checks: Checks) -> Shutdown {
     let kv = KvServer { store: store.clone() };
     let admin = StoreServer::new(AdminService { store: store.clone() });
+    let quotas = QuotasServer::new(crate::quota::QuotaService { store: store.clone() });
     let routes = Routes::new(InterceptedService::new(kv, checks.client))
         .add_service(InterceptedService::new(admin, checks.internal.clone()))
+        .add_service(InterceptedService::new(quotas, checks.internal.clone()))
         .add_service(InterceptedService::new(store.host.service(), checks.internal));
     // The server outlives the beginning of the end: leaders move away while it serves.
     let ended = Shutdown::new(Duration::from_millis(store.config.stop_deadline_ms));
@@ -354,6 +357,7 @@ fn look_after(store: &Arc<Store>, control: Arc<Control>, identity: Identity, end
         ("heartbeats", store.clone().heartbeats(control, identity, ended.clone()).boxed()),
         ("tend", store.clone().tend().boxed()),
         ("weigh", store.clone().weigh().boxed()),
+        ("shares", store.clone().keep_shares().boxed()),
         ("collect", store.clone().collect().boxed()),
         ("compare", store.clone().compare().boxed()),
         ("trash", store.clone().empty_trash().boxed()),

@@ -164,6 +164,7 @@ impl Store {
         Ok(Open {
             writer: Writer::new(group.clone(), parts, descriptor.ttl_ms),
             barrier: BarrierGate::new(group.clone(), kind, self.lifecycle.tasks.clone()),
+            stale: Default::default(),
             group,
             machine,
         })

@@ -128,12 +128,9 @@ async fn requests_that_do_not_fit_are_refused_with_what_helps() {
     let error = answer.expect_err("it does not lead");
     assert_eq!((error.code(), error.leader_store_id), (ErrorCode::NotLeader, store));
 
-    let stale = v1::GetRequest {
-        keys: vec![Bytes::from_static(b"k")],
-        consistency: v1::Consistency::BoundedStale as i32,
-        no_value: false,
-    };
-    let answer = caller.attempt(store, good, Op::Get(stale)).await.expect("an answer");
+    let unknown =
+        v1::GetRequest { keys: vec![Bytes::from_static(b"k")], consistency: 77, ..Default::default() };
+    let answer = caller.attempt(store, good, Op::Get(unknown)).await.expect("an answer");
     assert_eq!(answer.expect_err("refused").code(), ErrorCode::NotSupported);
 }
 

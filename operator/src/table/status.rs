@@ -16,6 +16,8 @@ pub struct Shown {
     /// Why it is not fine, if it is not: a word, a colon, a sentence.
     pub reason: String,
     pub shards: ShardCounts,
+    /// How it stands with its quota, in a word.
+    pub quota: Option<String>,
 }
 
 /// Reads it; what is missing counts as not there, never as fine.
@@ -30,6 +32,7 @@ pub fn shown(json: &str) -> Option<Shown> {
         is_ready: status.get("ready").and_then(Value::as_bool).unwrap_or(false),
         is_creating: status.get("state").and_then(Value::as_str) == Some("Creating"),
         reason: status.get("reason").and_then(Value::as_str).unwrap_or_default().into(),
+        quota: status.pointer("/quota/state").and_then(Value::as_str).map(Into::into),
         shards: ShardCounts {
             total,
             available,
@@ -63,6 +66,7 @@ pub fn of_table(shown: Option<&Shown>, status: &mut TableStatus, generation: Opt
     status.table_id = shown.table_id;
     status.phase = Some(phase.into());
     status.shards = Some(shown.shards.clone());
+    status.quota = shown.quota.clone();
     let fine = "all shards have a leader and all their copies";
     let condition =
         |is_fine: bool| if is_fine { ("Reconciled", fine.to_owned()) } else { (word, sentence.clone()) };

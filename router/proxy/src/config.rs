@@ -29,6 +29,8 @@ pub struct Config {
     pub connections_max: usize,
     /// Directory for the last good routes; one process each. None: memory only.
     pub cache_dir: Option<PathBuf>,
+    /// Where it runs, as stores name their zones: reads that allow staleness go to a replica there. Empty: to any.
+    pub zone: String,
 }
 
 impl Default for Config {
@@ -43,6 +45,7 @@ impl Default for Config {
             tables: vec!["default".into()],
             connections_max: 10_000,
             cache_dir: None,
+            zone: String::new(),
         }
     }
 }

@@ -50,6 +50,12 @@ impl Failure {
         Self(text.into(), INVALID)
     }
 
+    /// After how long a quota lets it pass. Redis has only the text to say that in, so it is read from there.
+    pub fn retry_after_ms(&self) -> Option<u64> {
+        let (_, end) = self.0.rsplit_once("try again in ").filter(|_| self.1 == ErrorCode::QuotaExceeded)?;
+        end.strip_suffix(" ms")?.parse().ok()
+    }
+
     /// More data than one client may have in the proxy's memory.
     pub fn too_much(what: &str) -> Self {
         let max = crate::command::ANSWER_BYTES_MAX >> 20;

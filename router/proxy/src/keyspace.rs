@@ -3,7 +3,8 @@
 use crate::Failure;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use undb_sdk::{Batch, Key, Mutation, Record, WriteOutcome};
+use std::sync::Arc;
+use undb_sdk::{Batch, Consistency, Key, Mutation, Record, WriteOutcome};
 
 /// A record met by a walk over the keys.
 #[derive(Clone, Debug)]
@@ -55,6 +56,11 @@ pub struct Fields {
 pub trait Keyspace: Send + Sync + 'static {
     /// What time it is for the stores, in ms since 1970: records expire by it. None: they have not said it, or never do.
     fn now_ms(&self) -> Option<u64>;
+
+    /// The same table, but that its reads may be stale; none: it has no other replicas to ask.
+    fn reading(&self, _consistency: Consistency) -> Option<Arc<dyn Keyspace>> {
+        None
+    }
 
     /// A number for the shard of each key, as they lie now.
     fn shards(&self, keys: &[Key]) -> Vec<usize>;

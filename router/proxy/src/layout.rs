@@ -60,6 +60,10 @@ impl Keyspace for Tagged {
         self.0.now_ms()
     }
 
+    fn reading(&self, consistency: undb_sdk::Consistency) -> Option<Arc<dyn Keyspace>> {
+        Some(Arc::new(Tagged(self.0.reading(consistency)?)))
+    }
+
     fn shards(&self, keys: &[Key]) -> Vec<usize> {
         self.0.shards(&keys.iter().cloned().map(placed).collect::<Vec<_>>())
     }

@@ -96,6 +96,7 @@ pub async fn start(config: Config, readiness: Readiness, shutdown: Shutdown) -> 
     options.token_file = config.token_file.clone();
     options.tls = config.tls.clone().map(TlsOptions::Files);
     options.cache_dir = config.cache_dir.clone();
+    options.zone = config.zone.clone();
     let client = connect(options, &shutdown).await?;
     let tables = tables::Tables::new(&config.tables);
     let room = room::Room::new(undb_runtime::memory_bytes());

@@ -3,7 +3,8 @@
 use crate::Failure;
 use crate::keyspace::{Answer, Fields, Found, Keyspace, Walk, Walked, behind};
 use bytes::Bytes;
-use undb_sdk::{Batch, Key, Mutation, Record, ScanOptions, Span, Table, WriteOutcome};
+use std::sync::Arc;
+use undb_sdk::{Batch, Consistency, Key, Mutation, Record, ScanOptions, Span, Table, WriteOutcome};
 
 fn found(page: Vec<(Key, Record)>) -> Vec<Found> {
     page.into_iter().map(|(key, record)| Found { key, record }).collect()
@@ -12,6 +13,10 @@ fn found(page: Vec<(Key, Record)>) -> Vec<Found> {
 impl Keyspace for Table {
     fn now_ms(&self) -> Option<u64> {
         Table::now_ms(self)
+    }
+
+    fn reading(&self, consistency: Consistency) -> Option<Arc<dyn Keyspace>> {
+        Some(Arc::new(Table::reading(self, consistency)))
     }
 
     fn shards(&self, keys: &[Key]) -> Vec<usize> {

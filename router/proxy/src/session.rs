@@ -17,10 +17,16 @@ use futures::future::BoxFuture;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
+use undb_sdk::Consistency;
 use undb_types::{BATCH_BYTES_MAX, BATCH_LEN_MAX};
 
 /// They only answer, so they may wait for EXEC.
 const CONNECTION_READS: [&str; 5] = ["ping", "echo", "command", "config", "info"];
+
+/// They read once, so they may be stale. What reads a hash and then its fields could get them from different times.
+const STALE_READS: [&str; 9] = ["get", "mget", "exists", "strlen", "getrange", "ttl", "pttl", "type", "hlen"];
+/// Of READONLY without a bound.
+const STALENESS: Duration = Duration::from_secs(1);
 
 const VERSION: &str = "7.0.15"; // the redis-server whose texts and behaviour we follow
 
@@ -78,6 +84,8 @@ pub struct Session {
     name: Bytes,
     table: Option<(String, Arc<dyn Keyspace>)>,
     multi: Option<Multi>,
+    /// After READONLY.
+    stale: Option<Consistency>,
     /// The table of what is watched.
     watched_table: String,
     watched: Watched,
@@ -99,6 +107,7 @@ impl Session {
             name: Bytes::new(),
             table: None,
             multi: None,
+            stale: None,
             watched_table: String::new(),
             watched: Watched::new(),
         }
@@ -219,7 +228,8 @@ impl Session {
     }
 
     fn table_command(&mut self, command: &'static Command, run: RunTable, args: Args) -> Step {
-        let answer = self.with_table(command.name, move |cx| run(cx, args));
+        let stale = self.stale.filter(|_| STALE_READS.contains(&command.name));
+        let answer = self.with_table(command.name, move |cx| run(cx.reading(stale), args));
         let future = async move { answer.await.unwrap_or_else(|failure| Reply::Error(failure.0)) };
         if command.is_whole_table() {
             return Step::Alone(Box::pin(async move { Found::Answer(future.await) }));
@@ -294,6 +304,11 @@ impl Session {
             "ping" => args.get(1).map_or(Reply::Simple("PONG"), |text| Reply::Bulk(text.clone())),
             "echo" => Reply::Bulk(args[1].clone()),
             "quit" => return Step::Close(Reply::OK),
+            "readonly" => self.read_only(&args[1..]),
+            "readwrite" => {
+                self.stale = None;
+                Reply::OK
+            }
             "select" => return self.select(&args[1]),
             "auth" => return self.login(|session| session.auth(&args[1..])),
             "hello" => return self.login(|session| session.hello(&args[1..])),
@@ -348,6 +363,19 @@ impl Session {
             }
         };
         Step::Answer(reply)
+    }
+
+    fn read_only(&mut self, words: &[Bytes]) -> Reply {
+        let consistency = match words {
+            [] => Ok(Consistency::BoundedStale(STALENESS)),
+            [bound] => String::from_utf8_lossy(bound).parse(),
+            _ => return wrong_arity("readonly"),
+        };
+        match consistency {
+            Ok(consistency) => self.stale = Some(consistency),
+            Err(why) => return Reply::error(format!("ERR {why}")),
+        }
+        Reply::OK
     }
 
     fn select(&mut self, word: &Bytes) -> Step {

@@ -69,6 +69,14 @@ pub enum Error {
         /// Why, for a person.
         message: String,
     },
+    /// The table is at its quota, or the key is slowed, for longer than the call had time; nothing was changed.
+    #[error("{message}; try again in {} ms", retry_after.as_millis())]
+    QuotaExceeded {
+        /// Asking sooner is in vain.
+        retry_after: Duration,
+        /// Which bound, for a person.
+        message: String,
+    },
     /// A person must look at the cluster.
     #[error("{message}")]
     Fatal {
@@ -92,6 +100,7 @@ impl Error {
             | Error::InvalidArgument { .. }
             | Error::Rejected { .. } => Kind::Reject,
             Error::Fatal { .. } => Kind::Fatal,
+            Error::QuotaExceeded { .. } => Kind::Retry,
         }
     }
 
@@ -103,6 +112,7 @@ impl Error {
             Error::Unreachable { .. } => ErrorCode::Unavailable,
             Error::TableNotFound { .. } => ErrorCode::TableNotFound,
             Error::TooLarge { .. } => ErrorCode::TooLarge,
+            Error::QuotaExceeded { .. } => ErrorCode::QuotaExceeded,
             Error::InvalidArgument { .. } => ErrorCode::InvalidArgument,
             Error::Rejected { code, .. } | Error::Unavailable { code, .. } | Error::Fatal { code, .. } => {
                 *code
@@ -130,6 +140,10 @@ impl Error {
         let message =
             if error.message.is_empty() { code.as_str_name().to_lowercase() } else { error.message.clone() };
         match code.kind() {
+            _ if code == ErrorCode::QuotaExceeded => Error::QuotaExceeded {
+                retry_after: Duration::from_millis(error.retry_after_ms.into()),
+                message,
+            },
             Kind::Redirect | Kind::Retry => Error::Unavailable { code, message },
             Kind::Unknown => Error::Ambiguous { reason: message },
             Kind::Reject => Error::Rejected { code, message },

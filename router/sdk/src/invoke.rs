@@ -37,8 +37,9 @@ use crate::request_id::Ticket;
 use crate::retry::{Step, Trouble, attempt_timeout, backoff, leaderless_pause_max, next_step, settles_doubt};
 use crate::route::{LiveRoute, RouteTable, ShardRoute, pick};
 use crate::session::op_bytes;
+use crate::stale::pick_near;
 use crate::table::{ValueWanted, get_op};
-use crate::{Error, Result};
+use crate::{Consistency, Error, Result};
 
 /// From here on a value that is sent in vain costs more than one more question.
 const LARGE_BYTES: usize = 256 << 10;
@@ -93,6 +94,8 @@ pub(crate) struct Call<'a> {
     pub ticket: Option<&'a Ticket>,
     /// A read, or a write that may be repeated without harm, leaves no doubt.
     pub repeatable: bool,
+    /// Of a read.
+    pub consistency: Consistency,
 }
 
 struct Progress {
@@ -103,6 +106,8 @@ struct Progress {
     /// Of the attempts before the last one.
     doubt_before: bool,
     last: Option<Trouble>,
+    /// That of the call, until a store of an older build refuses it.
+    consistency: Consistency,
 }
 
 impl Progress {
@@ -142,6 +147,7 @@ impl Call<'_> {
             doubt: false,
             doubt_before: false,
             last: None,
+            consistency: self.consistency,
         };
         loop {
             let began = Instant::now();
@@ -155,22 +161,27 @@ impl Call<'_> {
             // Read anew for each attempt: the last refusal may have told us of a split or of new members.
             let routes = self.route.current();
             let shard = anchor.locate(&routes).clone();
-            let Some(op) = build(&shard) else {
+            let Some(mut op) = build(&shard) else {
                 // Under a new id a write that may have been applied would happen twice.
                 return Err(if progress.doubt { self.late(&progress).into() } else { Unanswered::Regroup });
             };
-            let Some(store) = self.pick(&shard, &progress) else {
+            progress.consistency.stamp(&mut op);
+            let is_stale = progress.consistency != Consistency::Linearizable;
+            // Only at first: a replica that is not new enough names the leader.
+            let near =
+                (is_stale && progress.last.is_none()).then(|| self.pick_near(&routes, &shard)).flatten();
+            let Some(store) = near.or_else(|| self.pick(&shard, &progress)) else {
                 self.next_round(&mut progress, Duration::ZERO..=leaderless_pause_max(rand::random())).await;
                 continue;
             };
             let is_leader = shard.leader_store() == Some(store);
-            let question = if is_leader { None } else { question(anchor, &op) };
+            let question = if is_leader || is_stale { None } else { question(anchor, &op) };
             let only_asks = question.is_some();
             let op = question.unwrap_or(op);
             let trouble = match self.attempt(&routes, &shard, store, op, progress.timeouts).await {
                 Ok(result) => {
-                    // Only a leader answers, also to reads. So the next call asks this store first.
-                    if !is_leader {
+                    // Only a leader answers, also to linearizable reads. So the next call asks this store first.
+                    if !is_leader && !is_stale {
                         self.route.prove_leader(shard.id, store);
                     }
                     if only_asks {
@@ -226,6 +237,18 @@ impl Call<'_> {
                 self.refresh(began).await;
             }
             Step::Wait(wait) => self.next_round(progress, wait..=Duration::MAX).await,
+            // Not by the budget of retries: the store spreads them itself.
+            Step::Turn(wait, _) if Instant::now() + wait < self.deadline => {
+                progress.asked.clear();
+                tokio::time::sleep(wait).await;
+            }
+            Step::Turn(_, error) => return Err(self.stop(error, progress).into()),
+            Step::Stop(error)
+                if error.code() == v1::ErrorCode::NotSupported
+                    && progress.consistency != Consistency::Linearizable =>
+            {
+                progress.consistency = Consistency::Linearizable;
+            }
             Step::Stop(error) => {
                 let error = self.stop(error, progress);
                 // IMPORTANT: a new id only if no earlier attempt can have been applied. Else the write happens twice.
@@ -240,6 +263,11 @@ impl Call<'_> {
             }
         }
         Ok(())
+    }
+
+    fn pick_near(&self, routes: &RouteTable, shard: &ShardRoute) -> Option<u64> {
+        let draw = rand::random::<u32>() as usize;
+        pick_near(routes, shard, &self.core.options.zone, draw, |store| self.core.is_avoided(store))
     }
 
     fn pick(&self, shard: &ShardRoute, progress: &Progress) -> Option<u64> {

@@ -21,6 +21,9 @@
 //! scan across pages. A [`Batch`] is, within a shard. A write whose future is dropped may still be applied.
 //! `delete_range` carries no request id: repeating it is harmless, but its count may be low.
 //!
+//! **Quotas.** A call waits as long as a store tells it to, if that ends before its deadline; else it ends at once with
+//! [`Error::QuotaExceeded`]. **Stale reads** spread over all replicas: [`Table::reading`].
+//!
 //! **While the control plane is away** known tables go on. With `cache_dir` a client also starts from the
 //! last good routes.
 //!
@@ -69,6 +72,7 @@ mod retry;
 mod route;
 mod scan;
 mod session;
+mod stale;
 mod table;
 mod time;
 
@@ -79,6 +83,7 @@ pub use many::VIEW_KEYS_MAX;
 pub use op::{Batch, Change, Expect, Expiry, Key, Mutation, PutOptions, Record, WriteOutcome};
 pub use options::{Options, Timeouts};
 pub use scan::{Scan, ScanOptions, Span};
+pub use stale::Consistency;
 pub use table::{IncrementOptions, Table, Ttl};
 pub use undb_proto::v1::ErrorCode;
 pub use undb_runtime::{TlsFiles, TlsOptions, TlsPem};

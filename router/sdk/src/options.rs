@@ -25,6 +25,8 @@ pub struct Options {
     /// Directory for the last good routes, so that a client can start while the control plane is away.
     /// None: memory only. One process at a time.
     pub cache_dir: Option<PathBuf>,
+    /// Where this client runs, as stores name their zones: reads that allow staleness go to a replica there. Empty: to any.
+    pub zone: String,
 }
 
 impl Options {
@@ -38,6 +40,7 @@ impl Options {
             tenant: String::new(),
             timeouts: Timeouts::default(),
             cache_dir: None,
+            zone: String::new(),
         }
     }
 

@@ -72,6 +72,8 @@ pub(crate) enum Step {
     Refresh,
     /// The same again after at least this long.
     Wait(Duration),
+    /// The same again after just this long, which the store has reckoned; if the call has less time, it ends with this.
+    Turn(Duration, Error),
     /// The call is over.
     Stop(Error),
 }
@@ -94,6 +96,7 @@ pub(crate) fn next_step(trouble: &Trouble) -> Step {
         ErrorCode::NotLeader => Step::Other,
         ErrorCode::EpochNotMatch => Step::Learn,
         ErrorCode::ShardNotFound | ErrorCode::StoreMismatch | ErrorCode::Fenced => Step::Refresh,
+        ErrorCode::QuotaExceeded if !wait.is_zero() => Step::Turn(wait, Error::from_wire(error)),
         ErrorCode::ServerBusy
         | ErrorCode::QuotaExceeded
         | ErrorCode::Splitting

@@ -158,7 +158,7 @@ impl Scan {
                 limit: self.options.page_len,
                 max_bytes: self.options.page_bytes,
                 keys_only: self.options.keys_only,
-                consistency: v1::Consistency::Linearizable as i32,
+                ..Default::default()
             }))
         };
         let answer = self.table.read("scan").run(&anchor, op).await.map_err(Unanswered::into_error)?;

@@ -12,17 +12,18 @@ use crate::invoke::{Anchor, Call, Unanswered};
 use crate::op::Change;
 use crate::route::LiveRoute;
 use crate::{
-    Batch, Error, Expect, Expiry, Key, Mutation, PutOptions, Record, Result, Scan, ScanOptions, Span,
-    WriteOutcome,
+    Batch, Consistency, Error, Expect, Expiry, Key, Mutation, PutOptions, Record, Result, Scan, ScanOptions,
+    Span, WriteOutcome,
 };
 
 /// One table. Cheap to clone. Every call ends by its deadline ([`crate::Timeouts`]).
 ///
-/// Reads are linearizable. A write future that is dropped may still be applied.
+/// Reads are linearizable, unless [`Table::reading`] says otherwise. A write future that is dropped may still be applied.
 #[derive(Clone, Debug)]
 pub struct Table {
     pub(crate) core: Arc<Core>,
     pub(crate) route: Arc<LiveRoute>,
+    consistency: Consistency,
 }
 
 /// How long a record still lives.
@@ -47,7 +48,13 @@ pub struct IncrementOptions {
 
 impl Table {
     pub(crate) fn new(core: Arc<Core>, route: Arc<LiveRoute>) -> Self {
-        Self { core, route }
+        Self { core, route, consistency: Consistency::default() }
+    }
+
+    /// The same table with reads of this consistency; writes and their conditions are as ever. Stale reads go to any replica, to
+    /// one in [`crate::Options::zone`] first. One may find something older than the one before it did, within its bound.
+    pub fn reading(&self, consistency: Consistency) -> Self {
+        Self { consistency, ..self.clone() }
     }
 
     /// Its name.
@@ -277,7 +284,7 @@ impl Table {
     }
 
     pub(crate) fn read(&self, name: &'static str) -> Call<'_> {
-        self.call(name, self.core.options.timeouts.read)
+        Call { consistency: self.consistency, ..self.call(name, self.core.options.timeouts.read) }
     }
 
     fn call(&self, name: &'static str, timeout: Duration) -> Call<'_> {
@@ -290,6 +297,7 @@ impl Table {
             deadline: started + timeout,
             ticket: None,
             repeatable: true,
+            consistency: Consistency::Linearizable,
         }
     }
 }
@@ -309,7 +317,7 @@ pub(crate) enum ValueWanted {
 
 pub(crate) fn get_op(keys: Vec<Bytes>, wanted: ValueWanted) -> kv_request::Op {
     let no_value = matches!(wanted, ValueWanted::No);
-    kv_request::Op::Get(v1::GetRequest { keys, consistency: v1::Consistency::Linearizable as i32, no_value })
+    kv_request::Op::Get(v1::GetRequest { keys, no_value, ..Default::default() })
 }
 
 /// The end that comes first; empty means none.

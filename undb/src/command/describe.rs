@@ -85,6 +85,10 @@ fn lines(out: &mut String, value: &Value, indent: usize, name: &str) {
                         out.push_str(&format!("{pad}{key}:\n"));
                         lines(out, below, indent + 1, key);
                     }
+                    Value::Array(items) if key == "hotKeys" => {
+                        out.push_str(&format!("{pad}{key}:\n"));
+                        items.iter().for_each(|item| lines(out, item, indent + 1, key));
+                    }
                     other => out.push_str(&format!("{pad}{key}: {}\n", scalar(key, other))),
                 }
             }

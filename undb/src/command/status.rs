@@ -54,6 +54,9 @@ fn as_text(s: &v1::StatusResponse) -> String {
     }
     out.push_str(&level_lines(s));
     out.push_str(&format!("tables    {}\n", s.tables));
+    for note in &s.notes {
+        out.push_str(&format!("  - {note}\n"));
+    }
     out.push_str(&format!(
         "shards    {} of {} available, {} under-replicated\n",
         s.shards_available, s.shards, s.shards_under_replicated
@@ -118,7 +121,7 @@ fn as_json(s: &v1::StatusResponse) -> Value {
         })
     });
     json!({
-        "clusterId": s.cluster_id, "healthy": s.healthy, "problems": s.problems, "meta": meta,
+        "clusterId": s.cluster_id, "healthy": s.healthy, "problems": s.problems, "notes": s.notes, "meta": meta,
         "tables": s.tables, "shards": s.shards, "shardsAvailable": s.shards_available,
         "shardsUnderReplicated": s.shards_under_replicated, "stores": stores,
         "level": s.level, "levelWanted": s.level_wanted, "levelHolders": s.level_holders,

@@ -123,6 +123,8 @@ pub(super) const RULES: &[Rule] = &[
     rule(TB, "spec.partitioning", "self.type != 'range' || !has(self.shards)", "a range Table has no number of shards; write splitKeys, or type: hash").field(".shards"),
     rule(TB, "spec.partitioning.splitKeys", "self.isSorted()", "the keys are not in byte order; sort them"),
     rule(TB, "spec.quota", "!has(self.bytes) || quantity(string(self.bytes)).compareTo(quantity('1')) >= 0", "0 would refuse every write; leave it out for no bound").field(".bytes"),
+    rule(TB, "spec.quota", "!has(self.bytesPerSecond) || quantity(string(self.bytesPerSecond)).compareTo(quantity('1')) >= 0", "0 would refuse every request; leave it out for no bound").field(".bytesPerSecond"),
+    rule(TB, "spec.quota", "!has(self.softBytes) || !has(self.bytes) || quantity(string(self.softBytes)).compareTo(quantity(string(self.bytes))) <= 0", "the warning would come after writes are refused; write at most as much as bytes").field(".softBytes"),
 ];
 
 /// Bounds, and defaults that hold on Kubernetes only: kind (empty: all that have the place), place, what

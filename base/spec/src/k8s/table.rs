@@ -20,6 +20,10 @@ pub struct TableStatus {
     /// Its shards.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shards: Option<ShardCounts>,
+    /// How it stands with `spec.quota`: Within, Throttled (requests are told to wait), OverSoft, Full (it takes deletes and no
+    /// other writes), NotEnforced (an upgrade is not over).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quota: Option<String>,
     /// Ready, FullyReplicated, Reconciling, Stalled.
     pub conditions: Vec<Condition>,
 }

@@ -61,8 +61,10 @@ impl Control {
     }
 
     fn warn_of_table(&self, table: &Table, warnings: &mut Vec<String>) {
-        if table.spec.quota.is_some() && !warnings.iter().any(|w| w.contains("quota")) {
-            warnings.push("spec.quota: is kept, and not enforced yet".into());
+        let state = self.0.meta.state();
+        if table.spec.quota.is_some() && !state.allows(undb_meta::Feature::Motion) {
+            let why = undb_meta::Feature::Motion.refusal("a quota", state.cluster().level);
+            warnings.push(format!("spec.quota: is kept, and not enforced yet: {why}"));
         }
         let replication = &table.spec.replication;
         if replication.factor > 1 && replication.min_available() >= replication.factor {

@@ -115,6 +115,7 @@ fn table(view: &View<'_>, record: &v1::TableRecord) -> Value {
     if let Some(migration) = migrations::of_table(view, record) {
         status["migration"] = migration;
     }
+    super::usage::describe(view, record, &mut status);
     applied(&record.spec_json, status)
 }
 

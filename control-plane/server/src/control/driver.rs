@@ -38,6 +38,7 @@ pub(super) async fn drive(control: Control) {
         control.0.reports.begin(&control.0.meta.state(), control.monotonic_ms());
         tokio::select! {
             () = own(&control, epoch) => {}
+            () = super::quotas::share(&control, epoch) => {}
             _ = epochs.changed() => {}
         }
     }

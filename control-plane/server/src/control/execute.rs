@@ -307,7 +307,7 @@ pub(super) async fn who_answers(control: &Control, epoch: u64, store_id: u64, ad
     }
 }
 
-fn authority(control: &Control, epoch: u64, store_id: u64) -> v1::Authority {
+pub(super) fn authority(control: &Control, epoch: u64, store_id: u64) -> v1::Authority {
     let state = control.0.meta.state();
     let cluster = state.cluster();
     v1::Authority {

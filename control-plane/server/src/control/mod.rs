@@ -26,6 +26,7 @@ mod lease;
 mod level;
 mod migrations;
 mod moves;
+mod quotas;
 mod registration;
 mod reports;
 mod service;
@@ -34,6 +35,7 @@ mod status;
 mod store_client;
 mod stores;
 mod table_spec;
+mod usage;
 
 pub use config::{Config, Tuning};
 

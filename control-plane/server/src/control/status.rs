@@ -53,6 +53,7 @@ pub(super) fn answer(
     status.cluster_id = view.state.cluster().cluster_id.clone();
     status.healthy = problems.is_empty();
     status.problems = problems;
+    status.notes = super::usage::notes(view);
     (status.level, status.level_wanted) = (view.state.cluster().level, undb_types::LEVEL);
     status.level_holders = super::level::holders(view, members, meta.as_ref().ok().map(|meta| meta.level));
     status.meta = meta.ok();

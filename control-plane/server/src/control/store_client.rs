@@ -10,7 +10,7 @@ use undb_runtime::{Credentials, RuntimeError};
 pub(super) struct StoreClients {
     credentials: Credentials,
     // Leaf lock.
-    channels: Mutex<HashMap<String, StoreClient<AuthChannel>>>,
+    channels: Mutex<HashMap<String, AuthChannel>>,
 }
 
 const CHANNELS_MAX: usize = 4096;
@@ -21,17 +21,22 @@ impl StoreClients {
     }
 
     pub fn at(&self, address: &str) -> Result<StoreClient<AuthChannel>, RuntimeError> {
-        let mut channels = self.channels.lock();
-        if let Some(client) = channels.get(address) {
-            return Ok(client.clone());
-        }
-        let client = StoreClient::new(auth_channel(address, self.credentials.clone())?)
+        Ok(StoreClient::new(self.channel(address)?)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX);
+            .max_encoding_message_size(MESSAGE_BYTES_MAX))
+    }
+
+    /// For a store's other services.
+    pub fn channel(&self, address: &str) -> Result<AuthChannel, RuntimeError> {
+        let mut channels = self.channels.lock();
+        if let Some(channel) = channels.get(address) {
+            return Ok(channel.clone());
+        }
+        let channel = auth_channel(address, self.credentials.clone())?;
         if channels.len() >= CHANNELS_MAX {
             channels.clear();
         }
-        channels.insert(address.to_owned(), client.clone());
-        Ok(client)
+        channels.insert(address.to_owned(), channel.clone());
+        Ok(channel)
     }
 }

@@ -59,6 +59,8 @@ fn body_len(message: &v1::RaftMessage) -> usize {
             | PositionReply(b)
             | Leads(b),
         ) => b.len(),
-        Some(Error(_) | Ping(_) | PingReply(_) | LeadsReply(_)) | None => 0,
+        Some(Error(_) | Ping(_) | PingReply(_) | LeadsReply(_) | ReadIndex(_) | ReadIndexReply(_)) | None => {
+            0
+        }
     }
 }

@@ -342,6 +342,9 @@ async fn answer(group: &Group, body: Option<Body>) -> Result<Body, Error> {
             let leader = *codec::decode_vote(vote).map_err(bad)?.leader_id();
             Ok(Body::LeadsReply(group.inner.pulse.memory().leads_as(leader)))
         }
+        Some(Body::ReadIndex(_)) => {
+            Box::pin(group.read_index()).await.map(Body::ReadIndexReply).map_err(|e| stopped(&e))
+        }
         Some(Body::Ask(question)) => {
             let shared = group.inner.shared.clone();
             let answered = blocking(move || shared.answer(question)).await;

@@ -6,6 +6,7 @@
 //!                        orders are FENCED
 //! *.json.copy            second copies of these two                            never deleted
 //! compared.json          how far shards were compared (compare/progress.rs)    may be deleted
+//! shares.json            shares of quotas (quota/mod.rs)                       may be deleted
 //! LOCK                   held while a process runs; contains its pid
 //! replicas/S-R.json      one replica: range, epoch, options (descriptor.rs)    stays as a tombstone
 //! log/                   segments of the shared log (undb-log)

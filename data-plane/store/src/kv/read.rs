@@ -3,6 +3,8 @@
 //!
 //! A read that met an expiry which only its own clock knew first commits a tick, and reads again as of the
 //! same time.
+//!
+//! A read that allows staleness passes `stale.rs` instead, at any replica, and commits nothing.
 
 use super::reply::Reply;
 use super::session::GET_COST_BYTES;
@@ -10,6 +12,7 @@ use crate::budget::{Budget, Permit};
 use crate::check::GET_BYTES_MAX;
 use crate::mend::is_unreadable;
 use crate::replica::{Open, Replica};
+use crate::stale::Freshness;
 use crate::store::Store;
 use crate::wire::{check_key, raft_error, row_to_wire};
 use crate::writer::busy;
@@ -37,7 +40,7 @@ const AT_ONCE_BYTES_MAX: u64 = 64 << 10;
 /// The gets of one message, by shard: one barrier and one turn of a thread serve all of a shard.
 #[derive(Default)]
 pub struct Reads {
-    by_shard: HashMap<GroupId, Gets>,
+    by_shard: HashMap<(GroupId, Freshness), Gets>,
     /// Agreed on once a message.
     now_ms: Option<u64>,
 }
@@ -69,7 +72,7 @@ impl Reads {
         if let Ok(Some(loaded)) = tried {
             return loaded.answer(reply);
         }
-        let found = self.by_shard.entry(replica.id).or_insert_with(|| Gets {
+        let found = self.by_shard.entry((replica.id, Freshness::of_get(&get))).or_insert_with(|| Gets {
             replica,
             open,
             deadline,
@@ -81,15 +84,15 @@ impl Reads {
 
     /// Serves them.
     pub fn start(self, store: &Arc<Store>) {
-        for gets in self.by_shard.into_values() {
-            store.lifecycle.tasks.spawn("kv get", serve_gets(store.clone(), gets));
+        for ((_, freshness), gets) in self.by_shard {
+            store.lifecycle.tasks.spawn("kv get", serve_gets(store.clone(), gets, freshness));
         }
     }
 }
 
 /// None: it has to go the long way, which also knows what to do about errors and expiries.
 fn get_at_once(budget: &Budget, open: &Open, get: &v1::GetRequest, now_ms: u64) -> Option<Loaded> {
-    if get.keys.len() > AT_ONCE_KEYS_MAX || !open.barrier.is_passed() {
+    if get.keys.len() > AT_ONCE_KEYS_MAX || !is_passed(open, Freshness::of_get(get)) {
         return None;
     }
     let (mut held, mut bytes, mut fits) = (budget.nothing(), 0, true);
@@ -104,9 +107,9 @@ fn get_at_once(budget: &Budget, open: &Open, get: &v1::GetRequest, now_ms: u64) 
     (fits && !reading.needs_tick).then_some(Loaded { reading, held })
 }
 
-async fn serve_gets(store: Arc<Store>, gets: Gets) {
+async fn serve_gets(store: Arc<Store>, gets: Gets, freshness: Freshness) {
     let Gets { replica, open, deadline, gets } = gets;
-    if let Err(error) = pass(&open, deadline).await {
+    if let Err(error) = pass(&open, freshness, deadline).await {
         gets.into_iter().for_each(|(_, reply)| reply.send(Err(error.clone())));
         return;
     }
@@ -126,7 +129,8 @@ async fn serve_gets(store: Arc<Store>, gets: Gets) {
         drop(answers);
         answers = on_thread(now_ms, &open, read.clone()).await;
     }
-    if answers.iter().any(|answer| answer.as_ref().is_ok_and(|loaded| loaded.reading.needs_tick)) {
+    let needs_tick = answers.iter().flatten().any(|loaded| loaded.reading.needs_tick);
+    if needs_tick && freshness == Freshness::Now {
         // What the first reading holds goes before the second takes as much.
         drop(answers);
         answers = match tick(&open, deadline).await {
@@ -256,6 +260,7 @@ async fn scan_page(
     deadline: Instant,
     paid: &mut Permit,
 ) -> Result<Page, Failure> {
+    let freshness = Freshness::of_scan(&scan);
     let request = ScanRequest {
         range: KeyRange::from(scan.range.unwrap_or_default()),
         reverse: scan.reverse,
@@ -263,7 +268,7 @@ async fn scan_page(
         bytes_max: scan.max_bytes as usize,
         keys_only: scan.keys_only,
     };
-    pass(open, deadline).await.map_err(Failure::Wire)?;
+    pass(open, freshness, deadline).await.map_err(Failure::Wire)?;
     let now_ms = store.host.now_ms();
     // Where memory may run short, pay first. Pages that are read and then refused take the time of those that are not, until
     // no scan ends any more.
@@ -287,7 +292,7 @@ async fn scan_page(
         }
     }
     let page = page?;
-    if !page.needs_tick {
+    if !page.needs_tick || freshness != Freshness::Now {
         return Ok(page);
     }
     drop(page);
@@ -324,7 +329,20 @@ fn page_to_wire(page: Page) -> v1::ScanResponse {
     }
 }
 
-async fn pass(open: &Open, deadline: Instant) -> Result<(), v1::Error> {
+/// True when `pass` would have nothing to wait for.
+fn is_passed(open: &Open, freshness: Freshness) -> bool {
+    (freshness != Freshness::Now && open.stale.is_passed(&open.group, freshness, Instant::now()))
+        || open.barrier.is_passed()
+}
+
+async fn pass(open: &Open, freshness: Freshness, deadline: Instant) -> Result<(), v1::Error> {
+    if freshness != Freshness::Now {
+        let passed = open.stale.pass(&open.group, freshness).await;
+        // A leader that is slow has nobody to name, and goes on as for any read.
+        if passed.is_ok() || !open.group.leads() {
+            return passed;
+        }
+    }
     match tokio::time::timeout_at(deadline, open.barrier.pass()).await {
         Ok(passed) => passed.map_err(raft_error),
         Err(_) => Err(wire_error(ErrorCode::DeadlineExceeded, "no quorum confirmed the leader in time")),

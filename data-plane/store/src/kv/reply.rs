@@ -21,7 +21,15 @@ pub struct Outgoing {
     pub response: v1::KvResponse,
     /// What it holds, of the store's memory and of its connection's part; to be kept as long as it does.
     pub held: Permit,
+    is_by_leader: bool,
     _slot: OwnedSemaphorePermit,
+}
+
+impl Outgoing {
+    /// As it is sent at this time, and what it holds.
+    pub fn at(self, now_ms: u64) -> (v1::KvResponse, Permit) {
+        (v1::KvResponse { now_ms: if self.is_by_leader { now_ms } else { 0 }, ..self.response }, self.held)
+    }
 }
 
 /// Answers that share one message on the wire.
@@ -114,7 +122,7 @@ pub fn size_of_answer(response: &v1::KvResponse) -> usize {
 
 /// True of what only a leader says. It has heard from a quorum what time it is; another store may know its own clock
 /// only.
-pub fn is_by_leader(response: &v1::KvResponse) -> bool {
+fn is_by_leader(response: &v1::KvResponse) -> bool {
     match &response.result {
         Some(Answer::Error(error)) => error.code() == v1::ErrorCode::TooOld,
         _ => true,
@@ -150,6 +158,7 @@ impl Reply {
                 Answer::Error(error)
             }
         };
+        let is_by_follower = self.tally.as_ref().is_some_and(Tally::is_by_follower);
         if let Some(tally) = self.tally {
             tally.answered(&answer);
         }
@@ -161,7 +170,8 @@ impl Reply {
         if let Some(flow) = self.flow.upgrade() {
             flow.untaken.fetch_add(1, Ordering::Relaxed);
         }
-        self.queue.put(Outgoing { response, held, _slot: self.slot }, bytes);
+        let is_by_leader = !is_by_follower && is_by_leader(&response);
+        self.queue.put(Outgoing { response, held, is_by_leader, _slot: self.slot }, bytes);
     }
 }
 
@@ -181,7 +191,7 @@ mod tests {
             let response = v1::KvResponse { id, result, now_ms: 0 };
             let bytes = size_of_answer(&response);
             let slot = slots.clone().try_acquire_owned().expect("a slot");
-            queue.put(Outgoing { response, held: budget.nothing(), _slot: slot }, bytes);
+            queue.put(Outgoing { response, held: budget.nothing(), is_by_leader: true, _slot: slot }, bytes);
         };
         (1..=3).for_each(|id| put(id, 1 << 20));
         let mut next = async || {

@@ -135,7 +135,12 @@ mod tests {
     #[test]
     fn what_a_message_takes_is_known_before_it_is_decoded() {
         let request = |op| KvRequest { id: 300, header: Some(Header::default()), op: Some(op) };
-        let get = Op::Get(GetRequest { keys: vec!["k".into(); 7], consistency: 1, no_value: true });
+        let get = Op::Get(GetRequest {
+            keys: vec!["k".into(); 7],
+            consistency: 1,
+            no_value: true,
+            staleness_ms: 9,
+        });
         let write = Op::Write(WriteRequest { mutations: vec![Mutation::default(); 5] });
         let requests = vec![request(get), KvRequest::default(), request(write)];
         let bytes = KvRequests { requests }.encode_to_vec();

@@ -6,7 +6,7 @@
 
 use super::connection::{Connection, Flow, SESSIONS_MAX, stalls};
 use super::read::{Reads, serve_scan};
-use super::reply::{Answers, Queue, Reply, is_by_leader, queue};
+use super::reply::{Answers, Queue, Reply, queue};
 use super::write;
 use crate::budget::{Budget, Permit};
 use crate::check::{check_op, check_store, epoch_matches, touched};
@@ -102,11 +102,9 @@ fn packed(taking: Taking) -> impl Stream<Item = Result<(KvResponses, Untaken), S
             let refusal = taking.flow.refusal.lock().take()?;
             return Some((Err(refusal), taking));
         };
-        let (mut responses, held): (Vec<_>, Vec<_>) =
-            answers.into_iter().map(|answer| (answer.response, answer.held)).unzip();
         // Once a message: it is agreed on anew each time.
         let now_ms = taking.store.upgrade().map_or(0, |store| store.host.now_ms());
-        responses.iter_mut().filter(|r| is_by_leader(r)).for_each(|response| response.now_ms = now_ms);
+        let (responses, held): (Vec<_>, Vec<_>) = answers.into_iter().map(|answer| answer.at(now_ms)).unzip();
         let untaken = Untaken { held, flow: taking.flow.clone() };
         Some((Ok((KvResponses { responses }, untaken)), taking))
     })
@@ -239,7 +237,9 @@ impl Session {
             Ok(open) => open,
             Err(error) => return reply.send(Err(error)),
         };
-        reply.tally = Some(self.store.tally(&replica, &op));
+        if let Err(error) = reply.tally.insert(self.store.tally(&replica, &open, &op)).admit(&open, &op) {
+            return reply.send(Err(error));
+        }
         // A length of time, since the caller's clock is another one.
         let wait_ms = match header.deadline_ms {
             0 => self.store.config.limits.default_deadline_ms,

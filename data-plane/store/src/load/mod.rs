@@ -3,27 +3,29 @@
 //! ```text
 //! request --> a few counters, and now and then its key into a sample --once a second--> Smoother, Shape --if it differs--> heartbeat
 //! ```
-//! A request takes no lock, but for those that go into the sample: the first 128 of a second, and 90 more whenever their number
+//! Without a quota or a hot key a request takes no lock, but for those that go into the sample: the first 128 of a second, and 90 more whenever their number
 //! doubles. The loop knows only replicas that were asked within the last seconds, so its cost does not depend on how many a store
 //! has, and an idle one holds no sample.
 
 mod sample;
 mod smooth;
+mod tally;
 
+pub use sample::Shape;
+pub use smooth::{Counts, Smoother};
+pub use tally::Tally;
+
+use crate::quota::{Limits, hot};
 use crate::replica::Replica;
 use crate::store::Store;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use sample::{SAMPLE_LEN_MIN, Shape};
-use smooth::{Counts, Smoother};
+use sample::SAMPLE_LEN_MIN;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::time::Duration;
-use tokio::time::Instant;
-use undb_proto::v1::kv_request::Op;
-use undb_proto::v1::kv_response::Result as Answer;
-use undb_proto::v1::{self, ErrorCode};
+use std::time::{Duration, Instant};
+use undb_proto::v1;
 use undb_types::{Partitioning, hash_key_start};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -40,6 +42,17 @@ pub struct Load {
     refused_reads: AtomicU64,
     refused_writes: AtomicU64,
     refused_write_bytes: AtomicU64,
+    as_follower: AtomicU64,
+    /// Requests for the hot key, and those of them that were refused.
+    hot_asked: AtomicU64,
+    hot_refused: AtomicU64,
+    /// Requests for other keys that were refused, and those of them that were because the store was busy.
+    others_refused: AtomicU64,
+    others_busy: AtomicU64,
+    /// True while there are `limits`.
+    has_limits: AtomicBool,
+    // Leaf lock.
+    limits: Mutex<Option<Box<Limits>>>,
     /// Keys since the sample was taken last.
     offered: AtomicU64,
     /// Another one for each sample, or requests in a fixed order would always meet the same slots.
@@ -52,19 +65,22 @@ pub struct Load {
     said: Mutex<Option<Box<v1::ShardLoad>>>,
 }
 
-/// One request, until it is answered.
-pub struct Tally {
-    load: Arc<Load>,
-    keys: u64,
-    /// Of its keys and values.
-    bytes: u64,
-    is_write: bool,
-}
-
 impl Load {
     /// What heartbeats say; none: next to nothing is asked.
     pub fn said(&self) -> Option<v1::ShardLoad> {
         self.said.lock().as_deref().cloned()
+    }
+
+    /// Of its table's quota.
+    pub fn share(&self) -> Option<v1::ShardShare> {
+        self.limits.lock().as_ref()?.share()
+    }
+
+    pub fn change_limits(&self, change: impl FnOnce(&mut Limits)) {
+        let mut limits = self.limits.lock();
+        change(limits.get_or_insert_default());
+        limits.take_if(|limits| limits.is_empty());
+        self.has_limits.store(limits.is_some(), Relaxed);
     }
 
     fn offer(&self, partitioning: Partitioning, key: &[u8]) {
@@ -103,55 +119,8 @@ impl Load {
             refused_reads: take(&self.refused_reads),
             refused_writes: take(&self.refused_writes),
             refused_write_bytes: take(&self.refused_write_bytes),
+            as_follower: take(&self.as_follower),
         }
-    }
-}
-
-impl Tally {
-    /// Counts the request by what became of it. One that is sent elsewhere, or is wrong, is neither load nor demand.
-    pub fn answered(self, answer: &Answer) {
-        let load = &self.load;
-        let add = |count: &AtomicU64, more: u64| _ = count.fetch_add(more, Relaxed);
-        match answer {
-            Answer::Error(error)
-                if !matches!(error.code(), ErrorCode::QuotaExceeded | ErrorCode::ServerBusy) => {}
-            Answer::Error(_) if self.is_write => {
-                add(&load.refused_writes, self.keys);
-                add(&load.refused_write_bytes, self.bytes);
-            }
-            Answer::Error(_) => add(&load.refused_reads, self.keys),
-            Answer::Write(_) => {
-                add(&load.writes, self.keys);
-                add(&load.written_bytes, self.bytes);
-            }
-            read => {
-                add(&load.reads, self.keys);
-                add(&load.read_bytes, self.bytes + bytes_read(read));
-            }
-        }
-    }
-}
-
-/// Of the keys and values in an answer.
-fn bytes_read(answer: &Answer) -> u64 {
-    let bytes = |record: &v1::Record| (record.key.len() + record.value.len()) as u64;
-    match answer {
-        Answer::Get(get) => get.records.iter().flat_map(|found| &found.record).map(bytes).sum(),
-        Answer::Scan(scan) => scan.records.iter().map(bytes).sum(),
-        _ => 0,
-    }
-}
-
-/// The keys of a request, each with the bytes that it writes beside it. A scan counts as its first key.
-fn each_key(op: &Op, mut visit: impl FnMut(&[u8], usize)) {
-    let value_len = |mutation: &v1::Mutation| match &mutation.op {
-        Some(v1::mutation::Op::Put(put)) => put.value.len(),
-        _ => 0,
-    };
-    match op {
-        Op::Get(get) => get.keys.iter().for_each(|key| visit(key, 0)),
-        Op::Scan(scan) => scan.range.iter().for_each(|range| visit(&range.start, 0)),
-        Op::Write(write) => write.mutations.iter().for_each(|m| visit(&m.key, value_len(m))),
     }
 }
 
@@ -160,49 +129,71 @@ struct Watched {
     replica: Arc<Replica>,
     smoother: Smoother,
     shape: Shape,
+    /// Of the last look. What is about the whole store is only its own part.
+    second: hot::Second,
+    hot_limit_per_s: u64,
 }
 
 impl Watched {
-    /// True when what is said of it has changed.
-    fn look(&mut self, took: Duration) -> bool {
+    fn new(replica: Arc<Replica>) -> Self {
+        let (smoother, shape, second) = Default::default();
+        Self { replica, smoother, shape, second, hot_limit_per_s: 0 }
+    }
+
+    fn look(&mut self, took: Duration) {
         let load = &self.replica.load;
-        self.smoother.look(load.take_counts(), took);
+        let counts = load.take_counts();
+        self.smoother.look(counts, took);
         if let Some(sample) = load.take_sample() {
             self.shape.learn(sample);
         }
-        let now = self.smoother.load(&self.shape).map(Box::new);
+        let per_s = |count: f64| (count / took.as_secs_f64()).ceil() as u64;
+        let take = |count: &AtomicU64| per_s(count.swap(0, Relaxed) as f64);
+        let hot_asked = take(&load.hot_asked);
+        self.second = hot::Second {
+            can_be_split: !self.shape.median.is_empty(),
+            hot_asked,
+            hot_served: hot_asked.saturating_sub(take(&load.hot_refused)),
+            neighbours_refused: take(&load.others_refused),
+            store_asked: per_s(counts.asked()),
+            store_refused: take(&load.others_busy),
+        };
+    }
+
+    /// Sets the limit of its hot key, and what heartbeats say; true when that has changed.
+    fn conclude(&mut self, store_asked: u64, store_refused: u64) -> bool {
+        let load = &self.replica.load;
+        let mut now = self.smoother.load(&self.shape).map(Box::new);
+        let hot_key = now.as_ref().map(|now| now.hot_key.clone()).unwrap_or_default();
         let mut said = load.said.lock();
-        let has_changed = *said != now;
+        // What was counted is about the key that was hot until now.
+        let is_same = !hot_key.is_empty() && said.as_ref().is_some_and(|said| said.hot_key == hot_key);
+        let second = hot::Second { store_asked, store_refused, ..self.second };
+        self.hot_limit_per_s = if is_same { hot::limit_after(self.hot_limit_per_s, second) } else { 0 };
+        now.iter_mut().for_each(|now| now.hot_key_limit_per_s = self.hot_limit_per_s);
+        if *said == now {
+            return false;
+        }
         *said = now;
-        has_changed
+        drop(said);
+        load.change_limits(|limits| limits.set_hot_key(hot_key, self.hot_limit_per_s, Instant::now()));
+        true
     }
 }
 
 impl Store {
-    /// Takes note of a request for a replica.
-    pub(crate) fn tally(&self, replica: &Arc<Replica>, op: &Op) -> Tally {
-        let load = replica.load.clone();
-        if !load.is_watched.load(Relaxed) && !load.is_watched.swap(true, Relaxed) {
-            self.shards.asked.lock().push(replica.clone());
-        }
-        let (mut keys, mut bytes) = (0, 0);
-        each_key(op, |key, value_len| {
-            load.offer(replica.partitioning, key);
-            keys += 1;
-            bytes += (key.len() + value_len) as u64;
-        });
-        Tally { load, keys, bytes, is_write: matches!(op, Op::Write(_)) }
-    }
-
     /// The loop.
     pub(crate) async fn weigh(self: Arc<Self>) {
         let (mut watched, mut looked) = (Vec::<Watched>::new(), Instant::now());
+        let slowed = metrics::gauge!("undb_store_slowed_keys", "store" => self.names.label.clone());
         while self.lifecycle.closing.run_until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
             let took = std::mem::replace(&mut looked, Instant::now()).elapsed();
-            let new = |replica| Watched { replica, smoother: Smoother::default(), shape: Shape::default() };
-            watched.extend(std::mem::take(&mut *self.shards.asked.lock()).into_iter().map(new));
+            watched.extend(std::mem::take(&mut *self.shards.asked.lock()).into_iter().map(Watched::new));
+            watched.iter_mut().for_each(|one| one.look(took));
+            let asked = watched.iter().map(|one| one.second.store_asked).sum();
+            let refused = watched.iter().map(|one| one.second.store_refused).sum();
             watched.retain_mut(|one| {
-                if one.look(took) {
+                if one.conclude(asked, refused) {
                     self.shards.notes.note(one.replica.id.shard.0);
                 }
                 if one.smoother.is_idle() {
@@ -211,6 +202,7 @@ impl Store {
                 }
                 !one.smoother.is_idle()
             });
+            slowed.set(watched.iter().filter(|one| one.hot_limit_per_s > 0).count() as f64);
         }
     }
 }

@@ -24,10 +24,12 @@ pub struct Counts {
     pub refused_reads: f64,
     pub refused_writes: f64,
     pub refused_write_bytes: f64,
+    /// Of the reads, served or not.
+    pub as_follower: f64,
 }
 
 impl Counts {
-    fn asked(&self) -> f64 {
+    pub fn asked(&self) -> f64 {
         self.reads + self.writes + self.refused_reads + self.refused_writes
     }
 
@@ -40,6 +42,7 @@ impl Counts {
             refused_reads: mix(self.refused_reads, other.refused_reads),
             refused_writes: mix(self.refused_writes, other.refused_writes),
             refused_write_bytes: mix(self.refused_write_bytes, other.refused_write_bytes),
+            as_follower: mix(self.as_follower, other.as_follower),
         }
     }
 }
@@ -101,6 +104,7 @@ fn rates(per_s: &Counts) -> v1::ShardLoad {
         asked_per_s: per_s.asked().ceil() as u64,
         asked_bytes_per_s: (per_s.read_bytes + unread_bytes + asked_write_bytes).ceil() as u64,
         asked_write_bytes_per_s: asked_write_bytes.ceil() as u64,
+        asked_as_follower_per_s: per_s.as_follower.round() as u64,
         ..Default::default()
     }
 }
@@ -114,6 +118,7 @@ fn differs(said: &v1::ShardLoad, now: &v1::ShardLoad) -> bool {
     is_off(said.reads_per_s, now.reads_per_s, said.reads_per_s)
         || is_off(said.writes_per_s, now.writes_per_s, said.writes_per_s)
         || is_off(said.asked_per_s, now.asked_per_s, said.asked_per_s)
+        || is_off(said.asked_as_follower_per_s, now.asked_as_follower_per_s, said.asked_as_follower_per_s)
         || is_off(said.bytes_per_s, now.bytes_per_s, said.reads_per_s + said.writes_per_s)
         || is_off(said.asked_bytes_per_s, now.asked_bytes_per_s, said.asked_per_s)
         || is_off(said.asked_write_bytes_per_s, now.asked_write_bytes_per_s, said.writes_per_s)

@@ -128,6 +128,12 @@ const GROUPS: &[Group] = &[
             ),
             ("hello", "[2|3 [AUTH default token] [SETNAME name]]", ""),
             ("select", "number|table", "a table of the proxy's setting `tables`, by its place or its name"),
+            (
+                "readonly",
+                "[milliseconds|any]",
+                "any replica may answer GET, MGET, EXISTS, STRLEN, GETRANGE, TTL, PTTL, TYPE and HLEN outside MULTI, with what is at most so old (1000); writes go on as before",
+            ),
+            ("readwrite", "", "ends that"),
             ("ping", "[text]", ""),
             ("echo", "text", ""),
             ("quit", "", ""),

@@ -60,6 +60,14 @@ pub struct Context {
 }
 
 impl Context {
+    /// The same with reads of this consistency; none: as they are.
+    pub fn reading(self, consistency: Option<undb_sdk::Consistency>) -> Self {
+        match consistency.and_then(|consistency| self.keys.reading(consistency)) {
+            Some(keys) => Self { keys, ..self },
+            None => self,
+        }
+    }
+
     /// For one command on a table.
     pub fn new(shared: &Shared, keys: Arc<dyn Keyspace>) -> Self {
         let (cursors, turns) = (shared.cursors.clone(), shared.turns.clone());

@@ -7,6 +7,8 @@
 //! DELETE /v1/tables/{table}/kv/{key}
 //! GET    /v1/tables/{table}/scan?prefix=P&limit=N&values=true&encoding=text&cursor=C
 //! ```
+//! Both kinds of reads take `stale_ms=N` or `stale_ms=any`: then any replica may answer.
+//!
 //! Keys are percent-encoded, and are those of the Redis protocol. if-match and if-none-match hold for all
 //! three methods. Errors are JSON: {"code": "...", "message": "..."}. A request whose head cannot be read
 //! never gets here: the listener refuses it, in JSON too.
@@ -124,7 +126,10 @@ fn problem(status: StatusCode, code: &str, message: &str) -> Response {
 struct Refused(Box<Response>);
 
 impl From<Failure> for Refused {
-    fn from(Failure(text, code): Failure) -> Self {
+    fn from(failure: Failure) -> Self {
+        let retry_after =
+            failure.retry_after_ms().map(|ms| [(header::RETRY_AFTER, ms.div_ceil(1000).to_string())]);
+        let Failure(text, code) = failure;
         let status = match (code, code.kind()) {
             (ErrorCode::TableNotFound | ErrorCode::NotFound, _) => StatusCode::NOT_FOUND,
             (ErrorCode::TooLarge, _) => StatusCode::PAYLOAD_TOO_LARGE,
@@ -132,7 +137,7 @@ impl From<Failure> for Refused {
             (ErrorCode::Unauthenticated, _) => StatusCode::UNAUTHORIZED,
             (ErrorCode::PermissionDenied, _) => StatusCode::FORBIDDEN,
             (ErrorCode::NotSupported, _) => StatusCode::NOT_IMPLEMENTED,
-            (ErrorCode::DiskFull, _) => StatusCode::INSUFFICIENT_STORAGE,
+            (ErrorCode::DiskFull | ErrorCode::TableFull, _) => StatusCode::INSUFFICIENT_STORAGE,
             (ErrorCode::WrongKind, _) => StatusCode::CONFLICT,
             (_, Kind::Reject) => StatusCode::BAD_REQUEST,
             (_, Kind::Unknown) => StatusCode::GATEWAY_TIMEOUT,
@@ -141,7 +146,7 @@ impl From<Failure> for Refused {
         };
         // Redis wants a code word first; here it has a field of its own.
         let message = text.split_once(' ').map_or(&text[..], |(_, message)| message);
-        Self(Box::new(problem(status, code.as_str_name(), message)))
+        Self(Box::new((retry_after, problem(status, code.as_str_name(), message)).into_response()))
     }
 }
 
@@ -191,6 +196,17 @@ async fn open(shared: &Arc<Shared>, table: &str) -> Result<Context, Refused> {
     Ok(Context::new(shared, keys))
 }
 
+/// For a read; `stale_ms` is its parameter.
+async fn open_reading(
+    shared: &Arc<Shared>,
+    table: &str,
+    stale_ms: Option<String>,
+) -> Result<Context, Refused> {
+    let consistency =
+        stale_ms.map(|text| text.parse()).transpose().map_err(|why| bad(&format!("stale_ms: {why}")))?;
+    Ok(open(shared, table).await?.reading(consistency))
+}
+
 async fn tables(
     State(shared): State<Arc<Shared>>,
     Asked(Query(NoQuery {})): Asked<Query<NoQuery>>,
@@ -205,14 +221,20 @@ fn etag(version: u64) -> String {
     format!("\"{version}\"")
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ReadQuery {
+    stale_ms: Option<String>,
+}
+
 async fn read(
     State(shared): State<Arc<Shared>>,
     Asked(Path((table, key))): KeyPath,
-    Asked(Query(NoQuery {})): Asked<Query<NoQuery>>,
+    Asked(Query(query)): Asked<Query<ReadQuery>>,
     headers: HeaderMap,
 ) -> Result<Response, Refused> {
     let wanted = Wanted::from(&headers)?;
-    let cx = open(&shared, &table).await?;
+    let cx = open_reading(&shared, &table, query.stale_ms).await?;
     let record = cx.item(&key.into()).await?.text()?;
     let version = record.as_ref().map(|record| record.version);
     if !wanted.has_match(version) {
@@ -425,6 +447,19 @@ mod tests {
             let of = |method| is_documented(method, K, answer.status());
             assert!(of("GET") || of("PUT"), "{code:?}: {}", answer.status());
         }
+    }
+
+    #[test]
+    fn a_quota_says_when_to_come_again() {
+        let message = "the table is at its quota".into();
+        let error = undb_sdk::Error::QuotaExceeded { retry_after: Duration::from_millis(2100), message };
+        let failure = Failure::from(error);
+        assert_eq!(failure.0, "QUOTA_EXCEEDED the table is at its quota; try again in 2100 ms");
+        let Refused(answer) = failure.into();
+        assert_eq!(
+            (answer.status().as_u16(), &answer.headers()["retry-after"]),
+            (429, &HeaderValue::from(3))
+        );
     }
 
     #[tokio::test]

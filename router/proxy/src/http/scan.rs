@@ -1,7 +1,7 @@
 //! Pages of a table's records, in JSON.
 
 use super::body::sent;
-use super::{Asked, Refused, bad, content_type, open};
+use super::{Asked, Refused, bad, content_type, open_reading};
 use crate::keyspace::{Found, Walk};
 use crate::server::Shared;
 use axum::extract::{Path, Query, State};
@@ -35,6 +35,7 @@ pub struct ScanQuery {
     #[serde(default)]
     encoding: Encoding,
     cursor: Option<String>,
+    stale_ms: Option<String>,
 }
 
 /// A page of a table's records.
@@ -43,7 +44,7 @@ pub async fn scan(
     Asked(Path(table)): Asked<Path<String>>,
     Asked(Query(query)): Asked<Query<ScanQuery>>,
 ) -> Result<Response, Refused> {
-    let cx = open(&shared, &table).await?;
+    let cx = open_reading(&shared, &table, query.stale_ms).await?;
     let cursor = query.cursor.map(|cursor| URL_SAFE_NO_PAD.decode(cursor)).transpose();
     let from = cursor.map_err(|_| bad("the cursor is not one of ours"))?.map(Into::into);
     let walk = Walk { from, prefix: query.prefix.into(), values: query.values != Some(false) };

@@ -66,6 +66,8 @@ pub(crate) struct RouteTable {
     pub digest: u64,
     shards: Vec<Arc<ShardRoute>>,
     stores: HashMap<u64, String>,
+    /// Of those stores that have one.
+    zones: HashMap<u64, String>,
 }
 
 /// Why an update was not taken.
@@ -108,6 +110,7 @@ impl RouteTable {
             version: version_of(&route.version),
             digest: route.digest,
             shards: ordered(shards)?,
+            zones: zones(&route.stores).collect(),
             stores: route.stores.into_iter().map(|s| (s.store_id, s.address)).collect(),
         })
     }
@@ -148,6 +151,7 @@ impl RouteTable {
             .cloned();
         let shards = ordered(kept.chain(upserts.values().cloned()).collect())?;
         let mut next = Self { version: next_version, digest: delta.digest, shards, ..self.clone() };
+        next.zones.extend(zones(&delta.stores));
         next.stores.extend(delta.stores.into_iter().map(|s| (s.store_id, s.address)));
         // Stores may have told us more than this router knows yet.
         next.keep_newer_of(self);
@@ -263,6 +267,11 @@ impl RouteTable {
         self.stores.get(&store).map(String::as_str)
     }
 
+    /// None: it has none.
+    pub fn zone(&self, store: u64) -> Option<&str> {
+        self.zones.get(&store).map(String::as_str)
+    }
+
     /// Back to the wire form, for the cache on disk.
     pub fn to_snapshot(&self) -> v1::TableRoute {
         let partitioning = match self.partitioning {
@@ -284,7 +293,7 @@ impl RouteTable {
         let store = |(id, address): (&u64, &String)| v1::RouteStore {
             store_id: *id,
             address: address.clone(),
-            zone: String::new(),
+            zone: self.zone(*id).unwrap_or_default().into(),
         };
         v1::TableRoute {
             table_id: self.table_id,
@@ -298,6 +307,10 @@ impl RouteTable {
             hash_tags: self.hash_tags,
         }
     }
+}
+
+fn zones(stores: &[v1::RouteStore]) -> impl Iterator<Item = (u64, String)> {
+    stores.iter().filter(|s| !s.zone.is_empty()).map(|s| (s.store_id, s.zone.clone()))
 }
 
 fn overlaps(a: &KeyRange, b: &KeyRange) -> bool {

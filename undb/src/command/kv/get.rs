@@ -12,6 +12,7 @@ Examples:
   undb kv get greeting              raw bytes; a newline only on a terminal
   undb kv get photo > photo.webp
   undb kv get greeting --json       with version and expiry
+  undb kv get greeting --stale-ms 500
 An absent key: exit 1, one line on stderr, nothing on stdout.";
 
 /// Print the value of a key
@@ -23,6 +24,9 @@ pub struct Args {
     /// Print one JSON object with value, version and expiry
     #[arg(long)]
     json: bool,
+    /// Any replica may answer, with what is at most this many milliseconds old; `any`: however old
+    #[arg(long, value_name = "MS")]
+    stale_ms: Option<undb_sdk::Consistency>,
     #[command(flatten)]
     flags: KeyFlags,
     #[command(flatten)]
@@ -32,7 +36,7 @@ pub struct Args {
 /// Prints the value and nothing else.
 pub async fn run(args: Args) -> Outcome {
     let key = args.flags.key(args.key)?;
-    let table = args.on.open().await?;
+    let table = args.on.open().await?.reading(args.stale_ms.unwrap_or_default());
     let record = table.get(&key).await?.ok_or_else(|| io::absent(&key))?;
     if args.json {
         output::line(io::record_json(&key, &record, true).to_string())?;

@@ -56,6 +56,9 @@ pub struct Args {
     /// Keys and values are base64, given and printed
     #[arg(long)]
     base64: bool,
+    /// Any replica may answer, with what is at most this many milliseconds old; `any`: however old
+    #[arg(long, value_name = "MS")]
+    stale_ms: Option<undb_sdk::Consistency>,
     #[command(flatten)]
     on: OnTable,
 }
@@ -73,7 +76,7 @@ pub async fn run(args: Args) -> Outcome {
     }
     let limit = args.limit.unwrap_or(u64::MAX);
     options = options.page_len(u32::try_from(limit.clamp(1, 1000)).unwrap_or(1000));
-    let table = args.on.open().await?;
+    let table = args.on.open().await?.reading(args.stale_ms.unwrap_or_default());
     let mut scan = table.scan(options)?;
     let mut left = limit;
     let mut count: u64 = 0;

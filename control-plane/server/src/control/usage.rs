@@ -1,0 +1,128 @@
+//! What a table is asked, how it stands with its quota, and its hot keys: for `undb describe table` and `undb status`.
+
+use super::quotas::spec_of;
+use serde_json::{Value, json};
+use undb_meta::Feature;
+use undb_meta::plan::View;
+use undb_proto::v1::{self, TableState};
+use undb_spec::QuotaSpec;
+use undb_types::{Partitioning, decode_key};
+
+/// Of one table, and notes in all.
+const HOT_KEYS_MAX: usize = 10;
+const NOTES_MAX: usize = 50;
+
+/// Of one table.
+#[derive(Default)]
+struct Usage {
+    live_bytes: u64,
+    reads_per_s: u64,
+    writes_per_s: u64,
+    bytes_per_s: u64,
+    /// Told by leaders to come again.
+    refused_per_s: u64,
+    /// Requests a second and a sentence, the hottest first.
+    hot_keys: Vec<(u64, String)>,
+}
+
+impl Usage {
+    fn of(view: &View<'_>, table: &v1::TableRecord) -> Self {
+        let mut usage = Usage::default();
+        for shard in view.table_shards(table.table_id).iter().filter_map(|record| record.shard.as_ref()) {
+            usage.live_bytes += view.leader(shard.shard_id).map_or(0, |leader| leader.report.live_bytes);
+            let loads = || view.reports_of(shard.shard_id).filter_map(|(_, report)| report.load.as_ref());
+            loads().for_each(|load| usage.add(load));
+            let hottest = loads().filter(|load| !load.hot_key.is_empty()).max_by_key(|load| hot_per_s(load));
+            usage
+                .hot_keys
+                .extend(hottest.map(|load| (hot_per_s(load), hot_words(table, shard.shard_id, load))));
+        }
+        usage.hot_keys.sort_by(|a, b| b.cmp(a));
+        usage.hot_keys.truncate(HOT_KEYS_MAX);
+        usage
+    }
+
+    fn add(&mut self, load: &v1::ShardLoad) {
+        self.reads_per_s += load.reads_per_s;
+        self.writes_per_s += load.writes_per_s;
+        self.bytes_per_s += load.bytes_per_s;
+        if load.asked_as_follower_per_s == 0 {
+            // Less two for rounding.
+            self.refused_per_s += load.asked_per_s.saturating_sub(load.reads_per_s + load.writes_per_s + 2);
+        }
+    }
+
+    /// A word, and a sentence unless all is well.
+    fn standing(&self, view: &View<'_>, quota: &QuotaSpec) -> (&'static str, String) {
+        let reached = |bound: Option<undb_spec::ByteSize>| bound.filter(|bound| self.live_bytes >= bound.0);
+        if !view.state.allows(Feature::Motion) {
+            return ("NotEnforced", Feature::Motion.refusal("a quota", view.state.cluster().level));
+        }
+        if let Some(bound) = reached(quota.bytes) {
+            let next = "it takes deletes and no other writes; remove records, or raise spec.quota.bytes";
+            return ("Full", format!("it has reached its quota of {bound}: {next}"));
+        }
+        if let Some(bound) = reached(quota.soft_bytes) {
+            let next = "remove records, or raise spec.quota.softBytes";
+            return ("OverSoft", format!("it has more than its soft quota of {bound}; {next}"));
+        }
+        if self.refused_per_s > 0 && (quota.requests_per_second.is_some() || quota.bytes_per_second.is_some())
+        {
+            let refused = self.refused_per_s;
+            return (
+                "Throttled",
+                format!("{refused} requests a second are told to wait; ask less, or raise spec.quota"),
+            );
+        }
+        ("Within", String::new())
+    }
+}
+
+fn hot_per_s(load: &v1::ShardLoad) -> u64 {
+    load.asked_per_s.saturating_mul(u64::from(load.hot_key_share)) / 100
+}
+
+fn hot_words(table: &v1::TableRecord, shard_id: u64, load: &v1::ShardLoad) -> String {
+    let is_hash = table.partitioning() == v1::Partitioning::Hash;
+    let decoded = decode_key(if is_hash { Partitioning::Hash } else { Partitioning::Range }, &load.hot_key);
+    let key = decoded.map_or_else(|_| load.hot_key.clone(), |(hash_key, _)| hash_key);
+    let slowed = match load.hot_key_limit_per_s {
+        0 => String::new(),
+        limit => format!("; slowed to {limit} a second, since others were refused"),
+    };
+    let (key, share, per_s) = (key.escape_ascii(), load.hot_key_share, hot_per_s(load));
+    format!("`{key}` gets {share} % of the requests of shard {shard_id}, about {per_s} a second{slowed}")
+}
+
+/// Adds to the status of a table what there is to say.
+pub(super) fn describe(view: &View<'_>, table: &v1::TableRecord, status: &mut Value) {
+    let usage = Usage::of(view, table);
+    status["load"] = json!({
+        "readsPerSecond": usage.reads_per_s, "writesPerSecond": usage.writes_per_s,
+        "bytesPerSecond": usage.bytes_per_s, "refusedPerSecond": usage.refused_per_s,
+    });
+    if let Some(quota) = spec_of(table) {
+        let (state, message) = usage.standing(view, &quota);
+        status["quota"] = json!({"state": state, "message": message});
+    }
+    if !usage.hot_keys.is_empty() {
+        status["hotKeys"] = usage.hot_keys.into_iter().map(|(_, words)| words).collect();
+    }
+}
+
+/// What a table's owner should know. The cluster is fine all the same.
+pub(super) fn notes(view: &View<'_>) -> Vec<String> {
+    let of_table = |table: &v1::TableRecord| {
+        let usage = Usage::of(view, table);
+        let standing =
+            spec_of(table).map(|quota| usage.standing(view, &quota).1).filter(|words| !words.is_empty());
+        let hot = usage.hot_keys.into_iter().map(|(_, words)| format!("the hot key {words}"));
+        standing
+            .into_iter()
+            .chain(hot)
+            .map(|words| format!("table {}: {words}", table.name))
+            .collect::<Vec<_>>()
+    };
+    let live = view.state.tables().filter(|table| table.state() != TableState::TableDeleted);
+    live.flat_map(of_table).take(NOTES_MAX).collect()
+}

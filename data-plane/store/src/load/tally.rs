@@ -1,0 +1,131 @@
+//! One request from its coming to its answer: sampled, let pass or not, counted.
+
+use super::Load;
+use crate::quota::{Ask, Role};
+use crate::replica::{Open, Replica};
+use crate::stale::Freshness;
+use crate::store::Store;
+use crate::wire::raft_error;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
+use undb_proto::v1::kv_request::Op;
+use undb_proto::v1::kv_response::Result as Answer;
+use undb_proto::v1::{self, ErrorCode};
+
+/// One request, until it is answered.
+pub struct Tally {
+    load: Arc<Load>,
+    ask: Ask,
+    is_write: bool,
+    /// A follower had no share for it, and has sent it to the leader.
+    is_passed_on: bool,
+}
+
+impl Store {
+    /// Takes note of a request for a replica.
+    pub(crate) fn tally(&self, replica: &Arc<Replica>, open: &Open, op: &Op) -> Tally {
+        let load = replica.load.clone();
+        if !load.is_watched.load(Relaxed) && !load.is_watched.swap(true, Relaxed) {
+            self.shards.asked.lock().push(replica.clone());
+        }
+        let mut ask = Ask::default();
+        each_key(op, |key, value_len| {
+            load.offer(replica.partitioning, key);
+            ask.keys += 1;
+            ask.bytes += (key.len() + value_len) as u64;
+        });
+        if Freshness::of(op) != Freshness::Now && !open.group.leads() {
+            ask.role = Role::Follower;
+        }
+        Tally { load, ask, is_write: matches!(op, Op::Write(_)), is_passed_on: false }
+    }
+}
+
+impl Tally {
+    /// Holds the request to the limits of its replica.
+    pub fn admit(&mut self, open: &Open, op: &Op) -> Result<(), v1::Error> {
+        // Who does not lead says so later: that helps the caller, and must cost the table nothing.
+        if !self.load.has_limits.load(Relaxed) || (self.ask.role == Role::Leader && !open.group.leads()) {
+            return Ok(());
+        }
+        self.ask.grows_from = grows(op).then(|| open.machine.shard().stats().bytes);
+        let admitted = self.load.limits.lock().as_mut().map_or(Ok(()), |limits| {
+            each_key(op, |key, _| self.ask.is_hot |= limits.is_hot(key));
+            limits.admit(self.ask, Instant::now())
+        });
+        self.is_passed_on = admitted.is_err() && self.ask.role == Role::Follower;
+        if self.is_passed_on { Err(raft_error(open.group.not_leader())) } else { admitted }
+    }
+
+    /// True of a read that a follower serves.
+    pub fn is_by_follower(&self) -> bool {
+        self.ask.role == Role::Follower
+    }
+
+    /// Counts the request by what became of it. One that is sent elsewhere, or is wrong, is neither load nor demand.
+    pub fn answered(self, answer: &Answer) {
+        let (load, Ask { keys, bytes, role, is_hot, .. }) = (&self.load, self.ask);
+        let add = |count: &AtomicU64, more: u64| _ = count.fetch_add(more, Relaxed);
+        match answer {
+            Answer::Error(error) => {
+                let is_busy = error.code() == ErrorCode::ServerBusy;
+                if !(is_busy || error.code() == ErrorCode::QuotaExceeded || self.is_passed_on) {
+                    return;
+                }
+                add(if self.is_write { &load.refused_writes } else { &load.refused_reads }, keys);
+                add(&load.refused_write_bytes, if self.is_write { bytes } else { 0 });
+                add(if is_hot { &load.hot_refused } else { &load.others_refused }, keys);
+                add(&load.others_busy, if is_busy && !is_hot { keys } else { 0 });
+            }
+            Answer::Write(_) => {
+                add(&load.writes, keys);
+                add(&load.written_bytes, bytes);
+            }
+            read => {
+                let found = bytes_read(read);
+                add(&load.reads, keys);
+                add(&load.read_bytes, bytes + found);
+                if load.has_limits.load(Relaxed) {
+                    load.limits.lock().iter_mut().for_each(|limits| limits.pay_bytes(role, found));
+                }
+            }
+        }
+        if is_hot {
+            add(&load.hot_asked, keys);
+        }
+        if role == Role::Follower {
+            add(&load.as_follower, keys);
+        }
+    }
+}
+
+/// True when it may make the shard larger. Others pass a quota of bytes, as they pass a full disk.
+fn grows(op: &Op) -> bool {
+    use v1::mutation::Op::{Increment, Put};
+    matches!(op, Op::Write(write) if write.mutations.iter().any(|m| matches!(m.op, Some(Put(_) | Increment(_)))))
+}
+
+/// Of the keys and values in an answer.
+fn bytes_read(answer: &Answer) -> u64 {
+    let bytes = |record: &v1::Record| (record.key.len() + record.value.len()) as u64;
+    match answer {
+        Answer::Get(get) => get.records.iter().flat_map(|found| &found.record).map(bytes).sum(),
+        Answer::Scan(scan) => scan.records.iter().map(bytes).sum(),
+        _ => 0,
+    }
+}
+
+/// The keys of a request, each with the bytes that it writes beside it. A scan counts as its first key.
+fn each_key(op: &Op, mut visit: impl FnMut(&[u8], usize)) {
+    let value_len = |mutation: &v1::Mutation| match &mutation.op {
+        Some(v1::mutation::Op::Put(put)) => put.value.len(),
+        _ => 0,
+    };
+    match op {
+        Op::Get(get) => get.keys.iter().for_each(|key| visit(key, 0)),
+        Op::Scan(scan) => scan.range.iter().for_each(|range| visit(&range.start, 0)),
+        Op::Write(write) => write.mutations.iter().for_each(|m| visit(&m.key, value_len(m))),
+    }
+}

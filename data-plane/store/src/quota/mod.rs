@@ -1,0 +1,164 @@
+//! Quotas at a store: the shares that cluster control gives its replicas, and the limit of a hot key.
+//!
+//! ```text
+//! control --SetShares--> Limits of each replica --> its report (so control sees what it has), shares.json
+//! request --> load/tally.rs --> Limits::admit --> on, or QUOTA_EXCEEDED with the time to wait, or TABLE_FULL
+//! ```
+//! A share holds until another one comes: also while control is away, and over a restart. Followers have their leader's share,
+//! so it holds when one of them takes over. A replica without a share or a hot key pays one atomic load a request.
+//!
+//! shares.json is a hint: one that is lost or old is put right with control's next round.
+
+mod bucket;
+pub mod hot;
+mod limits;
+#[cfg(test)]
+mod scenario;
+
+pub use limits::{Ask, Limits, Role};
+
+use crate::directory::sealed;
+use crate::error::StoreError;
+use crate::store::Store;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tonic::{Request, Response, Status};
+use undb_proto::v1;
+
+const NAME: &str = "shares.json";
+const FORMAT_VERSION: u32 = 1;
+/// Writing it takes a pass over all replicas and a sync.
+const WRITE_EVERY: Duration = Duration::from_secs(10);
+
+/// The service `Quotas`.
+pub struct QuotaService {
+    pub(crate) store: Arc<Store>,
+}
+
+#[tonic::async_trait]
+impl v1::quotas_server::Quotas for QuotaService {
+    async fn set_shares(
+        &self,
+        request: Request<v1::SetSharesRequest>,
+    ) -> Result<Response<v1::Outcome>, Status> {
+        let v1::SetSharesRequest { authority, shares } = request.into_inner();
+        let error = self.store.authorize(authority).await.err();
+        if error.is_none() {
+            shares.into_iter().for_each(|share| self.store.set_share(share));
+            self.store.shards.shares_changed.notify_one();
+        }
+        Ok(Response::new(v1::Outcome { error }))
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct File {
+    format_version: u32,
+    shards: BTreeMap<u64, Kept>,
+}
+
+/// A share on the disk. Rates are thousandths of requests, and bytes.
+#[derive(Serialize, Deserialize)]
+struct Kept {
+    quota_bytes: u64,
+    quota_requests_per_s: u64,
+    quota_bytes_per_s: u64,
+    leader: [u64; 2],
+    follower: [u64; 2],
+    bytes_max: u64,
+    is_full: bool,
+}
+
+impl Kept {
+    fn of(share: v1::ShardShare) -> Self {
+        let quota = share.quota.unwrap_or_default();
+        let pair = |rates: v1::Rates| [rates.milli_requests_per_s, rates.bytes_per_s];
+        Self {
+            quota_bytes: quota.bytes,
+            quota_requests_per_s: quota.requests_per_s,
+            quota_bytes_per_s: quota.bytes_per_s,
+            leader: pair(share.leader.unwrap_or_default()),
+            follower: pair(share.follower.unwrap_or_default()),
+            bytes_max: share.bytes_max,
+            is_full: share.is_full,
+        }
+    }
+
+    fn share(&self, shard_id: u64) -> v1::ShardShare {
+        let rates =
+            |[milli_requests_per_s, bytes_per_s]: [u64; 2]| v1::Rates { milli_requests_per_s, bytes_per_s };
+        v1::ShardShare {
+            shard_id,
+            quota: Some(v1::Quota {
+                bytes: self.quota_bytes,
+                requests_per_s: self.quota_requests_per_s,
+                bytes_per_s: self.quota_bytes_per_s,
+            }),
+            leader: Some(rates(self.leader)),
+            follower: Some(rates(self.follower)),
+            bytes_max: self.bytes_max,
+            is_full: self.is_full,
+        }
+    }
+}
+
+impl Store {
+    fn set_share(&self, share: v1::ShardShare) {
+        let Some(replica) = self.replica(share.shard_id) else { return };
+        replica.load.change_limits(|limits| limits.set_share(share, Instant::now()));
+        self.shards.notes.note(share.shard_id);
+    }
+
+    /// Takes up the shares of the last run, then writes them down whenever they have changed, until the end.
+    pub(crate) async fn keep_shares(self: Arc<Self>) {
+        self.with_shares_file(Self::read_shares).await;
+        let closing = &self.lifecycle.closing;
+        while closing.run_until_cancelled(self.shards.shares_changed.notified()).await.is_some() {
+            self.with_shares_file(Self::write_shares).await;
+            closing.run_until_cancelled(tokio::time::sleep(WRITE_EVERY)).await;
+        }
+    }
+
+    async fn with_shares_file(self: &Arc<Self>, work: fn(&Self) -> Result<(), StoreError>) {
+        let store = self.clone();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || work(&store)).await {
+            tracing::warn!(%error, "shares of quotas not kept; after a start they wait for cluster control");
+        }
+    }
+
+    fn read_shares(&self) -> Result<(), StoreError> {
+        let path = self.home.dir.join(NAME);
+        let bytes = match undb_vfs::read_file(&*self.home.fs, &path) {
+            Ok(bytes) => bytes,
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+            Err(source) => return Err(StoreError::Io { path, source }),
+        };
+        let found = sealed::format_version(&path, &bytes)?;
+        if found > FORMAT_VERSION {
+            return Err(StoreError::NewerFormat { path, found, known: FORMAT_VERSION });
+        }
+        for (shard_id, kept) in sealed::decode::<File>(&path, &bytes)?.shards {
+            // Control may have been faster.
+            if self.replica(shard_id).is_some_and(|replica| replica.load.share().is_none()) {
+                self.set_share(kept.share(shard_id));
+            }
+        }
+        Ok(())
+    }
+
+    fn write_shares(&self) -> Result<(), StoreError> {
+        let shares = self.all().into_iter().filter_map(|replica| replica.load.share());
+        let shards = shares.map(|share| (share.shard_id, Kept::of(share))).collect();
+        // A store that ends lets go of its replicas.
+        if self.lifecycle.closing.is_cancelled() {
+            return Ok(());
+        }
+        let (path, bytes) =
+            (self.home.dir.join(NAME), sealed::encode(&File { format_version: FORMAT_VERSION, shards })?);
+        undb_vfs::write_file_atomic(&*self.home.fs, &path, &bytes)
+            .map_err(|source| StoreError::Io { path, source })
+    }
+}
