@@ -214,8 +214,6 @@ async fn what_cannot_be_applied_is_refused_in_words() {
     }
     // A slip in a file is found where the file is read; what comes over the wire may be of a newer version.
     apply(&mut client, table("t", json!({"ttlSeconds": 5, "newer": 1}))).await.expect("good");
-    let error = apply(&mut client, table("t", json!({"ttlSeconds": 6}))).await.expect_err("ttl");
-    assert_eq!(error.code(), ErrorCode::NotSupported);
     let error =
         apply(&mut client, table("t", json!({"ttlSeconds": 5, "partitioning": {"type": "hash"}}))).await;
     assert!(error.expect_err("layout").message.contains("spec.partitioning"));

@@ -85,6 +85,17 @@ impl v1::store_server::Store for AdminService {
         answer(leading.and_then(|(replica, _)| store.compare_whole(replica, request)))
     }
 
+    async fn set_options(
+        &self,
+        request: Request<v1::SetOptionsRequest>,
+    ) -> Result<Response<v1::Outcome>, Status> {
+        let request = request.into_inner();
+        match self.store.authorize(request.authority.clone()).await {
+            Ok(()) => answer(self.store.set_options(request).await),
+            refused => answer(refused),
+        }
+    }
+
     async fn list_replicas(
         &self,
         request: Request<v1::ListReplicasRequest>,
@@ -356,7 +367,7 @@ impl Store {
         Duration::from_millis(self.config.raft.election_max_ms.max(3 * self.config.raft.heartbeat_ms))
     }
 
-    fn leading(&self, shard_id: u64) -> Result<(Arc<Replica>, Arc<Open>), v1::Error> {
+    pub(crate) fn leading(&self, shard_id: u64) -> Result<(Arc<Replica>, Arc<Open>), v1::Error> {
         let missing =
             || wire_error(ErrorCode::ShardNotFound, format!("shard {shard_id} is not on this store"));
         let replica = self.replica(shard_id).ok_or_else(missing)?;

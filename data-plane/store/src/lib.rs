@@ -51,6 +51,7 @@ mod machine;
 mod memory;
 mod mend;
 mod meters;
+mod options;
 mod parts;
 mod quota;
 mod readiness;

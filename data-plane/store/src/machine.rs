@@ -10,6 +10,7 @@
 use crate::chunk::{Envelope, decode_prologue, encode_prologue};
 use crate::compare::{Question, Witness};
 use crate::mend::is_unreadable;
+use crate::options::{AppliedOptions, Options};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
@@ -50,6 +51,8 @@ pub struct ShardMachine {
     scrub_asked: Mutex<Option<Instant>>,
     /// Memberships applied: the `conf` of the shard's epoch.
     conf: AtomicU64,
+    /// Those of its table that have changed.
+    pub options: AppliedOptions,
     /// The store's count of bytes of keys and values applied.
     user_bytes: Arc<AtomicU64>,
 }
@@ -59,7 +62,8 @@ impl ShardMachine {
     pub fn open(shard: Shard, user_bytes: Arc<AtomicU64>, care: Care, witness: Witness) -> io::Result<Self> {
         let envelope = Envelope::decode(shard.applied().membership).map_err(io::Error::other)?;
         let (conf, scrub) = (AtomicU64::new(envelope.conf), Arc::default());
-        Ok(Self { shard, care, witness, scrub, scrub_asked: Mutex::default(), conf, user_bytes })
+        let options = Arc::new(Mutex::new(envelope.options));
+        Ok(Self { options, shard, care, witness, scrub, scrub_asked: Mutex::default(), conf, user_bytes })
     }
 
     /// Runs work on this replica alone; a panic costs the replica.
@@ -110,14 +114,19 @@ impl ShardMachine {
     }
 
     fn apply_one(&self, entry: Committed, step_aside: &dyn Fn()) -> io::Result<Bytes> {
-        let mut conf = None;
+        let (mut conf, mut options) = (None, *self.options.lock());
         let body = match entry.payload {
             undb_raft::Payload::Blank => Payload::Blank,
+            undb_raft::Payload::Command(payload) if Options::of_entry(&payload).is_some() => {
+                options = Options::of_entry(&payload).into_iter().fold(options, Options::newest);
+                let envelope = Envelope::decode(self.shard.applied().membership).map_err(io::Error::other)?;
+                Payload::Membership(Envelope { options, ..envelope }.encode())
+            }
             undb_raft::Payload::Command(payload) => Payload::Commands(payload),
             undb_raft::Payload::Membership(membership) => {
                 let next = self.conf() + 1;
                 conf = Some(next);
-                Payload::Membership(Envelope { conf: next, membership }.encode())
+                Payload::Membership(Envelope { conf: next, membership, options }.encode())
             }
         };
         let (id, at) = (entry.id, entry.at);
@@ -129,6 +138,7 @@ impl ShardMachine {
         if let Payload::Commands(payload) = &applied.body {
             self.witness.applied(payload, &self.shard);
         }
+        *self.options.lock() = options;
         if let Some(conf) = conf.filter(|_| !again) {
             self.conf.store(conf, Ordering::Release);
         }
@@ -194,6 +204,7 @@ impl Machine for ShardMachine {
     fn try_apply(&self, entry: &Committed) -> Option<io::Result<Bytes>> {
         let body = match &entry.payload {
             undb_raft::Payload::Blank => Payload::Blank,
+            undb_raft::Payload::Command(payload) if Options::of_entry(payload).is_some() => return None,
             undb_raft::Payload::Command(payload) if !self.witness.awaits(payload) => {
                 Payload::Commands(payload.clone())
             }
@@ -244,9 +255,10 @@ impl Machine for ShardMachine {
     ) -> io::Result<()> {
         self.guard(|| {
             let first = chunks.next().ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))??;
-            let conf = decode_prologue(first).map_err(io::Error::other)?;
-            let envelope = Envelope { conf, membership }.encode();
+            let (conf, options) = decode_prologue(first).map_err(io::Error::other)?;
+            let envelope = Envelope { conf, membership, options }.encode();
             self.shard.install(log_id, envelope, chunks).map_err(to_io)?;
+            *self.options.lock() = options;
             self.conf.store(conf, Ordering::Release);
             Ok(())
         })
@@ -272,7 +284,7 @@ impl SnapshotSource for Source {
     fn next_chunk(&mut self) -> io::Result<Option<Bytes>> {
         if !self.begun {
             self.begun = true;
-            return Ok(Some(encode_prologue(self.envelope.conf)));
+            return Ok(Some(encode_prologue(self.envelope.conf, self.envelope.options)));
         }
         let chunk = self.snapshot.next_chunk(CHUNK_BYTES);
         // This snapshot breaks off; the next one finds the value mended.

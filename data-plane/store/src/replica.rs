@@ -246,6 +246,7 @@ impl Replica {
             change_pending: status.is_leader && !status.config_committed,
             catching_up: !self.has_caught_up(&status),
             comparison: self.comparison.lock().clone().filter(|_| status.is_leader),
+            options_revision: open.machine.options.lock().revision,
             // Said at once; whether it can be opened again shows later.
             fault: status.fatal.unwrap_or_default(),
         }

@@ -162,7 +162,7 @@ impl Store {
             ReadBarrier::ReadIndex => Barrier::ReadIndex,
         };
         Ok(Open {
-            writer: Writer::new(group.clone(), parts, descriptor.ttl_ms),
+            writer: Writer::new(group.clone(), parts, descriptor.ttl_ms, machine.options.clone()),
             barrier: BarrierGate::new(group.clone(), kind, self.lifecycle.tasks.clone()),
             stale: Default::default(),
             group,

@@ -15,6 +15,7 @@ use crate::budget::Budget;
 use crate::disk::{Admission, DiskGate};
 use crate::large::{Large, Turn};
 use crate::meters::Meters;
+use crate::options::AppliedOptions;
 use crate::wire::raft_error;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -60,7 +61,9 @@ struct Inner {
     large: Large,
     budget: Budget,
     meters: Arc<Meters>,
-    default_ttl_ms: u64,
+    /// What the replica was made with, and what has changed since.
+    first_ttl_ms: u64,
+    options: AppliedOptions,
     in_flight_max: usize,
     // Leaf lock.
     state: Mutex<State>,
@@ -134,8 +137,8 @@ impl Drop for InFlight {
 }
 
 impl Writer {
-    /// Nothing waits. `default_ttl_ms` is the table's.
-    pub fn new(group: Group, parts: WriterParts, default_ttl_ms: u64) -> Self {
+    /// Nothing waits. `first_ttl_ms` is the table's default until `options` say another.
+    pub fn new(group: Group, parts: WriterParts, first_ttl_ms: u64, options: AppliedOptions) -> Self {
         let state = State {
             batcher: Batcher::new(parts.bounds),
             in_flight: 0,
@@ -152,7 +155,8 @@ impl Writer {
                 large: parts.large,
                 budget: parts.budget,
                 meters: parts.meters,
-                default_ttl_ms,
+                first_ttl_ms,
+                options,
                 in_flight_max: parts.in_flight_max,
                 state: Mutex::new(state),
             }),
@@ -295,7 +299,8 @@ impl Inner {
         }
         if !commands.is_empty() {
             self.meters.entry_commands.record(commands.len() as f64);
-            let header = EntryHeader { now_ms: self.host.now_ms(), default_ttl_ms: self.default_ttl_ms };
+            let default_ttl_ms = self.options.lock().ttl_ms_or(self.first_ttl_ms);
+            let header = EntryHeader { now_ms: self.host.now_ms(), default_ttl_ms };
             let payload = encode(header, &commands);
             drop(commands);
             let outcome = self.propose(payload, until, turn, &mut tickets).await;

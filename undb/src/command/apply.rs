@@ -149,6 +149,9 @@ async fn not_usable(admin: &Admin, client: &Client, table: &str) -> Outcome<Opti
         let reason = status["reason"].as_str().filter(|r| !r.is_empty()).unwrap_or("no reason given");
         return Ok(Some(reason.to_owned()));
     }
+    if let Some(count) = status["shardsWithOldOptions"].as_u64() {
+        return Ok(Some(format!("{count} shards have not taken its changed options yet")));
+    }
     match client.table(table).await {
         Ok(_) => Ok(None),
         Err(error @ undb_sdk::Error::TableNotFound { .. }) => Ok(Some(format!("a router says that {error}"))),

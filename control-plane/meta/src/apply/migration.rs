@@ -45,6 +45,10 @@ impl State {
             first_class: Some(known.first_class.clone().unwrap_or_else(|| class_now(&known))),
             ..known.clone()
         };
+        let ttl_ms = |table: &v1::TableRecord| table.options.as_ref().map(|options| options.ttl_ms);
+        if ttl_ms(&table) != ttl_ms(&known) {
+            table.options_revision = self.next_revision();
+        }
         if op.begins || !is_same_place(&place_of(&known), &place_of(&table)) {
             self.send(&mut table, place_of(&known), op.begins);
         } else if class_now(&table) != class_now(&known) {

@@ -41,6 +41,7 @@ mod lost;
 mod migrate;
 mod moves;
 mod observe;
+mod options;
 mod place;
 mod progress;
 mod scope;
@@ -148,6 +149,8 @@ pub enum Action {
     StepMigration { shard_id: u64, op: v1::StepMigration },
     /// Ask the leader to compare checksums.
     CompareReplicas { store_id: u64, request: v1::CompareReplicasRequest },
+    /// Tell the leader the changed options of its table.
+    SetOptions { store_id: u64, request: v1::SetOptionsRequest },
 }
 
 /// What an action works on; two actions on one subject never run at the same time.
@@ -180,6 +183,7 @@ impl Action {
             Self::StepMigration { shard_id: 0, op } => Subject::Table(op.table_id),
             Self::StepMigration { shard_id, .. } => Subject::Move(*shard_id),
             Self::CompareReplicas { request, .. } => Subject::Shard(request.shard_id),
+            Self::SetOptions { request, .. } => Subject::Shard(request.shard_id),
         }
     }
 
@@ -200,6 +204,7 @@ impl Action {
             Self::EndMove { .. } => "end_move",
             Self::StepMigration { .. } => "step_migration",
             Self::CompareReplicas { .. } => "compare_replicas",
+            Self::SetOptions { .. } => "set_options",
         }
     }
 }
@@ -244,6 +249,7 @@ fn plan_within(view: View<'_>, scope: Scope) -> (Plan, Scope) {
     planner.evacuate();
     planner.shards();
     planner.moves();
+    planner.options();
     planner.migrations();
     planner.stores();
     planner.tables();

@@ -19,6 +19,8 @@ pub enum MoveStep {
     Joining,
     /// So many entries behind the leader; none: the leader did not say.
     CatchingUp { behind: Option<u64> },
+    /// Its table moves, and the checksums of the new replica are compared with the old ones'.
+    Comparing,
     /// The members are changing. It can only be finished.
     Switching,
     /// The members have changed; the old copy is on its way to the trash.
@@ -32,7 +34,15 @@ pub enum MoveStep {
 impl MoveStep {
     /// True while the move can be given up.
     pub fn is_cancellable(&self) -> bool {
-        matches!(self, Self::Placing | Self::Creating | Self::Joining | Self::CatchingUp { .. } | Self::Unled)
+        matches!(
+            self,
+            Self::Placing
+                | Self::Creating
+                | Self::Joining
+                | Self::CatchingUp { .. }
+                | Self::Comparing
+                | Self::Unled
+        )
     }
 }
 
@@ -46,6 +56,7 @@ impl fmt::Display for MoveStep {
                 write!(f, "its new replica is catching up, {n} entries behind")
             }
             Self::CatchingUp { behind: None } => f.write_str("its new replica is catching up"),
+            Self::Comparing => f.write_str("its checksums are being compared"),
             Self::Switching => f.write_str("its members are changing"),
             Self::CleaningUp => f.write_str("the old copy is being removed"),
             Self::Over(why) => f.write_str(why),
@@ -97,6 +108,9 @@ pub fn move_step(view: &View<'_>, replica_move: &v1::ReplicaMove) -> MoveStep {
         Some(_) if is_voter(actual, to) => MoveStep::Switching,
         Some(r) if view.report(to, r.replica_id).is_none() => MoveStep::Creating,
         Some(r) if !actual.replicas.iter().any(|a| a.replica_id == r.replica_id) => MoveStep::Joining,
+        Some(r) if leader.report.comparison.iter().any(|c| c.replica_ids.contains(&r.replica_id)) => {
+            MoveStep::Comparing
+        }
         Some(r) => {
             let peer = leader.report.peers.iter().find(|p| p.replica_id == r.replica_id);
             MoveStep::CatchingUp {

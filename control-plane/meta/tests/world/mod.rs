@@ -43,6 +43,7 @@ pub struct Group {
     pub doomed: bool,
     /// What was asked of a leader, and of which. It is finished by the next tick.
     pub comparison: Option<(u64, v1::Comparison)>,
+    pub options_revision: u64,
 }
 
 fn epoch(shard: &v1::Shard) -> (u64, u64) {
@@ -105,6 +106,14 @@ impl World {
         is_taken
     }
 
+    pub fn set_options(&mut self, request: &v1::SetOptionsRequest) -> bool {
+        let Some(group) = self.groups.get_mut(&request.shard_id).filter(|g| g.leader != 0) else {
+            return false;
+        };
+        group.options_revision = group.options_revision.max(request.revision);
+        true
+    }
+
     fn finish_comparison(&mut self, shard_id: u64, there: &[u64]) {
         let Some(group) = self.groups.get_mut(&shard_id) else { return };
         let is_running =
@@ -142,6 +151,7 @@ impl World {
                 has: BTreeMap::new(),
                 doomed: false,
                 comparison: None,
+                options_revision: 0,
             };
             self.groups.insert(shard.shard_id, group);
         }
@@ -225,6 +235,7 @@ impl World {
                 committed_index: index,
                 applied_index: index,
                 is_leader,
+                options_revision: group.options_revision,
                 comparison: group
                     .comparison
                     .clone()

@@ -186,6 +186,9 @@ impl Run {
             Action::CompareReplicas { store_id, request } => {
                 self.world.compare_replicas(store_id, request);
             }
+            Action::SetOptions { request, .. } => {
+                self.world.set_options(&request);
+            }
             Action::SetStore(op) => {
                 self.apply(Op::SetStoreState(op));
             }

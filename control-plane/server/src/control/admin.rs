@@ -124,7 +124,7 @@ impl Control {
         if matches!(applied, Applied::Unchanged) {
             return Ok(applied);
         }
-        if self.needs_move(known, object) {
+        if self.reaches_replicas(known, object) {
             let table = Some(self.moved_record(known, object)?);
             if !dry_run {
                 let op = v1::MoveTable { table, expected_revision: known.revision, ..Default::default() };

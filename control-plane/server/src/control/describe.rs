@@ -112,6 +112,12 @@ fn table(view: &View<'_>, record: &v1::TableRecord) -> Value {
         "liveBytes": health.live_bytes, "replication": record.replication,
         "storeCluster": record.store_cluster, "createdAtMs": record.created_at_ms,
     });
+    let shards = view.table_shards(record.table_id).iter().filter_map(|s| s.shard.as_ref());
+    let behind =
+        shards.filter(|s| record.options_revision > 0 && view.lacks_options(record, s.shard_id)).count();
+    if behind > 0 {
+        status["shardsWithOldOptions"] = behind.into();
+    }
     if let Some(migration) = migrations::of_table(view, record) {
         status["migration"] = migration;
     }

@@ -60,6 +60,9 @@ pub(super) fn how(action: &Action) -> How {
         Action::CompareReplicas { store_id, request } => {
             How::Call(On { store_id: *store_id, shard_id: request.shard_id })
         }
+        Action::SetOptions { store_id, request } => {
+            How::Call(On { store_id: *store_id, shard_id: request.shard_id })
+        }
         Action::CreateReplica { store_id, shard, .. } => {
             How::Call(On { store_id: *store_id, shard_id: shard.shard_id })
         }
@@ -250,6 +253,10 @@ async fn run(control: &Control, epoch: u64, store_id: u64, action: Action) -> Re
         Action::CompareReplicas { request, .. } => {
             let request = v1::CompareReplicasRequest { authority, ..request };
             outcome(within(CALL_TIMEOUT, client.compare_replicas(request)).await?)
+        }
+        Action::SetOptions { request, .. } => {
+            let request = v1::SetOptionsRequest { authority, ..request };
+            outcome(within(CALL_TIMEOUT, client.set_options(request)).await?)
         }
         // What `how` calls no call.
         Action::PlaceReplicas { .. }

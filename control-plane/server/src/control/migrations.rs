@@ -3,7 +3,7 @@
 //! An edited Table and a TableMigration end in the same command, `MoveTable`, which carries the Table as it is to be.
 
 use super::shared::Control;
-use super::table_spec::{engine_in, parse_stored};
+use super::table_spec::{engine_in, parse_stored, with_spec};
 use serde_json::Value;
 use undb_meta::State;
 use undb_meta::migration::{is_same_place, place_of, under_way};
@@ -81,7 +81,7 @@ impl Control {
         Ok(())
     }
 
-    /// The record of a table that is to have another StoreCluster or factor, or why it would never arrive.
+    /// The record of a table that is to have another StoreCluster, factor or TTL, or why it would never arrive.
     pub(super) fn moved_record(
         &self,
         known: &v1::TableRecord,
@@ -89,9 +89,9 @@ impl Control {
     ) -> Result<v1::TableRecord, v1::Error> {
         let (state, spec) = (self.0.meta.state(), &table.spec);
         // Here too: a member of an older build would not say what to do.
-        state.require(Feature::Motion, "a move of a table")?;
+        state.require(Feature::Motion, "another StoreCluster or TTL of a table")?;
         let mut record =
-            v1::TableRecord { store_cluster: spec.store_cluster.clone(), ..self.with_spec(known, table)? };
+            v1::TableRecord { store_cluster: spec.store_cluster.clone(), ..with_spec(known, table) };
         if let Some(options) = record.options.as_mut().filter(|_| spec.store_cluster != known.store_cluster) {
             let engine = engine_in(&state, &spec.store_cluster)?;
             (options.engine, options.threshold_bytes) =

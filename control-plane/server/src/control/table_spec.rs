@@ -92,37 +92,29 @@ impl Control {
             );
             return Err(wire_error(ErrorCode::Conflict, message));
         }
-        self.with_spec(known, table)
+        Ok(with_spec(known, table))
     }
 
-    /// True when replicas have to move, or be made or removed, for this Table.
-    pub(super) fn needs_move(&self, known: &v1::TableRecord, table: &Table) -> bool {
+    /// True when replicas have to move, be made or removed, or be told of this Table.
+    pub(super) fn reaches_replicas(&self, known: &v1::TableRecord, table: &Table) -> bool {
         // While older builds take part, a higher factor is reached by repair, as they do it.
         let may_move = self.0.meta.state().allows(Feature::Motion);
+        let wanted = with_spec(known, table);
         table.spec.store_cluster != known.store_cluster
-            || may_move && table.spec.replication.factor != known.replication
+            || wanted.options != known.options
+            || may_move && wanted.replication != known.replication
     }
+}
 
-    /// The record with all of a Table but its StoreCluster.
-    pub(super) fn with_spec(
-        &self,
-        known: &v1::TableRecord,
-        table: &Table,
-    ) -> Result<v1::TableRecord, v1::Error> {
-        let spec = &table.spec;
-        // Replicas get the options of their table when they are created, and nothing sends them new ones yet.
-        let ttl_ms = known.options.as_ref().map_or(0, |o| o.ttl_ms);
-        if spec.ttl_seconds.saturating_mul(1000) != ttl_ms {
-            let message = "spec.ttlSeconds: the default expiry of a table that exists cannot change yet; give \
-                           records their own, or create another table";
-            return Err(wire_error(ErrorCode::NotSupported, message));
-        }
-        Ok(v1::TableRecord {
-            spec_json: Object::Table(table.clone()).to_json(),
-            replication: spec.replication.factor,
-            min_available: spec.replication.min_available(),
-            ..known.clone()
-        })
+/// The record with all of a Table but its StoreCluster.
+pub(super) fn with_spec(known: &v1::TableRecord, table: &Table) -> v1::TableRecord {
+    let (replication, ttl_ms) = (&table.spec.replication, table.spec.ttl_seconds.saturating_mul(1000));
+    v1::TableRecord {
+        spec_json: Object::Table(table.clone()).to_json(),
+        replication: replication.factor,
+        min_available: replication.min_available(),
+        options: known.options.clone().map(|options| v1::TableOptions { ttl_ms, ..options }),
+        ..known.clone()
     }
 }
 

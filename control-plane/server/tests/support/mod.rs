@@ -246,6 +246,10 @@ impl v1::store_server::Store for Calls {
         outcome(self.world.lock().compare_replicas(self.id, r.into_inner()))
     }
 
+    async fn set_options(&self, r: Request<v1::SetOptionsRequest>) -> Result<Response<v1::Outcome>, Status> {
+        outcome(self.world.lock().set_options(r.get_ref()))
+    }
+
     async fn list_replicas(
         &self,
         _: Request<v1::ListReplicasRequest>,

@@ -51,7 +51,7 @@ pub struct Descriptor {
     pub version_base: u64,
     /// Name of the table when the replica was made.
     pub table_name: String,
-    /// Time to live of records that name none, in ms; 0: for ever.
+    /// Time to live of records that name none, in ms, when the replica was made; 0: for ever.
     pub ttl_ms: u64,
     /// separated | lsm | sled | device.
     pub engine: String,

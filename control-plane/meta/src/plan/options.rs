@@ -1,0 +1,31 @@
+//! Changed options of a table go to the leader of each shard, which puts them into the log.
+//!
+//! A shard that reports older ones is told, whatever the reason: it slept, had no leader, or was split off meanwhile. One
+//! comparison for each shard that is due.
+
+use super::{Action, Planner, View};
+use crate::state::shard_of;
+use undb_proto::v1;
+
+impl View<'_> {
+    /// True unless the leader of a shard says that it has the table's options.
+    pub fn lacks_options(&self, table: &v1::TableRecord, shard_id: u64) -> bool {
+        self.leader(shard_id).map_or(0, |leader| leader.report.options_revision) < table.options_revision
+    }
+}
+
+impl Planner<'_> {
+    pub(super) fn options(&mut self) {
+        for shard in self.due_shards().into_iter().map(shard_of) {
+            let (view, shard_id) = (&self.view, shard.shard_id);
+            let table = view.state.table(shard.table_id).filter(|t| !t.purging && t.options_revision > 0);
+            let Some(table) = table.filter(|table| view.lacks_options(table, shard_id)) else { continue };
+            let Some(leader) = view.serving_leader(shard_id) else { continue };
+            let ttl_ms = table.options.as_ref().map_or(0, |options| options.ttl_ms);
+            let request =
+                v1::SetOptionsRequest { authority: None, shard_id, revision: table.options_revision, ttl_ms };
+            let reason = format!("the options of table {} have changed", table.name);
+            self.push(Action::SetOptions { store_id: leader.store_id, request }, reason);
+        }
+    }
+}

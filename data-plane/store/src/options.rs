@@ -1,0 +1,90 @@
+//! The options of a table that can change, as replicated state of each of its shards.
+//!
+//! ```text
+//! control --SetOptions--> leader --one entry--> each replica, in its envelope (`chunk.rs`): flushed with P, sent in snapshots
+//! entry     0x81 | revision u64 LE | ttl_ms u64 LE           lists of commands begin with their version, which is lower
+//! ```
+//! So a replica that was away has them before it can lead. Until the first such entry, those in its descriptor hold.
+//!
+//! IMPORTANT: nothing that is *applied* depends on them. The leader writes the default TTL into each entry, so replicas
+//! cannot differ by when they heard of a change.
+
+use crate::store::Store;
+use crate::wire::raft_error;
+use bytes::{Buf, BufMut, Bytes};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use undb_proto::v1;
+
+const MARK: u8 = 0x81;
+
+/// As of one change of the table.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Options {
+    /// Of metadata. 0: they were never changed.
+    pub revision: u64,
+    /// Of records that name none; 0: for ever.
+    pub ttl_ms: u64,
+}
+
+/// What a replica has applied; its machine writes it, its writer reads it. Leaf lock.
+pub type AppliedOptions = Arc<Mutex<Options>>;
+
+impl Options {
+    pub fn put(&self, out: &mut Vec<u8>) {
+        out.put_u64_le(self.revision);
+        out.put_u64_le(self.ttl_ms);
+    }
+
+    pub fn take(bytes: &mut Bytes) -> Option<Self> {
+        Some(Self { revision: bytes.try_get_u64_le().ok()?, ttl_ms: bytes.try_get_u64_le().ok()? })
+    }
+
+    fn entry(&self) -> Bytes {
+        let mut out = vec![MARK];
+        self.put(&mut out);
+        out.into()
+    }
+
+    /// None: it is another kind of entry. What a newer build adds behind is passed over.
+    pub fn of_entry(payload: &Bytes) -> Option<Self> {
+        Self::take(&mut payload.first().filter(|mark| **mark == MARK).map(|_| payload.slice(1..))?)
+    }
+
+    /// An order may come late.
+    pub fn newest(self, other: Self) -> Self {
+        if other.revision > self.revision { other } else { self }
+    }
+
+    /// `first_ms`: what the replica was made with.
+    pub fn ttl_ms_or(&self, first_ms: u64) -> u64 {
+        if self.revision == 0 { first_ms } else { self.ttl_ms }
+    }
+}
+
+impl Store {
+    /// Returns when the leader has applied them.
+    pub(crate) async fn set_options(&self, request: v1::SetOptionsRequest) -> Result<(), v1::Error> {
+        let (_, open) = self.leading(request.shard_id)?;
+        let options = Options { revision: request.revision, ttl_ms: request.ttl_ms };
+        if open.machine.options.lock().revision >= options.revision {
+            return Ok(());
+        }
+        open.group.propose(options.entry()).await.map(drop).map_err(raft_error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_entry_is_the_golden_one_and_no_other_is_taken_for_it() {
+        let options = Options { revision: 3, ttl_ms: 0x0102 };
+        assert_eq!(&options.entry()[..], b"\x81\x03\0\0\0\0\0\0\0\x02\x01\0\0\0\0\0\0");
+        assert_eq!(Options::of_entry(&options.entry()), Some(options));
+        for other in [Bytes::new(), options.entry().slice(..9), Bytes::from_static(&[1; 17])] {
+            assert_eq!(Options::of_entry(&other), None);
+        }
+    }
+}
