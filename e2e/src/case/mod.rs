@@ -7,6 +7,7 @@ pub mod import;
 pub mod kill9;
 pub mod lost_disk;
 pub mod memory;
+pub mod moving;
 pub mod redis_diff;
 pub mod redis_suite;
 
@@ -63,6 +64,10 @@ pub enum Case {
     Hostile,
     /// Stores in control groups of 512 MiB, values of 100 B to 16 MiB, 40 MB for each of --seconds: none is killed in load, scan, recovery, GC or snapshot
     Memory,
+    /// A table of 2 GB (33 MB for each of --seconds) goes from sled to separated on other stores under load: no request fails, checksums are equal
+    Move,
+    /// Source, target, control and metadata's leader are killed, frozen and cut off while a table moves: linearizable, one outcome
+    MoveFaults,
     /// Kubernetes: an empty cluster, one `helm install`, ready, `helm test`
     K8sInstall,
     /// Kubernetes: the examples apply, wrong manifests are refused with the messages of the docs
@@ -93,6 +98,9 @@ impl Case {
     /// Needs a Kubernetes cluster.
     pub fn is_kubernetes(self) -> bool {
         use Case::{Clocks, Frozen, Hostile, Import, Kill9, LostDisk, Memory, RedisDiff, RedisSuite};
+        if matches!(self, Case::Move | Case::MoveFaults) {
+            return false;
+        }
         !matches!(
             self,
             Kill9 | Frozen | Import | LostDisk | Clocks | RedisDiff | RedisSuite | Hostile | Memory
@@ -111,6 +119,8 @@ impl Case {
             Case::RedisSuite => redis_suite::run(run).await,
             Case::Hostile => hostile::run(run).await,
             Case::Memory => memory::run(run).await,
+            Case::Move => moving::run(run).await,
+            Case::MoveFaults => moving::faults::run(run).await,
             Case::K8sInstall => k8s::install::run(run).await,
             Case::K8sManifests => k8s::manifests::run(run).await,
             Case::K8sData => k8s::data::run(run).await,

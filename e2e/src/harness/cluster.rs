@@ -36,7 +36,7 @@ impl Cluster {
 
     /// The same, with environment variables for each process by its name.
     pub async fn start_with(shape: Shape, env: impl Fn(&str) -> Result<Env>) -> Result<Cluster> {
-        Self::launch(shape, None, |role| env(&role.name)).await
+        Self::launch(shape, None, &[], |role| env(&role.name)).await
     }
 
     /// The same, with each role as `change` leaves it.
@@ -45,17 +45,27 @@ impl Cluster {
             change(role);
             Ok(Env::new())
         };
-        Self::launch(shape, None, prepare).await
+        Self::launch(shape, None, &[], prepare).await
+    }
+
+    /// The same, with these StoreClusters applied before the stores start, which `change` may put into them.
+    pub async fn start_in_classes(
+        shape: Shape,
+        store_clusters: &[String],
+        change: impl Fn(&mut Role) -> Result<()>,
+    ) -> Result<Cluster> {
+        Self::launch(shape, None, store_clusters, |role| change(role).map(|()| Env::new())).await
     }
 
     /// The same, with TLS at every port but those of `--admin`.
     pub async fn start_with_tls(shape: Shape, certificates: &Certificates) -> Result<Cluster> {
-        Self::launch(shape, Some(certificates), |_| Ok(Env::new())).await
+        Self::launch(shape, Some(certificates), &[], |_| Ok(Env::new())).await
     }
 
     async fn launch(
         shape: Shape,
         tls: Option<&Certificates>,
+        store_clusters: &[String],
         prepare: impl Fn(&mut Role) -> Result<Env>,
     ) -> Result<Cluster> {
         let program = binary()?;
@@ -90,8 +100,12 @@ impl Cluster {
         let processes = all.iter_mut().map(prepared).collect::<Result<Vec<_>>>()?;
         let ports = all.iter().flat_map(Role::ports).collect();
         let mut cluster = Cluster { processes, addresses: to, ports, dir };
-        for process in &mut cluster.processes {
+        let waits = |process: &Process| !store_clusters.is_empty() && process.name.starts_with("store");
+        for process in cluster.processes.iter_mut().filter(|process| !waits(process)) {
             process.start()?;
+        }
+        for object in store_clusters {
+            super::apply(&undb_sdk::Options::new([cluster.endpoint()]), object).await?;
         }
         cluster.wait_ready().await?;
         Ok(cluster)

@@ -4,6 +4,7 @@
 mod certificates;
 mod cluster;
 mod dev;
+mod network;
 mod process;
 mod roles;
 mod table;
@@ -11,6 +12,7 @@ mod table;
 pub use certificates::Certificates;
 pub use cluster::{Cluster, Shape};
 pub use dev::Dev;
+pub use network::Network;
 pub use process::{Env, Process, Ready};
 pub use roles::{Port, Role, Speaks, Tokens};
 pub use table::{apply, hash_table, wait_for_table};

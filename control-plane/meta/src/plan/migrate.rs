@@ -51,12 +51,15 @@ impl<'a> Home<'a> {
 
     pub fn has_arrived(&self, view: &View<'_>, record: &v1::ShardRecord) -> bool {
         let shard = shard_of(record);
+        let is_listed = |id: u64| shard.replicas.iter().any(|replica| replica.replica_id == id);
         !record.bootstrapping
             && self.copies_left(record) == 0
             && shard.replicas.iter().all(|replica| self.has(record, replica))
             && shard.replicas.iter().filter(|r| r.role() == Role::Voter).count()
                 == self.table.replication as usize
             && view.state.replica_move(shard.shard_id).is_none_or(|m| !m.of_migration)
+            // Only while the migration lasts is it known that they go to the trash.
+            && view.reports_of(shard.shard_id).all(|(_, report)| is_listed(report.replica_id))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Increments: every acknowledged one counts once, one of unknown outcome at most once, a failed one not.
 
-use super::{CASE, Shared};
+use super::Shared;
 use crate::case::{Failure, say};
 use crate::harness::HarnessError;
 use std::sync::Arc;
@@ -43,7 +43,7 @@ pub(super) async fn client(table: Table, shared: Arc<Shared>, first: u64) -> Cou
 }
 
 /// Compares the counters with what was acknowledged.
-pub(super) async fn verify(table: &Table, all: &[Counted]) -> Result<(), Failure> {
+pub(super) async fn verify(table: &Table, shared: &Shared, all: &[Counted]) -> Result<(), Failure> {
     let mut sum = 0;
     for counter in 0..COUNTERS {
         let at = counter as usize;
@@ -61,6 +61,6 @@ pub(super) async fn verify(table: &Table, all: &[Counted]) -> Result<(), Failure
         }
         sum += found;
     }
-    say(CASE, format_args!("{sum} increments counted once each"));
+    say(shared.case, format_args!("{sum} increments counted once each"));
     Ok(())
 }

@@ -12,7 +12,7 @@ mod chaos;
 mod counters;
 mod registers;
 mod uniques;
-mod value;
+pub(super) mod value;
 
 use super::{Failure, Run, say};
 use crate::harness::{Cluster, HarnessError, Shape, hash_table, wait_for_table};
@@ -35,6 +35,8 @@ const COUNTING_CLIENTS: u64 = 4;
 
 /// What the clients share.
 struct Shared {
+    /// In whose name they say what they do.
+    case: &'static str,
     started: Instant,
     stop: AtomicBool,
     /// Acknowledged writes of every kind.
@@ -87,33 +89,73 @@ async fn work(cluster: &mut Cluster, run: Run, rng: &mut StdRng) -> Result<Strin
         CASE,
         format_args!("table of {} shards is there; writing for {:?}", table.shard_count(), run.duration),
     );
-    let shared = Arc::new(Shared {
-        started: Instant::now(),
-        stop: AtomicBool::new(false),
-        acknowledged: AtomicU64::new(0),
-        values: AtomicU64::new(0),
-        registers: registers::keys(&table),
-        work: RwLock::new(()),
-    });
-    let clients = Clients::start(&options, &shared, rng).await?;
-    let kills = chaos::run(cluster, &shared, run.duration, rng).await;
-    shared.stop.store(true, Ordering::Relaxed);
-    let (histories, written, counted) = clients.join().await?;
+    let witnesses = Witnesses::start(CASE, &options, TABLE, &table, rng).await?;
+    let kills = chaos::run(cluster, &witnesses.shared, run.duration, rng).await;
+    let stopped = witnesses.stop().await?;
     let kills = kills?;
     say(CASE, format_args!("{kills}; waiting for every process to be ready"));
     cluster.wait_ready().await?;
-    let table = wait_for_table(&options, TABLE).await?;
-    let open = registers::finish(&table, &shared, &histories).await?;
-    let longest = written.iter().map(|w| w.longest_gap).max().unwrap_or_default();
-    uniques::verify(&table, &written).await?;
-    counters::verify(&table, &counted).await?;
-    registers::verify(&histories, open)?;
-    let acknowledged = shared.acknowledged.load(Ordering::Relaxed);
-    Ok(format!(
-        "{} shards, {kills}, {acknowledged} acknowledged writes, longest unavailability {} ms, linearizable",
-        run.shards,
-        longest.as_millis()
-    ))
+    let verdict = stopped.judge(&wait_for_table(&options, TABLE).await?).await?;
+    Ok(format!("{} shards, {kills}, {verdict}", run.shards))
+}
+
+/// The clients at work; other cases use them too.
+pub(super) struct Witnesses {
+    shared: Arc<Shared>,
+    clients: Clients,
+}
+
+/// What they have seen.
+pub(super) struct Stopped {
+    shared: Arc<Shared>,
+    histories: Vec<registers::History>,
+    written: Vec<uniques::Written>,
+    counted: Vec<counters::Counted>,
+}
+
+impl Witnesses {
+    /// On the hash table of this name.
+    pub(super) async fn start(
+        case: &'static str,
+        options: &Options,
+        name: &str,
+        table: &Table,
+        rng: &mut StdRng,
+    ) -> Result<Self, Failure> {
+        let shared = Arc::new(Shared {
+            case,
+            started: Instant::now(),
+            stop: AtomicBool::new(false),
+            acknowledged: AtomicU64::new(0),
+            values: AtomicU64::new(0),
+            registers: registers::keys(table),
+            work: RwLock::new(()),
+        });
+        Ok(Self { clients: Clients::start(options, name, &shared, rng).await?, shared })
+    }
+
+    pub(super) async fn stop(self) -> Result<Stopped, Failure> {
+        self.shared.stop.store(true, Ordering::Relaxed);
+        let (histories, written, counted) = self.clients.join().await?;
+        Ok(Stopped { shared: self.shared, histories, written, counted })
+    }
+}
+
+impl Stopped {
+    /// Reads everything once more, and gives the figure.
+    pub(super) async fn judge(self, table: &Table) -> Result<String, Failure> {
+        let Self { shared, histories, written, counted } = self;
+        let open = registers::finish(table, &shared, &histories).await?;
+        let longest = written.iter().map(|w| w.longest_gap).max().unwrap_or_default();
+        uniques::verify(table, &shared, &written).await?;
+        counters::verify(table, &shared, &counted).await?;
+        registers::verify(&histories, open)?;
+        let acknowledged = shared.acknowledged.load(Ordering::Relaxed);
+        Ok(format!(
+            "{acknowledged} acknowledged writes, longest unavailability {} ms, linearizable",
+            longest.as_millis()
+        ))
+    }
 }
 
 /// Every client's task.
@@ -124,13 +166,18 @@ struct Clients {
 }
 
 impl Clients {
-    async fn start(options: &Options, shared: &Arc<Shared>, rng: &mut StdRng) -> Result<Clients, Failure> {
+    async fn start(
+        options: &Options,
+        name: &str,
+        shared: &Arc<Shared>,
+        rng: &mut StdRng,
+    ) -> Result<Clients, Failure> {
         // Several clients of the SDK, so that routes and request ids are not all of one.
         let mut tables: Vec<Table> = Vec::new();
         for _ in 0..4 {
             let client =
                 Client::connect(options.clone()).await.map_err(HarnessError::client("connecting"))?;
-            tables.push(client.table(TABLE).await.map_err(HarnessError::client("opening the table"))?);
+            tables.push(client.table(name).await.map_err(HarnessError::client("opening the table"))?);
         }
         let table = |i: u64| tables[i as usize % tables.len()].clone();
         let mut seed = || StdRng::seed_from_u64(rng.random());

@@ -1,7 +1,7 @@
 //! Reads, writes, removals and compare-and-set on contended keys, and the verdict over their history.
 
 use super::value::{decode, encode};
-use super::{CASE, Shared, pause};
+use super::{Shared, pause};
 use crate::case::{Failure, say};
 use crate::harness::HarnessError;
 use crate::linear::{Action, Operation, Register, Verdict, check};
@@ -173,7 +173,7 @@ pub(super) async fn finish(
     let count: usize = histories.iter().map(|h| h.operations.len()).sum();
     let open = histories.iter().flat_map(|h| &h.operations).filter(|(_, op)| op.returned.is_none()).count();
     let keys = shared.registers.len() as u32;
-    say(CASE, format_args!("judging {count} operations on {keys} keys, {open} of unknown outcome"));
+    say(shared.case, format_args!("judging {count} operations on {keys} keys, {open} of unknown outcome"));
     let mut history = History::default();
     for number in 0..keys {
         let called = shared.now_us();

@@ -2,7 +2,7 @@
 //! outcome may be there, and then whole; one that failed must not.
 
 use super::value::{decode, encode};
-use super::{CASE, Shared, pause};
+use super::{Shared, pause};
 use crate::case::{Failure, say};
 use crate::harness::HarnessError;
 use rand::Rng;
@@ -68,7 +68,7 @@ pub(super) async fn writer(table: Table, shared: Arc<Shared>, writer: u64, mut r
 }
 
 /// Compares what is there with what was acknowledged.
-pub(super) async fn verify(table: &Table, all: &[Written]) -> Result<(), Failure> {
+pub(super) async fn verify(table: &Table, shared: &Shared, all: &[Written]) -> Result<(), Failure> {
     let (mut there, mut unknown, mut came_true) = (0, 0, 0);
     for written in all {
         let mut found = scan(table, written.writer).await?;
@@ -98,7 +98,7 @@ pub(super) async fn verify(table: &Table, all: &[Written]) -> Result<(), Failure
         }
     }
     say(
-        CASE,
+        shared.case,
         format_args!("{there} unique keys are there and whole ({came_true} of {unknown} unknown ones)"),
     );
     Ok(())

@@ -8,7 +8,7 @@ const HEAD: usize = 12;
 const TAIL: usize = 8;
 
 /// A value of at least `len` bytes.
-pub(super) fn encode(id: u64, len: usize) -> Bytes {
+pub(in crate::case) fn encode(id: u64, len: usize) -> Bytes {
     let len = len.max(HEAD + TAIL);
     let mut out = vec![0; len];
     out[..8].copy_from_slice(&id.to_le_bytes());
@@ -20,7 +20,7 @@ pub(super) fn encode(id: u64, len: usize) -> Bytes {
 }
 
 /// The id of a value that is whole.
-pub(super) fn decode(bytes: &[u8]) -> Option<u64> {
+pub(in crate::case) fn decode(bytes: &[u8]) -> Option<u64> {
     let id = u64::from_le_bytes(*bytes.first_chunk::<8>()?);
     (bytes.len() >= HEAD + TAIL && encode(id, bytes.len()) == bytes).then_some(id)
 }

@@ -1,0 +1,214 @@
+//! What stores do for a table that moves or changes: they compare a learner of another engine, keep an old copy in the trash,
+//! and replicate options.
+
+mod support;
+
+use std::sync::Arc;
+use std::time::Duration;
+use support::{Cluster, START_MS};
+use undb_engine::Engine;
+use undb_engine::tree::EngineKind;
+use undb_log::Log;
+use undb_proto::v1::{self, ComparisonState};
+use undb_types::{GroupId, Partitioning, ReplicaId, ShardId, encode_key};
+use undb_vfs::OsFs;
+
+const LEARNER: u64 = 104;
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+async fn report(cluster: &Cluster, i: usize, is: impl Fn(&v1::ReplicaReport) -> bool) -> v1::ReplicaReport {
+    let (store, shard) = (cluster.nodes[i].store_id, cluster.shard.shard_id);
+    cluster.control.wait("a report", |state| state.report(store, shard).filter(|r| is(r)).cloned()).await
+}
+
+async fn trash_bytes(cluster: &Cluster, i: usize, is: impl Fn(u64) -> bool) {
+    let store = cluster.nodes[i].store_id;
+    let found =
+        |state: &support::control::State| is(state.heartbeats.get(&store)?.stats?.trash_bytes).then_some(());
+    cluster.control.wait("the trash", found).await;
+}
+
+async fn fill(cluster: &Cluster, count: u64) {
+    let caller = cluster.caller();
+    for key in 0..count {
+        caller.put_once(&format!("k{key:02}"), vec![1; 4000], key + 1).await.expect("written");
+    }
+}
+
+/// The fourth store gets a learner with this engine.
+async fn add_learner(cluster: &mut Cluster, engine: &str) {
+    cluster.table.engine = engine.into();
+    cluster.create(3, LEARNER, false).await.expect("created");
+    let mut replicas = cluster.shard.replicas.clone();
+    let (store_id, role) = (cluster.nodes[3].store_id, v1::Role::Learner as i32);
+    replicas.push(v1::Replica { replica_id: LEARNER, store_id, role });
+    let leader = cluster.leader().await;
+    let authority = cluster.authority(cluster.nodes[leader].store_id);
+    let request =
+        v1::ChangeMembersRequest { authority, shard_id: cluster.shard.shard_id, expected: None, replicas };
+    assert_eq!(
+        cluster.admin(leader).change_members(request).await.expect("an answer").into_inner().error,
+        None
+    );
+}
+
+/// Asks as control does: again whenever the leader knows of none.
+async fn compare(cluster: &Cluster, attempt: u64) -> v1::Comparison {
+    let began = tokio::time::Instant::now();
+    loop {
+        assert!(began.elapsed() < support::PATIENCE, "no comparison ends");
+        let leader = cluster.leader().await;
+        let said = report(cluster, leader, |_| true).await;
+        match said.comparison.filter(|found| found.attempt == attempt) {
+            Some(found) if found.state() != ComparisonState::ComparisonRunning => return found,
+            Some(_) => {}
+            None => {
+                let request = v1::CompareReplicasRequest {
+                    authority: cluster.authority(cluster.nodes[leader].store_id),
+                    shard_id: cluster.shard.shard_id,
+                    epoch: said.shard.and_then(|shard| shard.epoch),
+                    attempt,
+                    replica_ids: vec![101, 102, 103, LEARNER],
+                };
+                cluster.admin(leader).compare_replicas(request).await.expect("an answer");
+            }
+        }
+        cluster.control.next_heartbeat().await;
+    }
+}
+
+/// Opens the engine of a store that is down.
+async fn with_engine<T>(cluster: &Cluster, i: usize, work: impl FnOnce(&Engine) -> T) -> T {
+    let dir = &cluster.nodes[i].dir;
+    let fs = Arc::new(OsFs::new(dir));
+    let open = || Log::open(fs.clone(), &dir.join("log"), Default::default()).ok();
+    let log = cluster.control.wait("the log to be free", |_| open()).await;
+    let done = work(&Engine::open(fs, &dir.join("engine"), log.clone(), Default::default()).expect("engine"));
+    log.close();
+    done
+}
+
+fn group(cluster: &Cluster, replica: u64) -> GroupId {
+    GroupId { shard: ShardId(cluster.shard.shard_id), replica: ReplicaId(replica) }
+}
+
+/// The replica of store `i`, which has `count` records.
+async fn destroy(cluster: &Cluster, i: usize, count: u64, trash: Duration) {
+    let epoch =
+        report(cluster, i, |report| report.live_keys == count).await.shard.and_then(|shard| shard.epoch);
+    let request = v1::DestroyReplicaRequest {
+        authority: cluster.authority(cluster.nodes[i].store_id),
+        shard_id: cluster.shard.shard_id,
+        replica_id: 101 + i as u64,
+        epoch,
+        trash_ms: trash.as_millis() as u64,
+    };
+    assert_eq!(cluster.admin(i).destroy_replica(request).await.expect("an answer").into_inner().error, None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_learner_of_another_engine_is_found_equal_and_one_that_lacks_a_record_is_not() {
+    let mut cluster = Cluster::start(4).await;
+    // More than one slice.
+    let caller = cluster.caller();
+    for key in 0..10 {
+        caller.put_once(&format!("k{key}"), vec![1; 1 << 20], key + 1).await.expect("written");
+    }
+    add_learner(&mut cluster, "lsm").await;
+    report(&cluster, 3, |report| report.live_keys == 10).await;
+    let found = compare(&cluster, 1).await;
+    assert_eq!((found.state(), found.records), (ComparisonState::ComparisonEqual, 10));
+
+    cluster.down(3).await;
+    let id = group(&cluster, LEARNER);
+    let lose_the_last = |engine: &Engine| {
+        use undb_engine::tree::{TreeBatch, TreeOp};
+        let tree = engine.open_tree(id, EngineKind::Lsm, 256).expect("tree");
+        let ops = vec![TreeOp::Delete { key: encode_key(Partitioning::Range, b"k9", b"") }];
+        tree.write(TreeBatch { ops, applied: tree.applied(), ..TreeBatch::default() }).expect("written");
+        tree.flush().expect("flushed");
+    };
+    with_engine(&cluster, 3, lose_the_last).await;
+    cluster.up_on(3, None).await.expect("it starts again");
+    let found = compare(&cluster, 2).await;
+    assert_eq!(found.state(), ComparisonState::ComparisonDifferent);
+    assert!(found.difference.contains("104 on store"), "{}", found.difference);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_copy_stays_in_the_trash_through_a_power_failure_and_goes_after_a_day() {
+    let mut cluster = Cluster::start(3).await;
+    fill(&cluster, 20).await;
+    destroy(&cluster, 0, 20, DAY).await;
+    destroy(&cluster, 1, 20, Duration::ZERO).await;
+    cluster.crash(0, 1).await;
+    cluster.up(0).await.expect("it recovers");
+    trash_bytes(&cluster, 0, |bytes| bytes >= 20 * 4000).await;
+    assert!(cluster.create(0, 101, false).await.is_err(), "it is no way back");
+    cluster.down(0).await;
+    cluster.down(1).await;
+    let id = group(&cluster, 101);
+    let last = |engine: &Engine| {
+        let tree = engine.open_tree(id, EngineKind::Separated, 256).expect("tree");
+        tree.get(&encode_key(Partitioning::Range, b"k19", b"")).expect("read").and_then(|row| row.value)
+    };
+    assert_eq!(with_engine(&cluster, 0, last).await, Some(vec![1; 4000].into()));
+    assert_eq!(with_engine(&cluster, 1, Engine::groups).await, [], "without an order nothing is kept");
+
+    cluster.up_on(0, None).await.expect("it starts again");
+    trash_bytes(&cluster, 0, |bytes| bytes > 0).await;
+    cluster.clock.advance(DAY);
+    trash_bytes(&cluster, 0, |bytes| bytes == 0).await;
+    cluster.down(0).await;
+    assert_eq!(with_engine(&cluster, 0, Engine::groups).await, []);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disk_that_gets_tight_empties_the_trash_before_it_refuses_a_write() {
+    const RESERVE: u64 = 64 << 20;
+    let cluster = Cluster::start_on(3, |config| config.disk_reserve_bytes = RESERVE, Some(8 * RESERVE)).await;
+    fill(&cluster, 20).await;
+    destroy(&cluster, 0, 20, DAY).await;
+    trash_bytes(&cluster, 0, |bytes| bytes > 0).await;
+    cluster.nodes[0].fs.set_quota(Some(2 * RESERVE));
+    trash_bytes(&cluster, 0, |bytes| bytes == 0).await;
+    let store = cluster.nodes[0].store_id;
+    assert!(!cluster.control.state.lock().heartbeats[&store].stats.expect("said").disk_full);
+}
+
+async fn set_ttl(cluster: &Cluster, revision: u64, ttl_ms: u64) {
+    let leader = cluster.leader().await;
+    let (authority, shard_id) = (cluster.authority(cluster.nodes[leader].store_id), cluster.shard.shard_id);
+    let request = v1::SetOptionsRequest { authority, shard_id, revision, ttl_ms };
+    assert_eq!(cluster.admin(leader).set_options(request).await.expect("an answer").into_inner().error, None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_changed_ttl_reaches_a_replica_that_was_away_and_one_that_comes_by_snapshot() {
+    let mut cluster = Cluster::start_tuned(4, |config| {
+        (config.log.retained_bytes, config.log.retained_bytes_per_shard) = (256 << 10, 64 << 10);
+        config.log.segment_bytes = 64 << 10;
+    })
+    .await;
+    let caller = cluster.caller();
+    caller.put("before", "x").await.expect("written");
+    let away = (cluster.leader().await + 1) % 3;
+    cluster.down(away).await;
+    set_ttl(&cluster, 7, 5000).await;
+    set_ttl(&cluster, 6, 1).await;
+    fill(&cluster, 100).await;
+    cluster.up(away).await.expect("it starts again");
+    add_learner(&mut cluster, "sled").await;
+    for i in 0..4 {
+        report(&cluster, i, |report| report.options_revision == 7 && report.live_keys == 101).await;
+    }
+    // Nobody tells them again, and whoever leads next was made without a TTL.
+    for i in 0..3 {
+        cluster.down(i).await;
+        cluster.up(i).await.expect("it starts again");
+    }
+    caller.put("after", "x").await.expect("written");
+    assert_eq!(caller.get("after").await.expect("there").expire_at_ms, START_MS + 5000);
+    assert_eq!(caller.get("before").await.expect("there").expire_at_ms, 0);
+    assert_eq!(compare(&cluster, 1).await.state(), ComparisonState::ComparisonEqual);
+}
