@@ -200,6 +200,11 @@ impl Engine {
         self.known_tree(group, kind, threshold)?.ok_or(EngineError::NoTree(group))
     }
 
+    /// The tree of a replica, if there is one that is not damaged.
+    pub fn tree(&self, group: GroupId) -> Option<Arc<dyn Tree>> {
+        self.handle(group).filter(|handle| handle.health().damage().is_none()).map(|handle| handle.tree())
+    }
+
     fn known_tree(&self, group: GroupId, kind: EngineKind, threshold: u32) -> Result<Option<Arc<dyn Tree>>> {
         let Some(handle) = self.handle(group) else {
             return self.damaged.lock().get(&group).cloned().map_or(Ok(None), |damage| Err(damage.into()));
@@ -483,7 +488,7 @@ fn open_dir(fs: &dyn Fs, dir: &Path) -> Result<(Manifest, u32)> {
     let list = dir.join(INDEX_DIR).join(LIST_FILE);
     let has_list = fs.exists(&list).map_err(failed)? || fs.exists(&copy_path(&list)).map_err(failed)?;
     let has_trees = manifest.trees.values().any(|tree| tree.kind.is_indexed());
-    if format == MANIFEST_FORMAT && has_trees && !has_list {
+    if format >= MANIFEST_FORMAT && has_trees && !has_list {
         // Made anew it would be empty.
         return Err(EngineError::corrupt(list.display().to_string(), "the index of the trees is missing"));
     }

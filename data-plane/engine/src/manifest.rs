@@ -2,7 +2,7 @@
 //! open.
 //!
 //! ```text
-//! magic "UNDBMANI" | format u32 LE = 3 | body_len u32 LE | crc32c u32 LE of format, body_len and body | body
+//! magic "UNDBMANI" | format u32 LE = 3 or 4 | body_len u32 LE | crc32c u32 LE of format, body_len and body | body
 //! body: next_generation, next_data_id
 //!       count of trees { shard, replica, kind, threshold, generation }
 //!       count of data files { id, bytes, record_bytes, created_ms, class }     (all varints)
@@ -25,9 +25,11 @@ use undb_types::{GroupId, ReplicaId, ShardId};
 use undb_vfs::{Fs, Lacks, read_file_twice};
 
 const MAGIC: [u8; 8] = *b"UNDBMANI";
-/// The newest format known here. All have one layout, and say where trees are, for builds that would take them for empty: 1 has
+/// The format of a new engine. All have one layout, and say where trees are, for builds that would take them for empty: 1 has
 /// an index of the `lsm-tree` crate for each, 2 one of that or of `undb-index` for each, 3 one `undb-index` for all.
 pub const MANIFEST_FORMAT: u32 = 3;
+/// The same as 3, once trees have been split in the index.
+const SPLITS_FORMAT: u32 = 4;
 const HEADER_LEN: usize = 20;
 
 /// A tree.
@@ -65,6 +67,8 @@ pub struct Manifest {
     pub trees: BTreeMap<GroupId, TreeRecord>,
     /// Data files.
     pub data: BTreeMap<u64, DataRecord>,
+    /// Trees may share keys of the index.
+    pub has_splits: bool,
 }
 
 impl Manifest {
@@ -106,7 +110,7 @@ impl Manifest {
 
     /// Encodes it.
     pub fn encode(&self) -> Vec<u8> {
-        self.encode_as(MANIFEST_FORMAT)
+        self.encode_as(if self.has_splits { SPLITS_FORMAT } else { MANIFEST_FORMAT })
     }
 
     /// Encodes it as a build of `format` does; tests make old directories with it.
@@ -152,14 +156,14 @@ impl Manifest {
         if found == 0 {
             return Err(bad("format 0"));
         }
-        if found > MANIFEST_FORMAT {
-            return Err(EngineError::NewerFormat { path: path.into(), found, supported: MANIFEST_FORMAT });
+        if found > SPLITS_FORMAT {
+            return Err(EngineError::NewerFormat { path: path.into(), found, supported: SPLITS_FORMAT });
         }
         let body = bytes.get(HEADER_LEN..).ok_or_else(|| bad("cut off"))?;
         if body.len() != word(12)? as usize || checksum(found, &bytes[8..16], body) != word(16)? {
             return Err(bad("checksum differs"));
         }
-        Self::decode_body(Input(body))
+        Ok(Manifest { has_splits: found >= SPLITS_FORMAT, ..Self::decode_body(Input(body))? })
     }
 
     fn decode_body(mut input: Input<'_>) -> Result<Manifest> {
@@ -203,6 +207,7 @@ mod tests {
         let data =
             DataRecord { bytes: 1 << 26, record_bytes: 1 << 25, created_ms: 1_700_000_000_000, class: 2 };
         Manifest {
+            has_splits: false,
             next_generation: 10,
             next_data_id: 5,
             trees: [(group, tree)].into(),
@@ -255,6 +260,6 @@ mod tests {
         let mut newer = manifest().encode();
         newer[8] = 9;
         let refused = Manifest::decode(Path::new("m"), &newer).expect_err("newer");
-        assert!(matches!(refused, EngineError::NewerFormat { found: 9, supported: MANIFEST_FORMAT, .. }));
+        assert!(matches!(refused, EngineError::NewerFormat { found: 9, supported: SPLITS_FORMAT, .. }));
     }
 }

@@ -87,12 +87,14 @@ pub enum RejectCode {
     Invalid = 5,
     /// The client's clock is too far ahead for its request ids to be remembered long enough.
     ClockAhead = 6,
+    /// The shard does not serve these keys any more, or not now. Another one may take it.
+    Reshaped = 7,
 }
 
 impl RejectCode {
     fn from_u16(code: u16) -> Option<Self> {
         use RejectCode::*;
-        [NotAnInteger, Overflow, WrongKind, TooLarge, Invalid, ClockAhead]
+        [NotAnInteger, Overflow, WrongKind, TooLarge, Invalid, ClockAhead, Reshaped]
             .into_iter()
             .find(|c| *c as u16 == code)
     }

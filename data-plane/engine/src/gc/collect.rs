@@ -184,10 +184,14 @@ impl Engine {
 
     /// True when a file may hold a value of a damaged tree. Nobody knows what such a tree points to, so the file stays
     /// until the tree is dropped. A tree points only to records of its own group, and every file says whose it holds.
+    /// Of the heir of a split nobody knows that either.
     fn may_hold(&self, gc: &mut GcState, segment: SegmentRef, damaged: &BTreeSet<GroupId>) -> bool {
         if damaged.is_empty() {
             gc.groups_in.clear();
             return false;
+        }
+        if damaged.iter().any(|group| self.shared.may_have_inherited(*group)) {
+            return true;
         }
         let groups = gc.groups_in.entry(segment).or_insert_with(|| match self.groups_in(segment) {
             Ok(groups) => Some(groups),

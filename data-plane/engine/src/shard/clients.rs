@@ -56,7 +56,7 @@ pub const CLIENT_IDLE_MS_MAX: u64 = 600_000;
 /// that forgetting an idle client never puts the watermark ahead of the time.
 pub const CLOCK_AHEAD_MS_MAX: u64 = CLIENT_IDLE_MS_MAX;
 
-const PREFIX: &[u8] = b"r";
+pub(super) const PREFIX: &[u8] = b"r";
 const RECORD_FORMAT_VERSION: u8 = 1;
 /// Larger outcomes that carry records are remembered as `Forgotten`.
 pub(super) const OUTCOME_BYTES_MAX: usize = 1024;
@@ -132,6 +132,11 @@ pub(super) enum Seen {
 impl Clients {
     pub(super) fn len(&self) -> usize {
         self.by_id.len()
+    }
+
+    /// The latest first attempt that it remembers.
+    pub(super) fn latest_ms(&self) -> u64 {
+        self.by_id.values().map(|client| client.head.latest_ms).max().unwrap_or(0)
     }
 
     pub(super) fn seen(&self, request: &RequestId, state: &State) -> Seen {

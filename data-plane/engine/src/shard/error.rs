@@ -25,6 +25,9 @@ pub enum ShardError {
     /// A snapshot stream is damaged or is another one than announced.
     #[error("snapshot stream: {0}")]
     Snapshot(String),
+    /// Of a read: the shard does not serve these keys, or its shape has changed meanwhile. No fault of the replica.
+    #[error("the shard is being split or merged, or has been")]
+    Reshaped,
     /// An earlier apply failed half way in memory. Open the shard again.
     #[error("shard stopped after an earlier failure: {0}")]
     Poisoned(String),

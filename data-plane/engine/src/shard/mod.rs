@@ -5,6 +5,7 @@
 //!                                            clients.rs     run.rs, overlay.rs        batch.rs
 //! get, scan:    the tree, minus what has expired                                      read.rs
 //! snapshot -> chunks -> install                                                       transfer.rs
+//! split, freeze, merge                                                                reshape.rs
 //! slice -> checksum                                                                   sum.rs
 //! ```
 //! ## Invariants
@@ -28,7 +29,9 @@ mod error;
 mod expiry;
 mod overlay;
 mod read;
+mod reshape;
 mod run;
+mod shape;
 mod state;
 mod sum;
 mod transfer;
@@ -53,6 +56,8 @@ pub use error::ShardError;
 pub use read::{
     Page, Reading, SCAN_BYTES_DEFAULT, SCAN_BYTES_MAX, SCAN_LIMIT_DEFAULT, SCAN_LIMIT_MAX, ScanRequest,
 };
+pub use reshape::{Change, Reshape, check_export, export_bytes};
+pub use shape::Shape;
 pub use sum::{SUM_FORMAT_VERSION, Slice, Sum};
 pub use transfer::{SNAPSHOT_FORMAT_VERSION, ShardSnapshot};
 
@@ -65,7 +70,7 @@ pub const ANSWER_BYTES_MAX: u64 = 32 << 20;
 /// What a shard must know that is not in its log. Equal on all replicas, for ever.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ShardOptions {
-    /// Versions are this plus the raft index.
+    /// Versions are this plus the raft index, until its [`Shape`] says otherwise.
     pub version_base: u64,
 }
 
@@ -138,6 +143,7 @@ pub struct Shard {
     /// Held by the one writer for a whole apply or install, which may last as long as a network does: nobody
     /// else takes it. Rank: before every lock of the tree.
     inner: Mutex<Inner>,
+    shape: shape::Shown,
     first_expiry: FirstExpiry,
     verdicts: Verdicts,
     /// As of the last apply or install. Leaf lock, held for a copy.
@@ -146,6 +152,7 @@ pub struct Shard {
 
 struct Inner {
     state: State,
+    shape: Option<Arc<Shape>>,
     clients: Clients,
     /// Why the memory is not that of the tree: nothing more is applied.
     poisoned: Option<String>,
@@ -162,6 +169,7 @@ impl Shard {
             options,
             now_ms,
             written_bytes: AtomicU64::new(0),
+            shape: shape::Shown::new(inner.shape.clone()),
             inner: Mutex::new(inner),
             first_expiry: FirstExpiry::default(),
             verdicts: Verdicts::default(),
@@ -205,19 +213,27 @@ impl Shard {
         }
     }
 
-    fn apply_locked(&self, inner: &mut Inner, entry: &AppliedEntry, answer: Answer) -> Result<Bytes> {
+    /// What is applied before this entry; none: the entry is, too.
+    fn position_before(&self, inner: &Inner, id: LogId) -> Result<Option<Applied>> {
         if let Some(why) = &inner.poisoned {
             return Err(ShardError::Poisoned(why.clone()));
         }
         let applied = self.tree.applied();
-        if let Some(last) = applied.log_id {
-            if entry.id.index <= last.index {
-                return Ok(answer.begin(inner.state.now_ms, 0).unwrap_or_default().into());
-            }
-            if entry.id.index != last.index + 1 {
-                return Err(ShardError::Gap { applied: last.index, got: entry.id.index });
-            }
+        match applied.log_id {
+            Some(last) if id.index <= last.index => Ok(None),
+            Some(last) if id.index != last.index + 1 => Err(ShardError::Gap { applied: last.index, got: id.index }),
+            _ => Ok(Some(applied)),
         }
+    }
+
+    fn version_base(&self, inner: &Inner) -> u64 {
+        inner.shape.as_ref().map_or(self.options.version_base, |shape| shape.version_base)
+    }
+
+    fn apply_locked(&self, inner: &mut Inner, entry: &AppliedEntry, answer: Answer) -> Result<Bytes> {
+        let Some(applied) = self.position_before(inner, entry.id)? else {
+            return Ok(answer.begin(inner.state.now_ms, 0).unwrap_or_default().into());
+        };
         let before = inner.state;
         let result = self.apply_next(inner, applied, entry, answer);
         if result.is_ok() {
@@ -258,11 +274,13 @@ impl Shard {
                 let decoder = Decoder::new(payload)?;
                 inner.state.now_ms = inner.state.now_ms.max(decoder.header.now_ms);
                 outcomes = answer.begin(inner.state.now_ms, decoder.left);
+                let version = self.version_base(inner) + entry.id.index;
                 let mut run = Run {
                     tree: self.tree.as_ref(),
                     state: &mut inner.state,
                     clients: &mut inner.clients,
-                    version: self.options.version_base + entry.id.index,
+                    shape: inner.shape.as_deref(),
+                    version,
                     default_ttl_ms: decoder.header.default_ttl_ms,
                     sweep_ms: decoder.header.now_ms,
                     first_expiry_ms,
@@ -281,7 +299,7 @@ impl Shard {
                 batch = run.into_batch()?;
             }
         }
-        let state = inner.state.encode();
+        let state = inner.state.encode(inner.shape.as_deref());
         batch.applied = Applied { log_id: Some(entry.id), membership, state };
         let bytes: usize = batch.ops.iter().map(TreeOp::user_bytes).sum();
         let added_ms = expiry::first_added(&batch.system)?;
@@ -331,9 +349,9 @@ impl Shard {
 
 impl Inner {
     fn load(tree: &dyn Tree) -> Result<Inner> {
-        let state = State::decode(&tree.applied().state)?;
+        let (state, shape) = State::decode(&tree.applied().state)?;
         let clients = Clients::load(tree)?;
-        Ok(Inner { state, clients, poisoned: None })
+        Ok(Inner { state, shape, clients, poisoned: None })
     }
 
     fn stats(&self) -> ShardStats {

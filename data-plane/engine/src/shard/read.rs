@@ -5,7 +5,7 @@
 //! later leader with a slower clock could show the record again.
 
 use super::expiry::expired;
-use super::{Result, Shard, expiry};
+use super::{Result, Shape, Shard, expiry};
 use crate::tree::{Expected, RecordMeta, Row};
 use bytes::Bytes;
 use undb_types::KeyRange;
@@ -82,7 +82,8 @@ impl Shard {
     ) -> Result<Reading> {
         let mut sight = Sight::new(self, now_ms);
         let mut reads = |meta: &RecordMeta| sight.sees(meta) && wants(u64::from(meta.value_len));
-        let rows = self.tree.get_all(keys, &mut reads)?;
+        let fits = |shape: &Shape| keys.iter().all(|key| shape.serves(key));
+        let rows = self.shape.read(fits, || Ok(self.tree.get_all(keys, &mut reads)?))?;
         let rows = rows.into_iter().map(|row| row.filter(|row| sight.sees(&row.meta))).collect();
         Ok(Reading { rows, needs_tick: sight.needs_tick })
     }
@@ -99,6 +100,10 @@ impl Shard {
 
     /// A page of live records as of `now_ms` on the reader's clock.
     pub fn scan(&self, request: &ScanRequest, now_ms: u64) -> Result<Page> {
+        self.shape.read(|shape| shape.serves_all(&request.range), || self.page(request, now_ms))
+    }
+
+    fn page(&self, request: &ScanRequest, now_ms: u64) -> Result<Page> {
         let (limit, bytes_max) = request.bounds();
         let mut page = Page::default();
         if request.range.is_empty() {

@@ -5,7 +5,7 @@ use super::clients::{CLOCK_AHEAD_MS_MAX, Clients, Seen, remembered_outcome};
 use super::expiry;
 use super::overlay::{Current, Overlay, SlotId, Value};
 use super::state::State;
-use super::{Result, ShardError};
+use super::{Result, Shape, ShardError};
 use crate::command::{
     Action, Condition, DecodedCommand, Decoder, Expiry, Mutation, MutationResult, NewExpiry, Op, Outcome,
     REMOVE_LEN_MAX, Record, RejectCode, RequestId, put_outcome,
@@ -21,6 +21,8 @@ pub(super) struct Run<'a> {
     pub tree: &'a dyn Tree,
     pub state: &'a mut State,
     pub clients: &'a mut Clients,
+    /// None: the first one, which only its store knows, and has checked.
+    pub shape: Option<&'a Shape>,
     /// Of every record that the entry writes.
     pub version: u64,
     pub default_ttl_ms: u64,
@@ -101,6 +103,12 @@ impl Run<'_> {
                 Seen::Before(key) => return self.remembered(&key),
                 Seen::TooOld { watermark_ms } => return Ok(Outcome::TooOld { watermark_ms }),
             }
+        }
+        // IMPORTANT: not remembered. It comes again under the same id, to this shard too once that has the keys again.
+        if let (Some(shape), Action::Write(mutations)) = (self.shape, &command.action)
+            && !mutations.iter().all(|mutation| shape.takes(mutation))
+        {
+            return Ok(Outcome::Rejected { code: RejectCode::Reshaped, message: ShardError::Reshaped.to_string() });
         }
         self.answer_bytes = 0;
         let outcome = match &command.action {

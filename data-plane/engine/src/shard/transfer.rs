@@ -12,6 +12,7 @@
 //!
 //! A damaged stream changes nothing either.
 
+use super::state::State;
 use super::{Inner, Result, Shard, ShardError};
 use crate::command::{FormatError, Reader, put_bytes};
 use crate::error::EngineError;
@@ -143,9 +144,12 @@ impl Shard {
             return Err(ShardError::Snapshot(message));
         }
         let applied = Applied { membership, ..head };
+        if State::decode(&applied.state)?.1 != inner.shape {
+            self.shape.begin_change();
+        }
         let installed = self.tree.install(applied, &mut stream);
         self.first_expiry.forget();
-        installed?;
+        installed.inspect_err(|_| self.shape.end_change(inner.shape.clone()))?;
         match Inner::load(self.tree.as_ref()) {
             Ok(loaded) => *inner = loaded,
             Err(e) => {
@@ -154,6 +158,7 @@ impl Shard {
             }
         }
         self.publish(&inner);
+        self.shape.end_change(inner.shape.clone());
         Ok(())
     }
 }
@@ -290,7 +295,7 @@ fn read_system(body: &Bytes) -> Result<VecDeque<Item>, FormatError> {
     Ok(items)
 }
 
-fn put_rows(out: &mut Vec<u8>, rows: &[Row]) {
+pub(super) fn put_rows(out: &mut Vec<u8>, rows: &[Row]) {
     out.put_u32_le(rows.len() as u32);
     for row in rows {
         put_bytes(out, &row.key);
@@ -301,7 +306,7 @@ fn put_rows(out: &mut Vec<u8>, rows: &[Row]) {
     }
 }
 
-fn read_rows(body: &Bytes) -> Result<VecDeque<Item>, FormatError> {
+pub(super) fn read_rows(body: &Bytes) -> Result<VecDeque<Item>, FormatError> {
     let mut reader = Reader::new(WHAT, body);
     let count = reader.count("row count", 28)?;
     let mut items = VecDeque::with_capacity(count);

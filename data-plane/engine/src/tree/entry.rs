@@ -7,6 +7,7 @@
 //!              inline: the value          pointer: segment, offset, record_len varints
 //! 00 'A':      format u8 = 1 | has_log_id u8 [term, leader, index varints]
 //!              | membership, state: varint length, bytes | keys, live_bytes varints
+//! 00 'K':      since a split: which keys it has, and where (`index/share.rs`)
 //! 00 'L' origin u8, segment u64 BE:   live record bytes u64 LE
 //! 00 'X':      why the tree that was here could not be read when it was to be converted; it is damaged
 //! ```
@@ -33,6 +34,8 @@ const APPLIED_FORMAT: u8 = 1;
 pub const APPLIED_KEY: [u8; 2] = [ENGINE, b'A'];
 /// The index key of why there is nothing else.
 pub const LOST_KEY: [u8; 2] = [ENGINE, b'X'];
+/// The index key of the share that a content has of keys, since a split.
+pub const SHARE_KEY: [u8; 2] = [ENGINE, b'K'];
 /// The prefix of the index keys of live bytes.
 pub const LIVE_PREFIX: [u8; 2] = [ENGINE, b'L'];
 /// The first index key of user keys.

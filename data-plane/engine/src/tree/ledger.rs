@@ -131,6 +131,18 @@ impl Ledger {
         Ok(counted)
     }
 
+    /// The counts without some that are among them.
+    pub fn without(&self, part: &Ledger) -> Result<Counted> {
+        let counts = Counts {
+            keys: less(self.counts.keys, part.counts.keys)?,
+            live_bytes: less(self.counts.live_bytes, part.counts.live_bytes)?,
+        };
+        let left = |(segment, bytes): (&SegmentRef, &u64)| {
+            Ok((*segment, less(self.live.get(segment).copied().unwrap_or(0), *bytes)?))
+        };
+        Ok(Counted { counts, live: part.live.iter().map(left).collect::<Result<_>>()? })
+    }
+
     fn live_in<'a>(&self, counted: &'a mut BTreeMap<SegmentRef, u64>, pointer: Pointer) -> &'a mut u64 {
         let before = || self.live.get(&pointer.segment).copied().unwrap_or(0);
         counted.entry(pointer.segment).or_insert_with(before)

@@ -22,6 +22,7 @@ mod rows;
 pub(crate) mod separated;
 pub(crate) mod shared;
 pub(crate) mod sled_tree;
+mod split;
 mod system;
 mod upkeep;
 pub(crate) mod values;
@@ -34,6 +35,8 @@ use std::sync::Arc;
 use undb_log::LogOffset;
 use undb_types::{KeyRange, LogId};
 
+pub use split::Split;
+pub(crate) use split::system_records;
 pub use system::SystemChanges;
 
 /// Which engine keeps a tree.
@@ -262,7 +265,7 @@ pub trait TreeSnapshot: Send + Sync {
 }
 
 /// The ordered map of one replica.
-pub trait Tree: Send + Sync {
+pub trait Tree: std::any::Any + Send + Sync {
     /// What has been applied.
     fn applied(&self) -> Applied;
     /// P: what would be applied after a crash now.
@@ -308,6 +311,10 @@ pub trait Tree: Send + Sync {
     fn snapshot(&self) -> Result<Arc<dyn TreeSnapshot>>;
     /// Replaces the whole content, atomically and durably. Rows come in key order.
     fn install(&self, applied: Applied, items: &mut dyn Iterator<Item = Result<Item>>) -> Result<()>;
+    /// Gives away the keys from some key on, as one batch of the writer. The heir is durable after its next flush.
+    fn split(&self, split: Split<'_>) -> Result<()> {
+        split::by_copying(self, split)
+    }
     /// Exact counts.
     fn stats(&self) -> TreeStats;
 }

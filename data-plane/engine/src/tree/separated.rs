@@ -9,7 +9,7 @@
 //! - What cannot be counted changes nothing: so what the tree reflects is whole at any moment, and a flush of the index may
 //!   take it along although the tree is damaged.
 
-use super::entry::{Entry, Place, Pointer, system_key, user_key};
+use super::entry::{Entry, Place, Pointer, system_key};
 use super::health::Health;
 use super::index::{Content, Live};
 use super::ledger::{KeyChange, Ledger, check_key, fold};
@@ -94,7 +94,11 @@ impl IndexTree {
         }
     }
 
-    fn content(&self) -> Arc<Content> {
+    pub(super) fn is_dropped(&self) -> bool {
+        self.is_dropped.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn content(&self) -> Arc<Content> {
         Arc::clone(&self.content.read())
     }
 
@@ -355,7 +359,7 @@ impl Tree for IndexTree {
         let _pin = self.shared.pins.pin();
         let view = self.content().view();
         let row = |key: &Bytes| {
-            let Some(bytes) = view.get(&user_key(key))? else { return Ok(None) };
+            let Some(bytes) = view.get_user(key)? else { return Ok(None) };
             let entry = Entry::decode(&bytes)?;
             let value = wants(&entry.meta).then(|| self.shared.values.read(key, &entry)).transpose()?;
             Ok(Some(Row { key: key.clone(), meta: entry.meta, value }))
@@ -448,6 +452,10 @@ impl Tree for IndexTree {
 
     fn install(&self, applied: Applied, items: &mut dyn Iterator<Item = Result<Item>>) -> Result<()> {
         super::install::install(self, applied, items)
+    }
+
+    fn split(&self, split: super::Split<'_>) -> Result<()> {
+        super::split::in_place(self, split)
     }
 
     fn stats(&self) -> TreeStats {

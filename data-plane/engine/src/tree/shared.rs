@@ -64,7 +64,7 @@ impl Shared {
         let live = indexed.map(|tree| tree.generation).collect();
         Ok(Arc::new(Shared {
             values: Values::new(Arc::clone(&fs), log.clone(), &data_dir, &options),
-            index: Arc::new(StoreIndex::open(&fs, &dir.join(INDEX_DIR), caches, live)?),
+            index: Arc::new(StoreIndex::open(&fs, &dir.join(INDEX_DIR), caches, live, manifest.has_splits)?),
             fs,
             dir: dir.into(),
             options,
@@ -112,6 +112,18 @@ impl Shared {
         }
         *manifest = next;
         Ok(())
+    }
+
+    /// IMPORTANT: before the first split. Builds that know no shares would delete an heir's keys with its parent.
+    pub fn note_splits(&self) -> Result<()> {
+        let is_noted = self.manifest.lock().has_splits;
+        if is_noted { Ok(()) } else { self.change_manifest(|manifest| manifest.has_splits = true) }
+    }
+
+    /// True when a tree may point to records that were written for another one.
+    pub fn may_have_inherited(&self, group: GroupId) -> bool {
+        let generation = self.manifest.lock().trees.get(&group).map(|tree| tree.generation);
+        generation.is_some_and(|generation| self.index.may_have_inherited(generation))
     }
 
     /// A number for a tree's content that no other will ever have, whenever the power fails: what is written under it before

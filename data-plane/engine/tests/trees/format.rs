@@ -86,6 +86,7 @@ fn manifest_is_as_it_was() {
     let tree = TreeRecord { kind: EngineKind::Separated, threshold: 1024, generation: 9 };
     let data = DataRecord { bytes: 1 << 26, record_bytes: 1 << 25, created_ms: 1_700_000_000_000, class: 2 };
     let manifest = Manifest {
+        has_splits: false,
         next_generation: 10,
         next_data_id: 5,
         trees: [(GROUP, tree)].into(),

@@ -14,6 +14,7 @@ mod many;
 mod model;
 mod no_wait;
 mod recovery;
+mod reshape;
 mod shared;
 mod space;
 mod upkeep;

@@ -1,19 +1,20 @@
 //! What one tree has in the store's index: a range of its keys, and what that reflects.
 
+use super::share::{Holding, Share};
 use super::store::{StoreIndex, Whole};
 use crate::error::{EngineError, Result};
-use crate::tree::entry::{APPLIED_KEY, LIVE_PREFIX, LOST_KEY, SYSTEM_PREFIX, USER_PREFIX};
+use crate::tree::entry::{APPLIED_KEY, LIVE_PREFIX, LOST_KEY, SHARE_KEY, SYSTEM_PREFIX, USER_PREFIX};
 use crate::tree::entry::{decode_applied, encode_applied, live_key, parse_live_key};
 use crate::tree::ledger::{KeyChange, Ledger, set_live};
 use crate::tree::{Applied, SegmentRef, SystemChanges};
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use undb_index::{Batch, DamagedTable};
-use undb_types::{GroupId, LogId, prefix_end};
+use undb_types::{GroupId, KeyRange, LogId, prefix_end};
 
 pub use undb_index::Pair;
 
@@ -50,6 +51,8 @@ pub struct Content {
     /// No other content ever has the same.
     pub generation: u64,
     prefix: Vec<u8>,
+    /// None: it has all keys behind its own number. Changes together with `state`. Leaf lock.
+    share: RwLock<Option<Arc<Share>>>,
     store: Arc<StoreIndex>,
     state: Mutex<State>,
     durable: Mutex<Durable>,
@@ -78,6 +81,7 @@ pub struct State {
 #[derive(Clone, Debug, Default)]
 struct Durable {
     applied: Applied,
+    share: Option<Arc<Share>>,
     /// Of what is being flushed too, wherever that is more.
     live: BTreeMap<SegmentRef, u64>,
     batches: u64,
@@ -103,6 +107,7 @@ pub struct Reflected {
     content: Weak<Content>,
     group: GroupId,
     applied: Applied,
+    share: Option<Arc<Share>>,
     batches: u64,
     /// Of the segments where they have changed.
     live: Vec<(SegmentRef, u64)>,
@@ -118,7 +123,7 @@ impl Reflected {
     pub fn settle(self) {
         let Some(content) = self.content.upgrade() else { return };
         let mut durable = content.durable.lock();
-        (durable.applied, durable.batches) = (self.applied, self.batches);
+        (durable.applied, durable.share, durable.batches) = (self.applied, self.share, self.batches);
         for (segment, bytes) in self.live {
             set_live(&mut durable.live, segment, bytes);
         }
@@ -133,6 +138,7 @@ impl Content {
             group,
             generation,
             prefix: prefix(generation),
+            share: RwLock::default(),
             store: Arc::clone(store),
             state: Mutex::default(),
             durable: Mutex::default(),
@@ -146,18 +152,20 @@ impl Content {
         if let Some(why) = content.get(&LOST_KEY)? {
             return Err(EngineError::corrupt(format!("tree of {group}"), String::from_utf8_lossy(&why)));
         }
+        let share = store.share_of(group, generation)?;
+        *content.share.write() = share.clone();
         let Some(bytes) = content.get(&APPLIED_KEY)? else { return Ok(content) };
         let (applied, counts) = decode_applied(&bytes)?;
         let mut live = BTreeMap::new();
-        let high = prefix_end(&LIVE_PREFIX).to_vec();
-        for pair in content.pairs(Bound::Included(LIVE_PREFIX.to_vec()), Bound::Excluded(high)) {
+        let (low, high) = (content.key(&LIVE_PREFIX), content.key(&prefix_end(&LIVE_PREFIX)));
+        for pair in store.index.range(Bound::Included(&low), Bound::Excluded(&high)) {
             let (key, value) = pair?;
             let bytes = (*value)
                 .try_into()
                 .map_err(|_| EngineError::corrupt("index", "live bytes of a wrong length"))?;
             live.insert(parse_live_key(&key[content.prefix.len()..])?, u64::from_le_bytes(bytes));
         }
-        *content.durable.lock() = Durable { applied: applied.clone(), live: live.clone(), batches: 0 };
+        *content.durable.lock() = Durable { applied: applied.clone(), share, live: live.clone(), batches: 0 };
         let ledger = Ledger { counts, live, ..Ledger::default() };
         *content.state.lock() = State { applied, ledger, ..State::default() };
         Ok(content)
@@ -165,8 +173,57 @@ impl Content {
 
     /// Why some of it cannot be read in one of these tables, if so.
     pub fn damage_in(&self, tables: &[DamagedTable]) -> Option<EngineError> {
-        let high = prefix(self.generation + 1);
-        tables.iter().find_map(|table| table.within(&self.prefix, &high)).map(EngineError::from)
+        let spans = self.share().map_or(Holding::Whole, Holding::Shared).spans(self.generation);
+        let within = |table: &DamagedTable| spans.iter().find_map(|(low, high)| table.within(low, high));
+        tables.iter().find_map(within).map(EngineError::from)
+    }
+
+    fn share(&self) -> Option<Arc<Share>> {
+        self.share.read().clone()
+    }
+
+    /// Its keys before `at`, and the others.
+    fn halves(&self, at: &Bytes) -> (Share, Share) {
+        self.share().unwrap_or_else(|| Arc::new(Share::new(self.generation, KeyRange::all()))).split(at)
+    }
+
+    /// Makes its keys from `at` on those of a content that has none. `reflect` changes what both reflect, for every flush that
+    /// has the one or the other.
+    pub fn hand_over(
+        self: &Arc<Self>,
+        at: &Bytes,
+        heir: &Arc<Content>,
+        reflect: impl FnOnce(&mut State, &mut State),
+    ) {
+        let (own, heirs) = self.halves(at);
+        let shares = [(self, Arc::new(own)), (heir, Arc::new(heirs))];
+        let mut changes = Changes::default();
+        for (content, share) in &shares {
+            changes.add(&[&content.prefix, &SHARE_KEY], Some(&[&share.encode()]));
+        }
+        self.store.set_shares(shares.clone().map(|(content, share)| (content.generation, share)));
+        self.add(changes, || {
+            let (mut state, mut heirs_state) = (self.state.lock(), heir.state.lock());
+            reflect(&mut state, &mut heirs_state);
+            self.count_batch(&mut state);
+            heir.count_batch(&mut heirs_state);
+            shares.into_iter().for_each(|(content, share)| *content.share.write() = Some(share));
+        });
+    }
+
+    /// Deletes its keys from `at` on, as one batch.
+    pub fn delete_from(self: &Arc<Self>, at: &Bytes, reflect: impl FnOnce(&mut State)) {
+        let (mut changes, (low, high)) = (Changes::default(), self.halves(at).1.span());
+        changes.batch.delete_range(&low, &high);
+        self.write(changes, &SystemChanges::default(), reflect);
+    }
+
+    /// The caller holds the index's writer.
+    fn count_batch(self: &Arc<Self>, state: &mut State) {
+        state.batches += 1;
+        if !std::mem::replace(&mut state.is_noted, true) {
+            self.store.note_changed(self);
+        }
     }
 
     /// Whether it is deleted when nobody reads it any more.
@@ -211,11 +268,13 @@ impl Content {
         const HEAD_BYTES: usize = 64;
         let mut changes = Changes { batch: Batch::with_capacity(keys.len()), bytes: 0 };
         let mut head = Vec::with_capacity(HEAD_BYTES);
+        let share = self.share();
+        let prefix = share.as_ref().map_or(&self.prefix[..], |share| share.prefix());
         for KeyChange { key, new, .. } in keys {
             head.clear();
             let value = new.as_ref().map(|entry| entry.encode_head(&mut head));
             let parts = value.map(|value| [&head[..], value]);
-            changes.add(&[&self.prefix, &USER_PREFIX, key], parts.as_ref().map(|parts| &parts[..]));
+            changes.add(&[prefix, &USER_PREFIX, key], parts.as_ref().map(|parts| &parts[..]));
         }
         changes
     }
@@ -234,10 +293,7 @@ impl Content {
             state.system.append(system);
             self.store.system_bytes.fetch_add(system.memtable_bytes(), Ordering::Relaxed);
             waiting_bytes = state.system.memtable_bytes();
-            state.batches += 1;
-            if !std::mem::replace(&mut state.is_noted, true) {
-                self.store.note_changed(self);
-            }
+            self.count_batch(&mut state);
         });
         if waiting_bytes > SYSTEM_BYTES_MAX {
             self.write_system();
@@ -326,7 +382,7 @@ impl Content {
         drop(durable);
         batch.put(&self.key(&APPLIED_KEY), &encode_applied(&state.applied, state.ledger.counts));
         let (applied, batches) = (state.applied.clone(), state.batches);
-        Reflected { content: Arc::downgrade(self), group: self.group, applied, batches, live }
+        Reflected { content: Arc::downgrade(self), group: self.group, applied, share: self.share(), batches, live }
     }
 
     pub(super) fn prefix(&self) -> &[u8] {
@@ -344,17 +400,34 @@ impl Content {
 
     /// The entry of a user's key.
     pub fn get_user(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        Ok(self.store.index.get(&[&self.prefix[..], &USER_PREFIX, key].concat())?)
+        let key = self.user_key(self.share.read().as_deref(), key);
+        key.map_or(Ok(None), |key| Ok(self.store.index.get(&key)?))
+    }
+
+    /// Where a user's key lies in the index; none: it is another content's.
+    fn user_key(&self, share: Option<&Share>, key: &[u8]) -> Option<Vec<u8>> {
+        let prefix = share.map_or(Some(&self.prefix[..]), |share| share.range.contains(key).then(|| share.prefix()))?;
+        Some([prefix, &USER_PREFIX, key].concat())
     }
 
     /// The pairs between two keys as of now.
     pub fn range(self: &Arc<Self>, low: Bound<Vec<u8>>, high: Bound<Vec<u8>>) -> Range {
-        Range { pairs: self.pairs(low, high), content: Arc::clone(self) }
+        self.range_in(self.share().as_deref(), (low, high), |low, high| self.store.index.range(low, high))
     }
 
-    fn pairs(&self, low: Bound<Vec<u8>>, high: Bound<Vec<u8>>) -> undb_index::Range {
-        let (low, high) = self.bounds(low, high);
-        self.store.index.range(low.as_ref().map(Vec::as_slice), high.as_ref().map(Vec::as_slice))
+    fn range_in(
+        self: &Arc<Self>,
+        share: Option<&Share>,
+        (low, high): (Bound<Vec<u8>>, Bound<Vec<u8>>),
+        range: impl FnOnce(Bound<&[u8]>, Bound<&[u8]>) -> undb_index::Range,
+    ) -> Range {
+        let is_users = matches!(&low, Bound::Included(key) | Bound::Excluded(key) if key.starts_with(&USER_PREFIX));
+        let ((low, high), prefix_len) = match share.filter(|_| is_users) {
+            Some(share) => (share.bounds(low, high), share.prefix().len()),
+            None => (self.bounds(low, high), self.prefix.len()),
+        };
+        let pairs = range(low.as_ref().map(Vec::as_slice), high.as_ref().map(Vec::as_slice));
+        Range { pairs, prefix_len, _content: Arc::clone(self) }
     }
 
     /// Bounds in the store's index.
@@ -372,14 +445,14 @@ impl Content {
 
     /// A view as of now.
     pub fn view(self: &Arc<Self>) -> View {
-        View { view: self.store.index.view(), content: Arc::clone(self) }
+        View { view: self.store.index.view(), share: self.share(), content: Arc::clone(self) }
     }
 
     /// A view of what a crash would leave, and what that reflects. Waits for a flush that is under way.
     pub fn durable_view(self: &Arc<Self>) -> (View, Applied) {
         let _nobody_flushes = self.store.sealed.lock();
-        let view = View { view: self.store.index.durable_view(), content: Arc::clone(self) };
-        (view, self.durable.lock().applied.clone())
+        let (view, durable) = (self.store.index.durable_view(), self.durable.lock());
+        (View { view, share: durable.share.clone(), content: Arc::clone(self) }, durable.applied.clone())
     }
 
     /// Its group and durable position, if a flush would move that on.
@@ -401,8 +474,10 @@ impl Drop for Content {
 /// Pairs in key order; reads from both ends.
 pub struct Range {
     pairs: undb_index::Range,
+    /// Of what stands before each key in the index.
+    prefix_len: usize,
     /// Kept as long as it is read.
-    content: Arc<Content>,
+    _content: Arc<Content>,
 }
 
 impl Range {
@@ -413,7 +488,7 @@ impl Range {
 
     fn own(&self, pair: undb_index::Result<Pair>) -> Result<Pair> {
         let (key, value) = pair?;
-        Ok((key.slice(self.content.prefix.len()..), value))
+        Ok((key.slice(self.prefix_len..), value))
     }
 }
 
@@ -434,20 +509,20 @@ impl DoubleEndedIterator for Range {
 /// A content as of one moment, until dropped.
 pub struct View {
     view: undb_index::View,
+    share: Option<Arc<Share>>,
     content: Arc<Content>,
 }
 
 impl View {
-    /// The value of a key as of the view.
-    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        Ok(self.view.get(&self.content.key(key))?)
+    /// The entry of a user's key as of the view.
+    pub fn get_user(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        let key = self.content.user_key(self.share.as_deref(), key);
+        key.map_or(Ok(None), |key| Ok(self.view.get(&key)?))
     }
 
     /// The pairs between two keys as of the view.
     pub fn range(&self, low: Bound<Vec<u8>>, high: Bound<Vec<u8>>) -> Range {
-        let (low, high) = self.content.bounds(low, high);
-        let pairs = self.view.range(low.as_ref().map(Vec::as_slice), high.as_ref().map(Vec::as_slice));
-        Range { pairs, content: Arc::clone(&self.content) }
+        self.content.range_in(self.share.as_deref(), (low, high), |low, high| self.view.range(low, high))
     }
 }
 

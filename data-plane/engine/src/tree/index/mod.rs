@@ -14,6 +14,7 @@
 //!   content, unsorted, and count as memtable. The last of each key goes in before a flush, before somebody reads one, and when
 //!   there are many.
 //! - **Install** fills a new content beside the old one, flushes it, and lets the manifest name it.
+//! - **Split** gives another content a share of the keys, where they lie (`share.rs`).
 //! - **Drop**, and the end of a content that was replaced: out of the manifest first; once nobody reads it, one range delete.
 //!   Tables that it had alone go at once. Known limit: what it had in tables with others stays until those are merged.
 //! - **A crash** leaves contents that the manifest does not name. They are found when the index is opened, by one look between
@@ -32,6 +33,7 @@
 mod content;
 mod convert;
 mod filling;
+mod share;
 mod store;
 
 use crate::error::EngineError;

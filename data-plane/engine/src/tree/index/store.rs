@@ -2,14 +2,17 @@
 
 use super::Content;
 use super::content::{Reflected, prefix};
-use crate::error::Result;
+use super::share::{Holding, Share, Span};
+use crate::error::{EngineError, Result};
+use crate::tree::entry::SHARE_KEY;
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use undb_index::{Batch, DamagedTable, Index, IndexError, IndexOptions, IndexShared};
+use undb_types::GroupId;
 use undb_vfs::Fs;
 
 /// The index of all trees of a store.
@@ -27,7 +30,7 @@ pub struct StoreIndex {
     /// What the system records that wait with their contents will add to the memtable.
     pub(super) system_bytes: AtomicU64,
     /// The contents that somebody may still read; held while one is deleted.
-    live: Mutex<BTreeSet<u64>>,
+    live: Mutex<BTreeMap<u64, Holding>>,
     /// Something was found that cannot be read.
     is_damaged: AtomicBool,
     /// A content was deleted, which gives space back only once it is flushed; or a flush failed.
@@ -41,8 +44,11 @@ impl StoreIndex {
         dir: &Path,
         caches: IndexShared,
         live: BTreeSet<u64>,
+        has_splits: bool,
     ) -> Result<StoreIndex> {
         let index = Index::open(Arc::clone(fs), dir, &caches, IndexOptions::default())?;
+        let holding = |generation| if has_splits { holding_of(&index, generation) } else { Ok(Holding::Whole) };
+        let live = live.into_iter().map(|generation| Ok((generation, holding(generation)?))).collect::<Result<_>>()?;
         let store = StoreIndex {
             index,
             caches,
@@ -61,40 +67,67 @@ impl StoreIndex {
 
     /// Deletes what a crash has left of contents that are not live. Costs a search for each gap between those that are.
     fn sweep(&self) -> Result<()> {
-        let mut low = 0;
-        for next in self.live.lock().iter().copied().chain([u64::MAX]) {
-            let gap = (prefix(low), prefix(next));
+        for gap in gaps(&self.live.lock()) {
             let mut left = self.index.range(Bound::Included(&gap.0), Bound::Excluded(&gap.1));
             match left.next() {
                 None => {}
                 // Nobody wants to read what cannot be read there.
                 Some(Ok(_) | Err(IndexError::Corrupt { .. })) => {
-                    tracing::info!(from = low, below = next, "deleting what is left of former trees");
+                    tracing::info!("deleting what is left of former trees");
                     self.delete(&gap.0, &gap.1);
                 }
                 Some(Err(error)) => return Err(error.into()),
             }
-            low = next.saturating_add(1);
         }
         Ok(())
     }
 
     /// Nobody deletes this content before it is forgotten.
     pub(super) fn register(&self, generation: u64) {
-        self.live.lock().insert(generation);
+        self.live.lock().entry(generation).or_insert(Holding::Whole);
+    }
+
+    /// The share that a content had when the index was opened.
+    pub(super) fn share_of(&self, group: GroupId, generation: u64) -> Result<Option<Arc<Share>>> {
+        match self.live.lock().get(&generation) {
+            None | Some(Holding::Whole) => Ok(None),
+            Some(Holding::Shared(share)) => Ok(Some(Arc::clone(share))),
+            Some(Holding::Unknown) => {
+                Err(EngineError::corrupt(format!("tree of {group}"), "which keys it has cannot be read"))
+            }
+        }
+    }
+
+    /// IMPORTANT: both at once. In between somebody could take the keys for nobody's, and delete them.
+    pub(super) fn set_shares(&self, shares: [(u64, Arc<Share>); 2]) {
+        self.live.lock().extend(shares.map(|(generation, share)| (generation, Holding::Shared(share))));
+    }
+
+    /// True when a content may have keys that another one has written.
+    pub fn may_have_inherited(&self, generation: u64) -> bool {
+        match self.live.lock().get(&generation) {
+            None | Some(Holding::Whole) => false,
+            Some(Holding::Shared(share)) => share.space != generation,
+            Some(Holding::Unknown) => true,
+        }
     }
 
     /// Deletes a content that the manifest does not name and that nobody reads.
     pub fn forget(&self, generation: u64) {
         let mut live = self.live.lock();
-        live.remove(&generation);
-        let (mut low, mut high) = (generation, generation + 1);
+        let holding = live.remove(&generation).unwrap_or(Holding::Whole);
+        let mut spans = holding.spans(generation);
         if self.is_damaged.load(Ordering::Relaxed) {
             // With all that is dead beside it: a damaged table goes when one delete covers all that it had.
-            low = live.range(..generation).next_back().map_or(0, |before| before + 1);
-            high = live.range(generation..).next().copied().unwrap_or(high);
+            let gaps = gaps(&live);
+            for span in &mut spans {
+                if let Some(gap) = gaps.iter().find(|gap| gap.0 <= span.0 && span.1 <= gap.1) {
+                    let is_last = gap.1 == prefix(u64::MAX);
+                    *span = (gap.0.clone(), if is_last { span.1.clone() } else { gap.1.clone() });
+                }
+            }
         }
-        self.delete(&prefix(low), &prefix(high));
+        spans.iter().for_each(|(low, high)| self.delete(low, high));
     }
 
     fn delete(&self, low: &[u8], high: &[u8]) {
@@ -195,6 +228,32 @@ impl StoreIndex {
     pub fn written_bytes(&self) -> u64 {
         self.caches.written_bytes()
     }
+}
+
+fn holding_of(index: &Index, generation: u64) -> Result<Holding> {
+    let found = index.get(&[&prefix(generation)[..], &SHARE_KEY].concat()).map_err(EngineError::from);
+    match found.and_then(|found| found.map(|bytes| Share::decode(&bytes)).transpose()) {
+        Ok(share) => Ok(share.map_or(Holding::Whole, |share| Holding::Shared(Arc::new(share)))),
+        Err(EngineError::Corrupt { .. }) => Ok(Holding::Unknown),
+        Err(error) => Err(error),
+    }
+}
+
+/// What none of these contents has, in order; none while it is not known what one of them has.
+fn gaps(live: &BTreeMap<u64, Holding>) -> Vec<Span> {
+    if live.values().any(|holding| matches!(holding, Holding::Unknown)) {
+        return Vec::new();
+    }
+    let mut spans: Vec<Span> = live.iter().flat_map(|(generation, holding)| holding.spans(*generation)).collect();
+    spans.sort();
+    let (mut gaps, mut low) = (Vec::new(), prefix(0));
+    for (start, end) in spans.into_iter().chain([(prefix(u64::MAX), Vec::new())]) {
+        if low < start {
+            gaps.push((low.clone(), start));
+        }
+        low = low.max(end);
+    }
+    gaps
 }
 
 /// Held while something changes that all trees share. Half of a change would be durable with the next flush, of whichever

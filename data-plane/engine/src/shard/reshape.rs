@@ -1,0 +1,255 @@
+//! Entries that change the shape of a shard: a split, the two halves of a merge, and the end of one that is given up.
+//!
+//! ```text
+//! split    [a ......... z) v5  ->  [a ... m) v6, and an heir [m ... z) v6 whose log begins behind this entry
+//! merge    right: freeze v3 -> v4, export          left: merge, with the export in the entry, v5 -> v6
+//! settle   a higher version, and not frozen: what was meant for the version before does nothing any more
+//!
+//! export   version u8 = 1 | now_ms u64 | forgotten_ms u64 | top u64 | rows (`transfer.rs`) | crc32c u32
+//! ```
+//! ## Invariants
+//! - Each says which version it is meant for, and is a blank entry to any other. So it may be proposed again and again.
+//! - The version of a record never comes back. An heir goes on with the base and the index of its parent; a merge raises the
+//!   base above all that the right shard gave out.
+//! - No write runs twice. An heir gets the request ids of its parent. A merge refuses those as too old that the right shard
+//!   may have run.
+//! - A merge needs nothing of the right shard on this store: a replica that lags, or replays the log a year later, comes to
+//!   the same state as the others.
+
+use super::expiry::index_key;
+use super::state::State;
+use super::transfer::{put_rows, read_rows};
+use super::{Result, Shape, Shard, ShardError, clients};
+use crate::command::Reader;
+use crate::error::EngineError;
+use crate::tree::{Applied, Item, Row, Split, Tree, TreeBatch, system_records};
+use bytes::{BufMut, Bytes};
+use std::cell::Cell;
+use std::sync::Arc;
+use undb_types::{KeyRange, LogId};
+
+const EXPORT_FORMAT_VERSION: u8 = 1;
+
+/// What an entry does to the shape.
+#[derive(Clone)]
+pub struct Reshape {
+    /// The version that it is meant for.
+    pub from: u64,
+    /// The one afterwards.
+    pub to: u64,
+    /// The shard's keys afterwards.
+    pub range: KeyRange,
+    /// What else happens.
+    pub change: Change,
+}
+
+/// See the picture above.
+#[derive(Clone)]
+pub enum Change {
+    /// The keys behind the range go to an heir.
+    Split {
+        /// Where the heir's keys end.
+        end: Bytes,
+        /// Its first members; opaque.
+        membership: Bytes,
+        /// Its tree; none: it has no replica here.
+        heir: Option<Arc<dyn Tree>>,
+    },
+    /// It serves nothing any more.
+    Freeze,
+    /// The keys at the end of the range come from a neighbour.
+    Merge {
+        /// What [`Shard::export`] gave there.
+        export: Bytes,
+    },
+    /// Nothing else.
+    Settle,
+}
+
+/// A frozen shard.
+struct Export {
+    now_ms: u64,
+    /// It may have run requests that were first made up to then.
+    forgotten_ms: u64,
+    /// It has given out no higher version.
+    top: u64,
+    rows: Vec<Row>,
+}
+
+impl Shard {
+    /// Its shape; none: still the first one.
+    pub fn shape(&self) -> Option<Arc<Shape>> {
+        self.shape.get()
+    }
+
+    /// Applies a committed entry that changes the shape, under the rules of [`Shard::apply`]. Blocks.
+    pub fn reshape(&self, id: LogId, reshape: &Reshape) -> Result<()> {
+        let mut inner = self.inner.lock();
+        let Some(applied) = self.position_before(&inner, id)? else { return Ok(()) };
+        let applied = Applied { log_id: Some(id), ..applied };
+        if inner.shape.as_ref().is_some_and(|shape| shape.version != reshape.from) {
+            return Ok(self.tree.write(TreeBatch { applied, ..TreeBatch::default() })?);
+        }
+        let shape = Shape {
+            range: reshape.range.clone(),
+            version: reshape.to,
+            version_base: self.version_base(&inner),
+            is_frozen: matches!(reshape.change, Change::Freeze),
+        };
+        let done = match &reshape.change {
+            Change::Split { end, membership, heir } => {
+                let range = KeyRange { start: shape.range.end.clone(), end: end.clone() };
+ let heirs = Shape { range, ..shape };
+                // Nobody's entry: any leader's comes behind it.
+                let log_id = Some(LogId { term: 0, leader: 0, index: id.index });
+                let first = Applied { log_id, membership: membership.clone(), state: Bytes::new() };
+                self.split(inner.state, (applied, &shape), (first, &heirs), heir.as_deref())
+            }
+            Change::Merge { export } => self.merge(inner.state, applied, shape, export),
+            Change::Freeze | Change::Settle => {
+                let applied = Applied { state: inner.state.encode(Some(&shape)), ..applied };
+                self.tree.write(TreeBatch { applied, ..TreeBatch::default() }).map_err(Into::into)
+            }
+        };
+        self.first_expiry.forget();
+        let done = done.and_then(|()| {
+            let read = State::decode(&self.tree.applied().state);
+            (inner.state, inner.shape) = read.inspect_err(|e| inner.poisoned = Some(e.to_string()))?;
+            Ok(())
+        });
+        self.publish(&inner);
+        self.shape.end_change(inner.shape.clone());
+        done
+    }
+
+    /// The index of expiries keeps what it has of keys that leave. A sweep finds nothing behind these, and removes them.
+    fn split(
+        &self,
+        state: State,
+        own: (Applied, &Shape),
+        heirs: (Applied, &Shape),
+        heir: Option<&dyn Tree>,
+    ) -> Result<()> {
+        let (tree, leaving, timed_keys) = (self.tree.as_ref(), &heirs.1.range, Cell::new(0));
+        let rows = (state.timed_keys > 0).then(|| tree.scan(leaving, false, true)).transpose()?;
+        let timed = rows.into_iter().flatten().filter_map(|row| row.map(|row| expiry_of(&row)).transpose());
+        let timed = timed.inspect(|_| timed_keys.set(timed_keys.get() + 1));
+        let applied = |keys, bytes| {
+            self.shape.begin_change();
+            let moved = State { keys, bytes, timed_keys: timed_keys.get(), ..state };
+            let left = State {
+                keys: state.keys.saturating_sub(keys),
+                bytes: state.bytes.saturating_sub(bytes),
+                timed_keys: state.timed_keys.saturating_sub(moved.timed_keys),
+                ..state
+            };
+            let with = |(applied, shape): &(Applied, &Shape), state: State| Applied {
+                state: state.encode(Some(shape)),
+                ..applied.clone()
+            };
+            (with(&own, left), with(&heirs, moved))
+        };
+        let system = &mut system_records(tree, clients::PREFIX).chain(timed);
+        Ok(tree.split(Split { at: &leaving.start, heir, system, applied: &applied })?)
+    }
+
+    /// Writes the tree anew, so it is for small shards.
+    fn merge(&self, mut state: State, applied: Applied, mut shape: Shape, export: &Bytes) -> Result<()> {
+        let right = Export::decode(export)?;
+        state.now_ms = state.now_ms.max(right.now_ms);
+        state.forgotten_ms = state.forgotten_ms.max(right.forgotten_ms);
+        let index = applied.log_id.map_or(0, |id| id.index);
+        shape.version_base = shape.version_base.max(right.top.saturating_sub(index));
+        let expiries: Vec<_> = right.rows.iter().filter_map(expiry_of).collect();
+        state.keys += right.rows.len() as u64;
+        state.bytes += right.rows.iter().map(|row| row.key.len() as u64 + u64::from(row.meta.value_len)).sum::<u64>();
+        state.timed_keys += expiries.len() as u64;
+        let tree = self.tree.as_ref();
+        let system = system_records(tree, b"").chain(expiries.into_iter().map(Ok));
+        let system = system.map(|record| record.map(|(key, value)| Item::System(key, value)));
+        let rows = tree.scan(&KeyRange::all(), false, false)?.chain(right.rows.into_iter().map(Ok));
+        let applied = Applied { state: state.encode(Some(&shape)), ..applied };
+        Ok(tree.install(applied, &mut system.chain(rows.map(|row| row.map(Item::Row))))?)
+    }
+
+    /// All of a shard that is frozen at this version, for its left neighbour's log; none: it is not, or has more than
+    /// `bytes_max`. Blocks.
+    pub fn export(&self, version: u64, bytes_max: u64) -> Result<Option<Bytes>> {
+        let inner = self.inner.lock();
+        let is_frozen = inner.shape.as_ref().is_some_and(|shape| shape.is_frozen && shape.version == version);
+        if !is_frozen || export_bytes(inner.state.keys, inner.state.bytes) > bytes_max {
+            return Ok(None);
+        }
+        let export = Export {
+            now_ms: inner.state.now_ms,
+            forgotten_ms: inner.state.forgotten_ms.max(inner.clients.latest_ms()),
+            top: self.version_base(&inner) + self.tree.applied().log_id.map_or(0, |id| id.index),
+            rows: self.tree.scan(&KeyRange::all(), false, false)?.collect::<Result<_, EngineError>>()?,
+        };
+        Ok(Some(export.encode()))
+    }
+
+    /// The key nearest to the middle of its bytes at which it may be split; none: there is no such key. `boundary` says
+    /// where the keys begin that must stay together with one. Reads the index, half of it as a rule.
+    pub fn middle(&self, boundary: impl Fn(&Bytes) -> Option<Bytes>) -> Result<Option<Bytes>> {
+        let stats = self.stats();
+        let half = export_bytes(stats.keys, stats.bytes) / 2;
+        let (mut before, mut group, mut best) = (0, None::<Bytes>, None::<(u64, Bytes)>);
+        for row in self.tree.scan(&KeyRange::all(), false, true)? {
+            let row = row?;
+            let is_new = group.as_ref().is_none_or(|group| !row.key.starts_with(group));
+            if let Some(begin) = is_new.then(|| boundary(&row.key)).flatten() {
+                let off = half.abs_diff(before);
+                if group.is_some() && best.as_ref().is_none_or(|(best, _)| off < *best) {
+                    best = Some((off, begin.clone()));
+                }
+                if before >= half && best.is_some() {
+                    break;
+                }
+                group = Some(begin);
+            }
+            before += export_bytes(1, row.key.len() as u64 + u64::from(row.meta.value_len));
+        }
+        Ok(best.map(|(_, key)| key))
+    }
+}
+
+/// What so many records with so many bytes of keys and values take in an export.
+pub fn export_bytes(keys: u64, bytes: u64) -> u64 {
+    bytes.saturating_add(keys.saturating_mul(28))
+}
+
+fn expiry_of(row: &Row) -> Option<(Bytes, Bytes)> {
+    let at_ms = Some(row.meta.expire_at_ms).filter(|at_ms| *at_ms != 0)?;
+    Some((Bytes::copy_from_slice(&index_key(at_ms, &row.key)), row.key.clone()))
+}
+
+impl Export {
+    fn encode(&self) -> Bytes {
+        let mut out = vec![EXPORT_FORMAT_VERSION];
+        [self.now_ms, self.forgotten_ms, self.top].into_iter().for_each(|number| out.put_u64_le(number));
+        put_rows(&mut out, &self.rows);
+        out.put_u32_le(crc32c::crc32c(&out));
+        out.into()
+    }
+
+    fn decode(bytes: &Bytes) -> Result<Export> {
+        let whole = bytes.split_last_chunk().filter(|(body, crc)| crc32c::crc32c(body) == u32::from_le_bytes(**crc));
+        let (body, _) = whole.ok_or_else(|| ShardError::Snapshot("an export's checksum differs".into()))?;
+        let body = bytes.slice_ref(body);
+        let mut reader = Reader::new("export of a shard", &body);
+        reader.version(EXPORT_FORMAT_VERSION)?;
+        let (now_ms, forgotten_ms, top) = (reader.u64()?, reader.u64()?, reader.u64()?);
+        let row = |item| if let Item::Row(row) = item { Some(row) } else { None };
+        let rows = read_rows(&reader.rest())?.into_iter().filter_map(row).collect();
+        Ok(Export { now_ms, forgotten_ms, top, rows })
+    }
+}
+
+/// Refuses an export that no replica could apply, or whose keys are not in this range and in order. For whoever is about to
+/// put it into a log.
+pub fn check_export(export: &Bytes, range: &KeyRange) -> Result<()> {
+    let rows = Export::decode(export)?.rows;
+    let fits = rows.is_sorted_by(|a, b| a.key < b.key) && rows.iter().all(|row| range.contains(&row.key));
+    fits.then_some(()).ok_or_else(|| ShardError::Snapshot("an export has keys of another range".into()))
+}

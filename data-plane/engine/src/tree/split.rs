@@ -1,0 +1,153 @@
+//! A tree gives the keys from some key on to another one, its heir.
+//!
+//! Trees of the index copy nothing: the heir gets a share of the same keys (`index/share.rs`). That costs one pass over the
+//! entries that change hands, to count what lives where, and reads no value. All other trees copy both halves.
+//!
+//! ## Invariants
+//! - After a crash the keys are the heir's, or still the tree's, or both have them. Never neither.
+//! - Live bytes change hands and do not change: garbage collection sees the same totals before, during and after.
+
+use super::entry::Entry;
+use super::index::{Content, Filling};
+use super::ledger::{KeyChange, Ledger};
+use super::rows::{user_bounds, user_part};
+use super::separated::IndexTree;
+use super::{Applied, Item, Tree};
+use crate::error::{EngineError, Result};
+use bytes::Bytes;
+use std::any::Any;
+use std::sync::Arc;
+use undb_types::KeyRange;
+
+/// System records that are read at once.
+const SYSTEM_PAGE: usize = 256;
+
+/// What a split needs.
+pub struct Split<'a> {
+    /// The first key that leaves.
+    pub at: &'a Bytes,
+    /// Gets the keys, unless it has applied something already. Else they are deleted.
+    pub heir: Option<&'a dyn Tree>,
+    /// The heir's system records. Read to their end before `applied` is asked.
+    pub system: &'a mut dyn Iterator<Item = Result<(Bytes, Bytes)>>,
+    /// What the tree and its heir reflect afterwards, when so many keys of so many bytes leave. Asked just before they do.
+    pub applied: &'a dyn Fn(u64, u64) -> (Applied, Applied),
+}
+
+impl<'a> Split<'a> {
+    fn leaving(&self) -> KeyRange {
+        KeyRange { start: self.at.clone(), end: Bytes::new() }
+    }
+
+    fn empty_heir(&self) -> Option<&'a dyn Tree> {
+        self.heir.filter(|heir| heir.applied().log_id.is_none())
+    }
+}
+
+/// All system records of a tree whose keys begin with `prefix`, a page at a time.
+pub fn system_records<'a, T: Tree + ?Sized>(
+    tree: &'a T,
+    prefix: &'a [u8],
+) -> impl Iterator<Item = Result<(Bytes, Bytes)>> + 'a {
+    let mut next = Some(None::<Bytes>);
+    let pages = std::iter::from_fn(move || {
+        let page = tree.scan_system(prefix, next.take()?.as_deref(), SYSTEM_PAGE);
+        next = page.as_ref().ok().and_then(|page| page.last()).map(|(key, _)| Some(key.clone()));
+        Some(page)
+    });
+    pages.flat_map(|page| match page {
+        Ok(page) => page.into_iter().map(Ok).collect(),
+        Err(error) => vec![Err(error)],
+    })
+}
+
+/// For any two trees. Blocks for as long as it takes to write both halves anew.
+pub(super) fn by_copying<T: Tree + ?Sized>(tree: &T, split: Split<'_>) -> Result<()> {
+    let (leaving, heir) = (split.leaving(), split.empty_heir());
+    let (mut keys, mut bytes) = (0, 0);
+    for row in tree.scan(&leaving, false, true)? {
+        let row = row?;
+        (keys, bytes) = (keys + 1, bytes + row.key.len() as u64 + u64::from(row.meta.value_len));
+    }
+    let system: Vec<_> = split.system.collect::<Result<_>>()?;
+    let (own, heirs) = (split.applied)(keys, bytes);
+    let rows = |range| Ok::<_, EngineError>(tree.scan(range, false, false)?.map(|row| row.map(Item::Row)));
+    // IMPORTANT: the heir first.
+    if let Some(heir) = heir {
+        let system = system.into_iter().map(|(key, value)| Ok(Item::System(key, value)));
+        match heir.install(heirs, &mut system.chain(rows(&leaving)?)) {
+            Ok(()) | Err(EngineError::Gone(_)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    let system = system_records(tree, b"").map(|record| record.map(|(key, value)| Item::System(key, value)));
+    let staying = KeyRange { start: Bytes::new(), end: split.at.clone() };
+    tree.install(own, &mut system.chain(rows(&staying)?))
+}
+
+/// For a tree of the index.
+pub(super) fn in_place(tree: &IndexTree, split: Split<'_>) -> Result<()> {
+    tree.check_usable()?;
+    let heir = match split.empty_heir().map(|heir| (heir as &dyn Any).downcast_ref::<IndexTree>()) {
+        Some(None) => return by_copying(tree, split),
+        heir => heir.flatten(),
+    };
+    let leaving = split.leaving();
+    match heir {
+        Some(heir) => prepare(heir, split.system)?,
+        None => {
+ for record in split.system { record?; }
+}
+    }
+    // Garbage collection must not move a value between the count and the change.
+    let _one = tree.writer.lock();
+    let _heirs = heir.map(|heir| heir.writer.lock());
+    tree.check_usable()?;
+    let content = tree.content();
+    let moved = count(&content, &leaving).map_err(|e| tree.health.misread(e))?;
+    let left = content.state(|state| state.ledger.without(&moved));
+    let left = left.map_err(|e| tree.health.failed(&tree.shared, e))?;
+    let (own, heirs) = (split.applied)(moved.counts.keys, moved.counts.live_bytes);
+    match heir.filter(|heir| !heir.is_dropped()) {
+        Some(heir) => content.hand_over(split.at, &heir.content(), |state, heirs_state| {
+            state.ledger.accept(left);
+            state.applied = own;
+            (heirs_state.ledger, heirs_state.applied) = (moved, heirs);
+        }),
+        None => content.delete_from(split.at, |state| {
+            tree.shared.totals.follow(&state.ledger, &left);
+            state.ledger.accept(left);
+            state.applied = own;
+        }),
+    }
+    Ok(())
+}
+
+/// All that may be done twice.
+fn prepare(heir: &IndexTree, system: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
+    heir.shared.note_splits()?;
+    let mut filling = Filling::new(&heir.shared, heir.content());
+    for record in system {
+        let (key, value) = record?;
+        filling.add(super::entry::system_key(&key), value.to_vec())?;
+    }
+    filling.write()
+}
+
+fn count(content: &Arc<Content>, range: &KeyRange) -> Result<Ledger> {
+    // Few: an entry of `lsm` has its value in it.
+    const AT_ONCE: usize = 16;
+    let (low, high) = user_bounds(range);
+    let (mut ledger, mut changes) = (Ledger::default(), Vec::with_capacity(AT_ONCE));
+    for pair in content.range(low, high) {
+        let (key, value) = pair?;
+        let key = key.slice_ref(user_part(&key)?);
+        changes.push(KeyChange { key, old: None, new: Some(Entry::decode(&value)?) });
+        if changes.len() == AT_ONCE {
+            ledger.accept(ledger.count(&changes)?);
+            changes.clear();
+        }
+    }
+    ledger.accept(ledger.count(&changes)?);
+    Ok(ledger)
+}
