@@ -8,3 +8,5 @@ pub const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub const BATCH_LEN_MAX: usize = 1000;
 /// Most bytes of keys and values in one atomic batch that has more than one mutation.
 pub const BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Most bytes of a shard that is merged into its left neighbour, with 28 for each record: all of it goes into one log entry.
+pub const MERGE_BYTES_MAX: u64 = 16 * 1024 * 1024;

@@ -145,6 +145,11 @@ impl Host {
         self.inner.neighbours.set_disk(room);
     }
 
+    /// What this store shows to others.
+    pub fn credentials(&self) -> undb_runtime::Credentials {
+        self.inner.options.credentials.clone()
+    }
+
     /// What peers call.
     pub fn service(&self) -> Service {
         Service::new(self.inner.clone())

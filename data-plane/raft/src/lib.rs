@@ -66,6 +66,7 @@ pub use host::Host;
 pub use kinds::Member;
 pub use lease::Barrier;
 pub use machine::{Committed, Machine, Payload, SnapshotSource};
+pub use members::first_membership;
 pub use neighbours::DiskRoom;
 pub use pulse::Changes;
 pub use status::{GroupStatus, GroupWatch, PeerStatus};

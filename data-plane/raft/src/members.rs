@@ -85,6 +85,13 @@ fn next_step(status: &GroupStatus, voters: &Members, learners: &Members) -> Resu
     Ok(if extra.is_empty() { Step::Done } else { Step::Remove(extra) })
 }
 
+/// For [`Machine::applied`](crate::Machine::applied) of a group that begins with a state instead of `initialize`. The entry that
+/// this state reflects must be of term 0.
+pub fn first_membership(voters: BTreeMap<u64, Member>) -> bytes::Bytes {
+    let first = crate::kinds::to_raft(undb_types::LogId { term: 0, leader: 0, index: 0 });
+    crate::codec::encode_membership(&crate::kinds::StoredMembership::new(Some(first), voters.into()))
+}
+
 impl Group {
     /// Makes `voters` and `learners` the members, and nobody else. Idempotent; after `Deadline`,
     /// `Busy` or a crash call it again, after `NotLeader` ask the leader. Give it a deadline: without

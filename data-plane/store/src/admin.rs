@@ -96,6 +96,19 @@ impl v1::store_server::Store for AdminService {
         }
     }
 
+    async fn reshape(
+        &self,
+        request: Request<v1::ReshapeRequest>,
+    ) -> Result<Response<v1::ReshapeResponse>, Status> {
+        let (store, request) = (self.store.clone(), request.into_inner());
+        let step = async move {
+            store.authorize(request.authority.clone()).await?;
+            store.reshape(request).await
+        };
+        let refusal = |error| v1::ReshapeResponse { error: Some(error), ..Default::default() };
+        Ok(Response::new(self.store.detached("reshape", step).await.unwrap_or_else(refusal)))
+    }
+
     async fn list_replicas(
         &self,
         request: Request<v1::ListReplicasRequest>,
@@ -113,11 +126,11 @@ impl v1::store_server::Store for AdminService {
 }
 
 impl Store {
-    async fn detached(
+    async fn detached<T: Send + 'static>(
         &self,
         name: &'static str,
-        work: impl Future<Output = Outcome> + Send + 'static,
-    ) -> Outcome {
+        work: impl Future<Output = Result<T, v1::Error>> + Send + 'static,
+    ) -> Result<T, v1::Error> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         self.lifecycle.tasks.spawn(name, async move {
             let _caller_gone = sender.send(work.await);
@@ -207,7 +220,10 @@ impl Store {
         }
     }
 
-    async fn make_replica(self: &Arc<Self>, descriptor: Descriptor) -> Result<Arc<Replica>, v1::Error> {
+    pub(crate) async fn make_replica(
+        self: &Arc<Self>,
+        descriptor: Descriptor,
+    ) -> Result<Arc<Replica>, v1::Error> {
         // The descriptor first: what has no descriptor is garbage of a crash, and may go.
         self.write_descriptor(descriptor.clone()).await?;
         let replica = self.open_replica(descriptor).await;
@@ -256,7 +272,7 @@ impl Store {
         written.map_err(|e| internal(e.to_string()))?.map_err(|e| internal(e.to_string()))
     }
 
-    fn member(&self, store: u64) -> Member {
+    pub(crate) fn member(&self, store: u64) -> Member {
         let address = match store == self.names.store_id {
             true => Some(self.names.address.clone()),
             false => self.addresses.get(store),

@@ -6,6 +6,7 @@
 
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use tokio::sync::oneshot;
 use undb_raft::{Barrier, Group, RaftError};
 use undb_runtime::Tasks;
@@ -21,6 +22,21 @@ struct Inner {
     tasks: Tasks,
     // Leaf lock.
     state: Mutex<State>,
+    /// Held by who has closed it.
+    closing: tokio::sync::Mutex<()>,
+    is_closed: AtomicBool,
+}
+
+/// No read passes until this is dropped.
+pub struct Closed<'a> {
+    inner: &'a Inner,
+    _held: tokio::sync::MutexGuard<'a, ()>,
+}
+
+impl Drop for Closed<'_> {
+    fn drop(&mut self) {
+        self.inner.is_closed.store(false, SeqCst);
+    }
 }
 
 #[derive(Default)]
@@ -32,16 +48,29 @@ struct State {
 impl BarrierGate {
     /// No reads yet.
     pub fn new(group: Group, kind: Barrier, tasks: Tasks) -> Self {
-        Self { inner: Arc::new(Inner { group, kind, tasks, state: Mutex::default() }) }
+        let (state, closing, is_closed) = Default::default();
+        Self { inner: Arc::new(Inner { group, kind, tasks, state, closing, is_closed }) }
+    }
+
+    /// Reads that come from now on wait.
+    pub async fn close(&self) -> Closed<'_> {
+        let held = self.inner.closing.lock().await;
+        self.inner.is_closed.store(true, SeqCst);
+        Closed { inner: &self.inner, _held: held }
     }
 
     /// True when `pass` would have nothing to wait for.
     pub fn is_passed(&self) -> bool {
-        self.inner.kind == Barrier::Lease && self.inner.group.holds_lease()
+        self.inner.kind == Barrier::Lease
+            && !self.inner.is_closed.load(SeqCst)
+            && self.inner.group.holds_lease()
     }
 
     /// After `Ok` what is applied here is as new as everything acknowledged before the call. Cancel safe.
     pub async fn pass(&self) -> Result<(), RaftError> {
+        if self.inner.is_closed.load(SeqCst) {
+            drop(self.inner.closing.lock().await);
+        }
         if self.is_passed() {
             return Ok(());
         }

@@ -27,6 +27,7 @@ mod compare;
 mod control;
 mod kv;
 mod maintain;
+mod reshape;
 mod stop;
 mod tend;
 mod trash;

@@ -11,6 +11,7 @@ use crate::chunk::{Envelope, decode_prologue, encode_prologue};
 use crate::compare::{Question, Witness};
 use crate::mend::is_unreadable;
 use crate::options::{AppliedOptions, Options};
+use crate::reshape::{self, is_reshape};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
@@ -22,6 +23,8 @@ use std::time::{Duration, Instant};
 use undb_engine::EngineError;
 use undb_engine::command::{self, Action, DecodedCommand, Outcomes, encode_outcomes};
 use undb_engine::shard::{AppliedEntry, Payload, Shard, ShardError, ShardSnapshot};
+use undb_engine::tree::Tree;
+use undb_proto::v1::SplitEntry;
 use undb_raft::{Committed, Machine, SnapshotSource};
 use undb_types::LogId;
 
@@ -37,6 +40,10 @@ pub struct Care {
     pub mend: Box<dyn Fn(Vec<Bytes>) -> bool + Send + Sync>,
     /// Sees to it that the tree is not used any more.
     pub abandon: Box<dyn Fn() + Send + Sync>,
+    /// The tree that gets the right half of a split; none: this replica has no heir.
+    pub heir: Box<dyn Fn(&SplitEntry) -> Option<Arc<dyn Tree>> + Send + Sync>,
+    /// The shape may have changed; after a split, with the shard of the right half.
+    pub reshaped: Box<dyn Fn(Option<u64>) + Send + Sync>,
 }
 
 /// One replica's state, driven by its group and read by its sessions.
@@ -122,6 +129,12 @@ impl ShardMachine {
                 let envelope = Envelope::decode(self.shard.applied().membership).map_err(io::Error::other)?;
                 Payload::Membership(Envelope { options, ..envelope }.encode())
             }
+            undb_raft::Payload::Command(payload) if is_reshape(&payload) => {
+                if self.reshape(entry.id, &payload)? {
+                    return Ok(Bytes::new());
+                }
+                Payload::Blank
+            }
             undb_raft::Payload::Command(payload) => Payload::Commands(payload),
             undb_raft::Payload::Membership(membership) => {
                 let next = self.conf() + 1;
@@ -143,6 +156,21 @@ impl ShardMachine {
             self.conf.store(conf, Ordering::Release);
         }
         Ok(answer)
+    }
+
+    /// False: the entry means nothing here.
+    fn reshape(&self, id: LogId, payload: &Bytes) -> io::Result<bool> {
+        let mut right = None;
+        let heir = |split: &SplitEntry| {
+            right = Some(split.shard_id);
+            (self.care.heir)(split)
+        };
+        let Some(reshape) = reshape::to_engine(reshape::decode(payload)?, self.conf(), heir)? else {
+            return Ok(false);
+        };
+        self.noting_damage(self.shard.reshape(id, &reshape))?;
+        (self.care.reshaped)(right);
+        Ok(true)
     }
 
     /// Adds what `apply` writes to the store's count.
@@ -205,7 +233,7 @@ impl Machine for ShardMachine {
         let body = match &entry.payload {
             undb_raft::Payload::Blank => Payload::Blank,
             undb_raft::Payload::Command(payload) if Options::of_entry(payload).is_some() => return None,
-            undb_raft::Payload::Command(payload) if !self.witness.awaits(payload) => {
+            undb_raft::Payload::Command(payload) if !is_reshape(payload) && !self.witness.awaits(payload) => {
                 Payload::Commands(payload.clone())
             }
             _ => return None,

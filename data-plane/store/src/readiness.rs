@@ -20,7 +20,7 @@ impl Store {
         if replicas.is_empty() && !self.lifecycle.registered.load(Ordering::Relaxed) {
             return Err("cluster control has not been reached yet".into());
         }
-        let behind: Vec<_> = replicas.iter().filter(|r| !r.caught_up()).collect();
+        let behind: Vec<_> = replicas.iter().filter(|r| !r.caught_up() && r.unborn().is_none()).collect();
         let Some(first) = behind.first() else {
             self.lifecycle.was_ready.store(true, Ordering::Relaxed);
             return Ok(());

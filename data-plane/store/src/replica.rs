@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
+use undb_engine::shard::Shape;
+use undb_engine::tree::Tree;
 use undb_proto::v1::ErrorCode;
 use undb_proto::{v1, wire_error};
 use undb_raft::{Group, GroupStatus, Member};
@@ -24,9 +26,11 @@ const REOPEN_AFTER: Duration = Duration::from_secs(600);
 pub struct Replica {
     /// Its log and tree.
     pub id: GroupId,
-    /// Its keys.
-    pub range: KeyRange,
-    /// How they are encoded.
+    /// As it was made, or as it was when it served last. Leaf lock.
+    known: RwLock<Arc<Shape>>,
+    /// The bytes that it had when no key was found to split it at. Leaf lock.
+    pub unsplittable_bytes: Mutex<Option<u64>>,
+    /// How its keys are encoded.
     pub partitioning: Partitioning,
     /// What is on disk of it. Leaf lock.
     pub descriptor: Mutex<Descriptor>,
@@ -51,6 +55,8 @@ pub struct Replica {
 enum Serving {
     Open(Arc<Open>),
     Faulty(String),
+    /// The right half of a split, with its tree (`reshape/heir.rs`).
+    Unborn(Arc<dyn Tree>),
 }
 
 /// A replica that takes part in its group.
@@ -78,10 +84,17 @@ impl Replica {
         Self::new(descriptor, range, Serving::Faulty(why))
     }
 
+    /// One that waits for a split.
+    pub fn waiting(descriptor: Descriptor, range: KeyRange, tree: Arc<dyn Tree>) -> Self {
+        Self::new(descriptor, range, Serving::Unborn(tree))
+    }
+
     fn new(descriptor: Descriptor, range: KeyRange, serving: Serving) -> Self {
+        let (version, version_base) = (descriptor.epoch_version, descriptor.version_base);
         Self {
             id: descriptor.group(),
-            range,
+            known: RwLock::new(Arc::new(Shape { range, version, version_base, is_frozen: false })),
+            unsplittable_bytes: Mutex::default(),
             partitioning: if descriptor.hash { Partitioning::Hash } else { Partitioning::Range },
             descriptor: Mutex::new(descriptor),
             serving: RwLock::new(serving),
@@ -100,19 +113,39 @@ impl Replica {
         match &*self.serving.read() {
             Serving::Open(open) => Ok(open.clone()),
             Serving::Faulty(why) => Err(wire_error(ErrorCode::Unavailable, why.clone())),
+            Serving::Unborn(_) => Err(crate::wire::reshaping()),
         }
+    }
+
+    /// Its tree, while it waits for a split.
+    pub fn unborn(&self) -> Option<Arc<dyn Tree>> {
+        match &*self.serving.read() {
+            Serving::Unborn(tree) => Some(tree.clone()),
+            Serving::Open(_) | Serving::Faulty(_) => None,
+        }
+    }
+
+    /// Its keys and the version of that, as far as it has applied its log.
+    pub fn shape(&self) -> Arc<Shape> {
+        let applied = match &*self.serving.read() {
+            Serving::Open(open) => open.machine.shard().shape(),
+            Serving::Faulty(_) | Serving::Unborn(_) => None,
+        };
+        applied.unwrap_or_else(|| self.known.read().clone())
     }
 
     /// Why it does not serve.
     pub fn fault(&self) -> Option<String> {
         match &*self.serving.read() {
-            Serving::Open(_) => None,
+            Serving::Open(_) | Serving::Unborn(_) => None,
             Serving::Faulty(why) => Some(why.clone()),
         }
     }
 
     /// Stops serving for good, or until it is opened again; what waits is refused.
     pub fn quarantine(&self, why: &str) {
+        let shape = self.shape();
+        *self.known.write() = shape;
         let before = std::mem::replace(&mut *self.serving.write(), Serving::Faulty(why.to_string()));
         if let Serving::Open(open) = before {
             open.writer.refuse_all(&wire_error(ErrorCode::Unavailable, why));
@@ -189,6 +222,22 @@ impl Replica {
         }
     }
 
+    /// The same for a client; none: it has nothing yet, and may be for a split that never happens.
+    pub fn route(&self) -> Option<v1::Shard> {
+        let Some(tree) = self.unborn() else {
+            return Some(self.shard()).filter(|shard| !shard.replicas.is_empty());
+        };
+        tree.applied().log_id?;
+        let voter = |(replica_id, store_id)| v1::Replica {
+            replica_id,
+            store_id,
+            role: v1::Role::Voter as i32,
+            ..Default::default()
+        };
+        let members = self.descriptor.lock().parent.clone()?.members;
+        Some(self.shard_with(1, members.into_iter().map(voter).collect()))
+    }
+
     fn shard_at(&self, conf: u64, status: &GroupStatus) -> v1::Shard {
         let member = |role: v1::Role| {
             move |(id, m): (&u64, &Member)| v1::Replica {
@@ -203,12 +252,13 @@ impl Replica {
     }
 
     fn shard_with(&self, conf: u64, replicas: Vec<v1::Replica>) -> v1::Shard {
+        let shape = self.shape();
         let descriptor = self.descriptor.lock();
         v1::Shard {
             shard_id: descriptor.shard_id,
             table_id: descriptor.table_id,
-            range: Some(self.range.clone().into()),
-            epoch: Some(descriptor.epoch(conf).into()),
+            range: Some(shape.range.clone().into()),
+            epoch: Some(v1::Epoch { version: shape.version, conf }),
             replicas,
             version_base: descriptor.version_base,
         }
@@ -219,9 +269,18 @@ impl Replica {
         let replica_id = self.id.replica.0;
         let open = match self.serving() {
             Ok(open) => open,
-            Err(fault) => {
-                let (shard, fault) = (Some(self.shard()), fault.message);
-                return v1::ReplicaReport { shard, replica_id, fault, ..Default::default() };
+            Err(_) => {
+                let (shard, fault) = (Some(self.shard()), self.fault().unwrap_or_default());
+                // It may have opened this moment, and is then said to be a little younger than it is.
+                let (is_unborn, catching_up) = (fault.is_empty(), fault.is_empty());
+                return v1::ReplicaReport {
+                    shard,
+                    replica_id,
+                    fault,
+                    is_unborn,
+                    catching_up,
+                    ..Default::default()
+                };
             }
         };
         let status = open.group.status();
@@ -237,6 +296,8 @@ impl Replica {
             is_leader: status.is_leader,
             peers: peers(&status),
             joint: status.joint,
+            is_unborn: false,
+            is_frozen: self.shape().is_frozen,
             live_keys: stats.keys,
             live_bytes: stats.bytes,
             load: self.load.said(),

@@ -22,7 +22,7 @@ use undb_proto::v1::ErrorCode;
 use undb_proto::{v1, wire_error};
 use undb_raft::{Barrier, Host};
 use undb_runtime::Clock;
-use undb_types::{GroupId, KeyRange};
+use undb_types::{GroupId, KeyRange, ReplicaId, ShardId};
 
 /// Most shards in one EPOCH_NOT_MATCH.
 const EPOCH_SHARDS_MAX: usize = 16;
@@ -77,17 +77,36 @@ impl Store {
         self.lifecycle.shutdown.begin();
     }
 
-    /// EPOCH_NOT_MATCH with the shards of a table here that cover a range.
+    /// EPOCH_NOT_MATCH with the shards of a table here, from the first key of a range on: a client takes them only if they leave
+    /// no hole in what it knows. Costs a pass over the replicas, and comes once for each client and split.
     pub fn epoch_error(&self, table_id: u64, range: &KeyRange) -> v1::Error {
-        let overlaps = |r: &&Arc<Replica>| {
-            r.descriptor.lock().table_id == table_id && !r.range.intersect(range).is_empty()
-        };
-        let mut covering: Vec<Arc<Replica>> =
-            self.shards.replicas.read().values().filter(overlaps).cloned().collect();
-        covering.sort_by(|a, b| a.range.start.cmp(&b.range.start));
-        covering.truncate(EPOCH_SHARDS_MAX);
-        let shards = covering.iter().map(|replica| replica.shard()).collect();
+        let of_table = self.all().into_iter().filter(|r| r.descriptor.lock().table_id == table_id);
+        let mut shapes: Vec<_> = of_table.map(|replica| (replica.shape(), replica)).collect();
+        shapes.sort_by_key(|(shape, _)| (shape.range.start.clone(), std::cmp::Reverse(shape.version)));
+        // The one that has the first key, and those behind it.
+        let first = shapes.iter().position(|(shape, _)| shape.range.contains(&range.start)).unwrap_or(0);
+        let mut shards: Vec<v1::Shard> = Vec::new();
+        for shard in shapes[first..].iter().filter_map(|(_, replica)| replica.route()).take(EPOCH_SHARDS_MAX)
+        {
+            // Replicas apply at their own pace, so two may claim one key. The higher version is the later word.
+            let (ours, version) =
+                (KeyRange::from(shard.range.clone().unwrap_or_default()), version_of(&shard));
+            let overlaps =
+                |last: &v1::Shard| !ours.intersect(&last.range.clone().unwrap_or_default().into()).is_empty();
+            shards.pop_if(|last| overlaps(last) && version_of(last) < version);
+            if !shards.last().is_some_and(overlaps) {
+                shards.push(shard);
+            }
+        }
         v1::Error { shards, ..wire_error(ErrorCode::EpochNotMatch, "the shard's range is another one now") }
+    }
+
+    /// For a request to a shard that is being merged. Its left neighbour may be here, and have its keys already.
+    pub fn frozen_error(&self, replica: &Replica) -> v1::Error {
+        let table_id = replica.descriptor.lock().table_id;
+        let error = self.epoch_error(table_id, &replica.shape().range);
+        let is_merged = !error.shards.iter().any(|shard| shard.shard_id == replica.id.shard.0);
+        if is_merged { error } else { v1::Error { retry_after_ms: 20, ..crate::wire::reshaping() } }
     }
 
     /// Opens what a descriptor names; a replica that cannot be opened is there, faulty.
@@ -103,6 +122,9 @@ impl Store {
             Ok(range) => range,
             Err(why) => return Arc::new(Replica::faulty(descriptor, KeyRange::all(), why)),
         };
+        if let Some(tree) = self.empty_heir(&descriptor).await {
+            return Arc::new(Replica::waiting(descriptor, range, tree));
+        }
         let replica = match self.open_parts(&descriptor).await {
             Ok(open) => Replica::open(descriptor, range, open),
             Err(why) => {
@@ -131,11 +153,16 @@ impl Store {
         let threshold = descriptor.threshold();
         let options = ShardOptions { version_base: descriptor.version_base };
         let (user_bytes, care) = (self.meters.user_bytes.clone(), self.care(id));
+        let is_heir = descriptor.parent.is_some();
         let notes = self.shards.notes.clone();
         let asked = Box::new(move || notes.note(id.shard.0));
         let witness = Witness::new(self.shards.slices.clone(), &self.config.compare, asked);
         let machine = tokio::task::spawn_blocking(move || {
             let tree = engine.open_tree(id, kind, threshold).map_err(|e| e.to_string())?;
+            // IMPORTANT: before its group runs. Its own log does not have what it has inherited.
+            if is_heir && tree.durable().is_none() {
+                tree.flush().map_err(|e| e.to_string())?;
+            }
             let shard = Shard::open(tree, options).map_err(|e| e.to_string())?;
             ShardMachine::open(shard, user_bytes, care, witness).map_err(|e| e.to_string())
         });
@@ -182,7 +209,27 @@ impl Store {
             let Ok(open) = replica.serving() else { return false };
             Handle::try_current().is_ok_and(|runtime| runtime.block_on(store.mend(&replica, &open, keys)))
         };
-        Care { mend: Box::new(mend), abandon: Box::new(move || engine.abandon(id)) }
+        let trees = self.engine.clone();
+        let heir = move |split: &v1::SplitEntry| {
+            let ours = split.heirs.iter().find(|pair| pair.parent == id.replica.0)?;
+            trees.tree(GroupId { shard: ShardId(split.shard_id), replica: ReplicaId(ours.heir) })
+        };
+        let (store, runtime) = (Arc::downgrade(self), Handle::current());
+        let reshaped = move |right: Option<u64>| {
+            let Some(store) = store.upgrade() else { return };
+            store.shards.notes.note(id.shard.0);
+            let Some(heir) = right.and_then(|shard| store.replica(shard)) else { return };
+            let _inside = runtime.enter();
+            store.lifecycle.tasks.clone().spawn("open heir", async move {
+                store.open_heir(&heir).await;
+            });
+        };
+        Care {
+            mend: Box::new(mend),
+            abandon: Box::new(move || engine.abandon(id)),
+            heir: Box::new(heir),
+            reshaped: Box::new(reshaped),
+        }
     }
 
     /// Takes a replica out of service; the others go on, and control hears of it.
@@ -201,6 +248,10 @@ impl Store {
             }
         });
     }
+}
+
+fn version_of(shard: &v1::Shard) -> u64 {
+    shard.epoch.map_or(0, |epoch| epoch.version)
 }
 
 /// True for faults that end by themselves: no space, no descriptors.

@@ -118,6 +118,10 @@ impl Store {
         window: Window,
         pressure: Pressure,
     ) -> Next {
+        if replica.unborn().is_some() {
+            Box::pin(self.open_heir(replica)).await;
+            return UNFINISHED;
+        }
         let Ok(open) = replica.serving() else {
             // Boxed, here and below: a future is as large as its rarest branch, and a pass makes a thousand.
             Box::pin(self.try_again(replica)).await;

@@ -185,6 +185,11 @@ pub fn check_key(key: &Bytes, range: &KeyRange) -> Result<(), v1::Error> {
     Ok(())
 }
 
+/// For a request that a split or a merge is in the way of. The next attempt learns what has come of it.
+pub fn reshaping() -> v1::Error {
+    v1::Error { retry_after_ms: 2, ..wire_error(ErrorCode::Splitting, "the shard is being split or merged") }
+}
+
 /// The answer to a write command.
 pub fn outcome_to_wire(outcome: Outcome) -> Result<v1::WriteResponse, v1::Error> {
     match outcome {
@@ -241,6 +246,7 @@ fn reject_code(code: RejectCode) -> ErrorCode {
         RejectCode::Overflow => ErrorCode::Overflow,
         RejectCode::WrongKind => ErrorCode::WrongKind,
         RejectCode::TooLarge => ErrorCode::TooLarge,
+        RejectCode::Reshaped => ErrorCode::Splitting,
         RejectCode::Invalid => ErrorCode::InvalidArgument,
         // The same call under an id with the right time succeeds, and only a leader says what time it is.
         RejectCode::ClockAhead => ErrorCode::TooOld,

@@ -221,7 +221,9 @@ impl Shard {
         let applied = self.tree.applied();
         match applied.log_id {
             Some(last) if id.index <= last.index => Ok(None),
-            Some(last) if id.index != last.index + 1 => Err(ShardError::Gap { applied: last.index, got: id.index }),
+            Some(last) if id.index != last.index + 1 => {
+                Err(ShardError::Gap { applied: last.index, got: id.index })
+            }
             _ => Ok(Some(applied)),
         }
     }

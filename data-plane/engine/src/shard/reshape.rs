@@ -99,7 +99,7 @@ impl Shard {
         let done = match &reshape.change {
             Change::Split { end, membership, heir } => {
                 let range = KeyRange { start: shape.range.end.clone(), end: end.clone() };
- let heirs = Shape { range, ..shape };
+                let heirs = Shape { range, ..shape };
                 // Nobody's entry: any leader's comes behind it.
                 let log_id = Some(LogId { term: 0, leader: 0, index: id.index });
                 let first = Applied { log_id, membership: membership.clone(), state: Bytes::new() };
@@ -162,7 +162,8 @@ impl Shard {
         shape.version_base = shape.version_base.max(right.top.saturating_sub(index));
         let expiries: Vec<_> = right.rows.iter().filter_map(expiry_of).collect();
         state.keys += right.rows.len() as u64;
-        state.bytes += right.rows.iter().map(|row| row.key.len() as u64 + u64::from(row.meta.value_len)).sum::<u64>();
+        state.bytes +=
+            right.rows.iter().map(|row| row.key.len() as u64 + u64::from(row.meta.value_len)).sum::<u64>();
         state.timed_keys += expiries.len() as u64;
         let tree = self.tree.as_ref();
         let system = system_records(tree, b"").chain(expiries.into_iter().map(Ok));
@@ -234,7 +235,8 @@ impl Export {
     }
 
     fn decode(bytes: &Bytes) -> Result<Export> {
-        let whole = bytes.split_last_chunk().filter(|(body, crc)| crc32c::crc32c(body) == u32::from_le_bytes(**crc));
+        let whole =
+            bytes.split_last_chunk().filter(|(body, crc)| crc32c::crc32c(body) == u32::from_le_bytes(**crc));
         let (body, _) = whole.ok_or_else(|| ShardError::Snapshot("an export's checksum differs".into()))?;
         let body = bytes.slice_ref(body);
         let mut reader = Reader::new("export of a shard", &body);

@@ -108,7 +108,10 @@ impl Run<'_> {
         if let (Some(shape), Action::Write(mutations)) = (self.shape, &command.action)
             && !mutations.iter().all(|mutation| shape.takes(mutation))
         {
-            return Ok(Outcome::Rejected { code: RejectCode::Reshaped, message: ShardError::Reshaped.to_string() });
+            return Ok(Outcome::Rejected {
+                code: RejectCode::Reshaped,
+                message: ShardError::Reshaped.to_string(),
+            });
         }
         self.answer_bytes = 0;
         let outcome = match &command.action {

@@ -96,7 +96,11 @@ impl Shown {
     }
 
     /// What `read` has found, if the shape was one that it `fits` all the while.
-    pub(super) fn read<T>(&self, fits: impl Fn(&Shape) -> bool, read: impl FnOnce() -> Result<T>) -> Result<T> {
+    pub(super) fn read<T>(
+        &self,
+        fits: impl Fn(&Shape) -> bool,
+        read: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
         let before = {
             let now = self.0.read();
             (now.changes.is_multiple_of(2) && now.shape.as_deref().is_none_or(fits)).then_some(now.changes)

@@ -30,7 +30,8 @@ pub(super) struct State {
 
 impl State {
     pub(super) fn encode(&self, shape: Option<&Shape>) -> Bytes {
-        let mut out = Vec::with_capacity(41 + shape.map_or(0, |s| 25 + s.range.start.len() + s.range.end.len()));
+        let mut out =
+            Vec::with_capacity(41 + shape.map_or(0, |s| 25 + s.range.start.len() + s.range.end.len()));
         out.put_u8(if shape.is_some() { SHAPED_FORMAT_VERSION } else { STATE_FORMAT_VERSION });
         for field in [self.now_ms, self.forgotten_ms, self.keys, self.bytes, self.timed_keys] {
             out.put_u64_le(field);

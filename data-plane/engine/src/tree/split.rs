@@ -96,8 +96,10 @@ pub(super) fn in_place(tree: &IndexTree, split: Split<'_>) -> Result<()> {
     match heir {
         Some(heir) => prepare(heir, split.system)?,
         None => {
- for record in split.system { record?; }
-}
+            for record in split.system {
+                record?;
+            }
+        }
     }
     // Garbage collection must not move a value between the count and the change.
     let _one = tree.writer.lock();

@@ -65,7 +65,8 @@ impl<'a> Replica<'a> {
         let payload = encode(EntryHeader { now_ms, default_ttl_ms: 0 }, commands);
         let index = self.append(payload.clone())?;
         let at = self.world.log.locate(group(self.id), index);
-        let answer = self.shard.apply(AppliedEntry { id: log_id(index), body: Payload::Commands(payload), at })?;
+        let answer =
+            self.shard.apply(AppliedEntry { id: log_id(index), body: Payload::Commands(payload), at })?;
         Ok(decode_outcomes(&answer)?.outcomes)
     }
 
@@ -198,7 +199,11 @@ fn a_snapshot_from_before_a_split_has_both_halves_also_when_the_heir_is_dropped(
     world.engine.flush_all()?;
     let copy = Replica::open(&world, 3, Lsm)?;
     let log_id = snapshot.log_id();
-    copy.shard.install(log_id, Bytes::new(), &mut std::iter::from_fn(|| snapshot.next_chunk(999).expect("read").map(Ok)))?;
+    copy.shard.install(
+        log_id,
+        Bytes::new(),
+        &mut std::iter::from_fn(|| snapshot.next_chunk(999).expect("read").map(Ok)),
+    )?;
     assert_eq!(copy.contents(), before);
     // It was no member then, so it has no heir.
     copy.split(None)?;
@@ -287,7 +292,11 @@ fn the_middle_is_by_bytes_and_never_inside_a_hash_key() -> Result<(), Failed> {
 }
 
 /// Returns what was there before the split, once that is durable.
-fn script(world: &World, kind: EngineKind, before: &mut Option<BTreeMap<Bytes, (u64, Bytes)>>) -> Result<(), Failed> {
+fn script(
+    world: &World,
+    kind: EngineKind,
+    before: &mut Option<BTreeMap<Bytes, (u64, Bytes)>>,
+) -> Result<(), Failed> {
     let left = Replica::open(world, 1, kind)?;
     left.fill(10..30, 0)?;
     left.run_at(NOW_MS, &[once(1, increment("k35"))])?;
@@ -320,7 +329,8 @@ fn a_split_and_the_end_of_its_parent_survive_a_crash_at_every_operation() -> Res
                     // As Raft would: entry 3 comes again.
                     let left = Replica::open(&world, 1, kind)?;
                     let change = split_to(&world, Some(kind))?;
-                    left.shard.reshape(log_id(3), &Reshape { from: 1, to: 2, range: range("", "k20"), change })?;
+                    left.shard
+                        .reshape(log_id(3), &Reshape { from: 1, to: 2, range: range("", "k20"), change })?;
                     found = left.contents();
                 }
                 let right = Replica::open(&world, 2, kind)?;

@@ -34,6 +34,16 @@ impl Elections {
     }
 }
 
+impl Group {
+    /// Stands for election now, for a group that has never had a leader. Returns when that is decided or refused.
+    pub async fn stand(&self) {
+        let is_alone = super::is_alone(&self.inner.metrics.borrow_watched());
+        if self.inner.pulse.memory().may_stand {
+            elect(self, is_alone).await;
+        }
+    }
+}
+
 /// Returns when somebody is elected, all have refused, or that takes too long.
 async fn elect(group: &Group, is_alone: bool) {
     let (raft, pulse, timing) = (&group.inner.raft, &group.inner.pulse, group.inner.timing);

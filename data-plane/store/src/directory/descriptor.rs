@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use undb_proto::v1;
-use undb_types::{Epoch, GroupId, KeyRange, ReplicaId, ShardId};
+use undb_types::{GroupId, KeyRange, ReplicaId, ShardId};
 use undb_vfs::Fs;
 
 const FORMAT_VERSION: u32 = 1;
@@ -41,7 +41,7 @@ pub struct Descriptor {
     pub replica_id: u64,
     /// The table.
     pub table_id: u64,
-    /// First key; base 16.
+    /// First key; base 16. This and the next three are as it was made: its log may have changed them since.
     pub start: String,
     /// First key behind; base 16; empty: none.
     pub end: String,
@@ -67,6 +67,20 @@ pub struct Descriptor {
     /// Of a tombstone whose tree is kept for a while (`trash.rs`). Older builds pass over it, and remove the tree.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trash: Option<crate::trash::Trashed>,
+    /// Of the right half of a split.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<Parent>,
+}
+
+/// The replica on the same store whose keys one gets.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Parent {
+    /// Its shard.
+    pub shard_id: u64,
+    /// Its id.
+    pub replica_id: u64,
+    /// The first members of the new shard: replica and store.
+    pub members: Vec<(u64, u64)>,
 }
 
 impl Descriptor {
@@ -90,6 +104,7 @@ impl Descriptor {
             state: ReplicaState::Created,
             set_aside: None,
             trash: None,
+            parent: None,
         }
     }
 
@@ -109,14 +124,14 @@ impl Descriptor {
         u32::try_from(self.threshold_bytes).unwrap_or(u32::MAX)
     }
 
-    /// The keys that it holds.
-    pub fn range(&self) -> Result<KeyRange, String> {
-        Ok(KeyRange { start: from_hex(&self.start)?.into(), end: from_hex(&self.end)?.into() })
+    /// The same with other keys.
+    pub fn with_range(self, range: &KeyRange) -> Self {
+        Self { start: to_hex(&range.start), end: to_hex(&range.end), ..self }
     }
 
-    /// Its epoch with the members' count from the applied log.
-    pub fn epoch(&self, conf: u64) -> Epoch {
-        Epoch { version: self.epoch_version, conf }
+    /// The keys that it was made for.
+    pub fn range(&self) -> Result<KeyRange, String> {
+        Ok(KeyRange { start: from_hex(&self.start)?.into(), end: from_hex(&self.end)?.into() })
     }
 }
 

@@ -26,7 +26,7 @@ mod identity;
 pub(crate) mod sealed;
 mod tiers;
 
-pub use descriptor::{Descriptor, Descriptors, ReplicaState, Replicas};
+pub use descriptor::{Descriptor, Descriptors, Parent, ReplicaState, Replicas};
 pub use identity::{FORMAT_VERSION, Identity, read as read_identity};
 pub use tiers::{Tier, Tiers, files_of};
 

@@ -63,7 +63,8 @@ impl Reads {
         deadline: Instant,
         reply: Reply,
     ) {
-        if let Some(error) = get.keys.iter().find_map(|key| check_key(key, &replica.range).err()) {
+        let shape = replica.shape();
+        if let Some(error) = get.keys.iter().find_map(|key| check_key(key, &shape.range).err()) {
             return reply.send(Err(error));
         }
         let now_ms = *self.now_ms.get_or_insert_with(|| store.host.now_ms());
@@ -376,6 +377,7 @@ impl Store {
             ShardError::Engine(EngineError::Gone(_)) => {
                 return wire_error(ErrorCode::RecoveryInProgress, "the replica was replaced by a snapshot");
             }
+            ShardError::Reshaped => return crate::wire::reshaping(),
             error if is_unreadable(&error) => {
                 tracing::error!(group = %replica.id, why, "a value cannot be read, here or elsewhere");
             }

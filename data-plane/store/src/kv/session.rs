@@ -272,13 +272,13 @@ impl Session {
         let replica = self.store.replica(header.shard_id).ok_or_else(|| {
             wire_error(ErrorCode::ShardNotFound, format!("shard {} is not on this store", header.shard_id))
         })?;
-        let (table_id, version) = {
-            let descriptor = replica.descriptor.lock();
-            (descriptor.table_id, descriptor.epoch_version)
-        };
-        let range = touched(op);
-        if !epoch_matches(header, table_id, version) || !replica.range.covers(&range) {
-            return Err(self.store.epoch_error(table_id, &range));
+        let (table_id, shape) = (replica.descriptor.lock().table_id, replica.shape());
+        let is_right = epoch_matches(header, table_id, shape.version);
+        if is_right && shape.is_frozen {
+            return Err(self.store.frozen_error(&replica));
+        }
+        if !is_right || !shape.range.covers(&touched(op)) {
+            return Err(self.store.epoch_error(table_id, &shape.range));
         }
         Ok(replica)
     }

@@ -23,7 +23,7 @@ pub fn submit(
     deadline: Instant,
     reply: Reply,
 ) {
-    match write_from_wire(request, id, &replica.range, replica.partitioning) {
+    match write_from_wire(request, id, &replica.shape().range, replica.partitioning) {
         Err(error) => reply.send(Err(error)),
         Ok(Write::One(command)) => {
             let grows = grows(&command);

@@ -382,7 +382,14 @@ impl Content {
         drop(durable);
         batch.put(&self.key(&APPLIED_KEY), &encode_applied(&state.applied, state.ledger.counts));
         let (applied, batches) = (state.applied.clone(), state.batches);
-        Reflected { content: Arc::downgrade(self), group: self.group, applied, share: self.share(), batches, live }
+        Reflected {
+            content: Arc::downgrade(self),
+            group: self.group,
+            applied,
+            share: self.share(),
+            batches,
+            live,
+        }
     }
 
     pub(super) fn prefix(&self) -> &[u8] {
@@ -406,7 +413,8 @@ impl Content {
 
     /// Where a user's key lies in the index; none: it is another content's.
     fn user_key(&self, share: Option<&Share>, key: &[u8]) -> Option<Vec<u8>> {
-        let prefix = share.map_or(Some(&self.prefix[..]), |share| share.range.contains(key).then(|| share.prefix()))?;
+        let prefix = share
+            .map_or(Some(&self.prefix[..]), |share| share.range.contains(key).then(|| share.prefix()))?;
         Some([prefix, &USER_PREFIX, key].concat())
     }
 
@@ -421,7 +429,8 @@ impl Content {
         (low, high): (Bound<Vec<u8>>, Bound<Vec<u8>>),
         range: impl FnOnce(Bound<&[u8]>, Bound<&[u8]>) -> undb_index::Range,
     ) -> Range {
-        let is_users = matches!(&low, Bound::Included(key) | Bound::Excluded(key) if key.starts_with(&USER_PREFIX));
+        let is_users =
+            matches!(&low, Bound::Included(key) | Bound::Excluded(key) if key.starts_with(&USER_PREFIX));
         let ((low, high), prefix_len) = match share.filter(|_| is_users) {
             Some(share) => (share.bounds(low, high), share.prefix().len()),
             None => (self.bounds(low, high), self.prefix.len()),

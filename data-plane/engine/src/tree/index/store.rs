@@ -47,8 +47,12 @@ impl StoreIndex {
         has_splits: bool,
     ) -> Result<StoreIndex> {
         let index = Index::open(Arc::clone(fs), dir, &caches, IndexOptions::default())?;
-        let holding = |generation| if has_splits { holding_of(&index, generation) } else { Ok(Holding::Whole) };
-        let live = live.into_iter().map(|generation| Ok((generation, holding(generation)?))).collect::<Result<_>>()?;
+        let holding =
+            |generation| if has_splits { holding_of(&index, generation) } else { Ok(Holding::Whole) };
+        let live = live
+            .into_iter()
+            .map(|generation| Ok((generation, holding(generation)?)))
+            .collect::<Result<_>>()?;
         let store = StoreIndex {
             index,
             caches,
@@ -244,7 +248,8 @@ fn gaps(live: &BTreeMap<u64, Holding>) -> Vec<Span> {
     if live.values().any(|holding| matches!(holding, Holding::Unknown)) {
         return Vec::new();
     }
-    let mut spans: Vec<Span> = live.iter().flat_map(|(generation, holding)| holding.spans(*generation)).collect();
+    let mut spans: Vec<Span> =
+        live.iter().flat_map(|(generation, holding)| holding.spans(*generation)).collect();
     spans.sort();
     let (mut gaps, mut low) = (Vec::new(), prefix(0));
     for (start, end) in spans.into_iter().chain([(prefix(u64::MAX), Vec::new())]) {

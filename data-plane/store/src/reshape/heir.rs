@@ -1,0 +1,138 @@
+//! The replica that gets the right half of a split. It is made before the split is proposed, so that the split itself creates
+//! no file, and a crash at any moment leaves a replica like any other.
+//!
+//! ```text
+//! prepared: descriptor, empty tree, no group --the parent applies the split--> flushed --> open, with the keys
+//!                                            --the parent has had a snapshot from behind it, or is gone--> open and empty;
+//!                                                                                       its leader sends it a snapshot
+//! ```
+//! ## Invariants
+//! - Its group does not run while its parent may still apply the split. It would be sent a snapshot of what it is about to get.
+//! - What it has inherited is durable before it votes or takes an entry: its own log cannot bring that back.
+
+use super::{Answer, conflict};
+use crate::directory::{Descriptor, Parent, ReplicaState};
+use crate::replica::Replica;
+use crate::store::{Store, engine_kind};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::Instant;
+use undb_engine::shard::Shape;
+use undb_engine::tree::Tree;
+use undb_proto::v1::ErrorCode;
+use undb_proto::{v1, wire_error};
+use undb_types::{GroupId, KeyRange, ReplicaId, ShardId};
+
+/// Between two attempts of an heir to be elected. The others are flushing meanwhile.
+const STAND_AGAIN_AFTER: Duration = Duration::from_millis(10);
+
+/// The keys of an heir, if they are the end of its parent's and not all of them.
+pub(super) fn range_of(parent: &Shape, heir: &v1::Shard) -> Answer<KeyRange> {
+    let theirs = KeyRange::from(heir.range.clone().unwrap_or_default());
+    match theirs.end == parent.range.end && theirs.start > parent.range.start && !theirs.is_empty() {
+        true => Ok(theirs),
+        false => Err(wire_error(ErrorCode::InvalidArgument, "the key to split at is not inside the shard")),
+    }
+}
+
+impl Store {
+    /// Makes the heir of this store's replica of a shard, with the same engine and options.
+    pub(super) async fn prepare_heir(
+        self: &Arc<Self>,
+        shard_id: u64,
+        version: u64,
+        heir: &v1::Shard,
+    ) -> Answer<()> {
+        let ours = heir.replicas.iter().find(|r| r.store_id == self.names.store_id && r.replica_id != 0);
+        let replica_id =
+            ours.ok_or_else(|| conflict("the new shard has no replica on this store"))?.replica_id;
+        let id = GroupId { shard: ShardId(heir.shard_id), replica: ReplicaId(replica_id) };
+        let _one_at_a_time = self.shards.changing(heir.shard_id).lock().await;
+        match self.replica(heir.shard_id) {
+            Some(there) if there.id == id => return Ok(()),
+            None if !self.shards.tombstones.lock().contains(&id) => {}
+            _ => return Err(conflict(format!("replica {id} cannot be made here any more"))),
+        }
+        let parent = self
+            .replica(shard_id)
+            .ok_or_else(|| conflict(format!("shard {shard_id} is not on this store")))?;
+        parent.serving()?;
+        let shape = parent.shape();
+        if shape.version != version {
+            return Err(conflict(format!(
+                "this replica of shard {shard_id} is at version {}",
+                shape.version
+            )));
+        }
+        let range = range_of(&shape, heir)?;
+        let members = heir.replicas.iter().map(|r| (r.replica_id, r.store_id)).collect();
+        let descriptor = Descriptor {
+            shard_id: heir.shard_id,
+            replica_id,
+            epoch_version: version.saturating_add(1),
+            state: ReplicaState::Created,
+            parent: Some(Parent { shard_id, replica_id: parent.id.replica.0, members }),
+            ..parent.descriptor.lock().clone()
+        };
+        self.make_replica(descriptor.with_range(&range))
+            .await?
+            .fault()
+            .map_or(Ok(()), |why| Err(conflict(why)))
+    }
+
+    /// The tree of an heir that has nothing yet, made if it is not there; none: it is no such replica, or does not open.
+    pub(crate) async fn empty_heir(&self, descriptor: &Descriptor) -> Option<Arc<dyn Tree>> {
+        descriptor.parent.as_ref()?;
+        let (engine, kind) = (self.engine.clone(), engine_kind(&descriptor.engine, &self.config).ok()?);
+        let (id, threshold) = (descriptor.group(), descriptor.threshold());
+        let tree =
+            tokio::task::spawn_blocking(move || engine.open_tree(id, kind, threshold)).await.ok()?.ok()?;
+        tree.applied().log_id.is_none().then_some(tree)
+    }
+
+    /// Opens an heir if its time has come. True: it is none that waits any more.
+    pub(crate) async fn open_heir(self: &Arc<Self>, heir: &Arc<Replica>) -> bool {
+        let _one_at_a_time = heir.opening.lock().await;
+        let is_here = self.replica(heir.id.shard.0).is_some_and(|there| Arc::ptr_eq(&there, heir));
+        let Some(tree) = heir.unborn().filter(|_| is_here) else { return true };
+        let descriptor = heir.descriptor.lock().clone();
+        if tree.applied().log_id.is_none() && !self.has_parent_passed(&descriptor).await {
+            return false;
+        }
+        match self.open_parts(&descriptor).await {
+            Ok(open) => heir.reopen(open),
+            Err(why) => {
+                heir.set_retry(self.intake.disk.is_full() || crate::store::may_pass(&why));
+                self.quarantine(heir, &why);
+            }
+        }
+        self.shards.notes.note(heir.id.shard.0);
+        true
+    }
+
+    /// True when the parent will never apply the split from now on.
+    async fn has_parent_passed(&self, heir: &Descriptor) -> bool {
+        let Some(parent) = heir.parent.as_ref().filter(|_| self.lifecycle.has_opened.load(Ordering::Acquire))
+        else {
+            return false;
+        };
+        // One that is being destroyed may still be applying.
+        let _not_half_gone = self.shards.changing(parent.shard_id).lock().await;
+        let there = self.replica(parent.shard_id).filter(|there| there.id.replica.0 == parent.replica_id);
+        there.is_none_or(|there| there.serving().is_ok() && there.shape().version >= heir.epoch_version)
+    }
+
+    /// The heir of a leader stands at once, and does not wait for a timer: its keys have no leader until then.
+    pub(super) async fn lead_heir(self: &Arc<Self>, shard_id: u64) {
+        let Some(heir) = self.replica(shard_id) else { return };
+        self.open_heir(&heir).await;
+        let Ok(open) = heir.serving() else { return };
+        let until = Instant::now() + Duration::from_millis(self.config.raft.election_min_ms);
+        while open.group.status().leader.is_none() && Instant::now() < until {
+            open.group.stand().await;
+            let _not_yet =
+                open.group.watch().wait_for("an election", STAND_AGAIN_AFTER, |s| s.leader.is_some()).await;
+        }
+    }
+}

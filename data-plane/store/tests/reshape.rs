@@ -1,0 +1,182 @@
+//! Splits and merges on real stores, ordered as cluster control orders them.
+
+mod support;
+
+use bytes::Bytes;
+use support::caller::{mutation, put};
+use support::{Caller, Cluster};
+use undb_proto::v1::reshape_request::Step;
+use undb_proto::v1::{self, ErrorCode};
+use undb_types::{Partitioning, encode_key};
+
+const LEFT: u64 = 11;
+const RIGHT: u64 = 12;
+
+fn at(key: &str) -> Bytes {
+    encode_key(Partitioning::Range, key.as_bytes(), b"")
+}
+
+/// The right half of a split at `m`.
+fn heir(cluster: &Cluster) -> v1::Shard {
+    let replica = |r: &v1::Replica| v1::Replica { replica_id: r.replica_id + 100, ..r.clone() };
+    v1::Shard {
+        shard_id: RIGHT,
+        range: Some(v1::KeyRange { start: at("m"), end: Bytes::new() }),
+        epoch: Some(v1::Epoch { version: 2, conf: 1 }),
+        replicas: cluster.shard.replicas.iter().map(replica).collect(),
+        ..cluster.shard.clone()
+    }
+}
+
+fn caller(cluster: &Cluster, shard_id: u64, version: u64) -> Caller {
+    let epoch = Some(v1::Epoch { version, conf: 1 });
+    Caller::new(cluster.control.clone(), v1::Shard { shard_id, epoch, ..cluster.shard.clone() })
+}
+
+async fn order(
+    cluster: &Cluster,
+    i: usize,
+    shard_id: u64,
+    version: u64,
+    step: Step,
+) -> Result<v1::ReshapeResponse, v1::Error> {
+    let authority = cluster.authority(cluster.nodes[i].store_id);
+    let request = v1::ReshapeRequest { authority, shard_id, version, step: Some(step) };
+    let answer = cluster.admin(i).reshape(request).await.expect("an answer").into_inner();
+    answer.error.clone().map_or(Ok(answer), Err)
+}
+
+async fn leader(cluster: &Cluster, shard_id: u64) -> usize {
+    let store = cluster.control.wait("a leader", |control| control.leader(shard_id)).await;
+    cluster.nodes.iter().position(|node| node.store_id == store).expect("one of the nodes")
+}
+
+/// Keys `a` to `z`, and every replica prepared.
+async fn prepared(cluster: &Cluster) {
+    for key in ('a'..='z').map(String::from) {
+        cluster.caller().put_once(&key, key.repeat(300), key.as_bytes()[0].into()).await.expect("put");
+    }
+    for i in 0..3 {
+        order(cluster, i, LEFT, 1, Step::Prepare(heir(cluster))).await.expect("prepared");
+    }
+}
+
+async fn split(cluster: &Cluster) {
+    order(cluster, leader(cluster, LEFT).await, LEFT, 1, Step::Split(heir(cluster))).await.expect("split");
+}
+
+/// Waits until the replica on a store has so many keys, and runs.
+async fn has_keys(cluster: &Cluster, i: usize, shard_id: u64, keys: u64) {
+    let store = cluster.nodes[i].store_id;
+    let has = |report: &&v1::ReplicaReport| report.live_keys == keys && !report.catching_up;
+    cluster.control.wait("the keys", |control| control.report(store, shard_id).filter(has).map(drop)).await;
+}
+
+async fn refusal(cluster: &Cluster, caller: &Caller, i: usize, key: &str) -> v1::Error {
+    let get = v1::GetRequest { keys: vec![key.to_owned().into()], ..Default::default() };
+    let store = cluster.nodes[i].store_id;
+    let answer = caller.attempt(store, caller.header(store), v1::kv_request::Op::Get(get)).await;
+    answer.expect("an answer").expect_err("refused")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_split_sends_no_snapshot_and_the_refusal_of_an_old_route_names_both_halves() {
+    let mut cluster = Cluster::start(3).await;
+    prepared(&cluster).await;
+    let i = leader(&cluster, LEFT).await;
+    assert_eq!(
+        order(&cluster, i, LEFT, 1, Step::FindMiddle(v1::Empty {})).await.expect("found").key,
+        at("n")
+    );
+    let before = cluster.caller().get("x").await.expect("there").version;
+    split(&cluster).await;
+    let error = refusal(&cluster, &cluster.caller(), i, "a").await;
+    let told: Vec<_> = error.shards.iter().map(|s| (s.shard_id, s.replicas.len())).collect();
+    assert_eq!((error.code(), told), (ErrorCode::EpochNotMatch, vec![(LEFT, 3), (RIGHT, 3)]));
+    let right = caller(&cluster, RIGHT, 2);
+    // The same request again is answered as before, and not run.
+    assert_eq!(right.put_once("x", "other", b'x'.into()).await.expect("known").results[0].version, before);
+    assert!(right.put("x", "new").await.expect("put").results[0].version > before);
+    for i in 0..3 {
+        has_keys(&cluster, i, RIGHT, 14).await;
+        let data = std::fs::read_dir(cluster.nodes[i].dir.join("engine/data")).expect("a directory");
+        assert_eq!(data.count(), 0, "a snapshot was installed");
+    }
+    for i in 0..3 {
+        cluster.crash(i, i as u64).await;
+    }
+    for i in 0..3 {
+        cluster.up(i).await.expect("starts");
+    }
+    assert_eq!(right.get("x").await.expect("there").value, "new");
+    assert_eq!(right.get("z").await.expect("there").value, "z".repeat(300));
+    assert_eq!(caller(&cluster, LEFT, 2).get("l").await.expect("there").value, "l".repeat(300));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_missed_the_split_gets_both_halves_by_its_log_or_by_snapshots() {
+    let forgets: fn(&mut undb_store::Config) = |config| config.log.retained_bytes = 1 << 20;
+    for (tune, filler) in [((|_| {}) as fn(&mut _), 0), (forgets, 40)] {
+        let mut cluster = Cluster::start_tuned(3, tune).await;
+        prepared(&cluster).await;
+        let away = (leader(&cluster, LEFT).await + 1) % 3;
+        cluster.crash(away, 1).await;
+        split(&cluster).await;
+        caller(&cluster, RIGHT, 2).put_once("zz", "late", 200).await.expect("put");
+        for n in 0..filler {
+            caller(&cluster, LEFT, 2)
+                .put_once("a", vec![n; 256 << 10], 300 + u64::from(n))
+                .await
+                .expect("put");
+        }
+        let (store, late) =
+            (cluster.nodes[away].store_id, cluster.nodes[leader(&cluster, LEFT).await].store_id);
+        assert_ne!(store, late);
+        cluster.up(away).await.expect("starts");
+        has_keys(&cluster, away, LEFT, 12).await;
+        has_keys(&cluster, away, RIGHT, 15).await;
+    }
+}
+
+/// tikv#4125: a client knows the new epoch, and meets a store that does not.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_that_is_behind_a_client_serves_it_nothing_and_a_split_that_was_given_up_never_happens() {
+    let cluster = Cluster::start(3).await;
+    prepared(&cluster).await;
+    let i = leader(&cluster, LEFT).await;
+    let error = refusal(&cluster, &caller(&cluster, LEFT, 2), i, "a").await;
+    assert_eq!((error.code(), error.shards.len()), (ErrorCode::EpochNotMatch, 1));
+    assert_eq!(refusal(&cluster, &caller(&cluster, RIGHT, 2), i, "x").await.code(), ErrorCode::Splitting);
+    order(&cluster, i, LEFT, 2, Step::Settle(v1::Empty {})).await.expect("settled");
+    let late = order(&cluster, i, LEFT, 1, Step::Split(heir(&cluster))).await.expect_err("too late");
+    assert_eq!(late.code(), ErrorCode::EpochNotMatch);
+    assert!(caller(&cluster, LEFT, 2).get("x").await.is_some());
+    assert_eq!(refusal(&cluster, &cluster.caller(), i, "a").await.shards.len(), 1);
+}
+
+/// tikv#6460, #8034: a merge fails and a later one succeeds while a replica is away; the right shard never answers again.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_slept_through_a_failed_merge_and_a_good_one_ends_equal() {
+    let mut cluster = Cluster::start(3).await;
+    prepared(&cluster).await;
+    split(&cluster).await;
+    let (left, right) = (leader(&cluster, LEFT).await, leader(&cluster, RIGHT).await);
+    let away = (0..3).find(|i| ![left, right].contains(i)).expect("a third");
+    has_keys(&cluster, away, RIGHT, 14).await;
+    cluster.crash(away, 1).await;
+    order(&cluster, right, RIGHT, 2, Step::Freeze(v1::Empty {})).await.expect("frozen");
+    assert_eq!(refusal(&cluster, &caller(&cluster, RIGHT, 3), right, "x").await.code(), ErrorCode::Splitting);
+    order(&cluster, right, RIGHT, 4, Step::Settle(v1::Empty {})).await.expect("thawed");
+    let changes = vec![put("x", "thawed"), mutation("y", v1::mutation::Op::Delete(v1::Delete {}))];
+    let last = caller(&cluster, RIGHT, 4).write(changes, None).await.expect("written").results[0].version;
+    let merge = v1::MergeOrder { shard_id: RIGHT, version: 4, store_id: cluster.nodes[right].store_id };
+    order(&cluster, left, LEFT, 2, Step::Merge(merge)).await.expect("merged");
+    let merged = caller(&cluster, LEFT, 6);
+    assert_eq!(merged.get("x").await.expect("there").value, "thawed");
+    assert!(merged.put("x", "merged").await.expect("put").results[0].version > last);
+    has_keys(&cluster, right, LEFT, 25).await;
+    let error = refusal(&cluster, &caller(&cluster, RIGHT, 5), right, "x").await;
+    assert_eq!(error.shards.iter().map(|s| s.shard_id).collect::<Vec<_>>(), [LEFT]);
+    cluster.up(away).await.expect("starts");
+    has_keys(&cluster, away, LEFT, 25).await;
+}
