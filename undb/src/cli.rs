@@ -2,7 +2,7 @@
 
 use crate::command::{
     apply, bench, cordon, delete, describe, dev, drain, explain, get, import, inspect, kv, meta,
-    move_replica, move_table, release, remove, resp, run, status, undelete, unsupported,
+    move_replica, move_table, release, remove, reshape, resp, run, status, undelete, unsupported,
 };
 use clap::{Parser, Subcommand};
 
@@ -48,6 +48,8 @@ pub enum Command {
     /// Move a table to another StoreCluster, or one replica to another store
     #[command(subcommand)]
     Move(Move),
+    Split(reshape::SplitArgs),
+    Merge(reshape::MergeArgs),
     Meta(meta::Args),
     Kv(kv::Args),
     Resp(resp::Args),

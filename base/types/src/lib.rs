@@ -15,6 +15,8 @@ pub use key::{
     prefix_end, split_point,
 };
 pub use level::{Feature, LEVEL};
-pub use limit::{BATCH_BYTES_MAX, BATCH_LEN_MAX, KEY_BYTES_MAX, MERGE_BYTES_MAX, VALUE_BYTES_MAX};
+pub use limit::{
+    BATCH_BYTES_MAX, BATCH_LEN_MAX, KEY_BYTES_MAX, MERGE_BYTES_MAX, VALUE_BYTES_MAX, merge_bytes,
+};
 pub use log_id::{Epoch, GroupId, LogId};
 pub use rate_limit::RateLimit;

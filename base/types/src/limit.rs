@@ -8,5 +8,10 @@ pub const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub const BATCH_LEN_MAX: usize = 1000;
 /// Most bytes of keys and values in one atomic batch that has more than one mutation.
 pub const BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Most bytes of a shard that is merged into its left neighbour, with 28 for each record: all of it goes into one log entry.
+/// Most bytes of a shard that is merged into its left neighbour: all of it goes into one log entry.
 pub const MERGE_BYTES_MAX: u64 = 16 * 1024 * 1024;
+
+/// What so many records with so many bytes of keys and values count for against [`MERGE_BYTES_MAX`].
+pub fn merge_bytes(keys: u64, bytes: u64) -> u64 {
+    bytes.saturating_add(keys.saturating_mul(28))
+}

@@ -99,6 +99,11 @@ impl State {
             if !record.bootstrapping && voters == 0 {
                 broken.push(format!("shard {shard_id} has no voter"));
             }
+            let has_the_same = |id| self.shards.get(&id).is_some_and(|other| other.merge == record.merge);
+            if record.merge.is_some_and(|merge| !has_the_same(merge.left_id) || !has_the_same(merge.right_id))
+            {
+                broken.push(format!("shard {shard_id} is being merged, and its neighbour is not"));
+            }
             self.check_revision("shard", *shard_id, record.revision, broken);
         }
     }

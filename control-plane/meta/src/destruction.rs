@@ -5,6 +5,7 @@
 //! |---|---|---|
 //! | a deleted table | its time is over: `purging` (`table_is_due`), which no undelete undoes | most stores' clocks; each store, by table and epoch (`is_of_table`) |
 //! | a replica that was replaced | the shard's record lists others | the leader, whose members are others too (`plan::destroy`) |
+//! | a shard that was merged, or whose split was given up | its tombstone (`apply::reshape`) | the leader that has its keys, by the version and range that it reported |
 //! | a store that is scaled in | it lists no replica there | the store itself said that it holds none (`StoreHolds`) |
 //! | a store with an empty disk | the gate let it go, and it may come back; fenced when all is made again elsewhere (`is_superseded`) | it has been silent, and an empty one is at its address |
 //! | a metadata member | it is no member any more | a process with another, empty directory is at its address |

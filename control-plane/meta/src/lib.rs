@@ -45,7 +45,7 @@ mod roll_group;
 mod room;
 mod state;
 
-pub use apply::{DECISION_MS_MAX, GIVEN_UP, era};
+pub use apply::{DECISION_MS_MAX, GIVEN_UP, era, is_reshaping};
 pub use error::{ImageError, Reject};
 pub use id_map::IdMap;
 pub use image::{FORMAT_VERSION, ImageParts, join_parts};

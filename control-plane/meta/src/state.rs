@@ -134,7 +134,7 @@ impl State {
         tables
     }
 
-    /// True when this shard once existed and its table was purged.
+    /// True when this shard has ended: its table was purged, it was merged away, or its split was given up.
     pub fn is_purged(&self, shard_id: u64) -> bool {
         self.purged_shards.contains(&shard_id)
     }

@@ -297,6 +297,11 @@ impl Replica {
             peers: peers(&status),
             joint: status.joint,
             is_unborn: false,
+            // To find that out takes a pass over all of it.
+            is_unsplittable: self
+                .unsplittable_bytes
+                .lock()
+                .is_some_and(|then| stats.bytes.abs_diff(then) <= then / 16),
             is_frozen: self.shape().is_frozen,
             live_keys: stats.keys,
             live_bytes: stats.bytes,

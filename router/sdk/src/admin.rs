@@ -151,6 +151,18 @@ impl Admin {
         Ok(call!(self, move_replica, request)?.message)
     }
 
+    /// Begins to split a shard before a hash key; none: in the middle of its bytes. Gives the id that the right half will have.
+    pub async fn split_shard(&self, shard_id: u64, hash_key: Option<bytes::Bytes>) -> Result<u64> {
+        let request = v1::ReshapeShardRequest { shard_id, hash_key, merge: false };
+        Ok(call!(self, reshape_shard, request)?.shard_id)
+    }
+
+    /// Begins to merge a small shard into its left neighbour.
+    pub async fn merge_shard(&self, shard_id: u64) -> Result<()> {
+        let request = v1::ReshapeShardRequest { shard_id, hash_key: None, merge: true };
+        call!(self, reshape_shard, request).map(drop)
+    }
+
     /// Gives up a shard's move, unless its members have begun to change.
     pub async fn cancel_move(&self, shard_id: u64) -> Result<String> {
         let request = v1::MoveReplicaRequest { shard_id, cancel: true, ..Default::default() };

@@ -19,6 +19,7 @@ pub mod move_table;
 pub mod recover;
 pub mod release;
 pub mod remove;
+pub mod reshape;
 pub mod resp;
 pub mod run;
 pub mod status;
@@ -49,6 +50,8 @@ pub async fn run(command: Command) -> Outcome {
         Command::Release(args) => release::run(args).await,
         Command::Move(Move::Table(args)) => move_table::run(args).await,
         Command::Move(Move::Replica(args)) => move_replica::run(args).await,
+        Command::Split(args) => reshape::split(args).await,
+        Command::Merge(args) => reshape::merge(args).await,
         Command::Meta(args) => meta::run(args).await,
         Command::Kv(args) => kv::run(args).await,
         Command::Resp(args) => resp::run(args).await,

@@ -15,12 +15,6 @@ pub enum Command {
     /// Not supported yet: write a table to files
     #[command(hide = true, disable_help_flag = true)]
     Export(Anything),
-    /// Not supported yet: cut a shard in two
-    #[command(hide = true, disable_help_flag = true)]
-    Split(Anything),
-    /// Not supported yet: join two shards
-    #[command(hide = true, disable_help_flag = true)]
-    Merge(Anything),
     /// Not supported yet: back up a table
     #[command(hide = true, disable_help_flag = true)]
     Backup(Anything),
@@ -33,8 +27,6 @@ pub enum Command {
 pub fn run(command: &Command) -> Outcome {
     let (name, instead) = match command {
         Command::Export(_) => ("export", "`undb kv scan --json > FILE` writes a table as JSON lines"),
-        Command::Split(_) => ("split", "give a new table splitKeys, or hash partitioning with enough shards"),
-        Command::Merge(_) => ("merge", "shards stay as the table was created"),
         Command::Backup(_) => (
             "backup",
             "stop the process and copy its directory, or write each table with `undb kv scan --json > FILE`",

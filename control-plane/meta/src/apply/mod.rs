@@ -8,6 +8,7 @@ mod disruption;
 mod level;
 mod migration;
 mod moves;
+mod reshape;
 mod shard;
 mod store;
 mod table;
@@ -53,6 +54,7 @@ impl State {
             Op::SetTableState(op) => self.set_table_state(op),
             Op::BeginPurge(op) => self.begin_purge(op),
             Op::PurgeTable(op) => self.purge_table(op),
+            Op::ReshapeShard(op) => self.reshape_shard(op),
             Op::PutShards(op) => self.put_shards(op),
             Op::AcquireDisruption(op) => self.acquire_disruption(op),
             Op::RenewDisruption(op) => self.renew_disruption(op),
@@ -87,6 +89,8 @@ const UNKNOWN_COMMAND: &str =
 
 pub use cluster::{GIVEN_UP, era};
 pub use disruption::DECISION_MS_MAX;
+pub use reshape::is_reshaping;
+pub(crate) use reshape::keys_of;
 pub(crate) use shard::{check_cover, replicas};
 
 pub(crate) type Done = Result<(v1::MetaResult, v1::MetaChange), Reject>;

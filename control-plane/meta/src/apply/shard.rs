@@ -59,6 +59,9 @@ impl State {
         if old.revision != record.revision {
             return Err(Reject::conflict(format!("shard {id} is at revision {}", old.revision)));
         }
+        if super::is_reshaping(old) || super::is_reshaping(record) {
+            return Err(Reject::conflict(format!("shard {id} is being split or merged")));
+        }
         if replicas(old).is_empty() {
             self.refuse_leased(record)?;
         }

@@ -199,8 +199,11 @@ impl State {
         if known.state() != TableState::TableDeleted || self.now_ms < known.purge_after_ms {
             return Err(Reject::conflict(format!("table {} is kept; delete it with --now", known.name)));
         }
-        let deleted_shards: Vec<u64> =
-            self.shards_of_table(op.table_id).map(|s| shard_of(s).shard_id).collect();
+        // With what a split has begun to make.
+        let shards = self
+            .shards_of_table(op.table_id)
+            .flat_map(|s| s.shard.iter().chain(s.split.iter().flat_map(|s| &s.heir)));
+        let deleted_shards: Vec<u64> = shards.map(|shard| shard.shard_id).collect();
         self.tables.remove(&op.table_id);
         let mut deleted_replica_moves = Vec::new();
         for shard_id in &deleted_shards {

@@ -28,7 +28,10 @@ impl Planner<'_> {
         let theirs = report.shard.as_ref()?;
         let id = theirs.shard_id;
         if self.view.state.is_purged(id) {
-            return Some((epoch_of(theirs), format!("the table of shard {id} was purged")));
+            return Some((
+                epoch_of(theirs),
+                format!("shard {id} was merged, never came to be, or its table was purged"),
+            ));
         }
         let record = self.view.state.shard(id)?;
         let shard = shard_of(record);

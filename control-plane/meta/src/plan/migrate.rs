@@ -134,7 +134,7 @@ impl Planner<'_> {
     }
 
     /// Nothing else is done to it, and nothing more urgent is to be.
-    fn is_at_rest(&self, shard: &v1::Shard) -> bool {
+    pub(super) fn is_at_rest(&self, shard: &v1::Shard) -> bool {
         let agrees = |leader: super::LeaderView<'_>| {
             let is_same = |actual: &v1::Shard| {
                 epoch_of(actual) == epoch_of(shard) && actual.replicas.len() == shard.replicas.len()
@@ -142,6 +142,7 @@ impl Planner<'_> {
             !leader.report.joint && !leader.report.change_pending && leader.shard().is_some_and(is_same)
         };
         self.view.serving_leader(shard.shard_id).is_some_and(agrees)
+            && !self.view.state.shard(shard.shard_id).is_some_and(crate::is_reshaping)
             && self.view.held_by(shard).is_none()
             && shard.replicas.iter().all(|replica| self.view.lost_replica(replica).is_none())
     }

@@ -44,6 +44,7 @@ mod observe;
 mod options;
 mod place;
 mod progress;
+mod reshape;
 mod scope;
 mod shard;
 mod store;
@@ -56,6 +57,7 @@ pub use moves::{MoveStep, move_step};
 pub use observe::{Observations, StoreSeen};
 pub use place::first_shards;
 pub use progress::{Progress, progress};
+pub use reshape::{MERGE_LEFT_BYTES_MAX, Sizes};
 pub use scope::Due;
 pub use view::{LeaderView, View};
 
@@ -76,6 +78,7 @@ pub struct Settings {
     pub leader_cooldown_ms: u64,
     pub leader_moves_max: u32,
     pub share_default_stores: bool,
+    pub sizes: Sizes,
 }
 
 impl Default for Settings {
@@ -89,6 +92,7 @@ impl Default for Settings {
             leader_cooldown_ms: 60_000,
             leader_moves_max: 8,
             share_default_stores: false,
+            sizes: Sizes::default(),
         }
     }
 }
@@ -143,6 +147,10 @@ pub enum Action {
     BeginPurge(v1::BeginPurge),
     /// Leave only tombstones of a deleted table.
     PurgeTable { table_id: u64 },
+    /// Write down a step of a split or a merge.
+    Reshape(v1::ReshapeShard),
+    /// Have a store do one.
+    OrderReshape { store_id: u64, request: v1::ReshapeRequest },
     /// A move that a person asked for is over.
     EndMove { shard_id: u64, from_replica_id: u64 },
     /// Write down a step of a table that moves; shard 0: one of the table as a whole.
@@ -176,6 +184,14 @@ impl Action {
                 Subject::Replica(*replica_id)
             }
             Self::SetTable { table_id, .. } | Self::PurgeTable { table_id } => Subject::Table(*table_id),
+            Self::Reshape(op) => Subject::Shard(op.shard_id),
+            Self::OrderReshape { store_id, request } => match &request.step {
+                // All stores prepare at once.
+                Some(v1::reshape_request::Step::Prepare(heir)) => Subject::Replica(
+                    heir.replicas.iter().find(|r| r.store_id == *store_id).map_or(0, |r| r.replica_id),
+                ),
+                _ => Subject::Shard(request.shard_id),
+            },
             Self::BeginPurge(op) => Subject::Table(op.table_id),
             Self::SetStore(op) => Subject::Store(op.store_id),
             Self::NoteSilence(op) => Subject::Store(op.store_id),
@@ -201,6 +217,8 @@ impl Action {
             Self::NoteSilence(_) => "note_silence",
             Self::BeginPurge(_) => "begin_purge",
             Self::PurgeTable { .. } => "purge_table",
+            Self::Reshape(_) => "reshape",
+            Self::OrderReshape { .. } => "order_reshape",
             Self::EndMove { .. } => "end_move",
             Self::StepMigration { .. } => "step_migration",
             Self::CompareReplicas { .. } => "compare_replicas",
@@ -250,6 +268,7 @@ fn plan_within(view: View<'_>, scope: Scope) -> (Plan, Scope) {
     planner.shards();
     planner.moves();
     planner.options();
+    planner.reshapes();
     planner.migrations();
     planner.stores();
     planner.tables();

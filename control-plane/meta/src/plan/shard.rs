@@ -18,6 +18,7 @@ impl Planner<'_> {
                 table.state() == TableState::TableDeleted && shard_of(record).replicas.is_empty();
             match record.bootstrapping {
                 _ if table.purging || never_began => {}
+                _ if crate::is_reshaping(record) => self.go_on_reshaping(record),
                 true => self.bootstrap(table, record),
                 false => self.keep(table, record),
             }
@@ -35,6 +36,11 @@ impl Planner<'_> {
         let is_listed = |r: &v1::Replica| shard.replicas.iter().any(|l| l.replica_id == r.replica_id);
         let has_changed =
             |by: &&v1::Shard| epoch_of(by).conf > epoch_of(shard).conf || !by.replicas.iter().all(is_listed);
+        if actual.is_some_and(|actual| {
+            epoch_of(actual).version > epoch_of(shard).version && actual.range != shard.range
+        }) {
+            return self.adopt_ranges(record);
+        }
         if let Some(actual) = actual.filter(has_changed) {
             let record = v1::ShardRecord { bootstrapping: false, ..self.as_reported(record, actual) };
             self.push(Action::PutShard { record }, format!("shard {id} was made long ago"));
@@ -75,6 +81,9 @@ impl Planner<'_> {
         let Some(leader) = self.view.leader(shard.shard_id) else { return };
         let Some(actual) = leader.shard() else { return };
         let (wanted_epoch, epoch) = (epoch_of(shard), epoch_of(actual));
+        if epoch.version > wanted_epoch.version && actual.range != shard.range {
+            return self.adopt_ranges(record);
+        }
         if epoch.conf > wanted_epoch.conf || epoch.version > wanted_epoch.version {
             let record = self.as_reported(record, actual);
             let reason = format!("shard {} is at epoch {}.{}", shard.shard_id, epoch.version, epoch.conf);

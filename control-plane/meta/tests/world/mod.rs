@@ -3,6 +3,7 @@
 
 #![allow(dead_code)]
 
+mod reshape;
 pub mod run;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +14,9 @@ use undb_proto::v1::{self, Role};
 pub struct World {
     pub stores: BTreeMap<u64, Store>,
     pub groups: BTreeMap<u64, Group>,
+    /// Replicas that wait for a split, and shards that serve nothing because of a merge.
+    pub unborn: BTreeSet<u64>,
+    pub frozen: BTreeSet<u64>,
     /// What must never happen and did.
     pub violations: Vec<String>,
     /// Stores whose replicas hold other records than everybody else's.
@@ -44,6 +48,21 @@ pub struct Group {
     /// What was asked of a leader, and of which. It is finished by the next tick.
     pub comparison: Option<(u64, v1::Comparison)>,
     pub options_revision: u64,
+}
+
+impl Group {
+    fn new(shard: v1::Shard) -> Group {
+        Group {
+            shard,
+            leader: 0,
+            term: 0,
+            last_index: 0,
+            has: BTreeMap::new(),
+            doomed: false,
+            comparison: None,
+            options_revision: 0,
+        }
+    }
 }
 
 fn epoch(shard: &v1::Shard) -> (u64, u64) {
@@ -143,17 +162,7 @@ impl World {
         let Some(store) = self.stores.get_mut(&store_id).filter(may) else { return false };
         store.replicas.insert(replica_id, shard.shard_id);
         if bootstrap && !self.groups.contains_key(&shard.shard_id) {
-            let group = Group {
-                shard: shard.clone(),
-                leader: 0,
-                term: 0,
-                last_index: 0,
-                has: BTreeMap::new(),
-                doomed: false,
-                comparison: None,
-                options_revision: 0,
-            };
-            self.groups.insert(shard.shard_id, group);
+            self.groups.insert(shard.shard_id, Group::new(shard.clone()));
         }
         true
     }
@@ -221,7 +230,8 @@ impl World {
         let report = |(replica_id, shard_id): (&u64, &u64)| {
             let Some(group) = self.groups.get(shard_id) else {
                 let shard = Some(v1::Shard { shard_id: *shard_id, ..Default::default() });
-                return v1::ReplicaReport { shard, replica_id: *replica_id, ..Default::default() };
+                let is_unborn = self.unborn.contains(replica_id);
+                return v1::ReplicaReport { shard, replica_id: *replica_id, is_unborn, ..Default::default() };
             };
             let is_leader = group.leader == *replica_id;
             let index = group.has.get(replica_id).copied().unwrap_or(0);

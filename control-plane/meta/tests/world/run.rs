@@ -189,6 +189,21 @@ impl Run {
             Action::SetOptions { request, .. } => {
                 self.world.set_options(&request);
             }
+            Action::Reshape(op) => {
+                let _overtaken = self.try_apply(Op::ReshapeShard(op));
+            }
+            Action::OrderReshape { store_id, request } => {
+                let is_done = self.world.reshape(store_id, &request);
+                let record = self.state.shard(request.shard_id).filter(|_| is_done);
+                if let (Some(record), Some(v1::reshape_request::Step::FindMiddle(_))) = (record, request.step)
+                {
+                    let start = record.shard.as_ref().and_then(|s| s.range.clone()).expect("whole").start;
+                    let step = Some(v1::reshape_shard::Step::BeginSplit([&start[..], b"m"].concat().into()));
+                    let (shard_id, expected_revision) = (request.shard_id, record.revision);
+                    let op = v1::ReshapeShard { shard_id, expected_revision, by_hand: false, step };
+                    let _overtaken = self.try_apply(Op::ReshapeShard(op));
+                }
+            }
             Action::SetStore(op) => {
                 self.apply(Op::SetStoreState(op));
             }

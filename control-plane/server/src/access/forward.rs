@@ -104,6 +104,7 @@ forward! {
     list_disruptions: Empty -> ListDisruptionsResponse;
     set_store: SetStoreRequest -> SetStoreResponse;
     move_replica: MoveReplicaRequest -> MoveReplicaResponse;
+    reshape_shard: ReshapeShardRequest -> ReshapeShardResponse;
     explain: ExplainRequest -> ExplainResponse;
     meta_members: Empty -> MetaMembersResponse;
     change_meta_members: ChangeMetaMembersRequest -> MetaMembersResponse;

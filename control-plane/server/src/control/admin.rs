@@ -353,6 +353,16 @@ impl v1::admin_server::Admin for Control {
         }))
     }
 
+    async fn reshape_shard(
+        &self,
+        request: Request<v1::ReshapeShardRequest>,
+    ) -> Result<Response<v1::ReshapeShardResponse>, Status> {
+        Ok(Response::new(match self.reshape_by_hand(request.into_inner()).await {
+            Ok(shard_id) => v1::ReshapeShardResponse { shard_id, error: None },
+            Err(error) => v1::ReshapeShardResponse { error: Some(error), ..Default::default() },
+        }))
+    }
+
     async fn explain(
         &self,
         request: Request<v1::ExplainRequest>,

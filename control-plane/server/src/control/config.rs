@@ -51,6 +51,14 @@ pub struct Tuning {
     pub leader_cooldown_ms: u64,
     /// Leaders moved for balance in one round.
     pub leader_moves_max: u32,
+    /// A shard with more bytes is split in the middle; a record counts as 256 at least. 0: none is.
+    pub split_bytes: u64,
+    /// A shard whose leader serves more requests a second is split where they part best. 0: none is.
+    pub split_requests_per_s: u64,
+    /// But not before it is so old, in milliseconds: the halves of the last split get time to spread.
+    pub split_load_after_ms: u64,
+    /// Small, quiet neighbours that were split by themselves are merged when both are so old, in milliseconds. 0: never.
+    pub merge_after_ms: u64,
     /// How often the plan is made when nothing happens, in milliseconds.
     pub plan_interval_ms: u64,
     /// How many stores the cluster begins with: the `default` table is made when this many are there,
@@ -95,6 +103,10 @@ impl Default for Tuning {
             lag_entries_max: plan.lag_entries_max,
             leader_cooldown_ms: plan.leader_cooldown_ms,
             leader_moves_max: plan.leader_moves_max,
+            split_bytes: plan.sizes.split_bytes,
+            split_requests_per_s: plan.sizes.split_requests_per_s,
+            split_load_after_ms: plan.sizes.split_load_after_ms,
+            merge_after_ms: plan.sizes.merge_after_ms,
             plan_interval_ms: 1000,
             stores_expected: 3,
             share_default_stores: plan.share_default_stores,
@@ -127,6 +139,9 @@ impl Tuning {
         }
         if !(1_000..=60_000).contains(&self.gate_fresh_ms) {
             return refuse("tuning.gate_fresh_ms", "must be between 1000 and 60000");
+        }
+        if (1..64 << 10).contains(&self.split_bytes) {
+            return refuse("tuning.split_bytes", "is in bytes: 0, or at least 65536");
         }
         if self.plan_interval_ms == 0 || self.stores_expected == 0 || self.moves_per_store_max == 0 {
             return refuse(

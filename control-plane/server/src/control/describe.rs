@@ -300,7 +300,7 @@ fn shard(view: &View<'_>, table: &v1::TableRecord, record: &v1::ShardRecord, sha
         "ready": view.serving_leader(shard.shard_id).is_some() && !record.bootstrapping, "reason": reason,
         "epoch": {"version": epoch.version, "conf": epoch.conf},
         "leader": leader.map(|l| json!({"replica": l.report.replica_id, "store": l.store_id})),
-        "term": leader.map(|l| l.report.term),
+        "term": leader.map(|l| l.report.term), "reshaping": undb_meta::is_reshaping(record),
         "move": view.state.replica_move(shard.shard_id).map(|m| json!({
             "from": m.from_store_id, "to": m.to_store_id, "step": move_step(view, m).to_string(),
         })),

@@ -100,6 +100,7 @@ async fn round(
         match execute::how(&task.action) {
             // It needs new ids.
             How::Shard if matches!(task.action, Action::PlaceReplicas { .. }) && control.awaits_stores() => {}
+            How::Record(..) if matches!(task.action, Action::Reshape(_)) && control.awaits_stores() => {}
             How::Shard => shards.push(task),
             How::Record(id, op) => {
                 if let Some(pause) = execute::record(control, epoch, &task, id, op).await {

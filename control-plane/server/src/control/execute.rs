@@ -56,6 +56,14 @@ pub(super) fn how(action: &Action) -> How {
             let (shard_id, from_replica_id) = (*shard_id, *from_replica_id);
             record_by(shard_id, Op::EndMove(v1::EndMove { shard_id, from_replica_id }))
         }
+        Action::Reshape(op) => record_by(op.shard_id, Op::ReshapeShard(op.clone())),
+        Action::OrderReshape { store_id, request } => {
+            let shard_id = match &request.step {
+                Some(v1::reshape_request::Step::Prepare(heir)) => heir.shard_id,
+                _ => request.shard_id,
+            };
+            How::Call(On { store_id: *store_id, shard_id })
+        }
         Action::StepMigration { op, .. } => record_by(op.table_id, Op::StepMigration(op.clone())),
         Action::CompareReplicas { store_id, request } => {
             How::Call(On { store_id: *store_id, shard_id: request.shard_id })
@@ -258,8 +266,15 @@ async fn run(control: &Control, epoch: u64, store_id: u64, action: Action) -> Re
             let request = v1::SetOptionsRequest { authority, ..request };
             outcome(within(CALL_TIMEOUT, client.set_options(request)).await?)
         }
+        Action::OrderReshape { request, .. } => match request.step {
+            Some(v1::reshape_request::Step::FindMiddle(_)) => {
+                control.split_in_the_middle(epoch, store_id, &request).await
+            }
+            _ => reshape(control, epoch, store_id, request).await.map(drop),
+        },
         // What `how` calls no call.
         Action::PlaceReplicas { .. }
+        | Action::Reshape(_)
         | Action::StepMigration { .. }
         | Action::PutShard { .. }
         | Action::SetTable { .. }
@@ -269,6 +284,18 @@ async fn run(control: &Control, epoch: u64, store_id: u64, action: Action) -> Re
         | Action::PurgeTable { .. }
         | Action::EndMove { .. } => Ok(()),
     }
+}
+
+/// One step of a split or a merge at a store.
+pub(super) async fn reshape(
+    control: &Control,
+    epoch: u64,
+    store_id: u64,
+    request: v1::ReshapeRequest,
+) -> Result<v1::ReshapeResponse, CallError> {
+    let request = v1::ReshapeRequest { authority: Some(authority(control, epoch, store_id)), ..request };
+    let response = within(CALL_TIMEOUT, client(control, store_id)?.reshape(request)).await?;
+    outcome(v1::Outcome { error: response.error.clone() }).map(|()| response)
 }
 
 /// Shard 0: all.

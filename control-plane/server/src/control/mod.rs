@@ -29,6 +29,7 @@ mod moves;
 mod quotas;
 mod registration;
 mod reports;
+mod reshape;
 mod service;
 mod shared;
 mod status;
@@ -135,6 +136,12 @@ fn settings_of(tuning: &Tuning) -> Settings {
         lag_entries_max: tuning.lag_entries_max,
         leader_cooldown_ms: tuning.leader_cooldown_ms,
         leader_moves_max: tuning.leader_moves_max,
+        sizes: undb_meta::plan::Sizes {
+            split_bytes: tuning.split_bytes,
+            split_requests_per_s: tuning.split_requests_per_s,
+            split_load_after_ms: tuning.split_load_after_ms,
+            merge_after_ms: tuning.merge_after_ms,
+        },
         share_default_stores: tuning.share_default_stores,
     }
 }

@@ -250,6 +250,11 @@ impl v1::store_server::Store for Calls {
         outcome(self.world.lock().set_options(r.get_ref()))
     }
 
+    async fn reshape(&self, r: Request<v1::ReshapeRequest>) -> Result<Response<v1::ReshapeResponse>, Status> {
+        let error = outcome(self.world.lock().reshape(self.id, r.get_ref()))?.into_inner().error;
+        Ok(Response::new(v1::ReshapeResponse { error, ..Default::default() }))
+    }
+
     async fn list_replicas(
         &self,
         _: Request<v1::ListReplicasRequest>,

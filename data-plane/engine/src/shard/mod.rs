@@ -56,7 +56,7 @@ pub use error::ShardError;
 pub use read::{
     Page, Reading, SCAN_BYTES_DEFAULT, SCAN_BYTES_MAX, SCAN_LIMIT_DEFAULT, SCAN_LIMIT_MAX, ScanRequest,
 };
-pub use reshape::{Change, Reshape, check_export, export_bytes};
+pub use reshape::{Change, Reshape, check_export};
 pub use shape::Shape;
 pub use sum::{SUM_FORMAT_VERSION, Slice, Sum};
 pub use transfer::{SNAPSHOT_FORMAT_VERSION, ShardSnapshot};

@@ -26,7 +26,7 @@ use crate::tree::{Applied, Item, Row, Split, Tree, TreeBatch, system_records};
 use bytes::{BufMut, Bytes};
 use std::cell::Cell;
 use std::sync::Arc;
-use undb_types::{KeyRange, LogId};
+use undb_types::{KeyRange, LogId, merge_bytes};
 
 const EXPORT_FORMAT_VERSION: u8 = 1;
 
@@ -178,7 +178,7 @@ impl Shard {
     pub fn export(&self, version: u64, bytes_max: u64) -> Result<Option<Bytes>> {
         let inner = self.inner.lock();
         let is_frozen = inner.shape.as_ref().is_some_and(|shape| shape.is_frozen && shape.version == version);
-        if !is_frozen || export_bytes(inner.state.keys, inner.state.bytes) > bytes_max {
+        if !is_frozen || merge_bytes(inner.state.keys, inner.state.bytes) > bytes_max {
             return Ok(None);
         }
         let export = Export {
@@ -194,7 +194,7 @@ impl Shard {
     /// where the keys begin that must stay together with one. Reads the index, half of it as a rule.
     pub fn middle(&self, boundary: impl Fn(&Bytes) -> Option<Bytes>) -> Result<Option<Bytes>> {
         let stats = self.stats();
-        let half = export_bytes(stats.keys, stats.bytes) / 2;
+        let half = merge_bytes(stats.keys, stats.bytes) / 2;
         let (mut before, mut group, mut best) = (0, None::<Bytes>, None::<(u64, Bytes)>);
         for row in self.tree.scan(&KeyRange::all(), false, true)? {
             let row = row?;
@@ -209,15 +209,10 @@ impl Shard {
                 }
                 group = Some(begin);
             }
-            before += export_bytes(1, row.key.len() as u64 + u64::from(row.meta.value_len));
+            before += merge_bytes(1, row.key.len() as u64 + u64::from(row.meta.value_len));
         }
         Ok(best.map(|(_, key)| key))
     }
-}
-
-/// What so many records with so many bytes of keys and values take in an export.
-pub fn export_bytes(keys: u64, bytes: u64) -> u64 {
-    bytes.saturating_add(keys.saturating_mul(28))
 }
 
 fn expiry_of(row: &Row) -> Option<(Bytes, Bytes)> {

@@ -27,14 +27,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use undb_engine::command::Command;
-use undb_engine::shard::{Shape, Shard, ShardError, check_export, export_bytes};
+use undb_engine::shard::{Shape, Shard, ShardError, check_export};
 use undb_proto::v1::reshape_entry::Change;
 use undb_proto::v1::reshape_request::Step;
 use undb_proto::v1::store_client::StoreClient;
 use undb_proto::v1::{ErrorCode, ReshapeResponse};
 use undb_proto::{v1, wire_error};
 use undb_runtime::rpc;
-use undb_types::{KeyRange, MERGE_BYTES_MAX, hash_key_start};
+use undb_types::{KeyRange, MERGE_BYTES_MAX, hash_key_start, merge_bytes};
 
 /// For the right shard's leader to freeze it and answer.
 const FREEZE_WITHIN: Duration = Duration::from_secs(10);
@@ -163,7 +163,9 @@ impl Leading {
         if status.joint || !status.config_committed || !are_the_same {
             return Err(conflict("the members of the shard have changed since the split was planned"));
         }
-        let membership = Envelope { conf: 1, membership: undb_raft::first_membership(voters) }.encode();
+        let options = *self.open.machine.options.lock();
+        let membership =
+            Envelope { conf: 1, membership: undb_raft::first_membership(voters), options }.encode();
         Ok(v1::SplitEntry { conf, shard_id: heir.shard_id, end, membership, heirs })
     }
 
@@ -194,7 +196,7 @@ impl Leading {
         let frozen = version.saturating_add(1);
         if self.shape.version == version {
             let stats = self.open.machine.shard().stats();
-            if export_bytes(stats.keys, stats.bytes) > MERGE_BYTES_MAX {
+            if merge_bytes(stats.keys, stats.bytes) > MERGE_BYTES_MAX {
                 return Err(too_large());
             }
             self.propose(frozen, self.shape.range.clone(), Change::Freeze(v1::Empty {})).await?;
@@ -210,10 +212,6 @@ impl Leading {
             conflict("all its records have one hash key, or it has none; a shard is split between hash keys")
         };
         let bytes = self.open.machine.shard().stats().bytes;
-        // To find none takes a pass over all of it, and control asks again and again.
-        if self.replica.unsplittable_bytes.lock().is_some_and(|then| bytes.abs_diff(then) <= then / 16) {
-            return Err(none());
-        }
         let partitioning = self.replica.partitioning;
         let boundary = move |key: &Bytes| hash_key_start(partitioning, key).map(Bytes::copy_from_slice);
         let key = self.read(move |shard| shard.middle(boundary)).await?;

@@ -1,0 +1,351 @@
+//! Splits and merges: which begin, and the next step of one that is planned.
+//!
+//! ```text
+//! split   too large or too busy --> begin --> every store prepares --> the leader splits --> finish
+//! merge   small and quiet ------->  begin --> the left leader has the right one frozen, and takes its records --> finish
+//!         a store goes away, or it takes too long --> the (left) leader settles --> (the right one thaws) --> give up
+//! ```
+//! The version that the leader reports says whether it is over, and the range how. Nothing is given up on a timeout
+//! alone: an order may still be on its way.
+//!
+//! Nothing goes back and forth: shards merge far below where they split, an hour after their last change, and never across
+//! a key that a person has chosen.
+//!
+//! Costs a look at each shard that is due; for one that may merge, a search among the shards of its table.
+
+use super::{Action, Due, LeaderView, Planner};
+use crate::apply::{is_reshaping, keys_of};
+use crate::state::{epoch_of, range_of, shard_of};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use undb_proto::v1::reshape_request::Step as Order;
+use undb_proto::v1::reshape_shard::Step;
+use undb_proto::v1::{self, TableState};
+use undb_types::{Feature, MERGE_BYTES_MAX, merge_bytes};
+
+/// What is planned for longer is given up. The right shard of a merge serves nothing meanwhile.
+const SPLIT_MS_MAX: u64 = 60_000;
+const MERGE_MS_MAX: u64 = 15_000;
+/// Splits and merges that one plan begins.
+const BEGUN_MAX: usize = 8;
+/// A record counts for so many bytes at least: writes wait while a split counts the records that change hands.
+const RECORD_BYTES_MIN: u64 = 256;
+/// The left shard of a merge is written anew, and its writes wait for that.
+pub const MERGE_LEFT_BYTES_MAX: u64 = 4 * MERGE_BYTES_MAX;
+
+/// When shards split and merge by themselves; see the configuration of cluster control.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Sizes {
+    pub split_bytes: u64,
+    pub split_requests_per_s: u64,
+    pub split_load_after_ms: u64,
+    pub merge_after_ms: u64,
+}
+
+impl Default for Sizes {
+    fn default() -> Self {
+        Self {
+            split_bytes: 512 << 20,
+            split_requests_per_s: 10_000,
+            split_load_after_ms: 300_000,
+            merge_after_ms: 3_600_000,
+        }
+    }
+}
+
+fn requests_per_s(report: &v1::ReplicaReport) -> u64 {
+    report.load.as_ref().map_or(0, |load| load.reads_per_s.saturating_add(load.writes_per_s))
+}
+
+fn version_of(record: &v1::ShardRecord) -> u64 {
+    epoch_of(shard_of(record)).version
+}
+
+impl<'a> Planner<'a> {
+    /// Begins what is due.
+    pub(super) fn reshapes(&mut self) {
+        if !self.view.state.allows(Feature::Motion) {
+            return;
+        }
+        let mut begun = 0;
+        for record in self.due_shards() {
+            let id = shard_of(record).shard_id;
+            let Some(leader) = self.view.leader(id) else { continue };
+            if begun == BEGUN_MAX {
+                self.again(Due::Shard(id), 0);
+            } else if self.begin_split(record, &leader) || self.begin_merge(record, &leader) {
+                begun += 1;
+            }
+        }
+    }
+
+    /// All its replicas are there and keep up, and nothing else is done to it.
+    fn may_reshape(&self, record: &v1::ShardRecord, leader: &LeaderView<'_>) -> bool {
+        let (state, shard) = (self.view.state, shard_of(record));
+        let is_well =
+            |r: &v1::Replica| self.view.is_fresh(r.store_id) && self.caught_up(leader, r.replica_id);
+        state.table(shard.table_id).is_some_and(|table| table.state() != TableState::TableDeleted)
+            && !record.bootstrapping
+            && !super::migrate::is_moving(&self.view, record)
+            && self.is_at_rest(shard)
+            && shard.replicas.iter().all(is_well)
+    }
+
+    /// True when its last change, or the beginning of its table, is so long ago. Else it is looked at again then.
+    fn has_rested(&self, record: &v1::ShardRecord, rest_ms: u64) -> bool {
+        let shard = shard_of(record);
+        let created_ms = self.view.state.table(shard.table_id).map_or(0, |table| table.created_at_ms);
+        let left_ms =
+            record.shaped_at_ms.max(created_ms).saturating_add(rest_ms).saturating_sub(self.view.now.wall_ms);
+        if left_ms > 0 {
+            self.again(Due::Shard(shard.shard_id), left_ms);
+        }
+        left_ms == 0
+    }
+
+    fn begin_split(&mut self, record: &v1::ShardRecord, leader: &LeaderView<'_>) -> bool {
+        let (sizes, report, shard) = (&self.view.settings.sizes, leader.report, shard_of(record));
+        let (id, load) = (shard.shard_id, requests_per_s(report));
+        let size = report.live_bytes.max(report.live_keys.saturating_mul(RECORD_BYTES_MIN));
+        let is_large = sizes.split_bytes > 0 && size > sizes.split_bytes;
+        let is_busy = sizes.split_requests_per_s > 0 && load > sizes.split_requests_per_s;
+        let is_inside = |key: &&Bytes| key[..] > *range_of(record).0 && keys_of(shard).contains(key);
+        let median = report.load.as_ref().map(|load| &load.median_key).filter(is_inside);
+        let median = median.filter(|_| is_busy && self.has_rested(record, sizes.split_load_after_ms));
+        if (!is_large && median.is_none()) || is_reshaping(record) {
+            return false;
+        }
+        let why = match median {
+            Some(_) => format!("shard {id} is asked {load} times a second"),
+            None => format!("shard {id} has {} MiB in {} records", report.live_bytes >> 20, report.live_keys),
+        };
+        let obstacle = match median {
+            _ if self.has_sled(record) => {
+                "engine sled would copy it while writes wait; move the table, or split it by hand"
+            }
+            None if report.is_unsplittable => "all of them have one hash key",
+            _ if !self.may_reshape(record, leader) => "that waits until all its replicas are there and stay",
+            Some(key) => {
+                self.step(record, Step::BeginSplit(key.clone()), why);
+                return true;
+            }
+            None => {
+                self.order(leader.store_id, id, version_of(record), Order::FindMiddle(v1::Empty {}), why);
+                return true;
+            }
+        };
+        self.wait(id, 0, format!("{why} and is not split: {obstacle}"));
+        false
+    }
+
+    fn has_sled(&self, record: &v1::ShardRecord) -> bool {
+        let shard = shard_of(record);
+        let options = |r: &v1::Replica| self.view.state.replica_options(shard.shard_id, r.store_id);
+        shard.replicas.iter().filter_map(options).any(|options| options.engine == "sled")
+    }
+
+    /// Of a shard into its left neighbour.
+    fn begin_merge(&mut self, right: &'a v1::ShardRecord, leader: &LeaderView<'_>) -> bool {
+        let sizes = &self.view.settings.sizes;
+        let is_small_and_quiet = |report: &v1::ReplicaReport, bytes_max: u64| {
+            let quarter = if sizes.split_bytes == 0 { u64::MAX } else { sizes.split_bytes / 4 };
+            merge_bytes(report.live_keys, report.live_bytes) <= bytes_max.min(quarter)
+                && report.live_keys.saturating_mul(RECORD_BYTES_MIN) <= quarter
+                && requests_per_s(report) <= (sizes.split_requests_per_s / 100).max(10)
+        };
+        let is_wanted = right.is_mergeable
+            && sizes.merge_after_ms > 0
+            && is_small_and_quiet(leader.report, MERGE_BYTES_MAX / 2);
+        if !is_wanted || !self.has_rested(right, sizes.merge_after_ms) {
+            return false;
+        }
+        // Its neighbour may shrink without a word from this one.
+        let id = shard_of(right).shard_id;
+        self.again(Due::Shard(id), sizes.merge_after_ms);
+        let shards = self.view.table_shards(shard_of(right).table_id);
+        let at = shards.partition_point(|other| range_of(other).0 < range_of(right).0);
+        let Some(left) = at.checked_sub(1).map(|at| shards[at]) else { return false };
+        let is_ready = self.view.leader(shard_of(left).shard_id).is_some_and(|left_leader| {
+            is_small_and_quiet(left_leader.report, MERGE_LEFT_BYTES_MAX)
+                && self.may_reshape(left, &left_leader)
+        });
+        if !is_ready || !self.has_rested(left, sizes.merge_after_ms) || !self.may_reshape(right, leader) {
+            return false;
+        }
+        self.step(
+            left,
+            Step::BeginMerge(id),
+            format!("shards {} and {id} are small and quiet", shard_of(left).shard_id),
+        );
+        true
+    }
+
+    /// The next step of what is planned for a shard. Nothing else is done to it meanwhile.
+    pub(super) fn go_on_reshaping(&mut self, record: &'a v1::ShardRecord) {
+        let (state, id) = (self.view.state, shard_of(record).shard_id);
+        if let Some(heir) = record.split.as_ref().and_then(|split| split.heir.as_ref()) {
+            self.wait(id, 0, format!("it is being split; the right half will be shard {}", heir.shard_id));
+            self.go_on_splitting(record, heir);
+        } else if let Some(merge) = record.merge {
+            self.wait(
+                id,
+                0,
+                format!("shard {} is being merged into shard {}", merge.right_id, merge.left_id),
+            );
+            if let Some(right) = state.shard(merge.right_id).filter(|_| id == merge.left_id) {
+                self.go_on_merging(record, right);
+            }
+        }
+    }
+
+    /// Why what is planned for a shard must not hold it up any longer.
+    fn obstacle(&self, record: &v1::ShardRecord, ms_max: u64) -> Option<String> {
+        let view = &self.view;
+        let is_away = |r: &&v1::Replica| {
+            view.silent_ms(r.store_id) > view.settings.fresh_ms()
+                || view.lease(r.store_id).is_some()
+                || view.lost_replica(r).is_some_and(|why| !why.is_planned())
+        };
+        let away = shard_of(record)
+            .replicas
+            .iter()
+            .find(is_away)
+            .map(|r| format!("store {} does not serve it", r.store_id));
+        away.or_else(|| {
+            (view.now.wall_ms > record.shaped_at_ms.saturating_add(ms_max))
+                .then(|| "it takes too long".into())
+        })
+    }
+
+    fn go_on_splitting(&mut self, record: &v1::ShardRecord, heir: &v1::Shard) {
+        let (id, version) = (shard_of(record).shard_id, version_of(record));
+        let Some((leader, actual)) = self.view.leader(id).and_then(|l| Some((l, l.shard()?))) else { return };
+        if epoch_of(actual).version > version {
+            return match keys_of(actual).contains(&keys_of(heir).start) {
+                true => self.step(record, Step::GiveUp(v1::Empty {}), format!("shard {id} stays whole")),
+                false => self.step(record, Step::Finish(v1::Empty {}), format!("shard {id} has been split")),
+            };
+        }
+        let has_others = epoch_of(actual).conf > epoch_of(shard_of(record)).conf;
+        if let Some(why) =
+            self.obstacle(record, SPLIT_MS_MAX).or(has_others.then(|| "it has other members".into()))
+        {
+            let reason = format!("the split of shard {id} is given up: {why}");
+            return self.order(leader.store_id, id, version + 1, Order::Settle(v1::Empty {}), reason);
+        }
+        let is_prepared =
+            |r: &&v1::Replica| self.view.report(r.store_id, r.replica_id).is_some_and(|r| r.is_unborn);
+        let waiting: Vec<u64> =
+            heir.replicas.iter().filter(|r| !is_prepared(r)).map(|r| r.store_id).collect();
+        if waiting.is_empty() {
+            self.order(
+                leader.store_id,
+                id,
+                version,
+                Order::Split(heir.clone()),
+                "every replica is prepared for the split",
+            );
+        }
+        for store_id in waiting {
+            self.order(
+                store_id,
+                id,
+                version,
+                Order::Prepare(heir.clone()),
+                format!("shard {id} is to be split"),
+            );
+        }
+    }
+
+    fn go_on_merging(&mut self, left: &v1::ShardRecord, right: &v1::ShardRecord) {
+        let (id, right_id) = (shard_of(left).shard_id, shard_of(right).shard_id);
+        let Some((leader, actual)) = self.view.leader(id).and_then(|l| Some((l, l.shard()?))) else { return };
+        let is_over = epoch_of(actual).version > version_of(left);
+        if is_over && keys_of(actual).contains(range_of(right).0) {
+            return self.step(
+                left,
+                Step::Finish(v1::Empty {}),
+                format!("shard {id} has the keys of shard {right_id}"),
+            );
+        }
+        let obstacle = self.obstacle(left, MERGE_MS_MAX).or_else(|| self.obstacle(right, MERGE_MS_MAX));
+        if let Some(why) = obstacle.filter(|_| !is_over) {
+            let reason = format!("the merge of shards {id} and {right_id} is given up: {why}");
+            return self.order(
+                leader.store_id,
+                id,
+                version_of(left) + 1,
+                Order::Settle(v1::Empty {}),
+                reason,
+            );
+        }
+        let Some(theirs) = self.view.leader(right_id) else { return };
+        // Behind the version that a freeze leads to: one that is still on its way does nothing then.
+        let thawed = version_of(right) + 2;
+        if !is_over {
+            let order =
+                v1::MergeOrder { shard_id: right_id, version: version_of(right), store_id: theirs.store_id };
+            self.order(
+                leader.store_id,
+                id,
+                version_of(left),
+                Order::Merge(order),
+                format!("shard {right_id} is to be merged"),
+            );
+        } else if theirs.shard().is_some_and(|shard| epoch_of(shard).version >= thawed) {
+            self.step(left, Step::GiveUp(v1::Empty {}), format!("shards {id} and {right_id} stay apart"));
+        } else {
+            self.order(
+                theirs.store_id,
+                right_id,
+                thawed,
+                Order::Settle(v1::Empty {}),
+                "its merge cannot happen any more",
+            );
+        }
+    }
+
+    /// The leader has other keys than its record, and nothing is planned: metadata was restored from an older copy. Takes a
+    /// pass over all leaders.
+    pub(super) fn adopt_ranges(&mut self, record: &v1::ShardRecord) {
+        let (state, shard) = (self.view.state, shard_of(record));
+        let mut led: Vec<&v1::Shard> = self.view.leaders().filter_map(|(_, leader)| leader.shard()).collect();
+        led.retain(|found| found.table_id == shard.table_id && !state.is_purged(found.shard_id));
+        led.sort_by_key(|found| epoch_of(found).version);
+        let led: BTreeMap<Bytes, &v1::Shard> =
+            led.into_iter().map(|found| (keys_of(found).start, found)).collect();
+        let (mut shards, mut at) = (Vec::new(), keys_of(shard).start);
+        while let Some(found) = led.get(&at).filter(|found| !keys_of(found).is_empty()) {
+            shards.push((*found).clone());
+            at = keys_of(found).end;
+            if at.is_empty() || state.shards_of_table(shard.table_id).any(|known| range_of(known).0 == at) {
+                let reason =
+                    format!("shard {} was split or merged before metadata was restored", shard.shard_id);
+                return self.step(record, Step::Adopt(v1::FoundShards { shards }), reason);
+            }
+        }
+        self.wait(
+            shard.shard_id,
+            0,
+            "it was split before metadata was restored, and a part of it has no leader yet",
+        );
+    }
+
+    fn step(&mut self, record: &v1::ShardRecord, step: Step, reason: String) {
+        let (shard_id, expected_revision) = (shard_of(record).shard_id, record.revision);
+        self.push(
+            Action::Reshape(v1::ReshapeShard {
+                shard_id,
+                expected_revision,
+                by_hand: false,
+                step: Some(step),
+            }),
+            reason,
+        );
+    }
+
+    fn order(&mut self, store_id: u64, shard_id: u64, version: u64, order: Order, reason: impl Into<String>) {
+        let request = v1::ReshapeRequest { authority: None, shard_id, version, step: Some(order) };
+        self.push(Action::OrderReshape { store_id, request }, reason);
+    }
+}

@@ -1,0 +1,210 @@
+//! Splits and merges in a model of the stores, while control dies, stores go away and orders come late.
+
+mod world;
+
+use bytes::Bytes;
+use rand::Rng;
+use rand::seq::IteratorRandom;
+use undb_meta::is_reshaping;
+use undb_meta::plan::{Action, Observations, Task, plan, plan_and_waits};
+use undb_proto::v1::reshape_request::Step as Order;
+use undb_proto::v1::reshape_shard::Step;
+use undb_proto::v1::{self, meta_command::Op};
+use world::run::Run;
+
+fn cluster(seed: u64, stores: usize) -> Run {
+    let mut run = Run::new(seed);
+    for _ in 0..stores {
+        run.add_store();
+    }
+    run.create_table("t", 1);
+    run.settle(10);
+    run
+}
+
+/// In the order of their keys.
+fn ids(run: &Run) -> Vec<u64> {
+    let table = run.state.live_table("t").expect("there").table_id;
+    run.state
+        .table_shards(table)
+        .iter()
+        .filter_map(|record| record.shard.as_ref())
+        .map(|shard| shard.shard_id)
+        .collect()
+}
+
+fn begin(run: &mut Run, shard_id: u64, step: Step, by_hand: bool) -> Result<(), undb_meta::Reject> {
+    let expected_revision = run.state.shard(shard_id).expect("there").revision;
+    run.try_apply(Op::ReshapeShard(v1::ReshapeShard {
+        shard_id,
+        expected_revision,
+        by_hand,
+        step: Some(step),
+    }))
+    .map(drop)
+}
+
+fn split(run: &mut Run, nth: usize, key: &'static str, by_hand: bool) {
+    let id = ids(run)[nth];
+    begin(run, id, Step::BeginSplit(key.into()), by_hand).expect("at rest");
+    run.settle(6);
+}
+
+fn tasks(run: &Run) -> Vec<Task> {
+    plan(&run.state, &run.seen, &run.settings, run.now())
+}
+
+fn assert_over(run: &mut Run, seed: u64) {
+    run.world.stores.values_mut().for_each(|store| store.up = true);
+    run.settle(200);
+    run.assert_settled(seed);
+    assert!(!run.state.shards().any(is_reshaping), "seed {seed}");
+    assert!(!ids(run).iter().any(|id| run.world.frozen.contains(id)), "seed {seed}: frozen for ever");
+}
+
+#[test]
+fn a_large_shard_is_split_and_small_ones_are_merged_an_hour_later_but_not_where_a_person_has_split() {
+    let mut run = cluster(1, 3);
+    split(&mut run, 0, "zz", true);
+    run.copy_bytes = run.settings.sizes.split_bytes + 1;
+    run.round(0);
+    run.copy_bytes = 1000;
+    run.settle(3500);
+    assert_eq!(ids(&run).len(), 4);
+    run.settle(200);
+    assert_eq!(ids(&run).len(), 2);
+    run.settle(4000);
+    assert_eq!(ids(&run).len(), 2);
+    assert_over(&mut run, 1);
+}
+
+#[test]
+fn a_busy_shard_is_split_at_the_median_of_its_load_once_it_has_rested() {
+    let mut run = cluster(1, 3);
+    let planned = |run: &mut Run, median_key: &'static str, writes_per_s| {
+        let load = v1::ShardLoad { writes_per_s, median_key: median_key.into(), ..Default::default() };
+        for store_id in run.world.stores.keys() {
+            let mut reports = run.world.reports(*store_id);
+            reports.iter_mut().for_each(|report| report.load = Some(load.clone()));
+            run.seen.note_report(*store_id, run.now_ms, run.settings.disconnected_ms, reports);
+        }
+        let key = |task: Task| match task.action {
+            Action::Reshape(v1::ReshapeShard { step: Some(Step::BeginSplit(key)), .. }) => Some(key),
+            _ => None,
+        };
+        tasks(run).into_iter().find_map(key)
+    };
+    assert_eq!(planned(&mut run, "m", 20_000), None);
+    run.settle(300);
+    assert_eq!(planned(&mut run, "m", 20_000), Some("m".into()));
+    assert_eq!(planned(&mut run, "m", 9_000), None);
+    assert_eq!(planned(&mut run, "", 20_000), None, "one key has it all");
+}
+
+#[test]
+fn a_shard_that_lacks_a_replica_is_not_split_and_says_so() {
+    let mut run = cluster(1, 3);
+    let away = *run.world.stores.keys().last().expect("three");
+    run.store(away).up = false;
+    run.settle(10);
+    run.copy_bytes = run.settings.sizes.split_bytes + 1;
+    run.settle(5);
+    let waits = plan_and_waits(&run.state, &run.seen, &run.settings, run.now()).waits;
+    assert!(waits.iter().any(|wait| wait.reason.contains("is not split")), "{waits:?}");
+    assert!(!run.state.shards().any(is_reshaping));
+}
+
+/// apache/kvrocks#3147, tikv#6460: the outcome of the last step is not known, and an old order comes late.
+#[test]
+fn whatever_dies_and_however_late_orders_come_a_key_has_one_owner_and_all_ends() {
+    let (mut done, mut given_up) = (0, 0);
+    for seed in 0..40 {
+        let (mut run, mut orders) = (cluster(seed, 4), Vec::new());
+        for _ in 0..150 {
+            let (shards, before) = (ids(&run), run.state.shards().filter(|r| is_reshaping(r)).count());
+            let at = run.random.random_range(0..shards.len());
+            let step = match shards.get(at + 1) {
+                Some(right) if run.random.random_bool(0.4) => Step::BeginMerge(*right),
+                _ => Step::BeginSplit(Bytes::from(vec![run.random.random(), run.random.random()])),
+            };
+            let _not_now = begin(&mut run, shards[at], step, true);
+            orders.extend(
+                tasks(&run).into_iter().filter(|task| matches!(task.action, Action::OrderReshape { .. })),
+            );
+            if let Some(late) = orders.iter().choose(&mut run.random).cloned() {
+                match &late.action {
+                    Action::OrderReshape {
+                        request: v1::ReshapeRequest { step: Some(Order::Merge(order)), .. },
+                        ..
+                    } if seed % 2 == 0 => {
+                        run.world.freeze(order);
+                    }
+                    _ => run.execute(late),
+                }
+            }
+            if run.random.random_bool(0.1) {
+                let victim = *run.world.stores.keys().choose(&mut run.random).expect("four");
+                let is_up = run.random.random_bool(0.5);
+                run.world.stores.iter_mut().for_each(|(id, store)| store.up = *id != victim || is_up);
+            }
+            run.round(10);
+            assert!(!run.world.has_two_owners(), "seed {seed}");
+            let has_ended = run.state.shards().filter(|r| is_reshaping(r)).count() < before;
+            done += usize::from(ids(&run) != shards);
+            given_up += usize::from(has_ended && ids(&run) == shards);
+        }
+        assert_over(&mut run, seed);
+    }
+    assert!(done > 100 && given_up > 20, "{done} done, {given_up} given up");
+}
+
+/// tikv#3868: a late report of a shard that was merged away made it a route again.
+#[test]
+fn a_late_report_of_a_merged_shard_changes_no_record() {
+    let mut run = cluster(1, 3);
+    split(&mut run, 0, "m", true);
+    let [left, right] = ids(&run)[..] else { panic!("two") };
+    let old: Vec<_> = run.world.stores.keys().map(|id| (*id, run.world.reports(*id))).collect();
+    begin(&mut run, left, Step::BeginMerge(right), true).expect("at rest");
+    assert_over(&mut run, 1);
+    run.seen = Observations::new(run.now_ms);
+    for (store_id, reports) in old {
+        run.seen.note_report(store_id, run.now_ms, run.settings.disconnected_ms, reports);
+    }
+    let is_harmless = |task: &Task| match task.action {
+        Action::DestroyReplica { shard_id, .. } => shard_id == right,
+        _ => !matches!(task.action, Action::PutShard { .. } | Action::Reshape(_)),
+    };
+    assert!(tasks(&run).iter().all(is_harmless), "{:?}", tasks(&run));
+}
+
+#[test]
+fn metadata_from_before_splits_and_merges_takes_them_over_from_the_leaders() {
+    let mut run = cluster(1, 3);
+    split(&mut run, 0, "m", true);
+    let old = run.state.clone();
+    split(&mut run, 1, "t", true);
+    let [left, middle, _] = ids(&run)[..] else { panic!("three") };
+    begin(&mut run, left, Step::BeginMerge(middle), true).expect("at rest");
+    run.settle(6);
+    split(&mut run, 0, "c", true);
+    let (now, next_id) = (ids(&run), run.state.cluster().next_id);
+    run.state = old;
+    let count = (next_id - run.state.cluster().next_id) as u32;
+    run.apply(Op::AllocateIds(v1::AllocateIds { count }));
+    assert_over(&mut run, 1);
+    assert_eq!(ids(&run), now);
+}
+
+#[test]
+fn a_table_that_is_deleted_in_the_middle_of_a_split_leaves_no_replica() {
+    for rounds in 0..4 {
+        let mut run = cluster(1, 3);
+        let id = ids(&run)[0];
+        begin(&mut run, id, Step::BeginSplit("m".into()), true).expect("at rest");
+        run.settle(rounds);
+        run.delete_now("t".into());
+        run.settle(20);
+        run.assert_settled(rounds);
+    }
+}
