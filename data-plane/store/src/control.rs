@@ -382,7 +382,7 @@ impl Store {
         let store = self.clone();
         let collected = tokio::task::spawn_blocking(move || {
             let reported = reporter.lock().next(&store);
-            (stats::collect(&store, reported.live_bytes), reported)
+            (stats::collect(&store, &reported), reported)
         });
         let (stats, Reported { number, replicas, changes, .. }) =
             collected.await.map_err(|e| e.to_string())?;

@@ -14,9 +14,10 @@ pub struct Reporter {
     /// Of the last heartbeat. It begins by chance, so that control does not take one of an earlier run for it.
     number: u64,
     is_kept: bool,
-    /// By shard, as last said, and their sum.
-    live_bytes: BTreeMap<u64, u64>,
+    /// Live bytes and load by shard, as last said, and their sums.
+    said: BTreeMap<u64, (u64, u64)>,
     live_bytes_sum: u64,
+    load_sum: u64,
 }
 
 /// One heartbeat's part.
@@ -25,6 +26,7 @@ pub struct Reported {
     pub replicas: Vec<v1::ReplicaReport>,
     /// Of all replicas.
     pub live_bytes: u64,
+    pub load_per_s: u64,
     /// The call that they go in, still without its heartbeat; none: these are all.
     pub changes: Option<v1::HeartbeatChangesRequest>,
 }
@@ -32,7 +34,7 @@ pub struct Reported {
 impl Reporter {
     pub fn new(store: &Store) -> Self {
         let (changed, number) = (store.changed(), rand::random::<u64>() >> 1);
-        Self { changed, number, is_kept: false, live_bytes: BTreeMap::new(), live_bytes_sum: 0 }
+        Self { changed, number, is_kept: false, said: BTreeMap::new(), live_bytes_sum: 0, load_sum: 0 }
     }
 
     /// What the next heartbeat says.
@@ -46,12 +48,16 @@ impl Reporter {
         }
         let (mut replicas, mut gone_shard_ids) = (Vec::new(), Vec::new());
         for shard in shards {
-            self.live_bytes_sum -= self.live_bytes.remove(&shard).unwrap_or(0);
+            let (live_bytes, load) = self.said.remove(&shard).unwrap_or_default();
+            self.live_bytes_sum -= live_bytes;
+            self.load_sum -= load;
             let Some(report) = store.replica(shard).map(|replica| replica.report()) else {
                 gone_shard_ids.push(shard);
                 continue;
             };
-            self.live_bytes.insert(shard, report.live_bytes);
+            let load = report.load.as_ref().map_or(0, |load| load.reads_per_s + load.writes_per_s);
+            self.said.insert(shard, (report.live_bytes, load));
+            self.load_sum += load;
             self.live_bytes_sum += report.live_bytes;
             replicas.push(report);
         }
@@ -62,7 +68,13 @@ impl Reporter {
             pair_ms_ago: pairs.into_iter().map(|(store, age)| (store, age.as_millis() as u64)).collect(),
         });
         self.number += 1;
-        Reported { number: self.number, replicas, live_bytes: self.live_bytes_sum, changes }
+        Reported {
+            number: self.number,
+            replicas,
+            live_bytes: self.live_bytes_sum,
+            load_per_s: self.load_sum,
+            changes,
+        }
     }
 
     /// Control has answered the last one.

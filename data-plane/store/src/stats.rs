@@ -1,6 +1,7 @@
 //! What the store says of itself as a whole.
 
 use crate::directory::Tier;
+use crate::reporter::Reported;
 use crate::store::Store;
 use std::sync::atomic::Ordering;
 use undb_engine::EngineStats;
@@ -12,7 +13,7 @@ fn disk_bytes(store: &Store, engine: &EngineStats) -> u64 {
 }
 
 /// The counters of a heartbeat. Blocks on the file system.
-pub fn collect(store: &Store, live_bytes: u64) -> v1::StoreStats {
+pub fn collect(store: &Store, reported: &Reported) -> v1::StoreStats {
     let log = store.log.counters();
     let engine = store.engine.stats();
     let relocated_bytes = store.meters.relocated_bytes.load(Ordering::Relaxed);
@@ -26,7 +27,8 @@ pub fn collect(store: &Store, live_bytes: u64) -> v1::StoreStats {
         relocated_bytes,
         // Files of the engine and small ones: all that is neither log nor moved values.
         other_bytes: written.saturating_sub(log.written_bytes + relocated_bytes),
-        live_bytes,
+        live_bytes: reported.live_bytes,
+        load_per_s: reported.load_per_s,
         disk_bytes: disk_bytes(store, &engine),
         capacity_bytes: measured.capacity,
         free_bytes: measured.free,

@@ -3,6 +3,7 @@
 //! A verb never touches the state before it can no longer be refused, so a rejected command changes
 //! nothing but the time.
 
+mod balance;
 mod cluster;
 mod disruption;
 mod level;
@@ -42,6 +43,7 @@ impl State {
             Op::AcquireControlLease(op) => self.acquire_control_lease(op),
             Op::AllocateIds(op) => self.allocate_ids(op),
             Op::RaiseLevel(op) => self.raise_level(op),
+            Op::Balance(op) => self.balance(op),
             Op::RegisterStore(op) => self.register_store(op),
             Op::SetStoreState(op) => self.set_store_state(op),
             Op::NoteSilence(op) => self.note_silence(op),

@@ -87,7 +87,14 @@ impl Gate<'_> {
             && voters.len() == known.replicas.len()
             && report.voters.len() == voters.len()
             && epoch == epoch_of(known);
-        if settled || self.moves_away(report) || !self.applies(Rule::Unchanging) {
+        // The lease ends a move for balance, and the stop waits for that. Else balance would keep the gate shut.
+        let gives_way = matches!(self.question.step, Step::Acquire)
+            && self.question.kind != DisruptionKind::Replace
+            && self.state.replica_move(known.shard_id).is_some_and(|found| found.why.is_some())
+            && !report.changing
+            && report.incoming.is_none()
+            && report.voters.iter().eq(voters.keys());
+        if settled || gives_way || self.moves_away(report) || !self.applies(Rule::Unchanging) {
             return Ok(());
         }
         Err((Reason::ConfigChangeInProgress, led.seen.changing_since.or(Some(report.at_ms))))

@@ -56,12 +56,14 @@ struct Standing {
     takes_more: bool,
 }
 
-/// Shards, those with the fewest live voters first.
+/// Shards, those with the fewest live voters first, and of these who came first: those that change all the time must not
+/// keep the others out.
 #[derive(Debug, Default)]
 struct Queue {
-    order: BTreeSet<(usize, u64)>,
-    /// The rank and the table of each.
-    places: BTreeMap<u64, (usize, u64)>,
+    order: BTreeSet<((usize, u64), u64)>,
+    /// The rank with the number of its coming, and the table of each.
+    places: BTreeMap<u64, ((usize, u64), u64)>,
+    came: u64,
     count_by_table: BTreeMap<u64, usize>,
 }
 
@@ -237,13 +239,15 @@ impl Standing {
 
 impl Queue {
     fn put(&mut self, view: &View<'_>, id: u64) {
+        self.came += 1;
+        let came = self.places.get(&id).map_or(self.came, |((_, came), _)| *came);
         self.remove(id);
         // Nothing can be done for a shard without a leader until it has one, and then it has changed.
         let rank = |record| if view.leader(id).is_some() { view.live_voters(record) } else { usize::MAX };
         let (rank, table_id) =
             view.state.shard(id).map_or((usize::MAX, 0), |r| (rank(r), shard_of(r).table_id));
-        self.order.insert((rank, id));
-        self.places.insert(id, (rank, table_id));
+        self.order.insert(((rank, came), id));
+        self.places.insert(id, ((rank, came), table_id));
         *self.count_by_table.entry(table_id).or_default() += 1;
     }
 

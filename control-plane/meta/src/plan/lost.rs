@@ -30,7 +30,7 @@ pub enum Lost {
     Drained,
     /// Its store is under a lease of kind REMOVE.
     ToRemove,
-    /// A person wants it elsewhere.
+    /// A person, or balance, wants it elsewhere.
     Moved,
 }
 

@@ -52,6 +52,7 @@ mod table;
 mod view;
 
 pub use agenda::Agenda;
+pub use balance::{balance_of_shard, balance_of_store, move_reason};
 pub use lost::Lost;
 pub use moves::{MoveStep, move_step};
 pub use observe::{Observations, StoreSeen};
@@ -74,6 +75,7 @@ pub struct Settings {
     pub down_ms: u64,
     pub suspect_ms: u64,
     pub moves_per_store_max: u32,
+    pub balance_moves_per_store_max: u32,
     pub lag_entries_max: u64,
     pub leader_cooldown_ms: u64,
     pub leader_moves_max: u32,
@@ -88,6 +90,7 @@ impl Default for Settings {
             down_ms: 30 * 60 * 1000,
             suspect_ms: 60_000,
             moves_per_store_max: 4,
+            balance_moves_per_store_max: 2,
             lag_entries_max: 1000,
             leader_cooldown_ms: 60_000,
             leader_moves_max: 8,
@@ -135,6 +138,8 @@ pub enum Action {
     ChangeMembers { store_id: u64, shard_id: u64, expected: Epoch, replicas: Vec<v1::Replica> },
     /// Ask the leader to hand over.
     TransferLeader { store_id: u64, shard_id: u64, to_replica_id: u64 },
+    /// Write down that a replica is to move, for balance.
+    Balance(v1::Balance),
     /// Put a replica that is no longer wanted into the trash.
     DestroyReplica { store_id: u64, shard_id: u64, replica_id: u64, epoch: Epoch },
     /// Say whether a table is ready, and if not why.
@@ -192,6 +197,7 @@ impl Action {
                 ),
                 _ => Subject::Shard(request.shard_id),
             },
+            Self::Balance(op) => Subject::Shard(op.shard_id),
             Self::BeginPurge(op) => Subject::Table(op.table_id),
             Self::SetStore(op) => Subject::Store(op.store_id),
             Self::NoteSilence(op) => Subject::Store(op.store_id),
@@ -211,6 +217,7 @@ impl Action {
             Self::CreateReplica { .. } => "create_replica",
             Self::ChangeMembers { .. } => "change_members",
             Self::TransferLeader { .. } => "transfer_leader",
+            Self::Balance(_) => "balance",
             Self::DestroyReplica { .. } => "destroy_replica",
             Self::SetTable { .. } => "set_table",
             Self::SetStore(_) => "set_store",
@@ -273,9 +280,7 @@ fn plan_within(view: View<'_>, scope: Scope) -> (Plan, Scope) {
     planner.stores();
     planner.tables();
     planner.destroy();
-    if planner.is_turn(balance::RULE) {
-        planner.balance();
-    }
+    planner.balance();
     planner.silences();
     (planner.plan, planner.scope)
 }

@@ -82,7 +82,9 @@ pub fn move_step(view: &View<'_>, replica_move: &v1::ReplicaMove) -> MoveStep {
         let silent = !view.is_fresh(from) && view.silent_ms(from) < view.settings.disconnected_ms;
         let removed = view.state.store(from).is_none_or(|s| s.state() == StoreState::StoreRemoved);
         return match arrived {
-            _ if kept || (silent && !removed) => MoveStep::CleaningUp,
+            _ if kept || (silent && !removed) || view.is_uncounted(replica_move, arrived) => {
+                MoveStep::CleaningUp
+            }
             Some(r) if r.role() == Role::Voter => MoveStep::Over("it has moved"),
             _ => MoveStep::Over("another replica took the place of the one that was to move"),
         };

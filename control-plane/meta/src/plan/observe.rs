@@ -8,6 +8,10 @@ use crate::{IdMap, State};
 use std::collections::BTreeSet;
 use undb_proto::v1::{self, StoreState};
 
+/// Longer than an election takes.
+const BLINK_MS_MIN: u64 = 4000;
+const FLAPS_WITHIN_MS: u64 = 120_000;
+
 /// What is known of one store from itself.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct StoreSeen {
@@ -17,6 +21,9 @@ pub struct StoreSeen {
     pub since_ms: u64,
     /// There was a gap before `since_ms`.
     pub returned: bool,
+    /// When it was last back from a gap too short to be disconnected.
+    pub blinked_ms: Option<u64>,
+    pub load: super::balance::LoadSeen,
     /// It has said what it holds since it last registered.
     pub reported: bool,
     /// It moves its leaders away and will end.
@@ -39,6 +46,7 @@ pub struct Observations {
     holders: IdMap<Vec<(u64, u64)>>,
     /// When a shard's leader was last moved for balance.
     pub(super) moved: IdMap<u64>,
+    pub(super) balance: super::balance::Memory,
     /// When a replica of a new shard was last told to begin its group.
     pub(super) founded: IdMap<u64>,
     /// How long stores had been silent before this began. One that is heard of leaves it.
@@ -90,6 +98,12 @@ impl Observations {
         replicas: Vec<v1::ReplicaReport>,
     ) {
         if self.stores.get(&store_id).is_some_and(|seen| now_ms >= seen.last_ms) {
+            let of_store = self.reports_of(shard_id).filter(|(id, _)| *id == store_id);
+            let before: u64 = of_store.map(|(_, report)| report.live_bytes).sum();
+            let now = replicas.iter().fold(0, |sum: u64, report| sum.saturating_add(report.live_bytes));
+            // Else a copy that has just gone would count until the next heartbeat, and balance would move another.
+            let stats = &mut self.stores.get_or_insert_with(store_id, StoreSeen::default).stats;
+            stats.live_bytes = stats.live_bytes.saturating_sub(before).saturating_add(now);
             self.replace(store_id, self.replicas_of(store_id, shard_id).collect(), replicas);
         }
     }
@@ -117,6 +131,7 @@ impl Observations {
             _ => {}
         }
         let Some(seen) = self.stores.get_mut(&store_id) else { return };
+        self.balance.note_report(&report, seen.last_ms);
         seen.led -= u64::from(seen.replicas.get(&replica_id).is_some_and(|known| known.is_leader));
         seen.led += u64::from(report.is_leader);
         seen.replicas.insert(replica_id, report);
@@ -130,10 +145,12 @@ impl Observations {
         let Some(seen) = self.stores.get_mut(&store_id) else { return };
         let Some(report) = seen.replicas.remove(&replica_id) else { return };
         seen.led -= u64::from(report.is_leader);
+        self.balance.forget_replica(replica_id);
         let Some(holders) = self.holders.get_mut(&shard_id(&report)) else { return };
         holders.retain(|holder| *holder != (store_id, replica_id));
         if holders.is_empty() {
             self.holders.remove(&shard_id(&report));
+            self.balance.forget_shard(shard_id(&report));
         }
     }
 
@@ -157,7 +174,13 @@ impl Observations {
         self.silent_before_ms.remove(&store_id);
         let fresh = StoreSeen { last_ms: now_ms, since_ms: now_ms, ..StoreSeen::default() };
         let seen = self.stores.get_or_insert_with(store_id, || fresh);
-        if now_ms.saturating_sub(seen.last_ms) >= disconnected_ms {
+        seen.load.note(seen.stats.load_per_s, now_ms);
+        let gap_ms = now_ms.saturating_sub(seen.last_ms);
+        // One short gap is a restart. Two are a store that comes and goes, and loses its leaders each time.
+        let blinks = gap_ms > (disconnected_ms / 4).max(BLINK_MS_MIN);
+        let flaps = blinks
+            && seen.blinked_ms.replace(now_ms).is_some_and(|at| now_ms.saturating_sub(at) < FLAPS_WITHIN_MS);
+        if gap_ms >= disconnected_ms || flaps {
             (seen.since_ms, seen.returned) = (now_ms, true);
         }
         seen.last_ms = seen.last_ms.max(now_ms);

@@ -1,9 +1,10 @@
-//! Which stores: distinct ones, of distinct zones where there are enough, the emptiest first. One whose disk
+//! Which stores: distinct ones, of distinct zones and roll groups where there are enough, the emptiest first. One whose disk
 //! is nearly full, or that is just back, is the last choice.
 //!
 //! A copy goes only where it fits beside those that are on their way, and leaves free what `room` keeps. The
 //! last choice is still one: a table that waits for a better store serves nobody.
 
+use super::balance::clashes;
 use super::{Planner, View};
 use crate::DEFAULT_NAME;
 use crate::destruction::is_superseded;
@@ -14,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use undb_proto::v1::{self, Role, StoreState};
 
 const NO_ROOM: &str = "has too little free disk";
+const WEIGHS_BYTES_MIN: u64 = 1 << 20;
 
 /// Replicas per store, those that this plan adds included.
 pub(super) struct Load {
@@ -94,31 +96,36 @@ impl Planner<'_> {
         if candidates.len() < count {
             return Choice::Short(candidates.len(), refusals.join(", "));
         }
+        let stays = |r: &&v1::Replica| self.view.lost_replica(r).is_none();
+        let mut beside: Vec<_> =
+            shard.replicas.iter().filter(stays).filter_map(|r| self.view.state.store(r.store_id)).collect();
         if role == Role::Learner {
-            candidates.retain(|s| self.receives_more(s.store_id));
+            // A copy that still serves waits for the right zone, or it would be moved twice.
+            let is_urgent =
+                self.view.state.table(shard.table_id).is_some_and(|t| self.view.is_urgent(t, shard));
+            let best = candidates.iter().map(|s| clashes(s, &beside)).min();
+            candidates.retain(|s| {
+                self.receives_more(s.store_id) && (is_urgent || Some(clashes(s, &beside)) == best)
+            });
             if candidates.len() < count {
                 return Choice::Busy;
             }
         }
-        let mut zones: BTreeMap<String, u64> = BTreeMap::new();
-        for store in used.iter().filter(|id| self.view.lost(**id).is_none()) {
-            let zone = self.view.state.store(*store).map(|s| s.zone.clone()).unwrap_or_default();
-            *zones.entry(zone).or_default() += 1;
-        }
         let mut chosen = Vec::new();
         for _ in 0..count {
             let best = candidates.iter().enumerate().min_by_key(|(_, s)| {
-                let in_zone = zones.get(&s.zone).copied().unwrap_or(0);
                 (
-                    in_zone,
+                    clashes(s, &beside),
                     self.view.is_last_choice(s.store_id),
+                    // What has nothing yet goes by numbers: else all shards of a new table would go to one store.
+                    if bytes >= WEIGHS_BYTES_MIN { self.bytes_on(s.store_id) } else { 0 },
                     self.load.replicas.get(&s.store_id).copied().unwrap_or(0),
                     s.store_id,
                 )
             });
             let Some((at, _)) = best else { break };
             let store = candidates.swap_remove(at);
-            *zones.entry(store.zone.clone()).or_default() += 1;
+            beside.push(store);
             self.load.add(store.store_id, role, bytes);
             chosen.push(store.store_id);
         }
@@ -153,7 +160,13 @@ impl Planner<'_> {
     /// that are on their way.
     fn has_room(&self, store_id: u64, bytes: u64) -> bool {
         let coming = self.load.coming_bytes.get(&store_id).copied().unwrap_or(0);
-        self.view.fresh(store_id).is_some_and(|seen| has_free(&seen.stats, coming.saturating_add(bytes)))
+        self.view.fits(store_id, coming.saturating_add(bytes))
+    }
+
+    /// With those that are on their way.
+    fn bytes_on(&self, store_id: u64) -> u64 {
+        let coming = self.load.coming_bytes.get(&store_id).copied().unwrap_or(0);
+        self.view.fresh(store_id).map_or(0, |seen| seen.stats.live_bytes).saturating_add(coming)
     }
 
     fn receives_more(&self, store_id: u64) -> bool {
@@ -184,6 +197,11 @@ impl<'a> View<'a> {
     /// What a copy of a shard takes at least, as its leader says.
     pub fn live_bytes(&self, shard_id: u64) -> u64 {
         self.leader(shard_id).map_or(0, |l| l.report.live_bytes)
+    }
+
+    /// True when a store has room for so much more.
+    pub(super) fn fits(&self, store_id: u64, bytes: u64) -> bool {
+        self.fresh(store_id).is_some_and(|seen| has_free(&seen.stats, bytes))
     }
 
     /// Why no new replica may go to a store, in a few words that stay the same while it is so.

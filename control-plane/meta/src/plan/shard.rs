@@ -7,10 +7,10 @@ use crate::state::{epoch_of, shard_of};
 use undb_proto::v1::{self, Role, TableState};
 use undb_types::Epoch;
 
-impl Planner<'_> {
+impl<'a> Planner<'a> {
     pub(super) fn shards(&mut self) {
         let state = self.view.state;
-        for record in self.due_shards() {
+        for record in self.by_urgency() {
             let Some(table) = state.table(shard_of(record).table_id) else { continue };
             // A deleted table is kept whole until its time is over: it may be wanted back, it must not hold up
             // a drain, and the gate, which counts it, must not wait for copies that nobody makes.
@@ -23,6 +23,19 @@ impl Planner<'_> {
                 false => self.keep(table, record),
             }
         }
+    }
+
+    /// Stores receive only so many copies at a time: first those of shards that have fewest left, last those that still serve.
+    fn by_urgency(&self) -> Vec<&'a v1::ShardRecord> {
+        let mut due = self.due_shards();
+        due.sort_by_cached_key(|record| {
+            let table = self.view.state.table(shard_of(record).table_id).filter(|_| !record.bootstrapping);
+            let lacks = table.filter(|table| self.view.is_urgent(table, shard_of(record)));
+            lacks.map_or((usize::MAX, true), |t| {
+                (self.view.live_voters(record), t.state() == TableState::TableDeleted)
+            })
+        });
+        due
     }
 
     /// A new shard. Everything may be asked for again until all first replicas are there, or a majority of them and the

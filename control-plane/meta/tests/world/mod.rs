@@ -5,6 +5,7 @@
 
 mod reshape;
 pub mod run;
+pub mod weighed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use undb_proto::v1::{self, Role};

@@ -162,7 +162,7 @@ impl Run {
                 let _refused = self.world.change_members(store_id, shard_id, expected, &replicas);
             }
             Action::TransferLeader { store_id, shard_id, to_replica_id } => {
-                self.seen.moved_leader(shard_id, self.now_ms);
+                self.seen.note_transfer(shard_id, to_replica_id, &task.reason, self.now_ms, &self.settings);
                 self.world.transfer_leader(store_id, shard_id, to_replica_id);
             }
             Action::DestroyReplica { store_id, shard_id, replica_id, .. } => {
@@ -203,6 +203,9 @@ impl Run {
                     let op = v1::ReshapeShard { shard_id, expected_revision, by_hand: false, step };
                     let _overtaken = self.try_apply(Op::ReshapeShard(op));
                 }
+            }
+            Action::Balance(op) => {
+                self.apply(Op::Balance(op));
             }
             Action::SetStore(op) => {
                 self.apply(Op::SetStoreState(op));

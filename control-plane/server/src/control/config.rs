@@ -45,11 +45,15 @@ pub struct Tuning {
     pub suspect_ms: u64,
     /// New replicas that one store receives at the same time.
     pub moves_per_store_max: u32,
+    /// Of those, how many may be for balance, and as many leave a store. 0: no replica is moved for balance, nor for zones
+    /// and roll groups.
+    pub balance_moves_per_store_max: u32,
     /// A replica with more unreplicated entries than this becomes neither voter nor leader.
     pub lag_entries_max: u64,
-    /// A shard's leader is moved for balance at most this often, in milliseconds.
+    /// A shard's leader is moved for balance at most this often, in milliseconds. A replica that has just come stays
+    /// five times as long.
     pub leader_cooldown_ms: u64,
-    /// Leaders moved for balance in one round.
+    /// Leaders that one store gets for balance in one round.
     pub leader_moves_max: u32,
     /// A shard with more bytes is split in the middle; a record counts as 256 at least. 0: none is.
     pub split_bytes: u64,
@@ -100,6 +104,7 @@ impl Default for Tuning {
             down_ms: plan.down_ms,
             suspect_ms: plan.suspect_ms,
             moves_per_store_max: plan.moves_per_store_max,
+            balance_moves_per_store_max: plan.balance_moves_per_store_max,
             lag_entries_max: plan.lag_entries_max,
             leader_cooldown_ms: plan.leader_cooldown_ms,
             leader_moves_max: plan.leader_moves_max,

@@ -48,6 +48,7 @@ pub(super) fn how(action: &Action) -> How {
         }
         Action::SetStore(op) => record_by(op.store_id, Op::SetStoreState(*op)),
         Action::NoteSilence(op) => record_by(op.store_id, Op::NoteSilence(*op)),
+        Action::Balance(op) => record_by(op.shard_id, Op::Balance(*op)),
         Action::BeginPurge(op) => record_by(op.table_id, Op::BeginPurge(*op)),
         Action::PurgeTable { table_id } => {
             record_by(*table_id, Op::PurgeTable(v1::PurgeTable { table_id: *table_id }))
@@ -186,7 +187,11 @@ pub(super) async fn call(control: &Control, epoch: u64, task: Task, on: On) {
     // one itself.
     let mut asked = vec![store_id];
     if let Action::TransferLeader { shard_id, to_replica_id, .. } = &task.action {
-        control.0.reports.moved_leader(*shard_id, control.monotonic_ms());
+        let (now_ms, settings) = (control.monotonic_ms(), &control.0.settings);
+        control
+            .0
+            .reports
+            .note(|seen| seen.note_transfer(*shard_id, *to_replica_id, &task.reason, now_ms, settings));
         asked.extend(store_of(control, *shard_id, *to_replica_id));
     }
     if let Action::CreateReplica { bootstrap: true, .. } = &task.action {
@@ -279,6 +284,7 @@ async fn run(control: &Control, epoch: u64, store_id: u64, action: Action) -> Re
         | Action::PutShard { .. }
         | Action::SetTable { .. }
         | Action::SetStore(_)
+        | Action::Balance(_)
         | Action::NoteSilence(_)
         | Action::BeginPurge(_)
         | Action::PurgeTable { .. }

@@ -3,7 +3,9 @@
 use super::describe::{ELECTS, health, shard_reason, short_words, store_condition, store_counts};
 use super::shared::no_store;
 use std::collections::BTreeSet;
-use undb_meta::plan::{Action, Plan, Subject, View, move_step, plan_and_waits};
+use undb_meta::plan::{
+    Action, Plan, Subject, View, balance_of_shard, balance_of_store, move_step, plan_and_waits,
+};
 use undb_proto::v1::{self, ErrorCode, Role, TableState};
 use undb_proto::wire_error;
 
@@ -65,6 +67,7 @@ fn explain_shard(view: &View<'_>, plan: &Plan, id: u64) -> Result<Vec<String>, v
             move_step(view, found)
         ));
     }
+    lines.extend(balance_of_shard(view, record));
     for replica in &shard.replicas {
         lines.extend(lease_line(view, replica.store_id));
     }
@@ -151,6 +154,7 @@ fn explain_store(view: &View<'_>, plan: &Plan, id: u64) -> Result<Vec<String>, v
         ),
         format!("is {condition}{reason}; {replicas} replicas, {leaders} leaders"),
     ];
+    lines.extend(balance_of_store(view, store));
     lines.extend(lease_line(view, id));
     if let Some(why) = view.leaders_leave(id) {
         lines.push(format!("wanted: no leaders on it, {why}"));
@@ -170,6 +174,7 @@ fn explain_store(view: &View<'_>, plan: &Plan, id: u64) -> Result<Vec<String>, v
     let concerns = |action: &Action| match action {
         Action::CreateReplica { store_id, .. } | Action::DestroyReplica { store_id, .. } => *store_id == id,
         Action::PlaceReplicas { stores, .. } if stores.contains(&id) => true,
+        Action::Balance(op) if op.to_store_id == id => true,
         other => match other.subject() {
             Subject::Shard(shard_id) | Subject::Move(shard_id) => on(shard_id),
             Subject::Store(store_id) => store_id == id,

@@ -133,6 +133,7 @@ fn settings_of(tuning: &Tuning) -> Settings {
         down_ms: tuning.down_ms,
         suspect_ms: tuning.suspect_ms,
         moves_per_store_max: tuning.moves_per_store_max,
+        balance_moves_per_store_max: tuning.balance_moves_per_store_max,
         lag_entries_max: tuning.lag_entries_max,
         leader_cooldown_ms: tuning.leader_cooldown_ms,
         leader_moves_max: tuning.leader_moves_max,

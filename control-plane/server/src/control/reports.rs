@@ -62,8 +62,9 @@ impl Reports {
         self.stirred.notify_one();
     }
 
-    pub fn moved_leader(&self, shard_id: u64, now_ms: u64) {
-        self.observations.lock().moved_leader(shard_id, now_ms);
+    /// What control has done itself.
+    pub fn note(&self, note: impl FnOnce(&mut Observations)) {
+        note(&mut self.observations.lock());
     }
 
     pub fn founded(&self, shard_id: u64, now_ms: u64) {

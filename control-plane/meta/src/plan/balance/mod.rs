@@ -1,0 +1,165 @@
+//! Balance: what is moved though nothing is broken (docs/balance.md). It comes after everything else.
+//!
+//! | | moves | when |
+//! |---|---|---|
+//! | `spread` | a replica | another of its shard is in the same zone or roll group, and need not be |
+//! | `leaders` | a leader | its store serves far more requests, or leads more shards, than another that has the shard |
+//! | `replicas` | a replica | its store has more bytes or replicas than another of its StoreCluster (`pool`) |
+//!
+//! Each decides by what stores have in all, and looks only at the shards of those that have too much. Where all is even a
+//! turn costs a few passes over the stores; else as well the replicas of the fullest, until the budgets are used up.
+//!
+//! Nothing moves back and forth (cockroachdb/cockroach#93540):
+//! - a move must leave the two stores nearer to each other by more than a margin, so noise does not undo it;
+//! - what is on its way counts as gone at its source and as there at its target, until reports say so (`memory`, `pool`);
+//! - what has moved rests, and a store that is just back, or comes and goes, gets nothing.
+//!
+//! A move of a replica is a record of metadata like that of a person, with its reason; `shard` takes its steps. It gives
+//! way to everything: it is given up for a repair and for a disruption lease, and none begins while a lease is live.
+
+mod leaders;
+mod memory;
+mod pool;
+mod replicas;
+mod spread;
+mod words;
+
+pub(super) use memory::{LoadSeen, Memory};
+pub(super) use spread::clashes;
+pub use words::{balance_of_shard, balance_of_store, move_reason};
+
+use super::{Action, Due, LeaderView, MoveStep, Planner, Subject, View, move_step};
+use crate::Feature;
+use crate::state::{epoch_of, shard_of};
+use pool::Pools;
+use std::collections::BTreeSet;
+use undb_proto::v1::{self, Role, TableState};
+
+const RULE: &str = "balance";
+/// Moves of replicas that one plan begins. Each is a write to metadata, and repairs wait behind them.
+const BEGUN_MAX: usize = 32;
+/// A move that has not found its place by then never may; it holds a part of two budgets.
+const PLACED_WITHIN_MS: u64 = 60_000;
+
+/// Of one plan.
+struct Round<'a> {
+    /// Made when somebody asks.
+    pools: Option<Pools<'a>>,
+    /// Shards that this plan does something about.
+    taken: BTreeSet<u64>,
+    begun: usize,
+}
+
+impl<'a> Planner<'a> {
+    pub(super) fn balance(&mut self) {
+        self.give_up_moves();
+        let shard_of_task = |task: &super::Task| match task.action.subject() {
+            Subject::Shard(id) | Subject::Move(id) => Some(id),
+            _ => None,
+        };
+        let taken = self.plan.tasks.iter().filter_map(shard_of_task).collect();
+        let mut round = Round { pools: None, taken, begun: 0 };
+        let moves_replicas = self.view.why_replicas_stay().is_none();
+        if moves_replicas {
+            self.spread(&mut round);
+        }
+        if !self.is_turn(RULE) {
+            return;
+        }
+        let hemmed_in = self.balance_leaders(&mut round.taken);
+        if moves_replicas {
+            self.make_way_for_leaders(&mut round, &hemmed_in);
+            self.balance_replicas(&mut round);
+        } else if !self.view.state.allows(Feature::Motion) {
+            self.again_soon();
+        }
+    }
+
+    /// For what ends with time alone: a rest, a lease.
+    fn again_soon(&self) {
+        self.again(Due::Rule(RULE), (self.view.settings.leader_cooldown_ms / 4).max(1000));
+    }
+
+    fn give_up_moves(&mut self) {
+        let state = self.view.state;
+        for found in state.replica_moves().filter(|m| m.why.is_some()) {
+            let step = move_step(&self.view, found);
+            if let Some(why) = self.view.in_the_way(found, &step).filter(|_| step.is_cancellable()) {
+                let v1::ReplicaMove { shard_id, from_replica_id, .. } = *found;
+                let reason = format!("the move of shard {shard_id} for balance is given up: {why}");
+                self.push(Action::EndMove { shard_id, from_replica_id }, reason);
+            }
+        }
+    }
+}
+
+impl<'a> View<'a> {
+    /// Why no replica at all is moved for balance, if so.
+    fn why_replicas_stay(&self) -> Option<String> {
+        if self.settings.balance_moves_per_store_max == 0 {
+            return Some("tuning.balance_moves_per_store_max is 0".into());
+        }
+        self.state.require(Feature::Motion, "that").err().map(|refused| refused.message)
+    }
+
+    /// What a move for balance must give way to.
+    fn in_the_way(&self, found: &v1::ReplicaMove, step: &MoveStep) -> Option<String> {
+        let shard = shard_of(self.state.shard(found.shard_id)?);
+        let to = found.to_store_id;
+        let mut stores = shard.replicas.iter().map(|r| r.store_id).chain([to]);
+        if let Some(id) = stores.find(|id| self.lease(*id).is_some()) {
+            return Some(format!("store {id} is under a disruption lease"));
+        }
+        let is_up = self.state.store(to).is_some_and(|store| store.state() == v1::StoreState::StoreUp);
+        if !is_up || self.silent_ms(to) >= self.settings.disconnected_ms {
+            return Some(format!("store {to} {}", self.refuses(to).unwrap_or("is away")));
+        }
+        // Once its learner is there, that takes the place of the lost one.
+        if *step == MoveStep::Placing && self.is_urgent(self.state.table(shard.table_id)?, shard) {
+            return Some("the shard lacks a replica".into());
+        }
+        let is_late = self.now.wall_ms.saturating_sub(found.started_at_ms) >= PLACED_WITHIN_MS;
+        (is_late && matches!(step, MoveStep::Placing | MoveStep::Creating))
+            .then(|| format!("{step} after a minute"))
+    }
+
+    /// True while the new replica of a move for balance has not said that it votes: its store's bytes may lack it still.
+    pub(super) fn is_uncounted(&self, found: &v1::ReplicaMove, arrived: Option<&v1::Replica>) -> bool {
+        let report =
+            arrived.filter(|_| found.why.is_some()).and_then(|r| self.report(r.store_id, r.replica_id));
+        report.is_some_and(|report| {
+            let mut members = report.shard.iter().flat_map(|shard| &shard.replicas);
+            report.fault.is_empty()
+                && !members.any(|r| r.replica_id == report.replica_id && r.role() == Role::Voter)
+        })
+    }
+
+    /// The leader of a shard whose members stay as they are, and none of whose stores may stop.
+    fn calm_leader(&self, record: &v1::ShardRecord) -> Option<LeaderView<'a>> {
+        let shard = shard_of(record);
+        let is_calm = |r: &v1::Replica| r.role() == Role::Voter && self.lease(r.store_id).is_none();
+        let is_settled = !record.bootstrapping
+            && !crate::apply::is_reshaping(record)
+            && shard.replicas.iter().all(is_calm);
+        let leader = self.leader(shard.shard_id).filter(|leader| is_settled && !leader.report.joint)?;
+        self.state.replica_move(shard.shard_id).is_none().then_some(leader)
+    }
+
+    /// True when nothing is wrong with a shard, and nothing else is wanted of it.
+    fn is_sound(&self, record: &v1::ShardRecord) -> bool {
+        let shard = shard_of(record);
+        let (Some(table), Some(leader)) = (self.state.table(shard.table_id), self.calm_leader(record)) else {
+            return false;
+        };
+        let is_well = |r: &v1::Replica| {
+            self.lost_replica(r).is_none()
+                && self.is_fresh(r.store_id)
+                && leader.has_caught_up(r.replica_id, self.settings.lag_entries_max, self.settings.fresh_ms())
+        };
+        table.state() == TableState::TableReady
+            && crate::migration::under_way(table).is_none()
+            && shard.replicas.len() == table.replication as usize
+            && leader.shard().is_some_and(|actual| epoch_of(actual) == epoch_of(shard))
+            && shard.replicas.iter().all(is_well)
+    }
+}
