@@ -114,23 +114,39 @@ spec:
                   message: "a range Table has no number of shards; write splitKeys, or type: hash"
                   rule: self.type != 'range' || !has(self.shards)
               quota:
-                description: Upper bounds for the table as a whole. Kept, not enforced yet.
+                description: Upper bounds for the table as a whole; they may be changed at any time.
                 properties:
                   bytes:
-                    description: "Size of keys and values, one copy counted; unset: no bound."
+                    description: "Size of keys and values, one copy counted, from which on it takes deletes and no other writes; unset: no bound."
+                    maxLength: 32
+                    pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
+                    x-kubernetes-int-or-string: true
+                  bytesPerSecond:
+                    description: "Keys and values that are read and written in a second; unset: no bound."
                     maxLength: 32
                     pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                     x-kubernetes-int-or-string: true
                   requestsPerSecond:
-                    description: "Reads and writes together; unset: no bound."
+                    description: "Reads and writes together, each key of a request counted; more are told how long to wait. Unset: no bound."
                     format: int64
                     minimum: 1.0
                     type: integer
+                  softBytes:
+                    description: "The size from which on its status warns, at most `bytes`; unset: it does not."
+                    maxLength: 32
+                    pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
+                    x-kubernetes-int-or-string: true
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .bytes
                   message: 0 would refuse every write; leave it out for no bound
                   rule: "!has(self.bytes) || quantity(string(self.bytes)).compareTo(quantity('1')) >= 0"
+                - fieldPath: .bytesPerSecond
+                  message: 0 would refuse every request; leave it out for no bound
+                  rule: "!has(self.bytesPerSecond) || quantity(string(self.bytesPerSecond)).compareTo(quantity('1')) >= 0"
+                - fieldPath: .softBytes
+                  message: the warning would come after writes are refused; write at most as much as bytes
+                  rule: "!has(self.softBytes) || !has(self.bytes) || quantity(string(self.softBytes)).compareTo(quantity(string(self.bytes))) <= 0"
               replication:
                 default:
                   factor: 3
@@ -233,6 +249,11 @@ spec:
                 type: integer
               phase:
                 description: Pending, Creating, Available, Degraded, Unavailable, Deleting.
+                type: string
+              quota:
+                description: |-
+                  How it stands with `spec.quota`: Within, Throttled (requests are told to wait), OverSoft, Full (it takes deletes and no
+                  other writes), NotEnforced (an upgrade is not over).
                 type: string
               shards:
                 description: Its shards.
