@@ -167,8 +167,9 @@ async fn a_replica_that_slept_through_a_failed_merge_and_a_good_one_ends_equal()
     order(&cluster, right, RIGHT, 2, Step::Freeze(v1::Empty {})).await.expect("frozen");
     assert_eq!(refusal(&cluster, &caller(&cluster, RIGHT, 3), right, "x").await.code(), ErrorCode::Splitting);
     order(&cluster, right, RIGHT, 4, Step::Settle(v1::Empty {})).await.expect("thawed");
+    let id = v1::RequestId { client: 9, seq: 500, first_attempt_ms: support::START_MS };
     let changes = vec![put("x", "thawed"), mutation("y", v1::mutation::Op::Delete(v1::Delete {}))];
-    let last = caller(&cluster, RIGHT, 4).write(changes, None).await.expect("written").results[0].version;
+    let last = caller(&cluster, RIGHT, 4).write(changes, Some(id)).await.expect("written").results[0].version;
     let merge = v1::MergeOrder { shard_id: RIGHT, version: 4, store_id: cluster.nodes[right].store_id };
     order(&cluster, left, LEFT, 2, Step::Merge(merge)).await.expect("merged");
     let merged = caller(&cluster, LEFT, 6);

@@ -2,6 +2,7 @@
 
 pub mod clocks;
 pub mod frozen;
+pub mod growing;
 pub mod hostile;
 pub mod import;
 pub mod kill9;
@@ -68,6 +69,10 @@ pub enum Case {
     Move,
     /// Source, target, control and metadata's leader are killed, frozen and cut off while a table moves: linearizable, one outcome
     MoveFaults,
+    /// A table of one shard is loaded (6 MiB for each of --seconds) until it has split ten times, while stores go from 3 to 5: no request fails, bytes end within 15 %
+    Grow,
+    /// Leader, follower, control and metadata's leader are killed, frozen and cut off while shards split and merge: linearizable, one outcome
+    SplitFaults,
     /// Kubernetes: an empty cluster, one `helm install`, ready, `helm test`
     K8sInstall,
     /// Kubernetes: the examples apply, wrong manifests are refused with the messages of the docs
@@ -97,14 +102,7 @@ pub enum Case {
 impl Case {
     /// Needs a Kubernetes cluster.
     pub fn is_kubernetes(self) -> bool {
-        use Case::{Clocks, Frozen, Hostile, Import, Kill9, LostDisk, Memory, RedisDiff, RedisSuite};
-        if matches!(self, Case::Move | Case::MoveFaults) {
-            return false;
-        }
-        !matches!(
-            self,
-            Kill9 | Frozen | Import | LostDisk | Clocks | RedisDiff | RedisSuite | Hostile | Memory
-        )
+        clap::ValueEnum::to_possible_value(&self).is_some_and(|case| case.get_name().starts_with("k8s-"))
     }
 
     /// Runs it; the answer is its last line.
@@ -119,6 +117,8 @@ impl Case {
             Case::RedisSuite => redis_suite::run(run).await,
             Case::Hostile => hostile::run(run).await,
             Case::Memory => memory::run(run).await,
+            Case::Grow => growing::run(run).await,
+            Case::SplitFaults => growing::faults::run(run).await,
             Case::Move => moving::run(run).await,
             Case::MoveFaults => moving::faults::run(run).await,
             Case::K8sInstall => k8s::install::run(run).await,

@@ -111,6 +111,17 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Starts one more store, in a cluster without tokens and TLS.
+    pub async fn add_store(&mut self, number: u64) -> Result<()> {
+        let role = roles::store(&self.addresses, self.dir.path(), number)?;
+        let mut store = process(&binary()?, self.dir.path(), &role)?;
+        store.start()?;
+        store.wait_ready().await?;
+        self.ports.extend(role.ports());
+        self.processes.push(store);
+        Ok(())
+    }
+
     /// Waits until every process is ready; those that were killed are started first.
     pub async fn wait_ready(&mut self) -> Result<()> {
         for process in &mut self.processes {

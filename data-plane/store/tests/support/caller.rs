@@ -155,11 +155,21 @@ impl Caller {
                     let stores = self.inner.control.state.lock().stores.len() as u64;
                     self.inner.guess.store(store % stores + 1, Ordering::Relaxed);
                 }
-                ErrorCode::ServerBusy | ErrorCode::DeadlineExceeded | ErrorCode::RecoveryInProgress => {}
+                // This store has not heard yet of what the caller knows.
+                ErrorCode::EpochNotMatch if self.is_ahead_of(&error) => {}
+                ErrorCode::ServerBusy
+                | ErrorCode::DeadlineExceeded
+                | ErrorCode::RecoveryInProgress
+                | ErrorCode::Splitting => {}
                 _ => return Err(error),
             }
             self.inner.control.next_heartbeat().await;
         }
+    }
+
+    fn is_ahead_of(&self, error: &v1::Error) -> bool {
+        let (ours, version) = (&self.inner.shard, |shard: &v1::Shard| shard.epoch.map(|epoch| epoch.version));
+        error.shards.iter().any(|theirs| theirs.shard_id == ours.shard_id && version(theirs) < version(ours))
     }
 
     pub async fn write(

@@ -21,7 +21,7 @@ const SHAPE: Shape = Shape { members: 3, stores: 6, tokens: None, descriptors: N
 const TABLE: &str = "hurt";
 const SHARDS: u64 = 3;
 const PARTIES: [Party; 4] = [Party::Source, Party::Target, Party::Control, Party::MetadataLeader];
-const FAULTS: [Fault; 3] = [Fault::Kill, Fault::Freeze, Fault::CutOff];
+pub(in crate::case) const FAULTS: [Fault; 3] = [Fault::Kill, Fault::Freeze, Fault::CutOff];
 /// Words of `status.move.step`.
 const STEPS: [&str; 7] =
     ["not placed", "created", "joining", "catching up", "compared", "changing", "removed"];
@@ -37,7 +37,7 @@ enum Party {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Fault {
+pub(in crate::case) enum Fault {
     Kill,
     Freeze,
     CutOff,
@@ -76,9 +76,9 @@ impl Stage<'_> {
         apply(&self.options, &table(TABLE, OLD, SHARDS)).await?;
         let table = wait_for_table(&self.options, TABLE).await?;
         let witnesses = Witnesses::start(CASE, &self.options, TABLE, &table, &mut rng).await?;
-        let hurt = self.hurt_for(run.duration, &mut rng).await;
+        let faults = self.hurt_for(run.duration, &mut rng).await;
         let stopped = witnesses.stop().await?;
-        let faults = hurt?;
+        let faults = faults?;
         check_arrived(&self.admin, TABLE, self.class).await?;
         let verdict = stopped.judge(&table).await?;
         Ok(format!("{} moves with equal checksums and one outcome, {faults} faults, {verdict}", self.moves))
@@ -102,7 +102,8 @@ impl Stage<'_> {
             let Some(name) = names.get(&key) else { continue };
             say(CASE, format_args!("{fault:?} of {party:?} ({name}) while {}", moved["step"]));
             // Shorter and longer than an election, and than the lease of control.
-            self.hurt(name, fault, Duration::from_millis(rng.random_range(500..4000))).await?;
+            hurt(self.cluster, self.network, name, fault, Duration::from_millis(rng.random_range(500..4000)))
+                .await?;
             faults += 1;
         }
         wait_until_over(&self.admin, CASE, TABLE).await?;
@@ -143,25 +144,32 @@ impl Stage<'_> {
         }
         Err(Failure::Found(format!("no replica moves: {}", status(&self.admin, TABLE).await?)))
     }
+}
 
-    async fn hurt(&mut self, name: &str, fault: Fault, lasts: Duration) -> Result<(), Failure> {
-        let process = self.cluster.processes().iter_mut().find(|process| process.name == name);
-        let process = process.ok_or_else(|| HarnessError::Other(format!("there is no process {name}")))?;
-        match fault {
-            Fault::Kill => process.kill(),
-            Fault::Freeze => process.freeze().await?,
-            Fault::CutOff => self.network.cut_off(name, process.id().unwrap_or(0)),
-        }
-        tokio::time::sleep(lasts).await;
-        match fault {
-            Fault::Kill => process.start()?,
-            Fault::Freeze => process.thaw()?,
-            Fault::CutOff => self.network.heal(),
-        }
-        for process in self.cluster.processes() {
-            // Also finds those that have ended by themselves.
-            process.wait_ready().await?;
-        }
-        Ok(())
+/// Returns when every process is ready again.
+pub(in crate::case) async fn hurt(
+    cluster: &mut Cluster,
+    network: &Network,
+    name: &str,
+    fault: Fault,
+    lasts: Duration,
+) -> Result<(), Failure> {
+    let process = cluster.processes().iter_mut().find(|process| process.name == name);
+    let process = process.ok_or_else(|| HarnessError::Other(format!("there is no process {name}")))?;
+    match fault {
+        Fault::Kill => process.kill(),
+        Fault::Freeze => process.freeze().await?,
+        Fault::CutOff => network.cut_off(name, process.id().unwrap_or(0)),
     }
+    tokio::time::sleep(lasts).await;
+    match fault {
+        Fault::Kill => process.start()?,
+        Fault::Freeze => process.thaw()?,
+        Fault::CutOff => network.heal(),
+    }
+    for process in cluster.processes() {
+        // Also finds those that have ended by themselves.
+        process.wait_ready().await?;
+    }
+    Ok(())
 }

@@ -18,8 +18,10 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// Requests in flight while all records are written or read.
 const AT_ONCE: usize = 32;
 
-pub(super) struct Load {
+pub(in crate::case) struct Load {
     table: Table,
+    /// Of its keys.
+    prefix: &'static str,
     seed: u64,
     /// By key: how often it was written anew.
     rounds: Vec<AtomicU32>,
@@ -27,10 +29,10 @@ pub(super) struct Load {
 
 impl Load {
     /// Writes at least so many bytes.
-    pub async fn fill(table: Table, bytes: u64, seed: u64) -> Result<Self, Failure> {
+    pub async fn fill(table: Table, prefix: &'static str, bytes: u64, seed: u64) -> Result<Self, Failure> {
         let rounds =
             (0..bytes.div_ceil(VALUE_BYTES).max(CLIENTS as u64)).map(|_| AtomicU32::new(0)).collect();
-        let load = Self { table, seed, rounds };
+        let load = Self { table, prefix, seed, rounds };
         load.each_key().try_for_each_concurrent(AT_ONCE, |number| load.write(number)).await?;
         Ok(load)
     }
@@ -81,18 +83,19 @@ impl Load {
     }
 
     async fn write(&self, number: usize) -> Result<(), Failure> {
-        let written =
-            self.table.put(format!("k{number}"), encode(self.value_id(number), VALUE_BYTES as usize)).await;
-        written.map(drop).map_err(|error| Failure::Found(format!("a write of k{number} failed: {error}")))
+        let key = format!("{}{number}", self.prefix);
+        let written = self.table.put(key.clone(), encode(self.value_id(number), VALUE_BYTES as usize)).await;
+        written.map(drop).map_err(|error| Failure::Found(format!("a write of {key} failed: {error}")))
     }
 
     async fn read(&self, number: usize) -> Result<(), Failure> {
-        let read = self.table.get(format!("k{number}")).await;
-        let record = read.map_err(|error| Failure::Found(format!("a read of k{number} failed: {error}")))?;
+        let key = format!("{}{number}", self.prefix);
+        let read = self.table.get(key.clone()).await;
+        let record = read.map_err(|error| Failure::Found(format!("a read of {key} failed: {error}")))?;
         match (record.and_then(|record| decode(&record.value)), self.value_id(number)) {
             (found, id) if found == Some(id) => Ok(()),
             (found, id) => {
-                Err(Failure::Found(format!("k{number} holds value {found:x?}, and {id:x} was written last")))
+                Err(Failure::Found(format!("{key} holds value {found:x?}, and {id:x} was written last")))
             }
         }
     }

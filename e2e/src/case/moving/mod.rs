@@ -8,7 +8,7 @@ mod load;
 
 use super::{Failure, Run, say};
 use crate::harness::{Cluster, HarnessError, Network, Role, Shape, apply, wait_for_table};
-use load::Load;
+pub(super) use load::Load;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -51,7 +51,7 @@ async fn work(cluster: &mut Cluster, run: Run) -> Result<String, Failure> {
         CASE,
         format_args!("writing {} MB into {} shards of engine {OLD}", bytes / 1_000_000, table.shard_count()),
     );
-    let load = Load::fill(table, bytes, run.seed).await?;
+    let load = Load::fill(table, "k", bytes, run.seed).await?;
     let quiet = load.during(tokio::time::sleep(Duration::from_secs(seconds.clamp(2, 20)))).await?.0;
     let migration = json!({
         "apiVersion": "undb.io/v1alpha1", "kind": "TableMigration", "metadata": {"name": "e2e"},
@@ -119,7 +119,7 @@ fn table(name: &str, class: &str, shards: u64) -> String {
         .to_string()
 }
 
-async fn objects(admin: &Admin, kind: &str, table: &str) -> Result<Vec<Value>, Failure> {
+pub(super) async fn objects(admin: &Admin, kind: &str, table: &str) -> Result<Vec<Value>, Failure> {
     let found = admin.get(kind, "", table).await.map_err(HarnessError::client(format!("listing {kind}")))?;
     Ok(found.iter().map(|json| serde_json::from_str(json).unwrap_or_default()).collect())
 }
