@@ -28,7 +28,12 @@ fn metadata_reads_what_the_operator_writes() {
 
 #[test]
 fn cluster_control_reads_what_the_operator_writes() {
-    let tuned = Tuning { disconnected_seconds: Some(5), down_seconds: Some(60), unsafe_gate_off: true };
+    let tuned = Tuning {
+        balance_replicas: Some(false),
+        disconnected_seconds: Some(5),
+        down_seconds: Some(60),
+        unsafe_gate_off: true,
+    };
     for place in places() {
         for tuning in [Tuning::default(), tuned] {
             let found: undb_server::control::Config = read("control", &config::control(&place, &tuning));

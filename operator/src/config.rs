@@ -42,6 +42,9 @@ impl Place<'_> {
 /// What users may set of cluster control.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Tuning {
+    /// False: no replica is moved for balance.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub balance_replicas: Option<bool>,
     /// Seconds of silence until nothing new is placed on a store.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disconnected_seconds: Option<u32>,
@@ -94,6 +97,7 @@ pub fn control(place: &Place<'_>, tuning: &Tuning) -> String {
     let milliseconds = |seconds: Option<u32>| seconds.map(|s| u64::from(s) * 1000);
     set(&mut decides, "disconnected_ms", milliseconds(tuning.disconnected_seconds));
     set(&mut decides, "down_ms", milliseconds(tuning.down_seconds));
+    set(&mut decides, "balance_moves_per_store_max", (tuning.balance_replicas == Some(false)).then_some(0));
     set(&mut decides, "unsafe_gate_off", tuning.unsafe_gate_off.then_some(true));
     render(
         place,

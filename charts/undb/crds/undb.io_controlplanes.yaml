@@ -286,8 +286,11 @@ spec:
                       rule: self == oldSelf
                 type: object
               tuning:
-                description: When a store that is silent counts as gone.
+                description: What cluster control decides by.
                 properties:
+                  balanceReplicas:
+                    description: "Whether replicas move by themselves for balance, zones and roll groups; unset: they do."
+                    type: boolean
                   disconnectedSeconds:
                     description: "Seconds of silence until nothing new is placed on it; unset: 20."
                     format: int64

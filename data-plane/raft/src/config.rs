@@ -69,7 +69,7 @@ pub struct HostOptions {
     pub addresses: Arc<dyn AddressBook>,
     /// The same on all members of a group.
     pub timing: Timing,
-    /// Most bytes a second of all snapshots that this host sends; 0: no limit.
+    /// Most bytes a second of all snapshots that this host sends, and of all that it receives; 0: no limit.
     pub snapshot_bytes_per_s: u64,
     /// Shown to every peer.
     pub credentials: Credentials,

@@ -13,7 +13,7 @@ use crate::pulse::{self, Awake, Changes, Pairs, Pulse};
 use crate::room::Room;
 use crate::state_machine::{Applying, Shared, StateMachine};
 use crate::storage::{GroupLog, Queue, blocking, durable};
-use crate::transport::{Network, Peers, Service, Turns, received_bytes_max};
+use crate::transport::{Installs, Network, Peers, Service, received_bytes_max};
 use openraft::EntryPayload;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, HashMap};
@@ -51,7 +51,7 @@ pub(crate) struct Inner {
     /// Bytes of large messages from peers that are not answered yet.
     pub received: Semaphore,
     /// Of snapshots that are received.
-    pub installs: Turns,
+    pub installs: Installs,
     pub ended: CancellationToken,
     /// Peers called a replica that is open here, and meant another store at this address.
     pub mistaken: AtomicBool,
@@ -89,6 +89,7 @@ impl Host {
         let neighbours = Arc::new(Neighbours::new(options.store, clock));
         let peers = Peers::new(&options, neighbours.clone(), ended.clone());
         let room = Room::new(options.log.clone());
+        let installs = Installs::new(options.snapshot_bytes_per_s);
         let inner = Inner {
             options,
             peers,
@@ -100,7 +101,7 @@ impl Host {
             queue: Queue::default(),
             applying: Applying::default(),
             received: Semaphore::new(received_bytes_max()),
-            installs: Turns::default(),
+            installs,
             ended,
             mistaken: AtomicBool::new(false),
             tasks: TaskTracker::new(),

@@ -188,7 +188,10 @@ impl Store {
                 return Err(wire_error(ErrorCode::Conflict, message));
             }
             Some(there) => there,
-            None => self.make_replica(descriptor).await?,
+            None => {
+                let _announced = self.admit_copy(id, &request)?;
+                self.make_replica(descriptor).await?
+            }
         };
         let open = replica.serving()?;
         if request.bootstrap {

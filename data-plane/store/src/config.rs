@@ -233,7 +233,7 @@ pub struct RaftConfig {
     pub election_min_ms: u64,
     /// Longest wait for a silent leader, in ms.
     pub election_max_ms: u64,
-    /// Rate at which snapshots are sent, all together, in bytes a second; 0: no limit.
+    /// Rate at which snapshots are sent, all together, and at which they are received, in bytes a second; 0: no limit.
     pub snapshot_bytes_per_s: u64,
     /// How a leader makes sure that it still leads before a read: `lease` costs no message and trusts
     /// that clocks run at about the same speed; `read_index` asks a quorum. A machine that was suspended is
@@ -287,6 +287,8 @@ pub struct LimitConfig {
     pub default_deadline_ms: u64,
     /// Replicas opened at once when the store starts. They share the flush that each ends with.
     pub open_concurrency: usize,
+    /// New replicas that are being copied here at once, whatever control orders. Raise it with `moves_per_store_max`.
+    pub copies_at_once: usize,
 }
 
 impl Default for EngineConfig {
@@ -329,6 +331,7 @@ impl Default for LimitConfig {
             shard_queue: 16_384,
             default_deadline_ms: 10_000,
             open_concurrency: 64,
+            copies_at_once: 4,
         }
     }
 }
@@ -417,6 +420,7 @@ impl Config {
             ("limits.entry_bytes", limits.entry_bytes),
             ("limits.shard_queue", limits.shard_queue),
             ("limits.open_concurrency", limits.open_concurrency),
+            ("limits.copies_at_once", limits.copies_at_once),
             ("compare.bytes_per_s", self.compare.bytes_per_s as usize),
             ("heartbeat_ms", self.heartbeat_ms as usize),
             ("engine.maintain_ms", self.engine.maintain_ms as usize),

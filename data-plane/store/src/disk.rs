@@ -74,6 +74,11 @@ impl DiskGate {
         full != was_full
     }
 
+    /// Bytes above the reserve, as last measured.
+    pub fn room_bytes(&self) -> u64 {
+        self.room.load(Ordering::Relaxed)
+    }
+
     /// Lets `bytes` of a user's write in, or says why not.
     pub fn admit(&self, bytes: u64) -> Admission {
         if self.is_full() {

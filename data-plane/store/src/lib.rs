@@ -34,6 +34,7 @@ mod trash;
 
 mod addresses;
 mod agenda;
+mod arrivals;
 mod barrier;
 mod batcher;
 mod budget;

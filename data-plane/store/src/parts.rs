@@ -99,6 +99,7 @@ pub struct Shards {
     pub replicas: RwLock<BTreeMap<u64, Arc<Replica>>>,
     /// Replica ids that are spent.
     pub tombstones: Mutex<HashSet<GroupId>>,
+    pub arrivals: crate::arrivals::Arrivals,
     /// Of those whose tree is kept for a while.
     pub trash: crate::trash::Trash,
     changing: [tokio::sync::Mutex<()>; CHANGING_MAX],
@@ -125,6 +126,7 @@ impl Default for Shards {
         Self {
             replicas: RwLock::default(),
             tombstones: Mutex::default(),
+            arrivals: Default::default(),
             trash: Default::default(),
             changing: std::array::from_fn(|_| tokio::sync::Mutex::default()),
             notes: Arc::default(),

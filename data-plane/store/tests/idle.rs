@@ -30,6 +30,7 @@ async fn asleep() -> Cluster {
             replica_id: 101 + i as u64,
             table: Some(cluster.table.clone()),
             bootstrap: i == 0,
+            ..Default::default()
         };
         let orders = SHARDS.map(order).map(|order| async { cluster.admin(i).create_replica(order).await });
         for answer in join_all(orders).await {

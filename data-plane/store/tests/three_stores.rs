@@ -156,6 +156,7 @@ async fn orders_of_an_older_authority_are_fenced() {
             replica_id,
             table: Some(cluster.table.clone()),
             bootstrap: replica_id == 101,
+            ..Default::default()
         };
         let mut admin = cluster.admin(0);
         async move { admin.create_replica(request).await.expect("an answer").into_inner().error }

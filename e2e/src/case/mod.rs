@@ -11,6 +11,7 @@ pub mod memory;
 pub mod moving;
 pub mod redis_diff;
 pub mod redis_suite;
+pub mod upgrade;
 
 use crate::harness::HarnessError;
 use crate::k8s::case as k8s;
@@ -73,6 +74,8 @@ pub enum Case {
     Grow,
     /// Leader, follower, control and metadata's leader are killed, frozen and cut off while shards split and merge: linearizable, one outcome
     SplitFaults,
+    /// This version beside the one before (UNDB_BEFORE_BIN, or built from UNDB_BEFORE_REVISION): mixed, taken back, upgraded, and then the new features work
+    Upgrade,
     /// Kubernetes: an empty cluster, one `helm install`, ready, `helm test`
     K8sInstall,
     /// Kubernetes: the examples apply, wrong manifests are refused with the messages of the docs
@@ -121,6 +124,7 @@ impl Case {
             Case::SplitFaults => growing::faults::run(run).await,
             Case::Move => moving::run(run).await,
             Case::MoveFaults => moving::faults::run(run).await,
+            Case::Upgrade => upgrade::run(run).await,
             Case::K8sInstall => k8s::install::run(run).await,
             Case::K8sManifests => k8s::manifests::run(run).await,
             Case::K8sData => k8s::data::run(run).await,

@@ -174,6 +174,7 @@ impl Cluster {
 }
 
 fn process(program: &Path, dir: &Path, role: &Role) -> Result<Process> {
+    let program = role.program.as_deref().unwrap_or(program);
     let config = dir.join(format!("{}.toml", role.name));
     std::fs::write(&config, &role.config).map_err(HarnessError::io("writing a configuration"))?;
     let args = ["run", role.role, "--config"].map(String::from).into_iter();

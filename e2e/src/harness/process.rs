@@ -52,6 +52,13 @@ impl Process {
         self
     }
 
+    /// Kills it, and starts another program with the same arguments; does not wait.
+    pub fn start_as(&mut self, program: &Path, env: Env) -> Result<()> {
+        self.kill();
+        (self.program, self.env) = (program.into(), env);
+        self.start()
+    }
+
     /// Starts it; does not wait.
     pub fn start(&mut self) -> Result<()> {
         let what = format!("starting {}", self.name);

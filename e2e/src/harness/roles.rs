@@ -20,6 +20,8 @@ pub struct Role {
     pub flags: Vec<String>,
     /// Commands of the shell that becomes its process, to set limits.
     pub limits: Vec<String>,
+    /// Another `undb` than that of this version.
+    pub program: Option<std::path::PathBuf>,
 }
 
 /// What a port speaks.
@@ -111,7 +113,16 @@ fn list(addresses: &[String]) -> String {
 fn role(role: &'static str, name: String, listen: &str, config: String) -> Result<Role> {
     let admin = unused_address()?;
     let flags = vec!["--admin".into(), admin.clone()];
-    Ok(Role { role, name, config, listen: listen.to_owned(), admin, flags, limits: Vec::new() })
+    Ok(Role {
+        role,
+        name,
+        config,
+        listen: listen.to_owned(),
+        admin,
+        flags,
+        limits: Vec::new(),
+        program: None,
+    })
 }
 
 pub fn meta(to: &Addresses, dir: &Path, id: u64) -> Result<Role> {
@@ -172,6 +183,7 @@ pub fn proxy(to: &Addresses) -> Result<Role> {
         admin,
         flags: Vec::new(),
         limits: Vec::new(),
+        program: None,
     })
 }
 

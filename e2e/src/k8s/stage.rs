@@ -125,7 +125,8 @@ impl Stage {
                 "metadata": {"replicas": 3, "storage": {"size": "1Gi"}, "resources": small},
                 "control": {"replicas": 2, "resources": small},
                 "access": {"replicas": 2, "resources": small},
-                "tuning": {"disconnectedSeconds": 10, "downSeconds": 60},
+                // Cases put replicas where they need them.
+                "tuning": {"balanceReplicas": false, "disconnectedSeconds": 10, "downSeconds": 60},
             }},
             "storeCluster": {"create": true, "name": STORES, "spec": {
                 "replicas": 3,

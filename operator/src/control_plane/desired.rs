@@ -67,6 +67,7 @@ pub fn resolve(parent: &ControlPlane, default_image: &str, is_gate_off: GateOff)
         has_tls: spec.tls.enabled,
         members,
         tuning: Tuning {
+            balance_replicas: spec.tuning.balance_replicas,
             disconnected_seconds: spec.tuning.disconnected_seconds,
             down_seconds: spec.tuning.down_seconds,
             unsafe_gate_off: is_gate_off == GateOff::Yes,

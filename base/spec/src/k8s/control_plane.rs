@@ -43,7 +43,7 @@ pub struct ControlPlaneSpec {
     /// What happens to the volumes of the members.
     #[serde(default, skip_serializing_if = "is_default")]
     pub persistent_volume_claim_retention_policy: ControlPlaneVolumeRetentionSpec,
-    /// When a store that is silent counts as gone.
+    /// What cluster control decides by.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tuning: TuningSpec,
     /// The operator changes nothing while it is true; unset: false.
@@ -148,10 +148,13 @@ pub struct ControlPlaneVolumeRetentionSpec {
     pub when_deleted: VolumeRetention,
 }
 
-/// When a silent store counts as gone. Unset: the control plane's own.
+/// What cluster control decides by. Unset: the control plane's own.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TuningSpec {
+    /// Whether replicas move by themselves for balance, zones and roll groups; unset: they do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub balance_replicas: Option<bool>,
     /// Seconds of silence until nothing new is placed on it; unset: 20.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disconnected_seconds: Option<u32>,

@@ -112,6 +112,11 @@ impl Control {
 
     async fn apply_table(&self, epoch: u64, object: &Table, dry_run: bool) -> Result<Applied, v1::Error> {
         let state = self.0.meta.state();
+        // An older control process could not read the table's spec any more.
+        if object.spec.quota.as_ref().is_some_and(|q| q.soft_bytes.is_some() || q.bytes_per_second.is_some())
+        {
+            state.require(undb_meta::Feature::Motion, "spec.quota.softBytes or bytesPerSecond")?;
+        }
         let Some(known) = state.live_table(object.name()) else {
             // Also for a dry run: it must be refused for the same reasons as the real call.
             self.first_record(object)?;

@@ -3,7 +3,7 @@
 use super::shared::Control;
 use crate::error::CallError;
 use std::time::Duration;
-use undb_meta::plan::{Action, Task};
+use undb_meta::plan::{Action, Observations, Task};
 use undb_proto::v1::{self, meta_command::Op};
 use undb_proto::{ErrorKind, wire_error};
 
@@ -243,8 +243,17 @@ async fn run(control: &Control, epoch: u64, store_id: u64, action: Action) -> Re
     match action {
         Action::CreateReplica { shard, replica_id, bootstrap, .. } => {
             let table = state.replica_options(shard.shard_id, store_id);
-            let request =
-                v1::CreateReplicaRequest { authority, shard: Some(shard), replica_id, table, bootstrap };
+            let bytes =
+                |seen: &Observations| seen.reports_of(shard.shard_id).map(|(_, r)| r.live_bytes).max();
+            let expected_bytes = control.0.reports.read(bytes).unwrap_or(0);
+            let request = v1::CreateReplicaRequest {
+                authority,
+                shard: Some(shard),
+                replica_id,
+                table,
+                bootstrap,
+                expected_bytes,
+            };
             outcome(within(CALL_TIMEOUT, client.create_replica(request)).await?)
         }
         Action::DestroyReplica { shard_id, replica_id, epoch, .. } => {

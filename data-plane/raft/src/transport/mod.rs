@@ -24,6 +24,7 @@ mod turns;
 pub(crate) use link::LinkError;
 pub(crate) use network::Network;
 pub(crate) use peers::{Peers, Traffic};
+pub(crate) use receive::Installs;
 pub use service::Service;
 pub(crate) use turns::Turns;
 

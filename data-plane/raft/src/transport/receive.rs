@@ -1,4 +1,5 @@
-//! The receiving end of a snapshot: chunks go into the machine as they come.
+//! The receiving end of a snapshot: chunks go into the machine as they come, a few snapshots at a time and all together at
+//! the host's rate. The senders' own rates say nothing of how many send to one store.
 
 use crate::codec;
 use crate::group::Group;
@@ -6,16 +7,31 @@ use crate::kinds::{SnapshotMeta, Vote};
 use crate::state_machine::{Shared, SnapshotData};
 use crate::storage::on_own_thread;
 use crate::transport::Turns;
+use crate::transport::rate::SnapshotRate;
 use bytes::Bytes;
+use futures::{Stream, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver;
 use std::io;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
-use tonic::Streaming;
+use tonic::{Status, Streaming};
 use undb_proto::v1::SnapshotChunk;
 
 /// A sender that is silent for so long is gone.
 const CHUNK_WITHIN: Duration = Duration::from_secs(60);
+
+/// What a host takes of snapshots.
+pub(crate) struct Installs {
+    turns: Turns,
+    rate: SnapshotRate,
+}
+
+impl Installs {
+    /// 0: no limit.
+    pub fn new(bytes_per_s: u64) -> Self {
+        Self { turns: Turns::default(), rate: SnapshotRate::new(bytes_per_s) }
+    }
+}
 
 enum Piece {
     Chunk(Bytes),
@@ -25,7 +41,7 @@ enum Piece {
 
 /// Installs the snapshot that begins with `first` when it is its turn; the encoded reply.
 pub(super) async fn receive(
-    turns: &Turns,
+    installs: &Installs,
     group: &Group,
     vote: Vote,
     meta: SnapshotMeta,
@@ -39,8 +55,8 @@ pub(super) async fn receive(
         return Ok(codec::encode_snapshot_reply(&openraft::raft::SnapshotResponse::new(known)));
     }
     // What the peer sends meanwhile waits on its side: the stream's window is small.
-    let turn = turns.take().await?;
-    install(turn, group.inner.shared.clone(), meta.clone(), first, rest).await?;
+    let turn = installs.turns.take().await?;
+    install(turn, &installs.rate, group.inner.shared.clone(), meta.clone(), first, rest).await?;
     let snapshot = crate::kinds::Snapshot { meta, snapshot: SnapshotData::Installed };
     let reply = raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;
     Ok(codec::encode_snapshot_reply(&reply))
@@ -48,6 +64,7 @@ pub(super) async fn receive(
 
 async fn install(
     turn: OwnedSemaphorePermit,
+    rate: &SnapshotRate,
     shared: Shared,
     meta: SnapshotMeta,
     first: SnapshotChunk,
@@ -60,11 +77,16 @@ async fn install(
         let _turn = turn;
         shared.receive(&meta, &mut Pieces { rx, over: false })
     });
-    let (installed, ()) = tokio::join!(installing, pump(first, rest, tx));
+    let (installed, ()) = tokio::join!(installing, pump(rate, first, rest, tx));
     installed
 }
 
-async fn pump(first: SnapshotChunk, mut rest: Streaming<SnapshotChunk>, tx: mpsc::Sender<Piece>) {
+async fn pump(
+    rate: &SnapshotRate,
+    first: SnapshotChunk,
+    mut rest: impl Stream<Item = Result<SnapshotChunk, Status>> + Unpin,
+    tx: mpsc::Sender<Piece>,
+) {
     let mut next = Some(first);
     loop {
         // Until there is room for it, the next chunk stays with its sender.
@@ -81,6 +103,7 @@ async fn pump(first: SnapshotChunk, mut rest: Streaming<SnapshotChunk>, tx: mpsc
             }
             Ok(chunk) if chunk.last && chunk.data.is_empty() => Piece::End,
             Ok(SnapshotChunk { data, last, .. }) => {
+                rate.take(data.len()).await;
                 if tx.send(Piece::Chunk(data)).await.is_err() {
                     return;
                 }
@@ -97,11 +120,13 @@ async fn pump(first: SnapshotChunk, mut rest: Streaming<SnapshotChunk>, tx: mpsc
     }
 }
 
-async fn next_chunk(rest: &mut Streaming<SnapshotChunk>) -> io::Result<SnapshotChunk> {
-    match tokio::time::timeout(CHUNK_WITHIN, rest.message()).await {
-        Ok(Ok(Some(chunk))) => Ok(chunk),
-        Ok(Ok(None)) => Err(io::ErrorKind::UnexpectedEof.into()),
-        Ok(Err(status)) => Err(io::Error::other(status)),
+async fn next_chunk(
+    rest: &mut (impl Stream<Item = Result<SnapshotChunk, Status>> + Unpin),
+) -> io::Result<SnapshotChunk> {
+    match tokio::time::timeout(CHUNK_WITHIN, rest.next()).await {
+        Ok(Some(Ok(chunk))) => Ok(chunk),
+        Ok(None) => Err(io::ErrorKind::UnexpectedEof.into()),
+        Ok(Some(Err(status))) => Err(io::Error::other(status)),
         Err(_) => Err(io::ErrorKind::TimedOut.into()),
     }
 }
@@ -134,5 +159,24 @@ impl Iterator for Pieces {
                 Some(Err(io::ErrorKind::UnexpectedEof.into()))
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn snapshots_of_several_senders_share_the_rate_of_the_receiver() {
+        let (rate, began) = (SnapshotRate::new(1000), tokio::time::Instant::now());
+        let data = Bytes::from(vec![0; 1000]);
+        let chunk =
+            |last| SnapshotChunk { crc32c: crc32c::crc32c(&data), data: data.clone(), last, begin: None };
+        let one = || async {
+            let (tx, _rx) = mpsc::channel(8);
+            pump(&rate, chunk(false), futures::stream::iter([chunk(false), chunk(true)].map(Ok)), tx).await;
+        };
+        tokio::join!(one(), one());
+        assert_eq!(began.elapsed().as_secs_f64().round(), 5.0, "the last of six chunks waits for five");
     }
 }

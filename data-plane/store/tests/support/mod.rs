@@ -219,6 +219,7 @@ impl Cluster {
             replica_id,
             table: Some(self.table.clone()),
             bootstrap,
+            ..Default::default()
         };
         let answer = self.admin(i).create_replica(request).await.expect("an answer");
         answer.into_inner().error.map_or(Ok(()), Err)

@@ -4,7 +4,7 @@
 //! the trash. `move-faults` (`faults.rs`) hurts those who take part.
 
 pub mod faults;
-mod load;
+pub(super) mod load;
 
 use super::{Failure, Run, say};
 use crate::harness::{Cluster, HarnessError, Network, Role, Shape, apply, wait_for_table};

@@ -1,0 +1,319 @@
+//! This version beside the one before, as docs/upgrades.md tells it.
+//!
+//! ```text
+//! old --> mixed --> all new, the level held --> all old again --> all new --> the level rises --> no old one starts
+//! ```
+//! At each stage clients read and write, and metadata is made to write its usual records: a member of the older version
+//! ends at one that it cannot read.
+
+mod before;
+
+use super::moving::load::Load;
+use super::{Failure, Run, say};
+use crate::harness::{Cluster, Env, HarnessError, Process, Shape, apply, binary, wait_for_table};
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use undb_proto::v1::{self, DisruptionKind, DisruptionPhase, StatusResponse, StoreAction};
+use undb_sdk::{Admin, Options};
+
+const CASE: &str = "upgrade";
+const SHAPE: Shape = Shape { members: 3, stores: 4, tokens: None, descriptors: None };
+const TABLE: &str = "kept";
+const BYTES: u64 = 8 << 20;
+/// In the order of an upgrade; the last three are left for later at first.
+const ORDER: [&str; 11] = [
+    "meta-1", "meta-2", "control", "access", "store-1", "store-2", "store-4", "proxy", "meta-3", "router",
+    "store-3",
+];
+const LEFT: usize = 3;
+const HOLD: &str = "UNDB_HOLD_LEVEL";
+const PATIENCE: Duration = Duration::from_secs(120);
+/// Longer than the level waits after an election in metadata.
+const WOULD_RISE_WITHIN: Duration = Duration::from_secs(12);
+
+struct Stage<'a> {
+    cluster: &'a mut Cluster,
+    options: Options,
+    admin: Admin,
+    load: Load,
+    old: PathBuf,
+    new: PathBuf,
+    requests: u64,
+    tables: u32,
+}
+
+/// Runs the case; it takes what it takes.
+pub async fn run(run: Run) -> Result<String, Failure> {
+    let old = before::program()?;
+    let mut cluster = Cluster::start_changed(SHAPE, |role| {
+        role.program = Some(old.clone());
+        if role.role == "control" {
+            role.config += "suspect_ms = 1000\nleader_cooldown_ms = 1000\n";
+        }
+    })
+    .await?;
+    let found = work(&mut cluster, old, run.seed).await;
+    if found.is_err() {
+        say(CASE, format_args!("logs and data are kept in {}", cluster.keep().display()));
+    }
+    found
+}
+
+async fn work(cluster: &mut Cluster, old: PathBuf, seed: u64) -> Result<String, Failure> {
+    let options = Options::new([cluster.endpoint()]);
+    let admin = Admin::new(&options).map_err(HarnessError::client("reaching the admin API"))?;
+    apply(&options, &table(TABLE, json!({"partitioning": {"type": "hash", "shards": 4}}))).await?;
+    let load = Load::fill(wait_for_table(&options, TABLE).await?, BYTES, seed).await?;
+    let mut stage = Stage { cluster, options, admin, load, old, new: binary()?, requests: 0, tables: 0 };
+    let emptied = stage.mixed().await?;
+    stage.held_and_taken_back().await?;
+    stage.upgraded(emptied).await?;
+    stage.no_old_one_starts().await?;
+    Ok(format!(
+        "mixed, taken back and upgraded to level {}; {} requests, 0 failed",
+        undb_types::LEVEL,
+        stage.requests
+    ))
+}
+
+impl Stage<'_> {
+    /// Gives a store that is left empty.
+    async fn mixed(&mut self) -> Result<u64, Failure> {
+        say(CASE, format_args!("upgrading all but {:?}", &ORDER[ORDER.len() - LEFT..]));
+        self.restart(&ORDER[..ORDER.len() - LEFT], &self.new.clone(), &Env::new()).await?;
+        // An old leader would leave out what it does not know, and no member would meet it.
+        self.process("meta-3")?.kill();
+        self.until("a new leader of metadata", |s| {
+            s.meta.as_ref().is_some_and(|m| [1, 2].contains(&m.leader_member_id))
+        })
+        .await?;
+        self.cluster.wait_ready().await?;
+        let names = |s: &StatusResponse, who: &str| s.level_holders.iter().any(|holder| holder.contains(who));
+        let old_ones = ["store", "metadata member 3 is at level 0", "control, router or access"];
+        self.until("who holds the level back", |s| {
+            s.level_holders.len() == LEFT && old_ones.iter().all(|who| names(s, who))
+        })
+        .await?;
+        let emptied = self.empty_a_store().await?;
+        self.everyday_work().await?;
+        self.features_are_refused().await?;
+        Ok(emptied)
+    }
+
+    async fn held_and_taken_back(&mut self) -> Result<(), Failure> {
+        say(CASE, format_args!("upgrading the rest, with {HOLD}"));
+        let new = self.new.clone();
+        self.restart(&["control"], &new, &vec![(HOLD.into(), "1".into())]).await?;
+        self.restart(&ORDER[ORDER.len() - LEFT..], &new, &Env::new()).await?;
+        self.until("nothing but the hold", |s| matches!(&s.level_holders[..], [only] if only.contains(HOLD)))
+            .await?;
+        self.serve(WOULD_RISE_WITHIN).await?;
+        self.everyday_work().await?;
+        self.features_are_refused().await?;
+        say(CASE, "taking every process back");
+        let back: Vec<&str> = ORDER.into_iter().rev().collect();
+        self.restart(&back, &self.old.clone(), &Env::new()).await?;
+        self.everyday_work().await
+    }
+
+    async fn upgraded(&mut self, emptied: u64) -> Result<(), Failure> {
+        say(CASE, "upgrading every process");
+        let replicas_on = |s: &StatusResponse| {
+            let is_it =
+                |store: &&v1::StoreStatus| store.store.as_ref().is_some_and(|r| r.store_id == emptied);
+            s.stores.iter().find(is_it).map_or(0, |store| store.replicas)
+        };
+        self.restart(&ORDER, &self.new.clone(), &Env::new()).await?;
+        self.until("the level", |s| s.level == undb_types::LEVEL).await?;
+        let shard_id = self.first_shard().await?;
+        retried("a split", async || self.admin.split_shard(shard_id, None).await.map_err(|e| e.to_string()))
+            .await?;
+        self.until("replicas on the empty store", |s| replicas_on(s) >= 3).await?;
+        self.everyday_work().await
+    }
+
+    async fn no_old_one_starts(&mut self) -> Result<(), Failure> {
+        let (old, new) = (self.old.clone(), self.new.clone());
+        for name in ["store-3", "meta-3"] {
+            let process = self.process(name)?;
+            process.start_as(&old, Env::new())?;
+            retried("the end of an old process", async || {
+                process.ended().ok_or_else(|| format!("{name} runs"))
+            })
+            .await?;
+            let said = process.failed("has ended").to_string();
+            if !said.contains("version") {
+                return Err(Failure::Found(format!("it does not say why: {said}")));
+            }
+            say(
+                CASE,
+                format_args!("{name} of the version before: {}", said.lines().last().unwrap_or_default()),
+            );
+            self.restart(&[name], &new, &Env::new()).await?;
+        }
+        let control = self.process("control")?;
+        control.start_as(&old, Env::new())?;
+        let is_told = async || {
+            Some(control.failed("runs").to_string())
+                .filter(|log| log.contains("with their version"))
+                .ok_or("no word".into())
+        };
+        retried("the refusal of an old control process", is_told).await?;
+        self.restart(&["control"], &new, &Env::new()).await?;
+        self.everyday_work().await
+    }
+
+    async fn features_are_refused(&mut self) -> Result<(), Failure> {
+        let partitioning = json!({"type": "hash", "shards": 4});
+        let split = self.admin.split_shard(self.first_shard().await?, None).await.map(drop);
+        let options = self
+            .admin
+            .apply(table(TABLE, json!({"partitioning": partitioning, "ttlSeconds": 86_400})), false)
+            .await;
+        let quota =
+            self.admin.apply(table("limited", json!({"quota": {"bytesPerSecond": "1Mi"}})), false).await;
+        for (what, answer) in [
+            ("a split", split),
+            ("another time to live", options.map(drop)),
+            ("a new quota", quota.map(drop)),
+        ] {
+            let said = answer.map_or_else(|error| error.to_string(), |()| "it was done".into());
+            if !said.contains("`undb status`") {
+                return Err(Failure::Found(format!("{what} below the level: {said}")));
+            }
+        }
+        self.until("level 0", |s| s.level == 0).await.map(drop)
+    }
+
+    /// Replicas move, and are destroyed, with old and new stores on both ends.
+    async fn empty_a_store(&mut self) -> Result<u64, Failure> {
+        let status = self.until("a healthy cluster", |s| s.healthy).await?;
+        let id = status.stores.iter().filter_map(|s| Some(s.store.as_ref()?.store_id)).max().unwrap_or(0);
+        let set = async |action| self.admin.set_store(id, action, false).await.map_err(|e| e.to_string());
+        let is_empty =
+            |answer: v1::SetStoreResponse| answer.store.filter(|s| s.emptied).ok_or(answer.message);
+        retried("a drain", async || set(StoreAction::StoreDrain).await.and_then(is_empty)).await?;
+        retried("the end of a drain", async || set(StoreAction::StoreUncordon).await).await?;
+        Ok(id)
+    }
+
+    /// A table comes and goes, a store gets a lease and gives it back, and every record is as it was written.
+    async fn everyday_work(&mut self) -> Result<(), Failure> {
+        self.tables += 1;
+        let name = format!("t{}", self.tables);
+        apply(&self.options, &table(&name, json!({"quota": {"bytes": "1Gi"}}))).await?;
+        wait_for_table(&self.options, &name).await?;
+        self.admin.delete("table", &name, true).await.map_err(HarnessError::client("deleting a table"))?;
+        let status = self.until("a healthy cluster", |s| s.healthy).await?;
+        let store_id = status.stores.iter().find_map(|s| Some(s.store.as_ref()?.store_id)).unwrap_or(0);
+        self.pass_the_gate(store_id).await?;
+        self.serve(Duration::from_secs(1)).await?;
+        self.load.verify().await?;
+        match self
+            .cluster
+            .processes()
+            .iter_mut()
+            .find_map(|p| p.ended().map(|how| p.failed(&format!("ended with {how}"))))
+        {
+            Some(ended) => Err(Failure::Found(ended.to_string())),
+            None => Ok(()),
+        }
+    }
+
+    async fn pass_the_gate(&self, store_id: u64) -> Result<(), Failure> {
+        let done = |answer: undb_sdk::Result<v1::DisruptionResponse>| match answer {
+            Ok(answer) if answer.done => Ok(answer.lease.unwrap_or_default()),
+            other => Err(format!("{other:?}")),
+        };
+        let (kind, holder, ttl_ms) = (DisruptionKind::Restart as i32, CASE.to_owned(), 60_000);
+        let stores = vec![store_id];
+        let asked = v1::AcquireDisruptionRequest {
+            kind,
+            stores,
+            holder,
+            ttl_ms,
+            max_duration_ms: 600_000,
+            ..Default::default()
+        };
+        let lease =
+            retried("a lease", async || done(self.admin.acquire_disruption(asked.clone()).await)).await?;
+        let v1::DisruptionLease { lease_id, token, .. } = lease;
+        for phase in [DisruptionPhase::SafeToStop, DisruptionPhase::CatchingUp] {
+            let asked = v1::DisruptionStatusRequest {
+                lease_id,
+                token,
+                ttl_ms,
+                wanted: phase as i32,
+                ..Default::default()
+            };
+            retried(phase.as_str_name(), async || done(self.admin.disruption_status(asked.clone()).await))
+                .await?;
+        }
+        retried("the end of a lease", async || done(self.admin.release_disruption(lease_id, token).await))
+            .await
+            .map(drop)
+    }
+
+    /// One after the other, and clients are served after each.
+    async fn restart(&mut self, names: &[&str], program: &Path, env: &Env) -> Result<(), Failure> {
+        for name in names {
+            let process = self.process(name)?;
+            process.start_as(program, env.clone())?;
+            process.wait_ready().await?;
+            self.until("a healthy cluster", |s| s.healthy).await?;
+            self.serve(Duration::from_millis(300)).await?;
+        }
+        Ok(())
+    }
+
+    async fn serve(&mut self, time: Duration) -> Result<(), Failure> {
+        self.requests += self.load.during(tokio::time::sleep(time)).await?.0.count();
+        Ok(())
+    }
+
+    fn process(&mut self, name: &str) -> Result<&mut Process, Failure> {
+        let found = self.cluster.processes().iter_mut().find(|process| process.name == name);
+        found.ok_or_else(|| Failure::Found(format!("the cluster has no process {name}")))
+    }
+
+    async fn first_shard(&self) -> Result<u64, Failure> {
+        let shards =
+            self.admin.get("shards", "", TABLE).await.map_err(HarnessError::client("listing shards"))?;
+        let first: Value =
+            shards.first().and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default();
+        let id = first["metadata"]["name"].as_str().and_then(|name| name.parse().ok());
+        id.ok_or_else(|| Failure::Found(format!("a shard without a number: {first}")))
+    }
+
+    async fn until(
+        &self,
+        what: &str,
+        is: impl Fn(&StatusResponse) -> bool,
+    ) -> Result<StatusResponse, Failure> {
+        retried(what, async || match self.admin.status().await.map_err(|e| e.to_string())? {
+            status if is(&status) => Ok(status),
+            s => Err(format!("level {}, held by {:?}; problems: {:?}", s.level, s.level_holders, s.problems)),
+        })
+        .await
+    }
+}
+
+/// `Err` says what is missing.
+async fn retried<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<T, String>) -> Result<T, Failure> {
+    let until = Instant::now() + PATIENCE;
+    loop {
+        match ask().await {
+            Ok(found) => return Ok(found),
+            Err(missing) if Instant::now() >= until => {
+                return Err(Failure::Found(format!("waited in vain for {what}: {missing}")));
+            }
+            Err(_) => tokio::time::sleep(Duration::from_millis(200)).await,
+        }
+    }
+}
+
+fn table(name: &str, spec: Value) -> String {
+    json!({"apiVersion": "undb.io/v1alpha1", "kind": "Table", "metadata": {"name": name}, "spec": spec})
+        .to_string()
+}
