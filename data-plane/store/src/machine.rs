@@ -24,7 +24,7 @@ use undb_engine::EngineError;
 use undb_engine::command::{self, Action, DecodedCommand, Outcomes, encode_outcomes};
 use undb_engine::shard::{AppliedEntry, Payload, Shard, ShardError, ShardSnapshot};
 use undb_engine::tree::Tree;
-use undb_proto::v1::SplitEntry;
+use undb_proto::v1::{self, SplitEntry};
 use undb_raft::{Committed, Machine, SnapshotSource};
 use undb_types::LogId;
 
@@ -130,7 +130,7 @@ impl ShardMachine {
                 Payload::Membership(Envelope { options, ..envelope }.encode())
             }
             undb_raft::Payload::Command(payload) if is_reshape(&payload) => {
-                if self.reshape(entry.id, &payload)? {
+                if self.reshape(entry.id, &payload, step_aside)? {
                     return Ok(Bytes::new());
                 }
                 Payload::Blank
@@ -159,7 +159,7 @@ impl ShardMachine {
     }
 
     /// False: the entry means nothing here.
-    fn reshape(&self, id: LogId, payload: &Bytes) -> io::Result<bool> {
+    fn reshape(&self, id: LogId, payload: &Bytes, step_aside: &dyn Fn()) -> io::Result<bool> {
         let mut right = None;
         let heir = |split: &SplitEntry| {
             right = Some(split.shard_id);
@@ -168,7 +168,14 @@ impl ShardMachine {
         let Some(reshape) = reshape::to_engine(reshape::decode(payload)?, self.conf(), heir)? else {
             return Ok(false);
         };
-        self.noting_damage(self.shard.reshape(id, &reshape))?;
+        let mut done = self.shard.reshape(id, &reshape);
+        // A merge reads every value of a shard that hardly anybody reads.
+        if done.as_ref().is_err_and(is_unreadable) {
+            step_aside();
+            let _is_mended = (self.care.mend)(crate::mend::first_broken(&self.shard));
+            done = self.shard.reshape(id, &reshape);
+        }
+        done.map_err(to_io)?;
         (self.care.reshaped)(right);
         Ok(true)
     }
@@ -265,7 +272,12 @@ impl Machine for ShardMachine {
 
     fn grows(&self, command: &Bytes) -> bool {
         let grows = |c: &DecodedCommand| crate::writer::grows(&c.command);
-        command::decode(command).is_ok_and(|decoded| decoded.commands.iter().any(grows))
+        let is_merge =
+            |entry: v1::ReshapeEntry| matches!(entry.change, Some(v1::reshape_entry::Change::Merge(_)));
+        match is_reshape(command) {
+            true => reshape::decode(command).is_ok_and(is_merge),
+            false => command::decode(command).is_ok_and(|decoded| decoded.commands.iter().any(grows)),
+        }
     }
 
     fn answer(&self, question: Bytes) -> io::Result<Bytes> {

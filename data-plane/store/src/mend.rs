@@ -217,6 +217,15 @@ async fn ask<T>(open: &Open, question: Question, known: impl Fn(Reply) -> Option
     None
 }
 
+/// The keys of the first values that cannot be read.
+pub fn first_broken(shard: &Shard) -> Vec<Bytes> {
+    let Ok(ControlFlow::Continue(broken) | ControlFlow::Break(broken)) = find_broken(shard, Bytes::new())
+    else {
+        return Vec::new();
+    };
+    broken.into_iter().map(|record| record.key).collect()
+}
+
 /// Reads every value from `start` on. `Continue`: there is more behind the last one found.
 fn find_broken(shard: &Shard, start: Bytes) -> Result<ControlFlow<Vec<Broken>, Vec<Broken>>, EngineError> {
     let mut found = Vec::new();

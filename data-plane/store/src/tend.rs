@@ -153,8 +153,10 @@ impl Store {
         }
         let is_noted = self.note_started(replica).await;
         let has_purged = self.purge(&open, retained, window, pressure).await;
-        let sweeps =
-            status.is_leader && !self.lifecycle.is_stopping() && open.machine.shard().stats().timed_keys > 0;
+        // A split leaves the expiries of the keys that went, until their time has come.
+        let may_expire =
+            open.machine.shard().stats().timed_keys > 0 || open.machine.shard().shape().is_some();
+        let sweeps = status.is_leader && !self.lifecycle.is_stopping() && may_expire;
         let swept = if sweeps { Box::pin(self.sweep(&open)).await } else { Next::default() };
         Next {
             is_unfinished: is_compared || !is_noted || has_purged || swept.is_unfinished,

@@ -17,7 +17,7 @@ use v1::ErrorCode;
 
 /// How far a client's clock may be ahead and still be right. A shard has few places for clients that are ahead, and
 /// whoever fills them must not keep out those whose clocks are a little fast. See `engine/src/shard/clients.rs`.
-const CLOCK_SKEW_MS: u64 = 5_000;
+pub const CLOCK_SKEW_MS: u64 = 5_000;
 
 /// What a write request becomes.
 #[derive(Clone, Debug, PartialEq, Eq)]

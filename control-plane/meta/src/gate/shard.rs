@@ -87,10 +87,13 @@ impl Gate<'_> {
             && voters.len() == known.replicas.len()
             && report.voters.len() == voters.len()
             && epoch == epoch_of(known);
-        // The lease ends a move for balance, and the stop waits for that. Else balance would keep the gate shut.
+        // The lease ends a copy for balance or for a migration, and the stop waits for that. Else these would keep the gate shut.
         let gives_way = matches!(self.question.step, Step::Acquire)
             && self.question.kind != DisruptionKind::Replace
-            && self.state.replica_move(known.shard_id).is_some_and(|found| found.why.is_some())
+            && self
+                .state
+                .replica_move(known.shard_id)
+                .is_some_and(|found| found.why.is_some() || found.of_migration)
             && !report.changing
             && report.incoming.is_none()
             && report.voters.iter().eq(voters.keys());

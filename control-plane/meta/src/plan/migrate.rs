@@ -13,7 +13,7 @@
 //! `concurrency` and `TRIES_MAX` of these.
 
 use super::place::Choice;
-use super::{Action, Due, Planner, View, move_step};
+use super::{Action, Due, Lost, Planner, View, move_step};
 use crate::migration::{has_engine, under_way, window_minutes};
 use crate::state::{epoch_of, shard_of};
 use std::cmp::Ordering;
@@ -24,6 +24,8 @@ use undb_proto::v1::{self, Role, TableState};
 const CONCURRENCY: u32 = 4;
 /// Copies may begin so far ahead of the bandwidth: plans are about so far apart, and small shards would wait for them.
 const AHEAD_MS: u64 = 1000;
+/// A copy whose replica is not even made by then begins anew, so that repair and the gate get their turn.
+const CREATE_MS_MAX: u64 = 120_000;
 /// Shards for which one plan looks for a store in vain.
 const TRIES_MAX: usize = 64;
 
@@ -203,6 +205,11 @@ impl Planner<'_> {
         let (view, shard) = (&self.view, shard_of(record));
         let Some(moved) = view.state.replica_move(shard.shard_id).filter(|m| m.of_migration) else { return };
         let on = |store_id: u64| shard.replicas.iter().find(|replica| replica.store_id == store_id);
+        let is_never_made = |new: &v1::Replica| {
+            view.is_fresh(new.store_id)
+                && view.report(new.store_id, new.replica_id).is_none()
+                && view.now.wall_ms > moved.started_at_ms.saturating_add(CREATE_MS_MAX)
+        };
         let why = match on(moved.to_store_id) {
             _ if on(moved.from_store_id).is_some_and(|old| home.has(record, old)) => "its table stays",
             Some(new) if !home.has(record, new) => "its table belongs elsewhere now",
@@ -213,6 +220,15 @@ impl Planner<'_> {
             None if view.refuses(moved.to_store_id).is_some() && self.is_older(moved) => {
                 "the store that it was to go to takes no replicas"
             }
+            // Its target is kept for it, and repair may have no other.
+            None if shard
+                .replicas
+                .iter()
+                .any(|r| view.lost_replica(r).is_some_and(|why| why != Lost::Moved)) =>
+            {
+                "a replica must be made again first"
+            }
+            Some(new) if is_never_made(new) => "its new replica is not made; the store's log says why",
             _ => return,
         };
         if move_step(view, moved).is_cancellable() {

@@ -196,6 +196,7 @@ impl<'a> Planner<'a> {
         let needed = voters().count() < table.replication as usize
             || voters().any(|r| self.view.lost_replica(r).is_some());
         let gone = self.view.lost(learner.store_id).is_some()
+            || self.view.lost_replica(learner) == Some(Lost::Faulty)
             || self.view.lease(learner.store_id).is_some()
             || self.view.silent_ms(learner.store_id) >= self.view.settings.disconnected_ms;
         if gone || !needed {
@@ -262,7 +263,11 @@ impl<'a> Planner<'a> {
         };
         // Before a learner is placed: where there is one replica too many, a lost one can simply go.
         if count > wanted {
-            let replicas = self.wanted(table, shard, actual, leader);
+            // IMPORTANT: while a migration lowers the factor, only that one. The others go when checksums were compared.
+            let replicas = match lost.filter(|_| changes_factor(table, count)) {
+                Some((_, store_id)) => voters().filter(|r| r.store_id != store_id).copied().collect(),
+                None => self.wanted(table, shard, actual, leader),
+            };
             self.change(leader, shard, epoch_of(actual), replicas, &reason);
             return;
         }

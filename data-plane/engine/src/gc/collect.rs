@@ -131,6 +131,11 @@ impl Engine {
         let live = self.ask_trees(gc, files.iter().filter(|f| f.is_dying()).map(|f| f.file.segment));
         // IMPORTANT: asked behind the counts: a tree whose damage is found meanwhile may have counted wrongly.
         let damaged: BTreeSet<GroupId> = self.damaged().into_iter().map(|(group, _)| group).collect();
+        gc.inherited_until.retain(|group, _| damaged.contains(group));
+        for group in damaged.iter().filter(|group| self.shared.may_have_inherited(**group)) {
+            let log = || self.shared.log.segments().last().map_or(0, |segment| segment.id);
+            gc.inherited_until.entry(*group).or_insert_with(|| (log(), self.shared.manifest().next_data_id));
+        }
         for state in &mut files {
             if let Some(live) = live.get(&state.file.segment) {
                 (state.file.live_bytes, state.live_durable) = (live.now, live.durable);
@@ -184,13 +189,15 @@ impl Engine {
 
     /// True when a file may hold a value of a damaged tree. Nobody knows what such a tree points to, so the file stays
     /// until the tree is dropped. A tree points only to records of its own group, and every file says whose it holds.
-    /// Of the heir of a split nobody knows that either.
+    /// The heir of a split points to those of its ancestors too, which may be in any older file.
     fn may_hold(&self, gc: &mut GcState, segment: SegmentRef, damaged: &BTreeSet<GroupId>) -> bool {
         if damaged.is_empty() {
             gc.groups_in.clear();
             return false;
         }
-        if damaged.iter().any(|group| self.shared.may_have_inherited(*group)) {
+        let is_older =
+            |(log, data): &(u64, u64)| segment.id <= if segment.origin == Origin::Log { *log } else { *data };
+        if gc.inherited_until.values().any(is_older) {
             return true;
         }
         let groups = gc.groups_in.entry(segment).or_insert_with(|| match self.groups_in(segment) {

@@ -3,7 +3,8 @@
 //! ## Invariants
 //! - A file is deleted only when no tree points into it, now *and* as of its durable position, no scan or
 //!   snapshot from before that is open, and (a log segment) the log does not need it.
-//! - What a damaged tree points to is not known, so files with records of its group stay until it is dropped.
+//! - What a damaged tree points to is not known, so files with records of its group stay until it is dropped; of the heir
+//!   of a split, all files from before the damage.
 //!   The others are collected as ever.
 //! - Values are moved beside the user's write path: a swap changes a pointer only while the old one is
 //!   current. It never makes a key.
@@ -53,6 +54,8 @@ pub(crate) struct GcState {
     undeletable: BTreeSet<SegmentRef>,
     /// Whose records each file holds, while a tree is damaged; none: that cannot be read.
     groups_in: BTreeMap<SegmentRef, Option<BTreeSet<GroupId>>>,
+    /// For each damaged tree that has come of a split: the newest segment and data file when that was first seen.
+    inherited_until: BTreeMap<GroupId, (u64, u64)>,
     /// The segment that the log writes, and since when that is known.
     head: (u64, u64),
 }

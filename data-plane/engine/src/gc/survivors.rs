@@ -36,36 +36,41 @@ impl Engine {
         let files: BTreeSet<SegmentRef> = victims.iter().map(|victim| victim.segment).collect();
         let trees = self.handles().into_iter().filter_map(|(g, h)| Some((g, Arc::clone(h.index()?))));
         let trees: Trees = trees.filter(|(_, tree)| tree.live_in(&files) > 0).collect();
-        let keys: u64 = trees.values().map(|tree| tree.keys()).sum();
+        let is_cheaper = |trees: &Trees| {
+            let keys: u64 = trees.values().map(|tree| tree.keys()).sum();
+            keys * BYTES_PER_KEY > victims.iter().map(|victim| victim.bytes).sum()
+        };
         let mut survivors = Survivors::new();
-        if keys * BYTES_PER_KEY > victims.iter().map(|victim| victim.bytes).sum() {
-            let mut asking = Asking {
-                trees: &trees,
-                files: &files,
-                keys: Vec::new(),
-                keys_bytes: 0,
-                found: &mut survivors,
-            };
-            for file in &files {
-                if let Err(error) = self.walk(*file, &mut asking) {
-                    tracing::debug!(?file, %error, "file not read to its end: the index says what lives in it");
-                }
+        if is_cheaper(&trees) {
+            self.walk_all(&files, &trees, Whose::Writer, &mut survivors);
+            let mut heirs = trees.clone();
+            heirs.retain(|group, tree| {
+                is_short(survivors.entry(*group).or_default(), tree, &files)
+                    && self.shared.may_have_inherited(*group)
+            });
+            if is_cheaper(&heirs) {
+                self.walk_all(&files, &heirs, Whose::Any, &mut survivors);
             }
-            asking.ask();
         }
         for (group, tree) in trees {
             let found = survivors.entry(group).or_default();
-            found.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
-            found.dedup_by(|(a, _), (b, _)| a == b);
-            let pointers = found.iter().filter_map(|(_, entry)| entry.pointer());
-            // Counted again: what was overwritten during the walk is not missed.
-            if pointers.map(|pointer| u64::from(pointer.record_len)).sum::<u64>() < tree.live_in(&files) {
+            if is_short(found, &tree, &files) {
                 // A tree that turns out to be damaged is asked no more, and its files are not deleted.
                 *found = unless_lost(tree.survivors(|file| files.contains(&file)))?.unwrap_or_default();
                 report.scanned_keys += tree.keys();
             }
         }
         Ok(survivors)
+    }
+
+    fn walk_all(&self, files: &BTreeSet<SegmentRef>, trees: &Trees, whose: Whose, found: &mut Survivors) {
+        let mut asking = Asking { trees, whose, files, keys: Vec::new(), keys_bytes: 0, found };
+        for file in files {
+            if let Err(error) = self.walk(*file, &mut asking) {
+                tracing::debug!(?file, %error, "file not read to its end: the index says what lives in it");
+            }
+        }
+        asking.ask();
     }
 
     fn walk(&self, file: SegmentRef, asking: &mut Asking<'_>) -> Result<()> {
@@ -83,9 +88,28 @@ impl Engine {
     }
 }
 
+/// Puts what was found in order. True when the tree has more in these files.
+fn is_short(found: &mut Vec<(Bytes, Entry)>, tree: &IndexTree, files: &BTreeSet<SegmentRef>) -> bool {
+    found.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
+    found.dedup_by(|(a, _), (b, _)| a == b);
+    let pointers = found.iter().filter_map(|(_, entry)| entry.pointer());
+    // Counted again: what was overwritten during the walk is not missed.
+    pointers.map(|pointer| u64::from(pointer.record_len)).sum::<u64>() < tree.live_in(files)
+}
+
+/// Which tree is asked for a key.
+#[derive(Clone, Copy)]
+enum Whose {
+    /// The one that it was written for.
+    Writer,
+    /// Each. For the heirs of splits, which say at no cost that a key is not in their range.
+    Any,
+}
+
 /// Asks the index for many keys at a time: in their order, so that neighbours share a block, and a hot key only once.
 struct Asking<'a> {
     trees: &'a Trees,
+    whose: Whose,
     files: &'a BTreeSet<SegmentRef>,
     keys: Vec<(GroupId, Vec<u8>)>,
     keys_bytes: usize,
@@ -106,11 +130,17 @@ impl Asking<'_> {
         self.keys.dedup();
         self.keys_bytes = 0;
         for (group, key) in self.keys.drain(..) {
-            // An index that cannot be read is met again by the scan, which takes note of it.
-            if let Some(Ok(Some(entry))) = self.trees.get(&group).map(|tree| tree.entry(&key))
-                && entry.pointer().is_some_and(|at| self.files.contains(&at.segment))
-            {
-                self.found.entry(group).or_default().push((key.into(), entry));
+            let asked = match self.whose {
+                Whose::Writer => self.trees.range(group..=group),
+                Whose::Any => self.trees.range(..),
+            };
+            for (group, tree) in asked {
+                // An index that cannot be read is met again by the scan, which takes note of it.
+                if let Ok(Some(entry)) = tree.entry(&key)
+                    && entry.pointer().is_some_and(|at| self.files.contains(&at.segment))
+                {
+                    self.found.entry(*group).or_default().push((Bytes::copy_from_slice(&key), entry));
+                }
             }
         }
     }

@@ -244,9 +244,10 @@ impl Export {
 }
 
 /// Refuses an export that no replica could apply, or whose keys are not in this range and in order. For whoever is about to
-/// put it into a log.
-pub fn check_export(export: &Bytes, range: &KeyRange) -> Result<()> {
-    let rows = Export::decode(export)?.rows;
+/// put it into a log. Gives the latest time that it brings along.
+pub fn check_export(export: &Bytes, range: &KeyRange) -> Result<u64> {
+    let Export { rows, now_ms, forgotten_ms, .. } = Export::decode(export)?;
     let fits = rows.is_sorted_by(|a, b| a.key < b.key) && rows.iter().all(|row| range.contains(&row.key));
-    fits.then_some(()).ok_or_else(|| ShardError::Snapshot("an export has keys of another range".into()))
+    fits.then_some(now_ms.max(forgotten_ms))
+        .ok_or_else(|| ShardError::Snapshot("an export has keys of another range".into()))
 }

@@ -187,6 +187,25 @@ fn an_heir_keeps_its_keys_when_its_parent_goes_and_its_log_is_collected() -> Res
 }
 
 #[test]
+fn what_an_heir_has_inherited_is_collected_without_a_pass_over_its_keys() -> Result<(), Failed> {
+    let world = World::new();
+    let left = Replica::open(&world, 1, Separated)?;
+    for n in 20..40 {
+        let small = |m| Command::write(vec![Mutation::put(format!("x{n}-{m}"), "")]);
+        left.run_at(NOW_MS, &(0..300).map(small).collect::<Vec<_>>())?;
+        left.fill(0..20, n)?;
+        left.fill(n..n + 1, 0)?;
+    }
+    left.split(Some(Separated))?;
+    world.engine.flush_all()?;
+    world.purge(1, left.index())?;
+    let report = world.engine.gc_step(NOW_MS)?;
+    assert!(report.moved_values > 0 && report.scanned_keys == 0, "{report:?}");
+    world.check();
+    Ok(())
+}
+
+#[test]
 fn a_snapshot_from_before_a_split_has_both_halves_also_when_the_heir_is_dropped() -> Result<(), Failed> {
     let world = World::new();
     let left = Replica::open(&world, 1, Separated)?;

@@ -21,7 +21,7 @@ pub(crate) use entry::{decode, is_reshape, to_engine};
 use crate::chunk::Envelope;
 use crate::replica::{Open, Replica};
 use crate::store::Store;
-use crate::wire::raft_error;
+use crate::wire::{CLOCK_SKEW_MS, raft_error};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -97,13 +97,25 @@ impl Store {
     ) -> Answer<()> {
         left.expect(version)?;
         let merged = async {
+            if self.intake.disk.is_tight() || !left.open.group.quorum_has_room() {
+                return Err(wire_error(
+                    ErrorCode::DiskFull,
+                    "a merge writes both shards anew, and there is no room",
+                ));
+            }
             let right = self.fetch_frozen(order, authority).await?;
             let (ours, theirs) = (&left.shape.range, KeyRange::from(right.range.unwrap_or_default()));
             if ours.end.is_empty() || ours.end != theirs.start {
                 return Err(conflict(format!("shard {} is not the right neighbour", order.shard_id)));
             }
-            check_export(&right.export, &theirs)
+            let latest_ms = check_export(&right.export, &theirs)
                 .map_err(|e| wire_error(ErrorCode::Corruption, e.to_string()))?;
+            // Both get the later time. One that a wrong clock has put ahead would end the other's records early.
+            if latest_ms.max(left.open.machine.shard().now_ms())
+                > self.host.now_ms().saturating_add(CLOCK_SKEW_MS)
+            {
+                return Err(conflict("a clock that was ahead has left its time in one of the shards"));
+            }
             // Above both, or clients would not take it for news.
             let to = version.max(order.version.saturating_add(1)).saturating_add(1);
             let range = KeyRange { start: ours.start.clone(), end: theirs.end };
