@@ -491,6 +491,19 @@ fn the_bandwidth_is_kept_and_the_time_left_follows_from_it() {
 }
 
 #[test]
+fn a_lost_replica_takes_no_other_one_along_while_a_lower_factor_is_paused() {
+    let mut moving = Moving::new(1, 3);
+    moving.send("old", 1);
+    moving.pace(v1::MigrationPace { paused: true, ..Default::default() });
+    let group = moving.run.world.groups.values().next().expect("one");
+    let follower =
+        group.shard.replicas.iter().find(|r| r.replica_id != group.leader).expect("three").store_id;
+    moving.run.set(follower, v1::StoreState::StoreDraining);
+    moving.run.settle(15);
+    assert_eq!(moving.replicas_on(&moving.old), 2);
+}
+
+#[test]
 fn the_factor_grows_and_shrinks_with_a_move_and_without_one() {
     for (from, class, to) in [(1, "new", 1), (1, "new", 3), (3, "new", 1), (1, "old", 3), (3, "old", 1)] {
         let (mut moving, case) = (Moving::new(2, from), format!("{from} to {to} in {class}"));

@@ -197,6 +197,32 @@ fn metadata_from_before_splits_and_merges_takes_them_over_from_the_leaders() {
 }
 
 #[test]
+fn metadata_from_before_a_merge_and_a_split_at_the_same_key_finds_the_new_shard() {
+    let mut run = cluster(1, 3);
+    split(&mut run, 0, "m", true);
+    let (old, [left, right]) = (run.state.clone(), ids(&run).try_into().expect("two"));
+    begin(&mut run, left, Step::BeginMerge(right), true).expect("at rest");
+    run.settle(6);
+    split(&mut run, 0, "m", true);
+    let now = ids(&run);
+    run.state = old;
+    run.apply(Op::AllocateIds(v1::AllocateIds { count: 100 }));
+    assert_over(&mut run, 1);
+    assert_eq!(ids(&run), now);
+}
+
+#[test]
+fn a_shard_that_is_frozen_without_a_plan_does_not_stay_so() {
+    let mut run = cluster(1, 3);
+    split(&mut run, 0, "m", true);
+    let group = &run.world.groups[&ids(&run)[1]];
+    let store_id = group.shard.replicas.iter().find(|r| r.replica_id == group.leader).expect("led").store_id;
+    let order = v1::MergeOrder { shard_id: group.shard.shard_id, version: 2, store_id };
+    assert!(run.world.freeze(&order));
+    assert_over(&mut run, 1);
+}
+
+#[test]
 fn a_table_that_is_deleted_in_the_middle_of_a_split_leaves_no_replica() {
     for rounds in 0..4 {
         let mut run = cluster(1, 3);

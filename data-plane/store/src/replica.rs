@@ -30,6 +30,10 @@ pub struct Replica {
     known: RwLock<Arc<Shape>>,
     /// The bytes that it had when no key was found to split it at. Leaf lock.
     pub unsplittable_bytes: Mutex<Option<u64>>,
+    /// While it waits for a split: why its parent will not apply that. Leaf lock.
+    pub parents_fault: Mutex<Option<String>>,
+    /// It has come of a split, and has not heard of a leader yet.
+    awaits_first_leader: AtomicBool,
     /// How its keys are encoded.
     pub partitioning: Partitioning,
     /// What is on disk of it. Leaf lock.
@@ -95,6 +99,8 @@ impl Replica {
             id: descriptor.group(),
             known: RwLock::new(Arc::new(Shape { range, version, version_base, is_frozen: false })),
             unsplittable_bytes: Mutex::default(),
+            parents_fault: Mutex::default(),
+            awaits_first_leader: AtomicBool::new(matches!(serving, Serving::Unborn(_))),
             partitioning: if descriptor.hash { Partitioning::Hash } else { Partitioning::Range },
             descriptor: Mutex::new(descriptor),
             serving: RwLock::new(serving),
@@ -115,6 +121,16 @@ impl Replica {
             Serving::Faulty(why) => Err(wire_error(ErrorCode::Unavailable, why.clone())),
             Serving::Unborn(_) => Err(crate::wire::reshaping()),
         }
+    }
+
+    /// True while the right half of a split has its first election, which takes moments.
+    pub fn elects_first_leader(&self) -> bool {
+        if !self.awaits_first_leader.load(Ordering::Relaxed) {
+            return false;
+        }
+        let elects =
+            self.serving().map_or(self.unborn().is_some(), |open| open.group.status().leader.is_none());
+        self.awaits_first_leader.fetch_and(elects, Ordering::Relaxed) && elects
     }
 
     /// Its tree, while it waits for a split.
@@ -270,7 +286,10 @@ impl Replica {
         let open = match self.serving() {
             Ok(open) => open,
             Err(_) => {
-                let (shard, fault) = (Some(self.shard()), self.fault().unwrap_or_default());
+                let (shard, fault) = (
+                    Some(self.shard()),
+                    self.fault().or_else(|| self.parents_fault.lock().clone()).unwrap_or_default(),
+                );
                 // It may have opened this moment, and is then said to be a little younger than it is.
                 let (is_unborn, catching_up) = (fault.is_empty(), fault.is_empty());
                 return v1::ReplicaReport {

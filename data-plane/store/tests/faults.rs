@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use support::caller::{encoded, mutation, put};
 use support::{Cluster, START_MS};
+use undb_proto::v1::reshape_request::Step;
 use undb_proto::v1::{self, ErrorCode};
 use undb_store::StoreError;
 use undb_vfs::{Counters, Fault, File, Fs, OpKind, OpenHow, SimFs, Space};
@@ -290,6 +291,29 @@ async fn many_writers_of_large_values_all_get_through() {
         let record = caller.get(&format!("k{seq}")).await.expect("there");
         assert!(record.value.len() == 8 << 20 && record.value[0] == seq as u8);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_merge_that_meets_a_rotten_value_costs_no_replica() {
+    let cluster = Cluster::start(3).await;
+    let value = vec![0xA7u8; 100_000];
+    cluster.caller().put_once("k", value.clone(), 1).await.expect("written");
+    let leader = cluster.leader().await;
+    let replica = |r: &v1::Replica| v1::Replica { replica_id: r.replica_id + 100, ..*r };
+    let (range, replicas) = (
+        Some(v1::KeyRange { start: "m".into(), end: "".into() }),
+        cluster.shard.replicas.iter().map(replica).collect(),
+    );
+    let heir = v1::Shard { shard_id: 12, range, replicas, ..cluster.shard.clone() };
+    for i in 0..3 {
+        cluster.reshape(i, 11, 1, Step::Prepare(heir.clone())).await.expect("prepared");
+    }
+    cluster.reshape(leader, 11, 1, Step::Split(heir)).await.expect("split");
+    let store_id = cluster.control.wait("a leader", |control| control.leader(12)).await;
+    let (path, at) = place_in_log(&cluster, leader, &value[..1000]).await;
+    cluster.nodes[leader].fs.flip(&path, at + 50_000, 1).expect("flipped");
+    let merge = Step::Merge(v1::MergeOrder { shard_id: 12, version: 2, store_id });
+    cluster.reshape(leader, 11, 2, merge).await.expect("its leader has applied it");
 }
 
 /// Where a store's log has these bytes, once they are there.

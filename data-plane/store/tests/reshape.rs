@@ -18,7 +18,7 @@ fn at(key: &str) -> Bytes {
 
 /// The right half of a split at `m`.
 fn heir(cluster: &Cluster) -> v1::Shard {
-    let replica = |r: &v1::Replica| v1::Replica { replica_id: r.replica_id + 100, ..r.clone() };
+    let replica = |r: &v1::Replica| v1::Replica { replica_id: r.replica_id + 100, ..*r };
     v1::Shard {
         shard_id: RIGHT,
         range: Some(v1::KeyRange { start: at("m"), end: Bytes::new() }),
@@ -33,19 +33,6 @@ fn caller(cluster: &Cluster, shard_id: u64, version: u64) -> Caller {
     Caller::new(cluster.control.clone(), v1::Shard { shard_id, epoch, ..cluster.shard.clone() })
 }
 
-async fn order(
-    cluster: &Cluster,
-    i: usize,
-    shard_id: u64,
-    version: u64,
-    step: Step,
-) -> Result<v1::ReshapeResponse, v1::Error> {
-    let authority = cluster.authority(cluster.nodes[i].store_id);
-    let request = v1::ReshapeRequest { authority, shard_id, version, step: Some(step) };
-    let answer = cluster.admin(i).reshape(request).await.expect("an answer").into_inner();
-    answer.error.clone().map_or(Ok(answer), Err)
-}
-
 async fn leader(cluster: &Cluster, shard_id: u64) -> usize {
     let store = cluster.control.wait("a leader", |control| control.leader(shard_id)).await;
     cluster.nodes.iter().position(|node| node.store_id == store).expect("one of the nodes")
@@ -57,12 +44,12 @@ async fn prepared(cluster: &Cluster) {
         cluster.caller().put_once(&key, key.repeat(300), key.as_bytes()[0].into()).await.expect("put");
     }
     for i in 0..3 {
-        order(cluster, i, LEFT, 1, Step::Prepare(heir(cluster))).await.expect("prepared");
+        cluster.reshape(i, LEFT, 1, Step::Prepare(heir(cluster))).await.expect("prepared");
     }
 }
 
 async fn split(cluster: &Cluster) {
-    order(cluster, leader(cluster, LEFT).await, LEFT, 1, Step::Split(heir(cluster))).await.expect("split");
+    cluster.reshape(leader(cluster, LEFT).await, LEFT, 1, Step::Split(heir(cluster))).await.expect("split");
 }
 
 /// Waits until the replica on a store has so many keys, and runs.
@@ -85,7 +72,7 @@ async fn a_split_sends_no_snapshot_and_the_refusal_of_an_old_route_names_both_ha
     prepared(&cluster).await;
     let i = leader(&cluster, LEFT).await;
     assert_eq!(
-        order(&cluster, i, LEFT, 1, Step::FindMiddle(v1::Empty {})).await.expect("found").key,
+        cluster.reshape(i, LEFT, 1, Step::FindMiddle(v1::Empty {})).await.expect("found").key,
         at("n")
     );
     let before = cluster.caller().get("x").await.expect("there").version;
@@ -129,12 +116,12 @@ async fn a_replica_that_missed_the_split_gets_both_halves_by_its_log_or_by_snaps
                 .await
                 .expect("put");
         }
-        let (store, late) =
-            (cluster.nodes[away].store_id, cluster.nodes[leader(&cluster, LEFT).await].store_id);
-        assert_ne!(store, late);
         cluster.up(away).await.expect("starts");
         has_keys(&cluster, away, LEFT, 12).await;
         has_keys(&cluster, away, RIGHT, 15).await;
+        let installed =
+            std::fs::read_dir(cluster.nodes[away].dir.join("engine/data")).expect("a directory").count();
+        assert_eq!(installed > 0, filler > 0, "{installed} files came by snapshots");
     }
 }
 
@@ -147,8 +134,8 @@ async fn a_store_that_is_behind_a_client_serves_it_nothing_and_a_split_that_was_
     let error = refusal(&cluster, &caller(&cluster, LEFT, 2), i, "a").await;
     assert_eq!((error.code(), error.shards.len()), (ErrorCode::EpochNotMatch, 1));
     assert_eq!(refusal(&cluster, &caller(&cluster, RIGHT, 2), i, "x").await.code(), ErrorCode::Splitting);
-    order(&cluster, i, LEFT, 2, Step::Settle(v1::Empty {})).await.expect("settled");
-    let late = order(&cluster, i, LEFT, 1, Step::Split(heir(&cluster))).await.expect_err("too late");
+    cluster.reshape(i, LEFT, 2, Step::Settle(v1::Empty {})).await.expect("settled");
+    let late = cluster.reshape(i, LEFT, 1, Step::Split(heir(&cluster))).await.expect_err("too late");
     assert_eq!(late.code(), ErrorCode::EpochNotMatch);
     assert!(caller(&cluster, LEFT, 2).get("x").await.is_some());
     assert_eq!(refusal(&cluster, &cluster.caller(), i, "a").await.shards.len(), 1);
@@ -164,14 +151,14 @@ async fn a_replica_that_slept_through_a_failed_merge_and_a_good_one_ends_equal()
     let away = (0..3).find(|i| ![left, right].contains(i)).expect("a third");
     has_keys(&cluster, away, RIGHT, 14).await;
     cluster.crash(away, 1).await;
-    order(&cluster, right, RIGHT, 2, Step::Freeze(v1::Empty {})).await.expect("frozen");
+    cluster.reshape(right, RIGHT, 2, Step::Freeze(v1::Empty {})).await.expect("frozen");
     assert_eq!(refusal(&cluster, &caller(&cluster, RIGHT, 3), right, "x").await.code(), ErrorCode::Splitting);
-    order(&cluster, right, RIGHT, 4, Step::Settle(v1::Empty {})).await.expect("thawed");
+    cluster.reshape(right, RIGHT, 4, Step::Settle(v1::Empty {})).await.expect("thawed");
     let id = v1::RequestId { client: 9, seq: 500, first_attempt_ms: support::START_MS };
     let changes = vec![put("x", "thawed"), mutation("y", v1::mutation::Op::Delete(v1::Delete {}))];
     let last = caller(&cluster, RIGHT, 4).write(changes, Some(id)).await.expect("written").results[0].version;
     let merge = v1::MergeOrder { shard_id: RIGHT, version: 4, store_id: cluster.nodes[right].store_id };
-    order(&cluster, left, LEFT, 2, Step::Merge(merge)).await.expect("merged");
+    cluster.reshape(left, LEFT, 2, Step::Merge(merge)).await.expect("merged");
     let merged = caller(&cluster, LEFT, 6);
     assert_eq!(merged.get("x").await.expect("there").value, "thawed");
     assert!(merged.put("x", "merged").await.expect("put").results[0].version > last);

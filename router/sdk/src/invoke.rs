@@ -34,7 +34,10 @@ use undb_proto::v1::{self, kv_request, kv_response};
 
 use crate::client::Core;
 use crate::request_id::Ticket;
-use crate::retry::{Step, Trouble, attempt_timeout, backoff, leaderless_pause_max, next_step, settles_doubt};
+use crate::retry::{
+    SOON_FOR, SOON_PAUSE_MAX, Step, Trouble, attempt_timeout, backoff, leaderless_pause_max, next_step,
+    settles_doubt,
+};
 use crate::route::{LiveRoute, RouteTable, ShardRoute, pick};
 use crate::session::op_bytes;
 use crate::stale::pick_near;
@@ -236,7 +239,12 @@ impl Call<'_> {
                 progress.asked.push(store);
                 self.refresh(began).await;
             }
-            Step::Wait(wait) => self.next_round(progress, wait..=Duration::MAX).await,
+            Step::Soon(wait) if self.started.elapsed() < SOON_FOR => {
+                let pause = (self.started.elapsed() / 4).max(wait).min(SOON_PAUSE_MAX);
+                progress.asked.clear();
+                tokio::time::sleep_until((Instant::now() + pause).min(self.deadline)).await;
+            }
+            Step::Wait(wait) | Step::Soon(wait) => self.next_round(progress, wait..=Duration::MAX).await,
             // Not by the budget of retries: the store spreads them itself.
             Step::Turn(wait, _) if Instant::now() + wait < self.deadline => {
                 progress.asked.clear();

@@ -74,6 +74,8 @@ pub(crate) enum Step {
     Wait(Duration),
     /// The same again after just this long, which the store has reckoned; if the call has less time, it ends with this.
     Turn(Duration, Error),
+    /// The same, for what is over in moments and costs the store nothing to say.
+    Soon(Duration),
     /// The call is over.
     Stop(Error),
 }
@@ -95,11 +97,11 @@ pub(crate) fn next_step(trouble: &Trouble) -> Step {
         }
         ErrorCode::NotLeader => Step::Other,
         ErrorCode::EpochNotMatch => Step::Learn,
+        ErrorCode::Splitting => Step::Soon(wait),
         ErrorCode::ShardNotFound | ErrorCode::StoreMismatch | ErrorCode::Fenced => Step::Refresh,
         ErrorCode::QuotaExceeded if !wait.is_zero() => Step::Turn(wait, Error::from_wire(error)),
         ErrorCode::ServerBusy
         | ErrorCode::QuotaExceeded
-        | ErrorCode::Splitting
         | ErrorCode::ReadIndexNotReady
         | ErrorCode::RecoveryInProgress
         | ErrorCode::Frozen => Step::Wait(wait),
@@ -126,6 +128,10 @@ pub(crate) fn backoff(round: u32, draw: f64) -> Duration {
     let full = BACKOFF_FIRST.saturating_mul(1 << round.min(8)).min(BACKOFF_MAX);
     full.mul_f64(0.5 + draw.clamp(0.0, 1.0) / 2.0)
 }
+
+/// A split is waited for in such pauses, outside of the budget, for so long. All calls to a busy shard meet it at once.
+pub(crate) const SOON_PAUSE_MAX: Duration = Duration::from_millis(20);
+pub(crate) const SOON_FOR: Duration = Duration::from_secs(1);
 
 /// While a shard elects, its replicas refuse at next to no cost, and every pause is added to the failover.
 const LEADERLESS_PAUSE_MAX: Duration = Duration::from_millis(200);

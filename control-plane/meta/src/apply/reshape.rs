@@ -38,7 +38,12 @@ impl State {
             (self.cluster.clone(), op.step.ok_or_else(|| Reject::invalid("it names no step"))?);
         let (mut shards, deleted_shards) = match step {
             Step::BeginSplit(key) => self.begin_split(record, key, op.by_hand)?,
-            Step::BeginMerge(right_id) => self.begin_merge(record, right_id)?,
+            Step::BeginMerge(right_id) => {
+                self.check_at_rest(&record)?;
+                self.check_at_rest(&self.known_shard(right_id)?)?;
+                self.begin_merge(record, right_id)?
+            }
+            Step::ResumeMerge(right_id) => self.begin_merge(record, right_id)?,
             Step::Finish(_) => self.finish_reshape(record)?,
             Step::GiveUp(_) => self.give_up_reshape(record)?,
             Step::Adopt(found) => self.adopt(&record, found.shards)?,
@@ -126,8 +131,9 @@ impl State {
                 ours.shard_id
             )));
         }
-        self.check_at_rest(&left)?;
-        self.check_at_rest(&right)?;
+        if is_reshaping(&left) || is_reshaping(&right) {
+            return Err(Reject::conflict("one of the two is being split or merged"));
+        }
         let merge = Some(v1::PlannedMerge { left_id: ours.shard_id, right_id });
         Ok(([left, right].map(|record| v1::ShardRecord { merge, ..record }).into(), Vec::new()))
     }

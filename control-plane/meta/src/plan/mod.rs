@@ -155,7 +155,7 @@ pub enum Action {
     /// Write down a step of a split or a merge.
     Reshape(v1::ReshapeShard),
     /// Have a store do one.
-    OrderReshape { store_id: u64, request: v1::ReshapeRequest },
+    OrderReshape { store_id: u64, replica_id: u64, request: v1::ReshapeRequest },
     /// A move that a person asked for is over.
     EndMove { shard_id: u64, from_replica_id: u64 },
     /// Write down a step of a table that moves; shard 0: one of the table as a whole.
@@ -190,13 +190,9 @@ impl Action {
             }
             Self::SetTable { table_id, .. } | Self::PurgeTable { table_id } => Subject::Table(*table_id),
             Self::Reshape(op) => Subject::Shard(op.shard_id),
-            Self::OrderReshape { store_id, request } => match &request.step {
-                // All stores prepare at once.
-                Some(v1::reshape_request::Step::Prepare(heir)) => Subject::Replica(
-                    heir.replicas.iter().find(|r| r.store_id == *store_id).map_or(0, |r| r.replica_id),
-                ),
-                _ => Subject::Shard(request.shard_id),
-            },
+            // Not the shard: all stores prepare at once, and a leader that hangs must not hold up the next one while keys are
+            // frozen. Each order names its version, so two at a time do no harm.
+            Self::OrderReshape { replica_id, .. } => Subject::Replica(*replica_id),
             Self::Balance(op) => Subject::Shard(op.shard_id),
             Self::BeginPurge(op) => Subject::Table(op.table_id),
             Self::SetStore(op) => Subject::Store(op.store_id),

@@ -162,9 +162,7 @@ impl<'a> Planner<'a> {
         // Its neighbour may shrink without a word from this one.
         let id = shard_of(right).shard_id;
         self.again(Due::Shard(id), sizes.merge_after_ms);
-        let shards = self.view.table_shards(shard_of(right).table_id);
-        let at = shards.partition_point(|other| range_of(other).0 < range_of(right).0);
-        let Some(left) = at.checked_sub(1).map(|at| shards[at]) else { return false };
+        let Some(left) = self.left_of(right) else { return false };
         let is_ready = self.view.leader(shard_of(left).shard_id).is_some_and(|left_leader| {
             is_small_and_quiet(left_leader.report, MERGE_LEFT_BYTES_MAX)
                 && self.may_reshape(left, &left_leader)
@@ -279,7 +277,17 @@ impl<'a> Planner<'a> {
                 reason,
             );
         }
-        let Some(theirs) = self.view.leader(right_id) else { return };
+        // The left one need not wait for a thaw, see `resume_merge`. With other keys than its record it is from behind a
+        // restore, and may have merged and split since.
+        let theirs = self.view.serving_leader(right_id);
+        if is_over && (theirs.is_none() || actual.range != shard_of(left).range) {
+            return self.step(
+                left,
+                Step::GiveUp(v1::Empty {}),
+                format!("shard {id} does not take shard {right_id}"),
+            );
+        }
+        let Some(theirs) = theirs else { return };
         // Behind the version that a freeze leads to: one that is still on its way does nothing then.
         let thawed = version_of(right) + 2;
         if !is_over {
@@ -305,7 +313,43 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The leader has other keys than its record, and nothing is planned: metadata was restored from an older copy. Takes a
+    /// A shard is frozen at this version, and nothing is planned: it had no leader when its merge was given up, or metadata
+    /// was restored. Only its neighbour's log can say whether it may thaw, so the merge is planned again, and ends either way.
+    pub(super) fn resume_merge(&mut self, right: &v1::ShardRecord, frozen: u64) {
+        let (shard, before) = (shard_of(right), frozen.saturating_sub(1));
+        let reason = format!("shard {} is frozen for a merge that was not finished", shard.shard_id);
+        if version_of(right) < before {
+            let epoch = Some(v1::Epoch { version: before, conf: epoch_of(shard).conf });
+            let record =
+                v1::ShardRecord { shard: Some(v1::Shard { epoch, ..shard.clone() }), ..right.clone() };
+            return self.push(Action::PutShard { record }, reason);
+        }
+        // IMPORTANT: its neighbour by what that says itself. Another one may have taken the keys already.
+        let is_as_written = |left: &&v1::ShardRecord| {
+            let actual = self.view.leader(shard_of(left).shard_id).and_then(|leader| leader.shard());
+            actual.is_some_and(|actual| {
+                epoch_of(actual).version == version_of(left) && actual.range == shard_of(left).range
+            })
+        };
+        match self.left_of(right).filter(is_as_written).filter(|_| version_of(right) == before) {
+            Some(left) => self.step(left, Step::ResumeMerge(shard.shard_id), reason),
+            None => self.wait(
+                shard.shard_id,
+                0,
+                "it is frozen for a merge, until its left neighbour has a leader",
+            ),
+        }
+    }
+
+    fn left_of(&self, right: &v1::ShardRecord) -> Option<&'a v1::ShardRecord> {
+        let shards = self.view.table_shards(shard_of(right).table_id);
+        shards
+            .partition_point(|other| range_of(other).0 < range_of(right).0)
+            .checked_sub(1)
+            .map(|at| shards[at])
+    }
+
+    /// The leader has other keys than its record, or there is no replica, and nothing is planned: metadata was restored from an older copy. Takes a
     /// pass over all leaders.
     pub(super) fn adopt_ranges(&mut self, record: &v1::ShardRecord) {
         let (state, shard) = (self.view.state, shard_of(record));
@@ -324,11 +368,13 @@ impl<'a> Planner<'a> {
                 return self.step(record, Step::Adopt(v1::FoundShards { shards }), reason);
             }
         }
-        self.wait(
-            shard.shard_id,
-            0,
-            "it was split before metadata was restored, and a part of it has no leader yet",
-        );
+        if !shards.is_empty() {
+            self.wait(
+                shard.shard_id,
+                0,
+                "it was split before metadata was restored, and a part of it has no leader yet",
+            );
+        }
     }
 
     fn step(&mut self, record: &v1::ShardRecord, step: Step, reason: String) {
@@ -346,6 +392,12 @@ impl<'a> Planner<'a> {
 
     fn order(&mut self, store_id: u64, shard_id: u64, version: u64, order: Order, reason: impl Into<String>) {
         let request = v1::ReshapeRequest { authority: None, shard_id, version, step: Some(order) };
-        self.push(Action::OrderReshape { store_id, request }, reason);
+        let shard = match &request.step {
+            Some(Order::Prepare(heir)) => Some(heir),
+            _ => self.view.leader(shard_id).and_then(|leader| leader.shard()),
+        };
+        let there = shard.and_then(|shard| shard.replicas.iter().find(|r| r.store_id == store_id));
+        let replica_id = there.map_or(0, |replica| replica.replica_id);
+        self.push(Action::OrderReshape { store_id, replica_id, request }, reason);
     }
 }

@@ -91,8 +91,17 @@ impl<'a> Planner<'a> {
     fn keep(&mut self, table: &v1::TableRecord, record: &v1::ShardRecord) {
         let shard = shard_of(record);
         self.create_listed_learners(shard);
-        let Some(leader) = self.view.leader(shard.shard_id) else { return };
+        let Some(leader) = self.view.leader(shard.shard_id) else {
+            // Its keys may be another shard's, of which restored metadata does not know.
+            if shard.replicas.iter().all(|r| self.view.lost_replica(r) == Some(Lost::Missing)) {
+                self.adopt_ranges(record);
+            }
+            return;
+        };
         let Some(actual) = leader.shard() else { return };
+        if leader.report.is_frozen && actual.range == shard.range {
+            return self.resume_merge(record, epoch_of(actual).version);
+        }
         let (wanted_epoch, epoch) = (epoch_of(shard), epoch_of(actual));
         if epoch.version > wanted_epoch.version && actual.range != shard.range {
             return self.adopt_ranges(record);

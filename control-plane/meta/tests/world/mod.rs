@@ -246,6 +246,7 @@ impl World {
                 committed_index: index,
                 applied_index: index,
                 is_leader,
+                is_frozen: self.frozen.contains(shard_id),
                 options_revision: group.options_revision,
                 comparison: group
                     .comparison

@@ -192,7 +192,7 @@ impl Run {
             Action::Reshape(op) => {
                 let _overtaken = self.try_apply(Op::ReshapeShard(op));
             }
-            Action::OrderReshape { store_id, request } => {
+            Action::OrderReshape { store_id, request, .. } => {
                 let is_done = self.world.reshape(store_id, &request);
                 let record = self.state.shard(request.shard_id).filter(|_| is_done);
                 if let (Some(record), Some(v1::reshape_request::Step::FindMiddle(_))) = (record, request.step)

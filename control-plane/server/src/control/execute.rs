@@ -58,7 +58,7 @@ pub(super) fn how(action: &Action) -> How {
             record_by(shard_id, Op::EndMove(v1::EndMove { shard_id, from_replica_id }))
         }
         Action::Reshape(op) => record_by(op.shard_id, Op::ReshapeShard(op.clone())),
-        Action::OrderReshape { store_id, request } => {
+        Action::OrderReshape { store_id, request, .. } => {
             let shard_id = match &request.step {
                 Some(v1::reshape_request::Step::Prepare(heir)) => heir.shard_id,
                 _ => request.shard_id,

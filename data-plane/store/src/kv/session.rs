@@ -274,6 +274,10 @@ impl Session {
         })?;
         let (table_id, shape) = (replica.descriptor.lock().table_id, replica.shape());
         let is_right = epoch_matches(header, table_id, shape.version);
+        // Not NOT_LEADER, after which clients wait as for a failover.
+        if is_right && replica.elects_first_leader() {
+            return Err(crate::wire::reshaping());
+        }
         if is_right && shape.is_frozen {
             return Err(self.store.frozen_error(&replica));
         }

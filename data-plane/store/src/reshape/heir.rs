@@ -97,7 +97,7 @@ impl Store {
         let is_here = self.replica(heir.id.shard.0).is_some_and(|there| Arc::ptr_eq(&there, heir));
         let Some(tree) = heir.unborn().filter(|_| is_here) else { return true };
         let descriptor = heir.descriptor.lock().clone();
-        if tree.applied().log_id.is_none() && !self.has_parent_passed(&descriptor).await {
+        if tree.applied().log_id.is_none() && !self.has_parent_passed(heir, &descriptor).await {
             return false;
         }
         match self.open_parts(&descriptor).await {
@@ -112,7 +112,7 @@ impl Store {
     }
 
     /// True when the parent will never apply the split from now on.
-    async fn has_parent_passed(&self, heir: &Descriptor) -> bool {
+    async fn has_parent_passed(&self, replica: &Replica, heir: &Descriptor) -> bool {
         let Some(parent) = heir.parent.as_ref().filter(|_| self.lifecycle.has_opened.load(Ordering::Acquire))
         else {
             return false;
@@ -120,6 +120,12 @@ impl Store {
         // One that is being destroyed may still be applying.
         let _not_half_gone = self.shards.changing(parent.shard_id).lock().await;
         let there = self.replica(parent.shard_id).filter(|there| there.id.replica.0 == parent.replica_id);
+        let fault = there.as_ref().filter(|there| !there.may_pass()).and_then(|there| there.fault());
+        let fault =
+            fault.map(|why| format!("the replica that it was to be split from does not serve: {why}"));
+        if std::mem::replace(&mut *replica.parents_fault.lock(), fault.clone()) != fault {
+            self.shards.notes.note(heir.shard_id);
+        }
         there.is_none_or(|there| there.serving().is_ok() && there.shape().version >= heir.epoch_version)
     }
 

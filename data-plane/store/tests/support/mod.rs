@@ -225,6 +225,24 @@ impl Cluster {
         answer.into_inner().error.map_or(Ok(()), Err)
     }
 
+    /// Orders store `i` to do a step of a split or a merge.
+    pub async fn reshape(
+        &self,
+        i: usize,
+        shard_id: u64,
+        version: u64,
+        step: v1::reshape_request::Step,
+    ) -> Result<v1::ReshapeResponse, v1::Error> {
+        let request = v1::ReshapeRequest {
+            authority: self.authority(self.nodes[i].store_id),
+            shard_id,
+            version,
+            step: Some(step),
+        };
+        let answer = self.admin(i).reshape(request).await.expect("an answer").into_inner();
+        answer.error.clone().map_or(Ok(answer), Err)
+    }
+
     /// The node that leads, as it says itself and a quorum agrees.
     pub async fn leader(&self) -> usize {
         let store = self.control.wait("a leader", |control| control.leader(self.shard.shard_id)).await;
