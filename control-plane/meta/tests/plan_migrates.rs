@@ -29,6 +29,8 @@ enum Fault {
     /// The command is written, its answer is lost, and it is proposed again.
     MetadataAnswersNot,
     Cancel,
+    /// As soon as metadata allows it.
+    Split,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +57,7 @@ struct Moving {
     cut_off: Option<(u64, u64)>,
     metadata_back_ms: u64,
     late: Option<(u64, Task)>,
+    wants_split: bool,
     /// Replicas that were destroyed with a stay in the trash.
     trashed: BTreeSet<u64>,
 }
@@ -82,6 +85,7 @@ impl Moving {
             cut_off: None,
             metadata_back_ms: 0,
             late: None,
+            wants_split: false,
             trashed,
         }
     }
@@ -150,6 +154,7 @@ impl Moving {
         if let Some((_, task)) = self.late.take_if(|(at_ms, _)| *at_ms <= now_ms) {
             self.execute(task);
         }
+        self.wants_split = self.wants_split && !self.split();
         for task in plan(&self.run.state, &self.run.seen, &self.run.settings, self.run.now()) {
             self.steps += 1;
             match self.fault.take_if(|(step, _)| *step == self.steps) {
@@ -182,8 +187,17 @@ impl Moving {
             }
             Fault::MetadataAnswersNot => self.execute(task.clone()),
             Fault::Cancel => self.send("old", 3),
+            Fault::Split => self.wants_split = !self.split(),
         }
         self.execute(task);
+    }
+
+    fn split(&mut self) -> bool {
+        let record = self.run.state.shards().next().expect("one");
+        let (shard_id, expected_revision) = (record.shard.as_ref().expect("whole").shard_id, record.revision);
+        let step = Some(v1::reshape_shard::Step::BeginSplit("m".into()));
+        let op = v1::ReshapeShard { shard_id, expected_revision, by_hand: true, step };
+        self.run.try_apply(Op::ReshapeShard(op)).is_ok()
     }
 
     fn hit(&mut self, store_id: u64, mishap: Mishap) {
@@ -258,6 +272,9 @@ impl Moving {
                 .iter()
                 .chain(&self.down)
                 .all(|(_, until_ms)| !(self.run.now_ms..self.run.now_ms + HOUR_MS).contains(until_ms));
+            assert!(!self.run.world.has_two_owners(), "{case}");
+            let is_whole =
+                is_whole && !self.wants_split && !self.run.state.shards().any(undb_meta::is_reshaping);
             if under_way(self.table()).is_none() && is_whole && is_back && self.late.is_none() {
                 break;
             }
@@ -397,6 +414,14 @@ fn a_cancel_at_any_step_brings_every_replica_back() {
             (1, MigrationState::MigrationCancelled),
             "{case}"
         );
+    });
+}
+
+#[test]
+fn both_halves_of_a_shard_that_splits_at_any_step_arrive() {
+    at_each_step(Fault::Split, |moving, case| {
+        arrives_once(moving, case);
+        assert_eq!(moving.run.state.shards().count(), 2, "{case}");
     });
 }
 

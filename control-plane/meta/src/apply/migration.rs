@@ -151,6 +151,10 @@ impl State {
         if self.shard(shard_id).is_none_or(|record| shard_of(record).table_id != table_id) {
             return Err(Reject::new(ErrorCode::ShardNotFound, format!("the table has no shard {shard_id}")));
         }
+        // One plan may begin both. The split comes first, and its halves move.
+        if self.shard(shard_id).is_some_and(crate::is_reshaping) {
+            return Err(Reject::conflict(format!("shard {shard_id} is being split or merged")));
+        }
         let mut moves = Vec::new();
         if from_store_id != 0 {
             moves = self.start_move(v1::StartMove { shard_id, from_store_id, to_store_id })?.1.replica_moves;

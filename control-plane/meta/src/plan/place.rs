@@ -232,7 +232,9 @@ impl<'a> View<'a> {
 /// True when `bytes` more fit beside what is kept free. A store that has not said what it has may have it.
 fn has_free(stats: &v1::StoreStats, bytes: u64) -> bool {
     let kept = kept_bytes(stats.capacity_bytes);
-    stats.capacity_bytes == 0 || stats.free_bytes >= kept.saturating_add(bytes)
+    // The trash gives way.
+    stats.capacity_bytes == 0
+        || stats.free_bytes.saturating_add(stats.trash_bytes) >= kept.saturating_add(bytes)
 }
 
 /// The first shards of a table, cut at `split_points` (ascending, not empty): without replicas, which

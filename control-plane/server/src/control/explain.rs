@@ -206,6 +206,7 @@ fn explain_table(view: &View<'_>, plan: &Plan, name: &str) -> Result<Vec<String>
         "wanted: {} replicas of each shard on stores of StoreCluster {}, at least {} of them available",
         table.replication, table.store_cluster, table.min_available
     ));
+    lines.extend(super::migrations::line(view, table));
     let all: Vec<&v1::Shard> =
         view.state.table_shards(table.table_id).into_iter().filter_map(|s| s.shard.as_ref()).collect();
     let shards: Vec<u64> = all.iter().map(|s| s.shard_id).collect();

@@ -221,6 +221,14 @@ pub(super) fn of_table(view: &View<'_>, table: &v1::TableRecord) -> Option<Value
     Some(status)
 }
 
+/// The same for `undb explain`.
+pub(super) fn line(view: &View<'_>, table: &v1::TableRecord) -> Option<String> {
+    let migration = under_way(table)?;
+    let MigrationProgress { phase, percent, reason, .. } = status(view, table, migration);
+    let line = format!("migration {}: {phase:?}, {percent} %", migration.name);
+    Some(if reason.is_empty() { line } else { format!("{line}; {reason}") })
+}
+
 fn spec_of(table: &v1::TableRecord, migration: &v1::Migration) -> TableMigrationSpec {
     let (pace, to) = (migration.pace.unwrap_or_default(), migration.to.clone().unwrap_or_default());
     let keeps_factor = migration.from.as_ref().is_some_and(|from| from.replication == to.replication);

@@ -1,6 +1,6 @@
 //! The table goes there and back by edits of its `spec.storeCluster`, and at a step of a replica's move its source, its target,
 //! control or metadata's leader is killed, frozen or cut off. The clients are those of `kill9`: nothing acknowledged is lost,
-//! the history is linearizable, and in the end the table is in one place.
+//! the history is linearizable, and in the end the table is in one place. Shards are split on the way.
 //!
 //! The shortest run hurts each party once; twelve faults are each party in each way. The seed says where that begins, and at which
 //! steps.
@@ -19,7 +19,8 @@ use undb_sdk::{Admin, Options};
 const CASE: &str = "move-faults";
 const SHAPE: Shape = Shape { members: 3, stores: 6, tokens: None, descriptors: None };
 const TABLE: &str = "hurt";
-const SHARDS: u64 = 3;
+/// More than move at a time: one that waits is split before each fault, until they are twice as many.
+const SHARDS: u64 = 5;
 const PARTIES: [Party; 4] = [Party::Source, Party::Target, Party::Control, Party::MetadataLeader];
 pub(in crate::case) const FAULTS: [Fault; 3] = [Fault::Kill, Fault::Freeze, Fault::CutOff];
 /// Words of `status.move.step`.
@@ -81,7 +82,11 @@ impl Stage<'_> {
         let faults = faults?;
         check_arrived(&self.admin, TABLE, self.class).await?;
         let verdict = stopped.judge(&table).await?;
-        Ok(format!("{} moves with equal checksums and one outcome, {faults} faults, {verdict}", self.moves))
+        let splits = objects(&self.admin, "shards", TABLE).await?.len() as u64 - SHARDS;
+        Ok(format!(
+            "{} moves with equal checksums and one outcome, {splits} splits, {faults} faults, {verdict}",
+            self.moves
+        ))
     }
 
     /// Gives the number of faults, once the last move is over.
@@ -90,6 +95,7 @@ impl Stage<'_> {
         while faults < PARTIES.len() || Instant::now() < end {
             let turn = first + faults;
             let (party, fault) = (PARTIES[turn % PARTIES.len()], FAULTS[turn % FAULTS.len()]);
+            self.split_one().await?;
             // Asked before, so that the fault follows the step at once.
             let names = self.names_by_party().await?;
             let moved = self.wait_for_step(STEPS[rng.random_range(0..STEPS.len())]).await?;
@@ -108,6 +114,18 @@ impl Stage<'_> {
         }
         wait_until_over(&self.admin, CASE, TABLE).await?;
         Ok(faults)
+    }
+
+    async fn split_one(&self) -> Result<(), Failure> {
+        let shards = objects(&self.admin, "shards", TABLE).await?;
+        let waits = shards
+            .iter()
+            .rfind(|shard| shard["status"]["move"].is_null() && shards.len() < 2 * SHARDS as usize);
+        if let Some(id) = waits.and_then(|shard| shard["metadata"]["name"].as_str()?.parse().ok()) {
+            // Refused if its turn to move has just come.
+            let _not_now = self.admin.split_shard(id, None).await;
+        }
+        Ok(())
     }
 
     /// Names of processes: of stores by their ids, of the other parties by what they are called here.

@@ -110,6 +110,15 @@ async fn start(
     };
     let cluster =
         Cluster::start_in_classes(shape, &[class(OLD).to_string(), class(NEW).to_string()], prepare).await?;
+    let admin = Admin::new(&Options::new([cluster.endpoint()]))
+        .map_err(HarnessError::client("reaching the admin API"))?;
+    let began = Instant::now();
+    // A new cluster allows moves once every process has said that it can read them.
+    while admin.status().await.is_ok_and(|status| status.level < status.level_wanted)
+        && began.elapsed() < PATIENCE
+    {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
     Ok((cluster, names.into_inner()))
 }
 
