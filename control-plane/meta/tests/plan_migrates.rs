@@ -66,6 +66,8 @@ impl Moving {
     fn new(shards: u32, replication: u32) -> Self {
         let mut run = Run::new(1);
         run.copy_bytes = COPY_BYTES;
+        // Or replicas would go on moving behind the migration.
+        run.settings.balance_moves_per_store_max = 0;
         let old = add_class(&mut run, "old", &["a", "b", "c"]);
         let new = add_class(&mut run, "new", &["a", "a", "b", "c"]);
         let first_id = run.apply(Op::AllocateIds(v1::AllocateIds { count: shards + 1 })).first_id;

@@ -165,15 +165,16 @@ async fn an_old_copy_stays_in_the_trash_through_a_power_failure_and_goes_after_a
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_that_gets_tight_empties_the_trash_before_it_refuses_a_write() {
-    const RESERVE: u64 = 64 << 20;
-    let cluster = Cluster::start_on(3, |config| config.disk_reserve_bytes = RESERVE, Some(8 * RESERVE)).await;
+    let cluster = Cluster::start_on(3, |_| {}, Some(1 << 30)).await;
     fill(&cluster, 20).await;
     destroy(&cluster, 0, 20, DAY).await;
     trash_bytes(&cluster, 0, |bytes| bytes > 0).await;
-    cluster.nodes[0].fs.set_quota(Some(2 * RESERVE));
+    let stats = || cluster.control.state.lock().heartbeats[&cluster.nodes[0].store_id].stats.expect("said");
+    let used = stats().capacity_bytes - stats().free_bytes;
+    // The reserve is a tenth.
+    cluster.nodes[0].fs.set_quota(Some(used * 100 / 82));
     trash_bytes(&cluster, 0, |bytes| bytes == 0).await;
-    let store = cluster.nodes[0].store_id;
-    assert!(!cluster.control.state.lock().heartbeats[&store].stats.expect("said").disk_full);
+    assert!(!stats().disk_full);
 }
 
 async fn set_ttl(cluster: &Cluster, revision: u64, ttl_ms: u64) {

@@ -2,10 +2,10 @@
 //! control or metadata's leader is killed, frozen or cut off. The clients are those of `kill9`: nothing acknowledged is lost,
 //! the history is linearizable, and in the end the table is in one place. Shards are split on the way.
 //!
-//! The shortest run hurts each party once; twelve faults are each party in each way. The seed says where that begins, and at which
+//! The shortest run hurts each party once; one of a minute, each in each way. The seed says where that begins, and at which
 //! steps.
 
-use super::{NEW, OLD, check_arrived, objects, start, status, table, wait_until_over};
+use super::{FULL_SECONDS, NEW, OLD, check_arrived, objects, start, status, table, wait_until_over};
 use crate::case::kill9::Witnesses;
 use crate::case::{Failure, Run, say};
 use crate::harness::{Cluster, HarnessError, Network, Shape, apply, wait_for_table};
@@ -92,7 +92,8 @@ impl Stage<'_> {
     /// Gives the number of faults, once the last move is over.
     async fn hurt_for(&mut self, duration: Duration, rng: &mut StdRng) -> Result<usize, Failure> {
         let (end, first, mut faults) = (Instant::now() + duration, rng.random_range(0..12), 0);
-        while faults < PARTIES.len() || Instant::now() < end {
+        let ways = if duration.as_secs() >= FULL_SECONDS { FAULTS.len() } else { 1 };
+        while faults < PARTIES.len() * ways || Instant::now() < end {
             let turn = first + faults;
             let (party, fault) = (PARTIES[turn % PARTIES.len()], FAULTS[turn % FAULTS.len()]);
             self.split_one().await?;
