@@ -39,6 +39,8 @@ pub trait ControlApi: Send + Sync {
     async fn release(&self, lease_id: u64, token: u64) -> Result<v1::DisruptionResponse>;
     /// All leases.
     async fn list(&self) -> Result<Vec<v1::DisruptionLease>>;
+    /// Which of some stores could restart together.
+    async fn plan_rollout(&self, request: v1::PlanRolloutRequest) -> Result<v1::PlanRolloutResponse>;
     /// Cordons, drains, removes a store.
     async fn set_store(
         &self,

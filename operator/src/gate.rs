@@ -4,7 +4,8 @@
 //! acquire --> DRAINING --status{SAFE_TO_STOP}--> SAFE_TO_STOP : open the fence, evict
 //!                 STOPPED --> CATCHING_UP --status{SAFE_TO_STOP}--^ : stop again (a bad image, rolled back)
 //! ```
-//! Who holds what: a roll `storecluster/<uid>`, an eviction `eviction/<uid of the Pod>`, a scale-in
+//! Who holds what: a roll `storecluster/<uid>`, an eviction `eviction/<uid of the Pod>` (of all
+//! stores of a node: their uids, with commas), a scale-in
 //! `scale-in/<uid of the Store>`, a replacement `replace/<uid of the Store>`.
 
 use crate::control::ControlApi;
@@ -23,7 +24,7 @@ pub const DURATION_MS: u64 = 3600 * 1000;
 pub enum Holder {
     /// A roll, by the StoreCluster's uid.
     StoreCluster(String),
-    /// An eviction, by the Pod's uid.
+    /// An eviction, by the Pod's uid; or that of several, with commas between theirs.
     Eviction(String),
     /// A scale-in, by the Store's uid.
     ScaleIn(String),
@@ -32,6 +33,17 @@ pub enum Holder {
 }
 
 impl Holder {
+    /// Of the eviction of these Pods together; the same in whatever order they come.
+    pub fn of_evictions<'a>(pod_uids: impl Iterator<Item = &'a str>) -> Self {
+        let sorted: std::collections::BTreeSet<&str> = pod_uids.collect();
+        Self::Eviction(Vec::from_iter(sorted).join(","))
+    }
+
+    /// True for an eviction of this Pod, alone or with others.
+    pub fn evicts(&self, pod_uid: &str) -> bool {
+        matches!(self, Self::Eviction(uids) if uids.split(',').any(|uid| uid == pod_uid))
+    }
+
     /// From a lease; none: a person or a tool holds it.
     pub fn parse(text: &str) -> Option<Self> {
         let (kind, uid) = text.split_once('/')?;

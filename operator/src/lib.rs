@@ -16,7 +16,7 @@
 //! A Router or StoreCluster without an image begins with that of its ControlPlane and keeps it, so upgrades
 //! have no order to wait for. An image that is named is taken at once.
 //!
-//! Known limits: stores of one node are asked for one by one, not under one lease. Labels, annotations and
+//! Known limits: stores of one node share a lease only within a StoreCluster. Labels, annotations and
 //! tolerations of a `podTemplate` reach new Pods only.
 //!
 //! Where to look: what every controller does -> `driver`; stores -> `store_cluster`; who runs controllers ->

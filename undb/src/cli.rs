@@ -50,6 +50,7 @@ pub enum Command {
     Move(Move),
     Split(reshape::SplitArgs),
     Merge(reshape::MergeArgs),
+    Rollout(crate::command::rollout::Args),
     Meta(meta::Args),
     Kv(kv::Args),
     Resp(resp::Args),

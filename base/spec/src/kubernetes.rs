@@ -143,10 +143,14 @@ impl Default for TopologySpec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UpdateStrategySpec {
-    /// `RollingUpdate`: the operator restarts stores, one after the other. `OnDelete`: a store restarts when somebody
+    /// `RollingUpdate`: the operator restarts stores, in waves. `OnDelete`: a store restarts when somebody
     /// evicts its Pod.
     #[serde(default, rename = "type")]
     pub kind: UpdateStrategyType,
+    /// Stores that a roll restarts at once, as a number or a share, rounded down and at least one. Fewer where shards
+    /// would not bear it; unset: 10%.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_unavailable: Option<crate::MaxUnavailable>,
     /// Has one value and changes nothing: a roll has no timeout, and waits until the gate lets a store restart.
     #[serde(default)]
     pub on_timeout: OnTimeout,
@@ -155,7 +159,7 @@ pub struct UpdateStrategySpec {
 /// Who restarts stores.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum UpdateStrategyType {
-    /// The operator, one after the other, each as soon as no shard suffers by it.
+    /// The operator, in waves, each store as soon as no shard suffers by it.
     #[default]
     RollingUpdate,
     /// Nobody: a store takes a change when its Pod is evicted, for example by `kubectl drain`.

@@ -27,6 +27,7 @@ mod quantity;
 mod store_cluster;
 mod table;
 mod tree;
+mod unavailable;
 pub mod unknown;
 
 pub use change::{Change, changes};
@@ -47,3 +48,4 @@ pub use store_cluster::{
 pub use table::{
     DeletionPolicy, PartitioningSpec, PartitioningType, QuotaSpec, ReplicationSpec, Table, TableSpec,
 };
+pub use unavailable::MaxUnavailable;

@@ -423,6 +423,13 @@ spec:
               updateStrategy:
                 description: "Kubernetes only: how a change rolls out."
                 properties:
+                  maxUnavailable:
+                    description: A number of stores or a share of them, for example 3 or 10%.
+                    maxLength: 32
+                    x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: write a number of stores, 1 or more, or a share of them, 1% to 100%
+                      rule: string(self).matches('^([1-9][0-9]{0,5}|([1-9][0-9]?|100)%)$')
                   onTimeout:
                     default: Block
                     description: "Has one value and changes nothing: a roll has no timeout, and waits until the gate lets a store restart."
@@ -432,7 +439,7 @@ spec:
                   type:
                     default: RollingUpdate
                     description: |-
-                      `RollingUpdate`: the operator restarts stores, one after the other. `OnDelete`: a store restarts when somebody
+                      `RollingUpdate`: the operator restarts stores, in waves. `OnDelete`: a store restarts when somebody
                       evicts its Pod.
                     enum:
                     - RollingUpdate

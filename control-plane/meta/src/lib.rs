@@ -31,6 +31,7 @@
 mod apply;
 mod check;
 pub mod clock;
+mod concerned;
 pub mod destruction;
 mod error;
 pub mod gate;

@@ -26,7 +26,7 @@ fn begun(seed: u64, stores: u32, shards: u32) -> Run {
 
 impl Run {
     fn decision(&self) -> Option<v1::GateDecision> {
-        Some(v1::GateDecision { revision: self.state.revision(), at_ms: self.now_ms })
+        Some(v1::GateDecision { revision: self.state.revision(), at_ms: self.now_ms, ..Default::default() })
     }
 
     fn lease(&mut self, kind: DisruptionKind, store_id: u64, max_duration_ms: u64) -> v1::DisruptionLease {
@@ -290,7 +290,7 @@ fn a_store_with_replicas_is_removed_only_on_a_decision_of_now() {
     let mut op = v1::SetStoreState { store_id: victim, state, expected_revision, ..Default::default() };
     let refused = run.try_apply(Op::SetStoreState(op)).expect_err("it holds replicas");
     assert!(refused.message.contains("drain it first"), "{refused}");
-    op.lost = Some(v1::GateDecision { revision: 1, at_ms: run.now_ms });
+    op.lost = Some(v1::GateDecision { revision: 1, at_ms: run.now_ms, ..Default::default() });
     let refused = run.try_apply(Op::SetStoreState(op)).expect_err("an old decision");
     assert!(refused.message.contains("decide again"), "{refused}");
     run.store(victim).up = false;

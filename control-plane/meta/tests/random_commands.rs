@@ -153,7 +153,9 @@ fn aim(state: &State, mut op: Op, right: bool) -> Op {
     if !right {
         return op;
     }
-    let now = |state: &State| Some(v1::GateDecision { revision: state.revision(), at_ms: state.now_ms() });
+    let now = |state: &State| {
+        Some(v1::GateDecision { revision: state.revision(), at_ms: state.now_ms(), ..Default::default() })
+    };
     let lease = state.disruption_leases().last().map_or((0, 0), |l| (l.lease_id, l.token));
     match &mut op {
         Op::AcquireDisruption(op) => op.decision = now(state),
@@ -310,7 +312,7 @@ fn an_empty_store_takes_only_a_place_that_the_gate_gives_and_the_old_one_can_ret
         other => other,
     };
     apply(&mut state, 3, take(None)).expect_err("nobody asked the gate");
-    let decision = |revision| Some(v1::GateDecision { revision, at_ms: 3 });
+    let decision = |revision| Some(v1::GateDecision { revision, at_ms: 3, ..Default::default() });
     let revision = state.revision();
     let late = apply(&mut state, 3, take(decision(revision - 1))).expect_err("an old decision");
     assert_eq!(late.code, ErrorCode::Conflict);

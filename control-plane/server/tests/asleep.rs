@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 use support::{FakeStore, Shared, World, admin, channel, eventually, start_stores};
 use undb_proto::v1::control_client::ControlClient;
-use undb_proto::v1::{self, DisruptionKind, ErrorCode};
+use undb_proto::v1::{self, ErrorCode};
 use undb_server::Running;
 
 /// A store that has taken over from one of the model.
@@ -64,40 +64,27 @@ async fn status(running: &Running) -> v1::StatusResponse {
     admin(running).status(v1::Empty {}).await.expect("an answer").into_inner()
 }
 
-async fn may_stop(running: &Running, store: u64) -> v1::DisruptionResponse {
-    let request = v1::AcquireDisruptionRequest {
-        kind: DisruptionKind::Restart as i32,
-        stores: vec![store],
-        holder: "test".into(),
-        ttl_ms: 10_000,
-        max_duration_ms: 60_000,
-        dry_run: true,
-        ..Default::default()
-    };
-    admin(running).acquire_disruption(request).await.expect("an answer").into_inner()
-}
-
-/// All stores beat, hearing each other so, until it holds of the number of available shards and the gate's answer.
+/// All stores beat, hearing each other so, until it holds of the status.
 async fn until(
     running: &Running,
     sleepers: &mut [Sleeper],
     pair_ms_ago: BTreeMap<u64, u64>,
-    holds: impl Fn(&v1::StatusResponse, &v1::DisruptionResponse) -> bool,
+    holds: impl Fn(&v1::StatusResponse) -> bool,
 ) {
     let sleepers = tokio::sync::Mutex::new(sleepers);
-    eventually("status and gate", || async {
+    eventually("the status", || async {
         let mut sleepers = sleepers.lock().await;
         for sleeper in sleepers.iter_mut() {
             sleeper.beat(running, &pair_ms_ago).await;
         }
-        let (status, gate) = (status(running).await, may_stop(running, sleepers[0].next.store_id).await);
-        holds(&status, &gate).then_some(()).ok_or_else(|| format!("{pair_ms_ago:?}: {status:?}, {gate:?}"))
+        let status = status(running).await;
+        holds(&status).then_some(()).ok_or_else(|| format!("{pair_ms_ago:?}: {status:?}"))
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sleeping_shards_are_available_to_gate_and_status_as_long_as_their_stores_hear_each_other() {
+async fn sleeping_shards_are_available_as_long_as_their_stores_hear_each_other() {
     let dir = tempfile::tempdir().expect("a directory");
     let running = support::start(dir.path()).await;
     let world = Shared::new(parking_lot::Mutex::new(World::default()));
@@ -111,11 +98,9 @@ async fn sleeping_shards_are_available_to_gate_and_status_as_long_as_their_store
     let mut sleepers: Vec<Sleeper> = stores.iter().map(Sleeper::of).collect();
     let all = |ms_ago| stores.iter().map(|store| (store.id, ms_ago)).collect();
 
-    let is_fine = |status: &v1::StatusResponse, gate: &v1::DisruptionResponse| status.healthy && gate.done;
-    let is_down = |status: &v1::StatusResponse, gate: &v1::DisruptionResponse| {
-        status.stores.iter().all(|store| store.alive)
-            && status.shards_available == 0
-            && gate.blocking_count == status.shards as u32
+    let is_fine = |status: &v1::StatusResponse| status.healthy;
+    let is_down = |status: &v1::StatusResponse| {
+        status.stores.iter().all(|store| store.alive) && status.shards_available == 0
     };
     until(&running, &mut sleepers, BTreeMap::new(), is_down).await;
     until(&running, &mut sleepers, all(100), is_fine).await;

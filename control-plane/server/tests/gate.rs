@@ -9,7 +9,6 @@ use undb_proto::v1::{self, DisruptionKind, DisruptionPhase};
 use undb_server::{Running, embedded};
 
 async fn three_stores(dir: &std::path::Path, unsafe_gate_off: bool) -> (Running, Vec<support::FakeStore>) {
-    support::UNDATED.store(true, std::sync::atomic::Ordering::Relaxed);
     let mut config = config(dir);
     config.tuning.unsafe_gate_off = unsafe_gate_off;
     let running = embedded::start(config, support::shutdown()).await.expect("the control plane starts");
@@ -41,18 +40,55 @@ async fn acquire(running: &Running, store: u64) -> v1::DisruptionResponse {
     admin(running).acquire_disruption(request).await.expect("an answer").into_inner()
 }
 
-/// These stores never say which answer of control they follow, as those of an older build.
+/// As a process of control that gets the heartbeats of other stores only.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stores_whose_words_cannot_be_dated_are_not_stopped_however_well_they_look() {
+async fn the_gate_decides_by_what_stores_answer_and_needs_no_heartbeat() {
     let dir = tempfile::tempdir().expect("a directory");
     let (running, stores) = three_stores(dir.path(), false).await;
-    for store in &stores {
-        let denied = acquire(&running, store.id).await;
-        assert!(denied.error.is_none() && !denied.done && denied.lease.is_none(), "{denied:?}");
-        assert!(denied.blocking_count > 0 || !denied.refusal.is_empty(), "{denied:?}");
-    }
+    stores.iter().for_each(|store| store.quiet.begin());
+    eventually("stores that are not heard of", || async {
+        let status = admin(&running).status(v1::Empty {}).await.map_err(|e| e.to_string())?.into_inner();
+        status.stores.iter().all(|s| s.silent_ms > 2_000).then_some(()).ok_or_else(|| format!("{status:?}"))
+    })
+    .await;
+    eventually("a lease", || async {
+        let answer = acquire(&running, stores[0].id).await;
+        answer.done.then_some(()).ok_or_else(|| format!("{answer:?}"))
+    })
+    .await;
+    let second = acquire(&running, stores[1].id).await;
+    assert!(!second.done && second.blocking_count == 1, "{second:?}");
     let unknown = acquire(&running, 999).await;
     assert!(!unknown.done && !unknown.refusal.is_empty(), "{unknown:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_store_that_has_just_died_blocks_though_its_last_heartbeat_is_fresh() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (running, stores) = three_stores(dir.path(), false).await;
+    stores[2].kill();
+    let denied = acquire(&running, stores[0].id).await;
+    assert!(denied.error.is_none() && !denied.done && denied.blocking_count == 1, "{denied:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn three_stores_of_one_shard_are_planned_as_three_waves() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (running, stores) = three_stores(dir.path(), false).await;
+    let plan = async |name: &str| {
+        let request = v1::PlanRolloutRequest {
+            store_cluster: name.into(),
+            wave_percent_max: 100,
+            ..Default::default()
+        };
+        admin(&running).plan_rollout(request).await.expect("an answer").into_inner()
+    };
+    let planned = plan("default").await;
+    let mut waves: Vec<Vec<u64>> = planned.waves.into_iter().map(|wave| wave.stores).collect();
+    waves.sort();
+    assert_eq!(waves, stores.iter().map(|store| vec![store.id]).collect::<Vec<_>>());
+    assert_eq!(planned.wave_stores_max, 3);
+    assert_eq!(plan("other").await.error.map(|e| e.code()), Some(v1::ErrorCode::NotFound));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -113,15 +113,12 @@ impl v1::store_server::Store for AdminService {
         &self,
         request: Request<v1::ListReplicasRequest>,
     ) -> Result<Response<v1::ListReplicasResponse>, Status> {
-        let v1::ListReplicasRequest { authority, shard_id } = request.into_inner();
-        let error = self.store.authorize(authority).await.err();
-        let asked = match shard_id {
-            _ if error.is_some() => Vec::new(),
-            0 => self.store.all(),
-            shard_id => self.store.replica(shard_id).into_iter().collect(),
+        let request = request.into_inner();
+        let answer = match self.store.authorize(request.authority.clone()).await {
+            Ok(()) => crate::listing::answer(&self.store, &request).await,
+            Err(error) => v1::ListReplicasResponse { error: Some(error), ..Default::default() },
         };
-        let replicas = asked.iter().map(|replica| replica.report()).collect();
-        Ok(Response::new(v1::ListReplicasResponse { replicas, error, shard_id }))
+        Ok(Response::new(v1::ListReplicasResponse { shard_id: request.shard_id, ..answer }))
     }
 }
 

@@ -48,6 +48,7 @@ mod disk;
 mod error;
 mod large;
 mod level;
+mod listing;
 mod load;
 mod machine;
 mod memory;

@@ -140,7 +140,7 @@ async fn orders_of_an_older_authority_are_fenced() {
     let store_id = cluster.nodes[0].store_id;
     let list = async |control_lease| {
         let authority = v1::Authority { control_lease, ..cluster.authority(store_id).expect("one") };
-        let request = v1::ListReplicasRequest { authority: Some(authority), shard_id: 0 };
+        let request = v1::ListReplicasRequest { authority: Some(authority), ..Default::default() };
         cluster.admin(0).list_replicas(request).await.expect("an answer").into_inner()
     };
     assert_eq!(list(5).await.replicas.len(), 1);

@@ -167,6 +167,10 @@ impl ControlApi for AdminApi {
         self.named(self.admin.list_disruptions().await)
     }
 
+    async fn plan_rollout(&self, request: v1::PlanRolloutRequest) -> Result<v1::PlanRolloutResponse> {
+        self.named(self.admin.plan_rollout(request).await)
+    }
+
     async fn set_store(
         &self,
         store_id: u64,

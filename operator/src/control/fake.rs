@@ -108,6 +108,10 @@ impl ControlApi for FakeControl {
         self.called("list".into(), |s| s.leases.clone())
     }
 
+    async fn plan_rollout(&self, request: v1::PlanRolloutRequest) -> Result<v1::PlanRolloutResponse> {
+        self.called(format!("plan_rollout {:?}", request.stores), |_| Default::default())
+    }
+
     async fn set_store(
         &self,
         store_id: u64,

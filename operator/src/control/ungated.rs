@@ -69,6 +69,10 @@ impl ControlApi for Ungated {
         Ok(Vec::new())
     }
 
+    async fn plan_rollout(&self, request: v1::PlanRolloutRequest) -> Result<v1::PlanRolloutResponse> {
+        self.0.plan_rollout(request).await
+    }
+
     async fn set_store(
         &self,
         store_id: u64,

@@ -7,6 +7,7 @@
 
 use super::model::Lease;
 use super::plan::{Action, Target};
+use super::wave;
 use super::world::{Offline, World};
 use crate::control::ControlApi;
 use crate::error::{Error, Result};
@@ -27,18 +28,26 @@ pub struct Effect {
     pub denials: Vec<(String, Denial)>,
     /// To be told: reason and note.
     pub events: Vec<(&'static str, String)>,
-    /// This store was stopped.
+    /// This store was stopped; of a wave, the first.
     pub stopped: Option<String>,
     /// What the gate was asked for, and the reason of a no; for metrics.
     pub decisions: Vec<(Source, Option<String>)>,
 }
 
 impl Effect {
-    fn event(reason: &'static str, note: impl Into<String>) -> Self {
+    pub(super) fn event(reason: &'static str, note: impl Into<String>) -> Self {
         Self { events: vec![(reason, note.into())], ..Self::default() }
     }
 
-    fn asked_for(mut self, source: Source) -> Self {
+    /// With what came of something that was done after it, or beside it.
+    pub(super) fn add(&mut self, other: Self) {
+        self.denials.extend(other.denials);
+        self.events.extend(other.events);
+        self.decisions.extend(other.decisions);
+        self.stopped = self.stopped.take().or(other.stopped);
+    }
+
+    pub(super) fn asked_for(mut self, source: Source) -> Self {
         let reason =
             |denial: &Denial| denial.blocking.first().map_or("Refused", |b| b.reason.as_str()).to_owned();
         self.decisions = self.denials.iter().map(|(_, denial)| (source, Some(reason(denial)))).collect();
@@ -97,9 +106,10 @@ pub async fn perform(world: &dyn World, cluster_uid: &str, action: &Action) -> R
             return Ok(Effect::event("DrainCompleted", format!("{store} has left")));
         }
 
-        Action::Restart { targets } => {
-            return Ok(restart(world, cluster_uid, targets).await?.asked_for(Source::Roll));
+        Action::Restart { targets, wave_len_max } => {
+            return wave::begin(world, cluster_uid, targets, *wave_len_max).await;
         }
+        Action::GoOn { wave } => return wave::go_on(world, cluster_uid, wave).await,
         Action::Remove { target } => return Ok(remove(world, target).await?.asked_for(Source::ScaleIn)),
         Action::RemoveLost { store, store_id } => {
             return Ok(remove_lost(world, store, *store_id).await?.asked_for(Source::Replacement));
@@ -124,10 +134,7 @@ async fn first_of(world: &dyn World, cluster_uid: &str, alternatives: &[Action])
         // Boxed, because an alternative could be a list again.
         let effect = Box::pin(perform(world, cluster_uid, action)).await?;
         let is_refused = !effect.denials.is_empty() && effect.stopped.is_none();
-        all.denials.extend(effect.denials);
-        all.events.extend(effect.events);
-        all.decisions.extend(effect.decisions);
-        all.stopped = effect.stopped;
+        all.add(effect);
         if !is_refused {
             break;
         }
@@ -135,7 +142,7 @@ async fn first_of(world: &dyn World, cluster_uid: &str, alternatives: &[Action])
     Ok(all)
 }
 
-fn control(world: &dyn World) -> Result<&dyn ControlApi> {
+pub(super) fn control(world: &dyn World) -> Result<&dyn ControlApi> {
     world.control().ok_or_else(|| Error::ControlPlaneUnreachable {
         namespace: String::new(),
         control_plane: String::new(),
@@ -145,31 +152,6 @@ fn control(world: &dyn World) -> Result<&dyn ControlApi> {
 
 async fn set_store(world: &dyn World, store_id: u64, action: StoreAction) -> Result<()> {
     control(world)?.set_store(store_id, action, false).await.map(|_| ())
-}
-
-/// The first target that the gate grants; the others' denials are told.
-async fn restart(world: &dyn World, cluster_uid: &str, targets: &[Target]) -> Result<Effect> {
-    let mut effect = Effect::default();
-    for target in targets {
-        let holder = Holder::StoreCluster(cluster_uid.to_owned());
-        match stop(world, target, DisruptionKind::Restart, holder).await? {
-            None => {
-                effect
-                    .events
-                    .push(("StoreRestarted", format!("{} restarts with its new template", target.store)));
-                effect.stopped = Some(target.store.clone());
-                return Ok(effect);
-            }
-            Some(Waiting { has_lease, denial }) => {
-                effect.denials.push((target.store.clone(), denial));
-                // A lease is worked on until it is gone: no second store meanwhile.
-                if has_lease {
-                    return Ok(effect);
-                }
-            }
-        }
-    }
-    Ok(effect)
 }
 
 async fn remove(world: &dyn World, target: &Target) -> Result<Effect> {
@@ -201,9 +183,9 @@ async fn ask_for_room(world: &dyn World, store: &str, uid: &str, store_id: u64) 
     Ok(Effect { denials: vec![(store.to_owned(), denial)], ..Effect::default() })
 }
 
-struct Waiting {
-    has_lease: bool,
-    denial: Denial,
+pub(super) struct Waiting {
+    pub has_lease: bool,
+    pub denial: Denial,
 }
 
 /// The fence of a store, in a pass.
@@ -228,7 +210,7 @@ impl FenceApi for OfStore<'_> {
 }
 
 /// None: its Pod is being evicted.
-async fn stop(
+pub(super) async fn stop(
     world: &dyn World,
     target: &Target,
     kind: DisruptionKind,

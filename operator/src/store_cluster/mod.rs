@@ -10,8 +10,8 @@
 //! A pass runs every 2 s while there is something to do, else every 15 s, and on every change of a Store, Pod
 //! or Node.
 //!
-//! - Of our own leases (roll, scale-in) there is at most one. A roll that is refused for one store asks for
-//!   the next. A store that has the new template and is not ready holds the roll, so a bad image stops one
+//! - Our own leases are those of one wave of a roll (`wave`), or one of a scale-in. A roll that is refused for one wave
+//!   asks for the next. A store that has the new template and is not ready holds the roll, so a bad image stops one
 //!   store; rolling back asks the gate too, and says that the container does not run.
 //! - Numbers of stores are never used again. Victims of a scale-in carry the annotation `undb.io/scale-in`,
 //!   so that it can be called off without undoing what a person set (`spec.offline`).
@@ -45,6 +45,7 @@ pub mod store_status;
 #[cfg(test)]
 mod tests;
 pub mod volumes;
+mod wave;
 pub mod world;
 
 /// The controller of this kind.

@@ -6,6 +6,7 @@ use crate::fence::Fence;
 use crate::gate::{self, Holder};
 use std::collections::BTreeSet;
 use undb_proto::v1::{DisruptionLease, DisruptionPhase as Phase};
+use undb_spec::MaxUnavailable;
 
 /// All of it.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -37,6 +38,7 @@ pub struct Cluster {
     pub is_paused: bool,
     /// False: a store takes a change when its Pod is evicted by somebody else.
     pub is_rolling: bool,
+    pub max_unavailable: MaxUnavailable,
     /// What Pods are to have.
     pub template_hash: String,
     /// None: a person replaces lost stores.

@@ -202,6 +202,7 @@ fn cluster(parent: &StoreCluster, desired: &Desired) -> Cluster {
         replicas: usize::try_from(spec.replicas).unwrap_or(usize::MAX),
         is_paused: spec.paused,
         is_rolling: spec.update_strategy.kind == UpdateStrategyType::RollingUpdate,
+        max_unavailable: spec.update_strategy.max_unavailable.unwrap_or_default(),
         template_hash: desired.template_hash.clone(),
         replace_after_ms: is_automatic.then(|| u64::from(replace.after_seconds) * 1000),
         is_claim_deleted: spec.persistent_volume_claim_retention_policy.when_scaled

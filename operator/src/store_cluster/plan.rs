@@ -5,11 +5,11 @@
 //! leases   stopped, back, given up: each lease is brought to its end
 //! replace  a store whose node is gone: another first, then the old one for ever  \
 //! scale    more: made; fewer: one leaves, once its data has                       > one step a pass
-//! roll     a Pod that is not as wanted: restarted, if the gate allows            /
+//! roll     Pods that are not as wanted: a wave restarts, if the gate allows      /
 //! ```
 //! Invariants, which the model test checks: at most one disruptive action a plan; none while the control
-//! plane is unknown; no lease ends while a fence of its stores is open; only one store at a time is being
-//! restarted or removed by us.
+//! plane is unknown; no lease ends while a fence of its stores is open; we restart one wave at a time, or
+//! remove one store.
 
 mod leases;
 mod replace;
@@ -104,9 +104,14 @@ pub enum Action {
         store: String,
     },
 
-    /// Disruptive: the first of these that the gate grants is stopped, to come back.
+    /// Disruptive: the first wave of these of which the gate grants any is stopped, to come back.
     Restart {
         targets: Vec<Target>,
+        wave_len_max: usize,
+    },
+    /// Disruptive: the wave that has its leases goes on.
+    GoOn {
+        wave: Vec<Target>,
     },
     /// Disruptive: an empty store is stopped, not to come back.
     Remove {
@@ -139,6 +144,7 @@ impl Action {
         // Without `_`, so that a new action does not compile before somebody has decided which it is.
         match self {
             Self::Restart { .. }
+            | Self::GoOn { .. }
             | Self::Remove { .. }
             | Self::RemoveLost { .. }
             | Self::FirstOf { .. }

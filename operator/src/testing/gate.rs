@@ -334,6 +334,12 @@ impl ControlApi for Connected {
         self.call("list", |state, _| Ok(state.leases.clone())).await
     }
 
+    async fn plan_rollout(&self, request: v1::PlanRolloutRequest) -> Result<v1::PlanRolloutResponse> {
+        let alone = |id: &u64| v1::Wave { stores: vec![*id], ..Default::default() };
+        let waves = request.stores.iter().map(alone).collect();
+        self.call("plan_rollout", |_, _| Ok(v1::PlanRolloutResponse { waves, ..Default::default() })).await
+    }
+
     async fn set_store(&self, id: u64, action: StoreAction, lost: bool) -> Result<v1::SetStoreResponse> {
         self.call("set_store", |state, _| {
             let up = state.is_up(id);

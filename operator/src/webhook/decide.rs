@@ -1,5 +1,6 @@
 //! Whether a Pod may be evicted: looked up, asked of the gate, never waited for.
 
+use super::node;
 use super::review::{Denied, Review, cause};
 use crate::control::ControlApi;
 use crate::ctx::Ctx;
@@ -20,7 +21,7 @@ use undb_proto::v1::{
 use undb_spec::EvictionWebhook;
 use undb_spec::k8s::StoreCluster;
 
-/// The whole conversation with the control plane.
+/// The whole conversation with the control plane. One that is cut off has left its lease, and the next goes on.
 const CONTROL_PLANE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Each read of, and write to, the API server.
 const API_TIMEOUT: Duration = Duration::from_secs(2);
@@ -73,11 +74,11 @@ pub(super) async fn decide(ctx: &Ctx, request: &Review) -> Verdict {
             Ok(None) => return allow("there is no such Pod"),
             Err(error) => return unknown(&error),
         };
-    let store = match look(&pod, request) {
+    let store = match look(&pod, request.uid.as_deref()) {
         Looked::Verdict(verdict) => return verdict,
         Looked::Store(store) => store,
     };
-    match store_verdict(ctx, &store, request).await {
+    match store_verdict(ctx, &pod, &store, request).await {
         Ok(verdict) => verdict,
         Err(error) => unknown(&error),
     }
@@ -89,7 +90,8 @@ fn unknown(error: &Error) -> Verdict {
     Verdict::Deny(Denied::because(format!("not known whether it may stop: {error}")))
 }
 
-fn look(pod: &Pod, request: &Review) -> Looked {
+/// `meant`: the uid that the eviction names, if any.
+fn look(pod: &Pod, meant: Option<&str>) -> Looked {
     let labels = pod.labels();
     let label = |name: &str| labels.get(name).map(String::as_str).unwrap_or_default();
     let ours = label("app.kubernetes.io/name") == "undb"
@@ -102,7 +104,7 @@ fn look(pod: &Pod, request: &Review) -> Looked {
         return verdict("not a store: its disruption budget decides");
     }
     let uid = pod.uid().unwrap_or_default();
-    if request.uid.as_ref().is_some_and(|wanted| *wanted != uid) {
+    if meant.is_some_and(|meant| meant != uid) {
         return verdict("another Pod of that name is meant");
     }
     let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref()).unwrap_or_default();
@@ -111,8 +113,8 @@ fn look(pod: &Pod, request: &Review) -> Looked {
         return verdict("it does not serve");
     }
     Looked::Store(StorePod {
-        namespace: request.namespace.clone(),
-        name: request.pod.clone(),
+        namespace: pod.namespace().unwrap_or_default(),
+        name: pod.name_any(),
         uid,
         store_cluster: label(workload::LABEL_STORE_CLUSTER).into(),
         control_plane: label(workload::LABEL_CONTROL_PLANE).into(),
@@ -139,7 +141,7 @@ async fn within<T>(limit: Duration, whom: &str, call: impl Future<Output = Resul
     tokio::time::timeout(limit, call).await.map_err(late)?
 }
 
-async fn store_verdict(ctx: &Ctx, store: &StorePod, request: &Review) -> Result<Verdict> {
+async fn store_verdict(ctx: &Ctx, pod: &Pod, store: &StorePod, request: &Review) -> Result<Verdict> {
     let clusters: Api<StoreCluster> = Api::namespaced(ctx.client.clone(), &store.namespace);
     let read = async { Ok(clusters.get_opt(&store.store_cluster).await?) };
     let cluster = within(API_TIMEOUT, "the API server", read).await?;
@@ -156,9 +158,16 @@ async fn store_verdict(ctx: &Ctx, store: &StorePod, request: &Review) -> Result<
     if let Some(second) = within(API_TIMEOUT, "the API server", second).await? {
         return Ok(Verdict::Deny(Denied::because(fence::two_budgets(&second))));
     }
+    let on_node = within(API_TIMEOUT, "the API server", node::drained_with(ctx, pod)).await?;
+    let serving = |pod: &Pod| match look(pod, None) {
+        Looked::Store(store) => Some(store),
+        Looked::Verdict(_) => None,
+    };
+    let on_node: Vec<StorePod> = on_node.iter().filter_map(serving).collect();
     let fence_api = OfStore { ctx, store };
     let asked = permit::ask(&fence_api, async |fence: Fence| {
-        let asked = within(CONTROL_PLANE_TIMEOUT, "the control plane", ask(ctx, store, &fence, request));
+        let asked =
+            within(CONTROL_PLANE_TIMEOUT, "the control plane", ask(ctx, store, &on_node, &fence, request));
         let asked = match asked.await {
             // It never registered, so it keeps nothing; whoever opened its budget has seen that.
             Err(Error::Missing { what: NO_RECORD, .. }) if fence.is_open => Asked::Unregistered,
@@ -230,34 +239,81 @@ enum Asked {
     },
 }
 
-async fn ask(ctx: &Ctx, store: &StorePod, fence: &Fence, request: &Review) -> Result<Asked> {
+/// `on_node`: the stores that are drained with it, itself among them.
+async fn ask(
+    ctx: &Ctx,
+    store: &StorePod,
+    on_node: &[StorePod],
+    fence: &Fence,
+    request: &Review,
+) -> Result<Asked> {
     let control = ctx.control.connect(&store.namespace, &store.control_plane).await?;
+    let control = control.as_ref();
     let (status, leases) = tokio::try_join!(control.status(), control.list())?;
-    let address = names::store_address(&store.name, &store.store_cluster, &store.namespace);
-    let store_id = store_id(&status, &address).ok_or_else(|| Error::Missing {
+    let id = store_id(&status, &store.address()).ok_or_else(|| Error::Missing {
         what: NO_RECORD,
-        name: address,
+        name: store.address(),
         remedy: "the control plane does not know it (yet)".into(),
     })?;
-    let holder = Holder::Eviction(store.uid.clone());
-    let stopped = if store.is_stopped { vec![store_id] } else { Vec::new() };
+    let alone = question(&[(id, store)], fence);
+    let known: Vec<(u64, &StorePod)> =
+        on_node.iter().filter_map(|pod| Some((store_id(&status, &pod.address())?, pod))).collect();
     // A store is under one lease at most: while a roll has it, one of our own would be refused.
-    if let Some(lease) = safe_lease(&leases, store_id, ctx.clock.now_ms())
-        && lease.holder != holder.to_string()
-    {
-        return still_safe(control.as_ref(), lease, &stopped).await;
+    if let Some(lease) = leases.iter().find(|lease| lease.stores.contains(&id)) {
+        let is_ours = Holder::parse(&lease.holder).is_some_and(|holder| holder.evicts(&store.uid));
+        if is_ours && lease.stores.len() > 1 && !request.dry_run {
+            let stopped = question(&known, fence).stopped.into_iter().chain(alone.stopped.clone()).collect();
+            return Ok(gate::may_stop_with(control, lease.clone(), &Ask { stopped, ..alone }).await?.into());
+        }
+        if lease.holder != alone.holder.to_string() && is_safe(lease, ctx.clock.now_ms()) {
+            return still_safe(control, lease, &alone.stopped).await;
+        }
     }
-    let duration_ms = gate::DURATION_MS;
-    let (kind, stores, is_open) = (DisruptionKind::Restart, vec![store_id], fence.is_open);
-    let ask = Ask { kind, stores, holder, stopped, duration_ms, is_open };
     if request.dry_run {
-        let denial = gate::look(control.as_ref(), &ask).await?;
+        let denial = gate::look(control, &alone).await?;
         return Ok(denial.map_or(Asked::Safe, |denial| Asked::Wait { drains: false, denial }));
     }
-    Ok(match gate::may_stop(control.as_ref(), &ask).await? {
-        Answer::Safe(_) => Asked::Safe,
-        Answer::Wait { lease, denial } => Asked::Wait { drains: lease.is_some(), denial },
-    })
+    let is_free = |(id, _): &(u64, &StorePod)| !leases.iter().any(|lease| lease.stores.contains(id));
+    let together: Vec<(u64, &StorePod)> = known.into_iter().filter(is_free).collect();
+    if together.len() > 1 && together.iter().any(|(other, _)| *other == id) {
+        match gate::may_stop(control, &question(&together, fence)).await? {
+            Answer::Wait { lease: None, denial } if !is_for_a_while(&denial) => {}
+            answer => return Ok(answer.into()),
+        }
+    }
+    Ok(gate::may_stop(control, &alone).await?.into())
+}
+
+/// For the eviction of these stores.
+fn question(stores: &[(u64, &StorePod)], fence: &Fence) -> Ask {
+    Ask {
+        kind: DisruptionKind::Restart,
+        stores: stores.iter().map(|(id, _)| *id).collect(),
+        holder: Holder::of_evictions(stores.iter().map(|(_, pod)| pod.uid.as_str())),
+        stopped: stores.iter().filter(|(_, pod)| pod.is_stopped).map(|(id, _)| *id).collect(),
+        duration_ms: gate::DURATION_MS,
+        is_open: fence.is_open,
+    }
+}
+
+/// Only the leases of others are in the way, as those of another node. Its turn comes when they end.
+fn is_for_a_while(denial: &Denial) -> bool {
+    !denial.blocking.is_empty() && denial.blocking.iter().all(|shard| shard.reason == "UnderLease")
+}
+
+impl StorePod {
+    fn address(&self) -> String {
+        names::store_address(&self.name, &self.store_cluster, &self.namespace)
+    }
+}
+
+impl From<Answer> for Asked {
+    fn from(answer: Answer) -> Self {
+        match answer {
+            Answer::Safe(_) => Self::Safe,
+            Answer::Wait { lease, denial } => Self::Wait { drains: lease.is_some(), denial },
+        }
+    }
 }
 
 /// The gate's yes to somebody else may be of a while ago: it is judged again, and the lease not prolonged.
@@ -283,13 +339,9 @@ fn store_id(status: &StatusResponse, address: &str) -> Option<u64> {
     there.map(|s| s.store_id).max()
 }
 
-/// A lease that lets the store stop now.
-fn safe_lease(leases: &[DisruptionLease], store_id: u64, now_ms: u64) -> Option<&DisruptionLease> {
-    leases.iter().find(|lease| {
-        lease.stores.contains(&store_id)
-            && lease.phase() == DisruptionPhase::SafeToStop
-            && lease.expires_at_ms > now_ms
-    })
+/// It lets its stores stop now.
+fn is_safe(lease: &DisruptionLease, now_ms: u64) -> bool {
+    lease.phase() == DisruptionPhase::SafeToStop && lease.expires_at_ms > now_ms
 }
 
 fn deny(drains: bool, denial: &Denial) -> Verdict {

@@ -8,6 +8,7 @@
 //!        granted, drains  429 "drain begun, N leaders left"      the client comes again
 //!        SAFE_TO_STOP     its PDB is opened; allowed
 //! ```
+//! On a cordoned node the stores of a StoreCluster are asked for together (`node`).
 //! A store under somebody else's lease may go when that lease says SAFE_TO_STOP and the gate says yes again.
 //! An open budget is an answer of the past: when the gate says no by now, it is closed.
 //!
@@ -23,6 +24,7 @@ pub mod certificate;
 mod decide;
 mod identity;
 mod listen;
+mod node;
 mod review;
 
 pub use decide::Verdict;

@@ -15,6 +15,8 @@ use std::time::Duration;
 use tower::ServiceExt;
 use undb_proto::v1;
 
+mod node;
+
 const NS: &str = "data";
 const POD: &str = "main-0";
 const ADDRESS: &str = "main-0.main-stores.data.svc:7400";

@@ -133,6 +133,11 @@ impl Admin {
         Ok(leases)
     }
 
+    /// Which stores could restart together. It begins nothing, and each store still needs its lease.
+    pub async fn plan_rollout(&self, request: v1::PlanRolloutRequest) -> Result<v1::PlanRolloutResponse> {
+        call!(self, plan_rollout, request)
+    }
+
     /// Cordons, uncordons, drains or removes a store.
     pub async fn set_store(
         &self,

@@ -21,6 +21,7 @@ pub mod release;
 pub mod remove;
 pub mod reshape;
 pub mod resp;
+pub mod rollout;
 pub mod run;
 pub mod status;
 pub mod store_action;
@@ -52,6 +53,7 @@ pub async fn run(command: Command) -> Outcome {
         Command::Move(Move::Replica(args)) => move_replica::run(args).await,
         Command::Split(args) => reshape::split(args).await,
         Command::Merge(args) => reshape::merge(args).await,
+        Command::Rollout(args) => rollout::run(args).await,
         Command::Meta(args) => meta::run(args).await,
         Command::Kv(args) => kv::run(args).await,
         Command::Resp(args) => resp::run(args).await,

@@ -105,6 +105,7 @@ pub(super) const RULES: &[Rule] = &[
     rule(SC, "spec", "!has(self.engine.memory) || !has(self.resources) || !has(self.resources.limits) || !('memory' in self.resources.limits) || quantity(string(self.engine.memory)).isLessThan(quantity(string(self.resources.limits['memory'])))", "the engine's memory must be less than the container's limit, or the store is killed; leave about half of it to connections and the log").field(".engine.memory"),
     rule(SC, "spec.resources", RESOURCES, RESOURCES_MESSAGE),
     rule(SC, "spec.topology.spread", "self.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?$')", "this is the key of a node label, for example topology.kubernetes.io/zone or kubernetes.io/hostname"),
+    rule(SC, "spec.updateStrategy.maxUnavailable", "string(self).matches('^([1-9][0-9]{0,5}|([1-9][0-9]?|100)%)$')", "write a number of stores, 1 or more, or a share of them, 1% to 100%"),
     rule(SC, "spec.podTemplate.metadata.labels", OUR_LABELS, OUR_LABELS_MESSAGE),
     //
     rule(ST, "", "self.metadata.name.startsWith(self.spec.storeCluster + '-') && self.metadata.name.matches('-(0|[1-9][0-9]*)$')", "Stores are made by the operator, with metadata.name <storeCluster>-<ordinal>; raise replicas of the StoreCluster to get another one"),

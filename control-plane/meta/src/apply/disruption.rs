@@ -6,15 +6,16 @@
 //!                 '-> gone
 //! ```
 //! Whether shards bear it is decided by `gate` on what was observed, which is not part of the state. What is
-//! checked here is that nothing has changed since that decision, and that it is not old. A decision is at
-//! most 5 s old, and is taken at its own revision only, so two deciders cannot both have a yes.
+//! checked here is that nothing that it rests on has changed since (`concerned`), and that it is at most 5 s old. So
+//! two deciders cannot both have a yes for one shard, and what happens to other shards keeps nobody waiting.
 //!
 //! Expiry changes nothing by itself: the stores go on counting as down until they are proven up. A drain that
 //! never was safe to stop may be called off; a lease that says SAFE_TO_STOP ends only by way of CATCHING_UP.
 //! No shard is begun on a store under a lease.
 
 use super::{Done, unchanged};
-use crate::{Reject, State};
+use crate::concerned::changed_since;
+use crate::{Feature, Reject, State};
 use undb_proto::v1::{self, DisruptionKind, DisruptionPhase as Phase, ErrorCode, StoreState};
 
 /// A decision of the gate that is older says nothing about now, though no record changed.
@@ -39,7 +40,7 @@ impl State {
         for store_id in &stores {
             self.refuse_unless_free(*store_id)?;
         }
-        self.check_decision(op.decision)?;
+        self.check_decision(op.decision, &stores)?;
         let lease = v1::DisruptionLease {
             lease_id: self.cluster.next_id,
             token: self.next_revision(),
@@ -78,7 +79,7 @@ impl State {
         if wanted != Phase::Unspecified && wanted != lease.phase() {
             self.check_step(&lease, wanted)?;
             if wanted == Phase::SafeToStop {
-                self.check_decision(op.decision)?;
+                self.check_decision(op.decision, &lease.stores)?;
             }
             lease.phase = wanted as i32;
             lease.phase_since_ms = self.now_ms;
@@ -112,7 +113,7 @@ impl State {
                     "store {store_id} is not proven up; it counts as down"
                 )));
             }
-            self.check_decision(op.decision)?;
+            self.check_decision(op.decision, &lease.stores)?;
         }
         self.disruption_leases.remove(&op.lease_id);
         let change = v1::MetaChange { deleted_disruption_leases: vec![op.lease_id], ..Default::default() };
@@ -138,13 +139,21 @@ impl State {
     }
 
     /// The compare-and-set: what the gate looked at is what there is.
-    pub(super) fn check_decision(&self, decision: Option<v1::GateDecision>) -> Result<(), Reject> {
+    pub(super) fn check_decision(
+        &self,
+        decision: Option<v1::GateDecision>,
+        stores: &[u64],
+    ) -> Result<(), Reject> {
         let decision = decision.ok_or_else(|| Reject::invalid("the decision of the gate is missing"))?;
-        if decision.revision != self.revision {
-            let message = format!(
-                "the gate decided at revision {}, metadata is at {}; decide again",
-                decision.revision, self.revision
-            );
+        let revision = decision.revision;
+        // Below the level there may be members that do not know the field, and all must come to the same.
+        let changed = match decision.scoped && self.allows(Feature::Motion) && revision <= self.revision {
+            true => changed_since(self, &stores.iter().copied().collect(), revision),
+            false => (revision != self.revision).then(|| "metadata".to_owned()),
+        };
+        if let Some(what) = changed {
+            let message =
+                format!("{what} has changed since the gate decided at revision {revision}; decide again");
             return Err(Reject::conflict(message));
         }
         let age_ms = self.now_ms.saturating_sub(decision.at_ms);

@@ -70,7 +70,7 @@ impl State {
             let superseded_by = op.uuid.clone();
             written.push(match op.gated {
                 true => {
-                    self.check_decision(op.replaces)?;
+                    self.check_decision(op.replaces, &[old.store_id])?;
                     v1::StoreRecord { address: String::new(), superseded_by, ..old }
                 }
                 // As older builds wrote it: an entry of the log means for ever what it meant.
@@ -125,7 +125,9 @@ impl State {
                 let message = format!("store {} is removed for ever", op.store_id);
                 return Err(Reject::new(ErrorCode::Fenced, message));
             }
-            (_, StoreState::StoreRemoved) if op.lost.is_some() => self.check_decision(op.lost)?,
+            (_, StoreState::StoreRemoved) if op.lost.is_some() => {
+                self.check_decision(op.lost, &[op.store_id])?
+            }
             (_, StoreState::StoreRemoved) => self.refuse_while_listed(op.store_id)?,
             (StoreState::StoreDraining, StoreState::StoreDraining) => {
                 self.refuse_while_listed(op.store_id)?

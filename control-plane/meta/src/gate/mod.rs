@@ -3,20 +3,23 @@
 //! ```text
 //! metadata (shards, tables, stores, leases) --.
 //!                                             +--> decide --> Granted | Denied{who blocks, why, since when}
-//! observations (leaders' reports, heartbeats)-'
+//! observations (what stores answer when asked)'
 //! ```
 //! It is asked twice for one disruption: to acquire the lease ([`Step::Acquire`]; then leaders are moved
 //! away) and before anything stops ([`Step::Stop`]). Both answers carry the revision that they are true
-//! of, and the state machine takes them only at that revision.
+//! of, and the state machine takes them only while nothing that concerns these stores has changed.
 //!
 //! For every shard with a replica on the stores asked for, all of this must be known to hold:
 //! - its leader reported lately, and nobody names a newer term;
 //! - its configuration is the one of metadata and is not changing, unless the joint change under way is
-//!   the one that moves the replica away;
+//!   the one that moves the replica away; it neither splits nor merges;
 //! - in each half of its configuration, voters on other stores that serve, that have caught up as the
 //!   leader said twice, and that are under no other lease (expired ones included), are a quorum and at
 //!   least the table's `min_available`;
 //! - to stop: the leader is on another store, by its own report; REMOVE: no replica is left.
+//!
+//! A replica that a store has and metadata does not list blocks until its leader says that it is no member. One of a
+//! shard that metadata does not know, as the child of a split, blocks while its table lives.
 //!
 //! A RESTART may also stop a store of which it is known that it takes part in nothing, when no shard
 //! that is available stops being so. REMOVE also needs a target for each replica, and to stop the store's own
@@ -33,24 +36,29 @@
 //!
 //! Never: guesses. What is not known blocks.
 //!
-//! Where to start: the rules of one shard -> `shard`; what was seen -> `observe`; that a store is back
-//! -> `proven`; room for what is moved -> `target`.
+//! Where to start: the rules of one shard -> `shard`; whom to ask -> `inquiry`; what was seen -> `observe`; that a
+//! store is back -> `proven`; room for what is moved -> `target`; which stores can go together -> `waves`.
 
+mod inquiry;
 mod observe;
 mod proven;
 mod shard;
 mod target;
 #[cfg(test)]
 mod tests;
+mod waves;
 
+pub use inquiry::{Call, Inquiry};
 pub use observe::{LeaderReport, Observations, Progress, ShardSeen, StoreSeen};
 pub use proven::proven_up;
+pub use waves::{Roll, Wave, Waves, waves};
 
-use crate::State;
+use crate::concerned::shards_on;
 use crate::destruction::StoreHolds;
 use crate::plan::Now;
 use crate::state::{range_of, shard_of};
-use std::collections::BTreeSet;
+use crate::{Feature, State};
+use std::collections::{BTreeMap, BTreeSet};
 use undb_proto::v1::{self, DisruptionKind, StoreState};
 
 /// How many blocking shards an answer names.
@@ -128,6 +136,20 @@ pub struct Blocking {
     pub since_ms: Option<u64>,
 }
 
+impl Blocking {
+    fn of(state: &State, record: &v1::ShardRecord, reason: Reason) -> Self {
+        let shard = shard_of(record);
+        let (start, end) = range_of(record);
+        Self {
+            shard_id: shard.shard_id,
+            table: state.table(shard.table_id).map(|t| t.name.clone()).unwrap_or_default(),
+            range: v1::KeyRange { start: start.to_vec().into(), end: end.to_vec().into() },
+            reason,
+            since_ms: None,
+        }
+    }
+}
+
 /// Why a shard blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Reason {
@@ -139,6 +161,10 @@ pub enum Reason {
     StaleObservation,
     #[error("its configuration is changing")]
     ConfigChangeInProgress,
+    #[error("it is being split or merged")]
+    RangeChangeInProgress,
+    #[error("store {0} has a replica of it, and metadata does not know the shard")]
+    UnknownShard(u64),
     #[error("replica {0} has not caught up")]
     ReplicaLagging(u64),
     #[error("store {0} has not been heard of lately")]
@@ -169,6 +195,8 @@ impl Reason {
             Self::NoLeaderKnown => "NoLeaderKnown",
             Self::StaleObservation => "StaleObservation",
             Self::ConfigChangeInProgress => "ConfigChangeInProgress",
+            Self::RangeChangeInProgress => "RangeChangeInProgress",
+            Self::UnknownShard(_) => "UnknownShard",
             Self::ReplicaLagging(_) => "ReplicaLagging",
             Self::StoreSilent(_) => "StoreSilent",
             Self::StoreDown(_) => "StoreDown",
@@ -191,6 +219,11 @@ pub fn decide(
     question: &Question,
 ) -> Decision {
     Gate::new(state, observations, settings, now, question).decide()
+}
+
+/// A yes, of this moment and this revision.
+pub fn granted(state: &State, now: Now) -> v1::GateDecision {
+    v1::GateDecision { revision: state.revision(), at_ms: now.wall_ms, scoped: state.allows(Feature::Motion) }
 }
 
 /// The rules that tests switch off one by one, to see that the tests notice.
@@ -273,9 +306,14 @@ impl<'a> Gate<'a> {
         if let Some(refusal) = self.refuse_stores() {
             return Decision::Denied(Denial { refusal, ..Denial::default() });
         }
-        let mut blocking: Vec<Blocking> =
-            self.state.shards().filter(|s| self.touches(s)).filter_map(|s| self.blocking(s)).collect();
-        // Last, because it looks at every shard and every store.
+        let listed = shards_on(self.state, &self.question.stores);
+        let mut unlisted = self.unlisted();
+        unlisted.retain(|shard_id, _| !listed.contains_key(shard_id));
+        let concerned = listed.values().chain(unlisted.values());
+        let mut blocking: Vec<Blocking> = concerned.filter_map(|s| self.blocking(s)).collect();
+        blocking.extend(self.unknown());
+        blocking.sort_by_key(|b| b.shard_id);
+        // Last, because it looks at every store.
         if blocking.is_empty()
             && self.question.kind == DisruptionKind::Remove
             && self.question.step == Step::Acquire
@@ -287,9 +325,11 @@ impl<'a> Gate<'a> {
             if let Some(refusal) = self.refuse_unless_emptied() {
                 return Decision::Denied(Denial { refusal, ..Denial::default() });
             }
+            // Metadata could not tell that a shard which it does not list here is concerned.
+            let granted = granted(self.state, self.now);
             return Decision::Granted(v1::GateDecision {
-                revision: self.state.revision(),
-                at_ms: self.now.wall_ms,
+                scoped: granted.scoped && unlisted.is_empty(),
+                ..granted
             });
         }
         let blocking_count = blocking.len();
@@ -343,13 +383,33 @@ impl<'a> Gate<'a> {
         })
     }
 
-    /// By metadata, or by what its leader last said: either may be behind the other.
-    fn touches(&self, record: &v1::ShardRecord) -> bool {
-        let shard = shard_of(record);
+    /// Shards that are on the stores asked for by their leader's word, or by that of the store where no leader says
+    /// otherwise: metadata may be behind either.
+    fn unlisted(&self) -> BTreeMap<u64, &'a v1::ShardRecord> {
         let asked = |store_id: &u64| self.question.stores.contains(store_id);
-        let seen = self.seen.shard(shard.shard_id).and_then(|s| s.leader.as_ref());
-        shard.replicas.iter().any(|r| asked(&r.store_id))
-            || seen.is_some_and(|l| l.stores.values().any(asked))
+        let named = |seen: &ShardSeen| seen.leader.as_ref().is_some_and(|l| l.stores.values().any(asked));
+        let by_leader =
+            self.seen.shards().filter(|(_, seen)| named(seen)).filter_map(|(id, _)| self.state.shard(id));
+        let by_store = self.reported().filter_map(|(_, shard_id, _)| self.state.shard(shard_id));
+        let unled = by_store.filter(|record| self.leader(record).is_err());
+        by_leader.chain(unled).map(|record| (shard_of(record).shard_id, record)).collect()
+    }
+
+    /// Replicas of shards that metadata does not know yet. Where it does not know the table either, nobody reads them.
+    fn unknown(&self) -> impl Iterator<Item = Blocking> {
+        let is_unknown = |id: u64| self.state.shard(id).is_none() && !self.state.is_purged(id);
+        let unknown = self.reported().filter(move |(_, shard_id, _)| is_unknown(*shard_id));
+        unknown.filter_map(|(store_id, shard_id, table_id)| {
+            let table = self.state.table(table_id).filter(|t| t.state() != v1::TableState::TableDeleted)?;
+            let (table, reason) = (table.name.clone(), Reason::UnknownShard(store_id));
+            Some(Blocking { shard_id, table, range: v1::KeyRange::default(), reason, since_ms: None })
+        })
+    }
+
+    /// (store, shard, table) of what the stores asked for say that they have.
+    fn reported(&self) -> impl Iterator<Item = (u64, u64, u64)> {
+        let seen = self.question.stores.iter().filter_map(|id| Some((*id, self.seen.store(*id)?)));
+        seen.flat_map(|(id, seen)| seen.tables.iter().map(move |(shard, table)| (id, *shard, *table)))
     }
 
     fn blocking(&self, record: &v1::ShardRecord) -> Option<Blocking> {
@@ -358,14 +418,9 @@ impl<'a> Gate<'a> {
     }
 
     fn describe(&self, record: &v1::ShardRecord, (reason, since): Cause) -> Blocking {
-        let shard = shard_of(record);
-        let (start, end) = range_of(record);
         Blocking {
-            shard_id: shard.shard_id,
-            table: self.state.table(shard.table_id).map(|t| t.name.clone()).unwrap_or_default(),
-            range: v1::KeyRange { start: start.to_vec().into(), end: end.to_vec().into() },
-            reason,
             since_ms: since.map(|at_ms| self.wall_ms(at_ms)),
+            ..Blocking::of(self.state, record, reason)
         }
     }
 

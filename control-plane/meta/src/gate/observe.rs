@@ -1,7 +1,7 @@
-//! What the gate is told. Soft state: lost with the process, and built again from heartbeats.
+//! What the gate is told: what stores answered for one question (`inquiry`).
 //!
 //! Times are of the decider's monotonic clock, and of when a thing was *said*: not later than the moment
-//! at which its author made it. Whoever fills this in takes the round trip off.
+//! at which its author made it.
 
 use super::Settings;
 use std::collections::{BTreeMap, BTreeSet};
@@ -96,6 +96,8 @@ pub struct StoreSeen {
     pub behind: BTreeSet<u64>,
     /// All its replicas, by its own word.
     pub held: BTreeSet<u64>,
+    /// The table of each shard that they are of.
+    pub tables: BTreeMap<u64, u64>,
     /// 0: unknown.
     pub capacity_bytes: u64,
     pub free_bytes: u64,
@@ -119,6 +121,10 @@ impl Observations {
         self.shards.get(&shard_id)
     }
 
+    pub(super) fn shards(&self) -> impl Iterator<Item = (u64, &ShardSeen)> {
+        self.shards.iter().map(|(id, seen)| (*id, seen))
+    }
+
     pub fn store(&self, store_id: u64) -> Option<&StoreSeen> {
         self.stores.get(&store_id)
     }
@@ -138,6 +144,7 @@ impl Observations {
     }
 
     /// A store's process may be another one: what it said, and that it led, was said by the one before.
+    #[cfg(test)]
     pub fn restarted(&mut self, store_id: u64) {
         self.stores.remove(&store_id);
         for seen in self.shards.values_mut() {

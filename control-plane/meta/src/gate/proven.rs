@@ -2,6 +2,7 @@
 
 use super::{BLOCKING_MAX, Blocking, Decision, Denial, Gate, Observations, Question, Reason, Settings};
 use crate::State;
+use crate::concerned::shards_on;
 use crate::plan::Now;
 use crate::state::shard_of;
 use undb_proto::v1::{self, DisruptionPhase, Role};
@@ -33,14 +34,14 @@ pub fn proven_up(
     // A decider that began later has heard nothing but later words.
     let after_ms = now.monotonic_ms.saturating_sub(now.wall_ms - phase_since_ms);
     let mut blocking: Vec<Blocking> = Vec::new();
-    for record in state.shards() {
+    for record in shards_on(state, &question.stores).into_values() {
         let voters = shard_of(record).replicas.iter().filter(|r| r.role() == Role::Voter);
         let mut here = voters.filter(|r| question.stores.contains(&r.store_id));
         let back = here.try_for_each(|r| gate.check_back(record, r, after_ms));
         blocking.extend(back.err().map(|cause| gate.describe(record, cause)));
     }
     if blocking.is_empty() {
-        return Decision::Granted(v1::GateDecision { revision: state.revision(), at_ms: now.wall_ms });
+        return Decision::Granted(super::granted(state, now));
     }
     let blocking_count = blocking.len();
     blocking.truncate(BLOCKING_MAX);

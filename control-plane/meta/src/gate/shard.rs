@@ -261,7 +261,7 @@ impl Gate<'_> {
 }
 
 /// Nobody reads a deleted table, and nobody can change its `minAvailable`: only its data counts.
-fn min_available(table: &v1::TableRecord) -> usize {
+pub(super) fn min_available(table: &v1::TableRecord) -> usize {
     match table.state() {
         TableState::TableDeleted => 0,
         _ => table.min_available as usize,

@@ -4,6 +4,7 @@
 
 use super::Gate;
 use crate::DEFAULT_NAME;
+use crate::concerned::shards_on;
 use crate::room::kept_bytes;
 use crate::state::shard_of;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +14,7 @@ use undb_proto::v1::{self, StoreState};
 pub(super) fn without_target<'a>(gate: &Gate<'a>) -> Vec<&'a v1::ShardRecord> {
     let mut free = free_bytes(gate);
     let mut homeless = Vec::new();
-    for record in gate.state.shards() {
+    for record in shards_on(gate.state, &gate.question.stores).into_values() {
         let shard = shard_of(record);
         let leaving = shard.replicas.iter().filter(|r| gate.question.stores.contains(&r.store_id)).count();
         let mut used: BTreeSet<u64> = shard.replicas.iter().map(|r| r.store_id).collect();

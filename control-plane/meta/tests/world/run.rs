@@ -79,7 +79,7 @@ impl Run {
             store_cluster: DEFAULT_NAME.into(),
             empty: true,
             disconnected,
-            replaces: Some(v1::GateDecision { revision, at_ms: self.now_ms }),
+            replaces: Some(v1::GateDecision { revision, at_ms: self.now_ms, ..Default::default() }),
             gated: true,
             store_id: 0,
         });

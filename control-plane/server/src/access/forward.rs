@@ -102,6 +102,7 @@ forward! {
     disruption_status: DisruptionStatusRequest -> DisruptionResponse;
     release_disruption: ReleaseDisruptionRequest -> DisruptionResponse;
     list_disruptions: Empty -> ListDisruptionsResponse;
+    plan_rollout: PlanRolloutRequest -> PlanRolloutResponse;
     set_store: SetStoreRequest -> SetStoreResponse;
     move_replica: MoveReplicaRequest -> MoveReplicaResponse;
     reshape_shard: ReshapeShardRequest -> ReshapeShardResponse;

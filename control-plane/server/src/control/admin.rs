@@ -338,6 +338,14 @@ impl v1::admin_server::Admin for Control {
         Ok(Response::new(self.disruptions()))
     }
 
+    async fn plan_rollout(
+        &self,
+        request: Request<v1::PlanRolloutRequest>,
+    ) -> Result<Response<v1::PlanRolloutResponse>, Status> {
+        let refused = |error| v1::PlanRolloutResponse { error: Some(error), ..Default::default() };
+        Ok(Response::new(self.rollout(request.get_ref()).unwrap_or_else(refused)))
+    }
+
     async fn set_store(
         &self,
         request: Request<v1::SetStoreRequest>,

@@ -71,10 +71,9 @@ pub struct Tuning {
     /// Tables of a StoreCluster that has no store of its own are placed on the stores of `default`:
     /// what `undb dev` wants, where a StoreCluster is only a class.
     pub share_default_stores: bool,
-    /// The availability gate takes no report and no acknowledgement that is older, in milliseconds.
-    /// Two heartbeats of stores: a replica that has been silent for longer is unavailable. Longer:
-    /// a store that just died may still count when another one asks to be stopped. Shorter: refusals that
-    /// pass by themselves where heartbeats are late.
+    /// The availability gate takes no acknowledgement that is older, in milliseconds, and waits a third of it
+    /// for the stores that it asks. Longer: a follower that was just cut off may still count when another store
+    /// asks to be stopped. Shorter: refusals that pass by themselves where stores answer late.
     pub gate_fresh_ms: u64,
     /// A test setting: the availability gate answers yes to everything. Stores may then be stopped while
     /// their shards depend on them. Never set it where data or availability matters.

@@ -317,7 +317,11 @@ pub(super) async fn reshape(
 async fn list(control: &Control, epoch: u64, On { store_id, shard_id }: On) -> Result<(), CallError> {
     let mut client = client(control, store_id)?;
     let asked_ms = control.monotonic_ms();
-    let request = v1::ListReplicasRequest { authority: Some(authority(control, epoch, store_id)), shard_id };
+    let request = v1::ListReplicasRequest {
+        authority: Some(authority(control, epoch, store_id)),
+        shard_id,
+        ..Default::default()
+    };
     let response = within(LIST_TIMEOUT, client.list_replicas(request)).await?;
     outcome(v1::Outcome { error: response.error.clone() })?;
     control.0.reports.listed(store_id, response, asked_ms);
@@ -367,7 +371,7 @@ pub(super) fn authority(control: &Control, epoch: u64, store_id: u64) -> v1::Aut
     }
 }
 
-fn client(
+pub(super) fn client(
     control: &Control,
     store_id: u64,
 ) -> Result<v1::store_client::StoreClient<undb_runtime::rpc::AuthChannel>, CallError> {

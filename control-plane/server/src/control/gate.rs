@@ -1,16 +1,16 @@
 //! The availability gate, asked: leases that let stores be down are acquired, kept, moved on, released.
 //!
 //! ```text
-//! question --> decide(mirror at revision R, what was heard) --granted--> propose at R --CONFLICT--> again
-//!                                                           '--denied--> which shards block, and why
+//! question --> ask the stores --> decide(mirror at R, their answers) --granted--> propose --CONFLICT--> decide again
+//!                                                                   '--denied--> which shards block, and why
 //! ```
-//! Only the owner of the control lease answers, from what it heard under it. A denial is an answer, not
-//! an error. Nothing here waits for a drain: who wants SAFE_TO_STOP asks until it is so.
+//! Stores are asked once for a question (`gate_ask`); the gate itself refuses answers that have become old. A denial
+//! is an answer, not an error. Nothing here waits for a drain: who wants SAFE_TO_STOP asks until it is so.
 
-use super::describe::store_counts;
 use super::shared::Control;
 use std::collections::BTreeSet;
-use undb_meta::gate::{self, Decision, Denial, Question, Step};
+use undb_meta::destruction::StoreHolds;
+use undb_meta::gate::{self, Decision, Denial, Inquiry, Question, Step};
 use undb_meta::{DECISION_MS_MAX, State};
 use undb_proto::v1::{self, DisruptionPhase as Phase, ErrorCode, meta_command::Op};
 use undb_proto::wire_error;
@@ -25,6 +25,12 @@ pub(super) fn answer(answer: Answer) -> v1::DisruptionResponse {
     answer.unwrap_or_else(|error| v1::DisruptionResponse { error: Some(error), ..Default::default() })
 }
 
+/// A question, and what stores have answered for it.
+pub(super) struct Asked {
+    question: Question,
+    inquiry: Inquiry,
+}
+
 impl Control {
     /// A lease, or who blocks it.
     pub(super) async fn acquire(&self, request: v1::AcquireDisruptionRequest) -> Answer {
@@ -32,22 +38,27 @@ impl Control {
         let stores: BTreeSet<u64> = request.stores.iter().copied().collect();
         let question = Question { kind: request.kind(), stores, step: Step::Acquire };
         let step = if request.dry_run { "dry_run" } else { "acquire" };
+        // A holder that lost the answer asks again. The gate would refuse it because of its own lease.
+        let held = |question: &Question| held_by(&self.0.meta.state(), &request.holder, question).cloned();
+        if let Some(lease) = held(&question) {
+            return Ok(self.respond(true, &self.unasked(question), Some(lease)));
+        }
+        let asked = self.ask(epoch, question, &request.stopped_stores).await;
         for _ in 0..ATTEMPTS_MAX {
-            let state = self.0.meta.state();
-            // A holder that lost the answer asks again. The gate would refuse it because of its own lease.
-            if let Some(lease) = held_by(&state, &request.holder, &question) {
-                return Ok(self.respond(true, &question.stores, Some(lease.clone())));
+            let decision = self.judge(&self.0.meta.state(), &asked);
+            // After the decision, so that the lease is found if it was the reason of a denial.
+            if let Some(lease) = held(&asked.question) {
+                return Ok(self.respond(true, &asked, Some(lease)));
             }
-            let decision = match self.decide(epoch, &state, &question, &request.stopped_stores, step) {
-                Decision::Denied(denial) => return Ok(self.denied(denial, &question.stores, None)),
-                Decision::Granted(_) if request.dry_run => {
-                    return Ok(self.respond(true, &question.stores, None));
-                }
+            count(request.kind(), step, &decision);
+            let decision = match decision {
+                Decision::Denied(denial) => return Ok(self.denied(denial, &asked, None)),
+                Decision::Granted(_) if request.dry_run => return Ok(self.respond(true, &asked, None)),
                 Decision::Granted(decision) => decision,
             };
             let op = Op::AcquireDisruption(v1::AcquireDisruption {
                 kind: request.kind,
-                stores: question.stores.iter().copied().collect(),
+                stores: asked.question.stores.iter().copied().collect(),
                 holder: request.holder.clone(),
                 ttl_ms: request.ttl_ms,
                 max_duration_ms: request.max_duration_ms,
@@ -55,7 +66,7 @@ impl Control {
             });
             if let Some(result) = self.propose_decided(epoch, decision.revision, op).await? {
                 self.0.reports.stirred.notify_one();
-                return Ok(self.respond(true, &question.stores, result.disruption_lease));
+                return Ok(self.respond(true, &asked, result.disruption_lease));
             }
         }
         Err(unsettled())
@@ -64,49 +75,49 @@ impl Control {
     /// Looks at a lease, keeps it alive, moves it on.
     pub(super) async fn keep(&self, request: v1::DisruptionStatusRequest) -> Answer {
         let epoch = self.owned().map_err(|(error, _)| error)?;
-        let state = self.0.meta.state();
         let wanted = request.wanted();
         if request.ttl_ms == 0 && wanted == Phase::Unspecified {
-            return Ok(self.look(epoch, &state, lease_of(&state, request.lease_id)?));
+            let lease = lease_of(&self.0.meta.state(), request.lease_id)?.clone();
+            return Ok(self.look(epoch, lease).await);
         }
-        let lease = held_lease(&state, request.lease_id, request.token)?;
+        let lease = held_lease(&self.0.meta.state(), request.lease_id, request.token)?.clone();
         if wanted == Phase::SafeToStop && lease.phase() != Phase::Stopped {
-            return self.make_safe(epoch, &request).await;
+            let asked = self.ask(epoch, Question::stop(&lease), &request.stopped_stores).await;
+            return self.make_safe(epoch, &request, &asked).await;
         }
         let op = renew(&request, wanted, None);
         let result = self.0.meta.propose(epoch, op).await.map_err(v1::Error::from)?;
         self.0.reports.stirred.notify_one();
         let lease = result.disruption_lease.unwrap_or_default();
         let done = wanted == Phase::Unspecified || lease.phase() == wanted;
-        Ok(self.respond(done, &stores_of(&lease), Some(lease)))
+        Ok(self.respond(done, &self.unasked(Question::stop(&lease)), Some(lease)))
     }
 
     /// SAFE_TO_STOP, as soon as the gate allows. A lease that has it already is judged again: the holder
     /// asks because it has not stopped anything yet.
-    async fn make_safe(&self, epoch: u64, request: &v1::DisruptionStatusRequest) -> Answer {
+    async fn make_safe(&self, epoch: u64, request: &v1::DisruptionStatusRequest, asked: &Asked) -> Answer {
         for _ in 0..ATTEMPTS_MAX {
             let state = self.0.meta.state();
-            let lease = held_lease(&state, request.lease_id, request.token)?;
-            let stores = stores_of(lease);
-            let question = Question::stop(lease);
-            let decision = self.decide(epoch, &state, &question, &request.stopped_stores, "stop");
+            let mut lease = held_lease(&state, request.lease_id, request.token)?.clone();
+            let (decision, revision) = (self.judge(&state, asked), state.revision());
+            drop(state);
+            count(lease.kind(), "stop", &decision);
             let (granted, denial) = match decision {
                 Decision::Granted(decision) => (Some(decision), None),
                 Decision::Denied(denial) => (None, Some(denial)),
             };
             let moves = granted.is_some() && lease.phase() != Phase::SafeToStop;
-            let mut lease = lease.clone();
             // After a denial, because asking keeps the lease alive, and a drain may take longer than its ttl. IMPORTANT: with
             // a yes always. A process that was paused with its machine takes what it heard before for new, and may have lost
             // the control lease since: only metadata can tell.
             if granted.is_some() || request.ttl_ms > 0 {
                 let phase = if moves { Phase::SafeToStop } else { Phase::Unspecified };
                 let op = renew(request, phase, granted);
-                let Some(result) = self.propose_decided(epoch, state.revision(), op).await? else { continue };
+                let Some(result) = self.propose_decided(epoch, revision, op).await? else { continue };
                 lease = result.disruption_lease.unwrap_or_default();
             }
             if let Some(denial) = denial {
-                return Ok(self.denied(denial, &stores, Some(lease)));
+                return Ok(self.denied(denial, asked, Some(lease)));
             }
             let decided_ms = granted.map_or(0, |decision| decision.at_ms);
             if self.now().wall_ms.saturating_sub(decided_ms) > DECISION_MS_MAX {
@@ -122,59 +133,64 @@ impl Control {
                     lease.lease_id
                 );
                 let denial = Denial { refusal, ..Denial::default() };
-                return Ok(self.denied(denial, &stores, Some(lease)));
+                return Ok(self.denied(denial, asked, Some(lease)));
             }
-            return Ok(self.respond(true, &stores, Some(lease)));
+            return Ok(self.respond(true, asked, Some(lease)));
         }
         Err(unsettled())
     }
 
     /// What a lease is and what it waits for.
-    fn look(&self, epoch: u64, state: &State, lease: &v1::DisruptionLease) -> v1::DisruptionResponse {
+    async fn look(&self, epoch: u64, lease: v1::DisruptionLease) -> v1::DisruptionResponse {
+        let question = Question::stop(&lease);
+        if !matches!(lease.phase(), Phase::Draining | Phase::CatchingUp) {
+            return self.respond(true, &self.unasked(question), Some(lease));
+        }
+        let asked = self.ask(epoch, question, &[]).await;
         let waits_for = match lease.phase() {
-            Phase::Draining => self.judge(epoch, state, &Question::stop(lease), &[]),
-            Phase::CatchingUp => self.judge_back(epoch, state, lease),
-            _ => return self.respond(true, &stores_of(lease), Some(lease.clone())),
+            Phase::Draining => self.judge(&self.0.meta.state(), &asked),
+            _ => self.judge_back(&self.0.meta.state(), &asked, &lease),
         };
         let denial = match waits_for {
             Decision::Granted(_) => Denial::default(),
             Decision::Denied(denial) => denial,
         };
-        let looked = self.denied(denial, &stores_of(lease), Some(lease.clone()));
-        v1::DisruptionResponse { done: true, ..looked }
+        v1::DisruptionResponse { done: true, ..self.denied(denial, &asked, Some(lease)) }
     }
 
     /// Cancels a drain, or ends a lease whose stores are proven up.
     pub(super) async fn release(&self, request: v1::ReleaseDisruptionRequest) -> Answer {
         let epoch = self.owned().map_err(|(error, _)| error)?;
+        let v1::ReleaseDisruptionRequest { lease_id, token } = request;
+        let held = |state: &State| {
+            state.disruption_lease(lease_id).map(|_| held_lease(state, lease_id, token).cloned())
+        };
+        let gone = || Ok(v1::DisruptionResponse { done: true, ..Default::default() });
+        let Some(lease) = held(&self.0.meta.state()).transpose()? else { return gone() };
+        // In the other phases metadata knows by itself whether the lease may end.
+        let asked = match lease.phase() {
+            Phase::CatchingUp => self.ask(epoch, Question::stop(&lease), &[]).await,
+            _ => self.unasked(Question::stop(&lease)),
+        };
         for _ in 0..ATTEMPTS_MAX {
             let state = self.0.meta.state();
-            if state.disruption_lease(request.lease_id).is_none() {
-                return Ok(v1::DisruptionResponse { done: true, ..Default::default() });
-            }
-            let lease = held_lease(&state, request.lease_id, request.token)?;
-            let stores = stores_of(lease);
-            let mut op = v1::ReleaseDisruption {
-                lease_id: request.lease_id,
-                token: request.token,
-                ..Default::default()
-            };
-            // In the other phases metadata knows by itself whether the lease may end.
+            let Some(lease) = held(&state).transpose()? else { return gone() };
+            let mut op = v1::ReleaseDisruption { lease_id, token, ..Default::default() };
             if lease.phase() == Phase::CatchingUp {
-                let decision = self.judge_back(epoch, &state, lease);
+                let decision = self.judge_back(&state, &asked, &lease);
                 count(lease.kind(), "release", &decision);
                 match decision {
-                    Decision::Denied(denial) => return Ok(self.denied(denial, &stores, Some(lease.clone()))),
+                    Decision::Denied(denial) => return Ok(self.denied(denial, &asked, Some(lease))),
                     Decision::Granted(decision) => {
-                        op.proven_up = lease.stores.clone();
-                        op.decision = Some(decision);
+                        (op.proven_up, op.decision) = (lease.stores, Some(decision))
                     }
                 }
             }
-            let op = Op::ReleaseDisruption(op);
-            if self.propose_decided(epoch, state.revision(), op).await?.is_some() {
+            let revision = state.revision();
+            drop(state);
+            if self.propose_decided(epoch, revision, Op::ReleaseDisruption(op)).await?.is_some() {
                 self.0.reports.stirred.notify_one();
-                return Ok(self.respond(true, &stores, None));
+                return Ok(self.respond(true, &asked, None));
             }
         }
         Err(unsettled())
@@ -189,47 +205,31 @@ impl Control {
         v1::ListDisruptionsResponse { leases, error: None, now_ms: self.now().wall_ms }
     }
 
-    /// A decision that is counted.
-    fn decide(
-        &self,
-        epoch: u64,
-        state: &State,
-        question: &Question,
-        stopped: &[u64],
-        step: &'static str,
-    ) -> Decision {
-        let decision = self.judge(epoch, state, question, stopped);
-        count(question.kind, step, &decision);
-        decision
+    /// Collects the evidence. `stopped`: of the stores asked for, those that the caller sees not running.
+    pub(super) async fn ask(&self, epoch: u64, question: Question, stopped: &[u64]) -> Asked {
+        if self.0.tuning.unsafe_gate_off {
+            return self.unasked(question);
+        }
+        Asked { inquiry: self.inquire(epoch, &question, stopped).await, question }
     }
 
-    /// May these stores be disrupted? `stopped`: of them, those that the caller sees not running.
-    pub(super) fn judge(&self, epoch: u64, state: &State, question: &Question, stopped: &[u64]) -> Decision {
-        let now = self.now();
-        if self.0.tuning.unsafe_gate_off {
-            return always(state, now.wall_ms);
-        }
-        let settings = &self.0.gate;
-        self.0.reports.gate(epoch, now.monotonic_ms, |seen| {
-            if let Some(refusal) = seen.too_early(state, settings, now.monotonic_ms) {
-                return Decision::Denied(Denial { refusal, ..Denial::default() });
-            }
-            let observations = seen.with_stopped(stopped, &question.stores, now.monotonic_ms);
-            gate::decide(state, &observations, settings, now, question)
-        })
+    fn unasked(&self, question: Question) -> Asked {
+        Asked { inquiry: Inquiry::new(&question, self.monotonic_ms()), question }
     }
 
-    fn judge_back(&self, epoch: u64, state: &State, lease: &v1::DisruptionLease) -> Decision {
-        let now = self.now();
+    /// May these stores be disrupted?
+    pub(super) fn judge(&self, state: &State, asked: &Asked) -> Decision {
         if self.0.tuning.unsafe_gate_off {
-            return always(state, now.wall_ms);
+            return Decision::Granted(gate::granted(state, self.now()));
         }
-        let stores = stores_of(lease);
-        let settings = &self.0.gate;
-        self.0.reports.gate(epoch, now.monotonic_ms, |seen| {
-            let observations = seen.with_stopped(&[], &stores, now.monotonic_ms);
-            gate::proven_up(state, &observations, settings, now, lease)
-        })
+        gate::decide(state, asked.inquiry.observations(), &self.0.gate, self.now(), &asked.question)
+    }
+
+    fn judge_back(&self, state: &State, asked: &Asked, lease: &v1::DisruptionLease) -> Decision {
+        if self.0.tuning.unsafe_gate_off {
+            return Decision::Granted(gate::granted(state, self.now()));
+        }
+        gate::proven_up(state, asked.inquiry.observations(), &self.0.gate, self.now(), lease)
     }
 
     /// None: metadata has changed since the decision, so decide again.
@@ -253,34 +253,40 @@ impl Control {
     fn respond(
         &self,
         done: bool,
-        stores: &BTreeSet<u64>,
+        asked: &Asked,
         lease: Option<v1::DisruptionLease>,
     ) -> v1::DisruptionResponse {
-        let (replicas, leaders) = self.view(&self.0.meta.state(), |view| {
-            let counts = stores.iter().map(|id| store_counts(view, *id));
-            counts.fold((0, 0), |sum, of| (sum.0 + of.0, sum.1 + of.1))
-        });
-        let small = |n: u64| u32::try_from(n).unwrap_or(u32::MAX);
+        let state = self.0.meta.state();
+        let replicas = |id: &u64| {
+            let reported = asked.inquiry.observations().store(*id).map(|seen| seen.held.clone());
+            match StoreHolds::of(&state, *id, reported) {
+                StoreHolds::Replicas(count) => count,
+                StoreHolds::Nothing | StoreHolds::Unknown => 0,
+            }
+        };
+        let small = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
         v1::DisruptionResponse {
             done,
             lease,
-            leaders_left: small(leaders),
-            replicas_left: small(replicas),
+            leaders_left: small(asked.inquiry.leaders_left()),
+            replicas_left: small(asked.question.stores.iter().map(replicas).sum()),
             ..Default::default()
         }
     }
 
     fn denied(
         &self,
-        denial: Denial,
-        stores: &BTreeSet<u64>,
+        mut denial: Denial,
+        asked: &Asked,
         lease: Option<v1::DisruptionLease>,
     ) -> v1::DisruptionResponse {
+        let now_ms = self.now().wall_ms;
+        self.0.blocked_since.lock().date(&mut denial.blocking, now_ms);
         v1::DisruptionResponse {
             refusal: denial.refusal,
             blocking_count: u32::try_from(denial.blocking_count).unwrap_or(u32::MAX),
             blocking: denial.blocking.into_iter().map(blocking_shard).collect(),
-            ..self.respond(false, stores, lease)
+            ..self.respond(false, asked, lease)
         }
     }
 }
@@ -311,10 +317,6 @@ pub(super) async fn keep_gauges(control: Control) {
     }
 }
 
-fn always(state: &State, wall_ms: u64) -> Decision {
-    Decision::Granted(v1::GateDecision { revision: state.revision(), at_ms: wall_ms })
-}
-
 fn held_by<'a>(state: &'a State, holder: &str, question: &Question) -> Option<&'a v1::DisruptionLease> {
     state.disruption_leases().find(|l| {
         l.holder == holder && l.kind() == question.kind && l.stores.iter().eq(question.stores.iter())
@@ -333,10 +335,6 @@ fn held_lease(state: &State, lease_id: u64, token: u64) -> Result<&v1::Disruptio
         return Err(wire_error(ErrorCode::Fenced, message));
     }
     Ok(lease)
-}
-
-fn stores_of(lease: &v1::DisruptionLease) -> BTreeSet<u64> {
-    lease.stores.iter().copied().collect()
 }
 
 fn renew(request: &v1::DisruptionStatusRequest, phase: Phase, decision: Option<v1::GateDecision>) -> Op {

@@ -1,4 +1,4 @@
-//! From heartbeats that say only what has changed to whole ones, which is all that plan, gate and status see.
+//! From heartbeats that say only what has changed to whole ones, which is all that plan and status see.
 //!
 //! ## Invariants
 //! - Changes are laid on the very heartbeat that they follow, or on none: then the store sends a whole one.

@@ -19,7 +19,8 @@ mod driver;
 mod execute;
 mod explain;
 mod gate;
-mod gate_seen;
+mod gate_ask;
+mod gate_since;
 mod kept;
 mod kind;
 mod lease;
@@ -30,6 +31,7 @@ mod quotas;
 mod registration;
 mod reports;
 mod reshape;
+mod rollout;
 mod service;
 mod shared;
 mod status;
@@ -85,6 +87,7 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
         reports: Reports::new(monotonic_ms(&clock), settings.disconnected_ms),
         stores: StoreClients::new(shell.credentials.clone()),
         gate: gate_settings_of(&tuning),
+        blocked_since: parking_lot::Mutex::default(),
         settings,
         meta,
         clock,

@@ -48,7 +48,7 @@ impl Control {
                 zone: request.zone.clone(),
                 store_cluster: store_cluster.clone(),
                 empty: request.empty,
-                replaces: self.may_take_place(epoch, &state, &request, &disconnected)?,
+                replaces: self.may_take_place(epoch, &state, &request, &disconnected).await?,
                 disconnected,
                 gated: true,
                 store_id: if is_unknown { request.store_id } else { 0 },
@@ -72,7 +72,7 @@ impl Control {
             };
             // Again: the level may have risen just before it was written down.
             self.0.meta.state().admit_build("this store", request.level)?;
-            self.0.reports.registered(store.store_id, epoch, now_ms);
+            self.0.reports.registered(store.store_id, now_ms);
             if request.empty {
                 self.0.reports.listed(store.store_id, v1::ListReplicasResponse::default(), now_ms);
             }
@@ -117,7 +117,7 @@ impl Control {
     /// An empty store at the address of a silent one: either its disk was lost, or it was not mounted. Only
     /// where every shard bears the loss is the old one given up; else the new one waits, and the old one may
     /// come back.
-    fn may_take_place(
+    async fn may_take_place(
         &self,
         epoch: u64,
         state: &State,
@@ -136,7 +136,8 @@ impl Control {
         }
         let id = old.store_id;
         // Another process is at its address, so its own does not run. Silence alone would not prove that.
-        match self.judge(epoch, state, &replacing(state, id), &[id]) {
+        let asked = self.ask(epoch, replacing(state, id), &[id]).await;
+        match self.judge(state, &asked) {
             Decision::Granted(decision) => Ok(Some(decision)),
             Decision::Denied(denial) => {
                 let why = match denial.refusal.is_empty() {

@@ -1,13 +1,12 @@
 //! What stores said: the observations that the plan takes, and the leaders that routing follows.
 
-use super::gate_seen::GateSeen;
 use super::kept::Kept;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{Notify, watch};
+use undb_meta::State;
 use undb_meta::plan::Observations;
-use undb_meta::{State, gate};
 use undb_proto::v1;
 
 pub(super) type Leaders = Arc<BTreeMap<u64, v1::LeaderInfo>>;
@@ -17,8 +16,6 @@ pub(super) struct Reports {
     disconnected_ms: u64,
     // Leaf lock.
     observations: Mutex<Observations>,
-    // Leaf lock.
-    gate: Mutex<GateSeen>,
     // Leaf lock.
     kept: Mutex<Kept>,
     leaders: watch::Sender<Leaders>,
@@ -31,7 +28,6 @@ impl Reports {
         Self {
             disconnected_ms,
             observations: Mutex::new(Observations::new(now_ms)),
-            gate: Mutex::default(),
             kept: Mutex::default(),
             leaders: watch::Sender::default(),
             stirred: Notify::new(),
@@ -51,13 +47,7 @@ impl Reports {
         read(&copy)
     }
 
-    /// The same for the gate, of what was heard under this lease.
-    pub fn gate<T>(&self, lease: u64, now_ms: u64, read: impl FnOnce(&GateSeen) -> T) -> T {
-        read(self.gate.lock().under(lease, now_ms))
-    }
-
-    pub fn registered(&self, store_id: u64, lease: u64, now_ms: u64) {
-        self.gate.lock().under(lease, now_ms).registered(store_id, now_ms);
+    pub fn registered(&self, store_id: u64, now_ms: u64) {
         self.observations.lock().registered(store_id, now_ms, self.disconnected_ms);
         self.stirred.notify_one();
     }
@@ -88,16 +78,8 @@ impl Reports {
         self.kept.lock().whole(changes)
     }
 
-    /// A heartbeat, whole, taken under a lease.
-    pub fn heartbeat(
-        &self,
-        request: v1::HeartbeatRequest,
-        state: &State,
-        settings: &gate::Settings,
-        lease: u64,
-        now_ms: u64,
-    ) {
-        self.gate.lock().under(lease, now_ms).heartbeat(state, &request, settings, now_ms);
+    /// A heartbeat, whole.
+    pub fn heartbeat(&self, request: v1::HeartbeatRequest, now_ms: u64) {
         self.kept.lock().keep(&request);
         let leaders = leaders_of(&request.replicas);
         let mut observations = self.observations.lock();

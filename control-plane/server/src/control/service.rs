@@ -45,13 +45,11 @@ impl Control {
             return Err(wire_error(ErrorCode::StoreMismatch, message));
         }
         let (now_ms, kept_number) = (self.monotonic_ms(), request.number);
-        self.0.reports.heartbeat(request, &state, &self.0.gate, epoch, now_ms);
+        self.0.reports.heartbeat(request, now_ms);
         let part = |s: &&v1::StoreRecord| s.state() != StoreState::StoreRemoved;
         Ok(v1::HeartbeatResponse {
             control_lease: epoch,
-            // Read again, as late as possible: the next heartbeat is dated by it, and the gate takes nothing
-            // that is older than 2 s. This call may have waited for the plan.
-            now_ms: self.monotonic_ms(),
+            now_ms,
             stores: state.stores().filter(part).cloned().collect(),
             incarnation: state.cluster().incarnation,
             kept_number,

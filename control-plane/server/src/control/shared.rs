@@ -21,6 +21,8 @@ pub(super) struct Inner {
     /// The same for the plan, and for the gate.
     pub settings: Settings,
     pub gate: gate::Settings,
+    // Leaf lock.
+    pub blocked_since: parking_lot::Mutex<super::gate_since::Since>,
     /// What is true.
     pub meta: MetaClient,
     /// Whether this process decides.

@@ -61,7 +61,7 @@ impl Control {
                 ..Default::default()
             };
             if wanted == StoreState::StoreRemoved {
-                match self.may_remove(epoch, &state, id, request.lost)? {
+                match self.may_remove(epoch, &state, id, request.lost).await? {
                     Ok(decision) => op.lost = decision,
                     Err(denial) => return Ok(self.refused(id, denial)),
                 }
@@ -84,7 +84,7 @@ impl Control {
     }
 
     /// A store that says that it is empty may go. One that is lost with its replicas may, when the gate bears it.
-    fn may_remove(
+    async fn may_remove(
         &self,
         epoch: u64,
         state: &undb_meta::State,
@@ -105,7 +105,8 @@ impl Control {
             return Err(wire_error(ErrorCode::Conflict, message));
         }
         // A person says that it does not run. The gate believes that only of a store that is also silent.
-        Ok(match self.judge(epoch, state, &replacing(state, id), &[id]) {
+        let asked = self.ask(epoch, replacing(state, id), &[id]).await;
+        Ok(match self.judge(state, &asked) {
             Decision::Granted(decision) => Ok(Some(decision)),
             Decision::Denied(denial) => Err(denial),
         })

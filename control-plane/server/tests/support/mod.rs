@@ -8,7 +8,6 @@ mod world;
 use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
@@ -25,9 +24,6 @@ const BEAT: Duration = Duration::from_millis(40);
 const PATIENCE: Duration = Duration::from_secs(60);
 
 pub type Shared = Arc<Mutex<World>>;
-
-/// Stores never say which answer of control they follow, as those of an older build.
-pub static UNDATED: AtomicBool = AtomicBool::new(false);
 
 pub fn shutdown() -> Shutdown {
     Shutdown::new(Duration::from_secs(5))
@@ -90,6 +86,8 @@ pub struct FakeStore {
     pub uuid: String,
     pub address: String,
     pub ended: Shutdown,
+    /// Ends its heartbeats alone: it still answers calls.
+    pub quiet: Shutdown,
 }
 
 /// Starts `count` stores that find control at `address`, and the clock of their groups.
@@ -141,14 +139,14 @@ pub async fn start_store(world: &Shared, control: &str, listen: &str) -> FakeSto
         .add_service(service)
         .serve_with_incoming_shutdown(TcpListenerStream::new(listener), begun);
     tokio::spawn(serving);
-    let store = FakeStore { world: world.clone(), id, uuid, address, ended };
+    let store = FakeStore { world: world.clone(), id, uuid, address, quiet: ended.child(), ended };
     store.beat(registered.cluster_id, control.to_owned());
     store
 }
 
 impl FakeStore {
     fn beat(&self, cluster_id: String, control: String) {
-        let (world, id, ended) = (self.world.clone(), self.id, self.ended.clone());
+        let (world, id, ended) = (self.world.clone(), self.id, self.quiet.clone());
         let (uuid, address) = (self.uuid.clone(), self.address.clone());
         tokio::spawn(async move {
             let mut target = control;
@@ -161,7 +159,7 @@ impl FakeStore {
                     uuid: uuid.clone(),
                     replicas,
                     address: address.clone(),
-                    echo_lease: if UNDATED.load(Ordering::Relaxed) { 0 } else { last_response.control_lease },
+                    echo_lease: last_response.control_lease,
                     echo_ms: last_response.now_ms,
                     echo_ms_ago: at.elapsed().as_millis() as u64,
                     ..Default::default()

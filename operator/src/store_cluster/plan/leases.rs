@@ -9,7 +9,7 @@
 
 use super::{Action, Plan};
 use crate::gate::Holder;
-use crate::store_cluster::model::{Lease, NodeState, Observed, State, StoreSeen};
+use crate::store_cluster::model::{Lease, NodeState, Observed, PodSeen, State, StoreSeen};
 use undb_proto::v1::{DisruptionKind, DisruptionPhase as Phase};
 
 pub(super) fn plan(observed: &Observed, now_ms: u64, plan: &mut Plan) {
@@ -31,9 +31,9 @@ pub(super) fn plan(observed: &Observed, now_ms: u64, plan: &mut Plan) {
     }
 }
 
-/// The one lease that we hold for a restart or a removal: until it is gone there is no other.
-pub(super) fn in_hand(observed: &Observed) -> Option<&Lease> {
-    observed.leases().iter().find(|lease| match &lease.holder {
+/// The leases that we hold, one for each store of a wave or one for a removal: until all are gone we ask for no other.
+pub(super) fn in_hand(observed: &Observed) -> impl Iterator<Item = &Lease> {
+    observed.leases().iter().filter(|lease| match &lease.holder {
         Some(Holder::StoreCluster(uid)) => *uid == observed.cluster.uid,
         Some(Holder::ScaleIn(uid)) => observed.stores.iter().any(|s| s.uid == *uid),
         _ => false,
@@ -58,8 +58,8 @@ pub(super) fn standing(observed: &Observed, lease: &Lease, now_ms: u64) -> Stand
         Some(Holder::StoreCluster(uid)) if *uid == observed.cluster.uid => {
             stores.iter().any(|s| is_restart_wanted(observed, s) && !is_better_later(observed, lease, s))
         }
-        Some(Holder::Eviction(uid)) => {
-            let is_meant = |s: &&StoreSeen| s.live_pod().is_some_and(|p| p.uid == *uid);
+        Some(holder @ Holder::Eviction(_)) => {
+            let is_meant = |s: &&StoreSeen| s.live_pod().is_some_and(|p| holder.evicts(&p.uid));
             let can_go = stores.iter().any(|s| is_meant(s) && s.not_evictable().is_none());
             // In CATCHING_UP its Pod was never stopped: the gate took its yes back, see `gate::may_stop_with`.
             can_go && !lease.is_lapsed(now_ms) && lease.phase() != Phase::CatchingUp
@@ -107,7 +107,12 @@ fn is_removal_wanted(observed: &Observed, store: &StoreSeen) -> bool {
 pub(super) fn is_open_justified(observed: &Observed, store: &StoreSeen, now_ms: u64) -> bool {
     let Some(lease) = observed.lease_of(store) else { return false };
     let is_safe = lease.phase() == Phase::SafeToStop && !lease.is_lapsed(now_ms);
-    is_safe && store.live_pod().is_some() && standing(observed, lease, now_ms) != Standing::Over
+    // A lease over the stores of a node lives on while one of them has its next Pod already.
+    let is_meant = |pod: &PodSeen| match &lease.holder {
+        Some(holder @ Holder::Eviction(_)) => holder.evicts(&pod.uid),
+        _ => true,
+    };
+    is_safe && store.live_pod().is_some_and(is_meant) && standing(observed, lease, now_ms) != Standing::Over
 }
 
 fn end(lease: &Lease, stores: &[&StoreSeen], plan: &mut Plan) {

@@ -1,4 +1,8 @@
-//! Pods that are not as wanted are restarted, one store after the other, each as soon as the gate allows.
+//! Pods that are not as wanted are restarted in waves, each store as soon as the gate allows.
+//!
+//! Every store of a wave has its own lease, so one that may not stop keeps no other waiting. The next wave begins when
+//! all these leases are gone. Until a store serves with the new template a wave is one store: an image that cannot
+//! start stops no second one.
 
 use super::leases::{Standing, in_hand, is_restart_wanted, standing};
 use super::{Action, Plan, Target, leases, scale};
@@ -27,16 +31,8 @@ pub(super) fn plan(observed: &Observed, now_ms: u64, plan: &mut Plan) {
     if observed.control.is_none() {
         return;
     }
-    if let Some(lease) = in_hand(observed) {
-        if standing(observed, lease, now_ms) == Standing::Over {
-            return wait_for(observed, lease, plan);
-        }
-        let mut held = outdated.iter().filter(|s| s.store_id().is_some_and(|id| lease.covers(id)));
-        match held.find_map(|s| target(observed, s, Some(lease))) {
-            Some(target) => plan.disrupt(Action::Restart { targets: vec![target] }),
-            None => wait_for(observed, lease, plan),
-        }
-        return;
+    if in_hand(observed).next().is_some() {
+        return go_on(observed, &outdated, now_ms, plan);
     }
     if let Some(store) = observed.counted().find(|s| is_new_and_not_up(observed, s)) {
         let message = "it has the new template and is not ready; the next one waits for it";
@@ -46,8 +42,38 @@ pub(super) fn plan(observed: &Observed, now_ms: u64, plan: &mut Plan) {
     if targets.is_empty() {
         plan.wait("", "WaitingForStore", "no store to be restarted is free and registered");
     } else {
-        plan.disrupt(Action::Restart { targets });
+        plan.disrupt(Action::Restart { targets, wave_len_max: wave_len_max(observed) });
     }
+}
+
+/// The wave that has begun.
+fn go_on(observed: &Observed, outdated: &[&StoreSeen], now_ms: u64, plan: &mut Plan) {
+    let mut wave = Vec::new();
+    for lease in in_hand(observed) {
+        let mut held = outdated.iter().filter(|s| s.store_id().is_some_and(|id| lease.covers(id)));
+        let next = held.find_map(|s| target(observed, s, Some(lease)));
+        match next.filter(|_| standing(observed, lease, now_ms) != Standing::Over) {
+            Some(target) => wave.push(target),
+            None => wait_for(observed, lease, plan),
+        }
+    }
+    if !wave.is_empty() {
+        plan.disrupt(Action::GoOn { wave });
+    }
+}
+
+/// Stores that are away for another reason count against `maxUnavailable`; whether one more may go, the gate says.
+fn wave_len_max(observed: &Observed) -> usize {
+    let cluster = &observed.cluster;
+    let is_proof =
+        |s: &StoreSeen| s.live_pod().is_some_and(|p| p.is_ready && p.template_hash == cluster.template_hash);
+    if !observed.stores.iter().any(is_proof) {
+        return 1;
+    }
+    let is_away =
+        |s: &&StoreSeen| !s.live_pod().is_some_and(|p| p.is_ready) || observed.lease_of(s).is_some();
+    let away = observed.counted().filter(is_away).count();
+    cluster.max_unavailable.of(cluster.replicas).saturating_sub(away).max(1)
 }
 
 fn unregistered(store: &StoreSeen) -> Option<Action> {

@@ -103,6 +103,7 @@ fn is_leaving_step(action: &Action, name: &str) -> bool {
         | Action::DeleteClaim { .. }
         | Action::DeleteStore { .. }
         | Action::Restart { .. }
+        | Action::GoOn { .. }
         | Action::RemoveLost { .. } => false,
     }
 }
@@ -173,7 +174,7 @@ fn remove(observed: &Observed, store: &StoreSeen, store_id: u64, plan: &mut Plan
         }
         return;
     }
-    if leases::in_hand(observed).is_some_and(|l| !l.covers(store_id)) {
+    if leases::in_hand(observed).any(|l| !l.covers(store_id)) {
         return plan.wait(&store.name, "WaitingForStore", "it leaves when the store under a lease is back");
     }
     if let Some(second) = store.not_evictable() {

@@ -318,9 +318,8 @@ impl ControlApi for Sim {
             let found = w.leases.iter().position(|l| l.lease_id == request.lease_id);
             let index = found.ok_or_else(|| api_error(404))?;
             let lease = w.leases[index].clone();
-            let rest = World_ { leases: without(&w.leases, lease.lease_id), ..w.clone() };
             let is_removal = lease.kind() == v1::DisruptionKind::Remove;
-            let is_safe = rest.may_stop(&lease.stores, is_removal, &request.stopped_stores);
+            let is_safe = w.may_stop(&lease.stores, is_removal, &request.stopped_stores);
             let wanted = request.wanted();
             let is_allowed = match (lease.phase(), wanted) {
                 (_, Phase::Unspecified) => false,
@@ -329,7 +328,7 @@ impl ControlApi for Sim {
                 (Phase::SafeToStop, Phase::Stopped) => true,
                 (Phase::SafeToStop | Phase::Stopped | Phase::Draining, Phase::CatchingUp) => {
                     let is_open = |id: &u64| {
-                        w.stores.values().any(|s| w.id_of(&s.seen.name) == Some(*id) && s.is_fence_open)
+                        w.stores.values().any(|s| s.is_fence_open && w.id_of(&s.seen.name) == Some(*id))
                     };
                     assert!(!lease.stores.iter().any(is_open), "back up is said while the fence is open");
                     true
@@ -375,6 +374,23 @@ impl ControlApi for Sim {
         self.ask(|w| Ok(w.leases.clone()))
     }
 
+    async fn plan_rollout(&self, request: v1::PlanRolloutRequest) -> Result<v1::PlanRolloutResponse> {
+        self.ask(|w| {
+            if w.zones == 0 {
+                let (code, message) = (v1::ErrorCode::NotSupported, "an older build".into());
+                return Err(Error::Control(undb_sdk::Error::Rejected { code, message }));
+            }
+            let mut waves = Vec::new();
+            for zone in 0..w.zones {
+                let stores: Vec<u64> =
+                    request.stores.iter().copied().filter(|id| w.zone_of(*id) == zone).collect();
+                let wave = |stores: &[u64]| v1::Wave { stores: stores.to_vec(), ..Default::default() };
+                waves.extend(stores.chunks(request.wave_stores_max as usize).map(wave));
+            }
+            Ok(v1::PlanRolloutResponse { waves, ..Default::default() })
+        })
+    }
+
     async fn set_store(&self, id: u64, action: StoreAction, is_lost: bool) -> Result<v1::SetStoreResponse> {
         self.ask(|w| {
             let replicas = w.replicas_on(id);
@@ -404,8 +420,4 @@ impl ControlApi for Sim {
     async fn change_meta_members(&self, _: u64, _: &str) -> Result<()> {
         Ok(())
     }
-}
-
-fn without(leases: &[DisruptionLease], lease_id: u64) -> Vec<DisruptionLease> {
-    leases.iter().filter(|l| l.lease_id != lease_id).cloned().collect()
 }

@@ -6,3 +6,4 @@ mod model;
 mod scenarios;
 mod sim;
 mod status;
+mod waves;

@@ -67,6 +67,10 @@ async fn whatever_happens_no_step_breaks_a_rule_and_all_comes_right_in_the_end()
     for seed in 0..300 {
         let mut rng = StdRng::seed_from_u64(seed);
         let sim = running(rng.random_range(3..6), 4).await;
+        if seed % 2 == 1 {
+            let mut world = sim.state.lock();
+            (world.zones, world.cluster.max_unavailable) = (2, undb_spec::MaxUnavailable::Stores(3));
+        }
         for _ in 0..40 {
             if rng.random_bool(0.5) {
                 happen(&mut sim.state.lock(), &mut rng);

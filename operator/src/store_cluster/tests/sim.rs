@@ -26,6 +26,8 @@ pub struct World_ {
     pub leases: Vec<DisruptionLease>,
     /// Store ids of each shard's copies.
     pub shards: Vec<BTreeSet<u64>>,
+    /// Stores are in them in turn. 0: cluster control is of a build that plans no waves.
+    pub zones: usize,
     pub is_control_down: bool,
     pub now_ms: u64,
     pub calls: u32,
@@ -87,6 +89,10 @@ impl World_ {
 
     pub(super) fn id_of(&self, name: &str) -> Option<u64> {
         self.records.iter().rev().find(|(_, r)| r.name == name).map(|(id, _)| *id)
+    }
+
+    pub fn zone_of(&self, id: u64) -> usize {
+        self.stores.get(&self.records[&id].name).map_or(0, |s| s.seen.ordinal as usize % self.zones)
     }
 
     pub fn replicas_on(&self, id: u64) -> usize {
@@ -295,15 +301,18 @@ impl World_ {
             ..Default::default()
         };
         self.leases.push(lease.clone());
-        self.check_one_of_ours();
+        self.check_one_wave();
         Some(lease)
     }
 
-    fn check_one_of_ours(&self) {
-        let ours = self.leases.iter().filter(|l| {
-            matches!(Holder::parse(&l.holder), Some(Holder::StoreCluster(_) | Holder::ScaleIn(_)))
-        });
-        assert!(ours.count() <= 1, "two disruptions of ours at once: {:?}", self.leases);
+    fn check_one_wave(&self) {
+        let holders: Vec<Holder> = self.leases.iter().filter_map(|l| Holder::parse(&l.holder)).collect();
+        let rolled = holders.iter().filter(|h| matches!(h, Holder::StoreCluster(_))).count();
+        let removed = holders.iter().filter(|h| matches!(h, Holder::ScaleIn(_))).count();
+        // A person may have lowered `replicas` since the wave was planned.
+        let rolled_max = self.cluster.max_unavailable.of(self.cluster.replicas.max(self.stores.len()));
+        let is_one = removed == 0 && rolled <= rolled_max || (removed, rolled) == (1, 0);
+        assert!(is_one, "two disruptions of ours at once: {:?}", self.leases);
     }
 
     /// Everything is as wanted and nothing is held.

@@ -62,7 +62,8 @@ impl World {
 
     fn lease_at(&mut self, now_ms: u64, kind: DisruptionKind, stores: &[u64]) -> v1::DisruptionLease {
         let question = Question { kind, stores: stores.iter().copied().collect(), step: Step::Acquire };
-        let decision = v1::GateDecision { revision: self.state.revision(), at_ms: now_ms };
+        let decision =
+            v1::GateDecision { revision: self.state.revision(), at_ms: now_ms, ..Default::default() };
         let op = acquire(&question, &format!("{stores:?}"), decision);
         apply(&mut self.state, now_ms, op).expect("free").disruption_lease.expect("a lease")
     }

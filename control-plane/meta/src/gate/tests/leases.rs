@@ -9,7 +9,7 @@ fn restart(stores: &[u64]) -> Question {
 }
 
 fn at(state: &State) -> v1::GateDecision {
-    v1::GateDecision { revision: state.revision(), at_ms: state.now_ms() }
+    v1::GateDecision { revision: state.revision(), at_ms: state.now_ms(), ..Default::default() }
 }
 
 fn grant(state: &mut State, stores: &[u64], holder: &str) -> v1::DisruptionLease {
@@ -24,7 +24,7 @@ fn step(
     lease: &v1::DisruptionLease,
     phase: Phase,
 ) -> Result<v1::DisruptionLease, crate::Reject> {
-    let decision = Some(v1::GateDecision { revision: state.revision(), at_ms: now_ms });
+    let decision = Some(v1::GateDecision { revision: state.revision(), at_ms: now_ms, ..Default::default() });
     let (lease_id, token) = (lease.lease_id, lease.token);
     let renew = v1::RenewDisruption { lease_id, token, ttl_ms: 30_000, phase: phase as i32, decision };
     apply(state, now_ms, Op::RenewDisruption(renew)).map(|r| r.disruption_lease.expect("a lease"))
@@ -36,7 +36,7 @@ fn release(
     lease: &v1::DisruptionLease,
     proven_up: &[u64],
 ) -> Result<v1::MetaResult, crate::Reject> {
-    let decision = Some(v1::GateDecision { revision: state.revision(), at_ms: now_ms });
+    let decision = Some(v1::GateDecision { revision: state.revision(), at_ms: now_ms, ..Default::default() });
     let (lease_id, token) = (lease.lease_id, lease.token);
     let op = v1::ReleaseDisruption { lease_id, token, proven_up: proven_up.to_vec(), decision };
     apply(state, now_ms, Op::ReleaseDisruption(op))

@@ -1,9 +1,11 @@
 //! The gate's claims: case by case, and over random worlds.
 
 mod cases;
+mod inquiry;
 mod leases;
 mod model;
 mod races;
+mod waves;
 
 use super::*;
 use crate::DEFAULT_NAME;
@@ -38,6 +40,13 @@ fn cluster(count: u64) -> State {
         assert_eq!(store.store_id, id);
     }
     state
+}
+
+/// Every process has this build.
+fn raise_level(state: &mut State) {
+    let stores = state.stores().map(|s| s.store_id).collect();
+    let raise = v1::RaiseLevel { level: undb_types::LEVEL, stores, kept: true };
+    apply(state, 1, Op::RaiseLevel(raise)).expect("all have said it");
 }
 
 /// Reports may be 5 s old here, so that worlds of one tick a second see late ones.

@@ -447,9 +447,11 @@ impl Model {
                 let Decider { seen, mirror, .. } = &self.deciders[decider];
                 let decision = match proven_up(mirror, seen, &settings(), self.now(), lease) {
                     Decision::Granted(decision) => decision,
-                    Decision::Denied(_) if self.broken == Broken::Proof => {
-                        v1::GateDecision { revision: mirror.revision(), at_ms: self.now_ms() }
-                    }
+                    Decision::Denied(_) if self.broken == Broken::Proof => v1::GateDecision {
+                        revision: mirror.revision(),
+                        at_ms: self.now_ms(),
+                        ..Default::default()
+                    },
                     Decision::Denied(_) => return None,
                 };
                 let proven_up = lease.stores.clone();
@@ -493,7 +495,11 @@ impl Model {
             self.deciders[decider].pending.extract_if(.., |(at, _)| *at <= tick).collect();
         for (_, mut op) in due {
             if self.broken == Broken::CompareAndSet {
-                let current = v1::GateDecision { revision: self.state.revision(), at_ms: self.now_ms() };
+                let current = v1::GateDecision {
+                    revision: self.state.revision(),
+                    at_ms: self.now_ms(),
+                    ..Default::default()
+                };
                 match &mut op {
                     Op::AcquireDisruption(op) => op.decision = Some(current),
                     Op::RenewDisruption(op) => op.decision = Some(current),
