@@ -28,7 +28,7 @@ spec:
   storage: {size: 10Gi}
   resources: {limits: {memory: 2Gi}}       # default: none
   topology: {spread: topology.kubernetes.io/zone}
-  updateStrategy: {type: RollingUpdate, onTimeout: Block}
+  updateStrategy: {type: RollingUpdate, maxUnavailable: 10%, onTimeout: Block}
   disruptionPolicy: {evictionWebhook: Enforce}
   replacementPolicy: {mode: Automatic, afterSeconds: 1800}
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}

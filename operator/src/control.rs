@@ -27,6 +27,8 @@ pub trait ControlApi: Send + Sync {
     async fn status(&self) -> Result<v1::StatusResponse>;
     /// Creates or changes an object {apiVersion, kind, metadata, spec}.
     async fn apply(&self, object_json: String) -> Result<ApplyOutcome>;
+    /// Whether it would be taken; nothing is changed.
+    async fn check(&self, object_json: String) -> Result<()>;
     /// Objects of a kind (tables, stores, shards, storeclusters) with their status, as JSON.
     async fn get(&self, kind: &str, name: &str, table: &str) -> Result<Vec<String>>;
     async fn delete(&self, kind: &str, name: &str, now: bool) -> Result<String>;

@@ -18,6 +18,8 @@ pub struct Ctx {
     pub recorder: Recorder,
     /// Time, which tests own.
     pub clock: Clock,
+    /// Tables of which the last pass found nothing to write.
+    pub quiet: crate::table::Quiet,
 }
 
 /// What the process was started with.
@@ -50,7 +52,14 @@ impl Ctx {
             instance: Some(settings.pod_name.clone()).filter(|name| !name.is_empty()),
         };
         let recorder = Recorder::new(client.clone(), reporter);
-        Arc::new(Self { client, settings, control, recorder, clock: Clock::real() })
+        Arc::new(Self {
+            client,
+            settings,
+            control,
+            recorder,
+            clock: Clock::real(),
+            quiet: Default::default(),
+        })
     }
 
     /// Tells people something about an object. A lost event is not worth a failed reconcile.

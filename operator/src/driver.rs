@@ -9,7 +9,7 @@
 //! A pass begins with nothing but a name, and all its state is in objects, leases and fences: one that is cut off
 //! anywhere is gone on with by the next.
 //!
-//! Never: decides anything from a watch.
+//! Never: decides anything from a watch. At most a pass is left out by it, for a while.
 
 use crate::apply;
 use crate::conditions::{self, Condition};
@@ -73,6 +73,11 @@ pub trait Reconcile: Sized + Send + Sync + 'static {
     /// Whether there is something to do for an object that is being deleted: where it has a finalizer of ours.
     fn outlives_deletion(_: &Self::Kind) -> bool {
         false
+    }
+
+    /// When to look again, if it is known without the API server that a pass would change nothing.
+    fn unchanged(_: &Ctx, _: &Named<Self::Kind>) -> impl Future<Output = Option<Duration>> + Send {
+        async { None }
     }
 
     fn resolve(subject: &Subject<Self::Kind>, settings: &Settings) -> Result<Self::Desired>;
@@ -216,6 +221,7 @@ reported!(
     undb_spec::k8s::ControlPlaneStatus,
     undb_spec::k8s::RouterStatus,
     undb_spec::k8s::StoreClusterStatus,
+    undb_spec::k8s::TableMigrationStatus,
     undb_spec::k8s::TableStatus
 );
 
@@ -243,6 +249,9 @@ async fn one_scope<R: Reconcile>(ctx: Arc<Ctx>, namespace: Option<String>, shutd
 /// One pass. What is given names the object only: it is read anew.
 pub async fn reconcile<R: Reconcile>(named: Arc<Named<R::Kind>>, ctx: Arc<Ctx>) -> Result<Requeue> {
     let (namespace, name) = (apply::namespace(named.as_ref())?, named.name_any());
+    if let Some(pause) = R::unchanged(&ctx, &named).await {
+        return Ok(Requeue::requeue(pause));
+    }
     let found = match Box::pin(read::<R::Kind>(&ctx, &namespace, &name)).await {
         // A newer version wrote it, and its status says so.
         Err(error) if error.needs_a_person() => return Ok(Requeue::requeue(REFUSED)),

@@ -19,7 +19,7 @@
 //! Known limits: stores of one node share a lease only within a StoreCluster. Labels, annotations and
 //! tolerations of a `podTemplate` reach new Pods only.
 //!
-//! Where to look: what every controller does -> `driver`; stores -> `store_cluster`; who runs controllers ->
+//! Where to look: what every controller does -> `driver`; stores -> `store_cluster`; moves -> `migration`; who runs controllers ->
 //! `elector`; in which order a budget is opened -> `permit`; `kubectl drain` -> `webhook`;
 //! leases of the gate -> `gate`; a store's disruption budget -> `fence`; the tests' API server -> `testing`.
 
@@ -38,6 +38,7 @@ pub mod elector;
 pub mod error;
 pub mod fence;
 pub mod gate;
+pub mod migration;
 pub mod permit;
 pub mod read;
 pub mod router;

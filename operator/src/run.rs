@@ -13,6 +13,7 @@ use crate::control_plane::ControlPlanes;
 use crate::ctx::Ctx;
 use crate::elector::{self, Elector, Leadership};
 use crate::error::{Error, Result};
+use crate::migration::Migrations;
 use crate::router::Routers;
 use crate::store_cluster::StoreClusters;
 use crate::table::{self, Tables};
@@ -64,6 +65,7 @@ fn controllers(ctx: &Arc<Ctx>, shutdown: &Shutdown) -> Vec<Controller> {
         ("StoreCluster", Box::pin(driver::run::<StoreClusters>(ctx.clone(), shutdown.clone()))),
         ("Router", Box::pin(driver::run::<Routers>(ctx.clone(), shutdown.clone()))),
         ("Table", Box::pin(driver::run::<Tables>(ctx.clone(), shutdown.clone()))),
+        ("TableMigration", Box::pin(driver::run::<Migrations>(ctx.clone(), shutdown.clone()))),
     ]
 }
 
@@ -219,6 +221,7 @@ fn wanted_definitions() -> Vec<(String, String)> {
         of::<k8s::Store>(),
         of::<k8s::Router>(),
         of::<k8s::Table>(),
+        of::<k8s::TableMigration>(),
     ]
 }
 

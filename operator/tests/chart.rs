@@ -174,6 +174,23 @@ fn what_tables_are_on_is_not_deleted_by_a_slip() {
 }
 
 #[test]
+fn a_store_cluster_is_not_deleted_before_a_table_has_left_it() {
+    let mut stores = object("StoreCluster", "old", json!({}));
+    let refused = |stores: &Value, status: Value| {
+        let mut table = object("Table", "orders", json!({"storeCluster": "new"}));
+        table["status"] = status;
+        refusals("alice", "storeclusters", stores, &table).len()
+    };
+    assert_eq!(refused(&stores, json!({"storeCluster": "old"})), 1, "it was just edited");
+    assert_eq!(refused(&stores, json!({"storeCluster": "new", "migration": {"from": "old"}})), 1);
+    assert_eq!(refused(&stores, json!({"storeCluster": "new"})), 0);
+    // After a cancel, and for tables without an object, only the control plane knows.
+    let reason = undb_operator::store_cluster::status::TABLES_LEAVING;
+    stores["status"] = json!({"conditions": [{"type": "InUse", "status": "True", "reason": reason}]});
+    assert_eq!(refused(&stores, json!({"storeCluster": "new"})), 1);
+}
+
+#[test]
 fn a_store_goes_only_when_it_is_drained() {
     let (mut store, table) = (object("Store", "fast-0", json!({})), object("Table", "t", json!({})));
     assert_eq!(refusals("alice", "stores", &store, &table).len(), 1);

@@ -71,6 +71,8 @@ fn more() -> Vec<(Option<Value>, Value)> {
         (None, object("Router", "undb", json!({"proxy": {"resources": greedy}}))),
         (None, object("Router", "undb", json!({"podTemplate": ours}))),
         (None, object("Table", "packages", json!({"storeCluster": "Small"}))),
+        (None, object("TableMigration", "a.b", json!({"table": "t", "to": "fast"}))),
+        (None, object("TableMigration", "a", json!({"table": "t", "to": "fast", "replicationFactor": 2}))),
     ]
 }
 

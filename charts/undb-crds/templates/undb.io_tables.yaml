@@ -39,6 +39,10 @@ spec:
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
+    - jsonPath: .status.migration.percent
+      name: Moved-%
+      priority: 1
+      type: integer
     - jsonPath: .status.conditions[?(@.type=="Ready")].message
       name: Message
       priority: 1
@@ -183,10 +187,6 @@ spec:
                 minLength: 1
                 type: string
                 x-kubernetes-validations:
-                - message: >-
-                    moving a Table between StoreClusters is not supported yet; create another Table
-                    and import into it
-                  rule: self == oldSelf
                 - message: "this is the name of a StoreCluster: 1 to 40 of a-z, 0-9 and -"
                   rule: self.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
               ttlSeconds:
@@ -206,8 +206,12 @@ spec:
           status:
             description: What is.
             properties:
+              appliedGeneration:
+                description: The last generation of the spec that the control plane has taken.
+                format: int64
+                type: integer
               conditions:
-                description: Ready, FullyReplicated, Reconciling, Stalled.
+                description: Ready, FullyReplicated, Placed, Reconciling, Stalled.
                 items:
                   description: One aspect of the state.
                   properties:
@@ -243,6 +247,27 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              migration:
+                description: Its move, while one is under way.
+                properties:
+                  from:
+                    description: The StoreCluster where it began.
+                    type: string
+                  name:
+                    description: Of its TableMigration, or the one that the control plane gave it.
+                    type: string
+                  percent:
+                    description: Of the bytes, 0 to 100.
+                    format: int64
+                    minimum: 0.0
+                    type: integer
+                  phase:
+                    description: Moving, Paused, Halted, Returning.
+                    type: string
+                  reason:
+                    description: "What it waits for; empty: nothing."
+                    type: string
+                type: object
               observedGeneration:
                 description: The generation of the spec that this status is about.
                 format: int64
@@ -279,6 +304,9 @@ spec:
                     minimum: 0.0
                     type: integer
                 type: object
+              storeCluster:
+                description: Where the control plane keeps it, or moves it to.
+                type: string
               tableId:
                 description: Its id in the control plane.
                 format: int64

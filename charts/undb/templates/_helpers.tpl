@@ -55,16 +55,16 @@ namespaceSelector:
 {{/* What the operator does in a namespace that it looks after. No verb and no resource more. */}}
 {{- define "undb.rules" -}}
 - apiGroups: [undb.io]
-  resources: [controlplanes, storeclusters, routers]
+  resources: [controlplanes, storeclusters, routers, tablemigrations]
   verbs: [get, list, watch]
-- apiGroups: [undb.io]     # its finalizer
+- apiGroups: [undb.io]     # its finalizer, and where it belongs when it is moved
   resources: [tables]
   verbs: [get, list, watch, patch]
 - apiGroups: [undb.io]
   resources: [stores]
   verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [undb.io]
-  resources: [controlplanes/status, storeclusters/status, stores/status, routers/status, tables/status]
+  resources: [controlplanes/status, storeclusters/status, stores/status, routers/status, tables/status, tablemigrations/status]
   verbs: [get, patch]
 - apiGroups: [undb.io]     # owner references that block the owner's deletion
   resources: [controlplanes/finalizers, storeclusters/finalizers, stores/finalizers, routers/finalizers, tables/finalizers]

@@ -38,6 +38,12 @@ spec:
         'StoreCluster ' + oldObject.metadata.name + ' has tables, and its stores would stop. Delete them first: ' +
         'undb get tables; undb delete table NAME'
       reason: Forbidden
+    - expression: >-
+        request.resource.resource != 'storeclusters' || !has(oldObject.status) || !has(oldObject.status.conditions) ||
+        !oldObject.status.conditions.exists(c, c.type == 'InUse' && c.reason == 'TablesLeaving')
+      messageExpression: >-
+        'Tables are still moving away from StoreCluster ' + oldObject.metadata.name + '. Wait for them: undb get migrations'
+      reason: Forbidden
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
@@ -78,6 +84,16 @@ spec:
       messageExpression: >-
         'Table ' + params.metadata.name + ' is on StoreCluster ' + oldObject.metadata.name +
         ', whose stores would stop. Delete the Table first: kubectl delete table ' + params.metadata.name
+      reason: Forbidden
+    # The spec says where it goes, not where its data is.
+    - expression: >-
+        request.resource.resource != 'storeclusters' || has(params.metadata.deletionTimestamp) || !has(params.status) ||
+        (has(params.spec.storeCluster) ? params.spec.storeCluster : 'default') == oldObject.metadata.name ||
+        ((!has(params.status.storeCluster) || params.status.storeCluster != oldObject.metadata.name) &&
+        (!has(params.status.migration) || params.status.migration.from != oldObject.metadata.name))
+      messageExpression: >-
+        'Table ' + params.metadata.name + ' has not left StoreCluster ' + oldObject.metadata.name +
+        ' yet. Wait for it: kubectl wait --for=condition=Placed table/' + params.metadata.name
       reason: Forbidden
     # Without a reference a Table is on the only ControlPlane of the namespace, or on `undb`.
     - expression: >-

@@ -104,7 +104,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
   - apiGroups: [undb.io]
-    resources: [controlplanes, storeclusters, stores, routers, tables]
+    resources: [controlplanes, storeclusters, stores, routers, tables, tablemigrations]
     verbs: [get, list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -117,7 +117,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
 rules:
   - apiGroups: [undb.io]
-    resources: [controlplanes, storeclusters, routers, tables]
+    resources: [controlplanes, storeclusters, routers, tables, tablemigrations]
     verbs: [create, patch, update, delete]
   - apiGroups: [undb.io]
     resources: [stores]

@@ -94,6 +94,8 @@ pub enum Case {
     K8sControl,
     /// Stores with volumes for log and values, and a cache: written, restarted, read, deleted.
     K8sTiers,
+    /// Kubernetes: a table moves under load, by a TableMigration and by an edited Table, with the operator killed and a node drained; 2 GB, or below 120 --seconds a short form
+    K8sMove,
     /// Kubernetes: upgrade, uninstall, reinstall, delete everything
     K8sLifecycle,
     /// Kubernetes: a user's everyday changes under load: pause, resources, labels, Router, cordon and drain, certificates, tables; only what must restart does
@@ -134,6 +136,7 @@ impl Case {
             Case::K8sOperator => k8s::operator::run(run).await,
             Case::K8sControl => k8s::control::run(run).await,
             Case::K8sTiers => k8s::tiers::run(run).await,
+            Case::K8sMove => k8s::moves::run(run).await,
             Case::K8sLifecycle => k8s::lifecycle::run(run).await,
             Case::K8sChanges => k8s::changes::run(run).await,
             Case::K8sShort => k8s::short::run(run).await,

@@ -24,7 +24,7 @@ pub struct LoadShape {
     pub name: &'static str,
     /// What the SDK writes.
     pub table: String,
-    /// Of whose stores replicas are sampled.
+    /// Of whose stores replicas are sampled; of several StoreClusters, with commas.
     pub stores: String,
     /// Whether half of it goes through the proxy.
     pub resp: bool,
@@ -55,7 +55,9 @@ impl LoadPod {
         let mut args: Vec<String> = ["load", "--table", &shape.table].map(String::from).into();
         args.extend(["--rate".into(), shape.rate.to_string(), "--keys".into(), shape.keys.to_string()]);
         args.extend(["--seed".into(), seed.to_string()]);
-        args.extend(["--stores".into(), format!("{}-stores.{ns}.svc:9090", shape.stores)]);
+        let services: Vec<String> =
+            shape.stores.split(',').map(|of| format!("{of}-stores.{ns}.svc:9090")).collect();
+        args.extend(["--stores".into(), services.join(",")]);
         if shape.resp {
             args.extend(["--resp".into(), format!("{}-proxy.{ns}.svc:6379", objects::ROUTER)]);
         }

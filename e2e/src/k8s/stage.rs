@@ -276,7 +276,7 @@ impl Stage {
         let kinds = "clusterroles,clusterrolebindings,validatingwebhookconfigurations";
         let label = "app.kubernetes.io/name=undb-operator";
         self.kube.kubectl(&["delete", kinds, "-l", label, "--ignore-not-found"]).await?;
-        let crds = ["controlplanes", "routers", "stores", "storeclusters", "tables"]
+        let crds = ["controlplanes", "routers", "stores", "storeclusters", "tables", "tablemigrations"]
             .map(|name| format!("{name}.undb.io"));
         let args: Vec<&str> = ["delete", "crd", "--ignore-not-found"]
             .into_iter()

@@ -34,7 +34,7 @@ pub struct LoadArgs {
     /// HOST:PORT of a proxy; without it all goes through the SDK
     #[arg(long)]
     pub resp: Option<String>,
-    /// HOST:PORT that names every store's admin port; without it nothing is sampled
+    /// HOST:PORT that names every store's admin port, or several with commas; without it nothing is sampled
     #[arg(long)]
     pub stores: Option<String>,
     /// Requests a second

@@ -81,8 +81,8 @@ pub async fn run(stores: String, shared: Shared) {
                 now += last.elapsed().min(STANDSTILL);
                 last = Instant::now();
                 // A name without an answer is asked again at the next tick; those known stay asked.
-                if let Ok(Ok(found)) = tokio::time::timeout(INTERVAL, tokio::net::lookup_host(&stores)).await {
-                    addresses = found.collect();
+                if let Ok(Ok(found)) = tokio::time::timeout(INTERVAL, resolve(&stores)).await {
+                    addresses = found;
                 }
                 answered.retain(|address, _| addresses.contains(address));
                 for address in addresses.iter().filter(|address| !asked.contains(address)).copied().collect::<Vec<_>>() {
@@ -100,6 +100,15 @@ pub async fn run(stores: String, shared: Shared) {
             }
         }
     }
+}
+
+/// Of all names, or of none.
+async fn resolve(names: &str) -> std::io::Result<Vec<SocketAddr>> {
+    let mut addresses = Vec::new();
+    for name in names.split(',') {
+        addresses.extend(tokio::net::lookup_host(name).await?);
+    }
+    Ok(addresses)
 }
 
 fn note(sampled: &mut Sampled, availability: &Availability, now: Duration, stores: usize) {

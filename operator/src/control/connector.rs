@@ -140,6 +140,10 @@ impl ControlApi for AdminApi {
         self.named(self.admin.apply(object_json, false).await)
     }
 
+    async fn check(&self, object_json: String) -> Result<()> {
+        self.named(self.admin.apply(object_json, true).await).map(|_| ())
+    }
+
     async fn get(&self, kind: &str, name: &str, table: &str) -> Result<Vec<String>> {
         self.named(self.admin.get(kind, name, table).await)
     }

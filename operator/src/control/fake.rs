@@ -24,6 +24,10 @@ pub struct State {
     pub status: v1::StatusResponse,
     pub leases: Vec<v1::DisruptionLease>,
     pub objects: Vec<String>,
+    /// The objects of this kind.
+    pub migrations: Vec<String>,
+    /// What a check says.
+    pub refusal: Option<String>,
     /// Of the metadata group.
     pub members: Vec<MetaMember>,
     /// Addresses whose processes have their old disks: the group does not take them in.
@@ -80,8 +84,16 @@ impl ControlApi for FakeControl {
         })
     }
 
+    async fn check(&self, object_json: String) -> Result<()> {
+        let refused =
+            |message| Error::Control(undb_sdk::Error::Rejected { code: v1::ErrorCode::Conflict, message });
+        self.called(format!("check {object_json}"), |s| s.refusal.clone().map(refused).map_or(Ok(()), Err))?
+    }
+
     async fn get(&self, kind: &str, name: &str, table: &str) -> Result<Vec<String>> {
-        self.called(format!("get {kind} {name} {table}"), |s| s.objects.clone())
+        self.called(format!("get {kind} {name} {table}"), |s| {
+            if kind == "migrations" { s.migrations.clone() } else { s.objects.clone() }
+        })
     }
 
     async fn delete(&self, kind: &str, name: &str, now: bool) -> Result<String> {

@@ -24,6 +24,10 @@ impl ControlApi for Ungated {
         self.0.apply(object_json).await
     }
 
+    async fn check(&self, object_json: String) -> Result<()> {
+        self.0.check(object_json).await
+    }
+
     async fn get(&self, kind: &str, name: &str, table: &str) -> Result<Vec<String>> {
         self.0.get(kind, name, table).await
     }

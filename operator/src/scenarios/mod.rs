@@ -115,6 +115,7 @@ impl World {
             settings: Settings { image: "undb:0".into(), namespace: "ops".into(), ..Settings::default() },
             control: self.gate.connector(&link),
             clock: self.clock.clone(),
+            quiet: Default::default(),
         });
         let shutdown = Shutdown::new(SECOND);
         let ends = shutdown.clone();

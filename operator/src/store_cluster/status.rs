@@ -243,8 +243,13 @@ fn conditions_of_cluster(pass: &Pass<'_>) -> Vec<Condition> {
 /// the namespace themselves, and here for tables that have no object. Nobody can tell: what was said stays.
 fn in_use(pass: &Pass<'_>) -> Option<Condition> {
     let classes = &pass.answers?.status.store_clusters;
-    let tables =
-        classes.iter().find(|class| class.name == pass.desired.instance.name).map_or(0, |c| c.tables);
+    let class = classes.iter().find(|class| class.name == pass.desired.instance.name);
+    let (tables, leaving) = class.map_or((0, 0), |class| (class.tables, class.tables_leaving));
+    if leaving > 0 {
+        let message =
+            format!("{leaving} tables are moving away; its deletion is refused until they have left");
+        return Some(Condition::new("InUse", true, TABLES_LEAVING, message));
+    }
     if tables == 0 {
         return Some(Condition::new("InUse", false, "NoTables", "no table keeps its data here"));
     }
@@ -257,6 +262,8 @@ fn in_use(pass: &Pass<'_>) -> Option<Condition> {
     Some(Condition::new("InUse", true, reason, message))
 }
 
+/// They name another StoreCluster, and still have replicas here. An admission policy of the chart reads this word.
+pub const TABLES_LEAVING: &str = "TablesLeaving";
 /// They were made by `undb apply`. An admission policy of the chart reads this word.
 pub const TABLES_WITHOUT_OBJECT: &str = "TablesWithoutObject";
 

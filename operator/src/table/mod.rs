@@ -7,13 +7,17 @@
 //! The finalizer never keeps anybody waiting for a control plane that goes as well: with its
 //! ControlPlane, or with the namespace.
 //!
-//! Where to look: what a pass does -> `reconcile`; words -> `status`.
+//! Where to look: what a pass does -> `reconcile`; where it belongs -> `place`; passes that are left out -> `quiet`;
+//! words -> `status`.
 
+pub mod place;
+mod quiet;
 mod reconcile;
 mod status;
 #[cfg(test)]
 mod tests;
 
+pub use quiet::Quiet;
 pub use reconcile::release;
 
 /// Keeps a Table until the control plane has been told that it goes.

@@ -1,5 +1,7 @@
 //! One pass over one Table.
 
+use super::place;
+use super::quiet::Note;
 use super::status::{self, Shown};
 use super::{FINALIZER, Tables};
 use crate::apply::api;
@@ -16,10 +18,11 @@ use kube::runtime::events::EventType;
 use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
 use kube::{Api, ResourceExt};
-use serde_json::json;
+use serde_json::{Value, json};
+use std::sync::Arc;
 use std::time::Duration;
 use undb_sdk::ErrorCode;
-use undb_spec::k8s::{ControlPlane, Table, TableSpec, TableStatus};
+use undb_spec::k8s::{ControlPlane, Table, TablePlace, TableSpec, TableStatus};
 use undb_spec::{ControlPlaneRef, DeletionPolicy};
 
 /// What is next.
@@ -73,6 +76,15 @@ impl Reconcile for Tables {
         is_held(table)
     }
 
+    async fn unchanged(ctx: &Ctx, named: &Named<Table>) -> Option<Duration> {
+        let uid = named.uid()?;
+        let note = ctx.quiet.take(&uid, &named.resource_version()?, ctx.clock.now_ms())?;
+        let shown = shown_by(note.control.as_ref(), &named.name_any()).await.ok()??;
+        let pause = (shown == note.shown).then_some(note.pause)?;
+        ctx.quiet.note(uid, note);
+        Some(pause)
+    }
+
     fn resolve(subject: &Subject<Table>, _: &Settings) -> Result<String> {
         Ok(object_json(&subject.object, subject.newer.clone()))
     }
@@ -110,7 +122,11 @@ impl Reconcile for Tables {
                     finalizers.push(FINALIZER.into());
                     set_finalizers(ctx, namespace, table, &finalizers).await?;
                 }
-                Ok(Acted::new(keep(ctx, seen).await?))
+                let control =
+                    ctx.control.connect(namespace, &seen.subject.control_plane()?.name_any()).await?;
+                let shown = keep(ctx, seen, control.as_ref()).await?;
+                note_if_quiet(ctx, seen, control, shown.as_ref());
+                Ok(Acted::new(shown))
             }
             Step::Delete { now } => {
                 let control_plane = seen.subject.control_plane()?.name_any();
@@ -146,7 +162,27 @@ impl Reconcile for Tables {
     }
 
     fn is_settled(_: &Seen<'_, Self>, _: &Step, _: &Acted<Option<Shown>>, status: &TableStatus) -> bool {
-        conditions::is_true(&status.conditions, "FullyReplicated")
+        is_whole(status)
+    }
+}
+
+fn is_whole(status: &TableStatus) -> bool {
+    conditions::is_true(&status.conditions, "FullyReplicated") && status.migration.is_none()
+}
+
+/// Only where the status says so already: a write that fails must be made again.
+fn note_if_quiet(ctx: &Ctx, seen: &Seen<'_, Tables>, control: Arc<dyn ControlApi>, shown: Option<&Shown>) {
+    let table = &seen.subject.object;
+    let (Some(shown), Some(read), Some(uid)) = (shown, &table.status, table.uid()) else { return };
+    let mut status = read.clone();
+    status::of_table(Some(shown), &mut status, table.metadata.generation, seen.now_ms);
+    if status == *read && is_held(table) {
+        let resource_version = table.resource_version().unwrap_or_default();
+        let pause = if is_whole(&status) { Tables::IDLE } else { Tables::BUSY };
+        ctx.quiet.note(
+            uid,
+            Note { resource_version, shown: shown.clone(), control, read_at_ms: seen.now_ms, pause },
+        );
     }
 }
 
@@ -172,9 +208,26 @@ pub(super) fn object_json(table: &Table, newer: Newer) -> String {
 }
 
 /// What the control plane shows of it, once it has it as it is written here.
-async fn keep(ctx: &Ctx, seen: &Seen<'_, Tables>) -> Result<Option<Shown>> {
+async fn keep(ctx: &Ctx, seen: &Seen<'_, Tables>, control: &dyn ControlApi) -> Result<Option<Shown>> {
     let Subject { object: table, namespace, name, .. } = seen.subject;
-    let control = ctx.control.connect(namespace, &seen.subject.control_plane()?.name_any()).await?;
+    if let Some(shown) = shown_by(control, name).await? {
+        if let Some(there) = moved_by_another(table, &shown) {
+            place::edit(ctx, table, &there, None).await?;
+            let note = format!(
+                "the control plane was told to move it to {}; the spec says so now",
+                there.store_cluster
+            );
+            ctx.event(table, EventType::Normal, "Followed", note).await;
+            return Ok(Some(shown));
+        }
+        if let Some(migration) = place::mark_of(table) {
+            crate::migration::hand_over(ctx, control, namespace, migration, table).await?;
+        } else if serde_json::from_str(seen.desired).is_ok_and(|desired: Value| desired["spec"] == shown.spec)
+        {
+            // Not applied for nothing: that would call off a move that has begun since it was read.
+            return Ok(Some(shown));
+        }
+    }
     let outcome = control.apply(seen.desired.clone()).await?;
     if outcome.result != "unchanged" {
         tracing::info!(table = name, result = outcome.result, "table applied");
@@ -186,7 +239,17 @@ async fn keep(ctx: &Ctx, seen: &Seen<'_, Tables>) -> Result<Option<Shown>> {
             ctx.event(table, EventType::Warning, "ControlPlaneWarns", warning.as_str()).await;
         }
     }
-    shown_by(control.as_ref(), name).await
+    shown_by(control, name).await
+}
+
+/// The control plane has taken this very spec, and has the table elsewhere by now.
+fn moved_by_another(table: &Table, shown: &Shown) -> Option<TablePlace> {
+    let status = table.status.as_ref()?;
+    let is_applied =
+        status.applied_generation.is_some_and(|applied| Some(applied) == table.metadata.generation);
+    let there = place::of(&serde_json::from_value(shown.spec.clone()).ok()?);
+    let has_moved = status.table_id == shown.table_id && !place::is_same(&there, &place::of(&table.spec));
+    (is_applied && has_moved).then_some(there)
 }
 
 /// None: there is no such table.

@@ -3,7 +3,7 @@
 use crate::conditions::{Condition, Status};
 use crate::driver::Reported;
 use serde_json::Value;
-use undb_spec::k8s::{ShardCounts, TableStatus};
+use undb_spec::k8s::{ShardCounts, TableMove, TableStatus};
 
 /// What the control plane says of a table: its object with a `status`, as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -16,6 +16,10 @@ pub struct Shown {
     /// Why it is not fine, if it is not: a word, a colon, a sentence.
     pub reason: String,
     pub shards: ShardCounts,
+    /// As it was last applied there, by whomever.
+    pub spec: Value,
+    pub store_cluster: Option<String>,
+    pub migration: Option<TableMove>,
     /// How it stands with its quota, in a word.
     pub quota: Option<String>,
 }
@@ -33,6 +37,9 @@ pub fn shown(json: &str) -> Option<Shown> {
         is_creating: status.get("state").and_then(Value::as_str) == Some("Creating"),
         reason: status.get("reason").and_then(Value::as_str).unwrap_or_default().into(),
         quota: status.pointer("/quota/state").and_then(Value::as_str).map(Into::into),
+        spec: object["spec"].clone(),
+        store_cluster: status["storeCluster"].as_str().map(Into::into),
+        migration: status.get("migration").map(|m| serde_json::from_value(m.clone()).unwrap_or_default()),
         shards: ShardCounts {
             total,
             available,
@@ -63,7 +70,8 @@ pub fn of_table(shown: Option<&Shown>, status: &mut TableStatus, generation: Opt
         (false, true) => "Creating",
         (false, false) => "Unavailable",
     };
-    status.table_id = shown.table_id;
+    (status.table_id, status.applied_generation) = (shown.table_id, generation);
+    (status.store_cluster, status.migration) = (shown.store_cluster.clone(), shown.migration.clone());
     status.phase = Some(phase.into());
     status.shards = Some(shown.shards.clone());
     status.quota = shown.quota.clone();
@@ -74,11 +82,21 @@ pub fn of_table(shown: Option<&Shown>, status: &mut TableStatus, generation: Opt
     let conditions = [
         Condition::new("Ready", shown.is_ready, ready.0, ready.1),
         Condition::new("FullyReplicated", is_whole, whole.0, whole.1.clone()),
+        placed(shown),
         // Not while copies are missing: who waits for its end would hang for as long as a store is away.
         Condition::new("Reconciling", !shown.is_ready, whole.0, whole.1),
         Condition::new("Stalled", false, "NotStalled", ""),
     ];
     status.set_conditions(conditions, generation, now_ms);
+}
+
+/// A table that moves serves, so Ready does not say it.
+fn placed(shown: &Shown) -> Condition {
+    let Some(TableMove { name, phase, percent, reason, .. }) = &shown.migration else {
+        return Condition::new("Placed", true, "Reconciled", "no move of it is under way");
+    };
+    let message = format!("migration {name}: {phase}, {percent} %. {reason}");
+    Condition::new("Placed", false, "Moving", message.trim_end())
 }
 
 /// Of one that is leaving.

@@ -9,7 +9,7 @@ use crate::ctx::{Ctx, Settings};
 use crate::driver::{Reported, reconcile};
 use crate::error::Error;
 use crate::read::by_name;
-use crate::testing::ApiServer;
+use crate::testing::{ApiServer, Link};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use undb_sdk::ErrorCode;
@@ -20,6 +20,7 @@ const CRD: &str = "tables.undb.io";
 
 struct World {
     server: ApiServer,
+    link: Link,
     control: FakeControl,
     ctx: Arc<Ctx>,
 }
@@ -35,12 +36,10 @@ fn world(spec: Value) -> World {
     server.put(CRD, object("Table", "orders", spec));
     let control = FakeControl::default();
     control.with(|state| state.objects = vec![shown_json(2, 2, 0)]);
-    let ctx = Ctx::new(
-        server.client(NS).0,
-        Settings { namespace: NS.into(), ..Settings::default() },
-        Arc::new(control.clone()),
-    );
-    World { server, control, ctx }
+    let (client, link) = server.client(NS);
+    let ctx =
+        Ctx::new(client, Settings { namespace: NS.into(), ..Settings::default() }, Arc::new(control.clone()));
+    World { server, link, control, ctx }
 }
 
 fn shown_json(shards: u32, available: u32, lacking: u32) -> String {
@@ -80,6 +79,43 @@ async fn a_table_is_applied_and_its_state_reported() {
     assert_eq!((status.table_id, status.phase.as_deref()), (Some(9), Some("Available")));
     assert!(crate::conditions::is_true(&status.conditions, "FullyReplicated"));
     assert!(world.calls().iter().any(|call| call.starts_with("apply") && call.contains("orders")));
+}
+
+#[tokio::test]
+async fn a_table_of_which_nothing_changes_costs_the_api_server_nothing() {
+    let world = world(json!({}));
+    for _ in 0..2 {
+        world.pass().await.expect("a pass");
+    }
+    let calls_of_pass = async || {
+        let before = world.link.calls().len();
+        world.pass().await.expect("a pass");
+        world.link.calls().len() - before
+    };
+    assert_eq!([calls_of_pass().await, calls_of_pass().await], [0, 0]);
+    world.control.with(|state| state.objects = vec![shown_json(2, 2, 1)]);
+    assert!(calls_of_pass().await > 0);
+    assert_eq!(world.table().and_then(|t| t.status?.phase).as_deref(), Some("Degraded"));
+    calls_of_pass().await;
+    assert_eq!(calls_of_pass().await, 0, "also while it lacks copies");
+    world.server.change(CRD, NS, "orders", |table| table["spec"]["deletionPolicy"] = json!("Delete"));
+    assert!(calls_of_pass().await > 0);
+}
+
+#[tokio::test]
+async fn a_table_that_moves_is_ready_and_not_placed() {
+    let world = world(json!({}));
+    let mut shown: Value = serde_json::from_str(&shown_json(2, 2, 0)).expect("JSON");
+    shown["status"]["migration"] =
+        json!({"name": "m", "from": "old", "phase": "Moving", "percent": 40, "shards": 2});
+    world.control.with(|state| state.objects = vec![shown.to_string()]);
+    world.pass().await.expect("a pass");
+    let status = world.table().and_then(|table| table.status).expect("a status");
+    assert!(
+        conditions::is_true(&status.conditions, "Ready")
+            && !conditions::is_true(&status.conditions, "Placed")
+    );
+    assert_eq!(status.migration.map(|m| (m.from, m.percent)), Some(("old".into(), 40)));
 }
 
 #[tokio::test]

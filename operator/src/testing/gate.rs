@@ -223,6 +223,10 @@ impl ControlApi for Connected {
         .await
     }
 
+    async fn check(&self, _: String) -> Result<()> {
+        self.call("check", |_, _| Ok(())).await
+    }
+
     async fn get(&self, _kind: &str, _name: &str, _table: &str) -> Result<Vec<String>> {
         self.call("get", |_, _| Ok(vec![])).await
     }

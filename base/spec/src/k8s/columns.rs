@@ -79,6 +79,19 @@ pub(super) fn face(kind: &str) -> Face {
             &[".spec.storeCluster"],
             true,
         ),
+        "TableMigration" => (
+            vec![
+                column("Table", "string", ".spec.table"),
+                column("From", "string", ".status.progress.from"),
+                column("To", "string", ".spec.to"),
+                column("Phase", "string", ".status.phase"),
+                integer("Percent", ".status.progress.percent"),
+                integer("Seconds-Left", ".status.progress.secondsLeft"),
+            ],
+            vec![wide("Bytes-Per-Second", "integer", ".status.progress.bytesPerSecond")],
+            &[".spec.table", ".spec.to"],
+            false,
+        ),
         _ => (
             vec![
                 integer("Shards", ".status.shards.total"),
@@ -86,7 +99,7 @@ pub(super) fn face(kind: &str) -> Face {
                 integer("Copies", ".spec.replication.factor"),
                 column("Stores", "string", ".spec.storeCluster"),
             ],
-            Vec::new(),
+            vec![wide("Moved-%", "integer", ".status.migration.percent")],
             &[".spec.storeCluster", ".spec.controlPlaneRef.name"],
             false,
         ),

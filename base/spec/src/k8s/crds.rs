@@ -3,7 +3,7 @@
 
 use super::columns::face;
 use super::rules::{RULES, bounds};
-use super::{ControlPlane, Router, Store, StoreCluster, Table};
+use super::{ControlPlane, Router, Store, StoreCluster, Table, TableMigration};
 use crate::unknown::{self, Unknown};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt;
@@ -13,7 +13,14 @@ use std::sync::LazyLock;
 
 /// All definitions.
 pub fn all() -> Vec<CustomResourceDefinition> {
-    let derived = [ControlPlane::crd(), Router::crd(), Store::crd(), StoreCluster::crd(), Table::crd()];
+    let derived = [
+        ControlPlane::crd(),
+        Router::crd(),
+        Store::crd(),
+        StoreCluster::crd(),
+        Table::crd(),
+        TableMigration::crd(),
+    ];
     derived.iter().map(finish).collect()
 }
 
@@ -57,6 +64,9 @@ fn about(kind: &str) -> &'static str {
         "Router" => "Processes that hand out routes, and proxies that speak Redis and HTTP.",
         "Store" => "One store of a StoreCluster, made by the operator. Only spec.offline may be changed.",
         "StoreCluster" => "A class of stores: how many, which engine, which volumes.",
+        "TableMigration" => {
+            "A move of a Table to another StoreCluster: it edits the Table, sets the pace, and says how far it is."
+        }
         _ => "Records under (hash key, sort key), cut into shards that are replicated over stores.",
     }
 }

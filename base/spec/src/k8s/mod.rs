@@ -23,12 +23,14 @@ mod columns;
 mod control_plane;
 mod convert;
 pub mod crds;
+mod migration;
 mod router;
 mod rules;
 mod store;
 mod store_cluster;
 mod table;
 
+pub use crate::migration::TableMigrationResource as TableMigration;
 pub use crate::store_cluster::StoreClusterResource as StoreCluster;
 pub use crate::table::TableResource as Table;
 pub use crate::{StoreClusterSpec, TableSpec};
@@ -37,7 +39,8 @@ pub use control_plane::{
     MemberStatus, MetadataSpec, MetadataStorageSpec, TlsSpec, TuningSpec,
 };
 pub use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+pub use migration::{TableMigrationStatus, TablePlace};
 pub use router::{ProxySpec, ProxyTlsSpec, Router, RouterSpec, RouterStatus, RoutingSpec, ServiceType};
 pub use store::{Store, StoreSpec, StoreStatus};
 pub use store_cluster::{BlockedBy, LeaseStatus, ShardCounts, StoreClusterStatus};
-pub use table::TableStatus;
+pub use table::{TableMove, TableStatus};

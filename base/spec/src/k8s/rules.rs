@@ -39,6 +39,7 @@ const RT: &str = "Router";
 const SC: &str = "StoreCluster";
 const ST: &str = "Store";
 const TB: &str = "Table";
+const TM: &str = "TableMigration";
 
 // Pods, Services and claims add to the name, and a host name has 63 characters.
 const SHORT_NAME: &str =
@@ -115,7 +116,6 @@ pub(super) const RULES: &[Rule] = &[
     //
     rule(TB, "", "self.metadata.name.size() <= 63 && self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')", "metadata.name must have 1 to 63 of a-z, 0-9 and -, with a letter or digit at both ends"),
     rule(TB, "spec", KEPT_REF, "a Table cannot go over to another ControlPlane; create another Table and import into it").field(".controlPlaneRef"),
-    rule(TB, "spec.storeCluster", "self == oldSelf", "moving a Table between StoreClusters is not supported yet; create another Table and import into it"),
     rule(TB, "spec.storeCluster", "self.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')", "this is the name of a StoreCluster: 1 to 40 of a-z, 0-9 and -"),
     rule(TB, "spec.replication.factor", "self in [1, 3, 5, 7]", "write 1, 3, 5 or 7 (an even number survives no more failures than the odd one below)"),
     rule(TB, "spec.replication", "!has(self.minAvailable) || ((self.minAvailable >= 1 || self.factor == 1) && self.minAvailable <= self.factor)", "write 1 to the factor, or leave it out for the majority").field(".minAvailable"),
@@ -126,6 +126,13 @@ pub(super) const RULES: &[Rule] = &[
     rule(TB, "spec.quota", "!has(self.bytes) || quantity(string(self.bytes)).compareTo(quantity('1')) >= 0", "0 would refuse every write; leave it out for no bound").field(".bytes"),
     rule(TB, "spec.quota", "!has(self.bytesPerSecond) || quantity(string(self.bytesPerSecond)).compareTo(quantity('1')) >= 0", "0 would refuse every request; leave it out for no bound").field(".bytesPerSecond"),
     rule(TB, "spec.quota", "!has(self.softBytes) || !has(self.bytes) || quantity(string(self.softBytes)).compareTo(quantity(string(self.bytes))) <= 0", "the warning would come after writes are refused; write at most as much as bytes").field(".softBytes"),
+    //
+    rule(TM, "", "self.metadata.name.size() <= 63 && self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')", "metadata.name must have 1 to 63 of a-z, 0-9 and -, with a letter or digit at both ends"),
+    rule(TM, "spec", "self.table == oldSelf.table && self.to == oldSelf.to && (has(self.replicationFactor) ? self.replicationFactor : 0) == (has(oldSelf.replicationFactor) ? oldSelf.replicationFactor : 0)", "table, to and replicationFactor cannot be changed; apply another TableMigration, under another name"),
+    rule(TM, "spec", "!has(oldSelf.cancel) || !oldSelf.cancel || (has(self.cancel) && self.cancel)", "a cancel cannot be undone; apply another TableMigration, under another name").field(".cancel"),
+    rule(TM, "spec.replicationFactor", "self in [1, 3, 5, 7]", "write 1, 3, 5 or 7 (an even number survives no more failures than the odd one below)"),
+    rule(TM, "spec", "!has(self.bytesPerSecond) || quantity(string(self.bytesPerSecond)).compareTo(quantity('1')) >= 0", "0 would move nothing; leave it out for no limit, or write paused: true").field(".bytesPerSecond"),
+    rule(TM, "spec.window", "self.matches('^([01][0-9]|2[0-3]):[0-5][0-9]-([01][0-9]|2[0-3]):[0-5][0-9]$') && self.split('-')[0] != self.split('-')[1]", "write two different times of the day in UTC, for example 22:00-06:00"),
 ];
 
 /// Bounds, and defaults that hold on Kubernetes only: kind (empty: all that have the place), place, what
@@ -165,6 +172,9 @@ pub(super) fn bounds() -> Vec<(&'static str, &'static str, Value)> {
         (SC, "status.activeLeases", json!({"maxItems": 16})),
         (ST, "spec.storeCluster", name.clone()),
         (ST, "spec.templateHash", texts),
+        (TM, "spec.table", json!({"minLength": 1, "maxLength": 63})),
+        (TM, "spec.to", name.clone()),
+        (TM, "spec.window", json!({"maxLength": 32})),
         (TB, "spec.storeCluster", name),
         (TB, "spec.partitioning.splitKeys", json!({"maxItems": 1023, "x-kubernetes-list-type": "set"})),
         (TB, "spec.partitioning.splitKeys[]", json!({"minLength": 1, "maxLength": 1024})),

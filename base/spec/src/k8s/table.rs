@@ -24,6 +24,31 @@ pub struct TableStatus {
     /// other writes), NotEnforced (an upgrade is not over).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quota: Option<String>,
-    /// Ready, FullyReplicated, Reconciling, Stalled.
+    /// The last generation of the spec that the control plane has taken.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub applied_generation: Option<i64>,
+    /// Where the control plane keeps it, or moves it to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub store_cluster: Option<String>,
+    /// Its move, while one is under way.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub migration: Option<TableMove>,
+    /// Ready, FullyReplicated, Placed, Reconciling, Stalled.
     pub conditions: Vec<Condition>,
+}
+
+/// A move of a table, in short.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TableMove {
+    /// Of its TableMigration, or the one that the control plane gave it.
+    pub name: String,
+    /// The StoreCluster where it began.
+    pub from: String,
+    /// Moving, Paused, Halted, Returning.
+    pub phase: String,
+    /// Of the bytes, 0 to 100.
+    pub percent: u32,
+    /// What it waits for; empty: nothing.
+    pub reason: String,
 }

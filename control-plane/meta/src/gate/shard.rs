@@ -1,6 +1,7 @@
 //! The rules of one shard.
 
 use super::{Cause, Gate, LeaderReport, Reason, Rule, ShardSeen, Step};
+use crate::apply::is_reshaping;
 use crate::state::{epoch_of, shard_of};
 use std::collections::{BTreeMap, BTreeSet};
 use undb_proto::v1::{self, DisruptionKind, Role, StoreState, TableState};
@@ -25,6 +26,10 @@ impl Gate<'_> {
     fn judge_serving(&self, record: &v1::ShardRecord) -> Result<(), Cause> {
         if record.bootstrapping {
             return Err((Reason::BeingCreated, None));
+        }
+        // What the leader has made of it may be a shard that nobody has been asked about.
+        if is_reshaping(record) {
+            return Err((Reason::RangeChangeInProgress, None));
         }
         let stop = matches!(self.question.step, Step::Stop { .. });
         if stop && self.question.kind == DisruptionKind::Remove {

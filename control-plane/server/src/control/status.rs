@@ -114,6 +114,9 @@ fn status_of(view: &View<'_>, problems: &mut Vec<String>) -> v1::StatusResponse 
         class.shards += health.shards;
         class.shards_available += health.available;
         class.shards_under_replicated += health.under_replicated;
+        for left in classes_left(view.state, table) {
+            of_class.entry(left).or_default().tables_leaving += 1;
+        }
         table_problems(view, table, &health, problems);
     }
     let named = |(name, class): (&String, v1::StoreClusterStatus)| v1::StoreClusterStatus {
@@ -123,6 +126,19 @@ fn status_of(view: &View<'_>, problems: &mut Vec<String>) -> v1::StatusResponse 
     status.store_clusters = of_class.into_iter().map(named).collect();
     replica_problems(view, problems);
     status
+}
+
+/// The other classes whose stores still hold a table that moves.
+fn classes_left<'a>(
+    state: &'a undb_meta::State,
+    table: &v1::TableRecord,
+) -> std::collections::BTreeSet<&'a String> {
+    let shards = undb_meta::migration::under_way(table).map(|_| state.table_shards(table.table_id));
+    let replicas =
+        shards.into_iter().flatten().flat_map(|record| &record.shard).flat_map(|shard| &shard.replicas);
+    let classes =
+        replicas.filter_map(|replica| state.store(replica.store_id)).map(|store| &store.store_cluster);
+    classes.filter(|class| **class != table.store_cluster).collect()
 }
 
 fn table_problems(view: &View<'_>, table: &v1::TableRecord, health: &Health, problems: &mut Vec<String>) {

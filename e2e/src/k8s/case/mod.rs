@@ -9,6 +9,7 @@ pub mod lifecycle;
 pub mod load;
 pub mod machine;
 pub mod manifests;
+pub mod moves;
 pub mod operator;
 pub mod short;
 pub mod tiers;

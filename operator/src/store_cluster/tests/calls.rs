@@ -289,6 +289,10 @@ impl ControlApi for Sim {
         Ok(ApplyOutcome { result: "unchanged".into(), warnings: vec![] })
     }
 
+    async fn check(&self, _: String) -> Result<()> {
+        Ok(())
+    }
+
     async fn get(&self, _: &str, _: &str, _: &str) -> Result<Vec<String>> {
         Ok(vec![])
     }

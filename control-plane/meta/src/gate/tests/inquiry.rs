@@ -103,6 +103,7 @@ fn a_follower_counts_only_by_its_own_word_too() {
     assert_eq!(denied(|w| w.said(2).replicas[0].fault = "rot".into()), Reason::StoreDown(2));
     assert_eq!(denied(|w| w.said(2).store.get_or_insert_default().stopping = true), Reason::StoreDown(2));
     assert!(matches!(denied(|w| w.said(2).replicas[0].catching_up = true), Reason::ReplicaLagging(_)));
+    assert!(matches!(denied(|w| w.said(2).replicas[0].is_unborn = true), Reason::ReplicaLagging(_)));
     assert_eq!(denied(|w| w.said(2).replicas[0].term = 5), Reason::NoLeaderKnown);
 }
 
@@ -147,6 +148,14 @@ fn a_shard_that_metadata_does_not_know_blocks_while_its_table_lives() {
     assert_eq!(world.restart(1), Err(Reason::UnknownShard(1)));
     world.said(1).replicas[1].shard.as_mut().expect("whole").table_id = 997;
     assert_eq!(world.restart(1), Ok(()));
+}
+
+#[test]
+fn a_shard_blocks_from_when_its_split_is_planned() {
+    let mut world = World::new();
+    reshape(&mut world.state, world.shards[0], Reshape::BeginSplit("0000".into())).expect("at rest");
+    assert_eq!(world.restart(1), Err(Reason::RangeChangeInProgress));
+    assert_eq!(world.restart(4), Ok(()));
 }
 
 #[test]

@@ -10,6 +10,7 @@ mod waves;
 use super::*;
 use crate::DEFAULT_NAME;
 use undb_proto::v1::meta_command::Op;
+use undb_proto::v1::reshape_shard::Step as Reshape;
 
 fn apply(state: &mut State, now_ms: u64, op: Op) -> Result<v1::MetaResult, crate::Reject> {
     let control_lease = state.control_lease().epoch;
@@ -90,6 +91,12 @@ fn table(state: &mut State, name: &str, min_available: u32, placements: &[Vec<u6
 fn put(state: &mut State, record: v1::ShardRecord) {
     let now_ms = state.now_ms();
     apply(state, now_ms, Op::PutShards(v1::PutShards { shards: vec![record] })).expect("current");
+}
+
+fn reshape(state: &mut State, shard_id: u64, step: Reshape) -> Result<v1::MetaResult, crate::Reject> {
+    let (expected_revision, now_ms) = (state.shard(shard_id).expect("there").revision, state.now_ms());
+    let op = v1::ReshapeShard { shard_id, expected_revision, by_hand: false, step: Some(step) };
+    apply(state, now_ms, Op::ReshapeShard(op))
 }
 
 /// A report of a leader on this store, with every replica of metadata a voter that has caught up.

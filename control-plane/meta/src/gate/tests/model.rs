@@ -1,13 +1,16 @@
 //! Random worlds that the gate sees only through late, stale and missing reports.
 //!
 //! The world knows what is true: which stores run, which replicas have caught up, each shard's
-//! configuration and leader, now and for the last [`WINDOW`] ticks. Two deciders look at it through
-//! observations of their own, decide on copies of metadata that may be behind, and propose later. After
+//! configuration and leader, now and for the last [`WINDOW`] ticks. Shards split, merge and migrate (`motion`).
+//! Four workers of control look at it, two through whatever words reach them and two by asking (`asking`). They decide on copies of metadata that may be behind, and propose later. After
 //! every grant that metadata accepts, the truth is asked whether each shard could bear it.
 //!
 //! A failure of the last moments cannot have been seen by anybody. So a voter counts when it was well at
 //! some tick of the window, which is as long as an observation may be old plus a decision may be late;
 //! a shard is broken when that is not enough in any configuration that it had in the window.
+
+mod asking;
+mod motion;
 
 use super::*;
 use rand::prelude::*;
@@ -37,6 +40,8 @@ struct Config {
     voters: BTreeSet<u64>,
     incoming: Option<BTreeSet<u64>>,
     conf: u64,
+    version: u64,
+    table_id: u64,
 }
 
 impl Config {
@@ -72,6 +77,8 @@ struct Decider {
     deaf_until: u64,
 }
 
+type Counts = BTreeMap<&'static str, usize>;
+
 struct Model {
     random: StdRng,
     broken: Broken,
@@ -80,10 +87,12 @@ struct Model {
     truth: Moment,
     past: VecDeque<Moment>,
     groups: BTreeMap<u64, Group>,
-    deciders: [Decider; 2],
+    deciders: [Decider; 4],
     next_replica: u64,
-    grants: usize,
-    releases: usize,
+    /// The stores that each migrating table goes to.
+    migrations: BTreeMap<u64, BTreeSet<u64>>,
+    /// How often each thing has happened.
+    counts: Counts,
     /// A grant that was wrong.
     wrong: Option<String>,
 }
@@ -92,6 +101,10 @@ fn world(seed: u64, broken: Broken) -> Model {
     let mut random = StdRng::seed_from_u64(seed);
     let count = random.random_range(3..=7_u64);
     let mut state = cluster(count);
+    // Else it is being upgraded: nothing splits, and any change undoes a decision.
+    if !seed.is_multiple_of(4) {
+        raise_level(&mut state);
+    }
     let all: Vec<u64> = (1..=count).collect();
     for name in ["a", "b"] {
         let width = *[1, 3, 3, 3, 5].choose(&mut random).expect("some");
@@ -103,18 +116,25 @@ fn world(seed: u64, broken: Broken) -> Model {
         table(&mut state, name, min_available, &placements);
     }
     let next_replica =
-        apply(&mut state, 1, Op::AllocateIds(v1::AllocateIds { count: 1000 })).expect("ids").first_id;
+        apply(&mut state, 1, Op::AllocateIds(v1::AllocateIds { count: 10_000 })).expect("ids").first_id;
     let mut truth = Moment { up: all.iter().copied().collect(), ..Moment::default() };
     for shard in state.shards().map(shard_of) {
         let stores: BTreeMap<u64, u64> = shard.replicas.iter().map(|r| (r.replica_id, r.store_id)).collect();
         let voters: BTreeSet<u64> = stores.keys().copied().collect();
         truth.near.extend(&voters);
-        let config = Config { stores, voters, incoming: None, conf: 1 };
+        let config = Config {
+            stores,
+            voters,
+            incoming: None,
+            conf: 1,
+            version: crate::state::epoch_of(shard).version,
+            table_id: shard.table_id,
+        };
         truth.configs.insert(shard.shard_id, config);
     }
     let decider =
         || Decider { seen: Observations::new(0), mirror: state.clone(), pending: Vec::new(), deaf_until: 0 };
-    let deciders = [decider(), decider()];
+    let deciders = [decider(), decider(), decider(), decider()];
     let groups = truth.configs.keys().map(|id| (*id, Group::default())).collect();
     let past = VecDeque::new();
     Model {
@@ -127,8 +147,8 @@ fn world(seed: u64, broken: Broken) -> Model {
         groups,
         deciders,
         next_replica,
-        grants: 0,
-        releases: 0,
+        migrations: BTreeMap::new(),
+        counts: Counts::new(),
         wrong: None,
     }
 }
@@ -139,7 +159,9 @@ impl Model {
             self.tick += 1;
             self.stores_fail_and_return();
             self.groups_go_on();
+            self.tables_migrate();
             self.members_change();
+            self.ranges_change();
             self.past.push_back(self.truth.clone());
             if self.past.len() > WINDOW {
                 self.past.pop_front();
@@ -158,6 +180,10 @@ impl Model {
 
     fn now_ms(&self) -> u64 {
         self.tick * TICK_MS
+    }
+
+    fn count(&mut self, what: &'static str) {
+        *self.counts.entry(what).or_default() += 1;
     }
 
     fn chance(&mut self, percent: u32) -> bool {
@@ -260,7 +286,8 @@ impl Model {
                 continue;
             }
             let config = self.truth.configs[&shard_id].clone();
-            let record = self.state.shard(shard_id).expect("kept").clone();
+            let at_rest = self.state.shard(shard_id).filter(|record| !crate::apply::is_reshaping(record));
+            let Some(record) = at_rest.cloned() else { continue };
             let up = |id: &&u64| self.is_up(&config, **id);
             if !config.halves().all(|h| h.iter().filter(up).count() > h.len() / 2) {
                 continue;
@@ -269,7 +296,7 @@ impl Model {
             let learners: Vec<v1::Replica> =
                 shard_of(&record).replicas.iter().filter(learner).copied().collect();
             if learners.is_empty() {
-                if self.chance(2) {
+                if self.chance(if self.migrations.contains_key(&config.table_id) { 30 } else { 2 }) {
                     self.begin_move(record, &config);
                 }
             } else if self.chance(15) {
@@ -280,7 +307,12 @@ impl Model {
 
     fn begin_move(&mut self, mut record: v1::ShardRecord, config: &Config) {
         let used: BTreeSet<u64> = config.stores.values().copied().collect();
-        let free: Vec<u64> = self.truth.up.iter().copied().filter(|id| !used.contains(id)).collect();
+        let targets = self.migrations.get(&config.table_id).unwrap_or(&self.truth.up);
+        let free: Vec<u64> =
+            targets.intersection(&self.truth.up).copied().filter(|id| !used.contains(id)).collect();
+        if free.is_empty() {
+            return;
+        }
         let count = self.random.random_range(1..=2).min(config.voters.len());
         let chosen: Vec<u64> = free.choose_multiple(&mut self.random, count).copied().collect();
         for store_id in chosen {
@@ -315,13 +347,16 @@ impl Model {
             config.conf += 1;
         } else {
             let shard = record.shard.as_mut().expect("whole");
-            shard.epoch = Some(v1::Epoch { version: 1, conf: config.conf });
+            shard.epoch = Some(v1::Epoch { version: config.version, conf: config.conf });
             let voter = |(id, store): (&u64, &u64)| v1::Replica {
                 replica_id: *id,
                 store_id: *store,
                 role: v1::Role::Voter as i32,
             };
             shard.replicas = config.stores.iter().map(voter).collect();
+            if self.migrations.contains_key(&config.table_id) {
+                self.count("migrated");
+            }
             put(&mut self.state, record);
         }
         self.truth.configs.insert(shard_id, config);
@@ -342,7 +377,7 @@ impl Model {
         if self.chance(2) {
             self.deciders[decider].deaf_until = self.tick + self.random.random_range(5..40_u64);
         }
-        if self.tick < self.deciders[decider].deaf_until {
+        if self.tick < self.deciders[decider].deaf_until || asking::asks(decider) {
             return;
         }
         let at_ms = self.now_ms();
@@ -368,7 +403,7 @@ impl Model {
                 at_ms,
                 replica_id: leader,
                 term: group.term,
-                epoch: undb_types::Epoch { version: 1, conf: config.conf },
+                epoch: undb_types::Epoch { version: config.version, conf: config.conf },
                 last_index: 5000,
                 stores: config.stores.clone(),
                 voters: config.voters.clone(),
@@ -385,7 +420,8 @@ impl Model {
         Now { monotonic_ms: self.now_ms(), wall_ms: self.now_ms() }
     }
 
-    fn judge(&self, decider: usize, question: &Question) -> Decision {
+    fn judge(&mut self, decider: usize, question: &Question) -> Decision {
+        self.inquire(decider, question);
         let settings = settings();
         let Decider { seen, mirror, .. } = &self.deciders[decider];
         let mut gate = Gate::new(mirror, seen, &settings, self.now(), question);
@@ -444,6 +480,7 @@ impl Model {
                 Decision::Denied(_) => None,
             },
             Phase::CatchingUp => {
+                self.inquire(decider, &Question::stop(lease));
                 let Decider { seen, mirror, .. } = &self.deciders[decider];
                 let decision = match proven_up(mirror, seen, &settings(), self.now(), lease) {
                     Decision::Granted(decision) => decision,
@@ -512,13 +549,26 @@ impl Model {
                 Op::ReleaseDisruption(op) => self.state.disruption_lease(op.lease_id).cloned(),
                 _ => None,
             };
+            let decision = match &op {
+                Op::AcquireDisruption(op) => op.decision,
+                Op::RenewDisruption(op) => op.decision,
+                _ => None,
+            };
+            let is_late = decision.is_some_and(|decision| decision.revision < self.state.revision());
+            // Asked again, a lease that has the phase is only kept alive.
+            let is_safe =
+                |id| self.state.disruption_lease(id).is_some_and(|l| l.phase() == Phase::SafeToStop);
+            let is_repeated = matches!(&op, Op::RenewDisruption(op) if is_safe(op.lease_id));
             let Ok(result) = self.apply(op) else { continue };
             if let Some(lease) = released {
-                self.releases += 1;
+                self.count("released");
                 self.check_release(&lease);
             }
-            if let Some(lease) = result.disruption_lease.filter(|_| grant) {
-                self.grants += 1;
+            if let Some(lease) = result.disruption_lease.filter(|_| grant && !is_repeated) {
+                self.count(if asking::asks(decider) { "granted by asking" } else { "granted by hearing" });
+                if is_late {
+                    self.count("granted after other changes");
+                }
                 self.check_grant(&lease, stop);
             }
         }
@@ -542,17 +592,18 @@ impl Model {
     fn check_grant(&mut self, lease: &v1::DisruptionLease, stop: bool) {
         let gone: BTreeSet<u64> =
             self.state.disruption_leases().flat_map(|l| l.stores.iter().copied()).collect();
-        for record in self.state.shards() {
-            let shard = shard_of(record);
-            let id = shard.shard_id;
-            let mut configs: Vec<Config> = self.past.iter().map(|m| m.configs[&id].clone()).collect();
+        // Also the child of a split that metadata does not have yet.
+        for (id, config) in self.truth.configs.clone() {
+            let mut configs: Vec<Config> =
+                self.past.iter().filter_map(|m| m.configs.get(&id).cloned()).collect();
             configs.dedup();
             let touched = |c: &Config| c.stores.values().any(|s| lease.stores.contains(s));
             if !configs.iter().all(touched) {
                 continue;
             }
-            let min_available = self.state.table(shard.table_id).map_or(0, |t| t.min_available as usize);
-            if lease.kind() == DisruptionKind::Restart && min_available == 0 && shard.replicas.len() == 1 {
+            let min_available = self.state.table(config.table_id).map_or(0, |t| t.min_available as usize);
+            let is_single = configs.iter().any(|c| c.stores.len() == 1);
+            if lease.kind() == DisruptionKind::Restart && min_available == 0 && is_single {
                 continue; // Its owner lets it be away.
             }
             if !configs.iter().any(|c| self.bears(c, lease, &gone, min_available)) {
@@ -600,14 +651,15 @@ impl Model {
     }
 }
 
-/// What went wrong first in so many worlds, and how many grants and releases there were.
-fn search(broken: Broken, worlds: u64) -> (Option<String>, [usize; 2]) {
-    let mut done = [0, 0];
+/// What went wrong first in so many worlds, and what has happened in them.
+fn search(broken: Broken, worlds: u64) -> (Option<String>, Counts) {
+    let mut done = Counts::new();
     for seed in 0..worlds {
         let mut model = world(seed, broken);
         model.run();
-        done[0] += model.grants;
-        done[1] += model.releases;
+        for (what, count) in model.counts {
+            *done.entry(what).or_default() += count;
+        }
         if let Some(wrong) = model.wrong {
             return (Some(format!("seed {seed}, {wrong}")), done);
         }
@@ -622,10 +674,13 @@ fn worlds() -> u64 {
 
 #[test]
 fn no_grant_ever_breaks_a_quorum() {
-    let (wrong, [grants, releases]) = search(Broken::Nothing, worlds());
+    let (wrong, counts) = search(Broken::Nothing, worlds());
     assert_eq!(wrong, None);
     // A gate that denies everything is safe too.
-    assert!(grants > 1000 && releases > 100, "{grants} grants, {releases} releases");
+    let often = |what: &str| counts.get(what).copied().unwrap_or(0);
+    assert!(often("granted by asking") + often("granted by hearing") > 1000, "{counts:?}");
+    let all = ["granted by asking", "granted after other changes", "released", "split", "merged", "migrated"];
+    assert!(all.iter().all(|what| often(what) > 100), "{counts:?}");
 }
 
 /// The test of the test. The rules that are not here (a second report, a store's own word, agreement with

@@ -147,6 +147,7 @@ fn a_decision_is_undone_by_whatever_it_rests_on() {
     undone("shard", &|state, shards| add_learner(state, shards[0], 4));
     undone("shard", &|state, shards| add_learner(state, shards[1], 1));
     undone("shard", &|state, _| drop(table(state, "new", 2, &[vec![1, 4, 5]])));
+    undone("shard", &|state, shards| drop(reshape(state, shards[0], Reshape::BeginSplit("k".into()))));
     undone("store 3", &|state, _| cordon(state, 3));
     undone("table ours", &|state, _| {
         let known = state.live_table("ours").expect("there").clone();
