@@ -1,8 +1,19 @@
 //! Generates the wire types from `proto/`, without protoc.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let names =
-        ["common", "kv", "raft", "store", "migration", "meta", "control", "router", "access", "quota"];
+    let names = [
+        "common",
+        "kv",
+        "raft",
+        "store",
+        "migration",
+        "meta",
+        "control",
+        "router",
+        "access",
+        "quota",
+        "bulk",
+    ];
     let files: Vec<String> = names.iter().map(|n| format!("proto/undb/v1/{n}.proto")).collect();
     for file in &files {
         println!("cargo:rerun-if-changed={file}");

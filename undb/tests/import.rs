@@ -1,4 +1,4 @@
-//! `undb import` while its cluster goes away.
+//! `undb import` while its cluster goes away, and with `--bulk`.
 
 mod harness;
 
@@ -42,4 +42,37 @@ fn an_import_without_its_cluster_says_so_soon_and_gives_up_when_it_was_told_to()
     assert_eq!(child.wait().expect("it ends").code(), Some(3), "{stderr}");
     assert!(stderr.contains("no write went through for ") && stderr.contains("(--retry-for)"), "{stderr}");
     assert!(stderr.contains("undb: no progress for 5s: "), "{stderr}");
+}
+
+#[test]
+fn a_bulk_import_fills_empty_shards_may_be_repeated_and_leaves_other_records_alone() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let dev = Dev::start(&dir.path().join("data"));
+    let table = "apiVersion: undb.io/v1alpha1\nkind: Table\nmetadata: {name: t}\nspec: {partitioning: {type: hash, shards: 3}}\n";
+    assert_eq!(dev.run_fed(&["apply", "-f", "-"], table.as_bytes()).code, 0);
+    let import = |value: &str| {
+        // Each key twice, and one row without any.
+        let row = |n: usize| format!("{{\"id\":\"k{}\",\"v\":\"{value}{n}\"}}\n", n % ROWS);
+        let file = dir.path().join("rows.jsonl");
+        std::fs::write(&file, (0..2 * ROWS).map(row).collect::<String>() + "{}\n").expect("written");
+        dev.run(&[
+            "import",
+            "--bulk",
+            "--table",
+            "t",
+            "--key",
+            "id",
+            "--value",
+            "v",
+            file.to_str().expect("text"),
+        ])
+    };
+    let first = import("a");
+    assert!(first.code == 10 && first.stderr.contains("1 rows were rejected"), "{}", first.stderr);
+    let again = import("a");
+    assert_eq!(again.stderr.matches("has its records already").count(), 3, "{}", again.stderr);
+    let other = import("b");
+    assert!(other.code == 6 && other.stderr.contains("has other records"), "{}", other.stderr);
+    assert_eq!(dev.good(&["kv", "get", "k7", "--table", "t"]), format!("a{}", ROWS + 7));
+    assert_eq!(dev.good(&["kv", "scan", "--count", "--table", "t"]).trim(), ROWS.to_string());
 }

@@ -45,6 +45,11 @@ fn a_quota_refuses_says_why_and_ends_when_it_is_taken_away() {
     assert_eq!(talk(&dev.resp, "READONLY 0\r\nGET small\r\nQUIT\r\n"), "+OK\r\n$1\r\nv\r\n+OK\r\n");
     assert!(http("GET /v1/tables/default/kv/small?stale_ms=0").ends_with("\r\n\r\nv"));
 
+    until("the hot key's name", || {
+        talk(&dev.resp, &("GET small\r\n".repeat(1000) + "QUIT\r\n"));
+        dev.run(&["status"]).text().contains("table default: the hot key `small` gets")
+    });
+
     apply(&dev, "{bytes: 50k}");
     until("a refused put", || dev.run(&["kv", "put", "more", "v"]).stderr.contains("reached its quota"));
     assert!(dev.good(&["describe", "table", "default"]).contains("state: Full"));

@@ -22,7 +22,6 @@ impl Level {
 
     /// True when every store can read what the feature writes into a log or a snapshot. False from a start until control
     /// has answered. An order of control needs no such check: it knows the level a heartbeat earlier.
-    #[allow(dead_code)]
     pub fn allows(&self, feature: Feature) -> bool {
         self.cluster.load(Ordering::Relaxed) >= feature.level()
     }

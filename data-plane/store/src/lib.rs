@@ -23,6 +23,7 @@ mod start;
 mod store;
 
 mod admin;
+mod bulk;
 mod compare;
 mod control;
 mod kv;

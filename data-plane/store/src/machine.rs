@@ -7,6 +7,7 @@
 //! - Work on the whole store is not caught: whoever panics there ends the process (`maintain.rs`, and the lock of
 //!   the log).
 
+use crate::bulk::{self, Staging, is_bulk};
 use crate::chunk::{Envelope, decode_prologue, encode_prologue};
 use crate::compare::{Question, Witness};
 use crate::mend::is_unreadable;
@@ -44,6 +45,8 @@ pub struct Care {
     pub heir: Box<dyn Fn(&SplitEntry) -> Option<Arc<dyn Tree>> + Send + Sync>,
     /// The shape may have changed; after a split, with the shard of the right half.
     pub reshaped: Box<dyn Fn(Option<u64>) + Send + Sync>,
+    /// Where bulk loads wait, and the shard whose they must be.
+    pub staged: (Arc<Staging>, u64),
 }
 
 /// One replica's state, driven by its group and read by its sessions.
@@ -134,6 +137,13 @@ impl ShardMachine {
                     return Ok(Bytes::new());
                 }
                 Payload::Blank
+            }
+            undb_raft::Payload::Command(payload) if is_bulk(&payload) => {
+                let load = || bulk::apply(&self.care.staged, &self.shard, entry.id, &payload);
+                match self.counting(load).map_err(to_io)? {
+                    Some(answer) => return Ok(answer),
+                    None => Payload::Blank,
+                }
             }
             undb_raft::Payload::Command(payload) => Payload::Commands(payload),
             undb_raft::Payload::Membership(membership) => {
@@ -240,6 +250,7 @@ impl Machine for ShardMachine {
         let body = match &entry.payload {
             undb_raft::Payload::Blank => Payload::Blank,
             undb_raft::Payload::Command(payload) if Options::of_entry(payload).is_some() => return None,
+            undb_raft::Payload::Command(payload) if is_bulk(payload) => return None,
             undb_raft::Payload::Command(payload) if !is_reshape(payload) && !self.witness.awaits(payload) => {
                 Payload::Commands(payload.clone())
             }
@@ -281,6 +292,9 @@ impl Machine for ShardMachine {
     }
 
     fn answer(&self, question: Bytes) -> io::Result<Bytes> {
+        if is_bulk(&question) {
+            return bulk::answer(&self.care.staged, &question);
+        }
         let Ok(Question { token, step: Some(step) }) = Question::decode(question.clone()) else {
             return crate::mend::answer(&self.shard, question);
         };

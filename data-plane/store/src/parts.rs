@@ -50,6 +50,8 @@ pub struct Home {
     pub cache: Option<Arc<Cache>>,
     pub descriptors: Replicas,
     pub level: Level,
+    /// Bulk loads on their way.
+    pub staging: Arc<crate::bulk::Staging>,
     /// Rank: before the file system; held while the newest authority is written down.
     pub authority: Mutex<AuthoritySeen>,
     /// Keeps the directory locked until the end.

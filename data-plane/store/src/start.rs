@@ -7,6 +7,7 @@
 use crate::addresses::Addresses;
 use crate::admin::AdminService;
 use crate::budget::Budget;
+use crate::bulk;
 use crate::config::{CacheMode, Config, EngineConfig};
 use crate::control::{Control, registration};
 use crate::directory::{Directory, Identity, ReplicaState};
@@ -27,6 +28,7 @@ use tokio::sync::Semaphore;
 use tonic::service::interceptor::InterceptedService;
 use undb_engine::{Engine, EngineError, EngineOptions};
 use undb_log::{Log, LogError, LogOptions};
+use undb_proto::v1::bulk_server::BulkServer;
 use undb_proto::v1::quotas_server::QuotasServer;
 use undb_proto::v1::store_server::StoreServer;
 use undb_raft::{Host, HostOptions, Timing};
@@ -319,6 +321,7 @@ fn assemble(
             fs: directory.fs.clone(),
             cache: directory.cache.clone(),
             descriptors: directory.replicas(),
+            staging: Arc::new(bulk::Staging::new(directory.fs.clone(), &directory.path)),
             level: crate::level::Level::new(directory.identity.level),
             authority: Mutex::new(directory.authority()?),
             directory: Mutex::new(Some(directory)),
@@ -339,7 +342,10 @@ fn serve(store: &Arc<Store>, listener: TcpListener, tls: Option<Tls>, checks: Ch
     let kv = KvServer { store: store.clone() };
     let admin = StoreServer::new(AdminService { store: store.clone() });
     let quotas = QuotasServer::new(crate::quota::QuotaService { store: store.clone() });
-    let routes = Routes::new(InterceptedService::new(kv, checks.client))
+    let bulk = BulkServer::new(bulk::BulkService { store: store.clone() })
+        .max_decoding_message_size(bulk::PART_BYTES_MAX);
+    let routes = Routes::new(InterceptedService::new(kv, checks.client.clone()))
+        .add_service(InterceptedService::new(bulk, checks.client))
         .add_service(InterceptedService::new(admin, checks.internal.clone()))
         .add_service(InterceptedService::new(quotas, checks.internal.clone()))
         .add_service(InterceptedService::new(store.host.service(), checks.internal));
@@ -358,6 +364,7 @@ fn look_after(store: &Arc<Store>, control: Arc<Control>, identity: Identity, end
         ("tend", store.clone().tend().boxed()),
         ("weigh", store.clone().weigh().boxed()),
         ("shares", store.clone().keep_shares().boxed()),
+        ("loads", store.clone().keep_loads().boxed()),
         ("collect", store.clone().collect().boxed()),
         ("compare", store.clone().compare().boxed()),
         ("trash", store.clone().empty_trash().boxed()),

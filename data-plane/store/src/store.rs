@@ -229,6 +229,7 @@ impl Store {
             abandon: Box::new(move || engine.abandon(id)),
             heir: Box::new(heir),
             reshaped: Box::new(reshaped),
+            staged: (self.home.staging.clone(), id.shard.0),
         }
     }
 

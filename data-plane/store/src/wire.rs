@@ -161,7 +161,7 @@ fn check_key_len(key: &Bytes) -> Result<(), v1::Error> {
 }
 
 /// Refuses bytes that no (hash key, sort key) is encoded as: scans would meet them and know no key for them.
-fn check_encoding(key: &Bytes, partitioning: Partitioning) -> Result<(), v1::Error> {
+pub fn check_encoding(key: &Bytes, partitioning: Partitioning) -> Result<(), v1::Error> {
     let why = match decode_key(partitioning, key) {
         Ok((hash_key, sort_key)) if encode_key(partitioning, &hash_key, &sort_key) == key => return Ok(()),
         Ok(_) => "it does not begin with the hash of its hash key".into(),

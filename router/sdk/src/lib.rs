@@ -61,6 +61,7 @@
 //! ```
 
 mod admin;
+mod bulk;
 mod client;
 mod error;
 mod invoke;
@@ -77,6 +78,7 @@ mod table;
 mod time;
 
 pub use admin::{Admin, ApplyOutcome};
+pub use bulk::{BulkRecord, Loader};
 pub use client::Client;
 pub use error::{Error, Kind};
 pub use many::VIEW_KEYS_MAX;

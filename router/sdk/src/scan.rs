@@ -133,8 +133,13 @@ impl Scan {
             let bound = if options.reverse { &mut range.end } else { &mut range.start };
             *bound = cursor;
         }
+        Ok(Self::within(table, options, range))
+    }
+
+    /// Over these encoded keys, whatever the span of `options`.
+    pub(crate) fn within(table: Table, options: ScanOptions, range: KeyRange) -> Self {
         let left = (!range.is_empty()).then_some(range);
-        Ok(Self { table, options, left, buffer: VecDeque::new() })
+        Self { table, options, left, buffer: VecDeque::new() }
     }
 
     /// Where the next page begins, for [`ScanOptions::resume`]; `None`: there is none.

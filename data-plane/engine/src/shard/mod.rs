@@ -6,6 +6,7 @@
 //! get, scan:    the tree, minus what has expired                                      read.rs
 //! snapshot -> chunks -> install                                                       transfer.rs
 //! split, freeze, merge                                                                reshape.rs
+//! rows from beside the log -> an empty shard                                          load.rs
 //! slice -> checksum                                                                   sum.rs
 //! ```
 //! ## Invariants
@@ -27,6 +28,7 @@ mod batch;
 mod clients;
 mod error;
 mod expiry;
+mod load;
 mod overlay;
 mod read;
 mod reshape;
@@ -53,6 +55,7 @@ use verdicts::Verdicts;
 
 pub use clients::{CLIENT_IDLE_MS_MAX, CLIENTS_AHEAD_MAX, CLIENTS_MAX, CLOCK_AHEAD_MS_MAX, WINDOW_LEN};
 pub use error::ShardError;
+pub use load::Load;
 pub use read::{
     Page, Reading, SCAN_BYTES_DEFAULT, SCAN_BYTES_MAX, SCAN_LIMIT_DEFAULT, SCAN_LIMIT_MAX, ScanRequest,
 };

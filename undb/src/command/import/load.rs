@@ -185,6 +185,7 @@ fn verdict(error: &undb_sdk::Error) -> Verdict {
             | ErrorCode::PermissionDenied
             | ErrorCode::TableNotFound
             | ErrorCode::DiskFull
+            | ErrorCode::TableFull
             | ErrorCode::NotSupported
             | ErrorCode::ClusterMismatch,
             _,

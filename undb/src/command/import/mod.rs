@@ -14,14 +14,16 @@
 //! | `FILE.undb-checkpoint` | cluster, table, mapping, offset, counts, a hash of FILE | when all are in |
 //! | `FILE.rejected.jsonl` | line, reason, row; cut to the checkpoint when a run goes on | never |
 //!
-//! A checkpoint stays while there are rejected rows; `--restart` ignores it.
+//! A checkpoint stays while there are rejected rows; `--restart` ignores it. `--bulk` has none (`bulk.rs`).
 
+mod bulk;
 mod checkpoint;
 mod ledger;
 mod load;
 mod progress;
 mod record;
 mod row;
+mod sort;
 mod source;
 mod stall;
 mod template;
@@ -49,6 +51,7 @@ Examples:
   undb import --key '{package}/{version}' --value stanza packages.jsonl
   undb import --key user --sort-key date --value amount sales.csv  one column is the value
   zcat big.jsonl.gz | undb import --key id --format jsonl -
+  undb import --bulk --table empty --key id big.jsonl              sorted, and installed past the log
   undb kv scan --json > table.jsonl; undb import --table copy table.jsonl      a table as it was
 
 --key and --sort-key take a column, or a template with {column}s. Of a CSV file the whole row
@@ -100,6 +103,12 @@ pub struct Args {
     /// Begin at the first row, whatever the checkpoint says
     #[arg(long)]
     restart: bool,
+    /// Into empty shards: sort all rows first, and give each shard its own at once, past the log
+    #[arg(long, conflicts_with_all = ["checkpoint", "restart", "concurrency"])]
+    bulk: bool,
+    /// Where --bulk sorts; it needs room for the rows twice [default: beside FILE]
+    #[arg(long, value_name = "DIR", requires = "bulk")]
+    sort_dir: Option<PathBuf>,
     /// No progress
     #[arg(long, short)]
     quiet: bool,
@@ -128,7 +137,7 @@ pub async fn run(args: Args) -> Outcome {
     let at = |named: &Option<PathBuf>, suffix: &str| {
         named.clone().or_else(|| (!stdin).then(|| beside(&args.file, suffix)))
     };
-    let checkpoint_path = at(&args.checkpoint, ".undb-checkpoint").filter(|_| !stdin);
+    let checkpoint_path = at(&args.checkpoint, ".undb-checkpoint").filter(|_| !stdin && !args.bulk);
     let rejected_path =
         at(&args.rejected, ".rejected.jsonl").unwrap_or_else(|| "stdin.rejected.jsonl".into());
 
@@ -144,8 +153,16 @@ pub async fn run(args: Args) -> Outcome {
     let progress = Progress::new(source.total_bytes(), start.offset, start.rows, args.quiet);
     let imported_before = start.rows - start.rejected;
     let mut ledger = Ledger::new(start, &args.file, checkpoint_path, rejected_path, print)?;
-    let stop = load::stop_on_signal();
     let writing = Writing { concurrency: args.concurrency, retry_for: Duration::from_secs(args.retry_for) };
+    if args.bulk {
+        let dir =
+            args.sort_dir.unwrap_or_else(|| Path::new(".").join(args.file.parent().unwrap_or(Path::new(""))));
+        let bulk = bulk::Bulk { dir, ttl: args.ttl, retry_for: writing.retry_for, quiet: args.quiet };
+        let loaded = bulk.load(source, &table, &mut ledger, &progress).await;
+        progress.finish();
+        return loaded.and_then(|()| report(Ok(load::Ended::Complete), &ledger, &progress, 0));
+    }
+    let stop = load::stop_on_signal();
     let ended = load::load(source, &table, writing, &mut ledger, &progress, stop).await;
     ledger.save(true)?;
     progress.finish();

@@ -1,0 +1,66 @@
+//! An entry that fills an empty shard with rows that did not come through the log. They are installed as a snapshot is: all or
+//! none, and durable at once.
+
+use super::expiry::index_key;
+use super::state::State;
+use super::{Result, Shard};
+use crate::error::EngineError;
+use crate::tree::{Applied, Item, RecordMeta, Row, system_records};
+use bytes::Bytes;
+use std::sync::atomic::Ordering;
+use undb_types::LogId;
+
+/// What the entry says of its rows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Load {
+    /// The leader's time.
+    pub now_ms: u64,
+    /// Rows.
+    pub keys: u64,
+    /// Of their keys and values.
+    pub bytes: u64,
+    /// Rows with an expiry.
+    pub timed_keys: u64,
+}
+
+impl Shard {
+    /// Applies such an entry, under the rules of [`Shard::apply`]. Rows come in key order, and get the entry's version. False:
+    /// nothing has changed, since the entry was applied before or the shard has records. Blocks.
+    pub fn load(
+        &self,
+        id: LogId,
+        load: Load,
+        rows: &mut dyn Iterator<Item = Result<Row, EngineError>>,
+    ) -> Result<bool> {
+        let mut inner = self.inner.lock();
+        let Some(applied) = self.position_before(&inner, id)?.filter(|_| inner.state.keys == 0) else {
+            return Ok(false);
+        };
+        let Load { keys, bytes, timed_keys, now_ms } = load;
+        let state = State { now_ms: inner.state.now_ms.max(now_ms), keys, bytes, timed_keys, ..inner.state };
+        let applied = Applied { log_id: Some(id), state: state.encode(inner.shape.as_deref()), ..applied };
+        let (tree, version) = (self.tree.as_ref(), self.version_base(&inner) + id.index);
+        // The request ids stay.
+        let system =
+            system_records(tree, b"").map(|record| record.map(|(key, value)| Item::System(key, value)));
+        let items = rows.flat_map(|row| match row {
+            Ok(row) => [
+                expiry_of(&row).map(Ok),
+                Some(Ok(Item::Row(Row { meta: RecordMeta { version, ..row.meta }, ..row }))),
+            ],
+            Err(error) => [Some(Err(error)), None],
+        });
+        let installed = tree.install(applied, &mut system.chain(items.flatten()));
+        self.first_expiry.forget();
+        installed?;
+        inner.state = state;
+        self.publish(&inner);
+        self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
+        Ok(true)
+    }
+}
+
+fn expiry_of(row: &Row) -> Option<Item> {
+    let at_ms = Some(row.meta.expire_at_ms).filter(|at_ms| *at_ms != 0)?;
+    Some(Item::System(Bytes::copy_from_slice(&index_key(at_ms, &row.key)), row.key.clone()))
+}

@@ -1,0 +1,204 @@
+//! Bulk load: sorted records become the content of an empty shard, and the log carries only a few bytes that name them.
+//!
+//! ```text
+//! client --Stage, part by part--> every replica: files (staged.rs)
+//! client --Commit--> leader, with all applied up to N: every replica *pins* its files for N+1 --> entry --> each installs its own
+//! afterwards (upkeep.rs): the log is purged through the entry, and the files go
+//! ```
+//! ## Invariants
+//! - The entry does something only at the index that it names. So nothing has come between the leader's look and the entry: no
+//!   write, no split, no other leader, no change of members. Else it is blank, and the client asks again with the same files.
+//! - It is proposed only when every member, learners too, has the same parts on its disk, and will keep them until it has applied
+//!   that index. One that lags or crashes from then on installs them later, or gets a snapshot.
+//! - A later member gets a snapshot, since the entry is purged at once. Should it meet the entry all the same, or should a file have
+//!   rotted, that replica stops with nothing changed, and control makes another.
+//! - All records get the version of the entry.
+
+mod entry;
+mod staged;
+mod upkeep;
+
+pub(crate) use entry::{answer, apply, is_bulk};
+pub use staged::Staging;
+
+use crate::check::{check_store, epoch_matches};
+use crate::disk::Admission;
+use crate::replica::{Open, Replica};
+use crate::store::Store;
+use crate::wire::raft_error;
+use crate::writer::busy;
+use futures::future::try_join_all;
+use staged::Name;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::{Request, Response, Status};
+use undb_proto::v1::{self, ErrorCode};
+use undb_proto::wire_error;
+use undb_raft::{GroupStatus, Member};
+use undb_types::Feature;
+
+/// The largest record, and a part's worth of others before it.
+pub const PART_BYTES_MAX: usize = undb_types::VALUE_BYTES_MAX + (5 << 20);
+const PIN_WITHIN: Duration = Duration::from_secs(5);
+
+type Outcome<T = ()> = Result<T, v1::Error>;
+
+/// The service `Bulk`.
+pub struct BulkService {
+    pub(crate) store: Arc<Store>,
+}
+
+#[tonic::async_trait]
+impl v1::bulk_server::Bulk for BulkService {
+    async fn stage(&self, request: Request<v1::StageRequest>) -> Result<Response<v1::Outcome>, Status> {
+        Ok(Response::new(v1::Outcome { error: self.store.stage(request.into_inner()).await.err() }))
+    }
+
+    async fn commit(&self, request: Request<v1::CommitLoadRequest>) -> Result<Response<v1::Outcome>, Status> {
+        Ok(Response::new(v1::Outcome { error: self.store.commit_load(request.into_inner()).await.err() }))
+    }
+}
+
+impl Store {
+    async fn stage(self: &Arc<Self>, request: v1::StageRequest) -> Outcome {
+        let replica = self.to_load(&request.header.unwrap_or_default())?;
+        let bytes = request.part.len() as u64;
+        let held = self
+            .intake
+            .budget
+            .take(bytes)
+            .ok_or_else(|| busy("the store's memory for requests is in use", 500))?;
+        self.check_room(bytes)?;
+        let (store, name) = (self.clone(), Name { shard: replica.id.shard.0, load_id: request.load_id });
+        on_thread(move || {
+            let _held = held;
+            let keys = (&replica.shape().range, replica.partitioning);
+            store.home.staging.add(name, request.number, &request.part, keys)
+        })
+        .await
+    }
+
+    async fn commit_load(self: &Arc<Self>, request: v1::CommitLoadRequest) -> Outcome {
+        let header = request.header.unwrap_or_default();
+        let replica = self.to_load(&header)?;
+        let (open, name) = (replica.serving()?, Name { shard: header.shard_id, load_id: request.load_id });
+        open.barrier.pass().await.map_err(raft_error)?;
+        // IMPORTANT: the place first. What is looked at from here on is as of that entry, or the load's entry is blank.
+        let status = open.group.status();
+        let applied = status.applied.map(|id| id.index).filter(|index| Some(*index) == status.last_index);
+        let index = applied.ok_or_else(|| busy("the shard is being written", 200))? + 1;
+        self.to_load(&header)?;
+        if open.machine.shard().stats().keys > 0 {
+            return Err(wire_error(ErrorCode::AlreadyExists, format!("shard {} has records", name.shard)));
+        }
+        let (store, range) = (self.clone(), replica.shape().range.clone());
+        let load = on_thread(move || store.home.staging.whole(name, request.parts, &range)).await?;
+        let load = v1::StagedLoad { index, ..load };
+        check_quota(&replica, load.bytes)?;
+        self.check_room(load.bytes)?;
+        if !open.group.quorum_has_room() {
+            return Err(no_room());
+        }
+        self.pin_everywhere(&open, &status, load).await?;
+        let (now_ms, first_ttl_ms) = (self.host.now_ms(), replica.descriptor.lock().ttl_ms);
+        let default_ttl_ms = open.machine.options.lock().ttl_ms_or(first_ttl_ms);
+        let ttl_ms = [request.ttl_ms, default_ttl_ms].into_iter().find(|ttl_ms| *ttl_ms > 0);
+        let expire_at_ms = ttl_ms.map_or(0, |ttl_ms| now_ms.saturating_add(ttl_ms));
+        let entry = entry::encode(&v1::LoadEntry { load: Some(load), now_ms, expire_at_ms });
+        let (_, answer) = open.group.propose(entry).await.map_err(raft_error)?;
+        if answer != entry::YES {
+            return Err(busy("something else was written to the shard first", 200));
+        }
+        tracing::info!(group = %replica.id, keys = load.keys, bytes = load.bytes, "bulk load installed");
+        Ok(())
+    }
+
+    /// The replica that a call means, if the call fits it.
+    fn to_load(&self, header: &v1::Header) -> Outcome<Arc<Replica>> {
+        check_store(header, &self.names.cluster_id, self.names.store_id)?;
+        if !self.home.level.allows(Feature::Motion) {
+            let message = "a bulk load needs level 2, and this store has not heard that the cluster has it; see `undb status`";
+            return Err(wire_error(ErrorCode::Unavailable, message));
+        }
+        let replica = self.replica(header.shard_id).ok_or_else(|| {
+            wire_error(ErrorCode::ShardNotFound, format!("shard {} is not on this store", header.shard_id))
+        })?;
+        let (table_id, shape) = (replica.descriptor.lock().table_id, replica.shape());
+        if shape.is_frozen || !epoch_matches(header, table_id, shape.version) {
+            return Err(self.epoch_error(table_id, &shape.range));
+        }
+        Ok(replica)
+    }
+
+    fn check_room(&self, bytes: u64) -> Outcome {
+        match self.intake.disk.admit(bytes) {
+            Admission::Let => Ok(()),
+            Admission::Unsure => Err(busy("free space is being measured", 200)),
+            Admission::Full => Err(no_room()),
+        }
+    }
+
+    /// Here first: a leader that has a pin of its own sees to it that the log moves on, and all pins end (`upkeep.rs`).
+    async fn pin_everywhere(
+        self: &Arc<Self>,
+        open: &Open,
+        status: &GroupStatus,
+        load: v1::StagedLoad,
+    ) -> Outcome {
+        let (store, shard) = (self.clone(), open.group.id().shard.0);
+        let pin = move || {
+            store
+                .home
+                .staging
+                .pin(shard, &load)
+                .map_err(|e| wire_error(ErrorCode::Unavailable, e.to_string()))
+        };
+        if !on_thread(pin).await? {
+            return Err(staged::not_there());
+        }
+        let others = status.voters.iter().chain(&status.learners).filter(|(id, _)| **id != status.replica);
+        let asked: Vec<_> = others.map(|(id, member)| pin_at(open, *id, member, load)).collect();
+        try_join_all(asked).await.map(drop)
+    }
+}
+
+async fn pin_at(open: &Open, replica: u64, member: &Member, load: v1::StagedLoad) -> Outcome {
+    match open.group.ask(replica, member, entry::encode(&load), PIN_WITHIN).await {
+        Ok(answer) if answer == entry::YES => Ok(()),
+        Ok(_) => Err(staged::not_there()),
+        Err(error) => {
+            let message = format!(
+                "a bulk load needs every replica, and store {} does not answer: {error}",
+                member.store
+            );
+            Err(wire_error(ErrorCode::Unavailable, message))
+        }
+    }
+}
+
+/// By the whole quota and not by the shard's part of the room, which follows a demand that a load does not show.
+fn check_quota(replica: &Replica, bytes: u64) -> Outcome {
+    let Some((share, quota)) = replica.load.share().and_then(|share| Some((share, share.quota?))) else {
+        return Ok(());
+    };
+    if share.is_full || (quota.bytes > 0 && bytes > quota.bytes) {
+        let message = format!(
+            "{bytes} bytes more are beyond the table's quota of {}; raise spec.quota.bytes",
+            quota.bytes
+        );
+        return Err(wire_error(ErrorCode::TableFull, message));
+    }
+    Ok(())
+}
+
+fn no_room() -> v1::Error {
+    let message =
+        "a store has no room for the load, which it holds twice for a while; add space, stores or shards";
+    wire_error(ErrorCode::DiskFull, message)
+}
+
+async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> Outcome<T> + Send + 'static) -> Outcome<T> {
+    tokio::task::spawn_blocking(work)
+        .await
+        .unwrap_or_else(|e| Err(wire_error(ErrorCode::Internal, e.to_string())))
+}

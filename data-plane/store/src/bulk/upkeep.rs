@@ -1,0 +1,122 @@
+//! The end of a load's files. The loop sleeps while a store has none, and else looks at those that it has.
+
+use super::staged::{Kept, Name};
+use crate::replica::Open;
+use crate::store::Store;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use undb_engine::command::Command;
+
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// A client that has said nothing for so long has gone.
+const GIVEN_UP_AFTER: Duration = Duration::from_secs(600);
+const TICK_WITHIN: Duration = Duration::from_secs(5);
+
+/// What is to be done about a load.
+#[derive(Debug, PartialEq, Eq)]
+enum Next {
+    Keep,
+    Remove,
+    /// Its entry may be in the log, where it is of no use to anybody who lacks the files.
+    PurgeAndRemove,
+    /// Nobody will propose its entry, and only another one at that index proves it to the other replicas.
+    Tick,
+}
+
+/// `applied` and `keys` are of its shard here.
+fn next(pin: u64, is_given_up: bool, applied: u64, keys: u64) -> Next {
+    match pin {
+        0 if is_given_up => Next::Remove,
+        0 => Next::Keep,
+        _ if applied < pin && is_given_up => Next::Tick,
+        // Where the shard is still empty its entry was blank, and the client asks again.
+        _ if applied >= pin && (keys > 0 || is_given_up) => Next::PurgeAndRemove,
+        _ => Next::Keep,
+    }
+}
+
+impl Store {
+    /// The loop.
+    pub(crate) async fn keep_loads(self: Arc<Self>) {
+        let closing = self.lifecycle.closing.clone();
+        self.with_staging(|staging| staging.find()).await;
+        let looking = async {
+            loop {
+                let store = self.clone();
+                let loads =
+                    tokio::task::spawn_blocking(move || store.home.staging.all()).await.unwrap_or_default();
+                if loads.is_empty() {
+                    self.home.staging.begun.notified().await;
+                }
+                for (name, kept, is_old) in loads {
+                    self.look_at_load(name, kept, is_old || kept.touched.elapsed() >= GIVEN_UP_AFTER).await;
+                }
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        };
+        closing.run_until_cancelled(looking).await;
+    }
+
+    async fn look_at_load(self: &Arc<Self>, name: Name, kept: Kept, is_given_up: bool) {
+        let is_over = match self.replica(name.shard).map(|replica| replica.serving()) {
+            // A store that ends lets go of its replicas too.
+            None => !self.lifecycle.closing.is_cancelled(),
+            Some(Err(_)) => kept.pin == 0 && is_given_up,
+            Some(Ok(open)) => {
+                let shard = open.machine.shard();
+                let applied = shard.applied().log_id.map_or(0, |id| id.index);
+                match next(kept.pin, is_given_up, applied, shard.stats().keys) {
+                    Next::Keep => false,
+                    Next::Remove => true,
+                    Next::PurgeAndRemove => purge_through(&open, kept.pin).await,
+                    Next::Tick => {
+                        if open.group.leads() {
+                            let _again_later =
+                                open.writer.write(Command::tick(), Instant::now() + TICK_WITHIN).await;
+                        }
+                        false
+                    }
+                }
+            }
+        };
+        if is_over {
+            self.with_staging(move |staging| staging.remove(name, kept)).await;
+        }
+    }
+
+    async fn with_staging(
+        self: &Arc<Self>,
+        work: impl FnOnce(&super::Staging) -> std::io::Result<()> + Send + 'static,
+    ) {
+        let store = self.clone();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || work(&store.home.staging)).await {
+            tracing::warn!(%error, "files of a bulk load not removed");
+        }
+    }
+}
+
+/// False: not yet.
+async fn purge_through(open: &Open, index: u64) -> bool {
+    let machine = open.machine.clone();
+    let flush = move || match machine.shard().durable().filter(|id| id.index >= index) {
+        Some(durable) => Some(durable),
+        None => machine.upkeep(|shard| shard.flush()).ok().flatten(),
+    };
+    let Ok(Some(durable)) = tokio::task::spawn_blocking(flush).await else { return false };
+    open.group.purge_to_durable(durable).await.is_ok_and(|purged| purged.is_some_and(|id| id.index >= index))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_that_an_entry_may_still_need_never_go() {
+        for (is_given_up, keys) in [(false, 0), (false, 5), (true, 0), (true, 5)] {
+            assert!(matches!(next(8, is_given_up, 7, keys), Next::Keep | Next::Tick));
+        }
+        assert_eq!([next(8, false, 8, 5), next(8, false, 8, 0)], [Next::PurgeAndRemove, Next::Keep]);
+        assert_eq!([next(0, true, 7, 0), next(0, false, 7, 0)], [Next::Remove, Next::Keep]);
+    }
+}

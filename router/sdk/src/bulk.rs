@@ -1,0 +1,201 @@
+//! Sorted records into an empty shard, past its log: every replica gets them from here, then the leader commits them.
+//!
+//! A loader is one attempt. It repeats what costs little; after an error of [`Kind::Retry`](crate::Kind) or an ambiguous one, the
+//! caller begins another, which finds out by [`Loader::found`] what has become of the one before.
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+use prost::Message;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use undb_proto::v1::bulk_client::BulkClient;
+use undb_proto::v1::{self, ErrorCode};
+use undb_runtime::rpc::{self, AuthChannel};
+
+use crate::route::ShardRoute;
+use crate::{Error, Result, Scan, ScanOptions, Table};
+
+const PART_BYTES: usize = 4 << 20;
+const STAGE_WITHIN: Duration = Duration::from_secs(60);
+/// The leader answers when it has written the whole shard; this is the slowest that is waited for.
+const INSTALLED_BYTES_PER_S: u64 = 1 << 20;
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// A record of a bulk load.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BulkRecord {
+    /// As [`Key::encode`](crate::Key::encode) gives it for the table.
+    pub key: Bytes,
+    /// Its value.
+    pub value: Bytes,
+    /// As in [`crate::PutOptions`].
+    pub kind: u32,
+    /// In ms since 1970; 0: as [`Loader::commit`] says.
+    pub expire_at_ms: u64,
+}
+
+/// The load of one shard. One that is dropped before its commit changes nothing.
+pub struct Loader {
+    table: Table,
+    shard: Arc<ShardRoute>,
+    replicas: Vec<(v1::Header, BulkClient<AuthChannel>)>,
+    load_id: u64,
+    parts: u32,
+    sent_bytes: u64,
+    part: Vec<u8>,
+}
+
+impl Table {
+    /// Begins to load the shard that has this encoded key now. It must be empty, and all its replicas must answer.
+    pub async fn loader(&self, key: &[u8]) -> Result<Loader> {
+        // The known route will do while no router answers: stores refuse one that is wrong.
+        let refresh = self.route.refresh(&self.core, Instant::now());
+        let _known = tokio::time::timeout(self.core.options.timeouts.attempt, refresh).await;
+        let (routes, discovery) = (self.route.current(), self.core.discovery.load());
+        let shard = routes.locate(key).clone();
+        let replica = |replica: &v1::Replica| {
+            let address = routes.address(replica.store_id).unwrap_or_default();
+            let channel = rpc::auth_channel(address, self.core.credentials.clone());
+            let channel = channel.map_err(|e| again(replica.store_id, &e.to_string()))?;
+            let header = v1::Header {
+                cluster_id: discovery.cluster_id.clone(),
+                incarnation: discovery.incarnation,
+                table_id: routes.table_id,
+                shard_id: shard.id,
+                epoch: Some(shard.epoch.into()),
+                store_id: replica.store_id,
+                ..Default::default()
+            };
+            Ok((header, BulkClient::new(channel)))
+        };
+        let replicas = shard.replicas.iter().map(replica).collect::<Result<_>>()?;
+        Ok(Loader {
+            table: self.clone(),
+            shard,
+            replicas,
+            load_id: rand::random(),
+            parts: 0,
+            sent_bytes: 0,
+            part: Vec::new(),
+        })
+    }
+}
+
+impl Loader {
+    /// Of its shard.
+    pub fn shard_id(&self) -> u64 {
+        self.shard.id
+    }
+
+    /// True when an encoded key lies in its shard.
+    pub fn takes(&self, key: &[u8]) -> bool {
+        self.shard.range.contains(key)
+    }
+
+    /// The records that its range has now.
+    pub fn found(&self) -> Scan {
+        Scan::within(self.table.reading(Default::default()), ScanOptions::all(), self.shard.range.clone())
+    }
+
+    /// Adds a record whose key is behind those before.
+    pub async fn add(&mut self, record: BulkRecord) -> Result<()> {
+        let BulkRecord { key, value, kind, expire_at_ms } = record;
+        let record = v1::Record { key, value, kind, expire_at_ms, ..Default::default() };
+        record.encode_length_delimited(&mut self.part).map_err(|e| Error::invalid(e.to_string()))?;
+        if self.part.len() >= PART_BYTES { self.send().await } else { Ok(()) }
+    }
+
+    async fn send(&mut self) -> Result<()> {
+        let part = Bytes::from(std::mem::take(&mut self.part));
+        let sent: Vec<_> = self.replicas.iter().map(|replica| self.stage(replica, part.clone())).collect();
+        try_join_all(sent).await?;
+        self.parts += 1;
+        self.sent_bytes += part.len() as u64;
+        Ok(())
+    }
+
+    async fn stage(
+        &self,
+        (header, client): &(v1::Header, BulkClient<AuthChannel>),
+        part: Bytes,
+    ) -> Result<()> {
+        let request = v1::StageRequest {
+            header: Some(header.clone()),
+            load_id: self.load_id,
+            number: self.parts,
+            part,
+        };
+        let (mut client, deadline) = (client.clone(), Instant::now() + STAGE_WITHIN);
+        loop {
+            let answer = tokio::time::timeout_at(deadline, client.stage(request.clone())).await;
+            let answer = answer.map_err(|_| again(header.store_id, "no answer in time"))?;
+            match answer.map_err(|status| of_status(header.store_id, &status))?.into_inner().error {
+                None => return Ok(()),
+                Some(error) if error.code() == ErrorCode::ServerBusy => tokio::time::sleep(PAUSE).await,
+                Some(error) => return Err(refused(&error)),
+            }
+        }
+    }
+
+    /// Makes all records the shard's content, or none. Those without an expiry get `ttl`, or else the table's default. The code
+    /// `AlreadyExists` says that the shard has records.
+    pub async fn commit(mut self, ttl: Option<Duration>) -> Result<()> {
+        if !self.part.is_empty() {
+            self.send().await?;
+        }
+        if self.parts == 0 {
+            return Ok(());
+        }
+        let ttl_ms = ttl.map_or(0, |ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1));
+        let patience = self.table.core.options.timeouts.write
+            + Duration::from_secs(self.sent_bytes / INSTALLED_BYTES_PER_S);
+        let (deadline, mut last) = (Instant::now() + patience, String::from("the shard has no replicas"));
+        // The same parts again where that may help: a follower, or a leader that waits for something.
+        for (header, client) in self.replicas.iter().cycle().take_while(|_| Instant::now() < deadline) {
+            let request = v1::CommitLoadRequest {
+                header: Some(header.clone()),
+                load_id: self.load_id,
+                parts: self.parts,
+                ttl_ms,
+            };
+            let error = match tokio::time::timeout_at(deadline, client.clone().commit(request)).await {
+                Ok(Ok(answer)) => answer.into_inner().error,
+                Ok(Err(status)) => return Err(Error::Ambiguous { reason: status.message().into() }),
+                Err(_) => return Err(Error::Ambiguous { reason: format!("no answer within {patience:?}") }),
+            };
+            let Some(error) = error else { return Ok(()) };
+            match error.code() {
+                ErrorCode::NotLeader if error.leader_store_id != 0 => tokio::time::sleep(PAUSE / 10).await,
+                ErrorCode::NotLeader | ErrorCode::ServerBusy | ErrorCode::Unavailable => {
+                    last = error.message;
+                    tokio::time::sleep(PAUSE).await;
+                }
+                _ => return Err(refused(&error)),
+            }
+        }
+        Err(Error::DeadlineExceeded { waited: patience, last })
+    }
+}
+
+fn again(store: u64, why: &str) -> Error {
+    let message = format!("a bulk load needs every replica; store {store}: {why}");
+    Error::Unavailable { code: ErrorCode::Unavailable, message }
+}
+
+fn of_status(store: u64, status: &tonic::Status) -> Error {
+    match Error::from_status(status) {
+        Error::Unavailable { message, .. } => again(store, &message),
+        other => other,
+    }
+}
+
+fn refused(error: &v1::Error) -> Error {
+    match error.code() {
+        // Another attempt brings the parts again.
+        ErrorCode::NotFound => {
+            Error::Unavailable { code: ErrorCode::Unavailable, message: error.message.clone() }
+        }
+        _ => Error::from_wire(error),
+    }
+}

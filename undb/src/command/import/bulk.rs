@@ -1,0 +1,182 @@
+//! `undb import --bulk`: all rows are sorted first, then each shard gets its own at once.
+//!
+//! There is no checkpoint: the table says how far it came. A shard is empty, and is loaded; or it has all its rows, from an attempt
+//! or a run before, and is passed over; or it has something else, and that is the end.
+
+use super::ledger::{Done, Ledger};
+use super::progress::Progress;
+use super::row::{Rejected, Row};
+use super::sort::{Run, Sorter};
+use super::source::Source;
+use crate::exit::{Exit, Failure, Outcome};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+use undb_runtime::Backoff;
+use undb_sdk::{BulkRecord, ErrorCode, Expiry, Kind, Loader, Partitioning, Table};
+use undb_types::VALUE_BYTES_MAX;
+
+const SORT_MEMORY_BYTES: usize = 128 << 20;
+
+/// How it is done.
+pub struct Bulk {
+    /// Where rows are sorted.
+    pub dir: PathBuf,
+    pub ttl: Option<Duration>,
+    /// How long one shard is tried.
+    pub retry_for: Duration,
+    pub quiet: bool,
+}
+
+/// Why an attempt at one shard has ended.
+enum Stop {
+    Table(undb_sdk::Error),
+    Final(Failure),
+}
+
+impl From<undb_sdk::Error> for Stop {
+    fn from(error: undb_sdk::Error) -> Self {
+        Stop::Table(error)
+    }
+}
+
+impl Bulk {
+    /// Sorts and loads everything.
+    pub async fn load(
+        &self,
+        source: Source,
+        table: &Table,
+        ledger: &mut Ledger,
+        progress: &Progress,
+    ) -> Outcome<()> {
+        let mut sorted = self.sort(source, table.partitioning(), ledger, progress).await?;
+        loop {
+            let offset = sorted.offset();
+            let Some(first) = sorted.read().map_err(|e| self.failed(&e))? else { return Ok(()) };
+            let words = self.load_shard(table, &first.key, (&mut sorted, offset), progress).await?;
+            if !self.quiet {
+                progress.say(&words);
+            }
+        }
+    }
+
+    async fn sort(
+        &self,
+        source: Source,
+        keys: Partitioning,
+        ledger: &mut Ledger,
+        progress: &Progress,
+    ) -> Outcome<Run> {
+        let (mut sorter, mut batches) = (Sorter::new(self.dir.clone(), SORT_MEMORY_BYTES), source.batches());
+        while let Some(batch) = batches.recv().await {
+            let mut batch = batch?;
+            for row in batch.rows {
+                match record(row, keys) {
+                    Ok(record) => sorter.add(record).map_err(|e| self.failed(&e))?,
+                    Err(rejected) => batch.rejected.push(rejected),
+                }
+            }
+            batch.rejected.sort_by_key(|rejected| rejected.line);
+            let (seq, row_count, end_offset, end_lines) =
+                (batch.seq, batch.row_count, batch.end_offset, batch.end_lines);
+            ledger.record(Done { seq, row_count, rejected: batch.rejected, end_offset, end_lines })?;
+            progress.at(end_offset, ledger.state().rows, 0);
+        }
+        sorter.finish().map_err(|e| self.failed(&e))
+    }
+
+    /// The shard of `key`, whose rows begin at that offset; leaves `sorted` behind them.
+    async fn load_shard(
+        &self,
+        table: &Table,
+        key: &[u8],
+        (sorted, offset): (&mut Run, u64),
+        progress: &Progress,
+    ) -> Outcome<String> {
+        let (mut backoff, mut failing) =
+            (Backoff::new(Duration::from_millis(200), Duration::from_secs(10)), None);
+        loop {
+            sorted.go_to(offset).map_err(|e| self.failed(&e))?;
+            let error = match self.attempt(table, key, sorted).await {
+                Ok(words) => return Ok(words),
+                Err(Stop::Final(failure)) => return Err(failure),
+                Err(Stop::Table(error)) => error,
+            };
+            // The next attempt looks at what the shard has.
+            let may_pass = error.code() == ErrorCode::AlreadyExists
+                || !matches!(error.kind(), Kind::Reject | Kind::Fatal);
+            if !may_pass {
+                return Err(error.into());
+            }
+            if failing.get_or_insert_with(Instant::now).elapsed() > self.retry_for {
+                let seconds = self.retry_for.as_secs();
+                let message =
+                    format!("no progress for {seconds}s: {error}; the same command goes on with this shard");
+                return Err(Failure::new(Exit::Unavailable, message));
+            }
+            progress.say(&format!("{error}; trying this shard again"));
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
+    }
+
+    async fn attempt(&self, table: &Table, key: &[u8], sorted: &mut Run) -> Result<String, Stop> {
+        let mut loader = table.loader(key).await?;
+        let (shard, mut rows) = (loader.shard_id(), 0_u64);
+        if loader.found().next().await?.is_some() {
+            return self.compare(table, &loader, sorted).await;
+        }
+        while let Some(record) = self.next_of(&loader, sorted)? {
+            loader.add(record).await?;
+            rows += 1;
+        }
+        loader.commit(self.ttl).await?;
+        Ok(format!("shard {shard}: {rows} records installed"))
+    }
+
+    async fn compare(&self, table: &Table, loader: &Loader, sorted: &mut Run) -> Result<String, Stop> {
+        let (shard, mut found) = (loader.shard_id(), loader.found());
+        let mut there = BulkRecord::default();
+        while let Some(wanted) = self.next_of(loader, sorted)? {
+            while there.key < wanted.key
+                && let Some((key, record)) = found.next().await?
+            {
+                let key = key.encode(table.partitioning())?;
+                there = BulkRecord { key, value: record.value, kind: record.kind, expire_at_ms: 0 };
+            }
+            let has_expired = (1..=table.now_ms().unwrap_or(0)).contains(&wanted.expire_at_ms);
+            if there != (BulkRecord { expire_at_ms: 0, ..wanted }) && !has_expired {
+                return Err(Stop::Final(Failure::invalid(format!(
+                    "shard {shard} has other records, and --bulk is for empty ones; those before it in key order are loaded. \
+                     Import without --bulk, or into a new table"
+                ))));
+            }
+        }
+        Ok(format!("shard {shard} has its records already"))
+    }
+
+    /// None: the next one is of another shard.
+    fn next_of(&self, loader: &Loader, sorted: &mut Run) -> Result<Option<BulkRecord>, Stop> {
+        let (offset, failed) = (sorted.offset(), |e| Stop::Final(self.failed(&e)));
+        match sorted.read().map_err(failed)? {
+            Some(record) if loader.takes(&record.key) => Ok(Some(record)),
+            _ => sorted.go_to(offset).map(|()| None).map_err(failed),
+        }
+    }
+
+    fn failed(&self, error: &std::io::Error) -> Failure {
+        Failure::local(format!("sorting in {}: {error}; --sort-dir names another place", self.dir.display()))
+    }
+}
+
+fn record(row: Row, partitioning: Partitioning) -> Result<BulkRecord, Rejected> {
+    let rejected = |reason: String| Rejected { line: row.line, reason, row: row.value.to_vec() };
+    let key = row.key.encode(partitioning).map_err(|error| rejected(error.to_string()))?;
+    if row.value.len() > VALUE_BYTES_MAX {
+        return Err(rejected(format!(
+            "{} bytes of a value are too many; at most {VALUE_BYTES_MAX} fit",
+            row.value.len()
+        )));
+    }
+    // That of --ttl counts from the commit.
+    let expire_at_ms = if let Expiry::AtMs(at_ms) = row.options.expiry { at_ms } else { 0 };
+    Ok(BulkRecord { key, value: row.value, kind: row.options.kind, expire_at_ms })
+}
