@@ -220,7 +220,8 @@ impl Store {
             store.shards.notes.note(id.shard.0);
             let Some(heir) = right.and_then(|shard| store.replica(shard)) else { return };
             let _inside = runtime.enter();
-            store.lifecycle.tasks.clone().spawn("open heir", async move {
+            let tasks = store.lifecycle.tasks.clone();
+            tasks.spawn("open heir", async move {
                 store.open_heir(&heir).await;
             });
         };

@@ -156,3 +156,25 @@ async fn a_follower_that_is_cut_off_serves_only_those_who_allow_its_age() {
         assert_eq!(read_at(&cluster, alone, allowing).await, Ok("v".into()));
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hot_key_is_slowed_once_its_neighbours_are_refused() {
+    let cluster = Cluster::start(1).await;
+    let (store, shard) = (cluster.nodes[0].store_id, cluster.shard.shard_id);
+    let caller = cluster.caller();
+    let asking = tokio::spawn(async move {
+        let hot = Op::Get(v1::GetRequest { keys: vec!["hot".into(); 500], ..Default::default() });
+        loop {
+            for op in [hot.clone(), get("other", Linearizable, 0)] {
+                let _served_or_not = caller.call(op, None).await;
+            }
+        }
+    });
+    let hot = |c: &State| c.report(store, shard)?.load.clone().filter(|load| !load.hot_key.is_empty());
+    assert_eq!(cluster.control.wait("its name", hot).await.hot_key_limit_per_s, 0, "nobody suffers");
+    let quota = Some(v1::Quota { requests_per_s: 500, ..Default::default() });
+    let leader = Some(v1::Rates { milli_requests_per_s: 500_000, bytes_per_s: 0 });
+    share(&cluster, v1::ShardShare { quota, leader, ..Default::default() }).await;
+    cluster.control.wait("its limit", |c| hot(c).filter(|load| load.hot_key_limit_per_s > 0)).await;
+    asking.abort();
+}
