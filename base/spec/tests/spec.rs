@@ -131,7 +131,7 @@ fn every_unknown_field_of_a_file_is_named_at_once() {
     );
     assert_eq!(
         lines[1],
-        "t.yaml:6:11: spec.quota.byte: unknown field `byte`; there are bytes, softBytes, requestsPerSecond, bytesPerSecond"
+        "t.yaml:6:11: spec.quota.byte: unknown field `byte`; there are bytes, bytesPerSecond, requestsPerSecond, softBytes"
     );
 }
 

@@ -51,7 +51,7 @@ Examples:
   undb import --key '{package}/{version}' --value stanza packages.jsonl
   undb import --key user --sort-key date --value amount sales.csv  one column is the value
   zcat big.jsonl.gz | undb import --key id --format jsonl -
-  undb import --bulk --table empty --key id big.jsonl              sorted, and installed past the log
+  undb import --bulk --table empty --key id big.jsonl              sorted, past the log
   undb kv scan --json > table.jsonl; undb import --table copy table.jsonl      a table as it was
 
 --key and --sort-key take a column, or a template with {column}s. Of a CSV file the whole row
