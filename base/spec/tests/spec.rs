@@ -313,7 +313,7 @@ fn a_store_cluster_keeps_its_engine_and_never_shrinks() {
     let old = spec("{engine: {type: lsm}, storage: {size: 20Gi}}");
     let refusals = changes(&old, &spec("{engine: {type: sled}, storage: {size: 10Gi}}")).expect_err("both");
     assert_eq!(refusals.len(), 2, "{refusals:?}");
-    assert!(refusals[0].to_string().contains("import into it"), "tables cannot move yet: {refusals:?}");
+    assert!(refusals[0].to_string().contains("undb move table"), "{refusals:?}");
     assert_eq!(changes(&old, &spec("{engine: {type: lsm}, storage: {size: 30Gi}}")).expect("grows").len(), 1);
 }
 
