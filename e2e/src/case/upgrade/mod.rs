@@ -64,7 +64,7 @@ async fn work(cluster: &mut Cluster, old: PathBuf, seed: u64) -> Result<String, 
     let options = Options::new([cluster.endpoint()]);
     let admin = Admin::new(&options).map_err(HarnessError::client("reaching the admin API"))?;
     apply(&options, &table(TABLE, json!({"partitioning": {"type": "hash", "shards": 4}}))).await?;
-    let load = Load::fill(wait_for_table(&options, TABLE).await?, BYTES, seed).await?;
+    let load = Load::fill(wait_for_table(&options, TABLE).await?, "k", BYTES, seed).await?;
     let mut stage = Stage { cluster, options, admin, load, old, new: binary()?, requests: 0, tables: 0 };
     let emptied = stage.mixed().await?;
     stage.held_and_taken_back().await?;
