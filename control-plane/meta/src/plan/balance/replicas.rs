@@ -8,6 +8,7 @@ use super::memory::load_of;
 use super::pool::{Move, Pool};
 use crate::plan::Planner;
 use crate::state::shard_of;
+use std::cell::LazyCell;
 use undb_proto::v1::{self, MoveCause};
 
 /// Of each zone so many of the emptiest are looked at for one move, and of all zones so many.
@@ -83,7 +84,7 @@ impl<'a> Planner<'a> {
             self.begin(round, pool, best);
             return true;
         }
-        let mut partners = targets.iter().filter(|to| may_exchange(pool, from, **to));
+        let mut partners = targets.iter().filter(|to| may_exchange(pool, from, **to)).take(TARGETS_PER_ZONE);
         let Some(pair) = partners.find_map(|to| self.best_exchange(round, pool, from, &held, *to)) else {
             return false;
         };
@@ -118,18 +119,22 @@ impl<'a> Planner<'a> {
     ) -> Option<Move<'a>> {
         let source = &pool.seats[from];
         let mut best: Option<(f64, Move<'a>)> = None;
-        for (replica, to) in targets.iter().flat_map(|to| held.iter().map(move |replica| (replica, *to))) {
-            let (target, gain) = (&pool.seats[to], pool.gain(source, &pool.seats[to], replica.bytes));
-            // A follower moves without anybody noticing.
-            let worth = gain.sum() * if replica.leads { 0.9 } else { 1.0 };
-            if worth > best.map_or(0.0, |(known, _)| known)
-                && self.may_move(round, pool, replica.record, from, to)
-            {
-                let (cause, amounts) = match gain.bytes > gain.replicas {
-                    true => (MoveCause::Bytes, (source.bytes.least, target.bytes.most)),
-                    false => (MoveCause::Replicas, (source.replicas, target.replicas)),
-                };
-                best = Some((worth, Move { record: replica.record, from, to, cause, amounts }));
+        for replica in held {
+            // Once for all targets: a zone with less room than the others is looked at in vain in every turn.
+            let others = LazyCell::new(|| self.view.stores_beside(replica.record, source.id()));
+            for (to, target) in targets.iter().map(|to| (*to, &pool.seats[*to])) {
+                let gain = pool.gain(source, target, replica.bytes);
+                // A follower moves without anybody noticing.
+                let worth = gain.sum() * if replica.leads { 0.9 } else { 1.0 };
+                let is_better = worth > best.map_or(0.0, |(known, _)| known)
+                    && super::clashes(target.store, &others) <= super::clashes(source.store, &others);
+                if is_better && self.may_move(round, pool, replica.record, from, to) {
+                    let (cause, amounts) = match gain.bytes > gain.replicas {
+                        true => (MoveCause::Bytes, (source.bytes.least, target.bytes.most)),
+                        false => (MoveCause::Replicas, (source.replicas, target.replicas)),
+                    };
+                    best = Some((worth, Move { record: replica.record, from, to, cause, amounts }));
+                }
             }
         }
         best.map(|(_, best)| best)
