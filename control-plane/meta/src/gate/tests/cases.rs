@@ -276,6 +276,21 @@ fn a_change_of_members_blocks_unless_it_moves_the_replica_away() {
 }
 
 #[test]
+fn a_copy_for_balance_keeps_nobody_from_a_lease_and_no_store_stops_while_it_is_a_member() {
+    let mut world = World::new();
+    raise_level(&mut world.state);
+    let (shard_id, why) = (world.shard, Some(v1::MoveWhy::default()));
+    let shard_revision = world.state.shard(shard_id).expect("there").revision;
+    let op =
+        v1::Balance { shard_id, from_store_id: 3, to_store_id: 4, shard_revision, per_store_max: 1, why };
+    apply(&mut world.state, 1, Op::Balance(op)).expect("nothing is in its way");
+    world.lead(2, |r| _ = r.stores.insert(900, 4));
+    assert_eq!(world.restart(1), Ok(()));
+    let lease = world.lease(DisruptionKind::Restart, &[1]);
+    assert_eq!(world.answer(&Question::stop(&lease)), Err(Reason::ConfigChangeInProgress));
+}
+
+#[test]
 fn both_halves_of_a_joint_configuration_keep_their_quorum() {
     let mut world = World::new();
     world.join(1);
