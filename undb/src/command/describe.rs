@@ -9,7 +9,7 @@ use serde_json::Value;
 
 const EXAMPLES: &str = "\
 Examples:
-  undb describe table packages        its settings, its state, how far it has moved, and each of its shards
+  undb describe table packages        its settings, state, move, and each of its shards
   undb describe store 2
   undb describe shard 7";
 
