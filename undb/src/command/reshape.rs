@@ -63,7 +63,7 @@ pub async fn split(SplitArgs { shard, at }: SplitArgs) -> Outcome {
     let new = find(&admin, right).await?.ok_or_else(|| given_up("split", id))?;
     output::line(format!(
         "shard {id} is split: the keys from {} on are shard {right}",
-        new["spec"]["start"]
+        new["spec"]["start"].as_str().unwrap_or_default()
     ))?;
     Ok(Exit::Ok)
 }
