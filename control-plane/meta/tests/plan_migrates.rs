@@ -29,6 +29,7 @@ enum Fault {
     /// The command is written, its answer is lost, and it is proposed again.
     MetadataAnswersNot,
     Cancel,
+    Shrink,
     /// As soon as metadata allows it.
     Split,
 }
@@ -189,6 +190,7 @@ impl Moving {
             }
             Fault::MetadataAnswersNot => self.execute(task.clone()),
             Fault::Cancel => self.send("old", 3),
+            Fault::Shrink => self.send("new", 1),
             Fault::Split => self.wants_split = !self.split(),
         }
         self.execute(task);
@@ -425,6 +427,11 @@ fn both_halves_of_a_shard_that_splits_at_any_step_arrive() {
         arrives_once(moving, case);
         assert_eq!(moving.run.state.shards().count(), 2, "{case}");
     });
+}
+
+#[test]
+fn a_factor_that_is_lowered_at_any_step_takes_no_copy_away_uncompared() {
+    at_each_step(Fault::Shrink, |moving, case| moving.arrive("new", case));
 }
 
 #[test]

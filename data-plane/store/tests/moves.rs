@@ -177,6 +177,47 @@ async fn a_disk_that_gets_tight_empties_the_trash_before_it_refuses_a_write() {
     assert!(!stats().disk_full);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn garbage_collection_moves_the_values_of_a_copy_in_the_trash_and_loses_none() {
+    let mut cluster = Cluster::start_tuned(3, |config| {
+        (config.log.segment_bytes, config.log.retained_bytes) = (64 << 10, 256 << 10);
+    })
+    .await;
+    let old = cluster.caller();
+    cluster.shard.shard_id += 1;
+    for i in 0..3 {
+        cluster.create(i, 101 + i as u64, true).await.expect("created");
+    }
+    let neighbour = cluster.caller();
+    cluster.shard.shard_id -= 1;
+    // Each segment holds values of both, and all of them live until the copy is in the trash.
+    let write = async |n: u64| {
+        neighbour.put_once(&format!("n{}", n % 20), vec![2; 24_000], n + 1).await.expect("written")
+    };
+    for key in 0..20 {
+        old.put_once(&format!("k{key}"), vec![1; 4000], key + 1).await.expect("written");
+        write(key).await;
+    }
+    destroy(&cluster, 0, 20, DAY).await;
+    let store = cluster.nodes[0].store_id;
+    let moved = || cluster.control.state.lock().heartbeats[&store].stats.expect("said").relocated_bytes;
+    let (before, began) = (moved(), tokio::time::Instant::now());
+    for n in (20..).take_while(|_| moved() < before + 10 * 4000) {
+        assert!(began.elapsed() < support::PATIENCE, "{} bytes were moved", moved());
+        write(n).await;
+    }
+    cluster.down(0).await;
+    let id = group(&cluster, 101);
+    let whole = |engine: &Engine| {
+        let tree = engine.open_tree(id, EngineKind::Separated, 256).expect("tree");
+        let value = |key| {
+            tree.get(&encode_key(Partitioning::Range, format!("k{key}").as_bytes(), b"")).expect("read")
+        };
+        (0..20).filter_map(|key| value(key)?.value).filter(|value| value[..] == [1; 4000]).count()
+    };
+    assert_eq!(with_engine(&cluster, 0, whole).await, 20);
+}
+
 async fn set_ttl(cluster: &Cluster, revision: u64, ttl_ms: u64) {
     let leader = cluster.leader().await;
     let (authority, shard_id) = (cluster.authority(cluster.nodes[leader].store_id), cluster.shard.shard_id);

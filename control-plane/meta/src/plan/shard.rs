@@ -348,7 +348,10 @@ impl<'a> Planner<'a> {
         let voters = shard.replicas.iter().filter(|r| r.role() == Role::Voter || joins(r));
         let mut wanted: Vec<v1::Replica> =
             voters.map(|r| v1::Replica { role: Role::Voter as i32, ..*r }).collect();
-        while wanted.len() > table.replication as usize {
+        // A factor that a migration lowers meanwhile is reached by it, behind its checksums.
+        let before = shard.replicas.iter().filter(|r| r.role() == Role::Voter).count();
+        let kept = if changes_factor(table, before) { before } else { 0 };
+        while wanted.len() > kept.max(table.replication as usize) {
             let own = |r: &v1::Replica| r.replica_id == leader.report.replica_id;
             // The most urgent loss first; nothing lost: one that is silent, and not the leader.
             let rank = |r: &v1::Replica| match self.view.lost_replica(r) {
