@@ -181,8 +181,14 @@ async fn a_disk_that_gets_tight_empties_the_trash_before_it_refuses_a_write() {
 async fn garbage_collection_moves_the_values_of_a_copy_in_the_trash_and_loses_none() {
     let mut cluster = Cluster::start_tuned(3, |config| {
         (config.log.segment_bytes, config.log.retained_bytes) = (64 << 10, 256 << 10);
+        config.log.tail_entries = 0;
     })
     .await;
+    // What is moved is counted as it is written, compressed.
+    let noise = |key: u64| {
+        let mut random = <rand::rngs::StdRng as rand::SeedableRng>::seed_from_u64(key);
+        (0..4000).map(|_| rand::Rng::random(&mut random)).collect::<Vec<u8>>()
+    };
     let old = cluster.caller();
     cluster.shard.shard_id += 1;
     for i in 0..3 {
@@ -190,12 +196,15 @@ async fn garbage_collection_moves_the_values_of_a_copy_in_the_trash_and_loses_no
     }
     let neighbour = cluster.caller();
     cluster.shard.shard_id -= 1;
-    // Each segment holds values of both, and all of them live until the copy is in the trash.
+    // Each segment holds values of both, and all of them live until the copy is in the trash. Then most become garbage.
     let write = async |n: u64| {
-        neighbour.put_once(&format!("n{}", n % 20), vec![2; 24_000], n + 1).await.expect("written")
+        neighbour
+            .put_once(&format!("n{}", n % 20), vec![2; if n < 20 { 24_000 } else { 2000 }], n + 1)
+            .await
+            .expect("written")
     };
     for key in 0..20 {
-        old.put_once(&format!("k{key}"), vec![1; 4000], key + 1).await.expect("written");
+        old.put_once(&format!("k{key}"), noise(key), key + 1).await.expect("written");
         write(key).await;
     }
     destroy(&cluster, 0, 20, DAY).await;
@@ -213,7 +222,7 @@ async fn garbage_collection_moves_the_values_of_a_copy_in_the_trash_and_loses_no
         let value = |key| {
             tree.get(&encode_key(Partitioning::Range, format!("k{key}").as_bytes(), b"")).expect("read")
         };
-        (0..20).filter_map(|key| value(key)?.value).filter(|value| value[..] == [1; 4000]).count()
+        (0..20_u64).filter(|key| value(*key).and_then(|row| row.value) == Some(noise(*key).into())).count()
     };
     assert_eq!(with_engine(&cluster, 0, whole).await, 20);
 }
