@@ -48,6 +48,7 @@ impl State {
             Step::GiveUp(_) => self.give_up_reshape(record)?,
             Step::Adopt(found) => self.adopt(&record, found.shards)?,
         };
+        self.count_merges(&mut shards, &deleted_shards);
         let mut deleted_replica_moves = Vec::new();
         for id in &deleted_shards {
             self.shards.remove(id);
@@ -62,6 +63,16 @@ impl State {
         let change =
             v1::MetaChange { shards, deleted_shards, deleted_replica_moves, cluster, ..Default::default() };
         Ok((v1::MetaResult::default(), change))
+    }
+
+    /// The first that is written takes over the count of those that end.
+    fn count_merges(&self, written: &mut [v1::ShardRecord], ended: &[u64]) {
+        let mut taken: u64 =
+            ended.iter().filter_map(|id| self.shards.get(id)).map(|old| old.merges + 1).sum();
+        for record in written {
+            let own = self.shards.get(&shard_of(record).shard_id).map_or(0, |old| old.merges);
+            record.merges = own + std::mem::take(&mut taken);
+        }
     }
 
     fn known_shard(&self, id: u64) -> Result<v1::ShardRecord, Reject> {

@@ -266,7 +266,15 @@ pub fn plan_and_waits(state: &State, observations: &Observations, settings: &Set
 /// All rules, in the order of their urgency.
 fn plan_within(view: View<'_>, scope: Scope) -> (Plan, Scope) {
     let (load, led) = (place::Load::count(&view), evacuate::led(&view));
-    let mut planner = Planner { view, scope, load, led, founding: BTreeMap::new(), plan: Plan::default() };
+    let mut planner = Planner {
+        view,
+        scope,
+        load,
+        offers: BTreeMap::new(),
+        led,
+        founding: BTreeMap::new(),
+        plan: Plan::default(),
+    };
     planner.evacuate();
     planner.shards();
     planner.moves();
@@ -286,6 +294,8 @@ struct Planner<'a> {
     view: View<'a>,
     scope: Scope,
     load: place::Load,
+    /// By StoreCluster, and in it by store; made when a shard of it needs a place.
+    offers: BTreeMap<&'a str, Vec<place::Offer<'a>>>,
     /// Shards led by each store, those included that this plan moves.
     led: BTreeMap<u64, u64>,
     /// New shards without a leader that this plan has come past, by table.

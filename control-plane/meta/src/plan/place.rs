@@ -11,7 +11,7 @@ use crate::destruction::is_superseded;
 use crate::room::{is_nearly_full, kept_bytes};
 use crate::state::shard_of;
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use undb_proto::v1::{self, Role, StoreState};
 
 const NO_ROOM: &str = "has too little free disk";
@@ -74,27 +74,46 @@ pub(super) enum Choice {
     Short(usize, String),
 }
 
-impl Planner<'_> {
+/// A store as a place for new replicas, with those of this plan. Worked out once a plan: after a large loss hundreds of
+/// shards each look at a thousand stores.
+#[derive(Clone, Copy)]
+pub(super) struct Offer<'a> {
+    store: &'a v1::StoreRecord,
+    refuses: Option<&'static str>,
+    is_last_choice: bool,
+    receives_more: bool,
+    /// Beside what is on its way there; none: not even for that.
+    room_bytes: Option<u64>,
+    bytes: u64,
+    replicas: u64,
+}
+
+impl<'a> Planner<'a> {
     /// `count` stores for new replicas of a shard, or how many there are.
     pub(super) fn choose(&mut self, record: &v1::ShardRecord, count: usize, role: Role) -> Choice {
         let shard = shard_of(record);
-        let used: BTreeSet<u64> = shard.replicas.iter().map(|r| r.store_id).collect();
         let class = self.view.state.table(shard.table_id).map_or("", |t| &t.store_cluster[..]);
         // The place of a move is kept for it.
         let promised = self.view.state.replica_move(shard.shard_id).map_or(0, |m| m.to_store_id);
         let bytes = self.view.live_bytes(shard.shard_id);
-        let (mut candidates, mut refusals) = (Vec::new(), Vec::new());
-        for store in self.view.stores_of(class).filter(|s| !used.contains(&s.store_id)) {
-            let id = store.store_id;
-            let crowded = || (role == Role::Learner && !self.has_room(id, bytes)).then_some(NO_ROOM);
-            match self.view.refuses(id).or_else(crowded) {
-                Some(why) => refusals.push(format!("store {id} {why}")),
-                None if id == promised => refusals.push(format!("store {id} is kept for a move")),
-                None => candidates.push(store),
-            }
+        if !self.offers.contains_key(class) {
+            let offers = self.view.stores_of(class).map(|store| self.offer(store)).collect();
+            self.offers.insert(class, offers);
         }
+        let refuses = |offer: &Offer<'_>| {
+            let is_crowded = role == Role::Learner && offer.room_bytes.is_none_or(|room| room < bytes);
+            let is_promised = offer.store.store_id == promised;
+            offer.refuses.or(is_crowded.then_some(NO_ROOM)).or(is_promised.then_some("is kept for a move"))
+        };
+        let is_unused =
+            |offer: &&Offer<'_>| shard.replicas.iter().all(|r| r.store_id != offer.store.store_id);
+        let offers = self.offers[class].iter().filter(is_unused);
+        let mut candidates: Vec<&Offer<'a>> =
+            offers.clone().filter(|offer| refuses(offer).is_none()).collect();
         if candidates.len() < count {
-            return Choice::Short(candidates.len(), refusals.join(", "));
+            let refusals = offers
+                .filter_map(|offer| Some(format!("store {} {}", offer.store.store_id, refuses(offer)?)));
+            return Choice::Short(candidates.len(), refusals.collect::<Vec<_>>().join(", "));
         }
         let stays = |r: &&v1::Replica| self.view.lost_replica(r).is_none();
         let mut beside: Vec<_> =
@@ -103,33 +122,58 @@ impl Planner<'_> {
             // A copy that still serves waits for the right zone, or it would be moved twice.
             let is_urgent =
                 self.view.state.table(shard.table_id).is_some_and(|t| self.view.is_urgent(t, shard));
-            let best = candidates.iter().map(|s| clashes(s, &beside)).min();
-            candidates.retain(|s| {
-                self.receives_more(s.store_id) && (is_urgent || Some(clashes(s, &beside)) == best)
-            });
+            let best = candidates.iter().filter(|_| !is_urgent).map(|o| clashes(o.store, &beside)).min();
+            candidates
+                .retain(|o| o.receives_more && best.is_none_or(|best| clashes(o.store, &beside) == best));
             if candidates.len() < count {
                 return Choice::Busy;
             }
         }
         let mut chosen = Vec::new();
         for _ in 0..count {
-            let best = candidates.iter().enumerate().min_by_key(|(_, s)| {
+            let best = candidates.iter().enumerate().min_by_key(|(_, offer)| {
+                // What has nothing yet goes by numbers: else all shards of a new table would go to one store.
+                let weight = if bytes >= WEIGHS_BYTES_MIN { offer.bytes } else { 0 };
                 (
-                    clashes(s, &beside),
-                    self.view.is_last_choice(s.store_id),
-                    // What has nothing yet goes by numbers: else all shards of a new table would go to one store.
-                    if bytes >= WEIGHS_BYTES_MIN { self.bytes_on(s.store_id) } else { 0 },
-                    self.load.replicas.get(&s.store_id).copied().unwrap_or(0),
-                    s.store_id,
+                    clashes(offer.store, &beside),
+                    offer.is_last_choice,
+                    weight,
+                    offer.replicas,
+                    offer.store.store_id,
                 )
             });
             let Some((at, _)) = best else { break };
-            let store = candidates.swap_remove(at);
+            let store = candidates.swap_remove(at).store;
             beside.push(store);
-            self.load.add(store.store_id, role, bytes);
             chosen.push(store.store_id);
         }
+        chosen.iter().for_each(|store_id| self.add_replica(*store_id, role, bytes));
         Choice::Stores(chosen)
+    }
+
+    fn offer(&self, store: &'a v1::StoreRecord) -> Offer<'a> {
+        let id = store.store_id;
+        let coming = self.load.coming_bytes.get(&id).copied().unwrap_or(0);
+        let stats = self.view.fresh(id).map(|seen| &seen.stats);
+        Offer {
+            store,
+            refuses: self.view.refuses(id),
+            is_last_choice: self.view.is_last_choice(id),
+            receives_more: self.receives_more(id),
+            room_bytes: stats.and_then(|stats| room_bytes(stats)?.checked_sub(coming)),
+            bytes: stats.map_or(0, |stats| stats.live_bytes).saturating_add(coming),
+            replicas: self.load.replicas.get(&id).copied().unwrap_or(0),
+        }
+    }
+
+    fn add_replica(&mut self, store_id: u64, role: Role, bytes: u64) {
+        self.load.add(store_id, role, bytes);
+        let Some(offer) = self.view.state.store(store_id).map(|store| self.offer(store)) else { return };
+        for offers in self.offers.values_mut() {
+            if let Ok(at) = offers.binary_search_by_key(&store_id, |known| known.store.store_id) {
+                offers[at] = offer;
+            }
+        }
     }
 
     /// The store that a person chose for a replica, or why it cannot go there now.
@@ -152,7 +196,7 @@ impl Planner<'_> {
         if !self.has_room(to, bytes) {
             return Err(format!("store {to} has no room for {bytes} bytes beside what it receives already"));
         }
-        self.load.add(to, Role::Learner, bytes);
+        self.add_replica(to, Role::Learner, bytes);
         Ok(to)
     }
 
@@ -161,12 +205,6 @@ impl Planner<'_> {
     fn has_room(&self, store_id: u64, bytes: u64) -> bool {
         let coming = self.load.coming_bytes.get(&store_id).copied().unwrap_or(0);
         self.view.fits(store_id, coming.saturating_add(bytes))
-    }
-
-    /// With those that are on their way.
-    fn bytes_on(&self, store_id: u64) -> u64 {
-        let coming = self.load.coming_bytes.get(&store_id).copied().unwrap_or(0);
-        self.view.fresh(store_id).map_or(0, |seen| seen.stats.live_bytes).saturating_add(coming)
     }
 
     fn receives_more(&self, store_id: u64) -> bool {
@@ -231,10 +269,15 @@ impl<'a> View<'a> {
 
 /// True when `bytes` more fit beside what is kept free. A store that has not said what it has may have it.
 fn has_free(stats: &v1::StoreStats, bytes: u64) -> bool {
-    let kept = kept_bytes(stats.capacity_bytes);
-    // The trash gives way.
-    stats.capacity_bytes == 0
-        || stats.free_bytes.saturating_add(stats.trash_bytes) >= kept.saturating_add(bytes)
+    room_bytes(stats).is_some_and(|room| room >= bytes)
+}
+
+fn room_bytes(stats: &v1::StoreStats) -> Option<u64> {
+    match stats.capacity_bytes {
+        0 => Some(u64::MAX),
+        // The trash gives way.
+        capacity_bytes => stats.free_bytes.saturating_add(stats.trash_bytes).checked_sub(kept_bytes(capacity_bytes)),
+    }
 }
 
 /// The first shards of a table, cut at `split_points` (ascending, not empty): without replicas, which

@@ -2,7 +2,8 @@
 //!
 //! The version of a route is a function of what it says, so that all routing processes number alike and a client
 //! may change between them: `table_id << 40`, plus the newest revision of its records, plus twice each
-//! shard's term and one for a known leader. Every part only grows, and something grows with each change.
+//! shard's term and one for a known leader. A merge takes a shard's term away, so each counts for more than any term.
+//! So the sum only grows, and does with each change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use undb_meta::{IdMap, State};
@@ -10,6 +11,7 @@ use undb_proto::v1;
 use xxhash_rust::xxh3::Xxh3;
 
 const TABLE_SHIFT: u32 = 40;
+const MERGE_SHIFT: u32 = 24;
 
 pub(super) fn table_route(
     state: &State,
@@ -28,7 +30,11 @@ pub(super) fn table_route(
         .chain(stores.iter().map(|s| s.revision))
         .fold(table.revision, u64::max);
     let terms: u64 = shards.iter().map(|s| 2 * s.term + u64::from(s.leader_replica_id != 0)).sum();
-    let version = (table.table_id << TABLE_SHIFT).saturating_add(revision).saturating_add(terms);
+    let merges: u64 = records.iter().map(|r| r.merges).sum();
+    let version = (table.table_id << TABLE_SHIFT)
+        .saturating_add(revision)
+        .saturating_add(terms)
+        .saturating_add(merges.saturating_mul(1 << MERGE_SHIFT));
     let mut route = v1::TableRoute {
         table_id: table.table_id,
         name: table.name.clone(),
@@ -112,4 +118,43 @@ pub(super) fn delta(old: &v1::TableRoute, new: &v1::TableRoute) -> Option<v1::Ro
         stores: new.stores.iter().filter(|s| known.get(&s.store_id) != Some(s)).cloned().collect(),
         digest: new.digest,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use undb_proto::v1::{meta_command::Op, reshape_shard::Step};
+
+    #[test]
+    fn the_route_after_a_merge_is_newer_however_many_terms_the_merged_shard_had() {
+        let mut shards = undb_meta::plan::first_shards(1, 2, &["m".into()]);
+        shards
+            .iter_mut()
+            .for_each(|record| record.merge = Some(v1::PlannedMerge { left_id: 2, right_id: 3 }));
+        let table = v1::TableRecord { table_id: 1, ..Default::default() };
+        let cluster =
+            v1::ClusterRecord { cluster_id: "c".into(), level: undb_types::LEVEL, ..Default::default() };
+        let image = v1::MetaImage {
+            format_version: 1,
+            cluster: Some(cluster),
+            control_lease: Some(v1::ControlLease { epoch: 1, ..Default::default() }),
+            tables: vec![table.clone()],
+            shards,
+            ..Default::default()
+        };
+        let mut state = State::from_image(image).expect("whole");
+        let leaders =
+            IdMap::from_iter([(3, v1::LeaderInfo { shard_id: 3, term: 5000, ..Default::default() })]);
+        let route = |state: &State| table_route(state, &leaders, &table, &state.table_shards(1));
+        let before = route(&state);
+        let finish =
+            v1::ReshapeShard { shard_id: 2, step: Some(Step::Finish(v1::Empty {})), ..Default::default() };
+        let command =
+            v1::MetaCommand { control_lease: 1, op: Some(Op::ReshapeShard(finish)), ..Default::default() };
+        state.apply(command).expect("it was planned");
+        let after = route(&state);
+        assert!(
+            after.shards.len() == 1 && after.version.map(|v| v.version) > before.version.map(|v| v.version)
+        );
+    }
 }
