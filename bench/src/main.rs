@@ -1,5 +1,6 @@
 //! `undb-bench`: UNDB measured beside others on this machine, with a sync before every answered write.
 
+mod control;
 mod engines;
 mod servers;
 mod shards;
@@ -23,6 +24,7 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Command {
+    Control(control::Args),
     Engines(engines::Args),
     Servers(servers::Args),
     Shards(shards::Args),
@@ -36,6 +38,7 @@ enum Command {
 
 fn main() -> ExitCode {
     let result = match Args::parse().command {
+        Command::Control(args) => in_directory(async |dir| control::run(args, dir).await),
         Command::Engines(args) => until_interrupted(engines::run(args)),
         Command::Servers(args) => in_directory(async |dir| servers::run(args, dir).await),
         Command::Shards(args) => in_directory(async |dir| shards::run(args, dir).await),

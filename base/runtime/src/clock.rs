@@ -74,6 +74,11 @@ impl Clock {
     }
 }
 
+/// For how long this thread has had a processor.
+pub fn thread_cpu_time() -> Duration {
+    rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

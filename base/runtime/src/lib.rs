@@ -39,7 +39,7 @@ mod waiters;
 mod watch;
 
 pub use backoff::Backoff;
-pub use clock::Clock;
+pub use clock::{Clock, thread_cpu_time};
 pub use credentials::{CallCheck, Checks, Credentials, RoleTokens};
 pub use error::RuntimeError;
 pub use memory::memory_bytes;

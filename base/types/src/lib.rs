@@ -7,6 +7,7 @@ mod key;
 mod level;
 mod limit;
 mod log_id;
+mod partition;
 mod rate_limit;
 
 pub use id::{ReplicaId, ShardId, StoreId, TableId};
@@ -19,4 +20,5 @@ pub use limit::{
     BATCH_BYTES_MAX, BATCH_LEN_MAX, KEY_BYTES_MAX, MERGE_BYTES_MAX, VALUE_BYTES_MAX, merge_bytes,
 };
 pub use log_id::{Epoch, GroupId, LogId};
+pub use partition::{PARTITIONS, partition_of, partitions_in};
 pub use rate_limit::RateLimit;

@@ -1,4 +1,4 @@
-//! The records of shards and of tables, with the ways to find them. An index is a function of the records: it is in no
+//! The records of shards, tables and stores, with the ways to find them. An index is a function of the records: it is in no
 //! image, and whoever writes a record keeps it true without knowing of it.
 
 use crate::State;
@@ -25,41 +25,67 @@ pub(crate) struct Shards {
 
 impl Shards {
     pub fn insert(&mut self, id: u64, record: v1::ShardRecord) {
-        self.remove(&id);
-        let table_id = shard_of(&record).table_id;
-        list(&mut self.by_table, table_id, id);
-        for replica in replicas(&record) {
-            list(&mut self.by_store, replica.store_id, id);
-            self.by_replica.insert(replica.replica_id, id);
-            if replica.role() == Role::Learner {
-                self.with_learner.insert(id);
-            }
-        }
-        if record.bootstrapping {
-            list(&mut self.new, table_id, id);
-            if let Some(founder) = replicas(&record).first() {
-                list(&mut self.new_by_founder, founder.store_id, id);
-            }
-        }
+        self.reindex(id, self.records.get(&id).map(places).unwrap_or_default(), places(&record));
         self.records.insert(id, record);
     }
 
     pub fn remove(&mut self, id: &u64) -> Option<v1::ShardRecord> {
         let record = self.records.remove(id)?;
-        unlist(&mut self.by_table, shard_of(&record).table_id, id);
-        unlist(&mut self.new, shard_of(&record).table_id, id);
-        self.with_learner.remove(id);
-        for replica in replicas(&record) {
-            unlist(&mut self.by_store, replica.store_id, id);
-            unlist(&mut self.new_by_founder, replica.store_id, id);
-            self.by_replica.remove(&replica.replica_id);
-        }
+        self.reindex(*id, places(&record), Vec::new());
         Some(record)
+    }
+
+    /// Only where they differ: every process that mirrors metadata does this for every write.
+    fn reindex(&mut self, id: u64, old: Vec<Place>, new: Vec<Place>) {
+        for place in old.iter().filter(|place| !new.contains(place)) {
+            match *place {
+                Place::Table(table_id) => unlist(&mut self.by_table, table_id, &id),
+                Place::Store(store_id) => unlist(&mut self.by_store, store_id, &id),
+                Place::Replica(replica_id) => drop(self.by_replica.remove(&replica_id)),
+                Place::New(table_id) => unlist(&mut self.new, table_id, &id),
+                Place::Founder(store_id) => unlist(&mut self.new_by_founder, store_id, &id),
+                Place::Learner => self.with_learner.remove(&id),
+            }
+        }
+        for place in new.iter().filter(|place| !old.contains(place)) {
+            match *place {
+                Place::Table(table_id) => list(&mut self.by_table, table_id, id),
+                Place::Store(store_id) => list(&mut self.by_store, store_id, id),
+                Place::Replica(replica_id) => self.by_replica.insert(replica_id, id),
+                Place::New(table_id) => list(&mut self.new, table_id, id),
+                Place::Founder(store_id) => list(&mut self.new_by_founder, store_id, id),
+                Place::Learner => self.with_learner.insert(id),
+            }
+        }
     }
 
     fn of<'a>(&'a self, ids: Option<&'a IdSet>) -> impl Iterator<Item = &'a v1::ShardRecord> + Clone {
         ids.into_iter().flat_map(IdSet::iter).filter_map(|id| self.records.get(id))
     }
+}
+
+/// Where a shard is listed.
+#[derive(Clone, Copy, PartialEq)]
+enum Place {
+    Table(u64),
+    Store(u64),
+    Replica(u64),
+    New(u64),
+    Founder(u64),
+    Learner,
+}
+
+fn places(record: &v1::ShardRecord) -> Vec<Place> {
+    let (table_id, replicas) = (shard_of(record).table_id, replicas(record));
+    let mut places = Vec::with_capacity(2 * replicas.len() + 4);
+    places.push(Place::Table(table_id));
+    places.extend(replicas.iter().flat_map(|r| [Place::Store(r.store_id), Place::Replica(r.replica_id)]));
+    places.extend(replicas.iter().any(|r| r.role() == Role::Learner).then_some(Place::Learner));
+    if record.bootstrapping {
+        places.push(Place::New(table_id));
+        places.extend(replicas.first().map(|founder| Place::Founder(founder.store_id)));
+    }
+    places
 }
 
 /// By id. It is read as the map that it is.
@@ -90,8 +116,34 @@ impl Tables {
     }
 }
 
+/// By id. It is read as the map that it is.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Stores {
+    records: IdMap<v1::StoreRecord>,
+    revision_max: u64,
+}
+
+impl Stores {
+    pub fn insert(&mut self, id: u64, record: v1::StoreRecord) {
+        self.revision_max = self.revision_max.max(record.revision);
+        self.records.insert(id, record);
+    }
+}
+
 /// Each costs what it gives. Shards come by id.
 impl State {
+    /// The address book for a store that has it up to a revision (0: not at all), and the revision that it has then.
+    pub fn stores_since(&self, revision: u64) -> (Vec<v1::StoreRecord>, u64) {
+        let newest = self.stores.revision_max;
+        if revision == newest && revision > 0 {
+            return (Vec::new(), newest);
+        }
+        // A later one is of another history.
+        let known = if revision > newest { 0 } else { revision };
+        let is_due = |s: &&v1::StoreRecord| s.revision > known && s.state() != v1::StoreState::StoreRemoved;
+        (self.stores.values().filter(is_due).cloned().collect(), newest)
+    }
+
     pub fn shard_count(&self) -> usize {
         self.shards.len()
     }
@@ -175,6 +227,22 @@ impl Deref for Shards {
 
     fn deref(&self) -> &Self::Target {
         &self.records
+    }
+}
+
+impl Deref for Stores {
+    type Target = IdMap<v1::StoreRecord>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.records
+    }
+}
+
+impl FromIterator<(u64, v1::StoreRecord)> for Stores {
+    fn from_iter<I: IntoIterator<Item = (u64, v1::StoreRecord)>>(records: I) -> Self {
+        let mut stores = Self::default();
+        records.into_iter().for_each(|(id, record)| stores.insert(id, record));
+        stores
     }
 }
 

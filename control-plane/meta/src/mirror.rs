@@ -46,6 +46,9 @@ impl State {
         if let Some(lease) = change.control_lease {
             self.control_lease = lease;
         }
+        if let Some(workers) = change.workers {
+            self.workers = workers;
+        }
         if let Some(cluster) = change.cluster {
             self.cluster = cluster;
         }

@@ -1,7 +1,7 @@
 //! The records, by id, and the ways to read them.
 
 use crate::id_map::{IdMap, IdSet};
-use crate::index::{Shards, Tables};
+use crate::index::{Shards, Stores, Tables};
 use std::collections::BTreeMap;
 use undb_proto::v1;
 
@@ -15,11 +15,12 @@ pub struct State {
     pub(crate) revision: u64,
     pub(crate) now_ms: u64,
     pub(crate) cluster: v1::ClusterRecord,
-    pub(crate) stores: IdMap<v1::StoreRecord>,
+    pub(crate) stores: Stores,
     pub(crate) store_clusters: BTreeMap<String, v1::StoreClusterRecord>,
     pub(crate) tables: Tables,
     pub(crate) shards: Shards,
     pub(crate) control_lease: v1::ControlLease,
+    pub(crate) workers: v1::ControlWorkers,
     pub(crate) purged_shards: IdSet,
     pub(crate) disruption_leases: BTreeMap<u64, v1::DisruptionLease>,
     /// By shard.
@@ -122,16 +123,6 @@ impl State {
         let mut shards: Vec<_> = self.shards_of_table(table_id).collect();
         shards.sort_by(|a, b| range_of(a).0.cmp(range_of(b).0));
         shards
-    }
-
-    /// The same of all tables, by their id, in one pass: for whoever asks about every table.
-    pub fn shards_by_table(&self) -> BTreeMap<u64, Vec<&v1::ShardRecord>> {
-        let mut tables = BTreeMap::<u64, Vec<&v1::ShardRecord>>::new();
-        for record in self.shards.values() {
-            tables.entry(shard_of(record).table_id).or_default().push(record);
-        }
-        tables.values_mut().for_each(|shards| shards.sort_by(|a, b| range_of(a).0.cmp(range_of(b).0)));
-        tables
     }
 
     /// True when this shard has ended: its table was purged, it was merged away, or its split was given up.

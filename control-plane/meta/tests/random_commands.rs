@@ -211,11 +211,15 @@ fn begun() -> State {
         }),
     ];
     for op in ops {
-        state.apply(v1::MetaCommand { now_ms: 1, control_lease: 0, op: Some(op) }).expect("a new cluster");
+        state
+            .apply(v1::MetaCommand { share: None, now_ms: 1, control_lease: 0, op: Some(op) })
+            .expect("a new cluster");
     }
     let record = v1::StoreClusterRecord { name: DEFAULT_NAME.into(), ..Default::default() };
     let op = Op::PutStoreCluster(v1::PutStoreCluster { store_cluster: Some(record) });
-    state.apply(v1::MetaCommand { now_ms: 1, control_lease: 1, op: Some(op) }).expect("the first");
+    state
+        .apply(v1::MetaCommand { share: None, now_ms: 1, control_lease: 1, op: Some(op) })
+        .expect("the first");
     state
 }
 
@@ -233,7 +237,7 @@ proptest! {
             now_ms += if luck == 0 { TABLE_RETENTION_MS } else { step };
             let control_lease = if luck == 1 { 0 } else { state.control_lease().epoch };
             let op = aim(&state, op, luck > 2);
-            let command = v1::MetaCommand { now_ms, control_lease, op: Some(op) };
+            let command = v1::MetaCommand { share: None, now_ms, control_lease, op: Some(op) };
             let before = state.clone();
             let applied = state.apply(command.clone());
             prop_assert_eq!(&applied, &other.apply(command), "deterministic");
@@ -268,7 +272,7 @@ fn image_of_a_newer_format_is_refused_by_name() {
 
 fn apply(state: &mut State, now_ms: u64, op: Op) -> Result<v1::MetaResult, undb_meta::Reject> {
     let control_lease = state.control_lease().epoch;
-    let done = state.apply(v1::MetaCommand { now_ms, control_lease, op: Some(op) });
+    let done = state.apply(v1::MetaCommand { share: None, now_ms, control_lease, op: Some(op) });
     assert_eq!(state.check(), Vec::<String>::new());
     done.map(|a| a.result)
 }
@@ -403,6 +407,7 @@ fn a_control_lease_fences_the_owner_before_it() {
     apply(&mut state, 110, lease("b", "b")).expect("over");
     assert_eq!(state.control_lease().epoch, 2);
     let old = v1::MetaCommand {
+        share: None,
         now_ms: 111,
         control_lease: 1,
         op: Some(Op::AllocateIds(v1::AllocateIds { count: 1 })),

@@ -327,3 +327,56 @@ async fn a_first_member_that_lost_its_disk_leads_nobody_while_its_group_goes_on(
     })
     .await;
 }
+
+/// Scenario 10 of the platform: tikv/pd#8800. Metadata is not even there.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_thousand_clients_that_start_together_ask_metadata_nothing() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let addresses = unused_addresses(1);
+    let meta = member(dir.path(), &addresses, 1).await;
+    let control = control_process(&addresses).await;
+    let config = routing::Config { listen: "127.0.0.1:0".into(), meta: addresses, ..Default::default() };
+    let routing = routing::start(config, shutdown()).await.expect("routing starts");
+    let world = Shared::new(parking_lot::Mutex::new(World::default()));
+    let _stores = start_stores(&world, 3, control.address.to_string()).await;
+    apply_table(control.address, "cold").await;
+    eventually("a table that is ready", || async {
+        let status = AdminClient::new(channel(control.address)).status(v1::Empty {}).await;
+        let status = status.map_err(|e| e.to_string())?.into_inner();
+        status.healthy.then_some(()).ok_or_else(|| format!("{status:?}"))
+    })
+    .await;
+    // Routing has seen all that came before this one.
+    apply_table(control.address, "later").await;
+    eventually("a route", || resolve(routing.address, "later")).await;
+    let _late_or_not = meta.stop().await;
+    let asks =
+        (0..10).map(|_| futures::future::try_join_all((0..100).map(|_| resolve(routing.address, "cold"))));
+    for clients in asks {
+        assert!(clients.await.expect("all have the route").iter().all(|route| route.shards.len() == 1));
+    }
+}
+
+/// Scenario 11 of the platform: tikv/pd#6556. A slow machine only makes the calls rarer.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn processes_that_find_no_leader_of_metadata_ask_a_few_times_a_second() {
+    const PROCESSES: u64 = 8;
+    let (calls, mut counted) = tokio::sync::watch::channel(0);
+    let refuse = move |_| {
+        calls.send_modify(|calls| *calls += 1);
+        Err::<tonic::Request<()>, _>(tonic::Status::unavailable("sick"))
+    };
+    let incoming = tonic::transport::server::TcpIncoming::bind(([127, 0, 0, 1], 0).into()).expect("a port");
+    let meta = vec![incoming.local_addr().expect("bound").to_string()];
+    let mut sick = tonic::transport::Server::builder().layer(tonic::service::InterceptorLayer::new(refuse));
+    tokio::spawn(sick.add_routes(Default::default()).serve_with_incoming(incoming));
+    let (began, mut routers) = (std::time::Instant::now(), Vec::new());
+    for _ in 0..PROCESSES {
+        let config =
+            routing::Config { listen: "127.0.0.1:0".into(), meta: meta.clone(), ..Default::default() };
+        routers.push(routing::start(config, shutdown()).await.expect("routing starts"));
+    }
+    let calls = *counted.wait_for(|calls| *calls >= 16 * PROCESSES).await.expect("it serves");
+    let allowed = PROCESSES * (6 + began.elapsed().as_millis() as u64 / 125);
+    assert!(calls <= allowed, "{calls} calls, and {allowed} would be 8 a second of each after the first few");
+}

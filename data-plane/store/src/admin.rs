@@ -152,7 +152,8 @@ impl Store {
         if !self.lifecycle.has_opened.load(Ordering::Acquire) {
             return Err(wire_error(ErrorCode::RecoveryInProgress, "the store is still opening its replicas"));
         }
-        self.admit(AuthoritySeen { incarnation: a.incarnation, control_lease: a.control_lease }).await
+        self.admit(AuthoritySeen { incarnation: a.incarnation, control_lease: a.control_lease }).await?;
+        a.share.map_or(Ok(()), |share| self.workers.admit(a.incarnation, share))
     }
 
     /// Takes note of an authority, or refuses it. Nearly always it is the known one, and no thread is needed.

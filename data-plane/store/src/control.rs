@@ -27,8 +27,10 @@ const REDIRECTS_MAX: usize = 4;
 
 /// Cluster control, as a store speaks to it.
 pub struct Control {
-    /// The holder of the control lease.
+    /// The holder of the control lease, or one worker.
     owner: Leader<ControlClient<AuthChannel>>,
+    is_worker: bool,
+    credentials: Credentials,
     // Leaf lock.
     echo: Mutex<Option<Echo>>,
 }
@@ -61,12 +63,17 @@ struct Verdict {
 impl Control {
     /// `endpoints`: HOST:PORT of its processes.
     pub fn new(endpoints: &[String], credentials: Credentials) -> Result<Self, RuntimeError> {
-        let owner = Leader::new(endpoints, credentials, |channel| {
+        let owner = Leader::new(endpoints, credentials.clone(), |channel| {
             ControlClient::new(channel)
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(MESSAGE_BYTES_MAX)
         })?;
-        Ok(Self { owner, echo: Mutex::default() })
+        Ok(Self { owner, is_worker: false, credentials, echo: Mutex::default() })
+    }
+
+    /// One worker, and nobody in its place.
+    pub fn of_worker(&self, address: &str) -> Result<Self, RuntimeError> {
+        Ok(Self { is_worker: true, ..Self::new(&[address.to_owned()], self.credentials.clone())? })
     }
 
     /// One call, following redirects to the owner of the lease.
@@ -98,7 +105,9 @@ impl Control {
             };
             let Verdict { error, owner_address } = verdict(&answer);
             // Only the holder of the lease knows; the others say who that is.
-            let Some(error) = error.filter(|e| e.code() == ErrorCode::NotLeader) else { return Ok(answer) };
+            let Some(error) = error.filter(|e| e.code() == ErrorCode::NotLeader && !self.is_worker) else {
+                return Ok(answer);
+            };
             last = format!("{address}: {}", error.message);
             self.owner.redirected(&address, &owner_address);
         }
@@ -348,7 +357,7 @@ impl Store {
     }
 
     /// Sends a heartbeat; at once a whole one where control does not take changes.
-    async fn tell(
+    pub(crate) async fn tell(
         self: &Arc<Self>,
         control: &Control,
         reporter: &Arc<Mutex<Reporter>>,
@@ -384,7 +393,7 @@ impl Store {
             let reported = reporter.lock().next(&store);
             (stats::collect(&store, &reported), reported)
         });
-        let (stats, Reported { number, replicas, changes, .. }) =
+        let (stats, Reported { number, replicas, changes, left_out, stores_revision, .. }) =
             collected.await.map_err(|e| e.to_string())?;
         let seen = *self.home.authority.lock();
         let request = v1::HeartbeatRequest {
@@ -402,6 +411,11 @@ impl Store {
             seen_control_lease: seen.control_lease,
             clock_ms: self.clock.now_ms(),
             number,
+            stores_revision,
+            partitions_left_out: left_out.partitions,
+            replicas_left_out: left_out.replicas,
+            left_out_id_max: left_out.id_max,
+            to_worker: control.is_worker,
         };
         Ok((request, changes))
     }
@@ -412,6 +426,8 @@ impl Store {
         control: &Control,
         reporter: &Arc<Mutex<Reporter>>,
     ) -> Result<bool, String> {
+        self.workers.beat_now.notify_waiters();
+        reporter.lock().leave_out(self.workers.of_others());
         let answer = self.tell(control, reporter).await?;
         self.addresses.learn(&answer.stores);
         if let Some(own) = answer.stores.iter().find(|s| s.store_id == self.names.store_id)
@@ -424,9 +440,15 @@ impl Store {
         }
         self.learn_level(&answer).await;
         // An owner that lost its lease meanwhile is no authority, and no problem of ours either.
-        let _fenced = self
+        let admitted = self
             .admit(AuthoritySeen { incarnation: answer.incarnation, control_lease: answer.control_lease })
             .await;
+        if admitted.is_ok() {
+            self.workers.learn(&answer);
+        }
+        if reporter.lock().leave_out(self.workers.of_others()) {
+            self.lifecycle.beat_now.notify_one();
+        }
         Ok(false)
     }
 

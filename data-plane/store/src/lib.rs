@@ -68,6 +68,7 @@ mod stale;
 mod stats;
 mod storage;
 mod wire;
+mod workers;
 mod writer;
 mod zone;
 

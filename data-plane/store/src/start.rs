@@ -327,6 +327,7 @@ fn assemble(
             directory: Mutex::new(Some(directory)),
         },
         shards: Shards::default(),
+        workers: Default::default(),
         lifecycle: Lifecycle::new(shutdown),
         log,
         engine,
@@ -360,6 +361,7 @@ fn serve(store: &Arc<Store>, listener: TcpListener, tls: Option<Tls>, checks: Ch
 /// The loops that need all replicas to be here: control would take one that a heartbeat does not name for lost.
 fn look_after(store: &Arc<Store>, control: Arc<Control>, identity: Identity, ended: Shutdown) {
     let loops: [(&str, BoxFuture<'static, ()>); _] = [
+        ("heartbeats to workers", store.clone().beat_to_workers(control.clone(), ended.clone()).boxed()),
         ("heartbeats", store.clone().heartbeats(control, identity, ended.clone()).boxed()),
         ("tend", store.clone().tend().boxed()),
         ("weigh", store.clone().weigh().boxed()),

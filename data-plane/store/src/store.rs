@@ -37,6 +37,8 @@ pub struct Store {
     pub host: Host,
     /// Of other stores.
     pub addresses: Arc<Addresses>,
+    /// Of cluster control.
+    pub workers: crate::workers::Workers,
     pub clock: Clock,
     pub meters: Arc<Meters>,
     pub intake: Intake,

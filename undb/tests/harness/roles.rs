@@ -64,7 +64,7 @@ impl Roles {
         self.running.keys().map(|name| format!("--- {name}\n{}\n", self.log(name))).collect()
     }
 
-    fn log(&self, name: &str) -> String {
+    pub fn log(&self, name: &str) -> String {
         std::fs::read_to_string(self.file(&format!("{name}.log"))).unwrap_or_default()
     }
 }

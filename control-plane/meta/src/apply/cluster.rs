@@ -111,7 +111,8 @@ impl State {
         let expires_at_ms = self.now_ms.saturating_add(op.ttl_ms);
         self.control_lease = v1::ControlLease { epoch, owner: op.owner, address: op.address, expires_at_ms };
         let lease = Some(self.control_lease.clone());
-        let change = v1::MetaChange { control_lease: lease.clone(), ..Default::default() };
+        let workers = self.drop_dead_workers();
+        let change = v1::MetaChange { control_lease: lease.clone(), workers, ..Default::default() };
         Ok((v1::MetaResult { control_lease: lease, ..Default::default() }, change))
     }
 
@@ -190,7 +191,8 @@ mod tests {
     fn a_store_that_names_an_id_that_cannot_be_uses_up_none() {
         let mut state = State::default();
         let run = |state: &mut State, op| {
-            let command = v1::MetaCommand { control_lease: 1, op: Some(op), ..Default::default() };
+            let command =
+                v1::MetaCommand { share: None, control_lease: 1, op: Some(op), ..Default::default() };
             state.apply(command).expect("accepted").result
         };
         run(&mut state, Op::InitCluster(v1::InitCluster { cluster_id: "c".into() }));

@@ -13,6 +13,7 @@ mod reshape;
 mod shard;
 mod store;
 mod table;
+mod workers;
 
 use crate::{Applied, Reject, State};
 use undb_proto::v1::{self, ErrorCode, meta_command::Op};
@@ -23,6 +24,7 @@ impl State {
         self.now_ms = self.now_ms.max(command.now_ms);
         let op = command.op.ok_or_else(|| Reject::new(ErrorCode::NotSupported, UNKNOWN_COMMAND))?;
         self.fence(command.control_lease, &op)?;
+        command.share.map_or(Ok(()), |share| self.fence_share(share))?;
         let (result, change) = self.run(op)?;
         let changed = change != v1::MetaChange::default();
         if changed {
@@ -41,6 +43,7 @@ impl State {
             Op::InitCluster(op) => self.init_cluster(op),
             Op::RaiseIncarnation(op) => self.raise_incarnation(op),
             Op::AcquireControlLease(op) => self.acquire_control_lease(op),
+            Op::KeepWorker(op) => self.keep_worker(op),
             Op::AllocateIds(op) => self.allocate_ids(op),
             Op::RaiseLevel(op) => self.raise_level(op),
             Op::Balance(op) => self.balance(op),
@@ -71,7 +74,10 @@ impl State {
     /// Everything but the commands that need no owner is refused unless it carries the current lease: an
     /// owner that was paused while another took over changes nothing any more.
     fn fence(&self, lease: u64, op: &Op) -> Result<(), Reject> {
-        if matches!(op, Op::InitCluster(_) | Op::AcquireControlLease(_) | Op::RaiseIncarnation(_)) {
+        if matches!(
+            op,
+            Op::InitCluster(_) | Op::AcquireControlLease(_) | Op::RaiseIncarnation(_) | Op::KeepWorker(_)
+        ) {
             return Ok(());
         }
         if self.cluster.cluster_id.is_empty() {

@@ -42,6 +42,8 @@ pub struct Agenda {
     time_of: BTreeMap<Due, u64>,
     sweep: Sweep,
     looked_at: usize,
+    /// What concerns no table is left to the holder of the control lease.
+    is_beside_holder: bool,
 }
 
 /// All that rules about shards ask of a store, which time alone can change.
@@ -67,6 +69,13 @@ struct Queue {
     count_by_table: BTreeMap<u64, usize>,
 }
 
+/// Of shards with as many live voters, what is begun is finished first: it holds the budgets that the others wait for.
+#[derive(Clone, Copy)]
+enum Need {
+    Work,
+    Waits,
+}
+
 #[derive(Debug, Default)]
 struct Sweep {
     at_ms: u64,
@@ -75,6 +84,11 @@ struct Sweep {
 }
 
 impl Agenda {
+    /// Of a worker that does not hold the control lease. Its partitions are those of its observations.
+    pub fn beside_holder() -> Self {
+        Self { is_beside_holder: true, ..Self::default() }
+    }
+
     /// What should be done about what has changed or is due. `state` and `observations` are the same as last time, changed
     /// in place or copied; others cost a look at everything.
     pub fn plan(
@@ -88,7 +102,13 @@ impl Agenda {
         self.note_changes(&view);
         self.note_times(&view);
         let scope = self.take_scope(&view);
-        let (plan, scope) = plan_within(View::new(state, observations, settings, now), scope);
+        let (mut plan, scope) = plan_within(View::new(state, observations, settings, now), scope);
+        // IMPORTANT: rules that go through records of the state come past shards of other workers, and see no replica of them.
+        plan.tasks.retain(|task| match due_of(&view, task.action.subject()) {
+            Some(Due::Shard(id)) => view.is_ours(id),
+            Some(Due::Table(id)) => observations.is_ours(id),
+            _ => matches!(task.action.subject(), Subject::Replica(_)) || !self.is_beside_holder,
+        });
         self.keep(&view, &plan, scope);
         (self.state, self.observations) = (state.clone(), observations.clone());
         plan
@@ -113,7 +133,7 @@ impl Agenda {
         let changed = view.state.changed_since(&self.state);
         let mut shards = view.observations.shards_changed_since(&self.observations);
         shards.extend(changed.shards.iter().chain(&changed.replica_moves));
-        for table_id in &changed.tables {
+        for table_id in changed.tables.iter().filter(|id| view.observations.is_ours(**id)) {
             shards.extend(view.state.shards_of_table(*table_id).map(|r| shard_of(r).shard_id));
         }
         let mut has_news = !changed.tables.is_empty() || !changed.stores.is_empty();
@@ -167,6 +187,8 @@ impl Agenda {
         }
         let mut tables = std::mem::take(&mut self.tables);
         self.sweep.add(view, &mut shards, &mut tables);
+        shards.retain(|id| view.is_ours(*id));
+        tables.retain(|id| view.observations.is_ours(*id));
         for id in &shards {
             self.changed.remove(*id);
             self.open.remove(*id);
@@ -184,7 +206,9 @@ impl Agenda {
         self.turns = scope.turns;
         let mut again = scope.again.into_inner();
         let half_made = scope.shards.iter().filter(|id| view.state.shard(**id).is_some_and(is_half_made));
-        again.extend(half_made.chain(plan.waits.iter().map(|w| &w.shard_id)).map(|id| (Due::Shard(*id), 0)));
+        half_made
+            .chain(plan.waits.iter().map(|w| &w.shard_id))
+            .for_each(|id| self.open.put_as(view, *id, Need::Waits));
         again.extend(plan.tasks.iter().filter_map(|task| Some((due_of(view, task.action.subject())?, 0))));
         if !plan.tasks.is_empty() {
             self.wake_rules();
@@ -239,11 +263,20 @@ impl Standing {
 
 impl Queue {
     fn put(&mut self, view: &View<'_>, id: u64) {
+        self.put_as(view, id, Need::Work);
+    }
+
+    fn put_as(&mut self, view: &View<'_>, id: u64, need: Need) {
         self.came += 1;
         let came = self.places.get(&id).map_or(self.came, |((_, came), _)| *came);
         self.remove(id);
+        if !view.is_ours(id) {
+            return;
+        }
         // Nothing can be done for a shard without a leader until it has one, and then it has changed.
-        let rank = |record| if view.leader(id).is_some() { view.live_voters(record) } else { usize::MAX };
+        let rank = |record| {
+            if view.leader(id).is_some() { 2 * view.live_voters(record) + need as usize } else { usize::MAX }
+        };
         let (rank, table_id) =
             view.state.shard(id).map_or((usize::MAX, 0), |r| (rank(r), shard_of(r).table_id));
         self.order.insert(((rank, came), id));

@@ -37,6 +37,8 @@ mod compared;
 mod destroy;
 mod evacuate;
 mod found;
+mod gathered;
+mod heard;
 mod lost;
 mod migrate;
 mod moves;
@@ -53,6 +55,8 @@ mod view;
 
 pub use agenda::Agenda;
 pub use balance::{balance_of_shard, balance_of_store, move_reason};
+pub use gathered::{Gathered, Told};
+pub use heard::{Heard, is_stale};
 pub use lost::Lost;
 pub use moves::{MoveStep, move_step};
 pub use observe::{Observations, StoreSeen};

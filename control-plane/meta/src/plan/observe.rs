@@ -35,15 +35,19 @@ pub struct StoreSeen {
     pub replicas: IdMap<v1::ReplicaReport>,
     /// So many of them say that they lead.
     pub led: u64,
+    /// So many more it holds, and reports to other workers.
+    pub replicas_left_out: u64,
 }
 
 /// What cluster control has been told. Times are of its monotonic clock.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Observations {
     pub(super) started_ms: u64,
+    /// The control partitions of other workers: nothing is known of their shards.
+    pub(super) left_out: u64,
     pub(super) stores: IdMap<StoreSeen>,
     /// By shard: the stores and replicas that report it, ascending. Written whenever one of these reports is.
-    holders: IdMap<Vec<(u64, u64)>>,
+    pub(super) holders: IdMap<Vec<(u64, u64)>>,
     /// When a shard's leader was last moved for balance.
     pub(super) moved: IdMap<u64>,
     pub(super) balance: super::balance::Memory,
@@ -63,6 +67,20 @@ impl Observations {
     pub fn following(state: &State, now_ms: u64) -> Self {
         let silent = state.stores().filter(|s| s.silent_ms > 0).map(|s| (s.store_id, s.silent_ms));
         Self { silent_before_ms: silent.collect(), ..Self::new(now_ms) }
+    }
+
+    /// Of a worker that has only these control partitions.
+    pub fn of_partitions(self, partitions: u64) -> Self {
+        Self { left_out: !partitions, ..self }
+    }
+
+    pub fn partitions(&self) -> u64 {
+        !self.left_out
+    }
+
+    /// False: another worker hears of this table's shards, and plans for them.
+    pub fn is_ours(&self, table_id: u64) -> bool {
+        self.left_out & undb_types::partition_of(table_id) == 0
     }
 
     /// A store registered: it lives, and its replicas are not known yet.
@@ -108,6 +126,28 @@ impl Observations {
         }
     }
 
+    /// What a store says of some shards, which is newer than all that it has said; of others it has no replica any more.
+    pub(super) fn note_changes(&mut self, store_id: u64, gone: &[u64], replicas: Vec<v1::ReplicaReport>) {
+        let named = replicas.iter().map(shard_id).chain(gone.iter().copied());
+        let before = named.flat_map(|shard_id| self.replicas_of(store_id, shard_id)).collect();
+        self.replace(store_id, before, replicas);
+    }
+
+    /// All reports of a shard, by store, as another worker has them.
+    pub(super) fn set_shard(
+        &mut self,
+        shard_id: u64,
+        reports: impl Iterator<Item = (u64, v1::ReplicaReport)>,
+    ) {
+        for (store_id, replica_id) in self.holders.get(&shard_id).cloned().unwrap_or_default() {
+            self.forget(store_id, replica_id);
+        }
+        for (store_id, report) in reports {
+            self.stores.get_or_insert_with(store_id, StoreSeen::default);
+            self.put(store_id, report);
+        }
+    }
+
     fn replicas_of(&self, store_id: u64, shard_id: u64) -> impl Iterator<Item = u64> + '_ {
         let holders = self.holders.get(&shard_id).into_iter().flatten();
         holders.filter(move |(store, _)| *store == store_id).map(|(_, replica_id)| *replica_id)
@@ -123,7 +163,7 @@ impl Observations {
     }
 
     /// One that says the same as before is no change.
-    fn put(&mut self, store_id: u64, report: v1::ReplicaReport) {
+    pub(super) fn put(&mut self, store_id: u64, report: v1::ReplicaReport) {
         let (replica_id, shard_id) = (report.replica_id, shard_id(&report));
         match self.stores.get(&store_id).and_then(|seen| seen.replicas.get(&replica_id)) {
             Some(known) if *known == report => return,
@@ -170,7 +210,7 @@ impl Observations {
         self.holders.changed_since(&old.holders)
     }
 
-    fn touch(&mut self, store_id: u64, now_ms: u64, disconnected_ms: u64) -> &mut StoreSeen {
+    pub(super) fn touch(&mut self, store_id: u64, now_ms: u64, disconnected_ms: u64) -> &mut StoreSeen {
         self.silent_before_ms.remove(&store_id);
         let fresh = StoreSeen { last_ms: now_ms, since_ms: now_ms, ..StoreSeen::default() };
         let seen = self.stores.get_or_insert_with(store_id, || fresh);

@@ -276,7 +276,9 @@ fn room_bytes(stats: &v1::StoreStats) -> Option<u64> {
     match stats.capacity_bytes {
         0 => Some(u64::MAX),
         // The trash gives way.
-        capacity_bytes => stats.free_bytes.saturating_add(stats.trash_bytes).checked_sub(kept_bytes(capacity_bytes)),
+        capacity_bytes => {
+            stats.free_bytes.saturating_add(stats.trash_bytes).checked_sub(kept_bytes(capacity_bytes))
+        }
     }
 }
 

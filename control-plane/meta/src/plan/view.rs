@@ -97,14 +97,20 @@ impl<'a> View<'a> {
         self.state.stores().filter(|s| is_part(s))
     }
 
+    /// False: it is of another worker's partition, and nothing is known here of its replicas.
+    pub fn is_ours(&self, shard_id: u64) -> bool {
+        let is_ours = |record| self.observations.is_ours(shard_of(record).table_id);
+        self.observations.left_out == 0 || self.state.shard(shard_id).is_none_or(is_ours)
+    }
+
     /// The shards of a table, in the order of their keys.
     pub fn table_shards(&self, table_id: u64) -> &[&'a v1::ShardRecord] {
         self.by_table.get(table_id, || self.state.table_shards(table_id)).as_slice()
     }
 
-    /// The replicas that a store says now that it holds.
+    /// The replicas that a store says now that it holds. None also when it tells other workers of some.
     pub fn held(&self, store_id: u64) -> Option<BTreeSet<u64>> {
-        let seen = self.fresh(store_id).filter(|seen| seen.reported)?;
+        let seen = self.fresh(store_id).filter(|seen| seen.reported && seen.replicas_left_out == 0)?;
         Some(seen.replicas.keys().copied().collect())
     }
 
@@ -287,7 +293,9 @@ impl<'a> View<'a> {
         let missing = || {
             let seen =
                 self.fresh(replica.store_id).filter(|seen| seen.reported && replica.role() == Role::Voter)?;
-            (!seen.replicas.contains_key(&replica.replica_id)).then_some(Lost::Missing)
+            let is_ours =
+                || self.state.shard_of_replica(replica.replica_id).is_none_or(|id| self.is_ours(id));
+            (!seen.replicas.contains_key(&replica.replica_id) && is_ours()).then_some(Lost::Missing)
         };
         let moving = || {
             let replica_move = self.state.replica_move(self.state.shard_of_replica(replica.replica_id)?)?;

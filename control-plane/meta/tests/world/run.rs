@@ -59,7 +59,7 @@ impl Run {
 
     pub fn try_apply(&mut self, op: Op) -> Result<v1::MetaResult, undb_meta::Reject> {
         let control_lease = self.state.control_lease().epoch;
-        let command = v1::MetaCommand { now_ms: self.now_ms, control_lease, op: Some(op) };
+        let command = v1::MetaCommand { share: None, now_ms: self.now_ms, control_lease, op: Some(op) };
         let applied = self.state.apply(command);
         assert_eq!(self.state.check(), Vec::<String>::new());
         applied.map(|a| a.result)

@@ -112,7 +112,17 @@ impl MetaClient {
     /// again after an unknown outcome: every command is idempotent or a compare-and-set, which then
     /// answers CONFLICT, and the caller looks at the mirror.
     pub async fn propose(&self, lease: u64, op: Op) -> Result<v1::MetaResult, CallError> {
-        let command = v1::MetaCommand { now_ms: 0, control_lease: lease, op: Some(op) };
+        self.propose_for(lease, None, op).await
+    }
+
+    /// The same of what was planned for some control partitions.
+    pub async fn propose_for(
+        &self,
+        lease: u64,
+        share: Option<v1::Share>,
+        op: Op,
+    ) -> Result<v1::MetaResult, CallError> {
+        let command = v1::MetaCommand { now_ms: 0, control_lease: lease, share, op: Some(op) };
         let request =
             v1::ProposeRequest { command: Some(command), level: undb_types::LEVEL, ..Default::default() };
         let deadline = Instant::now() + PROPOSE_WITHIN;

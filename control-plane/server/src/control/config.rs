@@ -65,6 +65,10 @@ pub struct Tuning {
     pub merge_after_ms: u64,
     /// How often the plan is made when nothing happens, in milliseconds.
     pub plan_interval_ms: u64,
+    /// This process plans for a part of the tables, beside all others that have this set. Otherwise one process does
+    /// everything and the others stand by. For when one processor is not enough: see docs/control.md.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub shares_work: bool,
     /// How many stores the cluster begins with: the `default` table is made when this many are there,
     /// with a replication of at most 3.
     pub stores_expected: u32,
@@ -112,6 +116,7 @@ impl Default for Tuning {
             split_load_after_ms: plan.sizes.split_load_after_ms,
             merge_after_ms: plan.sizes.merge_after_ms,
             plan_interval_ms: 1000,
+            shares_work: false,
             stores_expected: 3,
             share_default_stores: plan.share_default_stores,
             gate_fresh_ms: undb_meta::gate::Settings::default().fresh_ms,

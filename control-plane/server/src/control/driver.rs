@@ -1,8 +1,9 @@
-//! The loop of the owner: plan, do, wait until something happens.
+//! The loop of a worker: plan, do, wait until something happens.
 //!
 //! Writes to metadata are done here, one after another, all shards of a round in one transaction.
 //! Calls to stores run beside, one per subject. What fails holds its subject for a moment, and nothing else.
 
+use super::duty::Duty;
 use super::execute::{self, How, On};
 use super::shared::Control;
 use parking_lot::Mutex;
@@ -17,6 +18,8 @@ use undb_proto::v1::{self, meta_command::Op};
 
 /// Enough for the new shards of a table whose turn it is (`undb_meta::plan`).
 const CALLS_MAX: usize = 128;
+/// Its time can end without a word from anybody.
+const LOOK_AT_DUTY: Duration = Duration::from_millis(250);
 const DEBOUNCE: Duration = Duration::from_millis(20);
 /// Of the time, one part is for planning. A plan looks at every store, and each heartbeat with news wakes the next one.
 const PLANNING_PART: u32 = 5;
@@ -26,36 +29,57 @@ pub(super) type Busy = Arc<Mutex<BTreeSet<Subject>>>;
 
 /// Never returns.
 pub(super) async fn drive(control: Control) {
-    let mut epochs = control.0.lease.epochs();
+    let mut begun = None;
     loop {
-        let epoch = *epochs.borrow_and_update();
-        let Some(epoch) = epoch else {
-            if epochs.changed().await.is_err() {
-                return;
-            }
-            continue;
+        let duty = control.duty();
+        let partitions = duty.map_or(0, |duty| duty.share.partitions);
+        metrics::gauge!("undb_control_partitions").set(f64::from(partitions.count_ones()));
+        // Who takes the control lease begins anew. What a worker has heard holds whoever takes it.
+        let heard_as = duty.map(|duty| (partitions, duty.is_holder.then_some(duty.lease)));
+        if std::mem::replace(&mut begun, heard_as) != heard_as {
+            control.0.reports.begin(&control.0.meta.state(), partitions, control.monotonic_ms());
+            tracing::info!(partitions = partitions.count_ones(), "control partitions changed");
+        }
+        let work = async {
+            let Some(duty) = duty else { return std::future::pending().await };
+            let control = control.planning_for(duty.share);
+            tokio::join!(own(&control, duty), super::quotas::share(&control, duty.lease));
         };
-        control.0.reports.begin(&control.0.meta.state(), control.monotonic_ms());
         tokio::select! {
-            () = own(&control, epoch) => {}
-            () = super::quotas::share(&control, epoch) => {}
-            _ = epochs.changed() => {}
+            // First, so that nothing more is begun under a duty that has ended.
+            biased;
+            () = duty_changed(&control, duty) => {}
+            () = work => {}
         }
     }
 }
 
-/// Works under one lease.
-async fn own(control: &Control, epoch: u64) {
+async fn duty_changed(control: &Control, duty: Option<Duty>) {
+    let (mut epochs, mut seen) = (control.0.lease.epochs(), control.0.meta.seen());
+    while control.duty() == duty {
+        tokio::select! {
+            _ = epochs.changed() => {}
+            _ = seen.changed() => {}
+            () = tokio::time::sleep(LOOK_AT_DUTY) => {}
+        }
+    }
+}
+
+/// Works under one duty.
+async fn own(control: &Control, duty: Duty) {
     let busy = Busy::default();
     let calls = Arc::new(Semaphore::new(CALLS_MAX));
     let interval = Duration::from_millis(control.0.tuning.plan_interval_ms);
     let mut seen = control.0.meta.seen();
-    let mut agenda = Agenda::default();
+    let mut agenda = if duty.is_holder { Agenda::default() } else { Agenda::beside_holder() };
+    let epoch = duty.lease;
     loop {
         seen.borrow_and_update();
         let mut planned = Duration::ZERO;
-        if control.0.lease.held() == Some(epoch) {
-            ensure_defaults(control, epoch).await;
+        if control.duty() == Some(duty) {
+            if duty.is_holder {
+                ensure_defaults(control, epoch).await;
+            }
             planned = round(control, epoch, &mut agenda, &busy, &calls).await;
         }
         tokio::select! {
@@ -86,6 +110,8 @@ async fn round(
         control.0.reports.stirred.notify_one();
     }
     let planned = began.elapsed();
+    metrics::counter!("undb_control_shards_looked_at_total").increment(agenda.looked_at() as u64);
+    metrics::gauge!("undb_control_open_shards").set(agenda.open_count() as f64);
     metrics::gauge!("undb_control_planned_tasks").set(plan.tasks.len() as f64);
     metrics::gauge!("undb_control_waiting_tasks").set(plan.waits.len() as f64);
     metrics::gauge!("undb_control_replica_moves").set(state.replica_moves().count() as f64);

@@ -98,7 +98,7 @@ pub(super) async fn shards(control: &Control, epoch: u64, tasks: Vec<Task>) -> V
         // If the write below fails, these ids are lost. That costs nothing, but a replica id that is given
         // twice would be a Raft node with the votes of another.
         let op = Op::AllocateIds(v1::AllocateIds { count });
-        match control.0.meta.propose(epoch, op).await {
+        match control.propose(epoch, op).await {
             Ok(result) => next_id = result.first_id,
             Err(error) => {
                 tracing::warn!(%error, "ids not allocated");
@@ -125,7 +125,7 @@ pub(super) async fn shards(control: &Control, epoch: u64, tasks: Vec<Task>) -> V
         }
         log_task(name, records.last().map_or(0, shard_id), &task.reason);
     }
-    put(control, epoch, records).await
+    put(records, |shards| control.propose(epoch, Op::PutShards(v1::PutShards { shards }))).await
 }
 
 fn shard_id(record: &v1::ShardRecord) -> u64 {
@@ -133,14 +133,16 @@ fn shard_id(record: &v1::ShardRecord) -> u64 {
 }
 
 /// One record that cannot be written must not stop the others: a part that is refused is halved and tried again.
-async fn put(control: &Control, epoch: u64, records: Vec<v1::ShardRecord>) -> Vec<u64> {
+async fn put<F>(records: Vec<v1::ShardRecord>, propose: impl Fn(Vec<v1::ShardRecord>) -> F) -> Vec<u64>
+where
+    F: Future<Output = Result<v1::MetaResult, CallError>>,
+{
     let mut refused = Vec::new();
     let mut parts: Vec<Vec<v1::ShardRecord>> = records.chunks(RECORDS_MAX).map(<[_]>::to_vec).collect();
     while let Some(mut part) = parts.pop() {
-        let op = Op::PutShards(v1::PutShards { shards: part.clone() });
-        match control.0.meta.propose(epoch, op).await {
+        match propose(part.clone()).await {
             Ok(_) => {}
-            Err(CallError::Refused(_)) if part.len() > 1 => {
+            Err(CallError::Refused(error)) if part.len() > 1 && !is_of_all(error.code()) => {
                 let rest = part.split_off(part.len() / 2);
                 parts.extend([part, rest]);
             }
@@ -153,6 +155,11 @@ async fn put(control: &Control, epoch: u64, records: Vec<v1::ShardRecord>) -> Ve
     refused
 }
 
+/// No record is to blame, and each half would be refused again.
+fn is_of_all(code: v1::ErrorCode) -> bool {
+    matches!(code, v1::ErrorCode::Fenced | v1::ErrorCode::DiskFull)
+}
+
 /// `Some`: it was refused, or nobody answered, and its subject rests for so long.
 pub(super) async fn record(
     control: &Control,
@@ -162,7 +169,7 @@ pub(super) async fn record(
     op: Box<Op>,
 ) -> Option<Duration> {
     let name = task.action.name();
-    match control.0.meta.propose(epoch, *op).await {
+    match control.propose(epoch, *op).await {
         Ok(_) => {
             log_task(name, id, &task.reason);
             None
@@ -367,6 +374,7 @@ pub(super) fn authority(control: &Control, epoch: u64, store_id: u64) -> v1::Aut
         cluster_id: cluster.cluster_id.clone(),
         incarnation: cluster.incarnation,
         control_lease: epoch,
+        share: control.share(),
         store_id,
     }
 }
@@ -413,6 +421,31 @@ fn failed(task: &'static str, error: &CallError) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn of_very_many_records_all_are_written_but_the_one_that_is_refused() {
+        let record = |shard_id| v1::ShardRecord {
+            shard: Some(v1::Shard { shard_id, ..Default::default() }),
+            ..Default::default()
+        };
+        let outcome = async |code| {
+            let (written, calls) = (std::cell::Cell::new(0), std::cell::Cell::new(0));
+            let propose = |part: Vec<v1::ShardRecord>| {
+                assert!(part.len() <= RECORDS_MAX);
+                calls.set(calls.get() + 1);
+                let is_fine = part.iter().all(|record| shard_id(record) != 7777);
+                written.set(written.get() + if is_fine { part.len() } else { 0 });
+                std::future::ready(
+                    is_fine.then(Default::default).ok_or(CallError::Refused(wire_error(code, "why"))),
+                )
+            };
+            (put((0..12_000).map(record).collect(), propose).await, written.get(), calls.get())
+        };
+        let (refused, written, calls) = outcome(v1::ErrorCode::Conflict).await;
+        assert_eq!((refused, written), (vec![7777], 11_999));
+        assert!(calls <= 12 + 2 * 10, "{calls}");
+        assert_eq!(outcome(v1::ErrorCode::Fenced).await.2, 12, "who is fenced does not look for the reason");
+    }
 
     /// An upgrade may stand still for days, and there may be hundreds of silent stores to note.
     #[test]

@@ -54,6 +54,10 @@ impl Lease {
         &self.owner
     }
 
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
     /// The epoch while the lease is held.
     pub fn held(&self) -> Option<u64> {
         let held = *self.held.lock();

@@ -5,7 +5,8 @@
 //!                      ^                     ^
 //!  Admin (Apply ..) -> metadata       Register, Heartbeat (soft state) --> WatchLeaders
 //! ```
-//! Any number of processes may run; the one that holds the lease works, the others name it. Every
+//! Any number of processes may run; the one that holds the lease works, the others name it, or with
+//! `tuning.shares_work` plan for a part of the tables (`duty`). Every
 //! write to metadata and every call to a store carries the lease's epoch, so that an owner that was
 //! paused while another took over changes nothing.
 //!
@@ -16,12 +17,13 @@ mod admin;
 mod config;
 mod describe;
 mod driver;
+mod duty;
 mod execute;
 mod explain;
 mod gate;
 mod gate_ask;
 mod gate_since;
-mod kept;
+mod gather;
 mod kind;
 mod lease;
 mod level;
@@ -82,18 +84,26 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
     }
     let clock = Clock::real();
     let settings = settings_of(&tuning);
-    let control = Control(Arc::new(Inner {
-        lease: Lease::new(shell.advertise.clone(), tuning.lease_ttl_ms),
-        reports: Reports::new(monotonic_ms(&clock), settings.disconnected_ms),
-        stores: StoreClients::new(shell.credentials.clone()),
-        gate: gate_settings_of(&tuning),
-        blocked_since: parking_lot::Mutex::default(),
-        settings,
-        meta,
-        clock,
-        tasks: shell.tasks.clone(),
-        tuning,
-    }));
+    let control = Control(
+        Arc::new(Inner {
+            lease: Lease::new(shell.advertise.clone(), tuning.lease_ttl_ms),
+            reports: Reports::new(monotonic_ms(&clock), settings.clone()),
+            gather: gather::Gather::new(shell.credentials.clone()),
+            worker_until: tokio::time::Instant::now().into(),
+            stores: StoreClients::new(shell.credentials.clone()),
+            gate: gate_settings_of(&tuning),
+            blocked_since: parking_lot::Mutex::default(),
+            settings,
+            meta,
+            clock,
+            tasks: shell.tasks.clone(),
+            tuning,
+        }),
+        None,
+    );
+    if control.0.tuning.shares_work {
+        shell.tasks.spawn_until_end("control-worker", duty::keep(control.clone()));
+    }
     let own = control.clone();
     let keep = async move { lease::keep(&own.0.lease, &own.0.meta, || own.now().wall_ms).await };
     shell.tasks.spawn_until_end("control-lease", keep);
@@ -127,7 +137,7 @@ pub(crate) fn add_to(routes: Routes, control: &Control, shell: &Shell) -> Routes
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     routes
         .add_service(InterceptedService::new(service, shell.internal.clone()))
-        .add_service(InterceptedService::new(admin, shell.admin.clone()))
+        .add_service(InterceptedService::new(gather::Gathering(control.clone(), admin), shell.admin.clone()))
 }
 
 fn settings_of(tuning: &Tuning) -> Settings {

@@ -87,15 +87,14 @@ impl Sharing {
     }
 }
 
-/// Works under one lease. Never returns.
+/// Works under one duty, for the tables of its partitions. Never returns.
 pub(super) async fn share(control: &Control, epoch: u64) {
     let mut sharing = Sharing::default();
     loop {
         tokio::time::sleep(ROUND).await;
         let state = control.0.meta.state();
         // A table of which not all stores have spoken would seem smaller than it is.
-        if control.0.lease.held() != Some(epoch) || !state.allows(Feature::Motion) || control.awaits_stores()
-        {
+        if !state.allows(Feature::Motion) || control.awaits_stores() {
             continue;
         }
         let orders = control.view(&state, |view| sharing.orders(view));

@@ -197,7 +197,7 @@ pub(super) fn seen_by(request: &v1::HeartbeatRequest) -> v1::RaiseIncarnation {
     v1::RaiseIncarnation {
         seen_incarnation: request.seen_incarnation,
         seen_control_lease: request.seen_control_lease,
-        seen_id: ids.max().unwrap_or(0).max(request.store_id),
+        seen_id: ids.max().unwrap_or(0).max(request.store_id).max(request.left_out_id_max),
         seen_revision: 0,
     }
 }

@@ -1,64 +1,53 @@
 //! What stores said: the observations that the plan takes, and the leaders that routing follows.
 
-use super::kept::Kept;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use tokio::sync::{Notify, watch};
-use undb_meta::State;
-use undb_meta::plan::Observations;
+use undb_meta::plan::{Heard, Observations, Settings};
+use undb_meta::{IdMap, State};
 use undb_proto::v1;
 
-pub(super) type Leaders = Arc<BTreeMap<u64, v1::LeaderInfo>>;
-
-/// Soft state of the owner. Begins anew with every lease.
+/// Soft state of a worker. Begins anew with every lease, and with other partitions.
 pub(super) struct Reports {
-    disconnected_ms: u64,
-    // Leaf lock.
-    observations: Mutex<Observations>,
-    // Leaf lock.
-    kept: Mutex<Kept>,
-    leaders: watch::Sender<Leaders>,
+    settings: Settings,
+    // Leaf lock; held for one heartbeat or one copy.
+    heard: Mutex<Heard>,
+    /// Marked when a leader has changed.
+    led: watch::Sender<()>,
     /// Something happened that the plan may depend on.
     pub stirred: Notify,
 }
 
 impl Reports {
-    pub fn new(now_ms: u64, disconnected_ms: u64) -> Self {
-        Self {
-            disconnected_ms,
-            observations: Mutex::new(Observations::new(now_ms)),
-            kept: Mutex::default(),
-            leaders: watch::Sender::default(),
-            stirred: Notify::new(),
-        }
+    pub fn new(now_ms: u64, settings: Settings) -> Self {
+        let heard = Mutex::new(Heard::new(Observations::new(now_ms)));
+        Self { settings, heard, led: watch::Sender::default(), stirred: Notify::new() }
     }
 
     /// Forgets everything: what was heard under an older lease is about another time. What was not heard goes on.
-    pub fn begin(&self, state: &State, now_ms: u64) {
-        *self.observations.lock() = Observations::following(state, now_ms);
-        *self.kept.lock() = Kept::default();
-        self.leaders.send_replace(Arc::default());
+    pub fn begin(&self, state: &State, partitions: u64, now_ms: u64) {
+        let new = Heard::new(Observations::following(state, now_ms).of_partitions(partitions));
+        // Freed without the lock.
+        let _old = std::mem::replace(&mut *self.heard.lock(), new);
     }
 
     /// Plans or describes with a copy of what was heard: no heartbeat waits for it.
     pub fn read<T>(&self, read: impl FnOnce(&Observations) -> T) -> T {
-        let copy = self.observations.lock().clone();
+        let copy = self.heard.lock().observations.clone();
         read(&copy)
     }
 
     pub fn registered(&self, store_id: u64, now_ms: u64) {
-        self.observations.lock().registered(store_id, now_ms, self.disconnected_ms);
+        self.heard.lock().registered(store_id, now_ms, &self.settings);
         self.stirred.notify_one();
     }
 
     /// What control has done itself.
     pub fn note(&self, note: impl FnOnce(&mut Observations)) {
-        note(&mut self.observations.lock());
+        note(&mut self.heard.lock().observations);
     }
 
     pub fn founded(&self, shard_id: u64, now_ms: u64) {
-        self.observations.lock().founded(shard_id, now_ms);
+        self.heard.lock().observations.founded(shard_id, now_ms);
     }
 
     /// Stores that have been silent for so long that an empty one may take their place.
@@ -67,77 +56,44 @@ impl Reports {
         stores: impl Iterator<Item = &'a v1::StoreRecord>,
         now_ms: u64,
     ) -> Vec<u64> {
-        let observations = self.observations.lock();
-        let silent =
-            |s: &&v1::StoreRecord| observations.silent_ms(s.store_id, now_ms) >= self.disconnected_ms;
-        stores.filter(silent).map(|s| s.store_id).collect()
+        let is_silent = |seen: &Observations, id| seen.silent_ms(id, now_ms) >= self.settings.disconnected_ms;
+        self.read(|seen| stores.map(|s| s.store_id).filter(|id| is_silent(seen, *id)).collect())
     }
 
-    /// The whole heartbeat that changes stand for; none: the one before it is not here.
-    pub fn whole(&self, changes: v1::HeartbeatChangesRequest) -> Option<v1::HeartbeatRequest> {
-        self.kept.lock().whole(changes)
+    /// False: it is not taken.
+    pub fn heartbeat(&self, request: v1::HeartbeatRequest, now_ms: u64) -> bool {
+        self.hear(|heard| heard.whole(request, now_ms, &self.settings))
     }
 
-    /// A heartbeat, whole.
-    pub fn heartbeat(&self, request: v1::HeartbeatRequest, now_ms: u64) {
-        self.kept.lock().keep(&request);
-        let leaders = leaders_of(&request.replicas);
-        let mut observations = self.observations.lock();
-        let seen = observations.note_report(request.store_id, now_ms, self.disconnected_ms, request.replicas);
-        (seen.stopping, seen.clock_ms) = (request.stopping, request.clock_ms);
-        seen.stats = request.stats.unwrap_or_default();
-        drop(observations);
-        self.note_leaders(leaders);
+    /// Likewise.
+    pub fn changes(&self, changes: v1::HeartbeatChangesRequest, now_ms: u64) -> bool {
+        self.hear(|heard| heard.changes(changes, now_ms, &self.settings))
     }
 
     /// A store's answer to ListReplicas.
     pub fn listed(&self, store_id: u64, answer: v1::ListReplicasResponse, now_ms: u64) {
-        let leaders = leaders_of(&answer.replicas);
-        if answer.shard_id == 0 {
-            self.observations.lock().note_report(store_id, now_ms, self.disconnected_ms, answer.replicas);
-        } else {
-            self.observations.lock().note_shard(store_id, answer.shard_id, now_ms, answer.replicas);
-        }
-        self.note_leaders(leaders);
+        self.hear(|heard| heard.listed(store_id, answer, now_ms, &self.settings));
         self.stirred.notify_one();
     }
 
-    /// Follows the leaders of all shards.
-    pub fn leaders(&self) -> watch::Receiver<Leaders> {
-        self.leaders.subscribe()
+    /// The leaders of all shards of this worker.
+    pub fn leaders(&self) -> IdMap<v1::LeaderInfo> {
+        self.heard.lock().leaders.clone()
     }
 
-    /// A leader of a higher term replaces one; within a term only its epoch moves.
-    fn note_leaders(&self, reported: Vec<v1::LeaderInfo>) {
-        self.leaders.send_if_modified(|leaders| {
-            let mut changed = false;
-            for info in reported {
-                let known = leaders.get(&info.shard_id);
-                let newer = known.is_none_or(|k| rank(&info) > rank(k));
-                if newer {
-                    Arc::make_mut(leaders).insert(info.shard_id, info);
-                    changed = true;
-                }
-            }
-            changed
-        });
+    pub fn follow_leaders(&self) -> watch::Receiver<()> {
+        self.led.subscribe()
     }
-}
 
-fn rank(info: &v1::LeaderInfo) -> (u64, u64, u64) {
-    let epoch = info.epoch.unwrap_or_default();
-    (info.term, epoch.version, epoch.conf)
-}
-
-/// Leaders by themselves and by their followers: a follower may know the new leader of a store that
-/// cannot reach us.
-fn leaders_of(replicas: &[v1::ReplicaReport]) -> Vec<v1::LeaderInfo> {
-    let known = replicas.iter().filter(|r| r.leader_replica_id != 0 || r.is_leader);
-    known
-        .filter_map(|r| {
-            let shard = r.shard.as_ref()?;
-            let replica_id = if r.is_leader { r.replica_id } else { r.leader_replica_id };
-            Some(v1::LeaderInfo { shard_id: shard.shard_id, replica_id, term: r.term, epoch: shard.epoch })
-        })
-        .collect()
+    fn hear<T>(&self, take: impl FnOnce(&mut Heard) -> T) -> T {
+        let mut heard = self.heard.lock();
+        let before = heard.leaders.clone();
+        let outcome = take(&mut heard);
+        let has_changed = !heard.leaders.changed_since(&before).is_empty();
+        drop(heard);
+        if has_changed {
+            self.led.send_replace(());
+        }
+        outcome
+    }
 }

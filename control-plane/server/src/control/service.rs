@@ -1,36 +1,35 @@
 //! What stores and routing call.
 
 use super::registration::seen_by;
-use super::shared::Control;
-use std::collections::BTreeMap;
+use super::shared::{Control, again};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
+use undb_meta::IdMap;
+use undb_meta::plan::is_stale;
 use undb_proto::v1::{self, ErrorCode, StoreState};
 use undb_proto::wire_error;
 
 const EVENTS_QUEUED_MAX: usize = 16;
+/// Of one event.
+const LEADERS_MAX: usize = 10_000;
 
 impl Control {
-    async fn answer_heartbeat(&self, request: v1::HeartbeatRequest) -> v1::HeartbeatResponse {
-        let taken = match self.wrong_cluster(&request.cluster_id) {
-            Some(error) => Err(error),
-            None => {
-                self.outgrow(seen_by(&request)).await;
-                self.take_heartbeat(request)
-            }
-        };
+    /// The answer, still without the number that is kept; or why the heartbeat is not taken.
+    async fn admit(&self, request: &v1::HeartbeatRequest) -> Result<v1::HeartbeatResponse, v1::Error> {
         metrics::counter!("undb_control_heartbeats_total").increment(1);
-        taken.unwrap_or_else(|error| v1::HeartbeatResponse {
-            owner_address: self.owner_address(),
-            error: Some(error),
-            ..Default::default()
-        })
-    }
-
-    fn take_heartbeat(&self, request: v1::HeartbeatRequest) -> Result<v1::HeartbeatResponse, v1::Error> {
-        let epoch = self.owned().map_err(|(error, _)| error)?;
+        self.wrong_cluster(&request.cluster_id).map_or(Ok(()), Err)?;
+        let seen = seen_by(request);
+        self.outgrow(seen).await;
+        let epoch = match self.duty().filter(|_| request.to_worker) {
+            Some(duty) => duty.lease,
+            None => self.owned().map_err(|(error, _)| error)?,
+        };
         let state = self.0.meta.state();
+        // Refused, so that a whole one follows and names that id again.
+        if state.is_older_than(&seen) {
+            return Err(again("this store has seen newer metadata than cluster control has"));
+        }
         let known = state.store(request.store_id).filter(|s| s.uuid == request.uuid);
         let Some(record) = known else {
             let message = format!("store {} with this uuid is not known; register it", request.store_id);
@@ -44,19 +43,31 @@ impl Control {
             let message = format!("store {} has moved; register it", request.store_id);
             return Err(wire_error(ErrorCode::StoreMismatch, message));
         }
-        let (now_ms, kept_number) = (self.monotonic_ms(), request.number);
-        self.0.reports.heartbeat(request, now_ms);
-        let part = |s: &&v1::StoreRecord| s.state() != StoreState::StoreRemoved;
-        Ok(v1::HeartbeatResponse {
+        let stale = request.replicas.iter().filter(|report| is_stale(&state, report)).count();
+        metrics::counter!("undb_control_stale_reports_total").increment(stale as u64);
+        let mut answer = v1::HeartbeatResponse {
             control_lease: epoch,
-            now_ms,
-            stores: state.stores().filter(part).cloned().collect(),
+            now_ms: self.monotonic_ms(),
             incarnation: state.cluster().incarnation,
-            kept_number,
             level: state.cluster().level,
             level_coming: state.cluster().level_coming,
+            keeps_pairs: true,
             ..Default::default()
-        })
+        };
+        if !request.to_worker {
+            (answer.stores, answer.stores_revision) = state.stores_since(request.stores_revision);
+            answer.other_workers = state.other_workers().cloned().collect();
+            answer.partition_epochs = state.workers().partition_epochs.clone();
+        }
+        Ok(answer)
+    }
+
+    fn refused_heartbeat(&self, error: v1::Error) -> v1::HeartbeatResponse {
+        v1::HeartbeatResponse {
+            owner_address: self.owner_address(),
+            error: Some(error),
+            ..Default::default()
+        }
     }
 
     fn owner_address(&self) -> String {
@@ -65,31 +76,30 @@ impl Control {
 
     /// Sends all leaders, then those that change, until the lease or the watcher is gone.
     async fn feed_leaders(self, events: mpsc::Sender<Result<v1::LeadersEvent, Status>>) {
-        let mut leaders = self.0.reports.leaders();
+        let mut leaders = self.0.reports.follow_leaders();
+        let mut seen = self.0.meta.seen();
         let mut epochs = self.0.lease.epochs();
-        let mut sent: BTreeMap<u64, v1::LeaderInfo> = BTreeMap::new();
-        let mut first = true;
+        let mut sent: Option<IdMap<v1::LeaderInfo>> = None;
         loop {
-            // Stores speak to the holder of the lease only. Anybody else would hear of no new leader.
-            if let Err((error, owner_address)) = self.owned() {
+            // Stores speak to the holder of the lease and to workers only. Anybody else would hear of no new leader.
+            if let (None, Err((error, owner_address))) = (self.duty(), self.owned()) {
                 let event = v1::LeadersEvent { error: Some(error), owner_address, ..Default::default() };
                 let _gone = events.send(Ok(event)).await;
                 return;
             }
-            let now = leaders.borrow_and_update().clone();
-            let due: Vec<v1::LeaderInfo> =
-                now.values().filter(|l| sent.get(&l.shard_id) != Some(l)).copied().collect();
-            if first || !due.is_empty() {
-                first = false;
-                sent.extend(due.iter().map(|l| (l.shard_id, *l)));
-                let event = v1::LeadersEvent { leaders: due, ..Default::default() };
-                if events.send(Ok(event)).await.is_err() {
+            leaders.borrow_and_update();
+            let (now, is_first) = (self.0.reports.leaders(), sent.is_none());
+            let changed = now.changed_since(&sent.replace(now.clone()).unwrap_or_default());
+            for ids in changed.chunks(LEADERS_MAX).chain(is_first.then_some(&[][..])) {
+                let leaders = ids.iter().filter_map(|id| now.get(id).copied()).collect();
+                if events.send(Ok(v1::LeadersEvent { leaders, ..Default::default() })).await.is_err() {
                     return;
                 }
             }
             tokio::select! {
                 changed = leaders.changed() => if changed.is_err() { return },
                 _ = epochs.changed() => {}
+                _ = seen.changed() => {}
                 () = self.0.tasks.shutdown().begun() => return,
                 () = events.closed() => return,
             }
@@ -129,8 +139,15 @@ impl v1::control_server::Control for Control {
         &self,
         request: Request<v1::HeartbeatRequest>,
     ) -> Result<Response<v1::HeartbeatResponse>, Status> {
-        let answer = self.answer_heartbeat(request.into_inner()).await;
-        if answer.error.is_none() {
+        let request = request.into_inner();
+        let mut answer = match self.admit(&request).await {
+            Ok(answer) => answer,
+            Err(error) => return Ok(Response::new(self.refused_heartbeat(error))),
+        };
+        // One for other partitions is answered all the same: so the store learns whose they are.
+        let number = request.number;
+        if self.0.reports.heartbeat(request, answer.now_ms) {
+            answer.kept_number = number;
             self.0.reports.stirred.notify_one();
         }
         Ok(Response::new(answer))
@@ -141,19 +158,38 @@ impl v1::control_server::Control for Control {
         request: Request<v1::HeartbeatChangesRequest>,
     ) -> Result<Response<v1::HeartbeatResponse>, Status> {
         let changes = request.into_inner();
-        let has_news = !changes.gone_shard_ids.is_empty()
-            || changes.heartbeat.as_ref().is_some_and(|h| h.stopping || !h.replicas.is_empty());
-        let Some(whole) = self.0.reports.whole(changes) else {
+        let Some(request) = &changes.heartbeat else {
+            return Err(Status::invalid_argument("the heartbeat is missing"));
+        };
+        let has_news = !changes.gone_shard_ids.is_empty() || request.stopping || !request.replicas.is_empty();
+        let answer = match self.admit(request).await {
+            Ok(answer) => v1::HeartbeatResponse { kept_number: request.number, ..answer },
+            Err(error) => return Ok(Response::new(self.refused_heartbeat(error))),
+        };
+        if !self.0.reports.changes(changes, answer.now_ms) {
             let error =
                 wire_error(ErrorCode::Conflict, "the heartbeat before is not known here; send a whole one");
-            return Ok(Response::new(v1::HeartbeatResponse { error: Some(error), ..Default::default() }));
-        };
-        let answer = self.answer_heartbeat(whole).await;
-        // A plan looks at every shard. Where nothing happens it is made by the clock, not for each idle store.
-        if has_news && answer.error.is_none() {
+            return Ok(Response::new(self.refused_heartbeat(error)));
+        }
+        // A plan looks at every store. Where nothing happens it is made by the clock, not for each idle one.
+        if has_news {
             self.0.reports.stirred.notify_one();
         }
         Ok(Response::new(answer))
+    }
+
+    async fn list_reports(
+        &self,
+        request: Request<v1::ListReportsRequest>,
+    ) -> Result<Response<v1::ListReportsResponse>, Status> {
+        let request = request.into_inner();
+        Ok(Response::new(self.0.reports.read(|seen| match seen.partitions() == request.partitions {
+            true => self.0.gather.told.lock().tell(seen, request.since_number),
+            false => {
+                let error = Some(again("this worker has other partitions"));
+                v1::ListReportsResponse { error, ..Default::default() }
+            }
+        })))
     }
 
     type WatchLeadersStream = ReceiverStream<Result<v1::LeadersEvent, Status>>;

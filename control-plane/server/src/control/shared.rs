@@ -12,9 +12,9 @@ use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
 use undb_runtime::{Clock, Tasks};
 
-/// One process of cluster control. Clones are the same.
+/// One process of cluster control. Clones are the same, but for the share that their orders name (`planning_for`).
 #[derive(Clone)]
-pub(crate) struct Control(pub(super) Arc<Inner>);
+pub(crate) struct Control(pub(super) Arc<Inner>, pub(super) Option<v1::Share>);
 
 pub(super) struct Inner {
     pub tuning: Tuning,
@@ -29,6 +29,9 @@ pub(super) struct Inner {
     pub lease: Lease,
     /// What stores said of themselves under this lease.
     pub reports: Reports,
+    pub gather: super::gather::Gather,
+    // Leaf lock. Until then metadata counts it as a worker for certain.
+    pub worker_until: parking_lot::Mutex<tokio::time::Instant>,
     pub stores: StoreClients,
     pub clock: Clock,
     pub tasks: Tasks,
@@ -68,10 +71,13 @@ impl Control {
         self.0.reports.read(|seen| seen.awaited(&state, now_ms, patience_ms)).is_some()
     }
 
-    /// Metadata together with what stores said.
+    /// Metadata together with what stores said, also to other workers as far as that was gathered; but who plans for a
+    /// share sees only that.
     pub(super) fn view<T>(&self, state: &State, read: impl FnOnce(&View<'_>) -> T) -> T {
         let now = self.now();
-        self.0.reports.read(|seen| read(&View::new(state, seen, &self.0.settings, now)))
+        let own = self.0.reports.read(Clone::clone);
+        let seen = if self.1.is_some() { own } else { self.0.gather.whole(state, own) };
+        read(&View::new(state, &seen, &self.0.settings, now))
     }
 
     /// The times that the plan takes. This process's wall clock has no say once metadata has answered

@@ -174,7 +174,8 @@ impl Control {
     /// Why its replicas find no other store, if so.
     fn short_of(&self, id: u64) -> Option<String> {
         let state = self.0.meta.state();
-        let plan = self.0.reports.read(|seen| plan_and_waits(&state, seen, &self.0.settings, self.now()));
+        let plan =
+            self.view(&state, |view| plan_and_waits(&state, view.observations, view.settings, view.now));
         let holds = |table_id: &u64| {
             let on =
                 |s: &&v1::ShardRecord| s.shard.iter().flat_map(|s| &s.replicas).any(|r| r.store_id == id);

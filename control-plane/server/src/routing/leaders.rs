@@ -1,6 +1,7 @@
 //! Who leads each shard, as control says. A term never goes back, and within a term the leader does not change.
 
 use super::Routing;
+use futures::future::{join, join_all};
 use std::time::Duration;
 use tokio::sync::watch;
 use undb_meta::IdMap;
@@ -48,22 +49,54 @@ impl Leaders {
     }
 }
 
-/// Watches the owner of the control lease, whoever that is. Ends with the process.
+/// Watches the holder of the control lease and every worker, whoever they are. Ends with the process.
 pub(super) async fn follow(routing: Routing, credentials: Credentials) {
-    let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_CAP);
-    let mut redirect = String::new();
-    loop {
+    let mut seen = routing.0.meta.seen();
+    let addresses = || {
         let state = routing.0.meta.state();
-        let address = match redirect.is_empty() {
-            true => state.control_lease().address.clone(),
-            false => std::mem::take(&mut redirect),
-        };
-        if !address.is_empty() {
-            match watch_once(&routing, &address, &credentials).await {
-                Ok(()) => backoff.reset(),
-                Err(Some(owner)) if owner != address => redirect = owner,
-                Err(_) => {}
+        let workers: Vec<String> = state.other_workers().map(|w| w.address.clone()).collect();
+        (state.control_lease().address.clone(), workers)
+    };
+    loop {
+        let watched = addresses();
+        let workers = join_all(watched.1.iter().map(|address| watch_worker(&routing, address, &credentials)));
+        let holder = watch_holder(&routing, &watched.0, &credentials);
+        let changed = async {
+            while addresses() == watched {
+                seen.changed().await.ok()?;
             }
+            Some(())
+        };
+        tokio::select! {
+            _ = join(holder, workers) => {}
+            is_other = changed => if is_other.is_none() { return },
+        }
+    }
+}
+
+/// Never returns.
+async fn watch_holder(routing: &Routing, address: &str, credentials: &Credentials) {
+    let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_CAP);
+    let mut redirect = None;
+    loop {
+        // The mirror names no new holder while it cannot follow metadata.
+        let asked = redirect.take().unwrap_or_else(|| address.to_owned());
+        if !asked.is_empty() {
+            match watch_once(routing, &asked, credentials).await {
+                Ok(()) => backoff.reset(),
+                Err(owner) => redirect = owner,
+            }
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}
+
+/// Never returns. One that does not work yet names the holder, who knows nothing of its shards.
+async fn watch_worker(routing: &Routing, address: &str, credentials: &Credentials) {
+    let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_CAP);
+    loop {
+        if watch_once(routing, address, credentials).await.is_ok() {
+            backoff.reset();
         }
         tokio::time::sleep(backoff.next_delay()).await;
     }

@@ -173,6 +173,13 @@ impl Control for Service {
         Ok(Response::new(self.take(&mut state, request)))
     }
 
+    async fn list_reports(
+        &self,
+        _: Request<v1::ListReportsRequest>,
+    ) -> Result<Response<v1::ListReportsResponse>, Status> {
+        Err(Status::unimplemented("no store asks"))
+    }
+
     async fn heartbeat_changes(
         &self,
         request: Request<v1::HeartbeatChangesRequest>,

@@ -190,7 +190,13 @@ impl Cluster {
     }
 
     pub fn authority(&self, store_id: u64) -> Option<v1::Authority> {
-        Some(v1::Authority { cluster_id: "test".into(), incarnation: 1, control_lease: 1, store_id })
+        Some(v1::Authority {
+            cluster_id: "test".into(),
+            incarnation: 1,
+            control_lease: 1,
+            store_id,
+            share: None,
+        })
     }
 
     pub fn admin(&self, i: usize) -> StoreClient<rpc::Channel> {

@@ -161,6 +161,7 @@ fn leases_travel_in_images_and_changes_and_an_older_image_has_none() {
     let mut mirror = State::from_image(state.image()).expect("our own");
     let op = acquire(&restart(&[1]), "a", at(&state));
     let command = |state: &State, op| v1::MetaCommand {
+        share: None,
         now_ms: 10,
         control_lease: state.control_lease().epoch,
         op: Some(op),

@@ -14,7 +14,7 @@ use undb_proto::v1::reshape_shard::Step as Reshape;
 
 fn apply(state: &mut State, now_ms: u64, op: Op) -> Result<v1::MetaResult, crate::Reject> {
     let control_lease = state.control_lease().epoch;
-    let done = state.apply(v1::MetaCommand { now_ms, control_lease, op: Some(op) });
+    let done = state.apply(v1::MetaCommand { share: None, now_ms, control_lease, op: Some(op) });
     assert_eq!(state.check(), Vec::<String>::new());
     done.map(|a| a.result)
 }

@@ -1,0 +1,154 @@
+//! With several workers the holder of the control lease hears only of its own partitions. Before it answers a person or
+//! the operator it asks the others what has changed in theirs: one call to each, and nothing while nobody asks.
+
+use super::shared::Control;
+use futures::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tonic::codegen::Service;
+use tonic::server::NamedService;
+use undb_meta::State;
+use undb_meta::plan::{Gathered, Observations, Told};
+use undb_proto::v1::{self, control_client::ControlClient};
+use undb_runtime::Credentials;
+use undb_runtime::rpc::{AuthChannel, MESSAGE_BYTES_MAX, auth_channel};
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The webhook of evictions has 2 s for all of its question. What is not there by then is for the next one.
+const WAIT_MAX: Duration = Duration::from_millis(700);
+
+type Clients = BTreeMap<String, ControlClient<AuthChannel>>;
+
+pub(super) struct Gather {
+    credentials: Credentials,
+    /// By address. Held by who asks the workers.
+    clients: Arc<tokio::sync::Mutex<Clients>>,
+    // Leaf lock. With the incarnation, and the epochs of the control lease and of the deal, that it is of.
+    gathered: Mutex<((u32, u64, u64), Gathered)>,
+    // Leaf lock.
+    pub told: Mutex<Told>,
+}
+
+impl Gather {
+    pub fn new(credentials: Credentials) -> Self {
+        Self { credentials, clients: Arc::default(), gathered: Mutex::default(), told: Mutex::default() }
+    }
+
+    /// What all workers have heard, of which `own` is this one's part.
+    pub fn whole(&self, state: &State, own: Observations) -> Observations {
+        if state.other_workers().next().is_none() {
+            return own;
+        }
+        self.under(state, |gathered| gathered.with(&own)).unwrap_or(own)
+    }
+
+    /// For `undb status`.
+    pub fn problems(&self, state: &State) -> Vec<String> {
+        let is_silent = |w: &&v1::ControlWorker| self.under(state, |all| all.number_of(&w.owner)) == Some(0);
+        let problem = |w: &v1::ControlWorker| {
+            let (address, count) = (&w.address, w.partitions.count_ones());
+            format!(
+                "cluster control at {address} does not answer, so shards of its {count} partitions look as if they had no \
+                 leader; if it is gone, the others take them over within seconds"
+            )
+        };
+        state.other_workers().filter(is_silent).map(problem).collect()
+    }
+
+    /// None: the partitions have changed hands since this state.
+    fn under<T>(&self, state: &State, work: impl FnOnce(&mut Gathered) -> T) -> Option<T> {
+        let (mut known, epochs) = (
+            self.gathered.lock(),
+            (state.cluster().incarnation, state.control_lease().epoch, state.workers().epoch),
+        );
+        if known.0 < epochs {
+            *known = (epochs, Gathered::default());
+        }
+        (known.0 == epochs).then(|| work(&mut known.1))
+    }
+
+    async fn ask_all(&self, state: &State, clients: &mut Clients) {
+        clients.retain(|address, _| state.other_workers().any(|w| w.address == *address));
+        for worker in state.other_workers() {
+            if !clients.contains_key(&worker.address)
+                && let Ok(channel) = auth_channel(&worker.address, self.credentials.clone())
+            {
+                let client = ControlClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+                clients.insert(worker.address.clone(), client);
+            }
+        }
+        let ask = |w| Some(self.ask(state, w, clients.get(&w.address)?.clone()));
+        join_all(state.other_workers().filter_map(ask)).await;
+    }
+
+    async fn ask(&self, state: &State, worker: &v1::ControlWorker, mut client: ControlClient<AuthChannel>) {
+        while let Some(since_number) = self.under(state, |all| all.number_of(&worker.owner)) {
+            let request = v1::ListReportsRequest { since_number, partitions: worker.partitions };
+            let answer = tokio::time::timeout(CALL_TIMEOUT, client.list_reports(request)).await;
+            let answer = answer.ok().and_then(Result::ok).map(tonic::Response::into_inner);
+            let Some(answer) = answer.filter(|answer| answer.error.is_none()) else {
+                self.under(state, |all| all.forget(&worker.owner));
+                return;
+            };
+            let has_more = answer.more;
+            self.under(state, |all| all.take(&worker.owner, answer));
+            if !has_more {
+                return;
+            }
+        }
+    }
+}
+
+impl Control {
+    async fn gather(&self) {
+        let state = self.0.meta.state();
+        if state.other_workers().next().is_none() || self.0.lease.held().is_none() {
+            return;
+        }
+        let (control, (done, is_done)) = (self.clone(), tokio::sync::oneshot::channel());
+        let asked = async move {
+            let mut clients = control.0.gather.clients.clone().lock_owned().await;
+            let tasks = control.0.tasks.clone();
+            // It goes on when the caller has waited long enough: the first time there is much to fetch.
+            tasks.spawn_until_end("control-gather", async move {
+                control.0.gather.ask_all(&state, &mut clients).await;
+                let _gone = done.send(());
+            });
+            is_done.await
+        };
+        let _late = tokio::time::timeout(WAIT_MAX, asked).await;
+    }
+}
+
+/// A service each of whose calls begins so.
+#[derive(Clone)]
+pub(super) struct Gathering<S>(pub Control, pub S);
+
+impl<S, Q> Service<Q> for Gathering<S>
+where
+    S: Service<Q, Future: Send> + Clone + Send + 'static,
+    Q: Send + 'static,
+{
+    type Response = S::Response;
+    type Error = S::Error;
+    type Future = BoxFuture<'static, Result<S::Response, S::Error>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.1.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Q) -> Self::Future {
+        let Self(control, mut service) = std::mem::replace(self, self.clone());
+        Box::pin(async move {
+            control.gather().await;
+            service.call(request).await
+        })
+    }
+}
+
+impl<S: NamedService> NamedService for Gathering<S> {
+    const NAME: &'static str = S::NAME;
+}
