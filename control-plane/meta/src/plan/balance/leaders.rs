@@ -221,7 +221,7 @@ impl Planner<'_> {
         for (store_id, sign) in [(from, -1.0), (heir.store_id, 1.0)] {
             let Some(tally) = tallies.stores.get_mut(&store_id) else { continue };
             tally.led.add(sign);
-            tally.load.add(sign * leader.load);
+            tally.load.add(sign * leader.load * self.view.observations.workers());
             tally.takes -= u32::from(store_id != from);
         }
         tallies.transfers += 1;

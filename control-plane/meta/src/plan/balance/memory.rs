@@ -88,6 +88,12 @@ fn still(expected: Option<(u64, u64)>, now_ms: u64) -> Option<u64> {
 }
 
 impl Observations {
+    /// Every worker of control sees the same hot store, and knows only of its own moves. So it counts the load of each
+    /// so many times, as if the others did the same.
+    pub(super) fn workers(&self) -> f64 {
+        undb_types::PARTITIONS as f64 / f64::from(self.partitions().count_ones().max(1))
+    }
+
     /// A leader is being asked to hand over to a replica. Its store's count says so with the next heartbeat; load is
     /// smoothed, and takes up to a cool-down.
     pub fn note_transfer(
@@ -103,7 +109,7 @@ impl Observations {
         let from = self.reports_of(shard_id).filter(|(_, r)| r.is_leader).max_by_key(|(_, r)| r.term);
         let to = self.reports_of(shard_id).find(|(_, r)| r.replica_id == to_replica_id);
         let (Some((from, load)), Some((to, _))) = (from.map(|(id, r)| (id, load_of(r))), to) else { return };
-        let load = i64::try_from(load).unwrap_or(i64::MAX);
+        let load = (load as f64 * self.workers()) as i64;
         for (store_id, sign) in [(from, -1), (to, 1)] {
             let Some((led, served)) = self.store(store_id).map(|seen| (seen.led, seen.stats.load_per_s))
             else {
@@ -162,5 +168,31 @@ impl View<'_> {
             Some(until_ms.saturating_sub(self.now.monotonic_ms))
         };
         shard_of(record).replicas.iter().filter_map(rest_ms).max().unwrap_or(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_of_two_workers_expects_the_other_to_move_as_much_load() {
+        let expected = |partitions| {
+            let mut seen = Observations::new(0).of_partitions(partitions);
+            for id in [1, 2] {
+                let report = v1::ReplicaReport {
+                    shard: Some(v1::Shard { shard_id: 5, ..Default::default() }),
+                    replica_id: id,
+                    is_leader: id == 1,
+                    load: Some(v1::ShardLoad { reads_per_s: 100, ..Default::default() }),
+                    ..Default::default()
+                };
+                seen.note_report(id, 1, 1000, vec![report]).stats.load_per_s = 1000;
+            }
+            seen.note_transfer(5, 2, "why", 1, &Settings::default());
+            [1, 2].map(|id| still(seen.balance.expected.get(&id)?.load, 1))
+        };
+        assert_eq!(expected(u64::MAX), [Some(900), Some(1100)]);
+        assert_eq!(expected(u64::from(u32::MAX)), [Some(800), Some(1200)]);
     }
 }
