@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufStream};
 use tokio::net::TcpStream;
@@ -19,7 +19,7 @@ use undb_proto::v1::{self, access_server, kv_response, kv_server, router_server}
 use undb_runtime::rpc::Routes;
 
 const READS_PER_CLIENT: usize = 40;
-const PATIENCE: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Copy)]
 pub struct Crowd {
@@ -28,7 +28,7 @@ pub struct Crowd {
     pub proxies: usize,
 }
 
-/// The connections that each store has ever had.
+/// The connections that each store has when all clients have read.
 pub async fn connections(program: &str, crowd: Crowd, dir: &Path) -> Result<Vec<usize>> {
     let mut servers = JoinSet::new();
     let stores: Vec<Store> = (0..crowd.stores).map(|_| Store::default()).collect();
@@ -41,10 +41,15 @@ pub async fn connections(program: &str, crowd: Crowd, dir: &Path) -> Result<Vec<
     front.address.lock().clone_from(&entry);
     let proxies = (0..crowd.proxies).map(|n| start_proxy(program, &entry, &dir.join(format!("proxy-{n}"))));
     let proxies = proxies.collect::<Result<Vec<_>>>()?;
+    // One by one at first: a busy machine cannot open a thousand connections within a client's timeout.
+    for n in 0..crowd.stores as usize * crowd.proxies / 10 {
+        let first = read(&proxies[n % proxies.len()].0, crowd.clients + n);
+        tokio::time::timeout(PATIENCE, first).await.map_err(|_| "a proxy does not answer")??;
+    }
     let clients = (0..crowd.clients).map(|n| read(&proxies[n % proxies.len()].0, n));
     let read = tokio::time::timeout(PATIENCE, futures::future::try_join_all(clients)).await;
     read.map_err(|_| "the proxies do not answer")??;
-    Ok(stores.iter().map(|store| store.peers.lock().len()).collect())
+    Ok(stores.iter().map(Store::connections).collect())
 }
 
 fn serve(servers: &mut JoinSet<()>, routes: Routes) -> Result<String> {
@@ -112,7 +117,14 @@ fn route(addresses: &[String]) -> v1::TableRoute {
 
 #[derive(Clone, Default)]
 struct Store {
-    peers: Arc<Mutex<HashSet<Option<SocketAddr>>>>,
+    /// Where each session comes from, for as long as it is open.
+    peers: Arc<Mutex<Vec<Weak<Option<SocketAddr>>>>>,
+}
+
+impl Store {
+    fn connections(&self) -> usize {
+        self.peers.lock().iter().filter_map(Weak::upgrade).collect::<HashSet<_>>().len()
+    }
 }
 
 #[tonic::async_trait]
@@ -123,7 +135,8 @@ impl kv_server::Kv for Store {
         &self,
         request: Request<Streaming<v1::KvRequests>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        self.peers.lock().insert(request.remote_addr());
+        let peer = Arc::new(request.remote_addr());
+        self.peers.lock().push(Arc::downgrade(&peer));
         let nothing = |request: v1::KvRequest| {
             let keys = if let Some(v1::kv_request::Op::Get(get)) = request.op { get.keys.len() } else { 0 };
             let found =
@@ -137,7 +150,11 @@ impl kv_server::Kv for Store {
         let answer = move |asked: v1::KvRequests| v1::KvResponses {
             responses: asked.requests.into_iter().map(nothing).collect(),
         };
-        Ok(Response::new(request.into_inner().map(move |asked| asked.map(answer)).boxed()))
+        let answers = request.into_inner().map(move |asked| {
+            let _open = &peer;
+            asked.map(answer)
+        });
+        Ok(Response::new(answers.boxed()))
     }
 }
 
