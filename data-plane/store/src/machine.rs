@@ -34,6 +34,8 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// A scrub reads the whole shard: not for each slice with a value that nobody can give back.
 const SCRUB_AGAIN_AFTER: Duration = Duration::from_secs(3600);
 
+type FindHeir = dyn Fn(&SplitEntry) -> Option<Arc<dyn Tree>> + Send + Sync;
+
 /// What a machine asks of its store.
 pub struct Care {
     /// Fetches the values of these keys that cannot be read here from other replicas; true when there were any and
@@ -42,7 +44,7 @@ pub struct Care {
     /// Sees to it that the tree is not used any more.
     pub abandon: Box<dyn Fn() + Send + Sync>,
     /// The tree that gets the right half of a split; none: this replica has no heir.
-    pub heir: Box<dyn Fn(&SplitEntry) -> Option<Arc<dyn Tree>> + Send + Sync>,
+    pub heir: Box<FindHeir>,
     /// The shape may have changed; after a split, with the shard of the right half.
     pub reshaped: Box<dyn Fn(Option<u64>) + Send + Sync>,
     /// Where bulk loads wait, and the shard whose they must be.

@@ -244,12 +244,8 @@ impl Replica {
             return Some(self.shard()).filter(|shard| !shard.replicas.is_empty());
         };
         tree.applied().log_id?;
-        let voter = |(replica_id, store_id)| v1::Replica {
-            replica_id,
-            store_id,
-            role: v1::Role::Voter as i32,
-            ..Default::default()
-        };
+        let voter =
+            |(replica_id, store_id)| v1::Replica { replica_id, store_id, role: v1::Role::Voter as i32 };
         let members = self.descriptor.lock().parent.clone()?.members;
         Some(self.shard_with(1, members.into_iter().map(voter).collect()))
     }

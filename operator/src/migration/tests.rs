@@ -201,6 +201,20 @@ async fn of_two_for_one_table_the_second_waits() {
 }
 
 #[tokio::test]
+async fn an_edit_of_something_else_does_not_send_a_table_back() {
+    let world = world().await;
+    let mut spec = before();
+    spec["storeCluster"] = "new".into();
+    world.has_table(spec);
+    let api: kube::Api<Table> = kube::Api::namespaced(world.ctx.client.clone(), NS);
+    let edit = kube::api::Patch::Merge(json!({"spec": {"ttlSeconds": 60}}));
+    api.patch("orders", &Default::default(), &edit).await.expect("edited");
+    assert_eq!(world.table_pass().await, Vec::<Value>::new());
+    let spec = &world.table()["spec"];
+    assert_eq!((&spec["storeCluster"], &spec["ttlSeconds"]), (&json!("new"), &json!(60)));
+}
+
+#[tokio::test]
 async fn a_table_follows_a_move_that_was_begun_in_the_control_plane_and_an_edit_of_its_own_wins() {
     let world = world().await;
     world.has_table(after());

@@ -29,7 +29,11 @@ pub async fn begin(
     len_max: usize,
 ) -> Result<Effect> {
     let mut all = Effect::default();
-    for wave in waves(world, targets, len_max).await?.into_iter().take(REFUSED_WAVES_MAX) {
+    let mut first = waves(world, targets, len_max).await?;
+    // Some from all over the rest: they come zone by zone, and one store that is down may block a whole zone.
+    let rest = first.split_off(first.len().min(REFUSED_WAVES_MAX / 2));
+    let step = rest.len().div_ceil(REFUSED_WAVES_MAX / 2).max(1);
+    for wave in first.into_iter().chain(rest.into_iter().step_by(step)) {
         let (effect, has_lease) = restart_all(world, cluster_uid, wave).await?;
         all.add(effect);
         // Leases are worked on until they are gone: no second wave meanwhile.

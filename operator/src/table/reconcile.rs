@@ -242,14 +242,22 @@ async fn keep(ctx: &Ctx, seen: &Seen<'_, Tables>, control: &dyn ControlApi) -> R
     shown_by(control, name).await
 }
 
-/// The control plane has taken this very spec, and has the table elsewhere by now.
+/// The control plane has taken the place that the spec says, and has the table elsewhere by now.
 fn moved_by_another(table: &Table, shown: &Shown) -> Option<TablePlace> {
     let status = table.status.as_ref()?;
     let is_applied =
         status.applied_generation.is_some_and(|applied| Some(applied) == table.metadata.generation);
     let there = place::of(&serde_json::from_value(shown.spec.clone()).ok()?);
     let has_moved = status.table_id == shown.table_id && !place::is_same(&there, &place::of(&table.spec));
-    (is_applied && has_moved).then_some(there)
+    if is_applied {
+        return has_moved.then_some(there);
+    }
+    // Something else of it was edited meanwhile. That must not send the table back.
+    let was_edited =
+        status.store_cluster.as_ref() != Some(&table.spec.store_cluster) || place::mark_of(table).is_some();
+    let is_elsewhere = has_moved && there.store_cluster != table.spec.store_cluster;
+    (is_elsewhere && !was_edited)
+        .then(|| TablePlace { store_cluster: there.store_cluster, ..place::of(&table.spec) })
 }
 
 /// None: there is no such table.

@@ -109,6 +109,7 @@ impl Inquiry {
         if let Some(first) = self.seen.store(call.store_id) {
             let (mut faulty, mut behind) = (said.faulty, said.behind);
             faulty.extend(&first.faulty);
+            faulty.extend(first.held.iter().filter(|_| answer.store.is_some_and(|word| word.stopping)));
             behind.extend(&first.behind);
             said = StoreSeen { faulty, behind, ..first.clone() };
         }

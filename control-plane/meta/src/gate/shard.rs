@@ -127,6 +127,12 @@ impl Gate<'_> {
             match self.check_voter(led, *replica_id) {
                 Ok(true) => remaining += 1,
                 Ok(false) => {}
+                // A lease passes by itself. Who waits must hear of what does not, or two of a wave wait for each other.
+                Err(cause @ (Reason::StoreDown(_) | Reason::StoreSilent(_), _))
+                    if matches!(first, Some((Reason::UnderLease(_), _))) =>
+                {
+                    first = Some(cause)
+                }
                 Err(cause) => first = first.or(Some(cause)),
             }
         }

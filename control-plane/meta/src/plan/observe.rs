@@ -74,6 +74,19 @@ impl Observations {
         Self { left_out: !partitions, ..self }
     }
 
+    /// For a process that has listened all along, and only gets other partitions: who was silent for `disconnected_ms` stays
+    /// so. Else a worker that comes and goes would keep a dead store from ever being called down.
+    pub fn keep_silences(&mut self, before: &Self, state: &State, disconnected_ms: u64) {
+        for id in state.stores().map(|store| store.store_id) {
+            let silent_ms = before.silent_ms(id, self.started_ms);
+            if silent_ms >= disconnected_ms {
+                let last_ms = self.started_ms - silent_ms;
+                self.stores.insert(id, StoreSeen { last_ms, since_ms: last_ms, ..StoreSeen::default() });
+                self.silent_before_ms.insert(id, before.silent_before_ms(id));
+            }
+        }
+    }
+
     pub fn partitions(&self) -> u64 {
         !self.left_out
     }

@@ -232,9 +232,12 @@ impl<'a> View<'a> {
         state.stores().filter(move |s| part(s) && s.store_cluster == class)
     }
 
-    /// What a copy of a shard takes at least, as its leader says.
+    /// What a copy of a shard takes at least, as its leader says. One of another worker is taken to be half as large as any.
     pub fn live_bytes(&self, shard_id: u64) -> u64 {
-        self.leader(shard_id).map_or(0, |l| l.report.live_bytes)
+        let is_foreign =
+            || self.state.shard(shard_id).is_some_and(|r| !self.observations.is_ours(shard_of(r).table_id));
+        let unknown = || if is_foreign() { self.settings.sizes.split_bytes / 2 } else { 0 };
+        self.leader(shard_id).map_or_else(unknown, |l| l.report.live_bytes)
     }
 
     /// True when a store has room for so much more.

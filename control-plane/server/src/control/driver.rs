@@ -36,8 +36,15 @@ pub(super) async fn drive(control: Control) {
         metrics::gauge!("undb_control_partitions").set(f64::from(partitions.count_ones()));
         // Who takes the control lease begins anew. What a worker has heard holds whoever takes it.
         let heard_as = duty.map(|duty| (partitions, duty.is_holder.then_some(duty.lease)));
-        if std::mem::replace(&mut begun, heard_as) != heard_as {
-            control.0.reports.begin(&control.0.meta.state(), partitions, control.monotonic_ms());
+        let before = std::mem::replace(&mut begun, heard_as);
+        if before != heard_as {
+            let has_listened = before.zip(heard_as).is_some_and(|(was, is)| was.0 != 0 && was.1 == is.1);
+            control.0.reports.begin(
+                &control.0.meta.state(),
+                partitions,
+                control.monotonic_ms(),
+                has_listened,
+            );
             tracing::info!(partitions = partitions.count_ones(), "control partitions changed");
         }
         let work = async {

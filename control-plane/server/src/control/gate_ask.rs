@@ -58,8 +58,7 @@ impl Control {
         let (state, mut refusing) = (self.0.meta.state(), BTreeSet::new());
         for (call, heard) in calls.iter().zip(heard) {
             let outcome = match heard {
-                Heard::Answer(mut answer) => {
-                    answer.store = answer.store.or_else(|| self.last_word(call.store_id));
+                Heard::Answer(answer) => {
                     inquiry.note(&state, &self.0.gate, call, asked_ms, &answer);
                     "answered"
                 }
@@ -87,18 +86,24 @@ impl Control {
         let Ok(Ok(answer)) = timeout(within, client.list_replicas(request)).await else {
             return Heard::Nothing;
         };
-        let answer = answer.into_inner();
+        let mut answer = answer.into_inner();
+        answer.store = answer.store.or_else(|| self.last_word(call.store_id));
         match answer.error.as_ref().map(v1::Error::code) {
+            // IMPORTANT: it may be about to end, and answers all the same.
+            None if answer.store.is_none() => Heard::Refusal,
             None => Heard::Answer(answer),
             Some(ErrorCode::StoreMismatch | ErrorCode::ClusterMismatch) => Heard::Nothing,
             Some(_) => Heard::Refusal,
         }
     }
 
-    /// What a store of an older build said of itself in its last heartbeat.
+    /// What a store of an older build said of itself in its last heartbeat, if that is fresh.
     fn last_word(&self, store_id: u64) -> Option<v1::StoreWord> {
+        let now_ms = self.monotonic_ms();
         self.0.reports.read(|seen| {
-            let seen = seen.store(store_id)?;
+            let seen = seen
+                .store(store_id)
+                .filter(|s| s.reported && now_ms.saturating_sub(s.last_ms) <= self.0.gate.fresh_ms)?;
             let v1::StoreStats { capacity_bytes, free_bytes, .. } = seen.stats;
             Some(v1::StoreWord { stopping: seen.stopping, capacity_bytes, free_bytes })
         })

@@ -24,8 +24,12 @@ impl Reports {
     }
 
     /// Forgets everything: what was heard under an older lease is about another time. What was not heard goes on.
-    pub fn begin(&self, state: &State, partitions: u64, now_ms: u64) {
-        let new = Heard::new(Observations::following(state, now_ms).of_partitions(partitions));
+    pub fn begin(&self, state: &State, partitions: u64, now_ms: u64, has_listened: bool) {
+        let mut new = Observations::following(state, now_ms).of_partitions(partitions);
+        if has_listened {
+            self.read(|before| new.keep_silences(before, state, self.settings.disconnected_ms));
+        }
+        let new = Heard::new(new);
         // Freed without the lock.
         let _old = std::mem::replace(&mut *self.heard.lock(), new);
     }

@@ -145,7 +145,7 @@ impl Control {
             by_hand,
             step: Some(step),
         };
-        self.0.meta.propose(epoch, Op::ReshapeShard(op)).await?;
+        self.propose(epoch, Op::ReshapeShard(op)).await?;
         self.0.reports.stirred.notify_one();
         Ok(())
     }

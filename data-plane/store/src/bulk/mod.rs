@@ -15,10 +15,12 @@
 //! - All records get the version of the entry.
 
 mod entry;
+mod few;
 mod staged;
 mod upkeep;
 
 pub(crate) use entry::{answer, apply, is_bulk};
+pub use few::Few;
 pub use staged::Staging;
 
 use crate::check::{check_store, epoch_matches};
@@ -39,6 +41,8 @@ use undb_types::Feature;
 
 /// The largest record, and a part's worth of others before it.
 pub const PART_BYTES_MAX: usize = undb_types::VALUE_BYTES_MAX + (5 << 20);
+/// Beside its key and value, with room for an expiry.
+const INDEX_BYTES_PER_KEY: u64 = 128;
 const PIN_WITHIN: Duration = Duration::from_secs(5);
 
 type Outcome<T = ()> = Result<T, v1::Error>;
@@ -73,7 +77,13 @@ impl Store {
         on_thread(move || {
             let _held = held;
             let keys = (&replica.shape().range, replica.partitioning);
-            store.home.staging.add(name, request.number, &request.part, keys)
+            // On every replica: an install that meets a full disk stops it, and the leader knows only its own.
+            let may_have = |load: &v1::StagedLoad| {
+                check_quota(&replica, load.bytes)?;
+                let needed = bytes + load.bytes + load.keys * INDEX_BYTES_PER_KEY;
+                if needed <= store.intake.disk.room_bytes() { Ok(()) } else { Err(no_room()) }
+            };
+            store.home.staging.add(name, request.number, &request.part, keys, may_have)
         })
         .await
     }

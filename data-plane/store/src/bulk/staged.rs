@@ -26,6 +26,11 @@ use undb_vfs::{Fs, write_file_atomic};
 
 /// Of one store at a time.
 const LOADS_MAX: usize = 256;
+/// Of one shard. Those that were given up stay for some minutes.
+const LOADS_OF_SHARD_MAX: usize = 16;
+/// Each part is a file: beside so many small ones, they must have so many bytes on average.
+const SMALL_PARTS_MAX: u64 = 16;
+const PART_BYTES_MIN: u64 = 64 << 10;
 const PIN: &str = "pin-";
 
 /// Of a load.
@@ -75,7 +80,10 @@ impl Held {
         }
         // A copy, or it would keep the whole part in memory.
         self.last_key = Bytes::copy_from_slice(&self.last_key);
-        self.load.parts = self.load.parts.checked_add(1).ok_or_else(|| invalid("too many".into()))?;
+        if u64::from(self.load.parts) > SMALL_PARTS_MAX + self.load.bytes / PART_BYTES_MIN {
+            return Err(invalid(format!("too many small ones; send {PART_BYTES_MIN} bytes at least")));
+        }
+        self.load.parts = self.load.parts.saturating_add(1);
         self.load.crc32c = crc32c::crc32c_append(self.load.crc32c, part);
         Ok(self)
     }
@@ -109,19 +117,21 @@ impl Staging {
         self.dir.join(format!("{}-{}", name.shard, name.load_id))
     }
 
-    /// Takes the next part, durably; one that it has is not looked at.
+    /// Takes the next part, durably; one that it has is not looked at. `may_have` judges all parts so far.
     pub(super) fn add(
         &self,
         name: Name,
         number: u32,
         part: &Bytes,
         keys: (&KeyRange, Partitioning),
+        may_have: impl FnOnce(&v1::StagedLoad) -> Outcome,
     ) -> Outcome {
         let (mut loads, path) = (self.loads.lock(), self.path(name));
+        let of_shard = loads.keys().filter(|other| other.shard == name.shard).count();
         let held = match loads.get(&name) {
             Some((_, Some(held))) if number < held.load.parts => return Ok(()),
             Some((kept, Some(held))) if number == held.load.parts && kept.pin == 0 => held.clone(),
-            None if number == 0 && loads.len() >= LOADS_MAX => {
+            None if number == 0 && (loads.len() >= LOADS_MAX || of_shard >= LOADS_OF_SHARD_MAX) => {
                 return Err(busy("too many bulk loads are under way", 1000));
             }
             // IMPORTANT: one of an earlier run may be pinned, and not be known yet.
@@ -129,6 +139,7 @@ impl Staging {
             _ => return Err(not_there()),
         };
         let next = held.clone().and(part, keys)?;
+        may_have(&next.load)?;
         let kept = Kept { pin: 0, touched: Instant::now() };
         // Before the files, so that what a failure leaves is removed.
         loads.insert(name, (kept, Some(held)));
