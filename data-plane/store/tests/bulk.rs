@@ -187,17 +187,10 @@ async fn a_member_that_comes_after_a_load_gets_it_by_a_snapshot() {
     let expected =
         cluster.control.wait("its epoch", |c| c.report(store, shard_id)?.shard.as_ref()?.epoch).await;
     let role = v1::Role::Learner as i32;
-    let learner =
-        v1::Replica { replica_id: 104, store_id: cluster.nodes[3].store_id, role, ..Default::default() };
+    let learner = v1::Replica { replica_id: 104, store_id: cluster.nodes[3].store_id, role };
     let replicas = [cluster.shard.replicas.clone(), vec![learner]].concat();
     let authority = cluster.authority(store);
-    let request = v1::ChangeMembersRequest {
-        authority,
-        shard_id,
-        expected: Some(expected),
-        replicas,
-        ..Default::default()
-    };
+    let request = v1::ChangeMembersRequest { authority, shard_id, expected: Some(expected), replicas };
     assert_eq!(
         cluster.admin(leader).change_members(request).await.expect("an answer").into_inner().error,
         None

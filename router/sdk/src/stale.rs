@@ -72,7 +72,7 @@ mod tests {
     fn stale_reads_stay_in_their_zone_and_else_spread_over_all_voters() {
         let replica = |store_id| {
             let role = if store_id == 4 { v1::Role::Learner } else { v1::Role::Voter };
-            v1::Replica { replica_id: store_id, store_id, role: role as i32, ..Default::default() }
+            v1::Replica { replica_id: store_id, store_id, role: role as i32 }
         };
         let store = |(store_id, zone): (u64, &str)| v1::RouteStore {
             store_id,

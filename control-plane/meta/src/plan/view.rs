@@ -329,7 +329,10 @@ fn is_part(store: &v1::StoreRecord) -> bool {
 }
 
 /// Values by id that are made once and then lent: a search tree over the bits of the ids, which only grows.
-struct Memo<V>(OnceCell<Box<(u64, V, [Memo<V>; 2])>>);
+struct Memo<V>(OnceCell<Box<MemoNode<V>>>);
+
+/// An id, its value, and the others by their next bit.
+type MemoNode<V> = (u64, V, [Memo<V>; 2]);
 
 impl<V> Memo<V> {
     fn get(&self, id: u64, make: impl Fn() -> V) -> &V {
