@@ -71,6 +71,7 @@ fn a_table_is_placed_on_stores_that_are_just_back_or_nearly_full_where_no_others
     run.settings.suspect_ms = 60_000;
     run.disk_bytes = 100 << 30;
     run.copy_bytes = 4 << 30;
+    run.settings.sizes.split_bytes = 0;
     run.create_table("large", 23);
     run.settle(60);
     run.assert_settled(3);

@@ -53,8 +53,9 @@ fn after() -> Value {
 
 impl World {
     fn has_table(&self, spec: Value) {
-        let shown =
-            json!({"spec": spec, "status": {"ready": true, "tableId": 9, "shards": 1, "shardsAvailable": 1}});
+        let mut status = json!({"ready": true, "tableId": 9, "shards": 1, "shardsAvailable": 1});
+        status["storeCluster"] = spec["storeCluster"].clone();
+        let shown = json!({"spec": spec, "status": status});
         self.control.with(|c| c.objects = vec![shown.to_string()]);
     }
 

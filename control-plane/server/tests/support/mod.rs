@@ -258,6 +258,7 @@ impl v1::store_server::Store for Calls {
         _: Request<v1::ListReplicasRequest>,
     ) -> Result<Response<v1::ListReplicasResponse>, Status> {
         let replicas = self.world.lock().reports(self.id);
-        Ok(Response::new(v1::ListReplicasResponse { replicas, ..Default::default() }))
+        let store = Some(v1::StoreWord::default());
+        Ok(Response::new(v1::ListReplicasResponse { replicas, store, ..Default::default() }))
     }
 }

@@ -253,7 +253,7 @@ fn the_other_stores_of_a_lease_count_as_down_when_one_of_them_is_replaced() {
     let lost = Question { kind: DisruptionKind::Replace, stores: BTreeSet::from([1]), step };
     assert_eq!(world.answer(&lost), Ok(()), "3, 4 and 5 are a majority");
     world.seen.note_store(5, store_seen(99_600, false));
-    assert_eq!(world.answer(&lost), Err(Reason::UnderLease(2)));
+    assert_eq!(world.answer(&lost), Err(Reason::StoreDown(5)), "with 2, three would be left");
 }
 
 #[test]
