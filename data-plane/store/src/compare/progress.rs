@@ -10,7 +10,6 @@ use crate::error::StoreError;
 use crate::store::Store;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -102,17 +101,8 @@ impl Store {
     }
 
     fn read_progress(&self) -> Result<(), StoreError> {
-        let path = self.home.dir.join(NAME);
-        let bytes = match undb_vfs::read_file(&*self.home.fs, &path) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-            Err(source) => return Err(StoreError::Io { path, source }),
-        };
-        let found = sealed::format_version(&path, &bytes)?;
-        if found > FORMAT_VERSION {
-            return Err(StoreError::NewerFormat { path, found, known: FORMAT_VERSION });
-        }
-        for (shard, progress) in sealed::decode::<Compared>(&path, &bytes)?.shards {
+        let found = sealed::read::<Compared>(&*self.home.fs, &self.home.dir.join(NAME), FORMAT_VERSION)?;
+        for (shard, progress) in found.into_iter().flat_map(|file| file.shards) {
             if let Some(open) = self.serving(shard) {
                 open.machine.witness.progress_or(progress);
             }

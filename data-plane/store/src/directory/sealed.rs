@@ -11,7 +11,9 @@
 use crate::error::StoreError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::io::ErrorKind;
 use std::path::Path;
+use undb_vfs::Fs;
 
 const BEFORE: &str = ",\n  \"checksum\": \"";
 const BEHIND: &str = "\"\n}";
@@ -62,6 +64,20 @@ struct VersionOnly {
 /// The version of a file's layout. To be asked first, since a newer layout may have other fields.
 pub fn format_version(path: &Path, bytes: &[u8]) -> Result<u32, StoreError> {
     decode(path, bytes).map(|VersionOnly { format_version }| format_version)
+}
+
+/// Reads a file whose layout is known up to version `known`; none: it is not there.
+pub fn read<T: DeserializeOwned>(fs: &dyn Fs, path: &Path, known: u32) -> Result<Option<T>, StoreError> {
+    let bytes = match undb_vfs::read_file(fs, path) {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        Err(source) => return Err(StoreError::Io { path: path.to_path_buf(), source }),
+    };
+    let found = format_version(path, &bytes)?;
+    if found > known {
+        return Err(StoreError::NewerFormat { path: path.to_path_buf(), found, known });
+    }
+    decode(path, &bytes).map(Some)
 }
 
 #[cfg(test)]

@@ -22,7 +22,6 @@ use crate::error::StoreError;
 use crate::store::Store;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::{Request, Response, Status};
@@ -130,17 +129,8 @@ impl Store {
     }
 
     fn read_shares(&self) -> Result<(), StoreError> {
-        let path = self.home.dir.join(NAME);
-        let bytes = match undb_vfs::read_file(&*self.home.fs, &path) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-            Err(source) => return Err(StoreError::Io { path, source }),
-        };
-        let found = sealed::format_version(&path, &bytes)?;
-        if found > FORMAT_VERSION {
-            return Err(StoreError::NewerFormat { path, found, known: FORMAT_VERSION });
-        }
-        for (shard_id, kept) in sealed::decode::<File>(&path, &bytes)?.shards {
+        let found = sealed::read::<File>(&*self.home.fs, &self.home.dir.join(NAME), FORMAT_VERSION)?;
+        for (shard_id, kept) in found.into_iter().flat_map(|file| file.shards) {
             // Control may have been faster.
             if self.replica(shard_id).is_some_and(|replica| replica.load.share().is_none()) {
                 self.set_share(kept.share(shard_id));
