@@ -92,6 +92,8 @@ impl World {
         self.pass().await;
         self.table_pass().await;
         self.has_table(after());
+        // A real control plane shows the new place in the pass that applies it, and the status has it from then on.
+        self.table_pass().await;
         self.has_migration("Moving");
         self.pass().await;
         self.pass().await;
