@@ -4,6 +4,7 @@ pub mod clocks;
 pub mod frozen;
 pub mod growing;
 pub mod hostile;
+mod hurt;
 pub mod import;
 pub mod kill9;
 pub mod lost_disk;
@@ -68,12 +69,14 @@ pub enum Case {
     Memory,
     /// A table of 2 GB (33 MB for each of --seconds) goes from sled to separated on other stores under load: no request fails, checksums are equal
     Move,
-    /// Source, target, control and metadata's leader are killed, frozen and cut off while a table moves: linearizable, one outcome
+    /// Source, target, control and metadata's leader are killed, frozen and cut off at each step of a table's move (120 faults; below 60 --seconds, 4): linearizable, one outcome
     MoveFaults,
     /// A table of one shard is loaded (6 MiB for each of --seconds) until it has split ten times, while stores go from 3 to 5: no request fails, bytes end within 15 %
     Grow,
-    /// Leader, follower, control and metadata's leader are killed, frozen and cut off while shards split and merge: linearizable, one outcome
+    /// Leader, follower, control and metadata's leader are killed, frozen and cut off at each step of splits and merges (96 faults; below 60 --seconds, 4): linearizable, one outcome
     SplitFaults,
+    /// A shard with as many records as one ever has (33,000 for each of --seconds) is split, then its leader is killed: the split stops writes for less long
+    SplitPause,
     /// This version beside the one before (UNDB_BEFORE_BIN, or built from UNDB_BEFORE_REVISION): mixed, taken back, upgraded, and then the new features work
     Upgrade,
     /// Kubernetes: an empty cluster, one `helm install`, ready, `helm test`
@@ -124,6 +127,7 @@ impl Case {
             Case::Memory => memory::run(run).await,
             Case::Grow => growing::run(run).await,
             Case::SplitFaults => growing::faults::run(run).await,
+            Case::SplitPause => growing::pause::run(run).await,
             Case::Move => moving::run(run).await,
             Case::MoveFaults => moving::faults::run(run).await,
             Case::Upgrade => upgrade::run(run).await,

@@ -1,7 +1,13 @@
 //! Partitions without privileges: stores, control and metadata are reached through relays, which can hold everything back
 //! that one process sends or is sent. Nothing is refused or closed, as with a cable that is pulled.
+//!
+//! A *trap* stops a process at an exact step: once some words are in a log, all that it calls is held back. Relays read the logs
+//! before they pass anything on, so what is sent behind that line does not arrive.
 
 use super::{HarnessError, Result, Role, unused_address};
+use std::fs::File;
+use std::io::{Read, Seek, SeekFrom};
+use std::path::Path;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -11,15 +17,54 @@ use tokio::task::JoinSet;
 /// The relays of one cluster; they end with it.
 #[derive(Default)]
 pub struct Network {
-    cut: Arc<watch::Sender<Option<Cut>>>,
+    shared: Arc<Shared>,
     relays: parking_lot::Mutex<JoinSet<()>>,
+}
+
+#[derive(Default)]
+struct Shared {
+    cut: watch::Sender<Option<Cut>>,
+    trap: parking_lot::Mutex<Option<Trap>>,
 }
 
 /// A process that is cut off.
 #[derive(Clone)]
 struct Cut {
-    name: String,
+    /// Of the relay that reaches it; none: it can still be called.
+    name: Option<String>,
     id: u32,
+    /// The line that has sprung a trap.
+    line: Option<String>,
+}
+
+struct Trap {
+    /// Each with the beginning of a line that is not whole yet.
+    logs: Vec<(File, Vec<u8>)>,
+    words: &'static str,
+    /// Of the process that is held.
+    id: u32,
+}
+
+impl Trap {
+    /// The first new line with its words.
+    fn line(&mut self) -> Option<String> {
+        self.logs.iter_mut().find_map(|(log, unread)| {
+            log.read_to_end(unread).ok()?;
+            let whole: Vec<u8> = unread.drain(..=unread.iter().rposition(|byte| *byte == b'\n')?).collect();
+            String::from_utf8_lossy(&whole).lines().find(|line| line.contains(self.words)).map(str::to_owned)
+        })
+    }
+}
+
+impl Shared {
+    fn look_at_trap(&self) {
+        // Held until the cut is there: another relay must not slip through in between.
+        let mut trap = self.trap.lock();
+        if let Some((line, id)) = trap.as_mut().and_then(|trap| Some((trap.line()?, trap.id))) {
+            self.cut.send_replace(Some(Cut { name: None, id, line: Some(line) }));
+            *trap = None;
+        }
+    }
 }
 
 impl Network {
@@ -37,35 +82,63 @@ impl Network {
             TcpListener::from_std(listener)
         };
         let listener = listen().map_err(HarnessError::io("listening for a relay"))?;
-        self.relays.lock().spawn(accept(listener, role.name.clone(), back, self.cut.subscribe()));
+        self.relays.lock().spawn(accept(listener, role.name.clone(), back, self.shared.clone()));
         Ok(())
     }
 
     /// From now on this process reaches none of them, and nobody reaches it.
     pub fn cut_off(&self, name: &str, id: u32) {
-        self.cut.send_replace(Some(Cut { name: name.into(), id }));
+        self.shared.cut.send_replace(Some(Cut { name: Some(name.into()), id, line: None }));
     }
 
-    /// What was held back arrives.
+    /// Holds the calls of a process, from when a log in `dir` gets a line with these words.
+    pub fn set_trap(&self, dir: &Path, words: &'static str, id: u32) -> Result<()> {
+        let open = || {
+            let mut logs = Vec::new();
+            for entry in std::fs::read_dir(dir)? {
+                let path = entry?.path();
+                if path.extension().is_some_and(|extension| extension == "log") {
+                    let mut log = File::open(path)?;
+                    log.seek(SeekFrom::End(0))?;
+                    logs.push((log, Vec::new()));
+                }
+            }
+            Ok(logs)
+        };
+        let logs = open().map_err(HarnessError::io("opening the logs"))?;
+        *self.shared.trap.lock() = Some(Trap { logs, words, id });
+        Ok(())
+    }
+
+    /// Waits for the line.
+    pub async fn sprung(&self) -> String {
+        let line = |cut: &Option<Cut>| cut.as_ref()?.line.clone();
+        let mut cut = self.shared.cut.subscribe();
+        let sprung = cut.wait_for(|cut| line(cut).is_some()).await;
+        sprung.ok().and_then(|cut| line(&cut)).unwrap_or_default()
+    }
+
+    /// What was held back arrives, and there is no trap.
     pub fn heal(&self) {
-        self.cut.send_replace(None);
+        *self.shared.trap.lock() = None;
+        self.shared.cut.send_replace(None);
     }
 }
 
-async fn accept(listener: TcpListener, name: String, back: String, cut: watch::Receiver<Option<Cut>>) {
+async fn accept(listener: TcpListener, name: String, back: String, shared: Arc<Shared>) {
     let mut connections = JoinSet::new();
     while let Ok((caller, from)) = listener.accept().await {
         while connections.try_join_next().is_some() {}
-        let (name, back, cut) = (name.clone(), back.clone(), cut.clone());
+        let (name, back, shared) = (name.clone(), back.clone(), shared.clone());
         connections.spawn(async move {
             let called = TcpStream::connect(back).await?;
             caller.set_nodelay(true).and(called.set_nodelay(true))?;
-            let is_held = |cut: &Cut| cut.name == name || has_port(cut.id, from.port());
+            let is_held = |cut: &Cut| cut.name.as_ref() == Some(&name) || has_port(cut.id, from.port());
             let ((caller_says, to_caller), (called_says, to_called)) =
                 (caller.into_split(), called.into_split());
             tokio::select! {
-                ended = pass(caller_says, to_called, cut.clone(), &is_held) => ended,
-                ended = pass(called_says, to_caller, cut, &is_held) => ended,
+                ended = pass(caller_says, to_called, &shared, &is_held) => ended,
+                ended = pass(called_says, to_caller, &shared, &is_held) => ended,
             }
         });
     }
@@ -74,13 +147,14 @@ async fn accept(listener: TcpListener, name: String, back: String, cut: watch::R
 async fn pass(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
-    mut cut: watch::Receiver<Option<Cut>>,
+    shared: &Shared,
     is_held: &(impl Fn(&Cut) -> bool + Sync),
 ) -> std::io::Result<()> {
-    let mut buffer = vec![0; 64 << 10];
+    let (mut buffer, mut cut) = (vec![0; 64 << 10], shared.cut.subscribe());
     cut.mark_changed();
     loop {
         let len = from.read(&mut buffer).await?;
+        shared.look_at_trap();
         // Asked once for each cut: it takes a look into /proc.
         if cut.has_changed().unwrap_or(false) {
             cut.wait_for(|cut| !cut.as_ref().is_some_and(is_held)).await.map_err(std::io::Error::other)?;
@@ -109,6 +183,21 @@ fn has_port(id: u32, port: u16) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_trap_springs_at_a_whole_new_line_with_its_words_and_at_no_old_one() {
+        let (dir, network) = (tempfile::tempdir().expect("a directory"), Network::default());
+        let mut log = File::create(dir.path().join("control.log")).expect("a log");
+        let mut line_after = |text: &str| {
+            std::io::Write::write_all(&mut log, text.as_bytes()).expect("written");
+            network.shared.look_at_trap();
+            network.shared.cut.borrow().clone().and_then(|cut| cut.line)
+        };
+        assert_eq!(line_after("an old step\n"), None);
+        network.set_trap(dir.path(), "step", 1).expect("set");
+        assert_eq!(line_after("something else\na new st"), None);
+        assert_eq!(line_after("ep id=7\n").as_deref(), Some("a new step id=7"));
+    }
 
     #[test]
     fn a_connection_is_known_by_its_port_as_of_this_process_and_of_no_other() {

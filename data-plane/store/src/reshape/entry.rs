@@ -18,6 +18,16 @@ pub(super) fn encode(entry: &v1::ReshapeEntry) -> Bytes {
     [&[MARK], &entry.encode_to_vec()[..]].concat().into()
 }
 
+/// For people.
+pub(super) fn name(change: &reshape_entry::Change) -> &'static str {
+    match change {
+        reshape_entry::Change::Split(_) => "split",
+        reshape_entry::Change::Freeze(_) => "freeze",
+        reshape_entry::Change::Merge(_) => "merge",
+        reshape_entry::Change::Settle(_) => "settle",
+    }
+}
+
 /// True when a payload is one.
 pub(crate) fn is_reshape(payload: &[u8]) -> bool {
     payload.first() == Some(&MARK)

@@ -187,13 +187,17 @@ impl Leading {
             Change::Split(_) | Change::Freeze(_) => Some(self.open.barrier.close().await),
             Change::Merge(_) | Change::Settle(_) => None,
         };
+        let (began, name) = (tokio::time::Instant::now(), entry::name(&change));
         let entry = v1::ReshapeEntry {
             from: self.shape.version,
             to,
             range: Some(range.into()),
             change: Some(change),
         };
-        self.open.group.propose(entry::encode(&entry)).await.map(drop).map_err(raft_error)
+        self.open.group.propose(entry::encode(&entry)).await.map_err(raft_error)?;
+        let (shard, took_ms) = (self.replica.id.shard.0, began.elapsed().as_millis() as u64);
+        tracing::info!(shard, change = name, version = to, took_ms, "change of shape applied");
+        Ok(())
     }
 
     async fn settle(&self, version: u64) -> Answer<()> {

@@ -1,9 +1,11 @@
 //! A table of one shard is loaded until it has split ten times and more, while stores go from three to five.
 //!
 //! `grow` measures that: no request fails, every record is there, and in the end the stores hold about the same.
-//! `split-faults` (`faults.rs`) hurts those who take part in splits and merges.
+//! `split-faults` (`faults.rs`) hurts those who take part in splits and merges, and `split-pause` (`pause.rs`) times the
+//! largest split.
 
 pub mod faults;
+pub mod pause;
 
 use super::moving::{Load, objects};
 use super::{Failure, Run, say};

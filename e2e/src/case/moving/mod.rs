@@ -22,7 +22,7 @@ const OLD: &str = "sled";
 const NEW: &str = "separated";
 const FACTOR: u64 = 3;
 /// Of --seconds, the full size takes so many; with fewer the table is smaller, and latencies are only printed.
-const FULL_SECONDS: u64 = 60;
+pub(super) const FULL_SECONDS: u64 = 60;
 const FULL_BYTES: u64 = 2_000_000_000;
 const SHARD_BYTES: u64 = 64 << 20;
 /// All stores share one machine with the clients.
