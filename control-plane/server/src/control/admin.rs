@@ -306,7 +306,9 @@ impl v1::admin_server::Admin for Control {
         let members = tokio::time::timeout(MEMBERS_WITHIN, self.0.meta.members());
         let (meta, members) = tokio::join!(self.0.meta.meta_status(), members);
         let state = self.0.meta.state();
-        let mut status = self.view(&state, |view| status::answer(view, meta, &members.unwrap_or_default()));
+        let members = members.unwrap_or_default();
+        let mut status =
+            self.view(&state, |view| status::answer(view, &mut self.0.census.lock(), meta, &members));
         status.problems.splice(..0, self.0.gather.problems(&state));
         status.healthy &= status.problems.is_empty();
         Ok(Response::new(status))

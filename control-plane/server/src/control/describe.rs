@@ -4,7 +4,7 @@
 use super::kind::Kind;
 use super::migrations;
 use serde_json::{Value, json};
-use undb_meta::destruction::{StoreHolds, is_superseded};
+use undb_meta::destruction::is_superseded;
 use undb_meta::migration::class_of;
 use undb_meta::plan::{Lost, View, move_step};
 use undb_proto::v1::{self, ErrorCode, Role, StoreState, TableState};
@@ -45,10 +45,16 @@ fn named<T>(found: Vec<T>, code: ErrorCode, kind: &str, name: &str) -> Result<Ve
     Ok(found)
 }
 
+/// The one of a name, without a look at the others: the operator asks for each by itself. No name: all.
+fn live_tables<'a>(view: &View<'a>, name: &str) -> Vec<&'a v1::TableRecord> {
+    match name {
+        "" => view.state.tables().filter(|t| t.state() != TableState::TableDeleted).collect(),
+        name => Vec::from_iter(view.state.live_table(name)),
+    }
+}
+
 fn tables(view: &View<'_>, name: &str) -> Result<Vec<Value>, v1::Error> {
-    let live = view.state.tables().filter(|t| t.state() != TableState::TableDeleted);
-    let found: Vec<Value> =
-        live.filter(|t| name.is_empty() || t.name == name).map(|t| table(view, t)).collect();
+    let found: Vec<Value> = live_tables(view, name).into_iter().map(|t| table(view, t)).collect();
     if found.is_empty()
         && let Some(deleted) = view.state.deleted_table(name)
     {
@@ -65,7 +71,7 @@ fn tables(view: &View<'_>, name: &str) -> Result<Vec<Value>, v1::Error> {
 }
 
 /// How well a table's shards are.
-#[derive(Default)]
+#[derive(Debug, Default, PartialEq)]
 pub(super) struct Health {
     pub shards: u64,
     pub available: u64,
@@ -201,14 +207,10 @@ pub(super) fn lease_words(lease: &v1::DisruptionLease) -> String {
     format!("{kind}, {phase}, of {}", lease.holder)
 }
 
-/// (replicas by metadata or by its own word, leaders) of a store.
+/// (replicas by metadata or by its own word, leaders) of a store. For people: no look at its replicas.
 pub(super) fn store_counts(view: &View<'_>, store_id: u64) -> (u64, u64) {
-    let replicas = match StoreHolds::of(view.state, store_id, view.held(store_id)) {
-        StoreHolds::Replicas(count) => count as u64,
-        StoreHolds::Nothing | StoreHolds::Unknown => 0,
-    };
-    let leaders = view.led_by(store_id).count() as u64;
-    (replicas, leaders)
+    let said = view.fresh(store_id).filter(|seen| seen.reported).map_or(0, |seen| seen.replicas.len());
+    (view.state.replica_count(store_id).max(said) as u64, view.led_count(store_id))
 }
 
 fn stores(view: &View<'_>, name: &str) -> Result<Vec<Value>, v1::Error> {
@@ -238,10 +240,7 @@ fn shards(view: &View<'_>, name: &str, table_name: &str) -> Result<Vec<Value>, v
     if !table_name.is_empty() && view.state.live_table(table_name).is_none() {
         return Err(wire_error(ErrorCode::TableNotFound, format!("there is no table {table_name}")));
     }
-    for table in view.state.tables().filter(|t| t.state() != TableState::TableDeleted) {
-        if !table_name.is_empty() && table.name != table_name {
-            continue;
-        }
+    for table in live_tables(view, table_name) {
         for record in view.table_shards(table.table_id) {
             if let Some(s) =
                 record.shard.as_ref().filter(|s| name.is_empty() || s.shard_id.to_string() == name)

@@ -14,6 +14,7 @@
 //! what `undb get` and `undb status` show -> `describe`, `status`; leases that let stores be down -> `gate`.
 
 mod admin;
+mod census;
 mod config;
 mod describe;
 mod driver;
@@ -93,6 +94,7 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
             stores: StoreClients::new(shell.credentials.clone()),
             gate: gate_settings_of(&tuning),
             blocked_since: parking_lot::Mutex::default(),
+            census: parking_lot::Mutex::default(),
             settings,
             meta,
             clock,

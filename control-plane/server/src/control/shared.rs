@@ -23,6 +23,8 @@ pub(super) struct Inner {
     pub gate: gate::Settings,
     // Leaf lock.
     pub blocked_since: parking_lot::Mutex<super::gate_since::Since>,
+    // Leaf lock.
+    pub census: parking_lot::Mutex<super::census::Census>,
     /// What is true.
     pub meta: MetaClient,
     /// Whether this process decides.

@@ -1,22 +1,21 @@
 //! `undb status`: what is where, is it fine, and if not why and what to do.
 
-use super::describe::{
-    ELECTS, Health, health, is_full, lease_words, short_words, store_condition, store_counts,
-};
+use super::census::Census;
+use super::describe::{is_full, lease_words, store_condition, store_counts};
 use crate::error::CallError;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use undb_meta::plan::View;
-use undb_proto::v1::{self, TableState};
+use undb_proto::v1;
 
 const PROBLEMS_MAX: usize = 50;
-/// Stores that one line names.
-const SILENT_MAX: usize = 20;
+const NOTES_MAX: usize = 50;
 /// Many heartbeats of a leader, also of one that has just begun.
 const MEMBER_SILENT_MS: u64 = 5_000;
 
 /// All of it, from what metadata and stores say.
 pub(super) fn answer(
     view: &View<'_>,
+    census: &mut Census,
     meta: Result<v1::MetaStatusResponse, CallError>,
     members: &v1::MetaMembersResponse,
 ) -> v1::StatusResponse {
@@ -44,16 +43,20 @@ pub(super) fn answer(
             lease.lease_id
         ));
     }
-    let mut status = status_of(view, &mut problems);
-    if problems.len() > PROBLEMS_MAX {
-        let more = problems.len() - PROBLEMS_MAX;
+    let mut status = status_of_stores(view, &mut problems);
+    census.update(view);
+    add_tables(census, &mut status);
+    let of_tables = census.tables.values().flat_map(|table| &table.problem);
+    let counted = of_tables.chain(census.replica_problems.values().flatten());
+    let more = (problems.len() + counted.clone().count()).saturating_sub(PROBLEMS_MAX);
+    problems.extend(counted.take(PROBLEMS_MAX).cloned());
+    if more > 0 {
         problems.truncate(PROBLEMS_MAX);
         problems.push(format!("... and {more} more; `undb get shards` lists them"));
     }
     status.cluster_id = view.state.cluster().cluster_id.clone();
     status.healthy = problems.is_empty();
     status.problems = problems;
-    status.notes = super::usage::notes(view);
     (status.level, status.level_wanted) = (view.state.cluster().level, undb_types::LEVEL);
     status.level_holders = super::level::holders(view, members, meta.as_ref().ok().map(|meta| meta.level));
     status.meta = meta.ok();
@@ -70,9 +73,8 @@ fn meta_problems(meta: &Result<v1::MetaStatusResponse, CallError>, problems: &mu
     }
 }
 
-fn status_of(view: &View<'_>, problems: &mut Vec<String>) -> v1::StatusResponse {
+fn status_of_stores(view: &View<'_>, problems: &mut Vec<String>) -> v1::StatusResponse {
     let mut status = v1::StatusResponse::default();
-    let mut of_class: BTreeMap<&String, v1::StoreClusterStatus> = BTreeMap::new();
     if view.part().next().is_none() {
         problems.push("no store has come yet; start some with `undb run store`".into());
     }
@@ -103,99 +105,29 @@ fn status_of(view: &View<'_>, problems: &mut Vec<String>) -> v1::StatusResponse 
             leaders,
         });
     }
-    for table in view.state.tables().filter(|t| t.state() != TableState::TableDeleted) {
-        let health = health(view, table);
-        status.tables += 1;
-        status.shards += health.shards;
-        status.shards_available += health.available;
-        status.shards_under_replicated += health.under_replicated;
-        let class = of_class.entry(&table.store_cluster).or_default();
-        class.tables += 1;
-        class.shards += health.shards;
-        class.shards_available += health.available;
-        class.shards_under_replicated += health.under_replicated;
-        for left in classes_left(view.state, table) {
-            of_class.entry(left).or_default().tables_leaving += 1;
-        }
-        table_problems(view, table, &health, problems);
-    }
-    let named = |(name, class): (&String, v1::StoreClusterStatus)| v1::StoreClusterStatus {
-        name: name.clone(),
-        ..class
-    };
-    status.store_clusters = of_class.into_iter().map(named).collect();
-    replica_problems(view, problems);
     status
 }
 
-/// The other classes whose stores still hold a table that moves.
-fn classes_left<'a>(
-    state: &'a undb_meta::State,
-    table: &v1::TableRecord,
-) -> std::collections::BTreeSet<&'a String> {
-    let shards = undb_meta::migration::under_way(table).map(|_| state.table_shards(table.table_id));
-    let replicas =
-        shards.into_iter().flatten().flat_map(|record| &record.shard).flat_map(|shard| &shard.replicas);
-    let classes =
-        replicas.filter_map(|replica| state.store(replica.store_id)).map(|store| &store.store_cluster);
-    classes.filter(|class| **class != table.store_cluster).collect()
-}
-
-fn table_problems(view: &View<'_>, table: &v1::TableRecord, health: &Health, problems: &mut Vec<String>) {
-    let name = &table.name;
-    if !table.condition.is_empty() {
-        problems.push(format!("table {name}: {}", short_words(&table.condition)));
-    } else if table.state() == TableState::TableCreating {
-        problems.push(format!("table {name} is being created; this passes by itself"));
-    } else if health.available < health.shards {
-        let unled = health.shards - health.available;
-        let silent = silent_stores(view, table);
-        let next = match silent.is_empty() {
-            true => ELECTS.to_owned(),
-            false => format!("start what is silent of their stores: {}", silent.join(", ")),
-        };
-        let shards = health.shards;
-        problems
-            .push(format!("table {name}: {unled} of {shards} shards have no leader with a majority; {next}"));
-    } else if health.under_replicated > 0 {
-        problems.push(format!(
-            "table {name}: {} of {} shards lack a replica; they are made again, or wait for their stores",
-            health.under_replicated, health.shards
-        ));
-    }
-}
-
-/// Of the shards of a table that are not led.
-fn silent_stores(view: &View<'_>, table: &v1::TableRecord) -> Vec<String> {
-    let shards = view.table_shards(table.table_id).iter().filter_map(|r| r.shard.as_ref());
-    let unled = shards.filter(|s| view.serving_leader(s.shard_id).is_none());
-    let stores: BTreeSet<u64> = unled.flat_map(|s| &s.replicas).map(|r| r.store_id).collect();
-    let silent = stores.into_iter().filter(|id| !view.is_fresh(*id));
-    silent.take(SILENT_MAX).map(|id| id.to_string()).collect()
-}
-
-/// Replicas that do not serve, and those that nobody knows: never deleted because a record is missing.
-fn replica_problems(view: &View<'_>, problems: &mut Vec<String>) {
-    for store in view.state.stores() {
-        let Some(seen) = view.fresh(store.store_id) else { continue };
-        for report in seen.replicas.values() {
-            let shard_id = report.shard.as_ref().map_or(0, |s| s.shard_id);
-            let replica = report.replica_id;
-            if !report.fault.is_empty() {
-                problems.push(format!(
-                    "store {}: replica {replica} of shard {shard_id} does not serve: {}",
-                    store.store_id, report.fault
-                ));
-            }
-            if view.state.shard(shard_id).is_none() && !view.state.is_purged(shard_id) {
-                problems.push(format!(
-                    "store {}: replica {replica} belongs to shard {shard_id}, which metadata does not know; \
-                     it is kept, look at it with `undb inspect`",
-                    store.store_id
-                ));
-            }
+fn add_tables(census: &Census, status: &mut v1::StatusResponse) {
+    let mut of_class: BTreeMap<&String, v1::StoreClusterStatus> = BTreeMap::new();
+    for table in census.tables.values() {
+        let class = of_class.entry(&table.class).or_default();
+        class.tables += 1;
+        class.shards += table.health.shards;
+        class.shards_available += table.health.available;
+        class.shards_under_replicated += table.health.under_replicated;
+        for left in &table.classes_left {
+            of_class.entry(left).or_default().tables_leaving += 1;
         }
     }
+    for (name, class) in of_class {
+        status.tables += class.tables;
+        status.shards += class.shards;
+        status.shards_available += class.shards_available;
+        status.shards_under_replicated += class.shards_under_replicated;
+        status.store_clusters.push(v1::StoreClusterStatus { name: name.clone(), ..class });
+    }
+    status.notes = census.tables.values().flat_map(|table| &table.notes).take(NOTES_MAX).cloned().collect();
 }
 
 #[cfg(test)]
@@ -219,7 +151,7 @@ mod tests {
         let reported = |observations: &Observations| {
             let view = View::new(&state, observations, &settings, Now { monotonic_ms: 1, wall_ms: 1 });
             let mut problems = Vec::new();
-            status_of(&view, &mut problems);
+            status_of_stores(&view, &mut problems);
             (store_condition(&view, &store).1, problems)
         };
         observations.note_report(3, 1, settings.disconnected_ms, Vec::new());
@@ -249,7 +181,7 @@ mod tests {
             let members = vec![member(1, 0), member(2, silent_ms)];
             let members = v1::MetaMembersResponse { members, ..Default::default() };
             let meta = v1::MetaStatusResponse { leader_member_id: 1, ..Default::default() };
-            answer(&view, Ok(meta), &members).problems
+            answer(&view, &mut Census::default(), Ok(meta), &members).problems
         };
         assert_eq!(problems(100, 49), ["no store has come yet; start some with `undb run store`"]);
         let found = problems(u64::MAX, 50);
@@ -293,7 +225,7 @@ mod tests {
             let (mut observations, settings) = (Observations::new(0), Settings::default());
             observations.note_report(1, 1, settings.disconnected_ms, vec![report]);
             let view = View::new(&state, &observations, &settings, Now { monotonic_ms: 1, wall_ms: 1 });
-            health(&view, &table).available
+            super::super::describe::health(&view, &table).available
         };
         assert_eq!((available(1_000), available(60_000)), (1, 0));
     }

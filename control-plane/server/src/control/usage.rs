@@ -4,13 +4,12 @@ use super::quotas::spec_of;
 use serde_json::{Value, json};
 use undb_meta::Feature;
 use undb_meta::plan::View;
-use undb_proto::v1::{self, TableState};
+use undb_proto::v1;
 use undb_spec::QuotaSpec;
 use undb_types::{Partitioning, decode_key};
 
-/// Of one table, and notes in all.
+/// Of one table.
 const HOT_KEYS_MAX: usize = 10;
-const NOTES_MAX: usize = 50;
 
 /// Of one table.
 #[derive(Default)]
@@ -111,18 +110,10 @@ pub(super) fn describe(view: &View<'_>, table: &v1::TableRecord, status: &mut Va
 }
 
 /// What a table's owner should know. The cluster is fine all the same.
-pub(super) fn notes(view: &View<'_>) -> Vec<String> {
-    let of_table = |table: &v1::TableRecord| {
-        let usage = Usage::of(view, table);
-        let standing =
-            spec_of(table).map(|quota| usage.standing(view, &quota).1).filter(|words| !words.is_empty());
-        let hot = usage.hot_keys.into_iter().map(|(_, words)| format!("the hot key {words}"));
-        standing
-            .into_iter()
-            .chain(hot)
-            .map(|words| format!("table {}: {words}", table.name))
-            .collect::<Vec<_>>()
-    };
-    let live = view.state.tables().filter(|table| table.state() != TableState::TableDeleted);
-    live.flat_map(of_table).take(NOTES_MAX).collect()
+pub(super) fn notes(view: &View<'_>, table: &v1::TableRecord) -> Vec<String> {
+    let usage = Usage::of(view, table);
+    let standing =
+        spec_of(table).map(|quota| usage.standing(view, &quota).1).filter(|words| !words.is_empty());
+    let hot = usage.hot_keys.into_iter().map(|(_, words)| format!("the hot key {words}"));
+    standing.into_iter().chain(hot).map(|words| format!("table {}: {words}", table.name)).collect()
 }
