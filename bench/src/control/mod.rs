@@ -4,11 +4,13 @@
 //! scenes.rs    what happens, second by second
 //! worker.rs    a process of cluster control: the real mirror, heartbeats and planner, under a meter of CPU time
 //! metadata.rs  the real state machine          world.rs  a model of stores and groups
+//! roll.rs      every store restarts, in waves, each asked of the real gate
 //! proxies.rs   apart from these, in real time: real proxies before stores that only count their connections
 //! ```
 
 mod metadata;
 mod proxies;
+mod roll;
 mod scenes;
 mod worker;
 mod world;
@@ -16,6 +18,7 @@ mod world;
 use crate::Result;
 use crate::servers::program::Program;
 use proxies::Crowd;
+use roll::{Judged, Rolled};
 use scenes::{DOWN_S, Outcome, Scene, play};
 use std::path::Path;
 
@@ -29,6 +32,7 @@ Parts:
   zone     one zone of five is lost, until its copies are made again; with each number of workers
   stores   a third of the stores is lost, drawn by chance; with the most workers
   workers  a zone is lost, and during the repair half of the workers
+  roll     the waves in which all stores restart, and what it costs the gate to judge one store and each wave
   proxies  500 Redis clients read from 200 stores through 4 proxies
 
 docs/control.md says what is real in it and what is a model.";
@@ -38,7 +42,7 @@ docs/control.md says what is real in it and what is a model.";
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Which parts
-    #[arg(long, value_delimiter = ',', value_enum, default_value = "quiet,zone,stores,workers,proxies")]
+    #[arg(long, value_delimiter = ',', value_enum, default_value = "quiet,zone,stores,workers,roll,proxies")]
     only: Vec<Part>,
     #[command(flatten)]
     size: Size,
@@ -68,6 +72,7 @@ enum Part {
     Zone,
     Stores,
     Workers,
+    Roll,
     Proxies,
 }
 
@@ -88,6 +93,9 @@ pub async fn run(args: Args, dir: &Path) -> Result<()> {
     ];
     let losses = zone.chain(others).filter(|(part, ..)| args.only.contains(part));
     repairs(args.size, losses.map(|(_, scene, name, workers)| (scene, name, workers)).collect()).await?;
+    if args.only.contains(&Part::Roll) {
+        roll(args.size)?;
+    }
     if args.only.contains(&Part::Proxies) {
         let crowd = Crowd { clients: 500, stores: 200, proxies: 4 };
         let counts = proxies::connections(&args.program.find()?, crowd, dir).await?;
@@ -140,6 +148,24 @@ async fn repairs(size: Size, losses: Vec<(Scene, &str, u8)>) -> Result<()> {
         println!(
             "| {name}{taken} | {workers} | {repaired} | {without_majority} | {seconds} | {decisions} | {cpu_s:.2} | {rate:.0} | \
              {times} | {proposals} |"
+        );
+    }
+    println!();
+    Ok(())
+}
+
+fn roll(size: Size) -> Result<()> {
+    let Rolled { waves, planning, one, largest } = roll::play(size)?;
+    println!(
+        "{} stores restart in {waves} waves, planned in {} ms of CPU\n",
+        size.stores,
+        planning.as_millis()
+    );
+    println!("| the gate is asked for | shards | calls | reports | CPU ms |\n|---|--:|--:|--:|--:|");
+    for Judged { stores, shards, calls, reports, cpu } in [one, largest] {
+        println!(
+            "| {stores} of the stores | {shards} | {calls} | {reports} | {:.1} |",
+            cpu.as_secs_f64() * 1e3
         );
     }
     println!();

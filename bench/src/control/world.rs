@@ -190,6 +190,14 @@ impl World {
         })
     }
 
+    /// What a store answers when it is asked for these shards; none: for all.
+    pub fn listed(&self, store_id: u64, only: Option<&BTreeSet<u64>>) -> v1::ListReplicasResponse {
+        let ids =
+            self.stores[&store_id].replicas.keys().filter(|id| only.is_none_or(|only| only.contains(id)));
+        let replicas = ids.filter_map(|id| self.report(store_id, *id)).collect();
+        v1::ListReplicasResponse { replicas, store: Some(Default::default()), ..Default::default() }
+    }
+
     /// The next heartbeat to the worker of some partitions.
     pub fn beat(&self, store_id: u64, link: &mut Link, partitions: u64) -> Beat {
         let store = &self.stores[&store_id];
