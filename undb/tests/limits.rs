@@ -2,9 +2,8 @@
 
 mod harness;
 
-use harness::Dev;
+use harness::{Dev, until};
 use std::io::{Read, Write};
-use std::time::{Duration, Instant};
 
 fn apply(dev: &Dev, quota: &str) {
     let yaml = format!(
@@ -12,14 +11,6 @@ fn apply(dev: &Dev, quota: &str) {
     );
     let ran = dev.run_fed(&["apply", "-f", "-"], yaml.as_bytes());
     assert_eq!(ran.code, 0, "{}", ran.stderr);
-}
-
-fn until(what: &str, mut is: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !is() {
-        assert!(Instant::now() < deadline, "waited in vain for {what}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
 }
 
 /// All that is answered until the other side closes.

@@ -2,10 +2,10 @@
 
 mod harness;
 
-use harness::Dev;
+use harness::roles::Roles;
+use harness::{Dev, until};
 use serde_json::Value;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 const CLASSES: &str = "apiVersion: undb.io/v1alpha1
 kind: StoreCluster
@@ -37,14 +37,6 @@ fn get(dev: &Dev, what: &[&str]) -> Value {
 fn engines(dev: &Dev) -> [usize; 3] {
     let shards = dev.good(&["get", "shards", "--table", "t", "-o", "json"]);
     ["\"separated\"", "\"lsm\"", "\"sled\""].map(|engine| shards.matches(engine).count())
-}
-
-fn until(what: &str, holds: impl Fn() -> bool) {
-    let began = Instant::now();
-    while !holds() {
-        assert!(began.elapsed() < Duration::from_secs(90), "waited in vain for {what}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
 }
 
 #[test]
@@ -105,4 +97,44 @@ fn a_table_moves_pauses_and_comes_back_and_only_its_spec_says_where_it_belongs()
     let ttl = |key| dev.good(&["kv", "ttl", "--table", "t", key]);
     assert!(ttl("later").starts_with("35") || ttl("later").starts_with("36"), "{}", ttl("later"));
     assert!(!ttl("k").starts_with('3'), "{}", ttl("k"));
+}
+
+#[test]
+fn a_table_moves_onto_devices_splits_there_and_comes_back_to_file_systems() {
+    let (temp, mut roles) = (tempfile::tempdir().expect("temp dir"), Roles::new());
+    let dev = Dev::start(&temp.path().join("data"));
+    let raw = object("StoreCluster", "raw", "{engine: {type: device}, storage: {device: {size: 1Gi}}}");
+    apply(&dev, temp.path(), &format!("{raw}---\n{}", object("Table", "t", "{}")));
+    for name in ["store-1", "store-2", "store-3"] {
+        let (dir, device, control) = (roles.file(name), roles.file(&format!("{name}.device")), &dev.api);
+        let own = format!(
+            "dir = {dir:?}\nlisten = \"127.0.0.1:0\"\ncontrol = [{control:?}]\nstore_cluster = \"raw\""
+        );
+        roles.write(
+            &format!("{name}.toml"),
+            &format!("{own}\n[storage]\ndevice = {device:?}\ndevice_bytes = {}\n", 1 << 30),
+        );
+        roles.start(name);
+    }
+    let large = "v".repeat(50_000);
+    for key in ["a", "z"] {
+        dev.good(&["kv", "put", "--table", "t", key, &large]);
+    }
+    until("the stores with devices, and a cluster that allows moves", || {
+        roles.all_run();
+        dev.good(&["get", "stores", "-o", "json"]).matches("\"raw\"").count() == 3
+            && dev.run(&["move", "table", "default", "--factor", "3", "--wait"]).code == 0
+    });
+    let out = dev.good(&["move", "table", "t", "--to", "raw", "--wait"]);
+    assert!(out.contains("Done, 3 copies with equal checksums"), "{out}");
+    let shard = get(&dev, &["shards", "--table", "t"]);
+    assert_eq!(shard.to_string().matches("\"device\"").count(), 3, "{shard}");
+    dev.good(&["split", "shard", shard["metadata"]["name"].as_str().expect("a number"), "--at", "z"]);
+    let out = dev.good(&["move", "table", "t", "--to", "default", "--wait"]);
+    assert!(out.contains("Done, 6 copies with equal checksums"), "{out}");
+    drop(roles);
+    assert_eq!(engines(&dev), [6, 0, 0]);
+    for key in ["a", "z"] {
+        assert_eq!(dev.good(&["kv", "get", "--table", "t", key]), large);
+    }
 }
