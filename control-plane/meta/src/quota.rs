@@ -23,6 +23,8 @@ const MILLI: u64 = 1000;
 const IDLE_PART: u64 = 50;
 /// Room goes first to what shards would write within so many seconds.
 const WRITTEN_FOR_S: u64 = 10;
+/// An empty shard is told anew what its table holds when that has changed by more than one part in so many of the room.
+const UNTOLD_PART: u64 = 16;
 
 /// One shard.
 #[derive(Clone, Debug, Default)]
@@ -111,7 +113,8 @@ fn shares(quota: Quota, claims: &[Claim]) -> Vec<ShardShare> {
     };
     let requests = by(quota.requests_per_s.saturating_mul(MILLI), |rates| rates.milli_requests_per_s);
     let bytes = by(quota.bytes_per_s, |rates| rates.bytes_per_s);
-    let room = quota.bytes.saturating_sub(sum(claims.iter().map(|claim| claim.live_bytes)));
+    let table_bytes = sum(claims.iter().map(|claim| claim.live_bytes)).min(quota.bytes);
+    let room = quota.bytes - table_bytes;
     let written = |claim: &Claim| claim.asked_write_bytes_per_s.saturating_mul(WRITTEN_FOR_S);
     let (rooms, _) = divide(room, &claims.iter().map(written).collect::<Vec<_>>(), &[]);
     let mut shares = Vec::new();
@@ -125,6 +128,7 @@ fn shares(quota: Quota, claims: &[Claim]) -> Vec<ShardShare> {
                 follower: Some(Rates { milli_requests_per_s: requests.1[j], bytes_per_s: bytes.1[j] }),
                 bytes_max: if room == 0 { 0 } else { claim.live_bytes + rooms[i] },
                 is_full: quota.bytes > 0 && room == 0,
+                table_bytes: if claim.live_bytes == 0 { table_bytes } else { 0 },
             });
         }
     }
@@ -160,7 +164,10 @@ fn will_do(claim: &Claim, holder: &Holder, wanted: &ShardShare) -> bool {
             && is_enough(held.bytes_per_s, wanted.bytes_per_s, asked.bytes_per_s)
     };
     let room = |share: &ShardShare| share.bytes_max.saturating_sub(claim.live_bytes);
-    are_enough(held.leader, wanted.leader, claim.asked)
+    let table_room = wanted.quota.map_or(0, |quota| quota.bytes) - wanted.table_bytes;
+    let knows_table = held.table_bytes.abs_diff(wanted.table_bytes) <= table_room / UNTOLD_PART;
+    (claim.live_bytes > 0 || knows_table)
+        && are_enough(held.leader, wanted.leader, claim.asked)
         && are_enough(held.follower, wanted.follower, holder.asked)
         && room(&held) >= room(wanted).div_ceil(2)
 }
@@ -291,6 +298,18 @@ mod tests {
         claims[0].live_bytes = 0;
         settle(quota, &mut claims);
         assert!(held(&claims, |share| share.bytes_max)[1] > 9000);
+    }
+
+    #[test]
+    fn an_empty_shard_is_told_what_its_table_holds_also_while_each_other_one_keeps_to_its_share() {
+        let quota = Some(Quota { bytes: 10_000, ..Quota::default() });
+        let mut claims = table(&[0, 0]);
+        settle(quota, &mut claims);
+        claims[0].live_bytes = 1000;
+        settle(quota, &mut claims);
+        assert_eq!(held(&claims, |share| share.table_bytes), [0, 1000]);
+        claims[0].live_bytes = 1100;
+        assert_eq!(settle(quota, &mut claims), 0, "a little costs no orders");
     }
 
     #[test]

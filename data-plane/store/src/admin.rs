@@ -376,6 +376,14 @@ impl Store {
             return Err(v1::Error { shards: vec![shard], ..error });
         }
         refuse_without_quorum(&status, &voters, self.heartbeat_max())?;
+        let is_new = |id: &u64| !status.voters.contains_key(id) && !status.learners.contains_key(id);
+        let _no_load = if voters.keys().chain(learners.keys()).any(is_new) {
+            let joining = open.joining.lock().await;
+            self.purge_loads(&open).await?;
+            Some(joining)
+        } else {
+            None
+        };
         open.group.change_members(voters, learners).await.map_err(raft_error)
     }
 

@@ -75,6 +75,8 @@ pub struct Open {
     pub barrier: BarrierGate,
     /// That of reads that allow staleness.
     pub stale: crate::stale::StaleGate,
+    /// Held while a member is added, and while a bulk load is committed: that member would not have its files.
+    pub joining: tokio::sync::Mutex<()>,
 }
 
 impl Replica {

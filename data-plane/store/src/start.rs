@@ -305,6 +305,7 @@ fn assemble(
 ) -> Result<Store, StoreError> {
     let Identity { cluster_id, uuid, store_id, .. } = directory.identity.clone();
     let label = if config.label.is_empty() { store_id.to_string() } else { config.label.clone() };
+    let disk = Arc::new(crate::disk::DiskGate::default());
     Ok(Store {
         meters: Arc::new(Meters::new(&label)),
         names: Names { cluster_id, store_id, uuid, address, label },
@@ -313,7 +314,7 @@ fn assemble(
             waiting: Budget::new(config.request_memory_bytes / 2),
             scans: Semaphore::new(SCANS_MAX),
             large: Large::default(),
-            disk: Arc::default(),
+            disk: disk.clone(),
             throttle: Arc::default(),
         },
         home: Home {
@@ -321,7 +322,7 @@ fn assemble(
             fs: directory.fs.clone(),
             cache: directory.cache.clone(),
             descriptors: directory.replicas(),
-            staging: Arc::new(bulk::Staging::new(directory.fs.clone(), &directory.path)),
+            staging: Arc::new(bulk::Staging::new(directory.fs.clone(), &directory.path, disk)),
             level: crate::level::Level::new(directory.identity.level),
             authority: Mutex::new(directory.authority()?),
             directory: Mutex::new(Some(directory)),

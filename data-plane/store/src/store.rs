@@ -191,6 +191,7 @@ impl Store {
             ReadBarrier::ReadIndex => Barrier::ReadIndex,
         };
         Ok(Open {
+            joining: Default::default(),
             writer: Writer::new(group.clone(), parts, descriptor.ttl_ms, machine.options.clone()),
             barrier: BarrierGate::new(group.clone(), kind, self.lifecycle.tasks.clone()),
             stale: Default::default(),

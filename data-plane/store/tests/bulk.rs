@@ -9,6 +9,7 @@ use support::{Cluster, PATIENCE, START_MS};
 use undb_proto::v1::bulk_client::BulkClient;
 use undb_proto::v1::kv_request::Op;
 use undb_proto::v1::kv_response::Result as Answer;
+use undb_proto::v1::quotas_client::QuotasClient;
 use undb_proto::v1::{self, ErrorCode};
 use undb_runtime::rpc;
 use undb_types::{Partitioning, encode_key};
@@ -182,18 +183,101 @@ async fn a_member_that_comes_after_a_load_gets_it_by_a_snapshot() {
     assert_eq!(commit(&cluster, 1).await, Ok(()));
     until_files_are_gone(&cluster).await;
     cluster.create(3, 104, false).await.expect("created");
-    let (leader, shard_id) = (cluster.leader().await, cluster.shard.shard_id);
-    let store = cluster.nodes[leader].store_id;
-    let expected =
-        cluster.control.wait("its epoch", |c| c.report(store, shard_id)?.shard.as_ref()?.epoch).await;
+    add_learner(&cluster).await;
+    assert_eq!(equal_records(&cluster).await.len(), KEYS);
+}
+
+/// Replica 104, on the fourth store.
+async fn add_learner(cluster: &Cluster) {
     let role = v1::Role::Learner as i32;
     let learner = v1::Replica { replica_id: 104, store_id: cluster.nodes[3].store_id, role };
-    let replicas = [cluster.shard.replicas.clone(), vec![learner]].concat();
-    let authority = cluster.authority(store);
-    let request = v1::ChangeMembersRequest { authority, shard_id, expected: Some(expected), replicas };
-    assert_eq!(
-        cluster.admin(leader).change_members(request).await.expect("an answer").into_inner().error,
-        None
-    );
+    loop {
+        let (leader, shard_id) = (cluster.leader().await, cluster.shard.shard_id);
+        let replicas = [cluster.shard.replicas.clone(), vec![learner]].concat();
+        let authority = cluster.authority(cluster.nodes[leader].store_id);
+        let request = v1::ChangeMembersRequest { authority, shard_id, expected: None, replicas };
+        match cluster.admin(leader).change_members(request).await.expect("an answer").into_inner().error {
+            Some(error) if error.code() == ErrorCode::ServerBusy => cluster.control.next_heartbeat().await,
+            error => return assert_eq!(error, None),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_comes_right_behind_a_load_never_meets_its_entry() {
+    let cluster = Cluster::start(4).await;
+    cluster.create(3, 104, false).await.expect("created");
+    stage_everywhere(&cluster, 1).await;
+    assert_eq!(commit(&cluster, 1).await, Ok(()));
+    add_learner(&cluster).await;
+    let is_over = |r: &&v1::ReplicaReport| r.live_keys > 0 || !r.fault.is_empty();
+    let fault = |c: &State| {
+        c.report(cluster.nodes[3].store_id, cluster.shard.shard_id).filter(is_over).map(|r| r.fault.clone())
+    };
+    assert_eq!(cluster.control.wait("its records or its end", fault).await, "");
+    assert_eq!(equal_records(&cluster).await.len(), KEYS);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_load_is_the_same_in_sled_as_in_the_other_engines_also_after_a_restart() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.shard.shard_id += 1;
+    for (i, engine) in ["sled", "lsm", "separated"].into_iter().enumerate() {
+        cluster.table.engine = engine.into();
+        cluster.create(i, 101 + i as u64, true).await.expect("created");
+    }
+    stage_everywhere(&cluster, 1).await;
+    assert_eq!(commit(&cluster, 1).await, Ok(()));
+    let records = equal_records(&cluster).await;
+    assert_eq!(records.len(), KEYS);
+    // From here on neither the files nor the log could bring them back.
+    until_files_are_gone(&cluster).await;
+    cluster.crash(0, 1).await;
+    cluster.up(0).await.expect("it starts");
+    assert!(records_at(&cluster, 0).await == records);
+    cluster.clock.advance(std::time::Duration::from_secs(61));
+    let is_swept = |c: &State| {
+        let keys = c.report(cluster.nodes[0].store_id, cluster.shard.shard_id)?.live_keys as usize;
+        (keys == KEYS - PARTS as usize).then_some(())
+    };
+    cluster.control.wait("the expired to be swept", is_swept).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_load_must_fit_the_quota_beside_what_the_other_shards_hold() {
+    let cluster = Cluster::start(3).await;
+    stage_everywhere(&cluster, 1).await;
+    // The load has some 70,000 bytes.
+    for (table_bytes, answer) in [(50_000, Err(ErrorCode::TableFull)), (20_000, Ok(()))] {
+        let (shard_id, quota) =
+            (cluster.shard.shard_id, Some(v1::Quota { bytes: 100_000, ..Default::default() }));
+        for node in &cluster.nodes {
+            let shares = vec![v1::ShardShare { shard_id, quota, table_bytes, ..Default::default() }];
+            let request = v1::SetSharesRequest { authority: cluster.authority(node.store_id), shares };
+            let mut client = QuotasClient::new(rpc::channel(&node.address).expect("an address"));
+            assert_eq!(client.set_shares(request).await.expect("an answer").into_inner().error, None);
+        }
+        assert_eq!(commit(&cluster, 1).await, answer);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_load_waits_for_a_follower_whose_disk_has_filled_since_the_parts_came() {
+    let cluster = Cluster::start(3).await;
+    let follower = (cluster.leader().await + 1) % 3;
+    stage_everywhere(&cluster, 1).await;
+    let node = &cluster.nodes[follower];
+    let until_full_is = async |is_full: bool| {
+        let says = |c: &State| {
+            (c.heartbeats.get(&node.store_id)?.stats.as_ref()?.disk_full == is_full).then_some(())
+        };
+        cluster.control.wait("its word about its disk", says).await;
+    };
+    node.fs.set_quota(Some(node.fs.used() + node.fs.used() / 12));
+    until_full_is(true).await;
+    assert_eq!(commit(&cluster, 1).await, Err(ErrorCode::DiskFull));
+    node.fs.set_quota(None);
+    until_full_is(false).await;
+    assert_eq!(commit(&cluster, 1).await, Ok(()));
     assert_eq!(equal_records(&cluster).await.len(), KEYS);
 }

@@ -3,10 +3,11 @@
 //! ```text
 //! entry      0x8F | LoadEntry (protobuf)       lists of commands begin with their version, which is lower
 //! question   0x8F | StagedLoad                 no message of protobuf begins so
+//! answer     y, or an Error
 //! ```
 
 use super::Staging;
-use super::staged::{Name, records};
+use super::staged::{Name, not_there, records};
 use bytes::Bytes;
 use prost::Message;
 use std::io;
@@ -33,7 +34,12 @@ pub(crate) fn is_bulk(payload: &[u8]) -> bool {
 /// Of a question that is. Blocks.
 pub(crate) fn answer((staging, shard_id): &(Arc<Staging>, u64), question: &Bytes) -> io::Result<Bytes> {
     let load = v1::StagedLoad::decode(question.slice(1..)).map_err(io::Error::other)?;
-    Ok(if staging.pin(*shard_id, &load)? { YES } else { Bytes::new() })
+    Ok(staging.pin(*shard_id, &load).map_or_else(|error| error.encode_to_vec().into(), |()| YES))
+}
+
+/// Of an answer that is not [`YES`]. That of an older build is empty.
+pub(super) fn refusal(answer: Bytes) -> v1::Error {
+    v1::Error::decode(answer).ok().filter(|error| !error.message.is_empty()).unwrap_or_else(not_there)
 }
 
 /// Of an entry that is; its answer. None: it is blank. Blocks.

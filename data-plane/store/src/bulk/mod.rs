@@ -8,10 +8,10 @@
 //! ## Invariants
 //! - The entry does something only at the index that it names. So nothing has come between the leader's look and the entry: no
 //!   write, no split, no other leader, no change of members. Else it is blank, and the client asks again with the same files.
-//! - It is proposed only when every member, learners too, has the same parts on its disk, and will keep them until it has applied
-//!   that index. One that lags or crashes from then on installs them later, or gets a snapshot.
-//! - A later member gets a snapshot, since the entry is purged at once. Should it meet the entry all the same, or should a file have
-//!   rotted, that replica stops with nothing changed, and control makes another.
+//! - It is proposed only when every member, learners too, has the same parts on its disk and room to install them, and will keep
+//!   them until it has applied that index. One that lags or crashes from then on installs them later, or gets a snapshot.
+//! - A later member gets a snapshot: none is added before the leader has purged the entry. Should it meet the entry all the same,
+//!   under a next leader that has not, or should a file have rotted, that replica stops with nothing changed, and control makes another.
 //! - All records get the version of the entry.
 
 mod entry;
@@ -80,7 +80,7 @@ impl Store {
             // On every replica: an install that meets a full disk stops it, and the leader knows only its own.
             let may_have = |load: &v1::StagedLoad| {
                 check_quota(&replica, load.bytes)?;
-                let needed = bytes + load.bytes + load.keys * INDEX_BYTES_PER_KEY;
+                let needed = bytes + install_bytes(load);
                 if needed <= store.intake.disk.room_bytes() { Ok(()) } else { Err(no_room()) }
             };
             store.home.staging.add(name, request.number, &request.part, keys, may_have)
@@ -92,6 +92,8 @@ impl Store {
         let header = request.header.unwrap_or_default();
         let replica = self.to_load(&header)?;
         let (open, name) = (replica.serving()?, Name { shard: header.shard_id, load_id: request.load_id });
+        let _no_new_member =
+            open.joining.try_lock().map_err(|_| busy("the shard's members are changing", 200))?;
         open.barrier.pass().await.map_err(raft_error)?;
         // IMPORTANT: the place first. What is looked at from here on is as of that entry, or the load's entry is blank.
         let status = open.group.status();
@@ -156,16 +158,7 @@ impl Store {
         load: v1::StagedLoad,
     ) -> Outcome {
         let (store, shard) = (self.clone(), open.group.id().shard.0);
-        let pin = move || {
-            store
-                .home
-                .staging
-                .pin(shard, &load)
-                .map_err(|e| wire_error(ErrorCode::Unavailable, e.to_string()))
-        };
-        if !on_thread(pin).await? {
-            return Err(staged::not_there());
-        }
+        on_thread(move || store.home.staging.pin(shard, &load)).await?;
         let others = status.voters.iter().chain(&status.learners).filter(|(id, _)| **id != status.replica);
         let asked: Vec<_> = others.map(|(id, member)| pin_at(open, *id, member, load)).collect();
         try_join_all(asked).await.map(drop)
@@ -175,7 +168,7 @@ impl Store {
 async fn pin_at(open: &Open, replica: u64, member: &Member, load: v1::StagedLoad) -> Outcome {
     match open.group.ask(replica, member, entry::encode(&load), PIN_WITHIN).await {
         Ok(answer) if answer == entry::YES => Ok(()),
-        Ok(_) => Err(staged::not_there()),
+        Ok(answer) => Err(entry::refusal(answer)),
         Err(error) => {
             let message = format!(
                 "a bulk load needs every replica, and store {} does not answer: {error}",
@@ -186,12 +179,12 @@ async fn pin_at(open: &Open, replica: u64, member: &Member, load: v1::StagedLoad
     }
 }
 
-/// By the whole quota and not by the shard's part of the room, which follows a demand that a load does not show.
+/// By the room of the whole table and not by the shard's part of it, which follows a demand that a load does not show.
 fn check_quota(replica: &Replica, bytes: u64) -> Outcome {
     let Some((share, quota)) = replica.load.share().and_then(|share| Some((share, share.quota?))) else {
         return Ok(());
     };
-    if share.is_full || (quota.bytes > 0 && bytes > quota.bytes) {
+    if share.is_full || (quota.bytes > 0 && share.table_bytes.saturating_add(bytes) > quota.bytes) {
         let message = format!(
             "{bytes} bytes more are beyond the table's quota of {}; raise spec.quota.bytes",
             quota.bytes
@@ -199,6 +192,11 @@ fn check_quota(replica: &Replica, bytes: u64) -> Outcome {
         return Err(wire_error(ErrorCode::TableFull, message));
     }
     Ok(())
+}
+
+/// What a replica needs beside the parts.
+fn install_bytes(load: &v1::StagedLoad) -> u64 {
+    load.bytes + load.keys * INDEX_BYTES_PER_KEY
 }
 
 fn no_room() -> v1::Error {

@@ -7,7 +7,8 @@
 //! What the parts hold is checked when they come and kept in memory only. After a start a load that is pinned can still be
 //! installed, but none can be added to or pinned: its client begins again.
 
-use super::Outcome;
+use super::{Outcome, install_bytes, no_room};
+use crate::disk::DiskGate;
 use crate::wire::{check_encoding, check_key};
 use crate::writer::busy;
 use bytes::Bytes;
@@ -101,6 +102,7 @@ pub(super) fn records(mut part: Bytes) -> impl Iterator<Item = Result<v1::Record
 pub struct Staging {
     fs: Arc<dyn Fs>,
     dir: PathBuf,
+    disk: Arc<DiskGate>,
     /// What they hold; none: they are of an earlier run. Held while files change. Rank: before the file system.
     loads: Mutex<BTreeMap<Name, (Kept, Option<Held>)>>,
     /// A load has begun.
@@ -109,8 +111,8 @@ pub struct Staging {
 
 impl Staging {
     /// In a store's directory.
-    pub fn new(fs: Arc<dyn Fs>, home: &std::path::Path) -> Self {
-        Self { fs, dir: home.join("bulk"), loads: Mutex::default(), begun: Notify::new() }
+    pub fn new(fs: Arc<dyn Fs>, home: &std::path::Path, disk: Arc<DiskGate>) -> Self {
+        Self { fs, disk, dir: home.join("bulk"), loads: Mutex::default(), begun: Notify::new() }
     }
 
     fn path(&self, name: Name) -> PathBuf {
@@ -163,17 +165,25 @@ impl Staging {
             .ok_or_else(not_there)
     }
 
-    /// Keeps a load until its index is applied here, also over a crash. False: there is no such load, or it differs.
-    pub(super) fn pin(&self, shard: u64, load: &v1::StagedLoad) -> io::Result<bool> {
+    /// Keeps a load until its index is applied here, also over a crash; if this is the same load, and it can be installed.
+    pub(super) fn pin(&self, shard: u64, load: &v1::StagedLoad) -> Outcome {
         let (mut loads, name) = (self.loads.lock(), Name { shard, load_id: load.load_id });
-        let Some((kept, Some(held))) = loads.get_mut(&name) else { return Ok(false) };
+        let others = loads.iter().filter(|(other, (kept, _))| other.shard != shard && kept.pin > 0);
+        let promised: u64 =
+            others.filter_map(|(_, (_, held))| Some(install_bytes(&held.as_ref()?.load))).sum();
+        let Some((kept, Some(held))) = loads.get_mut(&name) else { return Err(not_there()) };
         if (v1::StagedLoad { load_id: load.load_id, index: load.index, ..held.load }) != *load {
-            return Ok(false);
+            return Err(not_there());
+        }
+        // The disk may have filled since the parts came, and an install that meets its end stops the replica.
+        let spare = self.disk.room_bytes().checked_sub(install_bytes(load)).ok_or_else(no_room)?;
+        if promised > spare {
+            return Err(busy("a store installs other loads first, and has no room for all at once", 1000));
         }
         // The highest counts: the question of a leader that is gone may come late.
         *kept = Kept { pin: kept.pin.max(load.index), touched: Instant::now() };
-        write_file_atomic(&*self.fs, &self.path(name).join(format!("{PIN}{}", load.index)), &[])?;
-        Ok(true)
+        write_file_atomic(&*self.fs, &self.path(name).join(format!("{PIN}{}", load.index)), &[])
+            .map_err(failed)
     }
 
     /// A part of a load that is pinned.
@@ -225,4 +235,30 @@ pub(super) fn not_there() -> v1::Error {
 fn failed(error: io::Error) -> v1::Error {
     let code = if undb_vfs::is_disk_full(&error) { ErrorCode::DiskFull } else { ErrorCode::Unavailable };
     wire_error(code, format!("a part of a bulk load was not written: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::Measured;
+
+    #[test]
+    fn loads_of_several_shards_are_not_promised_the_same_room() {
+        let (dir, disk) = (tempfile::tempdir().expect("a directory"), Arc::new(DiskGate::default()));
+        let staging = Staging::new(Arc::new(undb_vfs::SimFs::new(dir.path())), dir.path(), disk.clone());
+        let key = undb_types::encode_key(Partitioning::Range, b"k", b"");
+        let record = v1::Record { key, value: vec![0; 1000].into(), ..Default::default() };
+        let (part, all) =
+            (record.encode_length_delimited_to_vec().into(), KeyRange::from(v1::KeyRange::default()));
+        let pin = |shard| {
+            let name = Name { shard, load_id: 1 };
+            staging.add(name, 0, &part, (&all, Partitioning::Range), |_| Ok(())).expect("staged");
+            let load = v1::StagedLoad { index: 7, ..staging.whole(name, 1, &all).expect("whole") };
+            staging.pin(shard, &load).map_err(|error| error.code())
+        };
+        disk.measured(&[(Measured { capacity: 10_000, free: 2000 }, 0)]);
+        assert_eq!([pin(1), pin(2), pin(1)], [Ok(()), Err(ErrorCode::ServerBusy), Ok(())]);
+        disk.measured(&[(Measured { capacity: 10_000, free: 3000 }, 0)]);
+        assert_eq!(pin(2), Ok(()));
+    }
 }

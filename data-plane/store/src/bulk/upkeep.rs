@@ -1,8 +1,10 @@
 //! The end of a load's files. The loop sleeps while a store has none, and else looks at those that it has.
 
+use super::Outcome;
 use super::staged::{Kept, Name};
 use crate::replica::Open;
 use crate::store::Store;
+use crate::writer::busy;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -82,6 +84,19 @@ impl Store {
         };
         if is_over {
             self.with_staging(move |staging| staging.remove(name, kept)).await;
+        }
+    }
+
+    /// Before a member is added, under `joining`: it has no files, so the log must not bring it the entry of a load.
+    pub(crate) async fn purge_loads(self: &Arc<Self>, open: &Open) -> Outcome {
+        let (store, shard) = (self.clone(), open.group.id().shard.0);
+        let loads = super::on_thread(move || Ok(store.home.staging.all())).await?;
+        let status = open.group.status();
+        let in_log = status.purged.map_or(0, |id| id.index) + 1..=status.last_index.unwrap_or(0);
+        let pins = loads.iter().filter(|(name, ..)| name.shard == shard).map(|(_, kept, _)| kept.pin);
+        match pins.filter(|pin| in_log.contains(pin)).max() {
+            Some(pin) if !purge_through(open, pin).await => Err(busy("a bulk load is being installed", 200)),
+            _ => Ok(()),
         }
     }
 

@@ -69,6 +69,8 @@ struct Kept {
     follower: [u64; 2],
     bytes_max: u64,
     is_full: bool,
+    #[serde(default)]
+    table_bytes: u64,
 }
 
 impl Kept {
@@ -83,6 +85,7 @@ impl Kept {
             follower: pair(share.follower.unwrap_or_default()),
             bytes_max: share.bytes_max,
             is_full: share.is_full,
+            table_bytes: share.table_bytes,
         }
     }
 
@@ -100,6 +103,7 @@ impl Kept {
             follower: Some(rates(self.follower)),
             bytes_max: self.bytes_max,
             is_full: self.is_full,
+            table_bytes: self.table_bytes,
         }
     }
 }
