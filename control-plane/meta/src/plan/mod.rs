@@ -47,6 +47,7 @@ mod options;
 mod place;
 mod progress;
 mod reshape;
+mod restored;
 mod scope;
 mod shard;
 mod store;

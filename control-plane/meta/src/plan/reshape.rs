@@ -17,7 +17,6 @@ use super::{Action, Due, LeaderView, Planner};
 use crate::apply::{is_reshaping, keys_of};
 use crate::state::{epoch_of, range_of, shard_of};
 use bytes::Bytes;
-use std::collections::BTreeMap;
 use undb_proto::v1::reshape_request::Step as Order;
 use undb_proto::v1::reshape_shard::Step;
 use undb_proto::v1::{self, TableState};
@@ -57,7 +56,7 @@ fn requests_per_s(report: &v1::ReplicaReport) -> u64 {
     report.load.as_ref().map_or(0, |load| load.reads_per_s.saturating_add(load.writes_per_s))
 }
 
-fn version_of(record: &v1::ShardRecord) -> u64 {
+pub(super) fn version_of(record: &v1::ShardRecord) -> u64 {
     epoch_of(shard_of(record)).version
 }
 
@@ -217,7 +216,13 @@ impl<'a> Planner<'a> {
 
     fn go_on_splitting(&mut self, record: &v1::ShardRecord, heir: &v1::Shard) {
         let (id, version) = (shard_of(record).shard_id, version_of(record));
-        let Some((leader, actual)) = self.view.leader(id).and_then(|l| Some((l, l.shard()?))) else { return };
+        let Some((leader, actual)) = self.view.leader(id).and_then(|l| Some((l, l.shard()?))) else {
+            // IMPORTANT: not given up, which destroys the heir. It may live; if not, its record goes as that of its parent does.
+            if self.has_ended(record) {
+                self.step(record, Step::Finish(v1::Empty {}), format!("shard {id} has been merged since"));
+            }
+            return;
+        };
         if epoch_of(actual).version > version {
             return match keys_of(actual).contains(&keys_of(heir).start) {
                 true => self.step(record, Step::GiveUp(v1::Empty {}), format!("shard {id} stays whole")),
@@ -257,7 +262,12 @@ impl<'a> Planner<'a> {
 
     fn go_on_merging(&mut self, left: &v1::ShardRecord, right: &v1::ShardRecord) {
         let (id, right_id) = (shard_of(left).shard_id, shard_of(right).shard_id);
-        let Some((leader, actual)) = self.view.leader(id).and_then(|l| Some((l, l.shard()?))) else { return };
+        let Some((leader, actual)) = self.view.leader(id).and_then(|l| Some((l, l.shard()?))) else {
+            if self.has_ended(left) {
+                self.step(left, Step::GiveUp(v1::Empty {}), format!("shard {id} has been merged since"));
+            }
+            return;
+        };
         let is_over = epoch_of(actual).version > version_of(left);
         if is_over && keys_of(actual).contains(range_of(right).0) {
             return self.step(
@@ -277,10 +287,13 @@ impl<'a> Planner<'a> {
                 reason,
             );
         }
-        // The left one need not wait for a thaw, see `resume_merge`. With other keys than its record it is from behind a
-        // restore, and may have merged and split since.
+        // The left one need not wait for a thaw, see `resume_merge`. IMPORTANT: unless it has just settled, and done
+        // nothing else, metadata is from before a restore. It may have taken the right one since, and split at the same key.
         let theirs = self.view.serving_leader(right_id);
-        if is_over && (theirs.is_none() || actual.range != shard_of(left).range) {
+        let has_only_settled = epoch_of(actual).version == version_of(left) + 1
+            && actual.range == shard_of(left).range
+            && leader.has_quorum(self.view.settings.fresh_ms());
+        if is_over && (theirs.is_none() || !has_only_settled) {
             return self.step(
                 left,
                 Step::GiveUp(v1::Empty {}),
@@ -313,35 +326,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// A shard is frozen at this version, and nothing is planned: it had no leader when its merge was given up, or metadata
-    /// was restored. Only its neighbour's log can say whether it may thaw, so the merge is planned again, and ends either way.
-    pub(super) fn resume_merge(&mut self, right: &v1::ShardRecord, frozen: u64) {
-        let (shard, before) = (shard_of(right), frozen.saturating_sub(1));
-        let reason = format!("shard {} is frozen for a merge that was not finished", shard.shard_id);
-        if version_of(right) < before {
-            let epoch = Some(v1::Epoch { version: before, conf: epoch_of(shard).conf });
-            let record =
-                v1::ShardRecord { shard: Some(v1::Shard { epoch, ..shard.clone() }), ..right.clone() };
-            return self.push(Action::PutShard { record }, reason);
-        }
-        // IMPORTANT: its neighbour by what that says itself. Another one may have taken the keys already.
-        let is_as_written = |left: &&v1::ShardRecord| {
-            let actual = self.view.leader(shard_of(left).shard_id).and_then(|leader| leader.shard());
-            actual.is_some_and(|actual| {
-                epoch_of(actual).version == version_of(left) && actual.range == shard_of(left).range
-            })
-        };
-        match self.left_of(right).filter(is_as_written).filter(|_| version_of(right) == before) {
-            Some(left) => self.step(left, Step::ResumeMerge(shard.shard_id), reason),
-            None => self.wait(
-                shard.shard_id,
-                0,
-                "it is frozen for a merge, until its left neighbour has a leader",
-            ),
-        }
-    }
-
-    fn left_of(&self, right: &v1::ShardRecord) -> Option<&'a v1::ShardRecord> {
+    pub(super) fn left_of(&self, right: &v1::ShardRecord) -> Option<&'a v1::ShardRecord> {
         let shards = self.view.table_shards(shard_of(right).table_id);
         shards
             .partition_point(|other| range_of(other).0 < range_of(right).0)
@@ -349,35 +334,7 @@ impl<'a> Planner<'a> {
             .map(|at| shards[at])
     }
 
-    /// The leader has other keys than its record, or there is no replica, and nothing is planned: metadata was restored from an older copy. Takes a
-    /// pass over all leaders.
-    pub(super) fn adopt_ranges(&mut self, record: &v1::ShardRecord) {
-        let (state, shard) = (self.view.state, shard_of(record));
-        let mut led: Vec<&v1::Shard> = self.view.leaders().filter_map(|(_, leader)| leader.shard()).collect();
-        led.retain(|found| found.table_id == shard.table_id && !state.is_purged(found.shard_id));
-        led.sort_by_key(|found| epoch_of(found).version);
-        let led: BTreeMap<Bytes, &v1::Shard> =
-            led.into_iter().map(|found| (keys_of(found).start, found)).collect();
-        let (mut shards, mut at) = (Vec::new(), keys_of(shard).start);
-        while let Some(found) = led.get(&at).filter(|found| !keys_of(found).is_empty()) {
-            shards.push((*found).clone());
-            at = keys_of(found).end;
-            if at.is_empty() || state.shards_of_table(shard.table_id).any(|known| range_of(known).0 == at) {
-                let reason =
-                    format!("shard {} was split or merged before metadata was restored", shard.shard_id);
-                return self.step(record, Step::Adopt(v1::FoundShards { shards }), reason);
-            }
-        }
-        if !shards.is_empty() {
-            self.wait(
-                shard.shard_id,
-                0,
-                "it was split before metadata was restored, and a part of it has no leader yet",
-            );
-        }
-    }
-
-    fn step(&mut self, record: &v1::ShardRecord, step: Step, reason: String) {
+    pub(super) fn step(&mut self, record: &v1::ShardRecord, step: Step, reason: String) {
         let (shard_id, expected_revision) = (shard_of(record).shard_id, record.revision);
         self.push(
             Action::Reshape(v1::ReshapeShard {

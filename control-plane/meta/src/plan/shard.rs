@@ -93,7 +93,7 @@ impl<'a> Planner<'a> {
         self.create_listed_learners(shard);
         let Some(leader) = self.view.leader(shard.shard_id) else {
             // Its keys may be another shard's, of which restored metadata does not know.
-            if shard.replicas.iter().all(|r| self.view.lost_replica(r) == Some(Lost::Missing)) {
+            if self.has_ended(record) {
                 self.adopt_ranges(record);
             }
             return;

@@ -113,8 +113,8 @@ impl Run {
         Now { monotonic_ms: self.now_ms, wall_ms: self.now_ms }
     }
 
-    /// One second: groups move, stores report, the plan is made and carried out, or a part of it.
-    pub fn round(&mut self, crash_percent: u32) {
+    /// One second: groups move, and stores report.
+    pub fn hear(&mut self) {
         self.now_ms += HEARTBEAT_MS;
         self.world.tick();
         let ids: Vec<u64> = self.world.stores.keys().copied().collect();
@@ -130,6 +130,11 @@ impl Run {
                 seen.stats.free_bytes = self.disk_bytes.saturating_sub(used_bytes);
             }
         }
+    }
+
+    /// The same, and the plan is made and carried out, or a part of it.
+    pub fn round(&mut self, crash_percent: u32) {
+        self.hear();
         for task in plan(&self.state, &self.seen, &self.settings, self.now()) {
             if self.random.random_range(0..100) < crash_percent {
                 // Control dies here; another takes over and knows nothing.
