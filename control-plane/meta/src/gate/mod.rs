@@ -15,7 +15,7 @@
 //!   the one that moves the replica away; it neither splits nor merges;
 //! - in each half of its configuration, voters on other stores that serve, that have caught up as the
 //!   leader said twice, and that are under no other lease (expired ones included), are a quorum and at
-//!   least the table's `min_available`;
+//!   least the table's `min_available`; to acquire, also a quorum of whichever stay when the table is to have fewer;
 //! - to stop: the leader is on another store, by its own report; REMOVE: no replica is left.
 //!
 //! A replica that a store has and metadata does not list blocks until its leader says that it is no member. One of a

@@ -117,8 +117,13 @@ impl Gate<'_> {
 
     /// Those that remain are enough.
     fn check_half(&self, record: &v1::ShardRecord, led: &Led<'_>, half: &BTreeSet<u64>) -> Result<(), Cause> {
-        let quorum = if self.applies(Rule::Quorum) { half.len() / 2 + 1 } else { 1 };
         let table = self.state.table(shard_of(record).table_id);
+        let quorum = match self.question.step {
+            _ if !self.applies(Rule::Quorum) => 1,
+            Step::Acquire => quorum_with_surplus(table, half.len()),
+            // Under a lease no voter is taken away, so one that was granted before the factor fell would wait for ever.
+            Step::Stop { .. } => half.len() / 2 + 1,
+        };
         let min_available = table.map_or(usize::MAX, min_available);
         let needed = if self.applies(Rule::MinAvailable) { quorum.max(min_available) } else { quorum };
         let mut remaining = 0;
@@ -269,6 +274,14 @@ impl Gate<'_> {
         let perhaps = replicas.iter().filter(|r| !self.is_out(r.store_id)).count();
         settled && perhaps < replicas.len() / 2 + 1
     }
+}
+
+/// A quorum of so many voters, and more where the table is to have fewer: the order that takes the surplus away may be on its
+/// way, and keep just those that stop. One store can always go, or a paused migration would hold up every roll.
+pub(super) fn quorum_with_surplus(table: Option<&v1::TableRecord>, voters: usize) -> usize {
+    let factor = table.map_or(voters, |table| table.replication as usize);
+    let spare = (factor.saturating_sub(1) / 2).max(1);
+    (voters / 2 + 1).max(voters.saturating_sub(spare))
 }
 
 /// Nobody reads a deleted table, and nobody can change its `minAvailable`: only its data counts.

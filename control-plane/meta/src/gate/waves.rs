@@ -7,7 +7,7 @@
 //! Greedy: no store of its group could be added to a wave that is not full, though another choice may give fewer waves.
 //! Cost: the replicas on the stores of the roll, once a wave of their group at most.
 
-use super::shard::min_available;
+use super::shard::{min_available, quorum_with_surplus};
 use super::{Blocking, Reason};
 use crate::concerned::shards_on;
 use crate::state::shard_of;
@@ -104,7 +104,7 @@ fn spare(state: &State, record: &v1::ShardRecord) -> Result<usize, Reason> {
     let count = voters(record).collect::<BTreeSet<u64>>().len();
     let table = state.table(shard_of(record).table_id);
     let min_available = table.map_or(0, min_available);
-    let needed = min_available.max(count / 2 + 1);
+    let needed = min_available.max(quorum_with_surplus(table, count));
     match table.is_some_and(|t| t.replication == 1) {
         _ if count > needed => Ok(count - needed),
         true if min_available == 0 => Ok(1),

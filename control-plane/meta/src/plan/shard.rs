@@ -216,7 +216,9 @@ impl<'a> Planner<'a> {
             self.unlist(record, learner.replica_id, reason);
             return true;
         }
-        if self.view.report(learner.store_id, learner.replica_id).is_none() {
+        if self.remove_strangers(shard, actual, leader)
+            || self.view.report(learner.store_id, learner.replica_id).is_none()
+        {
             return true;
         }
         if !actual.replicas.iter().any(|r| r.replica_id == learner.replica_id) {
@@ -371,7 +373,10 @@ impl<'a> Planner<'a> {
         let shard = shard_of(record);
         let known = |id: u64| actual.replicas.iter().any(|r| r.replica_id == id);
         let coming = shard.replicas.iter().filter(|r| r.role() == Role::Learner && !known(r.replica_id));
-        let replicas = actual.replicas.iter().chain(coming).copied().collect();
+        // A late order may have brought in a learner that was given up. It may be destroyed, or another be listed on its store.
+        let is_listed = |id: u64| shard.replicas.iter().any(|r| r.replica_id == id);
+        let members = actual.replicas.iter().filter(|r| r.role() != Role::Learner || is_listed(r.replica_id));
+        let replicas = members.chain(coming).copied().collect();
         let (a, b) = (epoch_of(shard), epoch_of(actual));
         let epoch = Epoch { version: a.version.max(b.version), conf: a.conf.max(b.conf) };
         let shard = v1::Shard { replicas, epoch: Some(epoch.into()), ..shard.clone() };
