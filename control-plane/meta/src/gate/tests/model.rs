@@ -2,7 +2,8 @@
 //!
 //! The world knows what is true: which stores run, which replicas have caught up, each shard's
 //! configuration and leader, now and for the last [`WINDOW`] ticks. Shards split, merge and migrate (`motion`).
-//! Four workers of control look at it, two through whatever words reach them and two by asking (`asking`). They decide on copies of metadata that may be behind, and propose later. After
+//! Four workers of control look at it, two through whatever words reach them and two by asking (`asking`).
+//! They are cut off and deposed (`partitions`), decide on copies of metadata that may be behind, and propose later. After
 //! every grant that metadata accepts, the truth is asked whether each shard could bear it.
 //!
 //! A failure of the last moments cannot have been seen by anybody. So a voter counts when it was well at
@@ -11,8 +12,10 @@
 
 mod asking;
 mod motion;
+mod partitions;
 
 use super::*;
+use partitions::{Cut, Sent};
 use rand::prelude::*;
 use std::collections::{BTreeMap, VecDeque};
 use undb_proto::v1::DisruptionPhase as Phase;
@@ -71,8 +74,9 @@ struct Group {
 struct Decider {
     seen: Observations,
     mirror: State,
-    /// What it has decided and not proposed yet: when it will, and what.
-    pending: Vec<(u64, Op)>,
+    /// What it has decided and not proposed yet.
+    pending: Vec<Sent>,
+    cut: Cut,
     /// Until this tick no word about stores and shards reaches it.
     deaf_until: u64,
 }
@@ -82,6 +86,8 @@ type Counts = BTreeMap<&'static str, usize>;
 struct Model {
     random: StdRng,
     broken: Broken,
+    /// Workers hold the control lease and their partitions as the real ones do.
+    is_fenced: bool,
     tick: u64,
     state: State,
     truth: Moment,
@@ -132,14 +138,20 @@ fn world(seed: u64, broken: Broken) -> Model {
         };
         truth.configs.insert(shard.shard_id, config);
     }
-    let decider =
-        || Decider { seen: Observations::new(0), mirror: state.clone(), pending: Vec::new(), deaf_until: 0 };
+    let decider = || Decider {
+        seen: Observations::new(0),
+        mirror: state.clone(),
+        pending: Vec::new(),
+        cut: Cut::default(),
+        deaf_until: 0,
+    };
     let deciders = [decider(), decider(), decider(), decider()];
     let groups = truth.configs.keys().map(|id| (*id, Group::default())).collect();
     let past = VecDeque::new();
     Model {
         random,
         broken,
+        is_fenced: !seed.is_multiple_of(2),
         tick: 10,
         state,
         truth,
@@ -167,6 +179,8 @@ impl Model {
                 self.past.pop_front();
             }
             for i in 0..self.deciders.len() {
+                self.networks_part(i);
+                self.renew(i);
                 self.hear(i);
                 self.decide(i);
                 self.propose(i);
@@ -297,7 +311,7 @@ impl Model {
                 shard_of(&record).replicas.iter().filter(learner).copied().collect();
             if learners.is_empty() {
                 if self.chance(if self.migrations.contains_key(&config.table_id) { 30 } else { 2 }) {
-                    self.begin_move(record, &config);
+                    self.begin_move(shard_id, &config);
                 }
             } else if self.chance(15) {
                 self.go_on_moving(record, &learners, config);
@@ -305,7 +319,10 @@ impl Model {
         }
     }
 
-    fn begin_move(&mut self, mut record: v1::ShardRecord, config: &Config) {
+    /// By the record as its worker knows it.
+    fn begin_move(&mut self, shard_id: u64, config: &Config) {
+        let Some(worker) = self.worker_of(config.table_id) else { return };
+        let Some(mut record) = self.deciders[worker].mirror.shard(shard_id).cloned() else { return };
         let used: BTreeSet<u64> = config.stores.values().copied().collect();
         let targets = self.migrations.get(&config.table_id).unwrap_or(&self.truth.up);
         let free: Vec<u64> =
@@ -321,7 +338,7 @@ impl Model {
             self.next_replica += 1;
             record.shard.as_mut().expect("whole").replicas.push(learner);
         }
-        put(&mut self.state, record);
+        self.send(worker, self.tick, Op::PutShards(v1::PutShards { shards: vec![record] }));
     }
 
     fn go_on_moving(&mut self, mut record: v1::ShardRecord, learners: &[v1::Replica], mut config: Config) {
@@ -364,7 +381,7 @@ impl Model {
 
     /// Most words arrive; some are lost, some were said a while ago.
     fn hear(&mut self, decider: usize) {
-        if self.chance(60) {
+        if self.chance(60) && self.reaches_metadata(decider) {
             self.deciders[decider].mirror = self.state.clone();
         }
         // It ends and begins anew: it has heard nothing, and what it sent may still arrive.
@@ -384,12 +401,13 @@ impl Model {
         for store_id in self.state.stores().map(|s| s.store_id).collect::<Vec<_>>() {
             let up = self.truth.up.contains(&store_id);
             // A store that is down says nothing; now and then somebody sees its process.
-            if self.chance(if up { 70 } else { 30 }) {
+            if self.chance(if up { 70 } else { 30 }) && self.reaches(decider, store_id) {
                 self.deciders[decider].seen.note_store(store_id, store_seen(at_ms, up));
             }
         }
         for (shard_id, leader) in self.truth.leaders.clone() {
-            if !self.chance(60) {
+            let at = self.truth.configs[&shard_id].stores.get(&leader).copied();
+            if !self.chance(60) || at.is_some_and(|store_id| !self.reaches(decider, store_id)) {
                 continue;
             }
             let config = &self.truth.configs[&shard_id];
@@ -421,6 +439,7 @@ impl Model {
     }
 
     fn judge(&mut self, decider: usize, question: &Question) -> Decision {
+        self.count_circumstances(decider, &question.stores);
         self.inquire(decider, question);
         let settings = settings();
         let Decider { seen, mirror, .. } = &self.deciders[decider];
@@ -432,7 +451,8 @@ impl Model {
     }
 
     fn decide(&mut self, decider: usize) {
-        if !self.chance(40) {
+        let is_its_turn = if self.is_fenced { self.believes_to_hold(decider) } else { self.chance(40) };
+        if !is_its_turn {
             return;
         }
         let at = self.tick + self.random.random_range(0..8_u64) * self.random.random_range(0..2_u64);
@@ -442,7 +462,7 @@ impl Model {
             None => self.ask_for_some(decider),
         };
         if let Some(op) = op {
-            self.deciders[decider].pending.push((at, op));
+            self.send(decider, at, op);
         }
     }
 
@@ -527,10 +547,11 @@ impl Model {
     }
 
     fn propose(&mut self, decider: usize) {
-        let tick = self.tick;
-        let due: Vec<(u64, Op)> =
-            self.deciders[decider].pending.extract_if(.., |(at, _)| *at <= tick).collect();
-        for (_, mut op) in due {
+        let (tick, arrives) = (self.tick, self.reaches_metadata(decider));
+        let due: Vec<Sent> =
+            self.deciders[decider].pending.extract_if(.., |sent| arrives && sent.arrives <= tick).collect();
+        for sent in due {
+            let mut op = sent.op;
             if self.broken == Broken::CompareAndSet {
                 let current = v1::GateDecision {
                     revision: self.state.revision(),
@@ -559,7 +580,7 @@ impl Model {
             let is_safe =
                 |id| self.state.disruption_lease(id).is_some_and(|l| l.phase() == Phase::SafeToStop);
             let is_repeated = matches!(&op, Op::RenewDisruption(op) if is_safe(op.lease_id));
-            let Ok(result) = self.apply(op) else { continue };
+            let Some(result) = self.deliver(Sent { op, ..sent }) else { continue };
             if let Some(lease) = released {
                 self.count("released");
                 self.check_release(&lease);
@@ -568,6 +589,10 @@ impl Model {
                 self.count(if asking::asks(decider) { "granted by asking" } else { "granted by hearing" });
                 if is_late {
                     self.count("granted after other changes");
+                }
+                let is_here = |c: &&Config| c.stores.values().any(|id| lease.stores.contains(id));
+                if self.truth.configs.values().filter(is_here).any(|config| config.incoming.is_some()) {
+                    self.count("granted during a cut-over");
                 }
                 self.check_grant(&lease, stop);
             }
@@ -681,6 +706,21 @@ fn no_grant_ever_breaks_a_quorum() {
     assert!(often("granted by asking") + often("granted by hearing") > 1000, "{counts:?}");
     let all = ["granted by asking", "granted after other changes", "released", "split", "merged", "migrated"];
     assert!(all.iter().all(|what| often(what) > 100), "{counts:?}");
+    let circumstances = [
+        "asked during a split",
+        "asked during a merge",
+        "asked during a migration",
+        "asked during a cut-over",
+        "granted during a cut-over",
+        "asked while cut off from metadata",
+        "asked while cut off from stores",
+        "control lease changed hands",
+        "partitions changed hands",
+        "fenced by the control lease",
+        "fenced by a partition",
+    ];
+    assert!(circumstances.iter().all(|what| often(what) > 20), "{counts:?}");
+    println!("{counts:#?}");
 }
 
 /// The test of the test. The rules that are not here (a second report, a store's own word, agreement with

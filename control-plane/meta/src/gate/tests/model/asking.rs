@@ -18,7 +18,10 @@ impl Model {
             let calls =
                 if at_ms < now_ms { inquiry.first_calls(&mirror) } else { inquiry.second_calls(&mirror) };
             for call in calls {
-                if self.truth.up.contains(&call.store_id) && self.chance(95) {
+                if self.truth.up.contains(&call.store_id)
+                    && self.reaches(decider, call.store_id)
+                    && self.chance(95)
+                {
                     inquiry.note(&mirror, &settings(), &call, at_ms, &self.answer(call.store_id));
                 }
             }
