@@ -247,19 +247,25 @@ fn has_function(source: &str, function: &str) -> bool {
     source.match_indices(&name).any(|(at, _)| source[at + name.len()..].starts_with(['(', '<']))
 }
 
-#[test]
-fn every_function_that_the_map_names_is_there() {
-    let map = map();
-    let places = places(&map);
+fn assert_functions_are_there(page: &str) {
+    let text = std::fs::read_to_string(root().join(page)).expect("readable page");
+    let places = places(&text);
     assert!(places.len() > 20, "only {} places found: has their form changed?", places.len());
     for (file, function) in places {
         let source = std::fs::read_to_string(root().join(file));
-        let source = source.unwrap_or_else(|e| panic!("ARCHITECTURE.md names {file}: {e}"));
-        assert!(
-            has_function(&source, function),
-            "ARCHITECTURE.md names {file}: {function}, which is not there"
-        );
+        let source = source.unwrap_or_else(|e| panic!("{page} names {file}: {e}"));
+        assert!(has_function(&source, function), "{page} names {file}: {function}, which is not there");
     }
+}
+
+#[test]
+fn every_function_that_the_map_names_is_there() {
+    assert_functions_are_there("ARCHITECTURE.md");
+}
+
+#[test]
+fn every_test_that_a_scenario_names_is_there() {
+    assert_functions_are_there("docs/scenarios.md");
 }
 
 /// The headings of a page as links name them.

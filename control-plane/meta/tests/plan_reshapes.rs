@@ -234,3 +234,17 @@ fn a_table_that_is_deleted_in_the_middle_of_a_split_leaves_no_replica() {
         run.assert_settled(rounds);
     }
 }
+
+/// pegasus#1963: a split that could not go on held its table up for ever.
+#[test]
+fn a_split_whose_store_goes_away_is_given_up_and_holds_up_no_repair() {
+    let mut run = cluster(1, 4);
+    let id = ids(&run)[0];
+    let away = run.world.groups[&id].shard.replicas[2].store_id;
+    run.store(away).up = false;
+    begin(&mut run, id, Step::BeginSplit("m".into()), true).expect("nobody knows yet");
+    run.settle(15);
+    assert!(ids(&run) == [id] && !run.state.shards().any(is_reshaping));
+    run.settle(100);
+    run.assert_settled(1);
+}

@@ -69,6 +69,9 @@ async fn a_store_that_has_just_died_blocks_though_its_last_heartbeat_is_fresh() 
     stores[2].kill();
     let denied = acquire(&running, stores[0].id).await;
     assert!(denied.error.is_none() && !denied.done && denied.blocking_count == 1, "{denied:?}");
+    // cockroach#131843: a check that says no and not where.
+    let shard_ids: Vec<u64> = stores[0].world.lock().groups.keys().copied().collect();
+    assert_eq!(denied.blocking.iter().map(|shard| shard.shard_id).collect::<Vec<_>>(), shard_ids);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

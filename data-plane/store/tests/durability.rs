@@ -334,3 +334,26 @@ async fn a_copy_of_a_directory_takes_part_in_nothing_while_the_original_runs() {
     shutdown.begin();
     assert!(matches!(starts.await.expect("no panic"), Err(StoreError::Stopped)));
 }
+
+/// Scenario 25, apache/incubator-pegasus#895: a replica whose files were deleted came back empty, and nobody knew.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_whose_files_were_deleted_is_reported_lost_and_gives_no_vote() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.caller().put_once("k", "v", 1).await.expect("written");
+    for i in 0..3 {
+        cluster.down(i).await;
+    }
+    for part in ["log", "engine"] {
+        std::fs::remove_dir_all(cluster.nodes[0].dir.join(part)).expect("deleted");
+    }
+    cluster.nodes[0].fs = undb_vfs::SimFs::new(&cluster.nodes[0].dir);
+    for i in 0..3 {
+        cluster.up(i).await.expect("it starts");
+    }
+    assert_eq!(cluster.caller().get("k").await.expect("the other two have it").value, "v");
+    let (store, shard) = (cluster.nodes[0].store_id, cluster.shard.shard_id);
+    let report = cluster.control.wait("its report", |control| control.report(store, shard).cloned()).await;
+    assert!(report.fault.contains("must be replaced"), "{report:?}");
+    assert_eq!((report.term, report.last_index), (0, 0), "it took no part in the election");
+    cluster.create(0, 101, true).await.expect_err("it is not made anew under its name");
+}

@@ -168,3 +168,37 @@ async fn a_replica_that_slept_through_a_failed_merge_and_a_good_one_ends_equal()
     cluster.up(away).await.expect("starts");
     has_keys(&cluster, away, LEFT, 25).await;
 }
+
+/// Scenario 5, tikv#8034: the leader of the merged shard still leads, and has its lease.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shard_that_was_merged_away_never_answers_with_its_old_value() {
+    let cluster = Cluster::start(3).await;
+    prepared(&cluster).await;
+    split(&cluster).await;
+    assert!(caller(&cluster, RIGHT, 2).get("x").await.is_some());
+    let (left, right) = (leader(&cluster, LEFT).await, leader(&cluster, RIGHT).await);
+    let merge = v1::MergeOrder { shard_id: RIGHT, version: 2, store_id: cluster.nodes[right].store_id };
+    cluster.reshape(left, LEFT, 2, Step::Merge(merge)).await.expect("merged");
+    caller(&cluster, LEFT, 4).put("x", "new").await.expect("put");
+    for (i, version) in (0..3).flat_map(|i| [(i, 2), (i, 3)]) {
+        refusal(&cluster, &caller(&cluster, RIGHT, version), i, "x").await;
+    }
+}
+
+/// pegasus#1963: a split that did not end left the table without writes.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_split_that_stops_half_way_holds_up_no_write_also_after_all_stores_lost_power() {
+    let mut cluster = Cluster::start(3).await;
+    prepared(&cluster).await;
+    cluster.caller().put_once("x", "prepared", 500).await.expect("put");
+    for i in 0..3 {
+        cluster.crash(i, i as u64).await;
+    }
+    for i in 0..3 {
+        cluster.up(i).await.expect("starts");
+    }
+    cluster.caller().put_once("x", "restarted", 501).await.expect("put");
+    // And it can still happen.
+    split(&cluster).await;
+    assert_eq!(caller(&cluster, RIGHT, 2).get("x").await.expect("there").value, "restarted");
+}

@@ -41,7 +41,10 @@ pub struct World {
     forgotten: HashSet<(u64, u64)>,
     pub faults: VecDeque<Fault>,
     pub silent: HashSet<u64>,
+    pub cluster_id: &'static str,
     pub leader: u64,
+    /// Of shards that have another one.
+    pub leaders: HashMap<u64, u64>,
     pub term: u64,
     pub tells_leader: bool,
     pub shards: Vec<v1::Shard>,
@@ -54,7 +57,7 @@ pub struct World {
     pub large: Vec<(u64, u32)>,
     pub resolves: u64,
     pub messages: u64,
-    sessions: u64,
+    pub sessions: u64,
     /// Which session each message came by, and whether it was large.
     pub came_by: Vec<(u64, bool)>,
     /// What leaders say of the time; 0: nothing, as older ones.
@@ -101,7 +104,9 @@ impl Cluster {
             forgotten: HashSet::new(),
             faults: VecDeque::new(),
             silent: HashSet::new(),
+            cluster_id: "test",
             leader: 1,
+            leaders: HashMap::new(),
             term: 1,
             tells_leader: true,
             shards,
@@ -241,14 +246,18 @@ impl World {
         if self.silent.contains(&store) {
             return Handled::Silence;
         }
-        let now_ms = if store == self.leader { self.now_ms } else { 0 };
+        let leader = self.leaders.get(&header.shard_id).copied().unwrap_or(self.leader);
+        let now_ms = if store == leader { self.now_ms } else { 0 };
         let answer = |result| Handled::Answer(v1::KvResponse { id, result: Some(result), now_ms });
         let refuse = |error| answer(kv_response::Result::Error(error));
-        if store != self.leader {
+        if header.cluster_id != self.cluster_id {
+            return refuse(wire_error(ErrorCode::ClusterMismatch, ""));
+        }
+        if store != leader {
             let mut error = wire_error(ErrorCode::NotLeader, "");
             if self.tells_leader {
-                error.leader_store_id = self.leader;
-                error.leader_replica_id = header.shard_id * 10 + self.leader;
+                error.leader_store_id = leader;
+                error.leader_replica_id = header.shard_id * 10 + leader;
                 error.term = self.term;
             }
             return refuse(error);
@@ -418,10 +427,11 @@ impl access_server::Access for Front {
         &self,
         _: Request<v1::DiscoverRequest>,
     ) -> Result<Response<v1::DiscoverResponse>, Status> {
+        let world = self.0.lock();
         Ok(Response::new(v1::DiscoverResponse {
-            cluster_id: "test".into(),
+            cluster_id: world.cluster_id.into(),
             incarnation: 1,
-            routers: self.0.lock().routers.clone(),
+            routers: world.routers.clone(),
             ..Default::default()
         }))
     }
