@@ -245,6 +245,25 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              lastPlace:
+                description: |-
+                  The place that the control plane showed last; unset while it is being told another one. A move that is begun there
+                  afterwards is written into the spec. In every other case the spec wins.
+                properties:
+                  factor:
+                    description: Its number of copies.
+                    format: int64
+                    minimum: 0.0
+                    type: integer
+                  revision:
+                    description: "Of metadata, when it was sent there; 0: it has never moved."
+                    format: int64
+                    minimum: 0.0
+                    type: integer
+                  storeCluster:
+                    description: Its StoreCluster.
+                    type: string
+                type: object
               migration:
                 description: Its move, while one is under way.
                 properties:

@@ -271,7 +271,7 @@ pub async fn reconcile<R: Reconcile>(named: Arc<Named<R::Kind>>, ctx: Arc<Ctx>) 
         Err(Failed { error, .. }) if error.is_conflict() => Ok(Requeue::requeue(R::BUSY)),
         Err(Failed { error, is_reported }) => {
             if !is_reported {
-                report_failure::<R>(&ctx, &subject, &error).await;
+                report_failure::<R>(&ctx, &subject, subject.object.status(), &error).await;
             }
             match error.needs_a_person() {
                 true => Ok(Requeue::requeue(REFUSED)),
@@ -324,7 +324,14 @@ async fn pass<R: Reconcile>(ctx: &Ctx, subject: &mut Subject<R::Kind>) -> Result
         apply::patch_status(ctx, &subject.object, read, &first).await?;
     }
 
-    let acted = Box::pin(R::act(ctx, &seen, &plan)).await?;
+    let acted = match Box::pin(R::act(ctx, &seen, &plan)).await {
+        // IMPORTANT: on top of what was written first. What failed may have been done all the same.
+        Err(error) if !error.is_conflict() => {
+            report_failure::<R>(ctx, subject, Some(&first), &error).await;
+            return Err(Failed { error, is_reported: true });
+        }
+        acted => acted?,
+    };
     if acted.is_gone {
         return Ok(Requeue::await_change());
     }
@@ -347,8 +354,12 @@ async fn pass<R: Reconcile>(ctx: &Ctx, subject: &mut Subject<R::Kind>) -> Result
 }
 
 /// A pass that could not even look says so in the conditions; what was seen before stays.
-async fn report_failure<R: Reconcile>(ctx: &Ctx, subject: &Subject<R::Kind>, error: &Error) {
-    let read = subject.object.status();
+async fn report_failure<R: Reconcile>(
+    ctx: &Ctx,
+    subject: &Subject<R::Kind>,
+    read: Option<&R::Status>,
+    error: &Error,
+) {
     let before = read.cloned().unwrap_or_default();
     let mut status = before.clone();
     let condition = conditions::failure(error, R::KNOWN_BY_CONTROL_PLANE);

@@ -21,6 +21,8 @@ pub struct FakeControl {
 pub struct State {
     /// It does not answer at all.
     pub down: bool,
+    /// It takes the next object that is applied, and is down from then on.
+    pub ends_at_apply: bool,
     pub status: v1::StatusResponse,
     pub leases: Vec<v1::DisruptionLease>,
     pub objects: Vec<String>,
@@ -78,9 +80,9 @@ impl ControlApi for FakeControl {
     }
 
     async fn apply(&self, object_json: String) -> Result<ApplyOutcome> {
-        self.called(format!("apply {object_json}"), |_| ApplyOutcome {
-            result: "configured".into(),
-            warnings: Vec::new(),
+        self.called(format!("apply {object_json}"), |s| {
+            s.down = s.ends_at_apply;
+            ApplyOutcome { result: "configured".into(), warnings: Vec::new() }
         })
     }
 

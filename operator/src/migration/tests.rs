@@ -52,9 +52,17 @@ fn after() -> Value {
 }
 
 impl World {
+    /// By a move that is newer than all before.
     fn has_table(&self, spec: Value) {
+        let shown = self.control.with(|c| c.objects.first().and_then(|json| json.parse::<Value>().ok()));
+        let before = shown.and_then(|shown| shown["status"]["placedAtRevision"].as_u64());
+        self.has_table_since(spec, before.map_or(0, |revision| revision + 1));
+    }
+
+    fn has_table_since(&self, spec: Value, revision: u64) {
         let mut status = json!({"ready": true, "tableId": 9, "shards": 1, "shardsAvailable": 1});
         status["storeCluster"] = spec["storeCluster"].clone();
+        status["placedAtRevision"] = revision.into();
         let shown = json!({"spec": spec, "status": status});
         self.control.with(|c| c.objects = vec![shown.to_string()]);
     }
@@ -107,6 +115,22 @@ impl World {
 
     fn table(&self) -> Value {
         self.server.get(TABLES, NS, "orders").expect("there")
+    }
+
+    async fn edit(&self, spec: Value) {
+        let tables: kube::Api<Table> = kube::Api::namespaced(self.ctx.client.clone(), NS);
+        let edit = kube::api::Patch::Merge(json!({"spec": spec}));
+        tables.patch("orders", &Default::default(), &edit).await.expect("edited");
+    }
+
+    /// A pass that tells the control plane, and never learns that it was heard.
+    async fn table_pass_without_an_end(&self, taken: Value) {
+        let table: Table = serde_json::from_value(self.table()).expect("a Table");
+        self.control.with(|c| c.ends_at_apply = true);
+        let _failed = reconcile::<Tables>(by_name(&table), self.ctx.clone()).await;
+        self.control.with(|c| (c.ends_at_apply, c.down) = (false, false));
+        assert!(!self.applied().is_empty());
+        self.has_table(taken);
     }
 
     fn cancel(&self) {
@@ -228,4 +252,53 @@ async fn a_table_follows_a_move_that_was_begun_in_the_control_plane_and_an_edit_
     let edit = kube::api::Patch::Merge(json!({"spec": {"storeCluster": "third"}}));
     tables.patch("orders", &Default::default(), &edit).await.expect("edited");
     assert_eq!(world.table_pass().await[0]["spec"]["storeCluster"], "third");
+}
+
+#[tokio::test]
+async fn an_edit_that_is_undone_wins_though_the_pass_that_applied_it_never_ended() {
+    let world = world().await;
+    world.edit(after()).await;
+    world.table_pass_without_an_end(after()).await;
+    world.edit(before()).await;
+    let applied = world.table_pass().await;
+    assert_eq!(world.table()["spec"], before());
+    assert_eq!(applied[0]["spec"]["storeCluster"], "old");
+}
+
+#[tokio::test]
+async fn a_cancel_wins_though_the_pass_that_handed_the_move_over_never_ended() {
+    let world = world().await;
+    world.pass().await;
+    world.table_pass_without_an_end(after()).await;
+    world.has_migration("Moving");
+    world.cancel();
+    world.pass().await;
+    world.pass().await;
+    let applied = world.table_pass().await;
+    assert_eq!(world.table()["spec"], before());
+    assert_eq!(applied.last().expect("the Table")["spec"]["storeCluster"], "old");
+}
+
+#[tokio::test]
+async fn the_spec_wins_over_metadata_that_was_restored_and_a_move_after_that_is_followed() {
+    let world = world().await;
+    world.begin().await;
+    world.has_table_since(before(), 0);
+    let applied = world.table_pass().await;
+    assert_eq!(world.table()["spec"], after());
+    assert_eq!(applied[0]["spec"]["storeCluster"], "new");
+    world.has_table_since(after(), 1000);
+    world.table_pass().await;
+    world.has_table(before());
+    assert!(world.table_pass().await.is_empty());
+    assert_eq!(world.table()["spec"], before());
+}
+
+#[tokio::test]
+async fn an_edit_of_something_else_does_not_take_a_new_factor_back() {
+    let world = world().await;
+    world.has_table(json!({"storeCluster": "old", "replication": {"factor": 5}}));
+    world.edit(json!({"ttlSeconds": 60})).await;
+    assert_eq!(world.table_pass().await, Vec::<Value>::new());
+    assert_eq!(world.table()["spec"]["replication"], json!({"factor": 5}));
 }

@@ -5,15 +5,19 @@
 //! a person edits it                       applied; the control plane moves it
 //! a TableMigration edits it, with MARK    the migration is applied first, so that its pace holds from the first byte
 //! `undb move table` moved it there        the object follows, unless it has an edit of its own that is not applied yet
+//! restored metadata has an old place      applied again
 //! ```
+//! `status.lastPlace` tells them apart. IMPORTANT: it is taken away before an edit is applied. Else a pass that dies after
+//! that would leave a move of our own that looks like somebody else's, and who undoes the edit would be overruled.
 
+use super::status::Shown;
 use crate::apply::{FIELD_MANAGER, api};
 use crate::ctx::Ctx;
 use crate::error::Result;
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
-use undb_spec::k8s::{Table, TablePlace, TableSpec};
+use undb_spec::k8s::{LastPlace, Table, TablePlace, TableSpec};
 
 /// On a Table: the TableMigration that has edited it, until the control plane has that one.
 pub const MARK: &str = "undb.io/migration";
@@ -26,6 +30,22 @@ pub fn of(spec: &TableSpec) -> TablePlace {
 /// No replica would move between the two.
 pub fn is_same(one: &TablePlace, other: &TablePlace) -> bool {
     (&one.store_cluster, one.factor) == (&other.store_cluster, other.factor)
+}
+
+/// What the control plane showed last, unless the spec has been given another place since.
+pub(super) fn agreed(table: &Table) -> Option<&LastPlace> {
+    let (last, spec) = (table.status.as_ref()?.last_place.as_ref()?, &table.spec);
+    ((&last.store_cluster, last.factor) == (&spec.store_cluster, spec.replication.factor)).then_some(last)
+}
+
+/// Where somebody has sent the table by way of the control plane, since that and the spec agreed.
+pub(super) fn moved_by_another(table: &Table, shown: &Shown) -> Option<TablePlace> {
+    let (here, there) = (of(&table.spec), shown.place()?);
+    let is_newer = table.status.as_ref()?.table_id == shown.table_id
+        && shown.placed_at_revision > agreed(table)?.revision;
+    // It may have been edited meanwhile.
+    let min_available = if here.factor == there.factor { here.min_available } else { there.min_available };
+    (is_newer && !is_same(&here, &there)).then_some(TablePlace { min_available, ..there })
 }
 
 pub fn mark_of(table: &Table) -> Option<&str> {

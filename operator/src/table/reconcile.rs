@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use undb_sdk::ErrorCode;
-use undb_spec::k8s::{ControlPlane, Table, TablePlace, TableSpec, TableStatus};
+use undb_spec::k8s::{ControlPlane, Table, TableSpec, TableStatus};
 use undb_spec::{ControlPlaneRef, DeletionPolicy};
 
 /// What is next.
@@ -107,6 +107,7 @@ impl Reconcile for Tables {
     }
 
     fn first(seen: &Seen<'_, Self>, status: &mut TableStatus) {
+        status.last_place = place::agreed(&seen.subject.object).cloned();
         if let Ok(Step::Delete { now }) = Self::plan(seen) {
             status::leaving(leaving(now), status, seen.subject.object.metadata.generation, seen.now_ms);
         }
@@ -211,7 +212,7 @@ pub(super) fn object_json(table: &Table, newer: Newer) -> String {
 async fn keep(ctx: &Ctx, seen: &Seen<'_, Tables>, control: &dyn ControlApi) -> Result<Option<Shown>> {
     let Subject { object: table, namespace, name, .. } = seen.subject;
     if let Some(shown) = shown_by(control, name).await? {
-        if let Some(there) = moved_by_another(table, &shown) {
+        if let Some(there) = place::moved_by_another(table, &shown) {
             place::edit(ctx, table, &there, None).await?;
             let note = format!(
                 "the control plane was told to move it to {}; the spec says so now",
@@ -240,24 +241,6 @@ async fn keep(ctx: &Ctx, seen: &Seen<'_, Tables>, control: &dyn ControlApi) -> R
         }
     }
     shown_by(control, name).await
-}
-
-/// The control plane has taken the place that the spec says, and has the table elsewhere by now.
-fn moved_by_another(table: &Table, shown: &Shown) -> Option<TablePlace> {
-    let status = table.status.as_ref()?;
-    let is_applied =
-        status.applied_generation.is_some_and(|applied| Some(applied) == table.metadata.generation);
-    let there = place::of(&serde_json::from_value(shown.spec.clone()).ok()?);
-    let has_moved = status.table_id == shown.table_id && !place::is_same(&there, &place::of(&table.spec));
-    if is_applied {
-        return has_moved.then_some(there);
-    }
-    // Something else of it was edited meanwhile. That must not send the table back.
-    let was_edited =
-        status.store_cluster.as_ref() != Some(&table.spec.store_cluster) || place::mark_of(table).is_some();
-    let is_elsewhere = has_moved && there.store_cluster != table.spec.store_cluster;
-    (is_elsewhere && !was_edited)
-        .then(|| TablePlace { store_cluster: there.store_cluster, ..place::of(&table.spec) })
 }
 
 /// None: there is no such table.

@@ -3,7 +3,7 @@
 use crate::conditions::{Condition, Status};
 use crate::driver::Reported;
 use serde_json::Value;
-use undb_spec::k8s::{ShardCounts, TableMove, TableStatus};
+use undb_spec::k8s::{LastPlace, ShardCounts, TableMove, TablePlace, TableStatus};
 
 /// What the control plane says of a table: its object with a `status`, as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,9 +19,17 @@ pub struct Shown {
     /// As it was last applied there, by whomever.
     pub spec: Value,
     pub store_cluster: Option<String>,
+    /// Of metadata, when it was last sent somewhere; 0: never.
+    pub placed_at_revision: u64,
     pub migration: Option<TableMove>,
     /// How it stands with its quota, in a word.
     pub quota: Option<String>,
+}
+
+impl Shown {
+    pub fn place(&self) -> Option<TablePlace> {
+        Some(super::place::of(&serde_json::from_value(self.spec.clone()).ok()?))
+    }
 }
 
 /// Reads it; what is missing counts as not there, never as fine.
@@ -39,6 +47,7 @@ pub fn shown(json: &str) -> Option<Shown> {
         quota: status.pointer("/quota/state").and_then(Value::as_str).map(Into::into),
         spec: object["spec"].clone(),
         store_cluster: status["storeCluster"].as_str().map(Into::into),
+        placed_at_revision: status["placedAtRevision"].as_u64().unwrap_or(0),
         migration: status.get("migration").map(|m| serde_json::from_value(m.clone()).unwrap_or_default()),
         shards: ShardCounts {
             total,
@@ -72,6 +81,11 @@ pub fn of_table(shown: Option<&Shown>, status: &mut TableStatus, generation: Opt
     };
     (status.table_id, status.applied_generation) = (shown.table_id, generation);
     (status.store_cluster, status.migration) = (shown.store_cluster.clone(), shown.migration.clone());
+    status.last_place = shown.place().map(|TablePlace { store_cluster, factor, .. }| LastPlace {
+        store_cluster,
+        factor,
+        revision: shown.placed_at_revision,
+    });
     status.phase = Some(phase.into());
     status.shards = Some(shown.shards.clone());
     status.quota = shown.quota.clone();

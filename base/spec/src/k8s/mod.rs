@@ -43,4 +43,4 @@ pub use migration::{TableMigrationStatus, TablePlace};
 pub use router::{ProxySpec, ProxyTlsSpec, Router, RouterSpec, RouterStatus, RoutingSpec, ServiceType};
 pub use store::{Store, StoreSpec, StoreStatus};
 pub use store_cluster::{BlockedBy, LeaseStatus, ShardCounts, StoreClusterStatus};
-pub use table::{TableMove, TableStatus};
+pub use table::{LastPlace, TableMove, TableStatus};

@@ -30,11 +30,27 @@ pub struct TableStatus {
     /// Where the control plane keeps it, or moves it to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub store_cluster: Option<String>,
+    /// The place that the control plane showed last; unset while it is being told another one. A move that is begun there
+    /// afterwards is written into the spec. In every other case the spec wins.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_place: Option<LastPlace>,
     /// Its move, while one is under way.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub migration: Option<TableMove>,
     /// Ready, FullyReplicated, Placed, Reconciling, Stalled.
     pub conditions: Vec<Condition>,
+}
+
+/// Where the control plane had a table, and since when.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct LastPlace {
+    /// Its StoreCluster.
+    pub store_cluster: String,
+    /// Its number of copies.
+    pub factor: u32,
+    /// Of metadata, when it was sent there; 0: it has never moved.
+    pub revision: u64,
 }
 
 /// A move of a table, in short.

@@ -124,6 +124,10 @@ fn table(view: &View<'_>, record: &v1::TableRecord) -> Value {
     if behind > 0 {
         status["shardsWithOldOptions"] = behind.into();
     }
+    // By it the operator tells a move that is new from an old place that has come back with restored metadata.
+    if let Some(last) = record.migrations.last() {
+        status["placedAtRevision"] = last.attempt.into();
+    }
     if let Some(migration) = migrations::of_table(view, record) {
         status["migration"] = migration;
     }
