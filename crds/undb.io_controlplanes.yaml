@@ -101,7 +101,9 @@ spec:
               control:
                 default:
                   replicas: 2
-                description: The processes that place and repair shards; one of them leads.
+                description: >-
+                  The processes that place and repair shards; one of them leads, and three or
+                  more share the tables.
                 properties:
                   replicas:
                     default: 2
@@ -301,6 +303,11 @@ spec:
                     maximum: 604800.0
                     minimum: 10.0
                     type: integer
+                  sharesWork:
+                    description: |-
+                      Whether the processes of control share the tables, or one does everything and the others stand by; unset: three or
+                      more share them.
+                    type: boolean
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .downSeconds

@@ -12,7 +12,7 @@ spec:
   access: {replicas: 2}
   tls: {enabled: true}
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain}
-  tuning: {balanceReplicas: true, disconnectedSeconds: 20, downSeconds: 1800}
+  tuning: {balanceReplicas: true, disconnectedSeconds: 20, downSeconds: 1800, sharesWork: false}   # sharesWork: true from 3 of control on
   paused: false
 ---
 apiVersion: undb.io/v1alpha1

@@ -51,6 +51,9 @@ pub struct Tuning {
     /// Seconds of silence until its replicas are made again elsewhere.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub down_seconds: Option<u32>,
+    /// Its processes share the tables. They begin to once the cluster's level allows it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub shares_work: bool,
     /// A test setting: the gate answers yes to everything.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub unsafe_gate_off: bool,
@@ -98,6 +101,7 @@ pub fn control(place: &Place<'_>, tuning: &Tuning) -> String {
     set(&mut decides, "disconnected_ms", milliseconds(tuning.disconnected_seconds));
     set(&mut decides, "down_ms", milliseconds(tuning.down_seconds));
     set(&mut decides, "balance_moves_per_store_max", (tuning.balance_replicas == Some(false)).then_some(0));
+    set(&mut decides, "shares_work", tuning.shares_work.then_some(true));
     set(&mut decides, "unsafe_gate_off", tuning.unsafe_gate_off.then_some(true));
     render(
         place,

@@ -14,6 +14,8 @@ use undb_spec::{ResourcesSpec, VolumeRetention};
 /// Annotation of a ControlPlane: another text asks for another certificate authority.
 pub const ROTATE_CA: &str = "undb.io/rotate-ca";
 const MEMBERS: [u32; 3] = [1, 3, 5];
+/// Two processes of control are one and its spare, which restarts without anybody noticing. Who asks for more wants them to work.
+const SHARING_REPLICAS_MIN: u32 = 3;
 
 /// Resolved.
 #[derive(Clone, Debug, PartialEq)]
@@ -70,6 +72,7 @@ pub fn resolve(parent: &ControlPlane, default_image: &str, is_gate_off: GateOff)
             balance_replicas: spec.tuning.balance_replicas,
             disconnected_seconds: spec.tuning.disconnected_seconds,
             down_seconds: spec.tuning.down_seconds,
+            shares_work: spec.tuning.shares_work.unwrap_or(spec.control.replicas >= SHARING_REPLICAS_MIN),
             unsafe_gate_off: is_gate_off == GateOff::Yes,
         },
         pod_template: spec.pod_template.as_ref().and_then(|template| serde_json::to_value(template).ok()),

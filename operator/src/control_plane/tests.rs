@@ -412,3 +412,17 @@ fn the_pods_of_metadata_are_as_they_were_agreed_on() {
     }
     assert_eq!(text, golden, "UPDATE=1 writes what is now");
 }
+
+#[tokio::test]
+async fn three_processes_of_control_share_the_tables_unless_they_are_told_otherwise() {
+    let of = |spec: Value| {
+        let parent = world(spec).parent();
+        let desired = resolve(&parent, "undb:1", GateOff::No).expect("resolved");
+        let shares = desired.config(Role::Control, "id").contains("shares_work = true");
+        (shares, desired.template_hash(Role::Control, "id"))
+    };
+    let (two, three) = (of(json!({})), of(json!({"control": {"replicas": 3}})));
+    assert!(!two.0 && three.0 && two.1 != three.1, "those that run are restarted for it");
+    assert_eq!(of(json!({"control": {"replicas": 3}, "tuning": {"sharesWork": false}})), two);
+    assert_eq!(of(json!({"tuning": {"sharesWork": true}})), three);
+}

@@ -28,7 +28,7 @@ pub struct ControlPlaneSpec {
     /// The members that keep metadata.
     #[serde(default)]
     pub metadata: MetadataSpec,
-    /// The processes that place and repair shards; one of them leads.
+    /// The processes that place and repair shards; one of them leads, and three or more share the tables.
     #[serde(default)]
     pub control: ComponentSpec,
     /// The processes that clients and the operator ask.
@@ -161,6 +161,10 @@ pub struct TuningSpec {
     /// Seconds of silence until its replicas are made again elsewhere; unset: 1800.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub down_seconds: Option<u32>,
+    /// Whether the processes of control share the tables, or one does everything and the others stand by; unset: three or
+    /// more share them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shares_work: Option<bool>,
 }
 
 /// What is.
