@@ -5,7 +5,7 @@ mod harness;
 
 use harness::roles::Roles;
 use harness::store::{eventually, healthy};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::ops::Range;
 use undb_proto::v1::{self, StoreAction, router_client::RouterClient};
 use undb_sdk::{Admin, Client, Options};
@@ -17,18 +17,28 @@ struct Cluster {
     router: String,
     options: Options,
     admin: Admin,
+    /// Where each worker listens, and the rest of its configuration.
+    workers: [String; 3],
+    worker: String,
 }
 
 impl Cluster {
-    /// The first worker holds the control lease.
-    async fn start() -> Self {
+    /// With so many workers. The first holds the control lease.
+    async fn start(count: usize, more_tuning: &str) -> Self {
         let address = |()| undb_runtime::listen::unused_address().expect("a free port").to_string();
         let ([meta, router, access], workers) = ([(); 3].map(address), [(); 3].map(address));
         let options = Options::new([access.clone()]);
         let admin = Admin::new(&options).expect("an address");
-        let mut cluster = Self { roles: Roles::new(), router: router.clone(), options, admin };
-        let worker =
-            format!("meta = [{meta:?}]\n[tuning]\nshares_work = true\nlease_ttl_ms = 3000\nsuspect_ms = 0");
+        let tuning = "shares_work = true\nlease_ttl_ms = 3000\nsuspect_ms = 0";
+        let worker = format!("meta = [{meta:?}]\n[tuning]\n{tuning}\n{more_tuning}");
+        let mut cluster = Self {
+            roles: Roles::new(),
+            router: router.clone(),
+            options,
+            admin,
+            workers: workers.clone(),
+            worker: worker.clone(),
+        };
         cluster.run("meta", &meta, "dir = \"${TEST_DIR}/meta\"");
         cluster.run(WORKERS[0], &workers[0], &worker);
         cluster.run("router", &router, &format!("meta = [{meta:?}]"));
@@ -38,7 +48,10 @@ impl Cluster {
             cluster.run(name, &address(()), &config);
         }
         healthy(&cluster.admin).await;
-        (1..3).for_each(|at| cluster.run(WORKERS[at], &workers[at], &worker));
+        (1..count).for_each(|at| cluster.run(WORKERS[at], &workers[at], &worker));
+        for worker in &WORKERS[1..count] {
+            cluster.until_logged(worker, "control partitions changed").await;
+        }
         cluster
     }
 
@@ -57,11 +70,7 @@ impl Cluster {
     async fn make_tables(&self, numbers: Range<u64>) {
         let names = || numbers.clone().map(|n| format!("t{n}"));
         for name in names() {
-            let table = json!({"apiVersion": "undb.io/v1alpha1", "kind": "Table", "metadata": {"name": name}, "spec": {}});
-            eventually("a table", async || {
-                self.admin.apply(table.to_string(), false).await.map_err(|e| e.to_string())
-            })
-            .await;
+            self.apply("Table", &name, json!({})).await;
         }
         assert_eq!(healthy(&self.admin).await.tables, numbers.end + 1);
         let client = Client::connect(self.options.clone()).await.expect("the cluster is there");
@@ -70,6 +79,80 @@ impl Cluster {
             let put = async || client.table(&name).await?.put("name", name.clone()).await;
             eventually("a write", async || put().await.map_err(|e| e.to_string())).await;
         }
+    }
+
+    async fn apply(&self, kind: &str, name: &str, spec: Value) {
+        let object =
+            json!({"apiVersion": "undb.io/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec});
+        eventually(kind, async || {
+            self.admin.apply(object.to_string(), false).await.map_err(|e| e.to_string())
+        })
+        .await;
+    }
+
+    /// The objects of a kind that belong to a table, once they are as wanted.
+    async fn until(&self, kind: &str, table: &str, holds: impl Fn(&[Value]) -> bool) -> Vec<Value> {
+        let (name, of) = if kind == "tables" { (table, "") } else { ("", table) };
+        eventually(&format!("{kind} of {table}"), async || {
+            let found = self.admin.get(kind, name, of).await.map_err(|e| e.to_string())?;
+            let objects: Vec<Value> = found.iter().map(|json| json.parse().expect("JSON")).collect();
+            if holds(&objects) { Ok(objects) } else { Err(found.join("\n")) }
+        })
+        .await
+    }
+
+    /// New tables, until each of two workers has one: that of the holder of the lease first.
+    async fn table_of_each(&self) -> [String; 2] {
+        let mut found = [None, None];
+        for n in 0.. {
+            self.make_tables(n..n + 1).await;
+            let name = format!("t{n}");
+            let shard = self.shard_ids(&name, 1).await[0];
+            let has_made = |worker: &&str| {
+                let log = self.roles.log(worker);
+                log.lines().any(|line| line.contains(&format!("shard {shard} is new")))
+            };
+            found[WORKERS.iter().position(has_made).expect("one has placed it")] = Some(name);
+            if found.iter().all(Option::is_some) {
+                break;
+            }
+        }
+        found.map(|name| name.expect("found"))
+    }
+
+    async fn shard_ids(&self, table: &str, count: usize) -> Vec<u64> {
+        let shards = self.until("shards", table, |shards| shards.len() == count).await;
+        shards.iter().filter_map(|shard| shard["metadata"]["name"].as_str()?.parse().ok()).collect()
+    }
+
+    /// Until its last move is done, with both shards of the table on this engine.
+    async fn until_moved(&self, table: &str, engine: &str) {
+        let is_done = |all: &[Value]| all.last().is_some_and(|last| last["status"]["phase"] == "Done");
+        let moves = self.until("migrations", table, is_done).await;
+        assert!(
+            moves.last().and_then(|last| last["status"]["replicasCompared"].as_u64()) >= Some(6),
+            "{moves:?}"
+        );
+        let copies = |shards: &[Value]| json!(shards).to_string().matches(&format!("{engine:?}")).count();
+        self.until("shards", table, |shards| copies(shards) == 6).await;
+    }
+
+    /// Gives the table a quota that it is over, or none, and waits until both shards refuse writes, or take them.
+    async fn hold_to(&self, client: &Client, table: &str, store_cluster: &str, quota: Value) {
+        self.apply("Table", table, json!({"storeCluster": store_cluster, "quota": quota})).await;
+        for key in ["a", "z"] {
+            eventually(&format!("{table} with the quota {quota}"), async || {
+                let put = async { client.table(table).await?.put(key, vec![7; 4000]).await }.await;
+                match &put {
+                    Err(error) if !quota.is_null() && error.code() == v1::ErrorCode::TableFull => Ok(()),
+                    Ok(_) if quota.is_null() => Ok(()),
+                    _ => Err(format!("{put:?}")),
+                }
+            })
+            .await;
+        }
+        let state = if quota.is_null() { Value::Null } else { json!("Full") };
+        self.until("tables", table, |found| found[0]["status"]["quota"]["state"] == state).await;
     }
 
     async fn is_led(&self, table: &str) -> Result<(), String> {
@@ -88,10 +171,7 @@ impl Cluster {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn workers_share_the_tables_and_finish_the_work_of_those_that_are_killed() {
-    let mut cluster = Cluster::start().await;
-    for worker in &WORKERS[1..] {
-        cluster.until_logged(worker, "control partitions changed").await;
-    }
+    let mut cluster = Cluster::start(3, "").await;
     cluster.make_tables(0..16).await;
     for worker in WORKERS {
         cluster.until_logged(worker, "create_replica").await;
@@ -118,4 +198,67 @@ async fn workers_share_the_tables_and_finish_the_work_of_those_that_are_killed()
         let record = client.table(&name).await.expect("a route").get("name").await.expect("an answer");
         assert_eq!(record.expect("it was written").value, name.as_bytes());
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tables_of_two_workers_split_keep_to_quotas_and_move_also_when_one_is_killed_on_the_way() {
+    // A copy for balance that is under way when a move begins gets the new engine, and is not compared.
+    let mut cluster = Cluster::start(2, "share_default_stores = true\nbalance_moves_per_store_max = 0").await;
+    cluster.apply("StoreCluster", "small", json!({"engine": {"type": "lsm"}})).await;
+    let tables = cluster.table_of_each().await;
+    let client = Client::connect(cluster.options.clone()).await.expect("the cluster is there");
+    for table in &tables {
+        cluster.hold_to(&client, table, "default", Value::Null).await;
+        let shard = cluster.shard_ids(table, 1).await[0];
+        let split = async || cluster.admin.split_shard(shard, None).await.map_err(|e| e.to_string());
+        eventually("a split in the middle", split).await;
+        cluster.shard_ids(table, 2).await;
+        cluster.hold_to(&client, table, "default", json!({"bytes": "2Ki"})).await;
+        cluster.hold_to(&client, table, "small", Value::Null).await;
+    }
+    for table in &tables {
+        cluster.until_moved(table, "lsm").await;
+        let shown = cluster.until("tables", table, |_| true).await;
+        assert!(
+            shown[0]["status"]["placedAtRevision"].as_u64() > Some(0),
+            "the operator goes by it: {shown:?}"
+        );
+    }
+
+    // At one byte a second only the first copy is made, so neither move can end before the kill.
+    let back = async |cluster: &Cluster, pace: Value| {
+        for table in &tables {
+            let spec = json!({"table": table, "to": "default", "bytesPerSecond": pace});
+            cluster.apply("TableMigration", &format!("{table}-back"), spec).await;
+        }
+    };
+    back(&cluster, json!("1")).await;
+    let has_begun = |all: &[Value]| {
+        let status = &all[all.len() - 1]["status"];
+        status["shardsMoving"] != 0 || status["replicasCompared"] != 0
+    };
+    cluster.until("migrations", &tables[1], has_begun).await;
+    cluster.roles.kill(WORKERS[1]);
+    back(&cluster, Value::Null).await;
+    for table in &tables {
+        cluster.until_moved(table, "separated").await;
+        cluster.hold_to(&client, table, "default", json!({"bytes": "2Ki"})).await;
+        let table = client.table(table).await.expect("a route");
+        for key in ["a", "z"] {
+            assert_eq!(
+                table.get(key).await.expect("an answer").expect("it was written").value,
+                vec![7; 4000]
+            );
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_that_stores_cannot_reach_gives_its_partitions_up() {
+    let mut cluster = Cluster::start(1, "disconnected_ms = 5000").await;
+    let [_, listen, nobody] = cluster.workers.clone();
+    cluster.run(WORKERS[1], &listen, &format!("advertise = {nobody:?}\n{}", cluster.worker));
+    cluster.until_logged(WORKERS[1], "control partitions changed").await;
+    cluster.make_tables(0..8).await;
+    assert!(cluster.roles.log(WORKERS[1]).contains("control partitions given up"));
 }

@@ -3,13 +3,25 @@
 //! The holder answers people, registers stores, keeps the gate and writes down what concerns stores. Shards and tables are
 //! planned by the worker of their partition, or by the holder while there are no workers (`undb_meta`, `apply/workers.rs`).
 //! Being a worker costs one proposal in a third of `lease_ttl_ms`.
+//!
+//! A worker that is out of touch with the stores stops asking, and its partitions go to the others. That is safe also where the
+//! stores are to blame: the holder never gives up, and can do everything.
 
+use super::execute::{authority, client};
 use super::shared::Control;
 use crate::error::CallError;
+use futures::future::join_all;
 use std::time::Duration;
 use tokio::time::Instant;
 use undb_meta::Feature;
+use undb_meta::destruction::is_superseded;
+use undb_meta::plan::View;
 use undb_proto::v1::{self, meta_command::Op};
+
+/// Stores that a worker calls with each renewal, to see that it can.
+const CALLED_MAX: usize = 3;
+/// A worker that has given up tries again after so many times `disconnected_ms`. Each try holds its tables up.
+const REST_TIMES: u32 = 30;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Duty {
@@ -52,7 +64,10 @@ impl Control {
 pub(super) async fn keep(control: Control) {
     let (lease, ttl_ms) = (&control.0.lease, control.0.tuning.lease_ttl_ms);
     let ttl = Duration::from_millis(ttl_ms);
-    loop {
+    let disconnected_ms = control.0.tuning.disconnected_ms;
+    // In rounds, not by the clock: while metadata is away there are none, and stores are refused.
+    let (mut bad_rounds, bad_rounds_max) = (0, (disconnected_ms / (ttl_ms / 3)).max(3));
+    for round in 0.. {
         if control.0.meta.ready().await.allows(Feature::Motion) {
             let op = v1::KeepWorker { owner: lease.owner().into(), address: lease.address().into(), ttl_ms };
             let asked = Instant::now();
@@ -61,6 +76,43 @@ pub(super) async fn keep(control: Control) {
                 Err(error) => tracing::debug!(%error, "no worker now"),
             }
         }
-        tokio::time::sleep(ttl / 3).await;
+        let (problem, ()) = tokio::join!(out_of_touch(&control, round, ttl / 3), tokio::time::sleep(ttl / 3));
+        bad_rounds = if problem.is_some() { bad_rounds + 1 } else { 0 };
+        if let Some(problem) = problem.filter(|_| bad_rounds >= bad_rounds_max) {
+            tracing::error!(problem, address = lease.address(), "control partitions given up");
+            tokio::time::sleep(Duration::from_millis(disconnected_ms).saturating_mul(REST_TIMES)).await;
+            bad_rounds = 0;
+        }
     }
+}
+
+/// Why this worker can do nothing for its partitions, if so.
+async fn out_of_touch(control: &Control, round: usize, within: Duration) -> Option<&'static str> {
+    let duty = control.duty().filter(|duty| !duty.is_holder)?;
+    let (heard, expected) = control.planning_for(duty.share).view(&control.0.meta.state(), heard_stores);
+    if heard.len() * 2 < expected {
+        return Some("most stores do not reach this worker; check its `advertise`, and the network");
+    }
+    let answers = async |store_id: u64| {
+        let Ok(mut client) = client(control, store_id) else { return false };
+        let request = v1::ListReplicasRequest {
+            authority: Some(authority(control, duty.lease, store_id)),
+            only: Some(v1::ShardIds::default()),
+            ..Default::default()
+        };
+        matches!(tokio::time::timeout(within, client.list_replicas(request)).await, Ok(Ok(_)))
+    };
+    let first = (round * CALLED_MAX).checked_rem(heard.len())?;
+    let called = heard.iter().cycle().skip(first).take(CALLED_MAX.min(heard.len()));
+    let is_answered = join_all(called.map(|id| answers(*id))).await.contains(&true);
+    (!is_answered).then_some("this worker reaches no store; check their `advertise`, and the network")
+}
+
+/// Those that it hears, and how many it should: all of which the holder has not written down that they are silent.
+fn heard_stores(view: &View<'_>) -> (Vec<u64>, usize) {
+    let is_expected = |store: &&v1::StoreRecord| {
+        store.state() != v1::StoreState::StoreRemoved && !is_superseded(store) && store.silent_ms == 0
+    };
+    let expected = || view.state.stores().filter(is_expected).map(|store| store.store_id);
+    (expected().filter(|id| view.is_fresh(*id)).collect(), expected().count())
 }
