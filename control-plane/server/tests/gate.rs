@@ -11,9 +11,13 @@ use undb_server::{Running, embedded};
 async fn three_stores(dir: &std::path::Path, unsafe_gate_off: bool) -> (Running, Vec<support::FakeStore>) {
     let mut config = config(dir);
     config.tuning.unsafe_gate_off = unsafe_gate_off;
+    with_stores(config, 3).await
+}
+
+async fn with_stores(config: embedded::Config, count: usize) -> (Running, Vec<support::FakeStore>) {
     let running = embedded::start(config, support::shutdown()).await.expect("the control plane starts");
     let world = Shared::new(parking_lot::Mutex::new(World::default()));
-    let stores = start_stores(&world, 3, running.address.to_string()).await;
+    let stores = start_stores(&world, count, running.address.to_string()).await;
     eventually("a healthy cluster", || {
         let mut client = admin(&running);
         async move {
@@ -29,10 +33,14 @@ async fn three_stores(dir: &std::path::Path, unsafe_gate_off: bool) -> (Running,
 }
 
 async fn acquire(running: &Running, store: u64) -> v1::DisruptionResponse {
+    acquire_all(running, &[store]).await
+}
+
+async fn acquire_all(running: &Running, stores: &[u64]) -> v1::DisruptionResponse {
     let request = v1::AcquireDisruptionRequest {
         kind: DisruptionKind::Restart as i32,
-        stores: vec![store],
-        holder: format!("test/{store}"),
+        stores: stores.into(),
+        holder: format!("test/{stores:?}"),
         ttl_ms: 10_000,
         max_duration_ms: 60_000,
         ..Default::default()
@@ -128,4 +136,50 @@ async fn no_store_stops_by_the_memory_of_a_process_that_has_lost_the_control_lea
     assert_eq!(taken.into_inner().error, None);
     let answer = may_stop(0).await;
     assert!(!answer.done && answer.error.is_some(), "{answer:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_store_that_is_back_leaves_the_lease_that_it_shares_with_one_that_is_not() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut config = config(dir.path());
+    config.tuning.balance_moves_per_store_max = 0;
+    let (running, stores) = with_stores(config, 6).await;
+    let table =
+        r#"{"apiVersion": "undb.io/v1alpha1", "kind": "Table", "metadata": {"name": "t"}, "spec": {}}"#;
+    let holders = eventually("a replica on each store", || async {
+        let request = v1::ApplyRequest { object_json: table.into(), ..Default::default() };
+        admin(&running).apply(request).await.map_err(|e| e.to_string())?;
+        let world = stores[0].world.lock();
+        let of = |store: &support::FakeStore| Some(world.reports(store.id).first()?.shard.as_ref()?.shard_id);
+        stores.iter().map(of).collect::<Option<Vec<u64>>>().ok_or_else(|| "some have none".to_owned())
+    })
+    .await;
+    let other = holders.iter().position(|shard| *shard != holders[0]).expect("two shards");
+    let (back, away) = (&stores[0], &stores[other]);
+    let v1::DisruptionLease { lease_id, token, .. } = eventually("a lease", || async {
+        let answer = acquire_all(&running, &[back.id, away.id]).await;
+        answer.lease.clone().filter(|_| answer.done).ok_or_else(|| format!("{answer:?}"))
+    })
+    .await;
+    away.kill();
+    let wanted = DisruptionPhase::CatchingUp as i32;
+    let request = v1::DisruptionStatusRequest { lease_id, token, wanted, ..Default::default() };
+    assert!(admin(&running).disruption_status(request).await.expect("an answer").into_inner().done);
+    let release = || async {
+        let request = v1::ReleaseDisruptionRequest { lease_id, token };
+        let answer = admin(&running).release_disruption(request).await.expect("an answer").into_inner();
+        assert!(!answer.done, "{answer:?}");
+        let is_narrow = answer.lease.as_ref().is_some_and(|lease| lease.stores == [away.id]);
+        is_narrow.then_some(()).ok_or_else(|| format!("{answer:?}"))
+    };
+    eventually("a lease over the one that is away", release).await;
+    eventually("the same again", release).await;
+
+    let beside = |at: usize| (0..6).find(|n| *n != at && holders[*n] == holders[at]).expect("three copies");
+    eventually("a lease beside the one that is back", || async {
+        let answer = acquire(&running, stores[beside(0)].id).await;
+        answer.done.then_some(()).ok_or_else(|| format!("{answer:?}"))
+    })
+    .await;
+    assert!(!acquire(&running, stores[beside(other)].id).await.done);
 }

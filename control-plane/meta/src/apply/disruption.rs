@@ -88,7 +88,7 @@ impl State {
     }
 
     /// Gone is gone: its stores count again, so each is proven up, or holds nothing, or was never
-    /// allowed to stop. Repeated, it finds nothing and says so.
+    /// allowed to stop. Repeated, it finds nothing and says so. Where only some are proven up, the lease stays for the others.
     pub(super) fn release_disruption(&mut self, op: v1::ReleaseDisruption) -> Done {
         if !self.disruption_leases.contains_key(&op.lease_id) {
             return unchanged(v1::MetaResult::default());
@@ -108,12 +108,21 @@ impl State {
                     "a lease ends after CATCHING_UP, with its stores proven up; renew it with that phase";
                 return Err(Reject::conflict(message));
             }
-            if let Some(store_id) = holding.iter().find(|id| !op.proven_up.contains(id)) {
+            let is_back = |id: &u64| op.proven_up.contains(id);
+            let away = holding.iter().find(|id| !is_back(id));
+            // Below the level there may be members that would refuse it, and all must come to the same.
+            let goes_in_part = holding.iter().any(is_back) && self.allows(Feature::Motion);
+            if let Some(store_id) = away.filter(|_| !goes_in_part) {
                 return Err(Reject::conflict(format!(
                     "store {store_id} is not proven up; it counts as down"
                 )));
             }
             self.check_decision(op.decision, &lease.stores)?;
+            if away.is_some() {
+                let mut lease = lease.clone();
+                lease.stores.retain(|id| !(is_back(id) && holding.contains(id)));
+                return self.write_lease(lease);
+            }
         }
         self.disruption_leases.remove(&op.lease_id);
         let change = v1::MetaChange { deleted_disruption_leases: vec![op.lease_id], ..Default::default() };

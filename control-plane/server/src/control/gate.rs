@@ -158,7 +158,7 @@ impl Control {
         v1::DisruptionResponse { done: true, ..self.denied(denial, &asked, Some(lease)) }
     }
 
-    /// Cancels a drain, or ends a lease whose stores are proven up.
+    /// Cancels a drain, or ends a lease whose stores are proven up. Of several, those that are leave it.
     pub(super) async fn release(&self, request: v1::ReleaseDisruptionRequest) -> Answer {
         let epoch = self.owned().map_err(|(error, _)| error)?;
         let v1::ReleaseDisruptionRequest { lease_id, token } = request;
@@ -176,11 +176,17 @@ impl Control {
             let state = self.0.meta.state();
             let Some(lease) = held(&state).transpose()? else { return gone() };
             let mut op = v1::ReleaseDisruption { lease_id, token, ..Default::default() };
+            let mut others = None;
             if lease.phase() == Phase::CatchingUp {
                 let decision = self.judge_back(&state, &asked, &lease);
                 count(lease.kind(), "release", &decision);
                 match decision {
-                    Decision::Denied(denial) => return Ok(self.denied(denial, &asked, Some(lease))),
+                    Decision::Denied(denial) => {
+                        let Some((back, decision)) = self.some_back(&state, &asked, &lease) else {
+                            return Ok(self.denied(denial, &asked, Some(lease)));
+                        };
+                        (op.proven_up, op.decision, others) = (back, Some(decision), Some(denial));
+                    }
                     Decision::Granted(decision) => {
                         (op.proven_up, op.decision) = (lease.stores, Some(decision))
                     }
@@ -188,9 +194,12 @@ impl Control {
             }
             let revision = state.revision();
             drop(state);
-            if self.propose_decided(epoch, revision, Op::ReleaseDisruption(op)).await?.is_some() {
+            if let Some(result) = self.propose_decided(epoch, revision, Op::ReleaseDisruption(op)).await? {
                 self.0.reports.stirred.notify_one();
-                return Ok(self.respond(true, &asked, None));
+                return Ok(match others.zip(result.disruption_lease) {
+                    Some((denial, lease)) => self.denied(denial, &asked, Some(lease)),
+                    None => self.respond(true, &asked, None),
+                });
             }
         }
         Err(unsettled())
@@ -230,6 +239,23 @@ impl Control {
             return Decision::Granted(gate::granted(state, self.now()));
         }
         gate::proven_up(state, asked.inquiry.observations(), &self.0.gate, self.now(), lease)
+    }
+
+    /// The stores of a lease that are proven up each by itself, if there are any.
+    fn some_back(
+        &self,
+        state: &State,
+        asked: &Asked,
+        lease: &v1::DisruptionLease,
+    ) -> Option<(Vec<u64>, v1::GateDecision)> {
+        let is_back = |id: &u64| {
+            let alone = v1::DisruptionLease { stores: vec![*id], ..lease.clone() };
+            state.shards_on(*id).next().is_some()
+                && matches!(self.judge_back(state, asked, &alone), Decision::Granted(_))
+        };
+        let decision = gate::granted(state, self.now());
+        let back: Vec<u64> = lease.stores.iter().copied().filter(is_back).collect();
+        (!back.is_empty() && state.allows(undb_meta::Feature::Motion)).then_some((back, decision))
     }
 
     /// None: metadata has changed since the decision, so decide again.
@@ -287,32 +313,6 @@ impl Control {
             blocking_count: u32::try_from(denial.blocking_count).unwrap_or(u32::MAX),
             blocking: denial.blocking.into_iter().map(blocking_shard).collect(),
             ..self.respond(false, asked, lease)
-        }
-    }
-}
-
-/// Keeps the gauges of leases; never returns.
-pub(super) async fn keep_gauges(control: Control) {
-    const PHASES: [(Phase, &str); 4] = [
-        (Phase::Draining, "draining"),
-        (Phase::SafeToStop, "safe_to_stop"),
-        (Phase::Stopped, "stopped"),
-        (Phase::CatchingUp, "catching_up"),
-    ];
-    metrics::gauge!("undb_control_gate_off").set(f64::from(u8::from(control.0.tuning.unsafe_gate_off)));
-    let mut seen = control.0.meta.seen();
-    loop {
-        seen.borrow_and_update();
-        let (state, now_ms) = (control.0.meta.state(), control.now().wall_ms);
-        for (phase, name) in PHASES {
-            let count = state.disruption_leases().filter(|l| l.phase() == phase).count();
-            metrics::gauge!("undb_control_disruption_leases", "phase" => name).set(count as f64);
-        }
-        let expired = state.disruption_leases().filter(|l| l.expires_at_ms <= now_ms).count();
-        metrics::gauge!("undb_control_disruption_leases_expired").set(expired as f64);
-        // Keep-alives of metadata wake this too, every 2 s: a lease expires without any change.
-        if seen.changed().await.is_err() {
-            return;
         }
     }
 }

@@ -23,6 +23,7 @@ mod execute;
 mod explain;
 mod gate;
 mod gate_ask;
+mod gate_gauges;
 mod gate_since;
 mod gather;
 mod kind;
@@ -111,7 +112,7 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
     shell.tasks.spawn_until_end("control-lease", keep);
     shell.tasks.spawn_until_end("control-driver", driver::drive(control.clone()));
     shell.tasks.spawn_until_end("control-level", level::keep(control.clone()));
-    shell.tasks.spawn_until_end("control-gate-gauges", gate::keep_gauges(control.clone()));
+    shell.tasks.spawn_until_end("control-gate-gauges", gate_gauges::keep(control.clone()));
     // Ready also without the lease, since it names the holder. Else only one process could ever be ready, and
     // a rollout of several would never end.
     let known = control.clone();

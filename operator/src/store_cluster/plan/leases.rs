@@ -5,6 +5,7 @@
 //! wanted still (roll, scale-in)      goes on where it was begun: `roll`, `scale`
 //! Pod gone                           MarkStopped; the fence is closed; the Pod is made again
 //! fences closed, Pods run            FinishLease, again and again until the stores are proven up
+//! of a node's stores only some run   the same, once no evicted Pod is left: those that are proven up leave the lease
 //! ```
 
 use super::{Action, Plan};
@@ -129,10 +130,18 @@ fn end(lease: &Lease, stores: &[&StoreSeen], plan: &mut Plan) {
     let is_done = |s: &&StoreSeen| s.is_state(State::Removed) || s.is_running();
     // A removal whose Pod is gone waits for its record to go; one that was called off ends.
     let is_ended = stores.iter().all(is_done) || lease.phase() == Phase::Draining;
-    if is_ended {
+    // IMPORTANT: not while a Pod that was told yes is there. It may be proven up, and end a moment later.
+    let is_past_eviction = |s: &&StoreSeen| match (&lease.holder, &s.pod) {
+        (Some(holder @ Holder::Eviction(_)), Some(pod)) => !pod.is_terminating && !holder.evicts(&pod.uid),
+        (Some(Holder::Eviction(_)), None) => true,
+        _ => false,
+    };
+    let is_ended_in_part = stores.iter().any(|s| s.is_running()) && stores.iter().all(is_past_eviction);
+    if !is_ended && !is_removal {
+        plan.act(Action::KeepLease { lease: lease.clone() });
+    }
+    if is_ended || is_ended_in_part {
         let stores = stores.iter().map(|s| s.name.clone()).collect();
         plan.act(Action::FinishLease { lease: lease.clone(), stores });
-    } else if !is_removal {
-        plan.act(Action::KeepLease { lease: lease.clone() });
     }
 }

@@ -369,6 +369,13 @@ impl ControlApi for Sim {
                     assert!(!lease.stores.contains(&id), "a lease ends while the fence is open");
                 }
                 w.leases.retain(|l| l.lease_id != lease_id);
+            } else if lease.phase() == Phase::CatchingUp {
+                let stays = |id: &u64| w.replicas_on(*id) == 0 || !w.is_up(*id);
+                let stores: Vec<u64> = lease.stores.iter().copied().filter(stays).collect();
+                w.leases
+                    .iter_mut()
+                    .filter(|l| l.lease_id == lease_id)
+                    .for_each(|l| l.stores = stores.clone());
             }
             Ok(response(Some(lease), is_done))
         })

@@ -132,3 +132,32 @@ async fn a_lease_over_the_stores_of_a_node_lives_until_all_are_back_and_opens_no
     }
     assert!(settle(&sim, 20).await);
 }
+
+#[tokio::test]
+async fn a_store_that_is_back_is_given_back_while_the_next_pod_of_another_of_its_node_is_pending() {
+    let sim = zoned(6, 0).await;
+    let ids = {
+        let mut world = sim.state.lock();
+        let uids = ["s-0", "s-3"].map(|name| world.stores[name].seen.pod.clone().expect("a pod").uid);
+        let holder = crate::gate::Holder::of_evictions(uids.iter().map(String::as_str)).to_string();
+        let ids = ["s-0", "s-3"].map(|name| world.id_of(name).expect("registered"));
+        let all: Vec<u64> = world.records.keys().copied().filter(|id| !ids.contains(id)).collect();
+        world.shards = vec![[ids[0], all[0], all[1]].into(), [ids[1], all[2], all[3]].into()];
+        world.grant(undb_proto::v1::DisruptionKind::Restart, &ids, &holder, &[]).expect("granted");
+        world.leases[0].phase = undb_proto::v1::DisruptionPhase::Stopped as i32;
+        world.stores.get_mut("s-0").and_then(|s| s.seen.pod.as_mut()).expect("a pod").uid = "the next".into();
+        world.terminate("s-3");
+        ids
+    };
+    pass(&sim, |_| {}).await;
+    assert_eq!(leased(&sim.state.lock()), ids.into(), "a Pod that is ending could still be proven up");
+    {
+        let mut world = sim.state.lock();
+        let pod = world.stores.get_mut("s-3").and_then(|s| s.seen.pod.as_mut()).expect("a pod");
+        (pod.uid, pod.is_terminating, pod.is_running, pod.is_pending) =
+            ("another".into(), false, false, true);
+    }
+    pass(&sim, |_| {}).await;
+    assert_eq!(leased(&sim.state.lock()), [ids[1]].into());
+    assert!(settle(&sim, 20).await);
+}
