@@ -30,11 +30,17 @@ impl Roles {
 
     /// Starts one with the configuration `NAME.toml`, in which `${TEST_DIR}` is the directory.
     pub fn start(&mut self, name: &str) {
+        self.start_with(name, &[]);
+    }
+
+    /// The same with more in its environment.
+    pub fn start_with(&mut self, name: &str, env: &[(&str, &str)]) {
         let role = name.split('-').next().unwrap_or(name);
         let log = File::options().create(true).append(true).open(self.file(&format!("{name}.log")));
         let process = command()
             .args(["run", role, "--config", &self.file(&format!("{name}.toml"))])
             .env("TEST_DIR", self.dir.path())
+            .envs(env.iter().copied())
             .stdin(Stdio::null())
             .stderr(log.expect("a log"))
             .spawn();

@@ -137,7 +137,8 @@ impl Control {
         let id = old.store_id;
         // Another process is at its address, so its own does not run. Silence alone would not prove that.
         let asked = self.ask(epoch, replacing(state, id), &[id]).await;
-        match self.judge(state, &asked) {
+        // IMPORTANT: by metadata as it is now. Asking takes its time, and below the level any write undoes a decision.
+        match self.judge(&self.0.meta.state(), &asked) {
             Decision::Granted(decision) => Ok(Some(decision)),
             Decision::Denied(denial) => {
                 let why = match denial.refusal.is_empty() {

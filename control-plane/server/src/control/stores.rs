@@ -106,7 +106,8 @@ impl Control {
         }
         // A person says that it does not run. The gate believes that only of a store that is also silent.
         let asked = self.ask(epoch, replacing(state, id), &[id]).await;
-        Ok(match self.judge(state, &asked) {
+        // IMPORTANT: by metadata as it is now. Asking takes its time, and below the level any write undoes a decision.
+        Ok(match self.judge(&self.0.meta.state(), &asked) {
             Decision::Granted(decision) => Ok(Some(decision)),
             Decision::Denied(denial) => Err(denial),
         })
