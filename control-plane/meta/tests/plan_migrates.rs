@@ -150,7 +150,7 @@ impl Moving {
             self.old.iter().chain(&self.new).copied().filter(|id| !self.is_away(*id)).collect::<Vec<_>>()
         {
             let mut reports = self.run.world.reports(id);
-            reports.iter_mut().for_each(|report| report.live_bytes = COPY_BYTES);
+            reports.iter_mut().for_each(|report| report.live_bytes = self.run.copy_bytes);
             self.run.seen.note_report(id, now_ms, self.run.settings.disconnected_ms, reports).clock_ms =
                 now_ms;
         }
@@ -522,6 +522,21 @@ fn the_bandwidth_is_kept_and_the_time_left_follows_from_it() {
     arrives_once(&mut moving, "slowly");
     let seconds = (moving.migration().ended_at_ms - moving.migration().started_at_ms) / 1000;
     assert!((11 * 20..=13 * 20).contains(&seconds), "{seconds} s");
+}
+
+#[test]
+fn no_time_left_is_said_that_nothing_bears_out() {
+    let mut moving = Moving::new(4, 3);
+    moving.send("new", 3);
+    moving.pace(v1::MigrationPace { bytes_per_s: COPY_BYTES * 1000, concurrency: 1, ..Default::default() });
+    assert_eq!(moving.progress().seconds_left, None, "so high a limit is not what it waits for");
+    while moving.migration().compared_replicas == 0 {
+        moving.rounds(1);
+    }
+    assert!(moving.progress().seconds_left.is_some(), "{:?}", moving.progress());
+    moving.run.copy_bytes = COPY_BYTES * 1000;
+    moving.rounds(1);
+    assert_eq!(moving.progress().seconds_left, None, "the time of small copies says nothing of large ones");
 }
 
 #[test]

@@ -7,6 +7,12 @@ use crate::state::shard_of;
 use undb_proto::v1;
 
 const MINUTES_PER_DAY: u64 = 24 * 60;
+/// A small copy takes its time for being made and compared, whatever it holds. So its rate says nothing of those that are more than
+/// so many times as large, unless it has `TELLING_BYTES_MIN`.
+const LARGER_TIMES_MAX: u64 = 4;
+const TELLING_BYTES_MIN: u64 = 64 << 20;
+/// A bandwidth that allows for less is not what a move waits for.
+const LIMITED_S_MIN: u64 = 60;
 
 /// Of one migration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,8 +44,11 @@ pub fn progress(view: &View<'_>, table: &v1::TableRecord, migration: &v1::Migrat
     let home = Home::of(view, table);
     // An empty shard takes its time too.
     let (mut weight, mut weight_left) = (0_u128, 0_u128);
+    let (mut copies_left, mut is_sized) = (0, true);
     for record in records {
         let (bytes, copies) = (view.live_bytes(shard_of(record).shard_id), home.copies_left(record) as u64);
+        copies_left += copies;
+        is_sized &= copies == 0 || view.leader(shard_of(record).shard_id).is_some();
         let has_arrived = home.has_arrived(view, record);
         progress.shards_done += u64::from(has_arrived);
         progress.shards_moving += u64::from(!has_arrived && is_moving(view, record));
@@ -50,13 +59,22 @@ pub fn progress(view: &View<'_>, table: &v1::TableRecord, migration: &v1::Migrat
     let percent = ((weight - weight_left) * 100).checked_div(weight).unwrap_or(0);
     progress.percent = percent.min(99) as u32;
     progress.window_opens_in = window_opens_in(view, &pace);
-    let expected = if bytes_per_s == 0 { pace.bytes_per_s } else { bytes_per_s };
-    let goes_on = expected > 0 && !pace.paused && migration.halted.is_empty();
-    progress.seconds_left = progress.window_opens_in.filter(|_| goes_on).map(|wait_minutes| {
-        let open_minutes = window_minutes(&pace, 0).0;
-        with_closed_hours(progress.left_bytes.div_ceil(expected), open_minutes, wait_minutes)
-    });
+    let goes_on = is_sized && !pace.paused && migration.halted.is_empty();
+    let work_s = work_s(migration, &progress, copies_left).filter(|_| goes_on);
+    progress.seconds_left = work_s
+        .zip(progress.window_opens_in)
+        .map(|(work_s, wait_minutes)| with_closed_hours(work_s, window_minutes(&pace, 0).0, wait_minutes));
     progress
+}
+
+/// What the copies that are left will take. None: nothing tells yet.
+fn work_s(migration: &v1::Migration, far: &Progress, copies_left: u64) -> Option<u64> {
+    let copied_bytes = migration.compared_bytes.checked_div(migration.compared_replicas).unwrap_or(0);
+    let next_bytes = far.left_bytes.checked_div(copies_left).unwrap_or(0);
+    let is_telling = copied_bytes >= TELLING_BYTES_MIN || next_bytes <= copied_bytes * LARGER_TIMES_MAX;
+    let at = |bytes_per_s: u64| (bytes_per_s > 0).then(|| far.left_bytes.div_ceil(bytes_per_s));
+    let limited_s = at(migration.pace.unwrap_or_default().bytes_per_s).filter(|s| *s >= LIMITED_S_MIN);
+    at(far.bytes_per_s).filter(|_| is_telling).or(limited_s)
 }
 
 /// Each window that is used up is followed by the rest of its day.
