@@ -11,6 +11,7 @@
 //! After the loss of a zone it visits 2,000 shards, those with the fewest live copies first, and says that there is more.
 
 use super::scope::{Due, Scope};
+use super::traffic::Traffic;
 use super::{Lost, Now, Observations, Plan, Settings, Subject, View, plan_within};
 use crate::State;
 use crate::apply::replicas;
@@ -32,6 +33,7 @@ pub struct Agenda {
     state: State,
     observations: Observations,
     standings: BTreeMap<u64, Standing>,
+    traffic: Traffic,
     changed: Queue,
     open: Queue,
     /// The open shard whose turn is next.
@@ -100,9 +102,11 @@ impl Agenda {
     ) -> Plan {
         let view = View::new(state, observations, settings, now);
         self.note_changes(&view);
+        debug_assert_eq!(self.traffic, Traffic::count(&view));
         self.note_times(&view);
         let scope = self.take_scope(&view);
-        let (mut plan, scope) = plan_within(View::new(state, observations, settings, now), scope);
+        let (mut plan, scope) =
+            plan_within(View::new(state, observations, settings, now), scope, &self.traffic);
         // IMPORTANT: rules that go through records of the state come past shards of other workers, and see no replica of them.
         plan.tasks.retain(|task| match due_of(&view, task.action.subject()) {
             Some(Due::Shard(id)) => view.is_ours(id),
@@ -153,7 +157,10 @@ impl Agenda {
         }
         shards.sort_unstable();
         shards.dedup();
-        shards.into_iter().for_each(|id| self.changed.put(view, id));
+        for id in shards {
+            self.traffic.note(view, id);
+            self.changed.put(view, id);
+        }
     }
 
     fn wake_rules(&mut self) {

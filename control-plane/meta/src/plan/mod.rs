@@ -52,6 +52,7 @@ mod scope;
 mod shard;
 mod store;
 mod table;
+mod traffic;
 mod view;
 
 pub use agenda::Agenda;
@@ -264,13 +265,13 @@ pub fn plan(state: &State, observations: &Observations, settings: &Settings, now
 /// The same, with what waits. It looks at every shard; an [`Agenda`] does not.
 pub fn plan_and_waits(state: &State, observations: &Observations, settings: &Settings, now: Now) -> Plan {
     let view = View::new(state, observations, settings, now);
-    let scope = Scope::whole(&view);
-    plan_within(view, scope).0
+    let (scope, traffic) = (Scope::whole(&view), traffic::Traffic::count(&view));
+    plan_within(view, scope, &traffic).0
 }
 
 /// All rules, in the order of their urgency.
-fn plan_within(view: View<'_>, scope: Scope) -> (Plan, Scope) {
-    let (load, led) = (place::Load::count(&view), evacuate::led(&view));
+fn plan_within(view: View<'_>, scope: Scope, traffic: &traffic::Traffic) -> (Plan, Scope) {
+    let (load, led) = (place::Load::new(traffic), evacuate::led(&view));
     let mut planner = Planner {
         view,
         scope,

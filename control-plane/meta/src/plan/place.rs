@@ -5,6 +5,7 @@
 //! last choice is still one: a table that waits for a better store serves nobody.
 
 use super::balance::clashes;
+use super::traffic::{Flow, Traffic};
 use super::{Planner, View};
 use crate::DEFAULT_NAME;
 use crate::destruction::is_superseded;
@@ -17,52 +18,28 @@ use undb_proto::v1::{self, Role, StoreState};
 const NO_ROOM: &str = "has too little free disk";
 const WEIGHS_BYTES_MIN: u64 = 1 << 20;
 
-/// Replicas per store, those that this plan adds included.
+/// What stores give and get, with what this plan adds.
 pub(super) struct Load {
-    replicas: BTreeMap<u64, u64>,
-    learners: BTreeMap<u64, u32>,
-    /// Replicas that a learner is being made for, though they still serve.
-    leaving: BTreeMap<u64, u32>,
-    /// Bytes of the shards that learners receive. What of them is there already counts twice.
-    coming_bytes: BTreeMap<u64, u64>,
+    flows: BTreeMap<u64, Flow>,
+    /// Replicas that metadata does not list yet.
+    added: BTreeMap<u64, u64>,
 }
 
 impl Load {
-    pub fn count(view: &View<'_>) -> Self {
-        let (replicas, learners, leaving) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        let mut load = Self { replicas, learners, leaving, coming_bytes: BTreeMap::new() };
-        for record in view.state.shards_with_learner() {
-            let replicas = crate::apply::replicas(record);
-            for replica in replicas.iter().filter(|r| r.role() == Role::Learner) {
-                load.add(replica.store_id, replica.role(), view.live_bytes(shard_of(record).shard_id));
-            }
-            if let Some(store_id) = leaves(view, replicas) {
-                *load.leaving.entry(store_id).or_default() += 1;
-            }
-        }
-        let listed = view.state.stores().map(|s| (s.store_id, view.state.replica_count(s.store_id) as u64));
-        load.replicas = listed.filter(|(_, count)| *count > 0).collect();
-        load
+    pub fn new(traffic: &Traffic) -> Self {
+        Self { flows: traffic.by_store.clone(), added: BTreeMap::new() }
     }
 
-    /// True when metadata lists a replica there, or is about to.
-    pub fn holds_any(&self, store_id: u64) -> bool {
-        self.replicas.contains_key(&store_id)
+    fn flow(&self, store_id: u64) -> Flow {
+        self.flows.get(&store_id).copied().unwrap_or_default()
     }
 
     fn add(&mut self, store_id: u64, role: Role, bytes: u64) {
-        *self.replicas.entry(store_id).or_default() += 1;
+        *self.added.entry(store_id).or_default() += 1;
         if role == Role::Learner {
-            *self.learners.entry(store_id).or_default() += 1;
-            *self.coming_bytes.entry(store_id).or_default() += bytes;
+            self.flows.entry(store_id).or_default().add(Flow::learner(bytes));
         }
     }
-}
-
-/// The store that the most urgent replica leaves, when it leaves one that serves.
-fn leaves(view: &View<'_>, replicas: &[v1::Replica]) -> Option<u64> {
-    let lost = replicas.iter().filter_map(|r| Some((view.lost_replica(r)?, r.store_id)));
-    lost.min().filter(|(why, _)| why.is_planned()).map(|(_, store_id)| store_id)
 }
 
 /// Where a new replica may go.
@@ -153,7 +130,7 @@ impl<'a> Planner<'a> {
 
     fn offer(&self, store: &'a v1::StoreRecord) -> Offer<'a> {
         let id = store.store_id;
-        let coming = self.load.coming_bytes.get(&id).copied().unwrap_or(0);
+        let coming = self.load.flow(id).coming_bytes;
         let stats = self.view.fresh(id).map(|seen| &seen.stats);
         Offer {
             store,
@@ -162,8 +139,13 @@ impl<'a> Planner<'a> {
             receives_more: self.receives_more(id),
             room_bytes: stats.and_then(|stats| room_bytes(stats)?.checked_sub(coming)),
             bytes: stats.map_or(0, |stats| stats.live_bytes).saturating_add(coming),
-            replicas: self.load.replicas.get(&id).copied().unwrap_or(0),
+            replicas: self.replica_count(id),
         }
+    }
+
+    /// That metadata lists there, or is about to.
+    pub(super) fn replica_count(&self, store_id: u64) -> u64 {
+        self.view.state.replica_count(store_id) as u64 + self.load.added.get(&store_id).copied().unwrap_or(0)
     }
 
     fn add_replica(&mut self, store_id: u64, role: Role, bytes: u64) {
@@ -203,21 +185,20 @@ impl<'a> Planner<'a> {
     /// A full disk is a fault of every replica on it: one more shard may come only if it fits beside those
     /// that are on their way.
     fn has_room(&self, store_id: u64, bytes: u64) -> bool {
-        let coming = self.load.coming_bytes.get(&store_id).copied().unwrap_or(0);
-        self.view.fits(store_id, coming.saturating_add(bytes))
+        self.view.fits(store_id, self.load.flow(store_id).coming_bytes.saturating_add(bytes))
     }
 
     fn receives_more(&self, store_id: u64) -> bool {
-        self.load.learners.get(&store_id).is_none_or(|n| *n < self.view.settings.moves_per_store_max)
+        self.load.flow(store_id).learners < self.view.settings.moves_per_store_max.max(1)
     }
 
     /// One more leaves a store that serves, if it may.
     pub(super) fn gives_more(&self, store_id: u64) -> bool {
-        self.load.leaving.get(&store_id).is_none_or(|n| *n < self.view.settings.moves_per_store_max)
+        self.load.flow(store_id).leaving < self.view.settings.moves_per_store_max.max(1)
     }
 
     pub(super) fn note_leaving(&mut self, store_id: u64) {
-        *self.load.leaving.entry(store_id).or_default() += 1;
+        self.load.flows.entry(store_id).or_default().add(Flow::LEAVING);
     }
 }
 

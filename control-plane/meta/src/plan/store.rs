@@ -12,7 +12,7 @@ impl Planner<'_> {
             let id = store.store_id;
             // A superseded store may still come back with its disk. It is fenced only when no shard needs
             // that any more.
-            if self.load.holds_any(id) {
+            if self.replica_count(id) > 0 {
                 continue;
             }
             let expected_revision = store.revision;
