@@ -32,6 +32,7 @@ fn cluster_control_reads_what_the_operator_writes() {
         balance_replicas: Some(false),
         disconnected_seconds: Some(5),
         down_seconds: Some(60),
+        shares_work: true,
         unsafe_gate_off: true,
     };
     for place in places() {

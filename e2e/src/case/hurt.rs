@@ -15,6 +15,7 @@ use undb_sdk::Admin;
 
 const FAULTS: [Fault; 3] = [Fault::Kill, Fault::Freeze, Fault::CutOff];
 const PARTIES: usize = 4;
+const ASKED_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fault {
@@ -92,7 +93,9 @@ impl<'a> Victims<'a> {
 
     /// Once the trap has sprung; returns when every process is ready again. False: the party is not there just now.
     pub async fn hurt(&mut self, turn: Turn, table: &str, shard_id: u64) -> Result<bool, Failure> {
-        let shards = objects(&self.admin, "shards", table).await?;
+        // Control answers only as long as its lease lasts.
+        let shards = tokio::time::timeout(ASKED_WITHIN, objects(&self.admin, "shards", table)).await;
+        let shards = shards.unwrap_or(Ok(Vec::new()))?;
         let shard = shards.iter().find(|shard| shard["metadata"]["name"] == shard_id.to_string().as_str());
         let Some(name) = self.name_of(turn.party, shard.map_or(&Value::Null, |shard| &shard["status"]))
         else {

@@ -5,6 +5,7 @@
 //! before they pass anything on, so what is sent behind that line does not arrive.
 
 use super::{HarnessError, Result, Role, unused_address};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
@@ -33,6 +34,8 @@ struct Cut {
     /// Of the relay that reaches it; none: it can still be called.
     name: Option<String>,
     id: u32,
+    /// Its connections: their own ports, and those of the other ends.
+    connections: BTreeSet<(u16, u16)>,
     /// The line that has sprung a trap.
     line: Option<String>,
 }
@@ -61,9 +64,21 @@ impl Shared {
         // Held until the cut is there: another relay must not slip through in between.
         let mut trap = self.trap.lock();
         if let Some((line, id)) = trap.as_mut().and_then(|trap| Some((trap.line()?, trap.id))) {
-            self.cut.send_replace(Some(Cut { name: None, id, line: Some(line) }));
+            self.cut.send_replace(Some(Cut {
+                name: None,
+                id,
+                connections: connections(id),
+                line: Some(line),
+            }));
             *trap = None;
         }
+    }
+
+    /// Any process may have made it.
+    fn note_new_connection(&self) {
+        let _no_new_cut = self.trap.lock();
+        self.cut
+            .send_if_modified(|cut| cut.as_mut().map(|cut| cut.connections = connections(cut.id)).is_some());
     }
 }
 
@@ -88,7 +103,13 @@ impl Network {
 
     /// From now on this process reaches none of them, and nobody reaches it.
     pub fn cut_off(&self, name: &str, id: u32) {
-        self.shared.cut.send_replace(Some(Cut { name: Some(name.into()), id, line: None }));
+        let _no_new_connection = self.shared.trap.lock();
+        self.shared.cut.send_replace(Some(Cut {
+            name: Some(name.into()),
+            id,
+            connections: connections(id),
+            line: None,
+        }));
     }
 
     /// Holds the calls of a process, from when a log in `dir` gets a line with these words.
@@ -129,11 +150,13 @@ async fn accept(listener: TcpListener, name: String, back: String, shared: Arc<S
     let mut connections = JoinSet::new();
     while let Ok((caller, from)) = listener.accept().await {
         while connections.try_join_next().is_some() {}
+        shared.note_new_connection();
         let (name, back, shared) = (name.clone(), back.clone(), shared.clone());
         connections.spawn(async move {
             let called = TcpStream::connect(back).await?;
             caller.set_nodelay(true).and(called.set_nodelay(true))?;
-            let is_held = |cut: &Cut| cut.name.as_ref() == Some(&name) || has_port(cut.id, from.port());
+            let ports = (from.port(), caller.local_addr()?.port());
+            let is_held = |cut: &Cut| cut.name.as_ref() == Some(&name) || cut.connections.contains(&ports);
             let ((caller_says, to_caller), (called_says, to_called)) =
                 (caller.into_split(), called.into_split());
             tokio::select! {
@@ -151,14 +174,10 @@ async fn pass(
     is_held: &(impl Fn(&Cut) -> bool + Sync),
 ) -> std::io::Result<()> {
     let (mut buffer, mut cut) = (vec![0; 64 << 10], shared.cut.subscribe());
-    cut.mark_changed();
     loop {
         let len = from.read(&mut buffer).await?;
         shared.look_at_trap();
-        // Asked once for each cut: it takes a look into /proc.
-        if cut.has_changed().unwrap_or(false) {
-            cut.wait_for(|cut| !cut.as_ref().is_some_and(is_held)).await.map_err(std::io::Error::other)?;
-        }
+        cut.wait_for(|cut| !cut.as_ref().is_some_and(is_held)).await.map_err(std::io::Error::other)?;
         if len == 0 {
             return Ok(());
         }
@@ -166,18 +185,17 @@ async fn pass(
     }
 }
 
-/// True when a process has a TCP socket with this local port.
-fn has_port(id: u32, port: u16) -> bool {
-    let (table, ending) =
-        (std::fs::read_to_string("/proc/net/tcp").unwrap_or_default(), format!(":{port:04X}"));
-    let socket = |line: &str| {
-        let columns: Vec<&str> = line.split_whitespace().collect();
-        columns.get(9).filter(|_| columns[1].ends_with(&ending)).map(|inode| format!("socket:[{inode}]"))
-    };
-    let sockets: Vec<String> = table.lines().filter_map(socket).collect();
+/// The local and the remote port of each TCP socket of a process. Takes many milliseconds.
+fn connections(id: u32) -> BTreeSet<(u16, u16)> {
     let open = std::fs::read_dir(format!("/proc/{id}/fd")).into_iter().flatten().flatten();
-    open.flat_map(|entry| std::fs::read_link(entry.path()))
-        .any(|file| sockets.iter().any(|s| file.as_os_str() == &s[..]))
+    let open: BTreeSet<_> = open.flat_map(|entry| std::fs::read_link(entry.path())).collect();
+    let ports = |line: &str| {
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        open.get(Path::new(&format!("socket:[{}]", columns.get(9)?)))?;
+        let port = |address: &str| u16::from_str_radix(address.rsplit(':').next()?, 16).ok();
+        port(columns[1]).zip(port(columns[2]))
+    };
+    std::fs::read_to_string("/proc/net/tcp").unwrap_or_default().lines().filter_map(ports).collect()
 }
 
 #[cfg(test)]
@@ -200,10 +218,11 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_is_known_by_its_port_as_of_this_process_and_of_no_other() {
+    fn a_connection_is_known_by_its_ports_as_of_this_process_and_of_no_other() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let stream = std::net::TcpStream::connect(listener.local_addr().expect("bound")).expect("connected");
-        let port = stream.local_addr().expect("bound").port();
-        assert!(has_port(std::process::id(), port) && !has_port(std::os::unix::process::parent_id(), port));
+        let ports = (stream.local_addr().expect("bound").port(), stream.peer_addr().expect("bound").port());
+        let has = |id| connections(id).contains(&ports);
+        assert!(has(std::process::id()) && !has(std::os::unix::process::parent_id()));
     }
 }

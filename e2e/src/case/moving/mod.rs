@@ -151,7 +151,8 @@ async fn wait_until_over(admin: &Admin, case: &str, table: &str) -> Result<Value
         }
         let now = status["percent"].as_u64().unwrap_or(0);
         if now / 10 != percent / 10 {
-            say(case, format_args!("{now} %, {} s left", status["secondsLeft"]));
+            let left = status["secondsLeft"].as_u64().map(|s| format!(", {s} s left")).unwrap_or_default();
+            say(case, format_args!("{now} %{left}"));
         }
         if now != percent {
             (percent, since) = (now, Instant::now());
