@@ -540,6 +540,23 @@ fn no_time_left_is_said_that_nothing_bears_out() {
 }
 
 #[test]
+fn the_part_that_is_done_stays_while_a_new_control_has_heard_of_some_shards_only() {
+    let mut moving = Moving::new(4, 3);
+    moving.send("new", 3);
+    moving.pace(v1::MigrationPace { concurrency: 1, ..Default::default() });
+    while moving.progress().shards_done == 0 {
+        moving.rounds(1);
+    }
+    let (before, all) = (moving.progress().percent, moving.run.seen.clone());
+    for store_id in moving.run.state.stores().map(|store| store.store_id).collect::<Vec<_>>() {
+        let (run, reports) = (&mut moving.run, all.store(store_id).expect("heard").replicas.values());
+        run.seen = undb_meta::plan::Observations::new(run.now_ms);
+        run.seen.note_report(store_id, run.now_ms, run.settings.disconnected_ms, reports.cloned().collect());
+        assert!(moving.progress().percent.abs_diff(before) <= 1, "{before} %, then {:?}", moving.progress());
+    }
+}
+
+#[test]
 fn a_lost_replica_takes_no_other_one_along_while_a_lower_factor_is_paused() {
     let mut moving = Moving::new(1, 3);
     moving.send("old", 1);

@@ -50,7 +50,7 @@ mod waves;
 
 pub use inquiry::{Call, Inquiry};
 pub use observe::{LeaderReport, Observations, Progress, ShardSeen, StoreSeen};
-pub use proven::proven_up;
+pub use proven::{proven_up, some_proven_up};
 pub use waves::{Roll, Wave, Waves, waves};
 
 use crate::concerned::shards_on;

@@ -1,10 +1,10 @@
 //! That the stores of a lease are back, so that it may end.
 
 use super::{BLOCKING_MAX, Blocking, Decision, Denial, Gate, Observations, Question, Reason, Settings};
-use crate::State;
 use crate::concerned::shards_on;
 use crate::plan::Now;
 use crate::state::shard_of;
+use crate::{Feature, State};
 use undb_proto::v1::{self, DisruptionPhase, Role};
 
 /// How far the clocks of metadata and of the decider may differ.
@@ -46,6 +46,23 @@ pub fn proven_up(
     let blocking_count = blocking.len();
     blocking.truncate(BLOCKING_MAX);
     Decision::Denied(Denial { refusal: String::new(), blocking, blocking_count })
+}
+
+/// Those of its stores that are proven up each by itself, if there are any: they may leave the lease.
+pub fn some_proven_up(
+    state: &State,
+    observations: &Observations,
+    settings: &Settings,
+    now: Now,
+    lease: &v1::DisruptionLease,
+) -> Option<(Vec<u64>, v1::GateDecision)> {
+    let is_back = |id: &u64| {
+        let alone = v1::DisruptionLease { stores: vec![*id], ..lease.clone() };
+        state.replica_count(*id) > 0
+            && matches!(proven_up(state, observations, settings, now, &alone), Decision::Granted(_))
+    };
+    let back: Vec<u64> = lease.stores.iter().copied().filter(is_back).collect();
+    (!back.is_empty() && state.allows(Feature::Motion)).then(|| (back, super::granted(state, now)))
 }
 
 impl Gate<'_> {

@@ -45,10 +45,14 @@ pub fn progress(view: &View<'_>, table: &v1::TableRecord, migration: &v1::Migrat
     // An empty shard takes its time too.
     let (mut weight, mut weight_left) = (0_u128, 0_u128);
     let (mut copies_left, mut is_sized) = (0, true);
+    // Else the percentage would jump while control takes over, and has heard of some shards only.
+    let bytes_of = |record: &v1::ShardRecord| Some(view.leader(shard_of(record).shard_id)?.report.live_bytes);
+    let known: Vec<u128> = records.iter().filter_map(|record| bytes_of(record)).map(u128::from).collect();
+    let mean_bytes = known.iter().sum::<u128>().checked_div(known.len() as u128).unwrap_or(0) as u64;
     for record in records {
-        let (bytes, copies) = (view.live_bytes(shard_of(record).shard_id), home.copies_left(record) as u64);
+        let (bytes, copies) = (bytes_of(record).unwrap_or(mean_bytes), home.copies_left(record) as u64);
         copies_left += copies;
-        is_sized &= copies == 0 || view.leader(shard_of(record).shard_id).is_some();
+        is_sized &= copies == 0 || bytes_of(record).is_some();
         let has_arrived = home.has_arrived(view, record);
         progress.shards_done += u64::from(has_arrived);
         progress.shards_moving += u64::from(!has_arrived && is_moving(view, record));

@@ -182,7 +182,9 @@ impl Control {
                 count(lease.kind(), "release", &decision);
                 match decision {
                     Decision::Denied(denial) => {
-                        let Some((back, decision)) = self.some_back(&state, &asked, &lease) else {
+                        let seen = asked.inquiry.observations();
+                        let back = gate::some_proven_up(&state, seen, &self.0.gate, self.now(), &lease);
+                        let Some((back, decision)) = back else {
                             return Ok(self.denied(denial, &asked, Some(lease)));
                         };
                         (op.proven_up, op.decision, others) = (back, Some(decision), Some(denial));
@@ -239,23 +241,6 @@ impl Control {
             return Decision::Granted(gate::granted(state, self.now()));
         }
         gate::proven_up(state, asked.inquiry.observations(), &self.0.gate, self.now(), lease)
-    }
-
-    /// The stores of a lease that are proven up each by itself, if there are any.
-    fn some_back(
-        &self,
-        state: &State,
-        asked: &Asked,
-        lease: &v1::DisruptionLease,
-    ) -> Option<(Vec<u64>, v1::GateDecision)> {
-        let is_back = |id: &u64| {
-            let alone = v1::DisruptionLease { stores: vec![*id], ..lease.clone() };
-            state.shards_on(*id).next().is_some()
-                && matches!(self.judge_back(state, asked, &alone), Decision::Granted(_))
-        };
-        let decision = gate::granted(state, self.now());
-        let back: Vec<u64> = lease.stores.iter().copied().filter(is_back).collect();
-        (!back.is_empty() && state.allows(undb_meta::Feature::Motion)).then_some((back, decision))
     }
 
     /// None: metadata has changed since the decision, so decide again.

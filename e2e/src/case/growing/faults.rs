@@ -86,6 +86,7 @@ impl Stage<'_> {
         for change in [Change::Split, Change::Merge] {
             let began = Instant::now();
             while !self.undisturbed(change).await? {
+                self.make_smaller().await?;
                 pause(&self.victims.admin, began, "splits or merges are given up without a fault").await?;
             }
         }
@@ -95,10 +96,8 @@ impl Stage<'_> {
     /// False: it did not come to that.
     async fn hurt(&mut self, turn: Turn) -> Result<bool, Failure> {
         let change = if STEPS[..4].contains(&turn.step) { Change::Split } else { Change::Merge };
-        match (change, self.at_rest().await?.len()) {
-            (Change::Merge, 1) => drop(self.undisturbed(Change::Split).await?),
-            (Change::Split, SHARDS_MAX..) => drop(self.undisturbed(Change::Merge).await?),
-            _ => {}
+        if change == Change::Split && self.at_rest().await?.len() >= SHARDS_MAX {
+            self.undisturbed(Change::Merge).await?;
         }
         let (shards, network) = (self.at_rest().await?, self.victims.network);
         self.victims.set_trap(turn).await?;
@@ -112,9 +111,16 @@ impl Stage<'_> {
             is_hurt = is_sprung && self.victims.hurt(turn, TABLE, shard_id).await?;
             network.heal();
             self.count(shards.len()).await?;
+        } else {
+            network.heal();
+            self.make_smaller().await?;
         }
-        network.heal();
         Ok(is_hurt)
+    }
+
+    /// The table grows all the time, and only small shards are merged.
+    async fn make_smaller(&mut self) -> Result<(), Failure> {
+        self.undisturbed(Change::Split).await.map(drop)
     }
 
     /// True when it has happened.
@@ -123,14 +129,20 @@ impl Stage<'_> {
         Ok(self.begin(change, &shards).await.is_some() && self.count(shards.len()).await?)
     }
 
-    /// Gives the shard that keeps its id. None: the one that was drawn has one hash key, or is too large for a merge.
+    /// Gives the shard that keeps its id. None: it was refused.
     async fn begin(&mut self, change: Change, shards: &[Value]) -> Option<u64> {
         let id = |at: usize| shards.get(at)?["metadata"]["name"].as_str()?.parse().ok();
-        let at = self.victims.rng.random_range(0..shards.len());
-        match change {
-            Change::Split => self.victims.admin.split_shard(id(at)?, None).await.ok().and(id(at)),
-            Change::Merge => self.victims.admin.merge_shard(id(at.max(1))?).await.ok().and(id(at.max(1) - 1)),
-        }
+        let (at, begun) = match change {
+            Change::Split => {
+                let at = self.victims.rng.random_range(0..shards.len());
+                (at, self.victims.admin.split_shard(id(at)?, None).await.map(drop))
+            }
+            Change::Merge => {
+                let right = (1..shards.len()).min_by_key(|at| shards[*at]["status"]["liveBytes"].as_u64())?;
+                (right - 1, self.victims.admin.merge_shard(id(right)?).await)
+            }
+        };
+        begun.inspect_err(|error| say(CASE, error)).ok().and(id(at))
     }
 
     /// Waits for the outcome. False: it was given up.

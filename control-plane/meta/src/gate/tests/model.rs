@@ -502,16 +502,16 @@ impl Model {
             Phase::CatchingUp => {
                 self.inquire(decider, &Question::stop(lease));
                 let Decider { seen, mirror, .. } = &self.deciders[decider];
-                let decision = match proven_up(mirror, seen, &settings(), self.now(), lease) {
-                    Decision::Granted(decision) => decision,
-                    Decision::Denied(_) if self.broken == Broken::Proof => v1::GateDecision {
-                        revision: mirror.revision(),
-                        at_ms: self.now_ms(),
-                        ..Default::default()
-                    },
-                    Decision::Denied(_) => return None,
+                let (proven_up, decision) = match proven_up(mirror, seen, &settings(), self.now(), lease) {
+                    Decision::Granted(decision) => (lease.stores.clone(), decision),
+                    Decision::Denied(_) if self.broken == Broken::Proof => {
+                        let (revision, at_ms) = (mirror.revision(), self.now_ms());
+                        (lease.stores.clone(), v1::GateDecision { revision, at_ms, ..Default::default() })
+                    }
+                    Decision::Denied(_) => {
+                        crate::gate::some_proven_up(mirror, seen, &settings(), self.now(), lease)?
+                    }
                 };
-                let proven_up = lease.stores.clone();
                 let op = v1::ReleaseDisruption { lease_id, token, proven_up, decision: Some(decision) };
                 Some(Op::ReleaseDisruption(op))
             }
@@ -581,8 +581,10 @@ impl Model {
                 |id| self.state.disruption_lease(id).is_some_and(|l| l.phase() == Phase::SafeToStop);
             let is_repeated = matches!(&op, Op::RenewDisruption(op) if is_safe(op.lease_id));
             let Some(result) = self.deliver(Sent { op, ..sent }) else { continue };
-            if let Some(lease) = released {
-                self.count("released");
+            if let Some(mut lease) = released {
+                let kept = self.state.disruption_lease(lease.lease_id).map(|kept| kept.stores.clone());
+                self.count(if kept.is_some() { "released in part" } else { "released" });
+                lease.stores.retain(|id| !kept.iter().flatten().any(|kept| kept == id));
                 self.check_release(&lease);
             }
             if let Some(lease) = result.disruption_lease.filter(|_| grant && !is_repeated) {
@@ -712,6 +714,7 @@ fn no_grant_ever_breaks_a_quorum() {
         "asked during a migration",
         "asked during a cut-over",
         "granted during a cut-over",
+        "released in part",
         "asked while cut off from metadata",
         "asked while cut off from stores",
         "control lease changed hands",
