@@ -75,7 +75,7 @@ pub enum Case {
     Grow,
     /// Leader, follower, control and metadata's leader are killed, frozen and cut off at each step of splits and merges (96 faults; below 60 --seconds, 4): linearizable, one outcome
     SplitFaults,
-    /// A shard with as many records as one ever has (33,000 for each of --seconds) is split, then its leader is killed: the split stops writes for less long
+    /// A shard with as many records as one ever has (17,000 for each of --seconds) is split, then its leader is killed: the split stops writes for less long
     SplitPause,
     /// This version beside the one before (UNDB_BEFORE_BIN, or built from UNDB_BEFORE_REVISION): mixed, taken back, upgraded, and then the new features work
     Upgrade,

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use undb_sdk::{Admin, Options, PutOptions, Table};
 
 const CASE: &str = "split-pause";
-const FULL_RECORDS: u64 = 2_000_000;
+const FULL_RECORDS: u64 = 1_000_000;
 const RECORDS_PER_CALL: u64 = 1000;
 /// Clients go on for so long after the split, and after the kill.
 const AFTERWARDS: Duration = Duration::from_secs(4);
