@@ -203,12 +203,12 @@ pub struct Changed {
     pub replica_moves: Vec<u64>,
 }
 
-fn list(index: &mut IdMap<IdSet>, key: u64, id: u64) {
+pub(crate) fn list(index: &mut IdMap<IdSet>, key: u64, id: u64) {
     index.get_or_insert_with(key, IdSet::default).insert(id);
 }
 
 /// No empty set stays: two states with the same records are equal.
-fn unlist(index: &mut IdMap<IdSet>, key: u64, id: &u64) {
+pub(crate) fn unlist(index: &mut IdMap<IdSet>, key: u64, id: &u64) {
     let Some(ids) = index.get_mut(&key) else { return };
     ids.remove(id);
     if ids.is_empty() {

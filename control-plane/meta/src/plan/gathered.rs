@@ -88,7 +88,8 @@ impl Gathered {
         };
         let mut whole = own.clone();
         whole.stores = own.stores.iter().map(with_all).collect();
-        (whole.holders, whole.left_out) = (self.all.holders.clone(), 0);
+        (whole.holders, whole.by_table, whole.left_out) =
+            (self.all.holders.clone(), self.all.by_table.clone(), 0);
         whole
     }
 }

@@ -4,6 +4,8 @@
 //! A copy costs nothing (`id_map`): plan and status work on one, and heartbeats do not wait for them.
 
 use crate::destruction::is_superseded;
+use crate::id_map::IdSet;
+use crate::index::{list, unlist};
 use crate::{IdMap, State};
 use std::collections::BTreeSet;
 use undb_proto::v1::{self, StoreState};
@@ -48,6 +50,8 @@ pub struct Observations {
     pub(super) stores: IdMap<StoreSeen>,
     /// By shard: the stores and replicas that report it, ascending. Written whenever one of these reports is.
     pub(super) holders: IdMap<Vec<(u64, u64)>>,
+    /// The shards of `holders`, by table.
+    pub(super) by_table: IdMap<IdSet>,
     /// When a shard's leader was last moved for balance.
     pub(super) moved: IdMap<u64>,
     pub(super) balance: super::balance::Memory,
@@ -187,6 +191,10 @@ impl Observations {
         self.balance.note_report(&report, seen.last_ms);
         seen.led -= u64::from(seen.replicas.get(&replica_id).is_some_and(|known| known.is_leader));
         seen.led += u64::from(report.is_leader);
+        let table_id = table_id(&report);
+        if self.by_table.get(&table_id).is_none_or(|shards| !shards.contains(&shard_id)) {
+            list(&mut self.by_table, table_id, shard_id);
+        }
         seen.replicas.insert(replica_id, report);
         let holders = self.holders.get_or_insert_with(shard_id, Vec::new);
         if let Err(at) = holders.binary_search(&(store_id, replica_id)) {
@@ -203,6 +211,7 @@ impl Observations {
         holders.retain(|holder| *holder != (store_id, replica_id));
         if holders.is_empty() {
             self.holders.remove(&shard_id(&report));
+            unlist(&mut self.by_table, table_id(&report), &shard_id(&report));
             self.balance.forget_shard(shard_id(&report));
         }
     }
@@ -216,6 +225,11 @@ impl Observations {
     /// All shards that are reported.
     pub fn shard_ids(&self) -> impl Iterator<Item = u64> + '_ {
         self.holders.keys().copied()
+    }
+
+    /// The same of one table; also those that metadata does not know.
+    pub fn shards_of_table(&self, table_id: u64) -> impl Iterator<Item = u64> + '_ {
+        self.by_table.get(&table_id).into_iter().flat_map(IdSet::iter).copied()
     }
 
     /// Shards of which something else is reported since `old` was a copy of this.
@@ -278,4 +292,31 @@ impl Observations {
 
 fn shard_id(report: &v1::ReplicaReport) -> u64 {
     report.shard.as_ref().map_or(0, |shard| shard.shard_id)
+}
+
+fn table_id(report: &v1::ReplicaReport) -> u64 {
+    report.shard.as_ref().map_or(0, |shard| shard.table_id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// After the loss of a third of the stores thousands of shards have no leader, and each looks for who has its keys.
+    #[test]
+    fn the_shards_of_a_table_are_found_without_a_look_at_others_for_as_long_as_they_are_reported() {
+        let report = |&(table_id, shard_id): &(u64, u64)| v1::ReplicaReport {
+            shard: Some(v1::Shard { shard_id, table_id, ..Default::default() }),
+            replica_id: shard_id,
+            ..Default::default()
+        };
+        let mut seen = Observations::new(0);
+        let mut of_first_table = |store_id, shards: &[(u64, u64)]| {
+            seen.note_report(store_id, 1, 1000, shards.iter().map(report).collect());
+            seen.shards_of_table(1).collect::<Vec<_>>()
+        };
+        assert_eq!(of_first_table(1, &[(1, 10), (1, 11), (2, 20)]), [10, 11]);
+        assert_eq!(of_first_table(2, &[(1, 11)]), [10, 11]);
+        assert_eq!(of_first_table(1, &[(2, 20)]), [11]);
+    }
 }

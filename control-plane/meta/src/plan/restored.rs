@@ -16,10 +16,13 @@ use undb_proto::v1;
 use undb_proto::v1::reshape_shard::Step;
 
 impl Planner<'_> {
-    /// Takes a pass over all reports.
+    /// Takes a pass over the reports of its table.
     fn is_overtaken(&self, shard: &v1::Shard) -> bool {
         let (seen, first_key) = (self.view.observations, keys_of(shard).start);
-        let others = seen.shard_ids().filter(|id| *id != shard.shard_id).flat_map(|id| seen.reports_of(id));
+        let others = seen
+            .shards_of_table(shard.table_id)
+            .filter(|id| *id != shard.shard_id)
+            .flat_map(|id| seen.reports_of(id));
         others.filter_map(|(_, report)| report.shard.as_ref()).any(|other| {
             other.table_id == shard.table_id
                 && epoch_of(other).version > epoch_of(shard).version
@@ -84,13 +87,14 @@ impl Planner<'_> {
     }
 
     /// The leader has other keys than its record, or there is no replica, and nothing is planned: metadata was restored from an older copy. Takes a
-    /// pass over all leaders.
+    /// pass over the leaders of its table.
     pub(super) fn adopt_ranges(&mut self, record: &v1::ShardRecord) {
         let (state, shard) = (self.view.state, shard_of(record));
         let lives = |leader: &LeaderView<'_>| {
             !leader.report.is_frozen || leader.shard().is_some_and(|frozen| !self.is_overtaken(frozen))
         };
-        let leaders = self.view.leaders().map(|(_, leader)| leader);
+        let leaders =
+            self.view.observations.shards_of_table(shard.table_id).filter_map(|id| self.view.leader(id));
         let mut led: Vec<v1::Shard> = leaders.filter(lives).filter_map(before_freeze).collect();
         led.retain(|found| found.table_id == shard.table_id && !state.is_purged(found.shard_id));
         led.sort_by_key(|found| epoch_of(found).version);

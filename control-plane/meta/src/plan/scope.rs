@@ -11,7 +11,7 @@
 //! its stores; and for as long as a task or a wait names it. A table is due with each of its shards. What only *time*
 //! brings about (a cool-down ends, a window opens) is asked for: `self.again(Due::Shard(id), after_ms)`.
 //!
-//! No rule goes through `state.shards()`, `state.tables()` or `view.leaders()` outside a turn. With several
+//! No rule goes through `state.shards()` or `state.tables()` outside a turn. With several
 //! workers only one's own shards and tables are due, and tasks for others are dropped (`View::is_ours`).
 
 use super::Planner;

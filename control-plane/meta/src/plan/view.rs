@@ -165,12 +165,7 @@ impl<'a> View<'a> {
         self.leader(shard_id).filter(|leader| leader.has_quorum(self.settings.fresh_ms()))
     }
 
-    /// A pass over all shards.
-    pub fn leaders(&self) -> impl Iterator<Item = (u64, LeaderView<'a>)> + '_ {
-        self.observations.shard_ids().filter_map(|id| Some((id, self.leader(id)?)))
-    }
-
-    /// The same of one store, by a pass over its replicas.
+    /// The shards that a store leads, by a pass over its replicas.
     pub fn led_by(&self, store_id: u64) -> impl Iterator<Item = (u64, LeaderView<'a>)> + '_ {
         let reports = self.fresh(store_id).into_iter().flat_map(|seen| seen.replicas.values());
         let shard_ids = reports.filter(|r| r.is_leader).filter_map(|r| Some(r.shard.as_ref()?.shard_id));
