@@ -76,3 +76,33 @@ fn a_bulk_import_fills_empty_shards_may_be_repeated_and_leaves_other_records_alo
     assert_eq!(dev.good(&["kv", "get", "k7", "--table", "t"]), format!("a{}", ROWS + 7));
     assert_eq!(dev.good(&["kv", "scan", "--count", "--table", "t"]).trim(), ROWS.to_string());
 }
+
+#[test]
+fn a_bulk_import_beyond_the_quota_loads_nothing_and_one_with_another_ttl_is_not_called_done() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let dev = Dev::start(&dir.path().join("data"));
+    let apply = |more: &str| {
+        let spec = format!("{{partitioning: {{type: hash, shards: 3}}, {more}}}");
+        let table =
+            format!("apiVersion: undb.io/v1alpha1\nkind: Table\nmetadata: {{name: t}}\nspec: {spec}\n");
+        assert_eq!(dev.run_fed(&["apply", "-f", "-"], table.as_bytes()).code, 0);
+    };
+    let file = dir.path().join("rows.jsonl").display().to_string();
+    std::fs::write(&file, (0..ROWS).map(|n| format!("{{\"id\":\"{n:050}\"}}\n")).collect::<String>())
+        .expect("written");
+    let import = |more: &[&str]| {
+        dev.run(&[&["import", "--bulk", "--table", "t", "--key", "id", &file], more].concat())
+    };
+    // Each shard's rows fit by themselves.
+    apply("quota: {bytes: 100k}");
+    let ran = import(&[]);
+    assert!(ran.code == 6 && ran.stderr.contains("nothing was loaded"), "{}", ran.stderr);
+    assert_eq!(dev.good(&["kv", "scan", "--count", "--table", "t"]).trim(), "0");
+    apply("quota: {bytes: 100M}");
+    harness::until("the higher quota", || import(&["--ttl", "1h"]).code == 0);
+    assert_eq!(import(&["--ttl", "1h"]).code, 0);
+    for other in [&[][..], &["--ttl", "10h"], &["--ttl", "1m"]] {
+        let ran = import(other);
+        assert!(ran.code == 6 && ran.stderr.contains("another expiry"), "{other:?}: {}", ran.stderr);
+    }
+}

@@ -59,6 +59,9 @@ fn a_table_moves_pauses_and_comes_back_and_only_its_spec_says_where_it_belongs()
         assert!(ran.code == code && ran.stderr.contains(text), "{args:?}: {} {}", ran.code, ran.stderr);
     }
 
+    let ran = dev.run(&["rollout", "plan", "small"]);
+    assert!(ran.code == 5 && ran.stderr.contains("no stores of its own"), "{}", ran.stderr);
+
     // The Table is edited first, also while nothing may move.
     let migration = object("TableMigration", "m", "{table: t, to: small, paused: true}");
     assert!(apply(&dev, dir, &migration).contains("tablemigration/m created"));
@@ -77,6 +80,8 @@ fn a_table_moves_pauses_and_comes_back_and_only_its_spec_says_where_it_belongs()
     dev.good(&["move", "table", "t", "--to", "trial", "--bandwidth", "1"]);
     let shard = || get(&dev, &["shards", "--table", "t"]);
     until("a copy", || engines(&dev) == [0, 2, 1] && shard()["status"]["move"].is_null());
+    let waits = dev.good(&["explain", "shard", shard()["metadata"]["name"].as_str().expect("a number")]);
+    assert!(waits.contains("waits: its turn in migration") && waits.contains("--bandwidth 0"), "{waits}");
     dev.good(&["split", "shard", shard()["metadata"]["name"].as_str().expect("a number"), "--at", "m"]);
     assert_eq!(engines(&dev), [0, 4, 2]);
     let out = dev.good(&["move", "table", "t", "--cancel", "--bandwidth", "0", "--wait"]);

@@ -233,6 +233,9 @@ pub(crate) fn warnings(object: &Object) -> Vec<String> {
         Object::TableMigration(o) => {
             ignored(&mut out, kubernetes_metadata(&o.metadata).into_iter());
             server_side(&mut out, o.status.is_some());
+            if o.spec.replication_factor == Some(1) && !o.spec.cancel {
+                out.push("spec.replicationFactor: 1 keeps one copy, and the others go first; a lost disk loses data".into());
+            }
         }
     }
     out

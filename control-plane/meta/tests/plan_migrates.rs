@@ -611,7 +611,14 @@ fn a_table_that_is_sent_elsewhere_on_its_way_arrives_there_and_keeps_the_class_t
     moving.rounds(14);
     moving.send("third", 3);
     let delete = Op::DeleteStoreCluster(v1::DeleteStoreCluster { name: "new".into() });
-    assert!(moving.run.try_apply(delete).expect_err("a cancel needs it").message.contains("holds table t"));
+    assert!(
+        moving
+            .run
+            .try_apply(delete)
+            .expect_err("a cancel needs it")
+            .message
+            .contains("holds table t; it is moving")
+    );
     moving.arrive("third", "superseded");
     let states: Vec<_> = moving.table().migrations.iter().map(v1::Migration::state).collect();
     assert_eq!(states, [MigrationState::MigrationSuperseded, MigrationState::MigrationDone]);

@@ -123,7 +123,8 @@ fn steer(spec: &mut TableMigrationSpec, args: &Args) {
 }
 
 async fn apply(admin: &Admin, migration: &TableMigration) -> Outcome<()> {
-    admin.apply(Object::TableMigration(migration.clone()).to_json(), false).await?;
+    let done = admin.apply(Object::TableMigration(migration.clone()).to_json(), false).await?;
+    done.warnings.iter().for_each(|warning| output::note(format_args!("warning: {warning}")));
     Ok(())
 }
 

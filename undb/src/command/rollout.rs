@@ -43,13 +43,19 @@ pub async fn run(args: Args) -> Outcome {
         MaxUnavailable::Percent(percent) => (0, percent),
     };
     let request = v1::PlanRolloutRequest {
-        store_cluster: args.store_cluster,
+        store_cluster: args.store_cluster.clone(),
         wave_stores_max,
         wave_percent_max,
         one_first: true,
         ..Default::default()
     };
     let plan = args.connect.admin()?.plan_rollout(request).await?;
+    if plan.waves.is_empty() && plan.stuck.is_empty() {
+        let name = args.store_cluster;
+        let message =
+            format!("storecluster {name} has no stores of its own; `undb get stores` says whose they are");
+        return Err(Failure::new(Exit::NotFound, message));
+    }
     output::line(text(&plan, args.minutes))?;
     let stuck = plan.stuck.iter().filter_map(|stuck| {
         let shard = stuck.shard.as_ref()?;

@@ -158,7 +158,16 @@ impl State {
                 .is_some_and(|from| from.store_cluster == name)
         };
         if let Some(table) = self.tables.values().find(|t| t.store_cluster == name || leaves(t)) {
-            let message = format!("store cluster {name} holds table {}; delete it first", table.name);
+            let held = &table.name;
+            let next = match crate::migration::under_way(table) {
+                // Another table may have its name by now.
+                _ if table.state() == v1::TableState::TableDeleted => {
+                    format!("it was deleted and is still kept: `undb delete table {held} --now --kept`")
+                }
+                Some(_) => "it is moving, see `undb get migrations`".into(),
+                None => format!("move it first, by `undb move table {held} --to STORECLUSTER`, or delete it"),
+            };
+            let message = format!("store cluster {name} holds table {held}; {next}");
             return Err(Reject::conflict(message));
         }
         let removed = v1::StoreState::StoreRemoved;

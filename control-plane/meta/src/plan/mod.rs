@@ -63,7 +63,7 @@ pub use lost::Lost;
 pub use moves::{MoveStep, move_step};
 pub use observe::{Observations, StoreSeen};
 pub use place::first_shards;
-pub use progress::{Progress, progress};
+pub use progress::{Progress, awaits_turn, progress};
 pub use reshape::{MERGE_LEFT_BYTES_MAX, Sizes};
 pub use scope::Due;
 pub use view::{LeaderView, View};

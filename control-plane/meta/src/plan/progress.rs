@@ -27,6 +27,8 @@ pub struct Progress {
     pub bytes_per_s: u64,
     /// None: not known, or it stands still.
     pub seconds_left: Option<u64>,
+    /// For so long that a person would wonder.
+    pub is_held_by_bandwidth: bool,
     /// Minutes until copies may begin; none: too few stores say what time it is.
     pub window_opens_in: Option<u64>,
 }
@@ -62,6 +64,8 @@ pub fn progress(view: &View<'_>, table: &v1::TableRecord, migration: &v1::Migrat
     }
     let percent = ((weight - weight_left) * 100).checked_div(weight).unwrap_or(0);
     progress.percent = percent.min(99) as u32;
+    let held_ms = migration.paid_until_ms.saturating_sub(view.now.wall_ms);
+    progress.is_held_by_bandwidth = pace.bytes_per_s > 0 && held_ms > LIMITED_S_MIN * 1000;
     progress.window_opens_in = window_opens_in(view, &pace);
     let goes_on = is_sized && !pace.paused && migration.halted.is_empty();
     let work_s = work_s(migration, &progress, copies_left).filter(|_| goes_on);
@@ -69,6 +73,13 @@ pub fn progress(view: &View<'_>, table: &v1::TableRecord, migration: &v1::Migrat
         .zip(progress.window_opens_in)
         .map(|(work_s, wait_minutes)| with_closed_hours(work_s, window_minutes(&pace, 0).0, wait_minutes));
     progress
+}
+
+/// True when a shard of a table that moves has not arrived, and nothing of it is on its way.
+pub fn awaits_turn(view: &View<'_>, table: &v1::TableRecord, record: &v1::ShardRecord) -> bool {
+    crate::migration::under_way(table).is_some()
+        && !Home::of(view, table).has_arrived(view, record)
+        && !is_moving(view, record)
 }
 
 /// What the copies that are left will take. None: nothing tells yet.

@@ -81,7 +81,10 @@ fn explain_shard(view: &View<'_>, plan: &Plan, id: u64) -> Result<Vec<String>, v
         Subject::Table(_) | Subject::Store(_) => false,
     };
     let waits = plan.waits.iter().filter(|w| w.shard_id == id).map(|w| w.reason.clone());
-    ahead(&mut lines, plan, concerns, waits.chain(outside(view, &[shard])).collect());
+    let turn =
+        super::migrations::line(view, table).filter(|_| undb_meta::plan::awaits_turn(view, table, record));
+    let turn = turn.map(|line| format!("its turn in {line}"));
+    ahead(&mut lines, plan, concerns, waits.chain(turn).chain(outside(view, &[shard])).collect());
     Ok(lines)
 }
 

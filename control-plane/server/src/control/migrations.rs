@@ -299,6 +299,10 @@ fn reason(table: &v1::TableRecord, migration: &v1::Migration, far: &Progress) ->
         (Some(window), Some(minutes @ 1..)) => {
             format!("OutsideWindow: {window} UTC opens in {minutes} minutes")
         }
+        _ if table.condition.is_empty() && far.shards_moving == 0 && far.is_held_by_bandwidth => format!(
+            "Throttled: the next copy waits for its {} bytes a second; `undb move table {} --bandwidth 0` lifts that",
+            pace.bytes_per_s, table.name
+        ),
         _ => table.condition.clone(),
     }
 }

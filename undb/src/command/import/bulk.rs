@@ -13,15 +13,20 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use undb_runtime::Backoff;
 use undb_sdk::{BulkRecord, ErrorCode, Expiry, Kind, Loader, Partitioning, Table};
+use undb_spec::TableSpec;
 use undb_types::VALUE_BYTES_MAX;
 
 const SORT_MEMORY_BYTES: usize = 128 << 20;
+/// Between the clock of a shard and the time that routers say.
+const CLOCK_SKEW_MS: u64 = 60_000;
 
 /// How it is done.
 pub struct Bulk {
     /// Where rows are sorted.
     pub dir: PathBuf,
     pub ttl: Option<Duration>,
+    /// None: this client may not read it. The stores keep to it all the same, but learn late what other shards hold.
+    pub spec: Option<TableSpec>,
     /// How long one shard is tried.
     pub retry_for: Duration,
     pub quiet: bool,
@@ -49,6 +54,7 @@ impl Bulk {
         progress: &Progress,
     ) -> Outcome<()> {
         let mut sorted = self.sort(source, table.partitioning(), ledger, progress).await?;
+        self.check_quota(&mut sorted)?;
         loop {
             let offset = sorted.offset();
             let Some(first) = sorted.read().map_err(|e| self.failed(&e))? else { return Ok(()) };
@@ -57,6 +63,24 @@ impl Bulk {
                 progress.say(&words);
             }
         }
+    }
+
+    /// Before the first shard: half a table is of use to nobody.
+    fn check_quota(&self, sorted: &mut Run) -> Outcome<()> {
+        let Some(quota) = self.spec.as_ref().and_then(|spec| spec.quota.as_ref()?.bytes) else {
+            return Ok(());
+        };
+        let (start, mut bytes) = (sorted.offset(), 0);
+        while let Some(record) = sorted.read().map_err(|e| self.failed(&e))? {
+            bytes += (record.key.len() + record.value.len()) as u64;
+        }
+        if bytes > quota.bytes() {
+            let size = crate::bytes_text::size(bytes);
+            return Err(Failure::invalid(format!(
+                "the rows have {size}, and the table's quota is {quota}; nothing was loaded. Raise spec.quota.bytes"
+            )));
+        }
+        sorted.go_to(start).map_err(|e| self.failed(&e))
     }
 
     async fn sort(
@@ -140,17 +164,43 @@ impl Bulk {
                 && let Some((key, record)) = found.next().await?
             {
                 let key = key.encode(table.partitioning())?;
-                there = BulkRecord { key, value: record.value, kind: record.kind, expire_at_ms: 0 };
+                there = BulkRecord {
+                    key,
+                    value: record.value,
+                    kind: record.kind,
+                    expire_at_ms: record.expire_at_ms,
+                };
             }
-            let has_expired = (1..=table.now_ms().unwrap_or(0)).contains(&wanted.expire_at_ms);
-            if there != (BulkRecord { expire_at_ms: 0, ..wanted }) && !has_expired {
+            let (now_ms, expire_at_ms) = (table.now_ms().unwrap_or(0), wanted.expire_at_ms);
+            if (1..=now_ms).contains(&expire_at_ms) {
+                continue;
+            }
+            if there != (BulkRecord { expire_at_ms: there.expire_at_ms, ..wanted }) {
                 return Err(Stop::Final(Failure::invalid(format!(
                     "shard {shard} has other records, and --bulk is for empty ones; those before it in key order are loaded. \
                      Import without --bulk, or into a new table"
                 ))));
             }
+            if !self.expires_as_wanted(there.expire_at_ms, expire_at_ms, now_ms) {
+                return Err(Stop::Final(Failure::invalid(format!(
+                    "shard {shard} has these records with another expiry, which --bulk does not change. \
+                     Give the --ttl of the first run, or import without --bulk"
+                ))));
+            }
         }
         Ok(format!("shard {shard} has its records already"))
+    }
+
+    /// A TTL counts from when a shard was loaded, which nobody knows any more: half of it must be left.
+    fn expires_as_wanted(&self, found_ms: u64, of_row_ms: u64, now_ms: u64) -> bool {
+        let of_table = self.spec.as_ref().map(|spec| Duration::from_secs(spec.ttl_seconds));
+        match self.ttl.or(of_table).filter(|ttl| of_row_ms == 0 && !ttl.is_zero()) {
+            Some(ttl) => {
+                let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+                (ttl_ms / 2..=ttl_ms.saturating_add(CLOCK_SKEW_MS)).contains(&found_ms.saturating_sub(now_ms))
+            }
+            None => found_ms == of_row_ms,
+        }
     }
 
     /// None: the next one is of another shard.

@@ -157,7 +157,10 @@ pub async fn run(args: Args) -> Outcome {
     if args.bulk {
         let dir =
             args.sort_dir.unwrap_or_else(|| Path::new(".").join(args.file.parent().unwrap_or(Path::new(""))));
-        let bulk = bulk::Bulk { dir, ttl: args.ttl, retry_for: writing.retry_for, quiet: args.quiet };
+        let shown =
+            super::get::fetch(&args.on.connect.admin()?, super::get::Kind::Tables, table.name(), "").await;
+        let spec = shown.ok().and_then(|mut all| serde_json::from_value(all.pop()?["spec"].take()).ok());
+        let bulk = bulk::Bulk { dir, ttl: args.ttl, spec, retry_for: writing.retry_for, quiet: args.quiet };
         let loaded = bulk.load(source, &table, &mut ledger, &progress).await;
         progress.finish();
         return loaded.and_then(|()| report(Ok(load::Ended::Complete), &ledger, &progress, 0));
