@@ -81,6 +81,8 @@ async fn create(stage: &Stage, bytes: u64) -> Result<()> {
     stores["spec"]["podTemplate"] = json!({});
     stores["spec"]["engine"]["type"] = json!("sled");
     stores["spec"]["storage"]["size"] = json!(format!("{}Gi", 1 + 8 * bytes / (1 << 30)));
+    // sled does not keep to the size of its cache: it takes about as much memory as it holds.
+    stores["spec"]["resources"]["limits"]["memory"] = json!(format!("{}Mi", 512 + ((2 * bytes) >> 20)));
     stage.kube.apply(&stores).await?;
     stage.object_settled("storecluster", OLD, WAIT).await?;
     stage.table(TABLE, OLD, SHARDS).await
