@@ -91,7 +91,7 @@ async fn create(stage: &Stage, bytes: u64) -> Result<()> {
 async fn fill(stage: &Stage, client: &Client, bytes: u64) -> Result<(), Failure> {
     let keys = (bytes / VALUE_BYTES).max(1);
     let bench = format!(
-        "/undb bench kv --table {TABLE} --workload load --value-size {VALUE_BYTES} --keys {keys} --threads 4"
+        "/undb bench kv --table {TABLE} --workload load --value-size {VALUE_BYTES} --keys {keys} --threads 32"
     );
     let ended = client.try_exec(stage, &bench.split(' ').collect::<Vec<_>>(), None, MOVE_WAIT).await?;
     if ended.ok { Ok(()) } else { Err(found(format!("{bench}: {}", ended.text()))) }
