@@ -376,7 +376,7 @@ impl Engine {
     /// What the store has on disk and in memory. Costs nothing for a tree, but for those of sled.
     pub fn stats(&self) -> EngineStats {
         let index = &self.shared.index;
-        let sled_bytes: u64 = self.sled_trees().iter().map(|tree| tree.stats().index_bytes).sum();
+        let sled_bytes: u64 = self.sled_trees().iter().map(|tree| tree.disk_bytes()).sum();
         EngineStats {
             memtable_bytes: index.memtable_bytes(),
             index_bytes: index.disk_bytes() + sled_bytes,

@@ -208,8 +208,6 @@ pub struct TreeStats {
     pub live_bytes: u64,
     /// Live record bytes by value segment.
     pub live_by_segment: BTreeMap<SegmentRef, u64>,
-    /// Bytes of the tree's own files; those of the store's index are not counted here.
-    pub index_bytes: u64,
 }
 
 /// Which kind of file a value lies in.

@@ -463,7 +463,6 @@ impl Tree for IndexTree {
             keys: state.ledger.counts.keys,
             live_bytes: state.ledger.counts.live_bytes,
             live_by_segment: state.ledger.live.clone(),
-            index_bytes: 0,
         })
     }
 }

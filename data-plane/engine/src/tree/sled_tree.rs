@@ -6,6 +6,7 @@
 //! - Overlays are filled, and chunks of rows are read, under the writer lock: a reader sees one moment.
 
 mod open;
+mod size;
 
 use super::entry::{APPLIED_KEY, Counts, Entry, Place, SYSTEM_PREFIX, USER_PREFIX};
 use super::entry::{decode_applied, encode_applied, system_key, user_key};
@@ -51,6 +52,7 @@ struct Core {
 struct Writer {
     counts: Counts,
     overlays: Vec<Weak<Overlay>>,
+    size: size::Size,
 }
 
 impl SledTree {
@@ -65,7 +67,7 @@ impl SledTree {
             db: RwLock::new(Arc::new(db)),
             durable: RwLock::new(applied.log_id),
             applied: RwLock::new(applied),
-            writer: Mutex::new(Writer { counts, overlays: Vec::new() }),
+            writer: Mutex::new(Writer { counts, ..Writer::default() }),
             generation: Mutex::new(generation),
             health: Health::new(group, Arc::clone(&shared.has_damage)),
         };
@@ -81,6 +83,17 @@ impl SledTree {
     /// Whether it may be used.
     pub fn health(&self) -> &Health {
         &self.core.health
+    }
+
+    /// About what its files take.
+    pub fn disk_bytes(&self) -> u64 {
+        let known = self.core.writer.lock().size.estimate();
+        known.unwrap_or_else(|| {
+            // Without the lock: writes go on meanwhile.
+            let bytes = self.core.db().size_on_disk().unwrap_or(0);
+            self.core.writer.lock().size = size::Size::measured(bytes);
+            bytes
+        })
     }
 
     /// Counts as kept and as counted.
@@ -368,6 +381,9 @@ impl Tree for SledTree {
         }
         writer.keep_old(&db, &pairs)?;
         pairs.push((APPLIED_KEY.to_vec(), Some(encode_applied(&batch.applied, ledger.counts))));
+        writer.size.note_written(
+            pairs.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Vec::len)).sum(),
+        );
         let _change = core.health.change();
         let applied = db.apply_batch(sled_batch(pairs)).map_err(|e| sled_error("write", e));
         applied.map_err(|e| core.health.failed(&core.shared, e))?;
@@ -420,7 +436,7 @@ impl Tree for SledTree {
         let mut writer = core.writer.lock();
         *core.durable.write() = applied.log_id;
         // Without the overlays: their readers keep the old content, and must not be given values of the new one.
-        *writer = Writer { counts, overlays: Vec::new() };
+        *writer = Writer { counts, ..Writer::default() };
         *core.applied.write() = applied;
         let old = std::mem::replace(&mut *core.db.write(), db);
         let old_generation = std::mem::replace(&mut *core.generation.lock(), generation);
@@ -430,8 +446,7 @@ impl Tree for SledTree {
 
     fn stats(&self) -> TreeStats {
         let counts = self.core.writer.lock().counts;
-        let index_bytes = self.core.db().size_on_disk().unwrap_or(0);
-        TreeStats { keys: counts.keys, live_bytes: counts.live_bytes, index_bytes, ..Default::default() }
+        TreeStats { keys: counts.keys, live_bytes: counts.live_bytes, ..Default::default() }
     }
 }
 
