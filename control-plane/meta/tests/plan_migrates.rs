@@ -557,6 +557,22 @@ fn the_part_that_is_done_stays_while_a_new_control_has_heard_of_some_shards_only
 }
 
 #[test]
+fn a_copy_whose_target_has_no_room_any_more_is_given_up_and_waits_not_for_ever() {
+    let mut moving = Moving::new(1, 3);
+    moving.send("new", 3);
+    let run = &mut moving.run;
+    let planned = |run: &Run| plan(&run.state, &run.seen, &run.settings, run.now());
+    let begin = planned(run).into_iter().find(|task| matches!(task.action, Action::StepMigration { .. }));
+    run.execute(begin.expect("a copy begins"));
+    let is_given_up =
+        |run: &Run| planned(run).iter().any(|task| matches!(task.action, Action::EndMove { .. }));
+    assert!(run.state.replica_moves().count() == 1 && !is_given_up(run));
+    (run.disk_bytes, run.copy_bytes) = (100 << 30, 200 << 30);
+    run.hear();
+    assert!(is_given_up(run), "{:?}", planned(run));
+}
+
+#[test]
 fn a_lost_replica_takes_no_other_one_along_while_a_lower_factor_is_paused() {
     let mut moving = Moving::new(1, 3);
     moving.send("old", 1);

@@ -220,6 +220,12 @@ impl Planner<'_> {
             None if view.refuses(moved.to_store_id).is_some() && self.is_older(moved) => {
                 "the store that it was to go to takes no replicas"
             }
+            // Moves that began one after the other may have chosen the same store, and the first has filled it.
+            None if view.is_fresh(moved.to_store_id)
+                && !view.fits(moved.to_store_id, view.live_bytes(shard.shard_id)) =>
+            {
+                "the store that it was to go to has no room for it any more"
+            }
             // Its target is kept for it, and repair may have no other.
             None if shard
                 .replicas

@@ -84,6 +84,11 @@ async fn create(stage: &Stage, bytes: u64) -> Result<()> {
     // sled does not keep to the size of its cache: it takes about as much memory as it holds.
     stores["spec"]["resources"]["limits"]["memory"] = json!(format!("{}Mi", 512 + ((2 * bytes) >> 20)));
     stage.kube.apply(&stores).await?;
+    if bytes == FULL_BYTES {
+        // A store of the installation has room for one of these replicas. The next case finds three stores again.
+        stage.kube.patch("storecluster", STORES, &json!({"spec": {"replicas": 3 * SHARDS}})).await?;
+        stage.settled(WAIT).await?;
+    }
     stage.object_settled("storecluster", OLD, WAIT).await?;
     stage.table(TABLE, OLD, SHARDS).await
 }
