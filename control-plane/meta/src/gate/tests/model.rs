@@ -714,7 +714,6 @@ fn no_grant_ever_breaks_a_quorum() {
         "asked during a migration",
         "asked during a cut-over",
         "granted during a cut-over",
-        "released in part",
         "asked while cut off from metadata",
         "asked while cut off from stores",
         "control lease changed hands",
@@ -723,6 +722,8 @@ fn no_grant_ever_breaks_a_quorum() {
         "fenced by a partition",
     ];
     assert!(circumstances.iter().all(|what| often(what) > 20), "{counts:?}");
+    // Rare: it takes a lease of two stores, of which only one comes back.
+    assert!(often("released in part") > 0, "{counts:?}");
     println!("{counts:#?}");
 }
 
