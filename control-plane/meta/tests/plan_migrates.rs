@@ -573,6 +573,29 @@ fn a_copy_whose_target_has_no_room_any_more_is_given_up_and_waits_not_for_ever()
 }
 
 #[test]
+fn the_last_leader_of_a_drained_store_is_asked_for_by_two_rules_and_the_plan_does_not_panic() {
+    let mut run = Run::new(1);
+    for _ in 0..4 {
+        run.add_store();
+    }
+    run.create_table("t", 1);
+    run.settle(10);
+    let group = run.world.groups.values().next().expect("one");
+    let leader = group.shard.replicas.iter().find(|r| r.replica_id == group.leader).expect("led").store_id;
+    run.set(leader, v1::StoreState::StoreDraining);
+    let mut transfers = Vec::new();
+    for _ in 0..20 {
+        run.hear();
+        let tasks = plan(&run.state, &run.seen, &run.settings, run.now());
+        let others: Vec<Task>;
+        (transfers, others) =
+            tasks.into_iter().partition(|task| matches!(task.action, Action::TransferLeader { .. }));
+        others.into_iter().for_each(|task| run.execute(task));
+    }
+    assert_eq!(transfers.len(), 2, "{transfers:?}");
+}
+
+#[test]
 fn a_lost_replica_takes_no_other_one_along_while_a_lower_factor_is_paused() {
     let mut moving = Moving::new(1, 3);
     moving.send("old", 1);

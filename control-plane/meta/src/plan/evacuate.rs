@@ -64,7 +64,8 @@ impl Planner<'_> {
             return;
         };
         // Counted at once: one plan moves all leaders of a store, and they must not all go to the same one.
-        *self.led.entry(leader.store_id).or_default() -= 1;
+        // Two rules may ask for the same leader, so a store may give more than it has.
+        self.led.entry(leader.store_id).and_modify(|led| *led = led.saturating_sub(1));
         *self.led.entry(to.store_id).or_default() += 1;
         let action = Action::TransferLeader {
             store_id: leader.store_id,
