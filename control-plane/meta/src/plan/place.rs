@@ -130,7 +130,8 @@ impl<'a> Planner<'a> {
 
     fn offer(&self, store: &'a v1::StoreRecord) -> Offer<'a> {
         let id = store.store_id;
-        let coming = self.load.flow(id).coming_bytes;
+        let flow = self.load.flow(id);
+        let coming = flow.coming_bytes.saturating_add(flow.promised_bytes);
         let stats = self.view.fresh(id).map(|seen| &seen.stats);
         Offer {
             store,
@@ -139,7 +140,7 @@ impl<'a> Planner<'a> {
             receives_more: self.receives_more(id),
             room_bytes: stats.and_then(|stats| room_bytes(stats)?.checked_sub(coming)),
             bytes: stats.map_or(0, |stats| stats.live_bytes).saturating_add(coming),
-            replicas: self.replica_count(id),
+            replicas: self.replica_count(id) + u64::from(flow.promised),
         }
     }
 
@@ -198,7 +199,7 @@ impl<'a> Planner<'a> {
     }
 
     pub(super) fn note_leaving(&mut self, store_id: u64) {
-        self.load.flows.entry(store_id).or_default().add(Flow::LEAVING);
+        self.load.flows.entry(store_id).or_default().add(Flow::leaving());
     }
 }
 

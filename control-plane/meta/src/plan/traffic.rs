@@ -10,6 +10,9 @@ use crate::state::shard_of;
 use std::collections::BTreeMap;
 use undb_proto::v1::Role;
 
+/// A store says how large a shard is, and the sum of all must not overflow.
+const SHARD_BYTES_MAX: u64 = 1 << 48;
+
 /// Of one store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Flow {
@@ -18,11 +21,14 @@ pub(super) struct Flow {
     pub coming_bytes: u64,
     /// Replicas that a learner is being made for, though they still serve.
     pub leaving: u32,
+    /// Moves that lead here and have no learner yet. They weigh when another store is chosen, never against themselves.
+    pub promised: u32,
+    pub promised_bytes: u64,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Traffic {
-    /// What each shard with a learner adds to which store.
+    /// What each shard with a learner or a move adds to which store.
     by_shard: BTreeMap<u64, Vec<(u64, Flow)>>,
     pub by_store: BTreeMap<u64, Flow>,
 }
@@ -30,8 +36,9 @@ pub(super) struct Traffic {
 impl Traffic {
     pub fn count(view: &View<'_>) -> Self {
         let mut traffic = Self::default();
-        for record in view.state.shards_with_learner() {
-            traffic.note(view, shard_of(record).shard_id);
+        let learning = view.state.shards_with_learner().map(|record| shard_of(record).shard_id);
+        for shard_id in learning.chain(view.state.replica_moves().map(|moved| moved.shard_id)) {
+            traffic.note(view, shard_id);
         }
         traffic
     }
@@ -43,6 +50,8 @@ impl Traffic {
             sum.learners -= flow.learners;
             sum.coming_bytes -= flow.coming_bytes;
             sum.leaving -= flow.leaving;
+            sum.promised -= flow.promised;
+            sum.promised_bytes -= flow.promised_bytes;
             if *sum == Flow::default() {
                 self.by_store.remove(&store_id);
             }
@@ -58,17 +67,24 @@ impl Traffic {
 }
 
 impl Flow {
-    pub const LEAVING: Self = Self { learners: 0, coming_bytes: 0, leaving: 1 };
+    pub fn leaving() -> Self {
+        Self { leaving: 1, ..Self::default() }
+    }
 
-    /// Bounded, since a store says how large it is: the sum of all learners must not overflow.
     pub fn learner(bytes: u64) -> Self {
-        Self { learners: 1, coming_bytes: bytes.min(1 << 48), leaving: 0 }
+        Self { learners: 1, coming_bytes: bytes.min(SHARD_BYTES_MAX), ..Self::default() }
+    }
+
+    fn promise(bytes: u64) -> Self {
+        Self { promised: 1, promised_bytes: bytes.min(SHARD_BYTES_MAX), ..Self::default() }
     }
 
     pub fn add(&mut self, other: Self) {
         self.learners += other.learners;
         self.coming_bytes += other.coming_bytes;
         self.leaving += other.leaving;
+        self.promised += other.promised;
+        self.promised_bytes += other.promised_bytes;
     }
 }
 
@@ -80,7 +96,12 @@ fn flows(view: &View<'_>, shard_id: u64) -> Vec<(u64, Flow)> {
     if !flows.is_empty() {
         // The most urgent loss is what the learner is for.
         let lost = replicas.iter().filter_map(|r| Some((view.lost_replica(r)?, r.store_id))).min();
-        flows.extend(lost.filter(|(why, _)| why.is_planned()).map(|(_, store_id)| (store_id, Flow::LEAVING)));
+        flows.extend(
+            lost.filter(|(why, _)| why.is_planned()).map(|(_, store_id)| (store_id, Flow::leaving())),
+        );
     }
+    let target = view.state.replica_move(shard_id).map(|moved| moved.to_store_id);
+    let target = target.filter(|to| replicas.iter().all(|replica| replica.store_id != *to));
+    flows.extend(target.map(|to| (to, Flow::promise(view.live_bytes(shard_id)))));
     flows
 }
