@@ -1,6 +1,9 @@
 //! Which replicas are unavailable, judged from what the stores themselves say: silent for 2 s, broken, or
 //! more than 1,000 entries behind.
 //!
+//! A store that has taken the connection and not yet answered runs: nobody has stopped it. It gets `STANDS_STILL`, since five
+//! nodes on two cores starve any process for seconds.
+//!
 //! Pure: reports and time go in, counts come out. Time is the sampler's own and stands still while the
 //! sampler itself does, so a busy machine makes no replica look silent.
 
@@ -9,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const SILENT: Duration = Duration::from_secs(2);
+pub(super) const STANDS_STILL: Duration = Duration::from_secs(8);
 const ENTRIES_BEHIND_MAX: u64 = 1000;
 
 /// One element of what a store answers to `GET /replicas`; other fields are not needed here.
@@ -77,9 +81,19 @@ pub struct Availability {
     shards: BTreeMap<u64, Shard>,
     /// When each store last answered.
     answered: BTreeMap<u64, Duration>,
+    /// Stores that have taken a connection and owe the answer.
+    owing: BTreeSet<u64>,
 }
 
 impl Availability {
+    /// A store has taken a connection; or that has ended, with an answer or without.
+    pub fn set_owing(&mut self, store: u64, is_owing: bool) {
+        match is_owing {
+            true => self.owing.insert(store),
+            false => self.owing.remove(&store),
+        };
+    }
+
     /// A store's answer. `now`: of the sampler's clock.
     pub fn observe(&mut self, now: Duration, reports: Vec<Report>) {
         for report in reports {
@@ -118,26 +132,27 @@ impl Availability {
 
     /// Of each shard with any: its unavailable voters.
     pub fn unavailable(&self, now: Duration) -> BTreeMap<u64, Vec<Unavailable>> {
-        let judged = self.shards.iter().map(|(id, shard)| (*id, shard.unavailable(now)));
+        let judged = self.shards.iter().map(|(id, shard)| (*id, shard.unavailable(now, &self.owing)));
         judged.filter(|(_, all)| !all.is_empty()).collect()
     }
 
     /// Shards in which fewer voters than a majority are available.
     pub fn without_quorum(&self, now: Duration) -> Vec<u64> {
-        let lost = |shard: &Shard| shard.unavailable(now).len() * 2 >= shard.voters.len().max(1);
+        let lost = |shard: &Shard| shard.unavailable(now, &self.owing).len() * 2 >= shard.voters.len().max(1);
         self.shards.iter().filter(|(_, shard)| lost(shard)).map(|(id, _)| *id).collect()
     }
 }
 
 impl Shard {
-    fn unavailable(&self, now: Duration) -> Vec<Unavailable> {
+    fn unavailable(&self, now: Duration, owing: &BTreeSet<u64>) -> Vec<Unavailable> {
         let judge = |replica: &u64| {
             let Some(seen) = self.replicas.get(replica) else {
                 return Some(Unavailable { replica: *replica, store: 0, why: "never seen".into() });
             };
             let silent = now.saturating_sub(seen.at);
             let behind = self.committed.saturating_sub(seen.applied);
-            let why = if silent >= SILENT {
+            let silent_max = if owing.contains(&seen.store) { STANDS_STILL } else { SILENT };
+            let why = if silent >= silent_max {
                 format!("silent for {} ms", silent.as_millis())
             } else if seen.faulty {
                 "broken".into()
@@ -184,6 +199,19 @@ mod tests {
         assert!(all.unavailable(at(2100))[&1][0].why.contains("6999 entries behind"));
         all.observe(at(4000), vec![report(1, 9000)]);
         assert_eq!(all.without_quorum(at(4100)), vec![1]);
+    }
+
+    #[test]
+    fn a_slow_store_is_available_until_it_stands_still_or_hangs_up() {
+        let mut all = Availability::default();
+        all.observe(at(0), (1..=3).map(|replica| report(replica, 10)).collect());
+        all.set_owing(20, true);
+        all.set_owing(30, true);
+        all.observe(at(7000), vec![report(1, 10)]);
+        assert!(all.unavailable(at(7000)).is_empty());
+        all.set_owing(30, false);
+        assert_eq!(all.unavailable(at(7000))[&1].len(), 1);
+        assert_eq!(all.without_quorum(at(8000)), vec![1]);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! Stores are found by the name of their headless Service, which also names those that are not ready.
 
-use super::availability::{Availability, Report, Unavailable};
+use super::availability::{Availability, Report, STANDS_STILL, Unavailable};
 use super::report::wall_ms;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
 const INTERVAL: Duration = Duration::from_millis(500);
-const ANSWER_WAIT: Duration = Duration::from_millis(1500);
+const CONNECT_WAIT: Duration = Duration::from_millis(1500);
 /// The sampler's own standstill beyond this is not held against the replicas.
 const STANDSTILL: Duration = Duration::from_millis(1000);
 const FORGET_AFTER: Duration = Duration::from_secs(120);
@@ -56,13 +56,20 @@ pub struct Sampled {
 /// Shared with whoever reports.
 pub type Shared = Arc<Mutex<Sampled>>;
 
+enum Heard {
+    Connected,
+    /// The end of a question, with the answer if there was one.
+    Ended(Option<Vec<Report>>),
+}
+
 /// Samples for ever.
 pub async fn run(stores: String, shared: Shared) {
-    let (send, mut receive) = mpsc::unbounded_channel::<(SocketAddr, Option<Vec<Report>>)>();
+    let (send, mut receive) = mpsc::unbounded_channel::<(SocketAddr, Heard)>();
     let mut availability = Availability::default();
     let mut addresses: Vec<SocketAddr> = Vec::new();
     let mut asked: BTreeSet<SocketAddr> = BTreeSet::new();
     let mut answered: BTreeMap<SocketAddr, bool> = BTreeMap::new();
+    let mut store_at: BTreeMap<SocketAddr, u64> = BTreeMap::new();
     let (mut now, mut last) = (Duration::ZERO, Instant::now());
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -70,10 +77,15 @@ pub async fn run(stores: String, shared: Shared) {
         tokio::select! {
             // Answers first. While the name is slow to resolve a tick is always due, and would call stores silent that have answered.
             biased;
-            Some((address, reports)) = receive.recv() => {
+            Some((address, heard)) = receive.recv() => {
+                if let Some(store) = store_at.get(&address) {
+                    availability.set_owing(*store, matches!(heard, Heard::Connected));
+                }
+                let Heard::Ended(reports) = heard else { continue };
                 asked.remove(&address);
                 answered.insert(address, reports.is_some());
                 if let Some(reports) = reports {
+                    store_at.extend(reports.first().map(|report| (address, report.store)));
                     availability.observe(now + last.elapsed().min(STANDSTILL), reports);
                 }
             }
@@ -87,12 +99,7 @@ pub async fn run(stores: String, shared: Shared) {
                 answered.retain(|address, _| addresses.contains(address));
                 for address in addresses.iter().filter(|address| !asked.contains(address)).copied().collect::<Vec<_>>() {
                     asked.insert(address);
-                    let send = send.clone();
-                    tokio::spawn(async move {
-                        let reports = tokio::time::timeout(ANSWER_WAIT, fetch(address)).await;
-                        // Only the end of the sampler closes the channel.
-                        let _ = send.send((address, reports.ok().and_then(|r| r.ok())));
-                    });
+                    tokio::spawn(ask(address, send.clone()));
                 }
                 availability.forget(now, FORGET_AFTER);
                 let stores = answered.values().filter(|ok| **ok).count();
@@ -129,8 +136,18 @@ fn note(sampled: &mut Sampled, availability: &Availability, now: Duration, store
     }
 }
 
-async fn fetch(address: SocketAddr) -> std::io::Result<Vec<Report>> {
-    let mut stream = TcpStream::connect(address).await?;
+async fn ask(address: SocketAddr, send: mpsc::UnboundedSender<(SocketAddr, Heard)>) {
+    // Only the end of the sampler closes the channel.
+    let tell = |heard| drop(send.send((address, heard)));
+    let Ok(Ok(stream)) = tokio::time::timeout(CONNECT_WAIT, TcpStream::connect(address)).await else {
+        return tell(Heard::Ended(None));
+    };
+    tell(Heard::Connected);
+    let reports = tokio::time::timeout(STANDS_STILL, fetch(address, stream)).await;
+    tell(Heard::Ended(reports.ok().and_then(Result::ok)));
+}
+
+async fn fetch(address: SocketAddr, mut stream: TcpStream) -> std::io::Result<Vec<Report>> {
     let request = format!("GET /replicas HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     let mut answer = Vec::new();

@@ -49,7 +49,7 @@ async fn play(stage: &Stage, run: Run) -> Result<String, Failure> {
         LoadShape { name: "e2e-move-load", table, stores, resp: false, rate: rate_or(RATE), keys: 1000 };
     let load = LoadPod::start(stage, &node, &shape, run.seed).await?;
     load.during(stage, "nothing happens", async {
-        tokio::time::sleep(Duration::from_secs(10)).await;
+        tokio::time::sleep((run.duration / 2).max(Duration::from_secs(10))).await;
         Ok::<_, HarnessError>(())
     })
     .await?;
