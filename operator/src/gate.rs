@@ -221,12 +221,17 @@ const SILENT_MS_MAX: u64 = 60_000;
 /// Another store went and does not come back. While a store beside it is under a lease, its shards keep their
 /// members, so that the gate would wait for their repair, and their repair for the lease, for ever. It is given
 /// back, the leaders come back too, and it is granted again once the shards are whole.
+///
+/// Or a change of members has ended behind the grant, and put a quorum on its stores and those of other leases. Waiting
+/// with it in hand mends nothing, and two such leases would wait for each other.
 fn is_in_the_way(lease: &DisruptionLease, denial: &Denial) -> bool {
     // The clock that `since_ms` is of, not ours: what the heartbeat that was just answered was counted from.
     let now_ms = lease.expires_at_ms.saturating_sub(TTL_MS);
     denial.blocking.iter().any(|shard| {
         let is_of_a_store = matches!(shard.reason.as_str(), "StoreDown" | "StoreSilent");
+        let is_of_leases = matches!(shard.reason.as_str(), "UnderLease" | "TooFewVoters");
         is_of_a_store && now_ms.saturating_sub(shard.since_ms) >= SILENT_MS_MAX
+            || is_of_leases && lease.phase() == Phase::Draining
     })
 }
 
@@ -415,6 +420,17 @@ mod tests {
         let found = may_stop(&control, &ask()).await.expect("answers");
         let Answer::Wait { lease: Some(lease), .. } = found else { panic!("{found:?}") };
         assert_eq!(lease.phase(), Phase::CatchingUp);
+    }
+
+    #[tokio::test]
+    async fn a_lease_that_a_late_change_of_members_has_made_hopeless_is_given_back() {
+        for reason in ["UnderLease", "TooFewVoters"] {
+            let (control, mut denied) = (FakeControl::default(), blocked(Phase::Draining, 0));
+            denied.blocking[0].reason = reason.into();
+            control.with(|c| c.disruptions = [answer(true, Phase::Draining), denied].into());
+            let found = may_stop(&control, &ask()).await.expect("answers");
+            assert!(matches!(found, Answer::Wait { lease: None, .. }), "{reason}: {found:?}");
+        }
     }
 
     #[tokio::test]

@@ -163,7 +163,8 @@ impl Cluster {
             let (lease_id, token) = (lease.lease_id, lease.token);
             let (phase, decision) = match lease.phase() {
                 Phase::Draining => match self.ask(&Question::stop(&lease)) {
-                    // A cut-over behind the grant may have put a quorum on its stores: it never gets its yes.
+                    // A cut-over behind the grant may have put a quorum on its stores: it never gets its yes, and the
+                    // operator gives it back.
                     None if self.run.now_ms > lease.granted_at_ms + 20_000 => {
                         self.run.apply(Op::ReleaseDisruption(v1::ReleaseDisruption {
                             lease_id,
