@@ -333,23 +333,22 @@ fn placed(table: &v1::TableRecord, class: &str, replication: u32) -> v1::TableRe
 fn add_class(run: &mut Run, name: &str, zones: &[&str]) -> Vec<u64> {
     let store_cluster = Some(v1::StoreClusterRecord { name: name.into(), ..Default::default() });
     run.apply(Op::PutStoreCluster(v1::PutStoreCluster { store_cluster }));
-    let add = |(number, zone): (usize, &&str)| {
-        let (uuid, address) = (format!("{name}{number}"), format!("{name}{number}:1"));
-        let (zone, store_cluster) = ((*zone).into(), name.into());
-        let op = v1::RegisterStore {
-            uuid,
-            address,
-            zone,
-            store_cluster,
-            empty: true,
-            gated: true,
-            ..Default::default()
-        };
-        let store_id = run.apply(Op::RegisterStore(op)).store.expect("registered").store_id;
-        run.world.add_store(store_id);
-        store_id
+    zones.iter().enumerate().map(|(number, zone)| add_store(run, name, number, zone)).collect()
+}
+
+fn add_store(run: &mut Run, class: &str, number: usize, zone: &str) -> u64 {
+    let op = v1::RegisterStore {
+        uuid: format!("{class}{number}"),
+        address: format!("{class}{number}:1"),
+        zone: zone.into(),
+        store_cluster: class.into(),
+        empty: true,
+        gated: true,
+        ..Default::default()
     };
-    zones.iter().enumerate().map(add).collect()
+    let store_id = run.apply(Op::RegisterStore(op)).store.expect("registered").store_id;
+    run.world.add_store(store_id);
+    store_id
 }
 
 /// Runs the move once for each of its steps, with the fault at that step.
@@ -570,6 +569,33 @@ fn a_copy_whose_target_has_no_room_any_more_is_given_up_and_waits_not_for_ever()
     (run.disk_bytes, run.copy_bytes) = (100 << 30, 200 << 30);
     run.hear();
     assert!(is_given_up(run), "{:?}", planned(run));
+}
+
+#[test]
+fn copies_that_begin_in_different_plans_go_to_different_stores() {
+    let mut moving = Moving::new(4, 1);
+    moving.send("new", 1);
+    let run = &mut moving.run;
+    // Nothing else is done: none of them has its learner yet when the next one begins.
+    for _ in 0..4 {
+        let mut tasks = plan(&run.state, &run.seen, &run.settings, run.now()).into_iter();
+        run.execute(tasks.find(|task| matches!(task.action, Action::StepMigration { .. })).expect("begins"));
+    }
+    let targets: BTreeSet<u64> = run.state.replica_moves().map(|moved| moved.to_store_id).collect();
+    assert_eq!(targets.len(), 4);
+}
+
+#[test]
+fn a_move_that_began_before_the_migration_changes_no_engine_uncompared() {
+    let mut moving = Moving::new(1, 3);
+    let shard = moving.run.state.shards().next().and_then(|record| record.shard.clone()).expect("one");
+    let (shard_id, from_store_id) = (shard.shard_id, shard.replicas[0].store_id);
+    let to_store_id = add_store(&mut moving.run, "old", 3, "a");
+    moving.old.push(to_store_id);
+    moving.rounds(2);
+    moving.run.apply(Op::StartMove(v1::StartMove { shard_id, from_store_id, to_store_id }));
+    moving.send("new", 3);
+    moving.arrive("new", "after a move by hand");
 }
 
 #[test]

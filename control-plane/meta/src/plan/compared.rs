@@ -25,15 +25,16 @@ impl Planner<'_> {
     ) -> bool {
         let shard_id = shard.shard_id;
         let goes = |m: &&v1::ReplicaMove| wanted.iter().all(|r| r.replica_id != m.from_replica_id);
-        let Some(moved) = self.view.state.replica_move(shard_id).filter(|m| m.of_migration).filter(goes)
-        else {
-            return false;
-        };
+        let Some(moved) = self.view.state.replica_move(shard_id).filter(goes) else { return false };
         let Some(new) = shard.replicas.iter().find(|r| r.role() == Role::Learner) else { return false };
         let old = shard.replicas.iter().find(|r| r.replica_id == moved.from_replica_id);
         let is_repair = old.and_then(|old| self.view.lost_replica(old)).is_some_and(|why| !why.is_planned());
         if is_repair || moved.compared_replica_id == new.replica_id {
             return false;
+        }
+        if !moved.of_migration {
+            // Until the migration has given it up.
+            return self.is_overtaken(table, moved);
         }
         let mut asked = self.answering(shard, leader);
         asked.sort_by_key(|id| (*id != leader.report.replica_id, *id != moved.from_replica_id));

@@ -200,10 +200,18 @@ impl Planner<'_> {
         None
     }
 
+    /// A move that began before the migration, and would replace a copy by one of another engine with nothing compared.
+    pub(super) fn is_overtaken(&self, table: &v1::TableRecord, moved: &v1::ReplicaMove) -> bool {
+        let is_astray = |record| !has_engine(table, record, moved.from_store_id);
+        !moved.of_migration
+            && under_way(table).is_some()
+            && self.view.state.shard(moved.shard_id).is_some_and(is_astray)
+    }
+
     /// Ends a move that leads where the table no longer belongs, or to a store that has gone away. Another one begins then.
     fn give_up_useless(&mut self, home: &Home<'_>, record: &v1::ShardRecord) {
         let (view, shard) = (&self.view, shard_of(record));
-        let Some(moved) = view.state.replica_move(shard.shard_id).filter(|m| m.of_migration) else { return };
+        let Some(moved) = view.state.replica_move(shard.shard_id) else { return };
         let on = |store_id: u64| shard.replicas.iter().find(|replica| replica.store_id == store_id);
         let is_never_made = |new: &v1::Replica| {
             view.is_fresh(new.store_id)
@@ -211,6 +219,8 @@ impl Planner<'_> {
                 && view.now.wall_ms > moved.started_at_ms.saturating_add(CREATE_MS_MAX)
         };
         let why = match on(moved.to_store_id) {
+            _ if self.is_overtaken(home.table, moved) => "its table moves to another engine",
+            _ if !moved.of_migration => return,
             _ if on(moved.from_store_id).is_some_and(|old| home.has(record, old)) => "its table stays",
             Some(new) if !home.has(record, new) => "its table belongs elsewhere now",
             None if !home.stores.contains(&moved.to_store_id) => "its table belongs elsewhere now",
@@ -220,7 +230,7 @@ impl Planner<'_> {
             None if view.refuses(moved.to_store_id).is_some() && self.is_older(moved) => {
                 "the store that it was to go to takes no replicas"
             }
-            // Moves that began one after the other may have chosen the same store, and the first has filled it.
+            // Writes, repair or the moves of another worker have filled it.
             None if view.is_fresh(moved.to_store_id)
                 && !view.fits(moved.to_store_id, view.live_bytes(shard.shard_id)) =>
             {
