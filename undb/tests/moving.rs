@@ -47,9 +47,7 @@ fn a_table_moves_pauses_and_comes_back_and_only_its_spec_says_where_it_belongs()
     apply(&dev, dir, &format!("{CLASSES}---\n{}", table("{}")));
     dev.good(&["kv", "put", "--table", "t", "k", "v"]);
     dev.good(&["kv", "put", "--table", "t", "x", &"v".repeat(4000)]);
-    until("the cluster to allow moves", || {
-        dev.run(&["move", "table", "default", "--factor", "3", "--wait"]).code == 0
-    });
+    assert!(dev.good(&["move", "table", "t", "--to", "default", "--factor", "3"]).contains("nothing moves"));
     for (args, code, text) in [
         (&["--pause"][..], 5, "is not being moved"),
         (&["--to", "nowhere"], 5, "there is no StoreCluster"),
@@ -84,6 +82,7 @@ fn a_table_moves_pauses_and_comes_back_and_only_its_spec_says_where_it_belongs()
     assert!(waits.contains("waits: its turn in migration") && waits.contains("--bandwidth 0"), "{waits}");
     dev.good(&["split", "shard", shard()["metadata"]["name"].as_str().expect("a number"), "--at", "m"]);
     assert_eq!(engines(&dev), [0, 4, 2]);
+    assert!(dev.good(&["get", "shards", "--table", "t"]).contains("-..m "));
     let out = dev.good(&["move", "table", "t", "--cancel", "--bandwidth", "0", "--wait"]);
     assert!(out.contains("Cancelled"), "{out}");
     assert_eq!(
@@ -97,6 +96,7 @@ fn a_table_moves_pauses_and_comes_back_and_only_its_spec_says_where_it_belongs()
     apply(&dev, dir, &object("TableMigration", "home", "{table: t, to: default}"));
     assert_eq!(get(&dev, &["migration", "home"])["status"]["from"], "small");
     until("its end", || get(&dev, &["migration", "home"])["status"]["phase"] == "Done");
+    assert!(dev.good(&["get", "migrations", "home"]).contains("3->1"));
     assert_eq!((engines(&dev), dev.good(&["kv", "get", "--table", "t", "k"])), ([2, 0, 0], "v".into()));
     dev.good(&["kv", "put", "--table", "t", "later", "v"]);
     let ttl = |key| dev.good(&["kv", "ttl", "--table", "t", key]);
@@ -125,10 +125,9 @@ fn a_table_moves_onto_devices_splits_there_and_comes_back_to_file_systems() {
     for key in ["a", "z"] {
         dev.good(&["kv", "put", "--table", "t", key, &large]);
     }
-    until("the stores with devices, and a cluster that allows moves", || {
+    until("the stores with devices", || {
         roles.all_run();
         dev.good(&["get", "stores", "-o", "json"]).matches("\"raw\"").count() == 3
-            && dev.run(&["move", "table", "default", "--factor", "3", "--wait"]).code == 0
     });
     let out = dev.good(&["move", "table", "t", "--to", "raw", "--wait"]);
     assert!(out.contains("Done, 3 copies with equal checksums"), "{out}");

@@ -257,6 +257,11 @@ const MIGRATIONS: &[Column] = &[
     column("TABLE", |o| field(o, "/spec/table")),
     column("FROM", |o| field(o, "/status/from")),
     column("TO", |o| field(o, "/spec/to")),
+    column("COPIES", |o| {
+        let from = field(o, "/status/fromReplicationFactor");
+        let to = o.pointer("/spec/replicationFactor").map(Value::to_string).filter(|to| *to != from);
+        to.map_or(from.clone(), |to| format!("{from}->{to}"))
+    }),
     column("PHASE", |o| field(o, "/status/phase")),
     column("DONE", |o| format!("{}%", field(o, "/status/percent"))),
     column("SHARDS", |o| of(o, "/status/shardsDone", "/status/shards")),

@@ -64,6 +64,17 @@ pub struct Args {
     connect: Connect,
 }
 
+impl Args {
+    fn names_place(&self) -> bool {
+        self.to.is_some() || self.factor.is_some()
+    }
+
+    fn is_place_of(&self, table: &serde_json::Value) -> bool {
+        self.to.as_ref().is_none_or(|to| table["spec"]["storeCluster"] == *to)
+            && self.factor.is_none_or(|factor| table["spec"]["replication"]["factor"] == factor)
+    }
+}
+
 const ALWAYS: &str = "always";
 
 fn window(text: &str) -> Result<String, String> {
@@ -75,11 +86,11 @@ pub async fn run(args: Args) -> Outcome {
     let admin = args.connect.admin()?;
     let table = fetch(&admin, Kind::Tables, &args.table, "").await?.pop().unwrap_or_default();
     let last = read(&admin, "", &args.table).await?;
+    let is_at_rest = last.as_ref().is_none_or(|(_, progress)| progress.ready);
     let is_meant = |(known, progress): &(TableMigration, MigrationProgress)| {
-        let names_place = args.to.is_some() || args.factor.is_some();
         let is_same = args.to.as_ref().is_none_or(|to| *to == known.spec.to)
             && args.factor.is_none_or(|factor| table["spec"]["replication"]["factor"] == factor);
-        !progress.ready && (!names_place || is_same && !known.spec.cancel)
+        !progress.ready && (!args.names_place() || is_same && !known.spec.cancel)
     };
     let mut migration = match last.filter(is_meant) {
         Some((known, progress)) => {
@@ -90,6 +101,10 @@ pub async fn run(args: Args) -> Outcome {
             }
             known
         }
+        None if is_at_rest && args.names_place() && args.is_place_of(&table) => {
+            output::line(format!("table {} is there already; nothing moves", args.table))?;
+            return Ok(Exit::Ok);
+        }
         None => new(&args, &table)?,
     };
     steer(&mut migration.spec, &args);
@@ -99,7 +114,7 @@ pub async fn run(args: Args) -> Outcome {
 
 fn new(args: &Args, table: &serde_json::Value) -> Outcome<TableMigration> {
     let name = &args.table;
-    if args.to.is_none() && args.factor.is_none() {
+    if !args.names_place() {
         let message = format!(
             "table {name} is not being moved; `undb move table {name} --to STORECLUSTER` begins that"
         );
@@ -141,9 +156,32 @@ async fn read(
     Ok(Some((migration, progress)))
 }
 
+/// A move outlasts a restart of the control plane, and so does who `waits` for it.
+async fn read_again(
+    admin: &Admin,
+    name: &str,
+    waits: bool,
+) -> Outcome<Option<(TableMigration, MigrationProgress)>> {
+    let mut has_said = false;
+    loop {
+        match read(admin, name, "").await {
+            Err(failure) if waits && failure.exit == Exit::Unavailable => {
+                if !std::mem::replace(&mut has_said, true) {
+                    output::note(format_args!(
+                        "{}; asking again, Ctrl-C ends the waiting only",
+                        failure.message
+                    ));
+                }
+                tokio::time::sleep(ASK_EVERY).await;
+            }
+            read => return read,
+        }
+    }
+}
+
 async fn follow(admin: &Admin, name: &str, args: &Args) -> Outcome {
     let mut said = None;
-    while let Some((migration, progress)) = read(admin, name, "").await? {
+    while let Some((migration, progress)) = read_again(admin, name, args.wait).await? {
         let now = Some((progress.phase, progress.percent, progress.reason.clone()));
         if said != now {
             output::line(line(&migration, &progress))?;
@@ -166,7 +204,10 @@ fn line(migration: &TableMigration, progress: &MigrationProgress) -> String {
     let MigrationProgress { phase, from, percent, shards, shards_done, replicas_compared, reason, .. } =
         progress;
     let (name, table, to) = (migration.name(), &migration.spec.table, &migration.spec.to);
-    let mut line = format!("migration {name}: table {table}, {from} -> {to}: {phase:?}");
+    let mut way = if from == to { format!("in {to}") } else { format!("{from} -> {to}") };
+    let factors = migration.spec.replication_factor.map(|factor| (progress.from_replication_factor, factor));
+    way.extend(factors.filter(|(from, to)| from != to).map(|(from, to)| format!(", {from} -> {to} copies")));
+    let mut line = format!("migration {name}: table {table}, {way}: {phase:?}");
     if !progress.ready {
         line += &format!(", {percent} %, {shards_done} of {shards} shards");
     }

@@ -292,7 +292,7 @@ fn shard(view: &View<'_>, table: &v1::TableRecord, record: &v1::ShardRecord, sha
     let range = shard.range.clone().unwrap_or_default();
     let epoch = shard.epoch.unwrap_or_default();
     let spec = json!({
-        "table": table.name, "start": readable(&range.start), "end": readable(&range.end),
+        "table": table.name, "start": readable(table, &range.start), "end": readable(table, &range.end),
     });
     let with_class = |r: &v1::Replica| {
         let (mut object, class) = (replica(view, r, leader), class_of(table, record, r.store_id));
@@ -324,9 +324,13 @@ fn replica(view: &View<'_>, replica: &v1::Replica, leader: Option<undb_meta::pla
     })
 }
 
-/// A bound as text: printable ASCII as it is, the rest as \xNN; an end without bound is empty.
-fn readable(bytes: &[u8]) -> String {
-    bytes.escape_ascii().to_string()
+/// A bound of a shard as text: the key at which it lies, or in a hash table `#` and the hash. An end without bound is empty.
+pub(super) fn readable(table: &v1::TableRecord, bound: &[u8]) -> String {
+    if let (v1::Partitioning::Hash, Some(hash)) = (table.partitioning(), bound.first_chunk()) {
+        return format!("#{:016x}", u64::from_be_bytes(*hash));
+    }
+    let key = undb_types::decode_key(undb_types::Partitioning::Range, bound);
+    key.as_ref().map_or(bound, |(hash_key, _)| hash_key).escape_ascii().to_string()
 }
 
 fn store_clusters(view: &View<'_>, name: &str) -> Result<Vec<Value>, v1::Error> {

@@ -1,6 +1,6 @@
 //! `undb explain`: what is, what is wanted, what the plan would do now and why, and what it waits for.
 
-use super::describe::{ELECTS, health, shard_reason, short_words, store_condition, store_counts};
+use super::describe::{ELECTS, health, readable, shard_reason, short_words, store_condition, store_counts};
 use super::shared::no_store;
 use std::collections::BTreeSet;
 use undb_meta::plan::{
@@ -44,8 +44,8 @@ fn explain_shard(view: &View<'_>, plan: &Plan, id: u64) -> Result<Vec<String>, v
     let mut lines = vec![format!(
         "shard {id} of table {}, keys {}..{}, epoch {}.{}",
         table.name,
-        range.start.escape_ascii(),
-        range.end.escape_ascii(),
+        readable(table, &range.start),
+        readable(table, &range.end),
         epoch.version,
         epoch.conf
     )];
