@@ -28,10 +28,7 @@ pub async fn run(run: Run) -> Result<String, Failure> {
     say(CASE, format_args!("starting {} stores and the other roles", SHAPE.stores));
     let mut cluster = Cluster::start(SHAPE).await?;
     let found = rounds(&mut cluster, run).await;
-    if found.is_err() {
-        say(CASE, format_args!("logs and data are kept in {}", cluster.keep().display()));
-    }
-    found
+    cluster.end(CASE, found)
 }
 
 async fn rounds(cluster: &mut Cluster, run: Run) -> Result<String, Failure> {

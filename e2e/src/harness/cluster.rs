@@ -3,7 +3,7 @@
 use super::process::{Env, Process, Ready};
 use super::roles::{self, Addresses, Port, Role, Tokens};
 use super::{Certificates, HarnessError, Result, binary};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use tempfile::TempDir;
 
 /// How large a cluster is.
@@ -166,10 +166,19 @@ impl Cluster {
         &mut self.processes
     }
 
-    /// Ends everything and keeps the directory with the logs; says where it is.
-    pub fn keep(mut self) -> PathBuf {
+    /// The process that serves at this address.
+    pub fn process_at(&mut self, address: &str) -> Option<&mut Process> {
+        let name = &self.ports.iter().find(|port| port.address == address)?.process;
+        self.processes.iter_mut().find(|process| process.name == *name)
+    }
+
+    /// Ends everything, and passes on what a case has found. After a failure logs and data are kept.
+    pub fn end<T, E>(mut self, case: &str, found: std::result::Result<T, E>) -> std::result::Result<T, E> {
         self.processes.clear();
-        self.dir.keep()
+        if found.is_err() {
+            println!("{case}: logs and data are kept in {}", self.dir.keep().display());
+        }
+        found
     }
 }
 

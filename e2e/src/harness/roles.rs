@@ -38,6 +38,8 @@ pub enum Speaks {
 /// A port of a process.
 #[derive(Clone, Debug)]
 pub struct Port {
+    /// The name of the process.
+    pub process: String,
     /// HOST:PORT.
     pub address: String,
     /// What it speaks.
@@ -48,7 +50,8 @@ impl Role {
     /// What it serves on, and where it can be asked whether it is ready.
     pub fn ports(&self) -> [Port; 2] {
         let speaks = if self.role == "proxy" { Speaks::Resp } else { Speaks::Rpc };
-        let port = |address: &String, speaks| Port { address: address.clone(), speaks };
+        let port =
+            |address: &String, speaks| Port { process: self.name.clone(), address: address.clone(), speaks };
         [port(&self.listen, speaks), port(&self.admin, Speaks::Http)]
     }
 }

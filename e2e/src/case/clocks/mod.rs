@@ -42,10 +42,7 @@ pub async fn run(run: Run) -> Result<String, Failure> {
     say(CASE, "starting every role with a clock of its own");
     let mut cluster = Cluster::start_with(SHAPE, |name| clocks.env(name)).await?;
     let found = jumps(&mut cluster, &clocks, run).await;
-    if found.is_err() {
-        say(CASE, format_args!("logs and data are kept in {}", cluster.keep().display()));
-    }
-    found
+    cluster.end(CASE, found)
 }
 
 async fn jumps(cluster: &mut Cluster, clocks: &Clocks, run: Run) -> Result<String, Failure> {

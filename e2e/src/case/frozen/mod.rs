@@ -46,13 +46,8 @@ pub async fn run(run: Run) -> Result<String, Failure> {
             }
         };
         let mut cluster = Cluster::start_changed(SHAPE, set).await?;
-        match work(&mut cluster, run).await {
-            Ok(figure) => figures.push(format!("{reads}: {figure}")),
-            Err(failure) => {
-                say(CASE, format_args!("logs and data are kept in {}", cluster.keep().display()));
-                return Err(failure);
-            }
-        }
+        let found = work(&mut cluster, run).await;
+        figures.push(format!("{reads}: {}", cluster.end(CASE, found)?));
     }
     Ok(format!("no stale read; {}", figures.join("; ")))
 }

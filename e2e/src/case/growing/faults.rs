@@ -55,10 +55,7 @@ pub async fn run(run: Run) -> Result<String, Failure> {
     let options = Options::new([cluster.endpoint()]);
     let victims = Victims::new(CASE, &mut cluster, &network, names.into_inner(), run.seed)?;
     let found = Stage { victims, splits: 0, merges: 0, given_up: 0 }.work(&options, run).await;
-    if found.is_err() {
-        say(CASE, format_args!("logs and data are kept in {}", cluster.keep().display()));
-    }
-    found
+    cluster.end(CASE, found)
 }
 
 impl Stage<'_> {

@@ -36,10 +36,7 @@ pub async fn run(run: Run) -> Result<String, Failure> {
     };
     let mut cluster = Cluster::start_changed(SHAPE, tune).await?;
     let found = work(&mut cluster, split_bytes, run.seed).await;
-    if found.is_err() {
-        say(CASE, format_args!("logs and data are kept in {}", cluster.keep().display()));
-    }
-    found
+    cluster.end(CASE, found)
 }
 
 async fn work(cluster: &mut Cluster, split_bytes: u64, seed: u64) -> Result<String, Failure> {

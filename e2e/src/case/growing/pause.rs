@@ -19,10 +19,7 @@ const AFTERWARDS: Duration = Duration::from_secs(4);
 pub async fn run(run: Run) -> Result<String, Failure> {
     let mut cluster = Cluster::start(SHAPE).await?;
     let found = work(&mut cluster, run).await;
-    if found.is_err() {
-        say(CASE, format_args!("logs and data are kept in {}", cluster.keep().display()));
-    }
-    found
+    cluster.end(CASE, found)
 }
 
 async fn work(cluster: &mut Cluster, run: Run) -> Result<String, Failure> {
@@ -39,10 +36,8 @@ async fn work(cluster: &mut Cluster, run: Run) -> Result<String, Failure> {
     let status = admin.status().await.map_err(HarnessError::client("asking for the status"))?;
     let leader = leader?;
     let store = status.stores.iter().filter_map(|store| store.store.as_ref()).find(|s| s.store_id == leader);
-    // Each process has two ports, and the first is where it serves.
-    let at = store.and_then(|store| cluster.ports().iter().position(|port| port.address == store.address));
-    let at = at.ok_or_else(|| Failure::Found(format!("store {leader} leads, and is not known")))?;
-    cluster.processes()[at / 2].kill();
+    let process = store.and_then(|store| cluster.process_at(&store.address));
+    process.ok_or_else(|| Failure::Found(format!("store {leader} leads, and is not known")))?.kill();
     let (electing, ()) = load.during(tokio::time::sleep(AFTERWARDS)).await?;
     load.verify().await?;
     let [quiet, splitting, electing] = [quiet, splitting, electing].map(|took| took.quantile(1.0));

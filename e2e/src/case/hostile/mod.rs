@@ -53,19 +53,14 @@ pub async fn run(run: Run) -> Result<String, Failure> {
     undb_runtime::listen::raise_descriptor_limit();
     say(CASE, format_args!("starting {} stores and the other roles", SHAPE.stores));
     let mut cluster = Cluster::start(SHAPE).await?;
-    let plain = end(without_tls(&mut cluster, run).await, cluster)?;
+    let plain = without_tls(&mut cluster, run).await;
+    let plain = cluster.end(CASE, plain)?;
     say(CASE, format_args!("starting the same with TLS"));
     let certificates = Certificates::issue()?;
     let mut cluster = Cluster::start_with_tls(SHAPE, &certificates).await?;
-    let secured = end(with_tls(&mut cluster, &certificates.ca, run).await, cluster)?;
+    let secured = with_tls(&mut cluster, &certificates.ca, run).await;
+    let secured = cluster.end(CASE, secured)?;
     Ok(format!("{plain}; with TLS {secured}"))
-}
-
-fn end(found: Result<String, Failure>, cluster: Cluster) -> Result<String, Failure> {
-    if found.is_err() {
-        say(CASE, format_args!("logs and data are kept in {}", cluster.keep().display()));
-    }
-    found
 }
 
 async fn without_tls(cluster: &mut Cluster, run: Run) -> Result<String, Failure> {

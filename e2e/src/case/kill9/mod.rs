@@ -76,10 +76,7 @@ pub async fn run(run: Run) -> Result<String, Failure> {
     );
     let mut cluster = Cluster::start(SHAPE).await?;
     let found = work(&mut cluster, run, &mut rng).await;
-    if found.is_err() {
-        say(CASE, format_args!("logs and data are kept in {}", cluster.keep().display()));
-    }
-    found
+    cluster.end(CASE, found)
 }
 
 async fn work(cluster: &mut Cluster, run: Run, rng: &mut StdRng) -> Result<String, Failure> {

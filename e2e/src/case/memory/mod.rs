@@ -6,7 +6,7 @@
 mod records;
 mod watch;
 
-use super::{Failure, Run, say};
+use super::{Failure, Run};
 use crate::harness::{Cluster, HarnessError, Role, Shape, apply};
 use records::{Records, SIZES};
 use std::path::Path;
@@ -46,10 +46,7 @@ pub async fn run(run: Run) -> Result<String, Failure> {
     let mut cluster = Cluster::start_changed(SHAPE, limit).await?;
     let options = Options::new([cluster.endpoint()]);
     let found = phases(&mut Watch::begin(&mut cluster, &groups, run), &options, bytes, run).await;
-    if found.is_err() {
-        say(CASE, format_args!("logs and data are kept in {}", cluster.keep().display()));
-    }
-    found
+    cluster.end(CASE, found)
 }
 
 async fn phases(watch: &mut Watch<'_>, options: &Options, bytes: u64, run: Run) -> Result<String, Failure> {

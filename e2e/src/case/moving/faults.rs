@@ -5,7 +5,7 @@
 use super::{NEW, OLD, PATIENCE, check_arrived, objects, start, status, table, wait_until_over};
 use crate::case::hurt::{Party, Turn, Victims, turns};
 use crate::case::kill9::Witnesses;
-use crate::case::{Failure, Run, say};
+use crate::case::{Failure, Run};
 use crate::harness::{Network, Shape, apply, wait_for_table};
 use std::time::{Duration, Instant};
 use undb_sdk::Options;
@@ -49,10 +49,7 @@ pub async fn run(run: Run) -> Result<String, Failure> {
     let options = Options::new([cluster.endpoint()]);
     let victims = Victims::new(CASE, &mut cluster, &network, names, run.seed)?;
     let found = Stage { victims, options, moves: 0 }.work(run).await;
-    if found.is_err() {
-        say(CASE, format_args!("logs and data are kept in {}", cluster.keep().display()));
-    }
-    found
+    cluster.end(CASE, found)
 }
 
 impl Stage<'_> {

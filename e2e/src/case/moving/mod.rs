@@ -34,10 +34,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 pub async fn run(run: Run) -> Result<String, Failure> {
     let (mut cluster, _) = start(SHAPE, None).await?;
     let found = work(&mut cluster, run).await;
-    if found.is_err() {
-        say(CASE, format_args!("logs and data are kept in {}", cluster.keep().display()));
-    }
-    found
+    cluster.end(CASE, found)
 }
 
 async fn work(cluster: &mut Cluster, run: Run) -> Result<String, Failure> {

@@ -54,10 +54,7 @@ pub async fn run(run: Run) -> Result<String, Failure> {
     })
     .await?;
     let found = work(&mut cluster, old, run.seed).await;
-    if found.is_err() {
-        say(CASE, format_args!("logs and data are kept in {}", cluster.keep().display()));
-    }
-    found
+    cluster.end(CASE, found)
 }
 
 async fn work(cluster: &mut Cluster, old: PathBuf, seed: u64) -> Result<String, Failure> {
