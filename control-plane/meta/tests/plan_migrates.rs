@@ -59,6 +59,8 @@ struct Moving {
     metadata_back_ms: u64,
     late: Option<(u64, Task)>,
     wants_split: bool,
+    /// This store makes no replica.
+    refusing: Option<u64>,
     /// Replicas that were destroyed with a stay in the trash.
     trashed: BTreeSet<u64>,
 }
@@ -89,6 +91,7 @@ impl Moving {
             metadata_back_ms: 0,
             late: None,
             wants_split: false,
+            refusing: None,
             trashed,
         }
     }
@@ -226,6 +229,9 @@ impl Moving {
             }
             Action::SetTable { expected_revision, .. } => {
                 is_written && self.table().revision == *expected_revision
+            }
+            Action::CreateReplica { store_id, .. } if self.refusing == Some(*store_id) => {
+                return self.run.seen.note_creation(*store_id, false, self.run.now_ms);
             }
             Action::CreateReplica { store_id, .. }
             | Action::TransferLeader { store_id, .. }
@@ -596,6 +602,20 @@ fn a_move_that_began_before_the_migration_changes_no_engine_uncompared() {
     moving.run.apply(Op::StartMove(v1::StartMove { shard_id, from_store_id, to_store_id }));
     moving.send("new", 3);
     moving.arrive("new", "after a move by hand");
+}
+
+#[test]
+fn a_copy_that_its_store_refuses_goes_to_another_one_in_a_move_and_in_a_repair() {
+    let mut moving = Moving::new(1, 3);
+    // The first choice of the two in its zone.
+    moving.refusing = Some(moving.new[0]);
+    moving.send("new", 3);
+    moving.arrive("new", "a move");
+    moving.new.push(add_store(&mut moving.run, "new", 4, "a"));
+    moving.rounds(120);
+    moving.run.set(moving.new[1], v1::StoreState::StoreDraining);
+    moving.rounds(40);
+    assert_eq!([0, 1, 4].map(|at| moving.replicas_on(&moving.new[at..=at])), [0, 0, 1]);
 }
 
 #[test]

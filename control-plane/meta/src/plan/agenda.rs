@@ -58,6 +58,7 @@ struct Standing {
     said: Option<(bool, bool)>,
     is_disconnected: bool,
     takes_more: bool,
+    refuses_copies: bool,
 }
 
 /// Shards, those with the fewest live voters first, and of these who came first: those that change all the time must not
@@ -264,6 +265,7 @@ impl Standing {
             said: view.fresh(id).map(|seen| (seen.reported, seen.stopping)),
             is_disconnected: view.silent_ms(id) >= view.settings.disconnected_ms,
             takes_more: view.takes_more(id),
+            refuses_copies: view.refuses_copies(id),
         }
     }
 }

@@ -34,7 +34,7 @@ impl Planner<'_> {
         }
         if !moved.of_migration {
             // Until the migration has given it up.
-            return self.is_overtaken(table, moved);
+            return self.would_change_engine(table, moved);
         }
         let mut asked = self.answering(shard, leader);
         asked.sort_by_key(|id| (*id != leader.report.replica_id, *id != moved.from_replica_id));

@@ -201,7 +201,7 @@ impl Planner<'_> {
     }
 
     /// A move that began before the migration, and would replace a copy by one of another engine with nothing compared.
-    pub(super) fn is_overtaken(&self, table: &v1::TableRecord, moved: &v1::ReplicaMove) -> bool {
+    pub(super) fn would_change_engine(&self, table: &v1::TableRecord, moved: &v1::ReplicaMove) -> bool {
         let is_astray = |record| !has_engine(table, record, moved.from_store_id);
         !moved.of_migration
             && under_way(table).is_some()
@@ -219,7 +219,7 @@ impl Planner<'_> {
                 && view.now.wall_ms > moved.started_at_ms.saturating_add(CREATE_MS_MAX)
         };
         let why = match on(moved.to_store_id) {
-            _ if self.is_overtaken(home.table, moved) => "its table moves to another engine",
+            _ if self.would_change_engine(home.table, moved) => "its table moves to another engine",
             _ if !moved.of_migration => return,
             _ if on(moved.from_store_id).is_some_and(|old| home.has(record, old)) => "its table stays",
             Some(new) if !home.has(record, new) => "its table belongs elsewhere now",
@@ -230,6 +230,7 @@ impl Planner<'_> {
             None if view.refuses(moved.to_store_id).is_some() && self.is_older(moved) => {
                 "the store that it was to go to takes no replicas"
             }
+            None if view.refuses_copies(moved.to_store_id) => "the store that it was to go to refuses it",
             // Writes, repair or the moves of another worker have filled it.
             None if view.is_fresh(moved.to_store_id)
                 && !view.fits(moved.to_store_id, view.live_bytes(shard.shard_id)) =>

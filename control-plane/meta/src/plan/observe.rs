@@ -13,6 +13,9 @@ use undb_proto::v1::{self, StoreState};
 /// Longer than an election takes.
 const BLINK_MS_MIN: u64 = 4000;
 const FLAPS_WITHIN_MS: u64 = 120_000;
+/// A store that has refused replicas for so long is not asked for `SHUNNED_MS`.
+const REFUSES_MS_MIN: u64 = 10_000;
+const SHUNNED_MS: u64 = 60_000;
 
 /// What is known of one store from itself.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -39,6 +42,16 @@ pub struct StoreSeen {
     pub led: u64,
     /// So many more it holds, and reports to other workers.
     pub replicas_left_out: u64,
+    /// When it first and last refused to make a replica, and not just for now, with none made between.
+    pub refused_ms: Option<(u64, u64)>,
+}
+
+impl StoreSeen {
+    /// True when copies are better made elsewhere, whatever its free space says.
+    pub(super) fn refuses_copies(&self, now_ms: u64) -> bool {
+        self.refused_ms
+            .is_some_and(|(first, last)| last - first >= REFUSES_MS_MIN && now_ms < last + SHUNNED_MS)
+    }
 }
 
 /// What cluster control has been told. Times are of its monotonic clock.
@@ -252,6 +265,15 @@ impl Observations {
         }
         seen.last_ms = seen.last_ms.max(now_ms);
         seen
+    }
+
+    /// A store has made a replica, or has refused it for a reason that does not pass by itself.
+    pub fn note_creation(&mut self, store_id: u64, is_made: bool, now_ms: u64) {
+        let before = self.stores.get(&store_id).and_then(|seen| seen.refused_ms);
+        let (first, last) = before.filter(|(_, last)| now_ms < last + SHUNNED_MS).unwrap_or((now_ms, now_ms));
+        if let Some(seen) = self.stores.get_mut(&store_id) {
+            seen.refused_ms = (!is_made).then_some((first, last.max(now_ms)));
+        }
     }
 
     /// A leader was moved for balance.

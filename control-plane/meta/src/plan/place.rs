@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use undb_proto::v1::{self, Role, StoreState};
 
 const NO_ROOM: &str = "has too little free disk";
+const REFUSES_COPIES: &str = "has refused copies; the log of cluster control says why";
 const WEIGHS_BYTES_MIN: u64 = 1 << 20;
 
 /// What stores give and get, with what this plan adds.
@@ -57,6 +58,7 @@ pub(super) enum Choice {
 pub(super) struct Offer<'a> {
     store: &'a v1::StoreRecord,
     refuses: Option<&'static str>,
+    refuses_copies: bool,
     is_last_choice: bool,
     receives_more: bool,
     /// Beside what is on its way there; none: not even for that.
@@ -80,7 +82,9 @@ impl<'a> Planner<'a> {
         let refuses = |offer: &Offer<'_>| {
             let is_crowded = role == Role::Learner && offer.room_bytes.is_none_or(|room| room < bytes);
             let is_promised = offer.store.store_id == promised;
-            offer.refuses.or(is_crowded.then_some(NO_ROOM)).or(is_promised.then_some("is kept for a move"))
+            let is_shunned = role == Role::Learner && offer.refuses_copies;
+            let for_copy = is_crowded.then_some(NO_ROOM).or(is_shunned.then_some(REFUSES_COPIES));
+            offer.refuses.or(for_copy).or(is_promised.then_some("is kept for a move"))
         };
         let is_unused =
             |offer: &&Offer<'_>| shard.replicas.iter().all(|r| r.store_id != offer.store.store_id);
@@ -136,6 +140,7 @@ impl<'a> Planner<'a> {
         Offer {
             store,
             refuses: self.view.refuses(id),
+            refuses_copies: self.view.refuses_copies(id),
             is_last_choice: self.view.is_last_choice(id),
             receives_more: self.receives_more(id),
             room_bytes: stats.and_then(|stats| room_bytes(stats)?.checked_sub(coming)),
@@ -170,6 +175,9 @@ impl<'a> Planner<'a> {
         }
         if let Some(why) = self.view.refuses(to) {
             return Err(format!("store {to} {why} and takes no new replicas now"));
+        }
+        if self.view.refuses_copies(to) {
+            return Err(format!("store {to} {REFUSES_COPIES}"));
         }
         if !self.receives_more(to) {
             let limit = self.view.settings.moves_per_store_max;

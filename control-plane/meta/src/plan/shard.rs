@@ -208,9 +208,12 @@ impl<'a> Planner<'a> {
             || self.view.lost_replica(learner) == Some(Lost::Faulty)
             || self.view.lease(learner.store_id).is_some()
             || self.view.silent_ms(learner.store_id) >= self.view.settings.disconnected_ms;
-        if gone || !needed {
+        let is_refused = self.view.refuses_copies(learner.store_id)
+            && self.view.report(learner.store_id, learner.replica_id).is_none();
+        if gone || is_refused || !needed {
             let reason = match gone {
                 true => format!("store {} went away before shard {id} was there", learner.store_id),
+                false if is_refused => format!("store {} refuses the copy of shard {id}", learner.store_id),
                 false => format!("shard {id} needs no more replicas"),
             };
             self.unlist(record, learner.replica_id, reason);

@@ -240,6 +240,11 @@ impl<'a> View<'a> {
         self.may_lead(store_id) && self.fresh(store_id).is_some_and(|seen| !self.is_suspect(seen))
     }
 
+    /// True for a while after a store has refused copies again and again.
+    pub fn refuses_copies(&self, store_id: u64) -> bool {
+        self.fresh(store_id).is_some_and(|seen| seen.refuses_copies(self.now.monotonic_ms))
+    }
+
     /// True when leaders may go to a store where they must go somewhere: one that is just back will do.
     pub fn may_lead(&self, store_id: u64) -> bool {
         let up = self.state.store(store_id).is_some_and(|s| s.state() == StoreState::StoreUp);

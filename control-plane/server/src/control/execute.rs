@@ -205,7 +205,14 @@ pub(super) async fn call(control: &Control, epoch: u64, task: Task, on: On) {
         control.0.reports.founded(shard_id, control.monotonic_ms());
     }
     let is_transfer = matches!(task.action, Action::TransferLeader { .. });
+    let is_copy = matches!(task.action, Action::CreateReplica { bootstrap: false, .. });
     let done = run(control, epoch, store_id, task.action).await;
+    let is_final = |error: &v1::Error| matches!(error.code().kind(), ErrorKind::Reject | ErrorKind::Fatal);
+    let is_refused = matches!(&done, Err(CallError::Refused(error)) if is_final(error));
+    if is_copy && (done.is_ok() || is_refused) {
+        let now_ms = control.monotonic_ms();
+        control.0.reports.note(|seen| seen.note_creation(store_id, done.is_ok(), now_ms));
+    }
     let outcome = if done.is_ok() { "done" } else { "failed" };
     metrics::counter!("undb_control_tasks_total", "task" => name, "outcome" => outcome).increment(1);
     match &done {
