@@ -81,8 +81,8 @@ async fn create(stage: &Stage, bytes: u64) -> Result<()> {
     stores["spec"]["podTemplate"] = json!({});
     stores["spec"]["engine"]["type"] = json!("sled");
     stores["spec"]["storage"]["size"] = json!(format!("{}Gi", 1 + 8 * bytes / (1 << 30)));
-    // sled does not keep to the size of its cache: it takes about as much memory as it holds.
-    stores["spec"]["resources"]["limits"]["memory"] = json!(format!("{}Mi", 512 + ((2 * bytes) >> 20)));
+    // sled does not keep to the size of its cache: it takes about as much memory as it holds, and here that is the trash too.
+    stores["spec"]["resources"]["limits"]["memory"] = json!(format!("{}Mi", 512 + ((3 * bytes) >> 20)));
     stage.kube.apply(&stores).await?;
     if bytes == FULL_BYTES {
         // A store of the installation has room for one of these replicas. The next case finds three stores again.
