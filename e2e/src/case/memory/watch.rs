@@ -1,6 +1,7 @@
 //! Looks at the stores while a phase runs, and prints its row of the table.
 
-use super::{CASE, Failure, Run, STORES, say};
+use super::{CASE, Failure, Run, STORES};
+use crate::case::say;
 use crate::harness::{Cluster, HarnessError, Process};
 use std::time::{Duration, Instant};
 use undb_bench::control_group::ControlGroup;
