@@ -45,6 +45,8 @@ pub struct Care {
     pub abandon: Box<dyn Fn() + Send + Sync>,
     /// The tree that gets the right half of a split; none: this replica has no heir.
     pub heir: Box<FindHeir>,
+    /// Whether a replica waits here for the right half of this split.
+    pub has_heir: Box<dyn Fn(&v1::ReshapeEntry) -> bool + Send + Sync>,
     /// The shape may have changed; after a split, with the shard of the right half.
     pub reshaped: Box<dyn Fn(Option<u64>) + Send + Sync>,
     /// Where bulk loads wait, and the shard whose they must be.
@@ -296,6 +298,9 @@ impl Machine for ShardMachine {
     fn answer(&self, question: Bytes) -> io::Result<Bytes> {
         if is_bulk(&question) {
             return bulk::answer(&self.care.staged, &question);
+        }
+        if is_reshape(&question) {
+            return Ok(reshape::answer(&self.care.has_heir, &question));
         }
         let Ok(Question { token, step: Some(step) }) = Question::decode(question.clone()) else {
             return crate::mend::answer(&self.shard, question);

@@ -217,6 +217,9 @@ impl Store {
             let ours = split.heirs.iter().find(|pair| pair.parent == id.replica.0)?;
             trees.tree(GroupId { shard: ShardId(split.shard_id), replica: ReplicaId(ours.heir) })
         };
+        let store = Arc::downgrade(self);
+        let has_heir =
+            move |entry: &v1::ReshapeEntry| store.upgrade().is_some_and(|store| store.has_heir(id, entry));
         let (store, runtime) = (Arc::downgrade(self), Handle::current());
         let reshaped = move |right: Option<u64>| {
             let Some(store) = store.upgrade() else { return };
@@ -232,6 +235,7 @@ impl Store {
             mend: Box::new(mend),
             abandon: Box::new(move || engine.abandon(id)),
             heir: Box::new(heir),
+            has_heir: Box::new(has_heir),
             reshaped: Box::new(reshaped),
             staged: (self.home.staging.clone(), id.shard.0),
         }

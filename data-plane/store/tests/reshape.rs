@@ -202,3 +202,22 @@ async fn a_split_that_stops_half_way_holds_up_no_write_also_after_all_stores_los
     split(&cluster).await;
     assert_eq!(caller(&cluster, RIGHT, 2).get("x").await.expect("there").value, "restarted");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_order_to_split_that_comes_before_the_heirs_are_made_loses_no_key() {
+    let cluster = Cluster::start(3).await;
+    cluster.caller().put_once("x", "acknowledged", 1).await.expect("put");
+    let i = leader(&cluster, LEFT).await;
+    let itself = v1::Shard { range: heir(&cluster).range, ..cluster.shard.clone() };
+    let is_refused = async |heir: v1::Shard| {
+        let answer = cluster.reshape(i, LEFT, 1, Step::Split(heir)).await.map_err(|error| error.code());
+        assert_eq!(answer, Err(ErrorCode::Conflict));
+    };
+    for next in [i, i + 1, i + 2] {
+        is_refused(heir(&cluster)).await;
+        cluster.reshape(next % 3, LEFT, 1, Step::Prepare(heir(&cluster))).await.expect("prepared");
+    }
+    is_refused(itself).await;
+    split(&cluster).await;
+    assert_eq!(caller(&cluster, RIGHT, 2).get("x").await.expect("there").value, "acknowledged");
+}

@@ -3,6 +3,7 @@
 //! ```text
 //! 0x80 | ReshapeEntry (protobuf)          lists of commands begin with their version, which is lower
 //! ```
+//! That of a split is first shown to the other replicas as a question (`heir.rs`); no other question begins so.
 
 use bytes::Bytes;
 use prost::Message;

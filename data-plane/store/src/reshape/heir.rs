@@ -10,10 +10,11 @@
 //! - Its group does not run while its parent may still apply the split. It would be sent a snapshot of what it is about to get.
 //! - What it has inherited is durable before it votes or takes an entry: its own log cannot bring that back.
 
-use super::{Answer, conflict};
+use super::{Answer, conflict, entry};
 use crate::directory::{Descriptor, Parent, ReplicaState};
-use crate::replica::Replica;
+use crate::replica::{Open, Replica};
 use crate::store::{Store, engine_kind};
+use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -26,6 +27,15 @@ use undb_types::{GroupId, KeyRange, ReplicaId, ShardId};
 
 /// Between two attempts of an heir to be elected. The others are flushing meanwhile.
 const STAND_AGAIN_AFTER: Duration = Duration::from_millis(10);
+/// A replica that is away holds up a split for so long, and no write.
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const YES: Bytes = Bytes::from_static(b"y");
+const NO: Bytes = Bytes::from_static(b"n");
+
+/// To a leader that shows the entry of a split before it proposes it.
+pub(crate) fn answer(has_heir: impl Fn(&v1::ReshapeEntry) -> bool, question: &Bytes) -> Bytes {
+    if entry::decode(question).is_ok_and(|entry| has_heir(&entry)) { YES } else { NO }
+}
 
 /// The keys of an heir, if they are the end of its parent's and not all of them.
 pub(super) fn range_of(parent: &Shape, heir: &v1::Shard) -> Answer<KeyRange> {
@@ -79,6 +89,31 @@ impl Store {
             .await?
             .fault()
             .map_or(Ok(()), |why| Err(conflict(why)))
+    }
+
+    /// True when a replica waits here for just this split of that parent.
+    pub(crate) fn has_heir(&self, parent: GroupId, entry: &v1::ReshapeEntry) -> bool {
+        let Some(v1::reshape_entry::Change::Split(split)) = &entry.change else { return false };
+        let Some(heir) = self.replica(split.shard_id) else { return false };
+        let descriptor = heir.descriptor.lock().clone();
+        split.heirs.contains(&v1::HeirReplica { parent: parent.replica.0, heir: heir.id.replica.0 })
+            && descriptor.parent.is_some_and(|of| of.shard_id == parent.shard.0)
+            && descriptor.epoch_version == entry.to
+            && heir.unborn().is_some()
+    }
+
+    /// Refuses a split unless the leader and a majority have their heirs, and nobody says that it has none.
+    pub(super) async fn check_heirs(&self, parent: &Open, entry: &v1::ReshapeEntry) -> Answer<()> {
+        let (status, question) = (parent.group.status(), entry::encode(entry));
+        let others = status.voters.iter().filter(|(id, _)| **id != status.replica);
+        let asked: Vec<_> = others
+            .map(|(id, member)| parent.group.ask(*id, member, question.clone(), ANSWER_WITHIN))
+            .collect();
+        let answers: Vec<Bytes> = futures::future::join_all(asked).await.into_iter().flatten().collect();
+        let are_there = self.has_heir(parent.group.id(), entry)
+            && answers.iter().all(|answer| *answer == YES)
+            && 1 + answers.len() > status.voters.len() / 2;
+        if are_there { Ok(()) } else { Err(conflict("not every replica is prepared for the split")) }
     }
 
     /// The tree of an heir that has nothing yet, made if it is not there; none: it is no such replica, or does not open.

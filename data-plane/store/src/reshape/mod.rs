@@ -11,12 +11,14 @@
 //! - A leader serves no read from proposing a split or a freeze until it has applied that. Its lease says only that it has
 //!   applied what it acknowledged: a follower may be faster, and the keys be written in their next shard meanwhile.
 //! - A split is for one membership, of which every replica has its heir. Under another it is a blank entry.
+//! - A replica without an heir deletes the right half. So the leader does not take the order's word for them, and asks.
 //! - Only cluster control thaws a frozen shard, when it has seen that the merge cannot happen any more.
 
 mod entry;
 mod heir;
 
 pub(crate) use entry::{decode, is_reshape, to_engine};
+pub(crate) use heir::answer;
 
 use crate::chunk::Envelope;
 use crate::replica::{Open, Replica};
@@ -79,6 +81,8 @@ impl Store {
         let theirs = heir::range_of(&parent.shape, heir)?;
         let range = KeyRange { start: parent.shape.range.start.clone(), end: theirs.start };
         let split = parent.split_entry(heir, theirs.end)?;
+        let entry = parent.entry(version + 1, range.clone(), Change::Split(split.clone()));
+        self.check_heirs(&parent.open, &entry).await?;
         parent.propose(version + 1, range, Change::Split(split)).await?;
         parent.expect_now(version + 1)?;
         // Followers hear of a commit with the next entry, and their heirs cannot vote before.
@@ -181,6 +185,10 @@ impl Leading {
         Ok(v1::SplitEntry { conf, shard_id: heir.shard_id, end, membership, heirs })
     }
 
+    fn entry(&self, to: u64, range: KeyRange, change: Change) -> v1::ReshapeEntry {
+        v1::ReshapeEntry { from: self.shape.version, to, range: Some(range.into()), change: Some(change) }
+    }
+
     /// Returns when it is applied here, or this replica leads no more.
     async fn propose(&self, to: u64, range: KeyRange, change: Change) -> Answer<()> {
         let _no_reads = match change {
@@ -188,13 +196,7 @@ impl Leading {
             Change::Merge(_) | Change::Settle(_) => None,
         };
         let (began, name) = (tokio::time::Instant::now(), entry::name(&change));
-        let entry = v1::ReshapeEntry {
-            from: self.shape.version,
-            to,
-            range: Some(range.into()),
-            change: Some(change),
-        };
-        self.open.group.propose(entry::encode(&entry)).await.map_err(raft_error)?;
+        self.open.group.propose(entry::encode(&self.entry(to, range, change))).await.map_err(raft_error)?;
         let (shard, took_ms) = (self.replica.id.shard.0, began.elapsed().as_millis() as u64);
         tracing::info!(shard, change = name, version = to, took_ms, "change of shape applied");
         Ok(())
