@@ -221,3 +221,28 @@ async fn an_order_to_split_that_comes_before_the_heirs_are_made_loses_no_key() {
     split(&cluster).await;
     assert_eq!(caller(&cluster, RIGHT, 2).get("x").await.expect("there").value, "acknowledged");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_order_to_merge_a_shard_of_another_table_or_no_neighbour_freezes_nothing() {
+    const OTHER: u64 = 13;
+    let mut cluster = Cluster::start(3).await;
+    prepared(&cluster).await;
+    split(&cluster).await;
+    let first = cluster.shard.clone();
+    cluster.shard = v1::Shard { shard_id: OTHER, table_id: 6, range: heir(&cluster).range, ..first.clone() };
+    for i in 0..3 {
+        cluster.create(i, 101 + i as u64, true).await.expect("created");
+    }
+    let other = cluster.caller();
+    other.put_once("x", "theirs", 1).await.expect("put");
+    cluster.shard = first;
+    // Each refusal settles the shard that was asked.
+    for (left, right, version) in [(LEFT, OTHER, 1), (RIGHT, LEFT, 3)] {
+        let store_id = cluster.nodes[leader(&cluster, right).await].store_id;
+        let order = Step::Merge(v1::MergeOrder { shard_id: right, version, store_id });
+        let answer = cluster.reshape(leader(&cluster, left).await, left, 2, order).await;
+        assert_eq!(answer.map_err(|error| error.code()), Err(ErrorCode::Conflict));
+    }
+    assert_eq!(other.get("x").await.expect("there").value, "theirs");
+    assert!(caller(&cluster, LEFT, 3).get("a").await.is_some());
+}

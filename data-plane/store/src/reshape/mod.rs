@@ -47,6 +47,10 @@ fn conflict(message: impl Into<String>) -> v1::Error {
     wire_error(ErrorCode::Conflict, message.into())
 }
 
+fn no_neighbour(order: &v1::MergeOrder) -> v1::Error {
+    conflict(format!("store {} has no shard {} that is the right neighbour", order.store_id, order.shard_id))
+}
+
 /// A replica that leads, with its shape when the order came.
 struct Leading {
     replica: Arc<Replica>,
@@ -107,10 +111,10 @@ impl Store {
                     "a merge writes both shards anew, and there is no room",
                 ));
             }
-            let right = self.fetch_frozen(order, authority).await?;
+            let right = self.fetch_frozen(left, order, authority).await?;
             let (ours, theirs) = (&left.shape.range, KeyRange::from(right.range.unwrap_or_default()));
-            if ours.end.is_empty() || ours.end != theirs.start {
-                return Err(conflict(format!("shard {} is not the right neighbour", order.shard_id)));
+            if !left.ends_at(&theirs.start) {
+                return Err(no_neighbour(order));
             }
             let latest_ms = check_export(&right.export, &theirs)
                 .map_err(|e| wire_error(ErrorCode::Corruption, e.to_string()))?;
@@ -131,19 +135,35 @@ impl Store {
         Err(error)
     }
 
-    async fn fetch_frozen(&self, order: &v1::MergeOrder, authority: Option<v1::Authority>) -> Answer {
+    async fn fetch_frozen(
+        &self,
+        left: &Leading,
+        order: &v1::MergeOrder,
+        authority: Option<v1::Authority>,
+    ) -> Answer {
         let away =
             |why: String| wire_error(ErrorCode::Unavailable, format!("store {}: {why}", order.store_id));
         let channel = rpc::auth_channel(&self.member(order.store_id).address, self.host.credentials());
         let mut client = StoreClient::new(channel.map_err(|e| away(e.to_string()))?)
             .max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
-        let request = v1::ReshapeRequest {
-            authority: authority.map(|ours| v1::Authority { store_id: order.store_id, ..ours }),
-            shard_id: order.shard_id,
-            version: order.version,
-            step: Some(Step::Freeze(v1::Empty {})),
+        let authority = authority.map(|ours| v1::Authority { store_id: order.store_id, ..ours });
+        let (shard_id, version) = (order.shard_id, order.version);
+        let until = tokio::time::Instant::now() + FREEZE_WITHIN;
+        // IMPORTANT: first. What is frozen serves nothing, and an export does not say of which table it is.
+        let list = v1::ListReplicasRequest { authority: authority.clone(), shard_id, ..Default::default() };
+        let listed = tokio::time::timeout_at(until, client.list_replicas(list)).await;
+        let listed = listed.map_err(|e| away(e.to_string()))?.map_err(|e| away(e.to_string()))?.into_inner();
+        let table_id = left.replica.descriptor.lock().table_id;
+        let is_neighbour = |shard: &v1::Shard| {
+            (shard.shard_id, shard.table_id) == (shard_id, table_id)
+                && shard.range.as_ref().is_some_and(|range| left.ends_at(&range.start))
         };
-        let answer = tokio::time::timeout(FREEZE_WITHIN, client.reshape(request)).await;
+        if !listed.replicas.iter().flat_map(|report| &report.shard).any(is_neighbour) {
+            return Err(listed.error.unwrap_or_else(|| no_neighbour(order)));
+        }
+        let request =
+            v1::ReshapeRequest { authority, shard_id, version, step: Some(Step::Freeze(v1::Empty {})) };
+        let answer = tokio::time::timeout_at(until, client.reshape(request)).await;
         let answer = answer.map_err(|e| away(e.to_string()))?.map_err(|e| away(e.to_string()))?.into_inner();
         answer.error.clone().map_or(Ok(answer), Err)
     }
@@ -153,6 +173,10 @@ impl Leading {
     fn expect(&self, version: u64) -> Answer<()> {
         let is_right = self.shape.version == version && !self.shape.is_frozen && version < u64::MAX;
         if is_right { Ok(()) } else { Err(self.other_version()) }
+    }
+
+    fn ends_at(&self, key: &Bytes) -> bool {
+        !key.is_empty() && self.shape.range.end == key
     }
 
     fn expect_now(&self, version: u64) -> Answer<()> {
