@@ -22,13 +22,15 @@ use super::transfer::{put_rows, read_rows};
 use super::{Result, Shape, Shard, ShardError, clients};
 use crate::command::Reader;
 use crate::error::EngineError;
-use crate::tree::{Applied, Item, Row, Split, Tree, TreeBatch, system_records};
+use crate::tree::{Applied, Item, Row, Split, TREE_KEY_BYTES_MAX, Tree, TreeBatch, system_records};
 use bytes::{BufMut, Bytes};
 use std::cell::Cell;
 use std::sync::Arc;
-use undb_types::{KeyRange, LogId, merge_bytes};
+use undb_types::{KeyRange, LogId, VALUE_BYTES_MAX, merge_bytes};
 
 const EXPORT_FORMAT_VERSION: u8 = 1;
+/// Of an export. Behind it there must be versions left for all entries to come.
+const TOP_MAX: u64 = u64::MAX / 2;
 
 /// What an entry does to the shape.
 #[derive(Clone)]
@@ -246,8 +248,36 @@ impl Export {
 /// Refuses an export that no replica could apply, or whose keys are not in this range and in order. For whoever is about to
 /// put it into a log. Gives the latest time that it brings along.
 pub fn check_export(export: &Bytes, range: &KeyRange) -> Result<u64> {
-    let Export { rows, now_ms, forgotten_ms, .. } = Export::decode(export)?;
+    let Export { rows, now_ms, forgotten_ms, top } = Export::decode(export)?;
+    let can_be_held = |row: &Row| {
+        (1..=TREE_KEY_BYTES_MAX).contains(&row.key.len())
+            && row.meta.value_len as usize <= VALUE_BYTES_MAX
+            && row.meta.version <= top
+    };
+    if top > TOP_MAX || !rows.iter().all(can_be_held) {
+        return Err(ShardError::Snapshot(
+            "an export has a key, a value or a version that no shard can hold".into(),
+        ));
+    }
     let fits = rows.is_sorted_by(|a, b| a.key < b.key) && rows.iter().all(|row| range.contains(&row.key));
     fits.then_some(now_ms.max(forgotten_ms))
         .ok_or_else(|| ShardError::Snapshot("an export has keys of another range".into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tree::RecordMeta;
+
+    #[test]
+    fn an_export_that_would_stop_every_replica_or_bring_versions_back_gets_into_no_log() {
+        let is_taken = |key_len: usize, version: u64, top: u64| {
+            let meta = RecordMeta { version, expire_at_ms: 0, kind: 0, value_len: 0 };
+            let rows = vec![Row { key: vec![b'k'; key_len].into(), meta, value: None }];
+            check_export(&Export { now_ms: 0, forgotten_ms: 0, top, rows }.encode(), &KeyRange::all()).is_ok()
+        };
+        assert!(is_taken(TREE_KEY_BYTES_MAX, 7, 7));
+        let wrong = [(TREE_KEY_BYTES_MAX + 1, 7, 7), (0, 7, 7), (1, 8, 7), (1, 7, u64::MAX)];
+        assert_eq!(wrong.map(|(key_len, version, top)| is_taken(key_len, version, top)), [false; 4]);
+    }
 }
