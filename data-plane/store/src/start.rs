@@ -347,7 +347,7 @@ fn serve(store: &Arc<Store>, listener: TcpListener, tls: Option<Tls>, checks: Ch
     let bulk = BulkServer::new(bulk::BulkService { store: store.clone() })
         .max_decoding_message_size(bulk::PART_BYTES_MAX);
     let routes = Routes::new(InterceptedService::new(kv, checks.client.clone()))
-        .add_service(InterceptedService::new(bulk::Few::new(bulk), checks.client))
+        .add_service(InterceptedService::new(bulk, checks.client))
         .add_service(InterceptedService::new(admin, checks.internal.clone()))
         .add_service(InterceptedService::new(quotas, checks.internal.clone()))
         .add_service(InterceptedService::new(store.host.service(), checks.internal));

@@ -15,12 +15,10 @@
 //! - All records get the version of the entry.
 
 mod entry;
-mod few;
 mod staged;
 mod upkeep;
 
 pub(crate) use entry::{answer, apply, is_bulk};
-pub use few::Few;
 pub use staged::Staging;
 
 use crate::check::{check_store, epoch_matches};
@@ -73,8 +71,8 @@ impl Store {
             .take(bytes)
             .ok_or_else(|| busy("the store's memory for requests is in use", 500))?;
         self.check_room(bytes)?;
-        let (store, name) = (self.clone(), Name { shard: replica.id.shard.0, load_id: request.load_id });
-        on_thread(move || {
+        let name = Name { shard: replica.id.shard.0, load_id: request.load_id };
+        self.in_turn(move |store| {
             let _held = held;
             let keys = (&replica.shape().range, replica.partitioning);
             // On every replica: an install that meets a full disk stops it, and the leader knows only its own.
@@ -103,8 +101,8 @@ impl Store {
         if open.machine.shard().stats().keys > 0 {
             return Err(wire_error(ErrorCode::AlreadyExists, format!("shard {} has records", name.shard)));
         }
-        let (store, range) = (self.clone(), replica.shape().range.clone());
-        let load = on_thread(move || store.home.staging.whole(name, request.parts, &range)).await?;
+        let range = replica.shape().range.clone();
+        let load = self.in_turn(move |store| store.home.staging.whole(name, request.parts, &range)).await?;
         let load = v1::StagedLoad { index, ..load };
         check_quota(&replica, load.bytes)?;
         self.check_room(load.bytes)?;
@@ -142,6 +140,22 @@ impl Store {
         Ok(replica)
     }
 
+    /// Blocking work that a client has asked for, on few threads at a time.
+    ///
+    /// IMPORTANT: a call takes its turn when its message is whole. Before, a client that sends nothing would keep it for ever, and
+    /// calls that wait unread would use up the window that those with a turn need on the same connection.
+    async fn in_turn<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Store) -> Outcome<T> + Send + 'static,
+    ) -> Outcome<T> {
+        let (turn, store) = (self.home.staging.turns.clone().acquire_owned().await, self.clone());
+        on_thread(move || {
+            let _turn = turn;
+            work(&store)
+        })
+        .await
+    }
+
     fn check_room(&self, bytes: u64) -> Outcome {
         match self.intake.disk.admit(bytes) {
             Admission::Let => Ok(()),
@@ -157,8 +171,8 @@ impl Store {
         status: &GroupStatus,
         load: v1::StagedLoad,
     ) -> Outcome {
-        let (store, shard) = (self.clone(), open.group.id().shard.0);
-        on_thread(move || store.home.staging.pin(shard, &load)).await?;
+        let shard = open.group.id().shard.0;
+        self.in_turn(move |store| store.home.staging.pin(shard, &load)).await?;
         let others = status.voters.iter().chain(&status.learners).filter(|(id, _)| **id != status.replica);
         let asked: Vec<_> = others.map(|(id, member)| pin_at(open, *id, member, load)).collect();
         try_join_all(asked).await.map(drop)

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
@@ -32,6 +32,8 @@ const LOADS_OF_SHARD_MAX: usize = 16;
 /// Each part is a file: beside so many small ones, they must have so many bytes on average.
 const SMALL_PARTS_MAX: u64 = 16;
 const PART_BYTES_MIN: u64 = 64 << 10;
+/// That work for clients at once; all but one wait for the lock.
+const THREADS_MAX: usize = 8;
 const PIN: &str = "pin-";
 
 /// Of a load.
@@ -107,12 +109,14 @@ pub struct Staging {
     loads: Mutex<BTreeMap<Name, (Kept, Option<Held>)>>,
     /// A load has begun.
     pub(super) begun: Notify,
+    pub(super) turns: Arc<Semaphore>,
 }
 
 impl Staging {
     /// In a store's directory.
     pub fn new(fs: Arc<dyn Fs>, home: &std::path::Path, disk: Arc<DiskGate>) -> Self {
-        Self { fs, disk, dir: home.join("bulk"), loads: Mutex::default(), begun: Notify::new() }
+        let turns = Arc::new(Semaphore::new(THREADS_MAX));
+        Self { fs, disk, turns, dir: home.join("bulk"), loads: Mutex::default(), begun: Notify::new() }
     }
 
     fn path(&self, name: Name) -> PathBuf {
