@@ -32,6 +32,8 @@ const LOADS_OF_SHARD_MAX: usize = 16;
 /// Each part is a file: beside so many small ones, they must have so many bytes on average.
 const SMALL_PARTS_MAX: u64 = 16;
 const PART_BYTES_MIN: u64 = 64 << 10;
+/// What a record may have in a part beside its key and value: all lengths and numbers at their longest.
+const RECORD_HEAD_BYTES_MAX: u64 = 64;
 /// That work for clients at once; all but one wait for the lock.
 const THREADS_MAX: usize = 8;
 const PIN: &str = "pin-";
@@ -64,6 +66,7 @@ impl Held {
     fn and(mut self, part: &Bytes, (range, partitioning): (&KeyRange, Partitioning)) -> Outcome<Self> {
         let invalid =
             |why: String| wire_error(ErrorCode::InvalidArgument, format!("a part of a bulk load: {why}"));
+        let before = self.load;
         for record in records(part.clone()) {
             let record = record.map_err(invalid)?;
             check_key(&record.key, range)?;
@@ -80,6 +83,11 @@ impl Held {
             self.load.bytes += (record.key.len() + record.value.len()) as u64;
             self.load.timed_keys += u64::from(record.expire_at_ms != 0);
             self.last_key = record.key;
+        }
+        // Quotas count keys and values, and the disk gets the part as it is.
+        let counted = self.load.bytes - before.bytes + (self.load.keys - before.keys) * RECORD_HEAD_BYTES_MAX;
+        if part.len() as u64 > counted {
+            return Err(invalid("it has bytes that are of no record".into()));
         }
         // A copy, or it would keep the whole part in memory.
         self.last_key = Bytes::copy_from_slice(&self.last_key);

@@ -41,3 +41,17 @@ async fn calls_that_never_send_their_message_hold_up_no_load() {
     }
     tokio::time::timeout(PATIENCE, stage_everywhere(&cluster, 1)).await.expect("it has its turn");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_part_brings_no_bytes_to_the_disk_that_a_quota_does_not_count() {
+    let cluster = Cluster::start(3).await;
+    stage_everywhere(&cluster, 1).await;
+    // Of a field that comes twice the last counts.
+    let field = |value: Vec<u8>| v1::Record { value: value.into(), ..Default::default() }.encode_to_vec();
+    let key = v1::Record { key: encode_key(Partitioning::Range, b"k", b""), ..Default::default() };
+    let record = [key.encode_to_vec(), field(vec![0; 1 << 20]), field(vec![1])].concat();
+    let mut padded = Vec::new();
+    prost::encode_length_delimiter(record.len(), &mut padded).expect("room");
+    padded.extend(record);
+    assert_eq!(stage(&cluster, 0, 2, 0, padded.into()).await, Err(ErrorCode::InvalidArgument));
+}
