@@ -105,7 +105,6 @@ impl Store {
         let load = self.in_turn(move |store| store.home.staging.whole(name, request.parts, &range)).await?;
         let load = v1::StagedLoad { index, ..load };
         check_quota(&replica, load.bytes)?;
-        self.check_room(load.bytes)?;
         if !open.group.quorum_has_room() {
             return Err(no_room());
         }
@@ -156,6 +155,8 @@ impl Store {
         .await
     }
 
+    /// For a part. Not for a whole load, whose room its pins see to: the gate would ask for three times as much, and after a refusal
+    /// tell control that the disk is full until there is.
     fn check_room(&self, bytes: u64) -> Outcome {
         match self.intake.disk.admit(bytes) {
             Admission::Let => Ok(()),

@@ -55,3 +55,34 @@ async fn a_part_brings_no_bytes_to_the_disk_that_a_quota_does_not_count() {
     padded.extend(record);
     assert_eq!(stage(&cluster, 0, 2, 0, padded.into()).await, Err(ErrorCode::InvalidArgument));
 }
+
+/// One record.
+fn large_part(number: u32, bytes: usize) -> Bytes {
+    let key = encode_key(Partitioning::Range, format!("k{number}").as_bytes(), b"");
+    v1::Record { key, value: vec![1; bytes].into(), ..Default::default() }
+        .encode_length_delimited_to_vec()
+        .into()
+}
+
+fn stats(control: &State, node: &support::Node) -> Option<v1::StoreStats> {
+    control.heartbeats.get(&node.store_id)?.stats
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_load_that_fits_twice_is_installed_and_its_leader_is_not_called_full() {
+    let cluster = Cluster::start(3).await;
+    stage_everywhere(&cluster, 1).await;
+    for (number, i) in (0..PARTS).flat_map(|number| (0..3).map(move |i| (number, i))) {
+        stage(&cluster, i, 2, number, large_part(number, 4 << 20)).await.expect("staged");
+    }
+    for node in &cluster.nodes {
+        // The reserve is a tenth. That leaves 20 MiB beside the parts, of which the load needs 8.
+        node.fs.set_quota(Some((node.fs.used() + (20 << 20)) / 9 * 10));
+    }
+    // Free space is measured once a second, which no heartbeat shows.
+    tokio::time::sleep(std::time::Duration::from_millis(1500)).await;
+    assert_eq!(commit(&cluster, 2).await, Ok(()));
+    cluster.control.next_heartbeat().await;
+    let control = cluster.control.state.lock();
+    assert!(cluster.nodes.iter().all(|node| !stats(&control, node).expect("said").disk_full));
+}
