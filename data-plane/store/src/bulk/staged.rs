@@ -27,7 +27,7 @@ use undb_vfs::{Fs, write_file_atomic};
 
 /// Of one store at a time.
 const LOADS_MAX: usize = 256;
-/// Of one shard. Those that were given up stay for some minutes.
+/// Of one shard. Those that were given up stay for some seconds.
 const LOADS_OF_SHARD_MAX: usize = 16;
 /// Each part is a file: beside so many small ones, they must have so many bytes on average.
 const SMALL_PARTS_MAX: u64 = 16;

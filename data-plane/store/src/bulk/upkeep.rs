@@ -13,6 +13,8 @@ use undb_engine::command::Command;
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// A client that has said nothing for so long has gone.
 const GIVEN_UP_AFTER: Duration = Duration::from_secs(600);
+/// The same where its files are in the way: the disk is nearly full, or another attempt at its shard has been heard of since.
+const IN_THE_WAY_AFTER: Duration = Duration::from_secs(10);
 const TICK_WITHIN: Duration = Duration::from_secs(5);
 
 /// What is to be done about a load.
@@ -51,8 +53,13 @@ impl Store {
                 if loads.is_empty() {
                     self.home.staging.begun.notified().await;
                 }
-                for (name, kept, is_old) in loads {
-                    self.look_at_load(name, kept, is_old || kept.touched.elapsed() >= GIVEN_UP_AFTER).await;
+                for &(name, kept, is_old) in &loads {
+                    let is_later = |(other, theirs, _): &(Name, Kept, bool)| {
+                        other.shard == name.shard && theirs.touched > kept.touched
+                    };
+                    let is_in_the_way = self.intake.disk.is_tight() || loads.iter().any(is_later);
+                    let patience = if is_in_the_way { IN_THE_WAY_AFTER } else { GIVEN_UP_AFTER };
+                    self.look_at_load(name, kept, is_old || kept.touched.elapsed() >= patience).await;
                 }
                 tokio::time::sleep(LOOK_EVERY).await;
             }

@@ -86,3 +86,28 @@ async fn a_load_that_fits_twice_is_installed_and_its_leader_is_not_called_full()
     let control = cluster.control.state.lock();
     assert!(cluster.nodes.iter().all(|node| !stats(&control, node).expect("said").disk_full));
 }
+
+fn loads_at(node: &support::Node) -> usize {
+    std::fs::read_dir(node.dir.join("bulk")).map_or(0, Iterator::count)
+}
+
+/// An import begins anew every few seconds while one replica is away, and the others keep each first part.
+#[tokio::test(flavor = "multi_thread")]
+async fn attempts_that_were_given_up_do_not_keep_the_next_one_out() {
+    let cluster = Cluster::start(3).await;
+    for load_id in 1..=16 {
+        stage_everywhere(&cluster, load_id).await;
+    }
+    tokio::time::timeout(PATIENCE, stage_everywhere(&cluster, 17)).await.expect("the others make way");
+    assert_eq!(commit(&cluster, 17).await, Ok(()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_parts_of_a_client_that_has_gone_do_not_keep_a_disk_full() {
+    let cluster = Cluster::start(3).await;
+    stage_everywhere(&cluster, 1).await;
+    let node = &cluster.nodes[0];
+    node.fs.set_quota(Some(node.fs.used() + node.fs.used() / 12));
+    cluster.control.wait("the files to go", |_| (loads_at(node) == 0).then_some(())).await;
+    assert_eq!(loads_at(&cluster.nodes[1]), 1, "where there is room its client may come back");
+}
