@@ -76,6 +76,13 @@ impl Store {
         let is_behind = |id: GroupId| {
             self.replica(id.shard.0).is_some_and(|replica| replica.id == id && replica.report().catching_up)
         };
+        let lacking = request.expected_bytes.saturating_sub(budget.bytes);
+        if lacking > 0 && self.shards.trash.give_way(lacking) {
+            return Err(wire_error(
+                ErrorCode::ServerBusy,
+                "this store empties its trash to make room for the copy",
+            ));
+        }
         self.shards.arrivals.admit(id, request.expected_bytes, budget, is_behind).map(Some)
     }
 }

@@ -177,6 +177,48 @@ async fn a_disk_that_gets_tight_empties_the_trash_before_it_refuses_a_write() {
     assert!(!stats().disk_full);
 }
 
+/// A move that is cancelled brings each shard back to a store that has its old copy. Control counts that as room.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_trash_makes_room_for_a_copy_that_fits_only_without_it() {
+    let cluster = Cluster::start_on(3, |_| {}, Some(100 << 20)).await;
+    for key in 0..8 {
+        cluster.caller().put_once(&format!("k{key}"), vec![1; 2 << 20], key + 1).await.expect("written");
+    }
+    destroy(&cluster, 0, 8, DAY).await;
+    trash_bytes(&cluster, 0, |bytes| bytes > 0).await;
+    // Free space is measured once a second, which no heartbeat shows.
+    tokio::time::sleep(Duration::from_millis(1500)).await;
+    let store_id = cluster.nodes[0].store_id;
+    let stats = || cluster.control.state.lock().heartbeats[&store_id].stats.expect("said");
+    let room = stats().free_bytes - stats().capacity_bytes / 10;
+    let create = async |expected_bytes| {
+        let replicas = vec![v1::Replica { replica_id: LEARNER, store_id, role: v1::Role::Learner as i32 }];
+        let request = v1::CreateReplicaRequest {
+            authority: cluster.authority(store_id),
+            shard: Some(v1::Shard { replicas, ..cluster.shard.clone() }),
+            replica_id: LEARNER,
+            table: Some(cluster.table.clone()),
+            expected_bytes,
+            ..Default::default()
+        };
+        cluster
+            .admin(0)
+            .create_replica(request)
+            .await
+            .expect("an answer")
+            .into_inner()
+            .error
+            .map(|e| e.code())
+    };
+    assert_eq!(create(room + (30 << 20)).await, Some(v1::ErrorCode::DiskFull), "nothing goes in vain");
+    let began = tokio::time::Instant::now();
+    while let Some(code) = create(room + (4 << 20)).await {
+        assert!(code == v1::ErrorCode::ServerBusy && began.elapsed() < support::PATIENCE, "{code:?}");
+        cluster.control.next_heartbeat().await;
+    }
+    trash_bytes(&cluster, 0, |bytes| bytes == 0).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn garbage_collection_moves_the_values_of_a_copy_in_the_trash_and_loses_none() {
     let mut cluster = Cluster::start_tuned(3, |config| {

@@ -78,8 +78,13 @@ impl Store {
             // On every replica: an install that meets a full disk stops it, and the leader knows only its own.
             let may_have = |load: &v1::StagedLoad| {
                 check_quota(&replica, load.bytes)?;
-                let needed = bytes + install_bytes(load);
-                if needed <= store.intake.disk.room_bytes() { Ok(()) } else { Err(no_room()) }
+                match (bytes + install_bytes(load)).saturating_sub(store.intake.disk.room_bytes()) {
+                    0 => Ok(()),
+                    lacking if store.shards.trash.give_way(lacking) => {
+                        Err(busy("the trash is being emptied", 1000))
+                    }
+                    _ => Err(no_room()),
+                }
             };
             store.home.staging.add(name, request.number, &request.part, keys, may_have)
         })
