@@ -122,6 +122,19 @@ async fn who_asks_beyond_a_share_is_told_how_long_to_wait_and_by_a_follower_to_a
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_value_that_a_write_returns_is_paid_for_as_one_that_is_read() {
+    let cluster = Cluster::start(1).await;
+    let caller = cluster.caller();
+    caller.put_once("k", vec![0; 50_000], 1).await.expect("no quota yet");
+    let quota = Some(v1::Quota { bytes_per_s: 100, ..Default::default() });
+    let leader = Some(v1::Rates { milli_requests_per_s: 0, bytes_per_s: 100 });
+    share(&cluster, v1::ShardShare { quota, leader, ..Default::default() }).await;
+    let look = v1::Mutation { return_previous: true, ..mutation("k", v1::mutation::Op::Check(v1::Empty {})) };
+    let read = async || caller.write(vec![look.clone()], None).await.map(drop).map_err(|error| error.code());
+    assert_eq!([read().await, read().await], [Ok(()), Err(ErrorCode::QuotaExceeded)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_follower_serves_within_the_bound_also_after_its_group_has_slept() {
     let cluster = Cluster::start(3).await;
     let (caller, shard) = (cluster.caller(), cluster.shard.shard_id);

@@ -83,13 +83,16 @@ impl Tally {
                 add(&load.writes, keys);
                 add(&load.written_bytes, bytes);
             }
-            read => {
-                let found = bytes_read(read);
+            _ => {
                 add(&load.reads, keys);
-                add(&load.read_bytes, bytes + found);
-                if load.has_limits.load(Relaxed) {
-                    load.limits.lock().iter_mut().for_each(|limits| limits.pay_bytes(role, found));
-                }
+                add(&load.read_bytes, bytes);
+            }
+        }
+        let found = bytes_read(answer);
+        if found > 0 {
+            add(&load.read_bytes, found);
+            if load.has_limits.load(Relaxed) {
+                load.limits.lock().iter_mut().for_each(|limits| limits.pay_bytes(role, found));
             }
         }
         if is_hot {
@@ -113,6 +116,7 @@ fn bytes_read(answer: &Answer) -> u64 {
     match answer {
         Answer::Get(get) => get.records.iter().flat_map(|found| &found.record).map(bytes).sum(),
         Answer::Scan(scan) => scan.records.iter().map(bytes).sum(),
+        Answer::Write(write) => write.results.iter().flat_map(|result| &result.previous).map(bytes).sum(),
         _ => 0,
     }
 }
