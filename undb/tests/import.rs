@@ -6,6 +6,7 @@ use harness::{Dev, command};
 use std::io::{Read, Write};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
+use undb_sdk::{BulkRecord, Client, Key, Options};
 
 /// More than one batch, so that the first is written before the input ends.
 const ROWS: usize = 1_200;
@@ -105,4 +106,32 @@ fn a_bulk_import_beyond_the_quota_loads_nothing_and_one_with_another_ttl_is_not_
         let ran = import(other);
         assert!(ran.code == 6 && ran.stderr.contains("another expiry"), "{other:?}: {}", ran.stderr);
     }
+}
+
+#[test]
+fn loads_of_all_shards_at_once_keep_to_the_quota_of_a_table_that_is_new() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let dev = Dev::start(&dir.path().join("data"));
+    let spec = "{partitioning: {type: range, splitKeys: [b, c]}, quota: {bytes: 100k}}";
+    let table = format!("apiVersion: undb.io/v1alpha1\nkind: Table\nmetadata: {{name: t}}\nspec: {spec}\n");
+    assert_eq!(dev.run_fed(&["apply", "-f", "-"], table.as_bytes()).code, 0);
+    let loading = async {
+        let client = Client::connect(Options::new([dev.api.as_str()])).await.expect("connected");
+        let table = client.table("t").await.expect("there");
+        // Each fits by itself, and no two do.
+        let load = async |key: &str| {
+            let key = Key::from(key).encode(table.partitioning())?;
+            let mut loader = table.loader(&key).await?;
+            loader.add(BulkRecord { key, value: vec![0; 70_000].into(), ..Default::default() }).await?;
+            loader.commit(None).await
+        };
+        let at_once = futures::future::join_all(["a", "b", "c"].map(load)).await;
+        // They may have been in each other's way.
+        let mut loaded = at_once.iter().flatten().count();
+        for key in ["a", "b", "c"] {
+            loaded += usize::from(load(key).await.is_ok());
+        }
+        loaded
+    };
+    assert_eq!(tokio::runtime::Runtime::new().expect("a runtime").block_on(loading), 1);
 }

@@ -170,6 +170,8 @@ fn will_do(claim: &Claim, holder: &Holder, wanted: &ShardShare) -> bool {
         && are_enough(held.leader, wanted.leader, claim.asked)
         && are_enough(held.follower, wanted.follower, holder.asked)
         && room(&held) >= room(wanted).div_ceil(2)
+        // A bulk load needs all that it asks for at once.
+        && room(&held) >= claim.asked_write_bytes_per_s.min(part(room(wanted), 97, 100))
 }
 
 /// True when the shares that are held add up to no more than the quota, whichever replicas lead.
@@ -310,6 +312,16 @@ mod tests {
         assert_eq!(held(&claims, |share| share.table_bytes), [0, 1000]);
         claims[0].live_bytes = 1100;
         assert_eq!(settle(quota, &mut claims), 0, "a little costs no orders");
+    }
+
+    #[test]
+    fn a_shard_with_half_of_the_room_gets_more_for_a_load_that_needs_it() {
+        let quota = Some(Quota { bytes: 10_000, ..Quota::default() });
+        let mut claims = table(&[0, 0]);
+        settle(quota, &mut claims);
+        claims[0].asked_write_bytes_per_s = 6000;
+        settle(quota, &mut claims);
+        assert!(held(&claims, |share| share.bytes_max)[0] >= 6000);
     }
 
     #[test]

@@ -47,7 +47,7 @@ pub struct Care {
     pub heir: Box<FindHeir>,
     /// Whether a replica waits here for the right half of this split.
     pub has_heir: Box<dyn Fn(&v1::ReshapeEntry) -> bool + Send + Sync>,
-    /// The shape may have changed; after a split, with the shard of the right half.
+    /// Shape or size may have changed; after a split, with the shard of the right half.
     pub reshaped: Box<dyn Fn(Option<u64>) + Send + Sync>,
     /// Where bulk loads wait, and the shard whose they must be.
     pub staged: (Arc<Staging>, u64),
@@ -65,6 +65,8 @@ pub struct ShardMachine {
     scrub_asked: Mutex<Option<Instant>>,
     /// Memberships applied: the `conf` of the shard's epoch.
     conf: AtomicU64,
+    /// Of the bulk load that is being installed.
+    loading_bytes: AtomicU64,
     /// Those of its table that have changed.
     pub options: AppliedOptions,
     /// The store's count of bytes of keys and values applied.
@@ -77,7 +79,8 @@ impl ShardMachine {
         let envelope = Envelope::decode(shard.applied().membership).map_err(io::Error::other)?;
         let (conf, scrub) = (AtomicU64::new(envelope.conf), Arc::default());
         let options = Arc::new(Mutex::new(envelope.options));
-        Ok(Self { options, shard, care, witness, scrub, scrub_asked: Mutex::default(), conf, user_bytes })
+        let (scrub_asked, loading_bytes) = Default::default();
+        Ok(Self { options, shard, care, witness, scrub, scrub_asked, conf, loading_bytes, user_bytes })
     }
 
     /// Runs work on this replica alone; a panic costs the replica.
@@ -127,6 +130,11 @@ impl ShardMachine {
         self.conf.load(Ordering::Acquire)
     }
 
+    /// What it is about to hold: an install takes long, and meanwhile its part of a quota must go to no other shard.
+    pub fn loading_bytes(&self) -> u64 {
+        self.loading_bytes.load(Ordering::Acquire)
+    }
+
     fn apply_one(&self, entry: Committed, step_aside: &dyn Fn()) -> io::Result<Bytes> {
         let (mut conf, mut options) = (None, *self.options.lock());
         let body = match entry.payload {
@@ -143,7 +151,11 @@ impl ShardMachine {
                 Payload::Blank
             }
             undb_raft::Payload::Command(payload) if is_bulk(&payload) => {
-                let load = || bulk::apply(&self.care.staged, &self.shard, entry.id, &payload);
+                let loading = |bytes| {
+                    self.loading_bytes.store(bytes, Ordering::Release);
+                    (self.care.reshaped)(None);
+                };
+                let load = || bulk::apply(&self.care.staged, &self.shard, entry.id, &payload, loading);
                 match self.counting(load).map_err(to_io)? {
                     Some(answer) => return Ok(answer),
                     None => Payload::Blank,

@@ -26,6 +26,8 @@ const REOPEN_AFTER: Duration = Duration::from_secs(600);
 pub struct Replica {
     /// Its log and tree.
     pub id: GroupId,
+    /// When it was made, or found at the start.
+    pub since: Instant,
     /// As it was made, or as it was when it served last. Leaf lock.
     known: RwLock<Arc<Shape>>,
     /// The bytes that it had when no key was found to split it at. Leaf lock.
@@ -99,6 +101,7 @@ impl Replica {
         let (version, version_base) = (descriptor.epoch_version, descriptor.version_base);
         Self {
             id: descriptor.group(),
+            since: Instant::now(),
             known: RwLock::new(Arc::new(Shape { range, version, version_base, is_frozen: false })),
             unsplittable_bytes: Mutex::default(),
             parents_fault: Mutex::default(),
@@ -301,6 +304,8 @@ impl Replica {
             }
         };
         let status = open.group.status();
+        // IMPORTANT: before the counts, or a load that ends in between would be in neither.
+        let loading_bytes = open.machine.loading_bytes();
         let stats = open.machine.shard().stats();
         v1::ReplicaReport {
             shard: Some(self.shard_at(open.machine.conf(), &status)),
@@ -321,7 +326,7 @@ impl Replica {
                 .is_some_and(|then| stats.bytes.abs_diff(then) <= then / 16),
             is_frozen: self.shape().is_frozen,
             live_keys: stats.keys,
-            live_bytes: stats.bytes,
+            live_bytes: stats.bytes.max(loading_bytes),
             load: self.load.said(),
             share: self.load.share(),
             voters_outgoing: half(&status, 0),

@@ -245,20 +245,25 @@ async fn a_load_is_the_same_in_sled_as_in_the_other_engines_also_after_a_restart
     cluster.control.wait("the expired to be swept", is_swept).await;
 }
 
+/// Of a quota of 100,000 bytes.
+async fn share(cluster: &Cluster, table_bytes: u64, bytes_max: u64) {
+    let (shard_id, quota) =
+        (cluster.shard.shard_id, Some(v1::Quota { bytes: 100_000, ..Default::default() }));
+    for node in &cluster.nodes {
+        let shares = vec![v1::ShardShare { shard_id, quota, table_bytes, bytes_max, ..Default::default() }];
+        let request = v1::SetSharesRequest { authority: cluster.authority(node.store_id), shares };
+        let mut client = QuotasClient::new(rpc::channel(&node.address).expect("an address"));
+        assert_eq!(client.set_shares(request).await.expect("an answer").into_inner().error, None);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_load_must_fit_the_quota_beside_what_the_other_shards_hold() {
     let cluster = Cluster::start(3).await;
     stage_everywhere(&cluster, 1).await;
     // The load has some 70,000 bytes.
     for (table_bytes, answer) in [(50_000, Err(ErrorCode::TableFull)), (20_000, Ok(()))] {
-        let (shard_id, quota) =
-            (cluster.shard.shard_id, Some(v1::Quota { bytes: 100_000, ..Default::default() }));
-        for node in &cluster.nodes {
-            let shares = vec![v1::ShardShare { shard_id, quota, table_bytes, ..Default::default() }];
-            let request = v1::SetSharesRequest { authority: cluster.authority(node.store_id), shares };
-            let mut client = QuotasClient::new(rpc::channel(&node.address).expect("an address"));
-            assert_eq!(client.set_shares(request).await.expect("an answer").into_inner().error, None);
-        }
+        share(&cluster, table_bytes, 100_000 - table_bytes).await;
         assert_eq!(commit(&cluster, 1).await, answer);
     }
 }

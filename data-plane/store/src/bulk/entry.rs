@@ -42,12 +42,13 @@ pub(super) fn refusal(answer: Bytes) -> v1::Error {
     v1::Error::decode(answer).ok().filter(|error| !error.message.is_empty()).unwrap_or_else(not_there)
 }
 
-/// Of an entry that is; its answer. None: it is blank. Blocks.
+/// Of an entry that is; its answer. None: it is blank. `loading` hears the bytes when the install begins, and 0 at its end. Blocks.
 pub(crate) fn apply(
     (staging, shard_id): &(Arc<Staging>, u64),
     shard: &Shard,
     id: LogId,
     payload: &Bytes,
+    loading: impl Fn(u64),
 ) -> Result<Option<Bytes>, ShardError> {
     let entry = v1::LoadEntry::decode(payload.slice(1..)).map_err(|e| broken(e.to_string()))?;
     let Some(staged) = entry.load.filter(|staged| staged.index == id.index) else { return Ok(None) };
@@ -64,7 +65,10 @@ pub(crate) fn apply(
         let (part, failed) = part.map_or_else(|error| (Bytes::new(), Some(Err(error))), |part| (part, None));
         records(part).map(|record| record.map(|record| row(record, &entry)).map_err(broken)).chain(failed)
     });
-    Ok(shard.load(id, load, &mut rows)?.then_some(YES))
+    loading(load.bytes);
+    let loaded = shard.load(id, load, &mut rows);
+    loading(0);
+    Ok(loaded?.then_some(YES))
 }
 
 fn row(record: v1::Record, entry: &v1::LoadEntry) -> Row {

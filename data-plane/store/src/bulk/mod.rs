@@ -15,6 +15,7 @@
 //! - All records get the version of the entry.
 
 mod entry;
+mod quota;
 mod staged;
 mod upkeep;
 
@@ -77,7 +78,7 @@ impl Store {
             let keys = (&replica.shape().range, replica.partitioning);
             // On every replica: an install that meets a full disk stops it, and the leader knows only its own.
             let may_have = |load: &v1::StagedLoad| {
-                check_quota(&replica, load.bytes)?;
+                quota::check_table(&replica, load.bytes)?;
                 match (bytes + install_bytes(load)).saturating_sub(store.intake.disk.room_bytes()) {
                     0 => Ok(()),
                     lacking if store.shards.trash.give_way(lacking) => {
@@ -109,7 +110,7 @@ impl Store {
         let range = replica.shape().range.clone();
         let load = self.in_turn(move |store| store.home.staging.whole(name, request.parts, &range)).await?;
         let load = v1::StagedLoad { index, ..load };
-        check_quota(&replica, load.bytes)?;
+        let _asking = self.await_share(&replica, load.bytes).await?;
         if !open.group.quorum_has_room() {
             return Err(no_room());
         }
@@ -197,21 +198,6 @@ async fn pin_at(open: &Open, replica: u64, member: &Member, load: v1::StagedLoad
             Err(wire_error(ErrorCode::Unavailable, message))
         }
     }
-}
-
-/// By the room of the whole table and not by the shard's part of it, which follows a demand that a load does not show.
-fn check_quota(replica: &Replica, bytes: u64) -> Outcome {
-    let Some((share, quota)) = replica.load.share().and_then(|share| Some((share, share.quota?))) else {
-        return Ok(());
-    };
-    if share.is_full || (quota.bytes > 0 && share.table_bytes.saturating_add(bytes) > quota.bytes) {
-        let message = format!(
-            "{bytes} bytes more are beyond the table's quota of {}; raise spec.quota.bytes",
-            quota.bytes
-        );
-        return Err(wire_error(ErrorCode::TableFull, message));
-    }
-    Ok(())
 }
 
 /// What a replica needs beside the parts.

@@ -49,6 +49,8 @@ pub struct Load {
     /// Requests for other keys that were refused, and those of them that were because the store was busy.
     others_refused: AtomicU64,
     others_busy: AtomicU64,
+    /// Of a bulk load that waits for a larger share.
+    wanted_bytes: AtomicU64,
     /// True while there are `limits`.
     has_limits: AtomicBool,
     // Leaf lock.
@@ -68,7 +70,17 @@ pub struct Load {
 impl Load {
     /// What heartbeats say; none: next to nothing is asked.
     pub fn said(&self) -> Option<v1::ShardLoad> {
-        self.said.lock().as_deref().cloned()
+        let (mut said, wanted) = (self.said.lock().as_deref().cloned(), self.wanted_bytes.load(Relaxed));
+        if wanted > 0 {
+            let asked = &mut said.get_or_insert_default().asked_write_bytes_per_s;
+            *asked = wanted.max(*asked);
+        }
+        said
+    }
+
+    /// Says that so many bytes are to be written at once; 0: no more. True when that is news.
+    pub fn want_room(&self, bytes: u64) -> bool {
+        self.wanted_bytes.swap(bytes, Relaxed) != bytes
     }
 
     /// Of its table's quota.

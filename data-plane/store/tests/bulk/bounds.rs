@@ -111,3 +111,20 @@ async fn the_parts_of_a_client_that_has_gone_do_not_keep_a_disk_full() {
     cluster.control.wait("the files to go", |_| (loads_at(node) == 0).then_some(())).await;
     assert_eq!(loads_at(&cluster.nodes[1]), 1, "where there is room its client may come back");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_load_beyond_its_shards_share_asks_control_for_more_and_waits() {
+    let cluster = Cluster::start(3).await;
+    stage_everywhere(&cluster, 1).await;
+    // The table is said to be empty, but other shards may be using the other half right now.
+    share(&cluster, 0, 50_000).await;
+    let shard = cluster.shard.shard_id;
+    let asked = |c: &State| Some(c.report(c.leader(shard)?, shard)?.load.as_ref()?.asked_write_bytes_per_s);
+    let mut committing = std::pin::pin!(commit(&cluster, 1));
+    tokio::select! {
+        answer = &mut committing => panic!("{answer:?} beyond its share"),
+        bytes = cluster.control.wait("its demand", asked) => share(&cluster, 0, bytes).await,
+    }
+    assert_eq!(committing.await, Ok(()));
+    cluster.control.wait("the end of its demand", |c| asked(c).is_none().then_some(())).await;
+}

@@ -25,7 +25,7 @@ pub struct Bulk {
     /// Where rows are sorted.
     pub dir: PathBuf,
     pub ttl: Option<Duration>,
-    /// None: this client may not read it. The stores keep to it all the same, but learn late what other shards hold.
+    /// None: this client may not read it. The stores keep to it all the same, but refuse only the shard that is too much.
     pub spec: Option<TableSpec>,
     /// How long one shard is tried.
     pub retry_for: Duration,
