@@ -1,7 +1,8 @@
 //! `undb import --bulk`: all rows are sorted first, then each shard gets its own at once.
 //!
 //! There is no checkpoint: the table says how far it came. A shard is empty, and is loaded; or it has all its rows, from an attempt
-//! or a run before, and is passed over; or it has something else, and that is the end.
+//! or a run before, and is passed over; or it ends with a row that is not its last, having been merged with an empty one, and gets the
+//! rest through its log; or it has something else, and that is the end.
 
 use super::ledger::{Done, Ledger};
 use super::progress::Progress;
@@ -9,16 +10,21 @@ use super::row::{Rejected, Row};
 use super::sort::{Run, Sorter};
 use super::source::Source;
 use crate::exit::{Exit, Failure, Outcome};
+use bytes::Bytes;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use undb_runtime::Backoff;
-use undb_sdk::{BulkRecord, ErrorCode, Expiry, Kind, Loader, Partitioning, Table};
+use undb_sdk::{
+    Batch, BulkRecord, ErrorCode, Expiry, Key, Kind, Loader, Mutation, Partitioning, PutOptions, Table,
+};
 use undb_spec::TableSpec;
-use undb_types::VALUE_BYTES_MAX;
+use undb_types::{BATCH_LEN_MAX, VALUE_BYTES_MAX, decode_key};
 
 const SORT_MEMORY_BYTES: usize = 128 << 20;
 /// Between the clock of a shard and the time that routers say.
 const CLOCK_SKEW_MS: u64 = 60_000;
+/// Of rows that go through the log together; one may be larger.
+const BATCH_BYTES: usize = 1 << 20;
 
 /// How it is done.
 pub struct Bulk {
@@ -30,6 +36,13 @@ pub struct Bulk {
     /// How long one shard is tried.
     pub retry_for: Duration,
     pub quiet: bool,
+}
+
+/// What has become of a shard, or of its next rows.
+struct Loaded {
+    words: String,
+    /// Of the last row that the table has.
+    last_key: Bytes,
 }
 
 /// Why an attempt at one shard has ended.
@@ -55,13 +68,16 @@ impl Bulk {
     ) -> Outcome<()> {
         let mut sorted = self.sort(source, table.partitioning(), ledger, progress).await?;
         self.check_quota(&mut sorted)?;
+        let mut last_key = Bytes::new();
         loop {
             let offset = sorted.offset();
             let Some(first) = sorted.read().map_err(|e| self.failed(&e))? else { return Ok(()) };
-            let words = self.load_shard(table, &first.key, (&mut sorted, offset), progress).await?;
+            let loaded =
+                self.load_shard(table, (&last_key, &first.key), (&mut sorted, offset), progress).await?;
             if !self.quiet {
-                progress.say(&words);
+                progress.say(&loaded.words);
             }
+            last_key = loaded.last_key;
         }
     }
 
@@ -108,20 +124,20 @@ impl Bulk {
         sorter.finish().map_err(|e| self.failed(&e))
     }
 
-    /// The shard of `key`, whose rows begin at that offset; leaves `sorted` behind them.
+    /// The shard of `key`, whose rows begin at that offset; leaves `sorted` behind those that it has now.
     async fn load_shard(
         &self,
         table: &Table,
-        key: &[u8],
+        (last_key, key): (&Bytes, &[u8]),
         (sorted, offset): (&mut Run, u64),
         progress: &Progress,
-    ) -> Outcome<String> {
+    ) -> Outcome<Loaded> {
         let (mut backoff, mut failing) =
             (Backoff::new(Duration::from_millis(200), Duration::from_secs(10)), None);
         loop {
             sorted.go_to(offset).map_err(|e| self.failed(&e))?;
-            let error = match self.attempt(table, key, sorted).await {
-                Ok(words) => return Ok(words),
+            let error = match self.attempt(table, (last_key.clone(), key), sorted).await {
+                Ok(loaded) => return Ok(loaded),
                 Err(Stop::Final(failure)) => return Err(failure),
                 Err(Stop::Table(error)) => error,
             };
@@ -142,24 +158,38 @@ impl Bulk {
         }
     }
 
-    async fn attempt(&self, table: &Table, key: &[u8], sorted: &mut Run) -> Result<String, Stop> {
+    async fn attempt(
+        &self,
+        table: &Table,
+        (mut last_key, key): (Bytes, &[u8]),
+        sorted: &mut Run,
+    ) -> Result<Loaded, Stop> {
         let mut loader = table.loader(key).await?;
         let (shard, mut rows) = (loader.shard_id(), 0_u64);
         if loader.found().next().await?.is_some() {
-            return self.compare(table, &loader, sorted).await;
+            return self.compare(table, &loader, sorted, last_key).await;
         }
         while let Some(record) = self.next_of(&loader, sorted)? {
+            if !has_expired(table, &record) {
+                last_key = record.key.clone();
+            }
             loader.add(record).await?;
             rows += 1;
         }
         loader.commit(self.ttl).await?;
-        Ok(format!("shard {shard}: {rows} records installed"))
+        Ok(Loaded { words: format!("shard {shard}: {rows} records installed"), last_key })
     }
 
-    async fn compare(&self, table: &Table, loader: &Loader, sorted: &mut Run) -> Result<String, Stop> {
+    async fn compare(
+        &self,
+        table: &Table,
+        loader: &Loader,
+        sorted: &mut Run,
+        mut last_key: Bytes,
+    ) -> Result<Loaded, Stop> {
         let (shard, mut found) = (loader.shard_id(), loader.found());
         let mut there = BulkRecord::default();
-        while let Some(wanted) = self.next_of(loader, sorted)? {
+        while let (offset, Some(wanted)) = (sorted.offset(), self.next_of(loader, sorted)?) {
             while there.key < wanted.key
                 && let Some((key, record)) = found.next().await?
             {
@@ -172,15 +202,17 @@ impl Bulk {
                 };
             }
             let (now_ms, expire_at_ms) = (table.now_ms().unwrap_or(0), wanted.expire_at_ms);
-            if (1..=now_ms).contains(&expire_at_ms) {
+            if has_expired(table, &wanted) {
                 continue;
             }
-            if there != (BulkRecord { expire_at_ms: there.expire_at_ms, ..wanted }) {
-                return Err(Stop::Final(Failure::invalid(format!(
-                    "shard {shard} has other records, and --bulk is for empty ones; those before it in key order are loaded. \
-                     Import without --bulk, or into a new table"
-                ))));
+            if !last_key.is_empty() && there.key == last_key {
+                sorted.go_to(offset).map_err(|e| Stop::Final(self.failed(&e)))?;
+                return self.write_rest(table, loader, sorted, last_key).await;
             }
+            if there != (BulkRecord { expire_at_ms: there.expire_at_ms, ..wanted }) {
+                return Err(has_others(shard));
+            }
+            last_key = there.key.clone();
             if !self.expires_as_wanted(there.expire_at_ms, expire_at_ms, now_ms) {
                 return Err(Stop::Final(Failure::invalid(format!(
                     "shard {shard} has these records with another expiry, which --bulk does not change. \
@@ -188,7 +220,68 @@ impl Bulk {
                 ))));
             }
         }
-        Ok(format!("shard {shard} has its records already"))
+        Ok(Loaded { words: format!("shard {shard} has its records already"), last_key })
+    }
+
+    /// One batch after the other, so that after any interruption the shard again ends with a row, and has all before it.
+    async fn write_rest(
+        &self,
+        table: &Table,
+        loader: &Loader,
+        sorted: &mut Run,
+        mut last_key: Bytes,
+    ) -> Result<Loaded, Stop> {
+        let (shard, mut rows) = (loader.shard_id(), 0);
+        loop {
+            let offset = sorted.offset();
+            let records = self.next_batch(table, loader, sorted)?;
+            let puts = records.iter().map(|record| self.put(record, table.partitioning()));
+            let puts = puts.collect::<Result<Vec<_>, _>>()?;
+            let (Some(first), Some(last)) = (puts.first(), puts.last()) else { break };
+            let ends = [first, last].map(|put| put.key().clone());
+            match table.write(Batch::from_iter(puts)).await {
+                Ok(outcome) if outcome.is_applied() => rows += records.len(),
+                // The next attempt looks at what the shard has, and at where it ends.
+                _ if rows > 0 || !table.same_shard(&ends[0], &ends[1]) => {
+                    sorted.go_to(offset).map_err(|e| Stop::Final(self.failed(&e)))?;
+                    break;
+                }
+                Ok(_) => return Err(has_others(shard)),
+                Err(error) => return Err(error.into()),
+            }
+            last_key = records.last().map_or(last_key, |record| record.key.clone());
+        }
+        let words = format!("shard {shard} had its first records: {rows} more written through its log");
+        Ok(Loaded { words, last_key })
+    }
+
+    /// Empty: the shard has no more rows.
+    fn next_batch(&self, table: &Table, loader: &Loader, sorted: &mut Run) -> Result<Vec<BulkRecord>, Stop> {
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        while let (offset, Some(record)) = (sorted.offset(), self.next_of(loader, sorted)?) {
+            if has_expired(table, &record) {
+                continue;
+            }
+            bytes += record.key.len() + record.value.len();
+            if records.len() == BATCH_LEN_MAX || (bytes > BATCH_BYTES && !records.is_empty()) {
+                sorted.go_to(offset).map_err(|e| Stop::Final(self.failed(&e)))?;
+                break;
+            }
+            records.push(record);
+        }
+        Ok(records)
+    }
+
+    /// What another client has written meanwhile stays, as it does against a load.
+    fn put(&self, record: &BulkRecord, partitioning: Partitioning) -> Result<Mutation, Stop> {
+        let (hash, sort) = decode_key(partitioning, &record.key)
+            .map_err(|e| Stop::Final(self.failed(&std::io::Error::other(e))))?;
+        let expiry = match record.expire_at_ms {
+            0 => self.ttl.map_or(Expiry::Never, Expiry::After),
+            at_ms => Expiry::AtMs(at_ms),
+        };
+        let options = PutOptions::new().expiry(expiry).kind(record.kind).if_absent();
+        Ok(Mutation::put_with(Key::new(hash, sort), record.value.clone(), options))
     }
 
     /// A TTL counts from when a shard was loaded, which nobody knows any more: half of it must be left.
@@ -215,6 +308,17 @@ impl Bulk {
     fn failed(&self, error: &std::io::Error) -> Failure {
         Failure::local(format!("sorting in {}: {error}; --sort-dir names another place", self.dir.display()))
     }
+}
+
+fn has_expired(table: &Table, record: &BulkRecord) -> bool {
+    (1..=table.now_ms().unwrap_or(0)).contains(&record.expire_at_ms)
+}
+
+fn has_others(shard: u64) -> Stop {
+    Stop::Final(Failure::invalid(format!(
+        "shard {shard} has other records, and --bulk is for empty ones; those before it in key order are loaded. \
+         Import without --bulk, or into a new table"
+    )))
 }
 
 fn record(row: Row, partitioning: Partitioning) -> Result<BulkRecord, Rejected> {
