@@ -246,3 +246,23 @@ async fn an_order_to_merge_a_shard_of_another_table_or_no_neighbour_freezes_noth
     assert_eq!(other.get("x").await.expect("there").value, "theirs");
     assert!(caller(&cluster, LEFT, 3).get("a").await.is_some());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_split_that_would_copy_more_than_the_disk_has_room_for_is_refused_beforehand() {
+    const SLED: u64 = 20;
+    let mut cluster = Cluster::start_on(1, |_| {}, Some(1 << 30)).await;
+    (cluster.shard.shard_id, cluster.table.engine) = (SLED, "sled".into());
+    cluster.create(0, cluster.shard.replicas[0].replica_id, true).await.expect("created");
+    for key in 0..8 {
+        cluster.caller().put_once(&format!("k{key}"), vec![1; 1 << 20], key + 1).await.expect("written");
+    }
+    let prepare_with = async |free_bytes: u64| {
+        let stats = cluster.control.state.lock().heartbeats[&cluster.nodes[0].store_id].stats.expect("said");
+        cluster.nodes[0].fs.set_quota(Some(stats.capacity_bytes - stats.free_bytes + free_bytes));
+        // Free space is measured once a second, which no heartbeat shows.
+        tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+        cluster.reshape(0, SLED, 1, Step::Prepare(heir(&cluster))).await.map_err(|error| error.code())
+    };
+    assert_eq!(prepare_with(12 << 20).await.err(), Some(ErrorCode::DiskFull));
+    prepare_with(1 << 30).await.expect("there is room now");
+}

@@ -29,6 +29,8 @@ use undb_types::{GroupId, KeyRange, ReplicaId, ShardId};
 const STAND_AGAIN_AFTER: Duration = Duration::from_millis(10);
 /// A replica that is away holds up a split for so long, and no write.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// On disk sled takes up to so many times what it holds.
+const SLED_OVERHEAD: u64 = 2;
 const YES: Bytes = Bytes::from_static(b"y");
 const NO: Bytes = Bytes::from_static(b"n");
 
@@ -67,7 +69,14 @@ impl Store {
         let parent = self
             .replica(shard_id)
             .ok_or_else(|| conflict(format!("shard {shard_id} is not on this store")))?;
-        parent.serving()?;
+        let bytes = parent.serving()?.machine.shard().stats().bytes;
+        // Here and not when the split is applied: a full disk would then stop every replica of the shard.
+        let is_copied = parent.descriptor.lock().engine == "sled";
+        if is_copied && self.intake.disk.room_bytes() / SLED_OVERHEAD < bytes {
+            let message =
+                format!("a split of shard {shard_id} copies it, since it is in sled, and there is no room");
+            return Err(wire_error(ErrorCode::DiskFull, message));
+        }
         let shape = parent.shape();
         if shape.version != version {
             return Err(conflict(format!(
