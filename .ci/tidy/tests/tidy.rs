@@ -57,7 +57,7 @@ fn every_crate_imports_only_lower_levels() {
 
 #[test]
 fn libraries_stay_where_the_architecture_puts_them() {
-    let owners: [(&str, &[&str]); 8] = [
+    let owners: [(&str, &[&str]); 10] = [
         ("openraft", &["undb-raft"]),
         ("lsm-tree", &["undb-engine"]),
         ("sled", &["undb-engine", "undb-sdk", "undb-bench"]),
@@ -66,6 +66,8 @@ fn libraries_stay_where_the_architecture_puts_them() {
         ("rustls", &["undb-runtime", "undb-operator"]),
         ("tokio-rustls", &["undb-runtime", "undb-e2e"]),
         ("rcgen", &["undb-operator", "undb-e2e"]),
+        ("aes", &["undb-vfs"]),
+        ("ring", &["undb-vfs"]),
         ("rustix", &["undb-vfs", "undb-raft", "undb-runtime"]),
     ];
     for package in packages() {

@@ -3,9 +3,10 @@
 mod support;
 
 use std::path::Path;
+use std::sync::Arc;
 
 use support::model::{Model, Op, recover_and_check};
-use undb_vfs::{DeviceFs, DeviceOptions, Fs, OpenHow, SimFs};
+use undb_vfs::{DataKeys, DeviceFs, DeviceOptions, EncryptedFs, Fs, OpenHow, SimFs};
 
 fn script() -> Vec<Op> {
     use Op::*;
@@ -242,6 +243,51 @@ fn on_a_device_a_crash_at_rest_leaves_no_doubt_whatever_the_extents_held() {
     let log = support::open(&device(&SimFs::new(root), root).expect("device"), root).expect("open");
     assert_eq!(support::read_all(&log, group), entries);
     assert!(!log.is_unconfirmed(group));
+}
+
+#[test]
+fn encrypted_every_acknowledged_thing_survives_a_crash_at_every_operation_and_one_at_the_next_start() {
+    let keys = DataKeys::generate().expect("random numbers");
+    let over = |sim: &SimFs| EncryptedFs::new(Arc::new(sim.clone()), keys.clone());
+    for seed in 0..2 {
+        for op in 0.. {
+            let dir = tempfile::tempdir().expect("tempdir");
+            let (root, sim, context) = (dir.path(), SimFs::new(dir.path()), Context { op, seed });
+            sim.crash_at(op);
+            let mut model = run(&over(&sim), root, Pace::of(seed));
+            let (has_ended, history) = (!sim.crashed(), sim.history());
+            sim.crash(op * 1_000 + seed);
+            let sim = SimFs::new(root);
+            sim.crash_at(op % 17);
+            drop(support::open(&over(&sim), root));
+            sim.crash(op);
+            model.check_after_crash(&support::open(&over(&SimFs::new(root)), root).expect("the log opens"));
+            std::mem::forget(context);
+            if has_ended {
+                assert!(op > 50, "the script ends early, at operation {op}");
+                assert!(history.iter().any(|line| line.contains("Write") && line.contains(".spare")));
+                break;
+            }
+        }
+    }
+}
+
+/// Zeros that were never written must not decrypt to something that looks like a frame that was cut.
+#[test]
+fn encrypted_a_crash_at_rest_leaves_no_doubt() {
+    let keys = DataKeys::generate().expect("random numbers");
+    let over = |sim: &SimFs| EncryptedFs::new(Arc::new(sim.clone()), keys.clone());
+    for len in 700..716 {
+        let dir = tempfile::tempdir().expect("tempdir");
+        let (root, sim, group) = (dir.path(), SimFs::new(dir.path()), support::group(1));
+        let log = support::open(&over(&sim), root).expect("open");
+        let entries = support::entries(group, 1, 0..3, len);
+        support::wait(|done| log.append(group, entries.clone(), done)).expect("appended");
+        sim.crash(1);
+        let log = support::open(&over(&SimFs::new(root)), root).expect("open");
+        assert_eq!(support::read_all(&log, group), entries);
+        assert!(!log.is_unconfirmed(group));
+    }
 }
 
 /// Says where a failing check was.

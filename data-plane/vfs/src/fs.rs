@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::encrypted::HeaderDamaged;
 use crate::{Counters, Located};
 
 /// How a file is opened. Every mode can read.
@@ -18,7 +19,8 @@ pub enum OpenHow {
     /// A file that must not exist yet, to read and write.
     CreateNew,
     /// An existing file that is written anew from front to back, past the page cache where that is possible. A write may put
-    /// zeros into the 4 KiB behind it. While it is written, read it through this handle only.
+    /// zeros into the 4 KiB behind it. While it is written, read it through this handle only. What it held may read
+    /// as anything.
     Overwrite,
 }
 
@@ -136,9 +138,10 @@ pub fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
-/// True when an error says that the disk does not give these bytes any more: a bad sector, or a checksum of the file
-/// system. What else lies on the disk may be as good as before.
+/// True when an error says that the disk does not give these bytes any more: a bad sector, a checksum of the file
+/// system, or the header of an encrypted file. What else lies on the disk may be as good as before.
 pub fn is_unreadable(error: &io::Error) -> bool {
     use rustix::io::Errno;
     matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG))
+        || error.get_ref().is_some_and(|inner| inner.is::<HeaderDamaged>())
 }

@@ -15,6 +15,7 @@
 //! ```
 //!
 //! Tiers lie over any of them: [`MountedFs`] has some directories elsewhere, [`CachedFs`] reads through a faster disk.
+//! [`EncryptedFs`] lies over all of that, so that no tier sees plain bytes.
 //!
 //! A thread that must not wait for a disk tries its work [`without_waiting`].
 //!
@@ -28,6 +29,7 @@
 mod cache;
 mod counters;
 mod device;
+mod encrypted;
 mod fs;
 mod many;
 mod mounted;
@@ -40,6 +42,7 @@ mod whole_file;
 pub use cache::{Cache, CacheCounts, CacheSize, CachedFs};
 pub use counters::{ClassCounters, Counters};
 pub use device::{DeviceAccess, DeviceFs, DeviceOptions};
+pub use encrypted::{DataKeys, EncryptedFs, KeyError, KeyId, MasterKeys, WrappedKeys, is_encrypted};
 pub use fs::{Advice, File, Fs, Locked, OpenHow, Space, is_disk_full, is_out_of_descriptors, is_unreadable};
 pub use many::{Located, Part, read_many};
 pub use mounted::MountedFs;

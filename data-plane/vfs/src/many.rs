@@ -5,6 +5,7 @@ use std::os::fd::BorrowedFd;
 
 use bytes::Bytes;
 
+use crate::encrypted::Xts;
 use crate::{Advice, File};
 
 /// Bytes of a file that are to be read.
@@ -25,6 +26,8 @@ pub struct Located<'a> {
     pub(crate) offset: u64,
     /// A read begins and ends at a multiple of it; 1 through the page cache.
     pub(crate) sector: usize,
+    /// What makes them plain. A sector is then a multiple of its blocks.
+    pub(crate) xts: Option<&'a Xts>,
 }
 
 /// Gives for each part what [`File::read_exact_at`] would. Nobody may cut these bytes off their files meanwhile.

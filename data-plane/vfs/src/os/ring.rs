@@ -12,6 +12,7 @@ use bytes::Bytes;
 use io_uring::{IoUring, opcode, squeue, types};
 use parking_lot::Mutex;
 
+use crate::encrypted::{BLOCK, Xts};
 use crate::{Located, Part};
 
 /// Reads of one caller that are under way at once.
@@ -23,7 +24,7 @@ const RINGS: usize = 8;
 static POOL: [Mutex<Option<IoUring>>; RINGS] = [const { Mutex::new(None) }; RINGS];
 
 /// One read: whole sectors, into memory that begins at one.
-struct Read {
+struct Read<'a> {
     nth: usize,
     buffer: Vec<u8>,
     /// Where in the buffer the kernel begins, and where what was asked for does.
@@ -31,6 +32,7 @@ struct Read {
     wanted_at: usize,
     request: squeue::Entry,
     read_bytes: usize,
+    xts: Option<&'a Xts>,
 }
 
 /// Fills in the parts that it can read whole.
@@ -38,17 +40,30 @@ pub(crate) fn read(parts: &[Part<'_>], found: &mut [Option<Bytes>]) {
     let Some(mut slot) = POOL.iter().find_map(Mutex::try_lock) else { return };
     let Some(mut ring) = slot.take().or_else(|| IoUring::new(DEPTH as u32).ok()) else { return };
     for (parts, found) in parts.chunks(DEPTH).zip(found.chunks_mut(DEPTH)) {
-        let mut reads: Vec<Read> = parts.iter().enumerate().filter_map(prepare).collect();
+        let mut reads: Vec<Read<'_>> = parts.iter().enumerate().filter_map(prepare).collect();
         if complete(&mut ring, &mut reads).is_err() {
             // IMPORTANT: nobody knows which are still under way. The slot stays locked, so this happens a few times at most.
             return std::mem::forget((reads, slot));
         }
-        for Read { nth, buffer, sectors_at, wanted_at, read_bytes, .. } in reads {
-            let wanted = wanted_at..wanted_at + parts[nth].len;
-            found[nth] = (sectors_at + read_bytes >= wanted.end).then(|| cut(buffer, wanted));
+        for read in reads {
+            let nth = read.nth;
+            found[nth] = finish(read, &parts[nth]);
         }
     }
     *slot = Some(ring);
+}
+
+/// None: the kernel has given less than was asked for.
+fn finish(read: Read<'_>, part: &Part<'_>) -> Option<Bytes> {
+    let Read { mut buffer, sectors_at, wanted_at, read_bytes, xts, .. } = read;
+    let (wanted, filled) = (wanted_at..wanted_at + part.len, &mut buffer[..sectors_at + read_bytes]);
+    if let Some(xts) = xts {
+        let skip = part.offset as usize % BLOCK;
+        let blocks =
+            filled.get_mut(wanted_at - skip..)?.get_mut(..(skip + part.len).next_multiple_of(BLOCK))?;
+        xts.decrypt(blocks, part.offset - skip as u64);
+    }
+    (filled.len() >= wanted.end).then(|| cut(buffer, wanted))
 }
 
 /// A small value must not keep whole sectors in memory.
@@ -59,8 +74,8 @@ fn cut(buffer: Vec<u8>, wanted: Range<usize>) -> Bytes {
     }
 }
 
-fn prepare((nth, part): (usize, &Part<'_>)) -> Option<Read> {
-    let Located { descriptor, offset, sector } = part.file.locate(part.offset, part.len)?;
+fn prepare<'a>((nth, part): (usize, &Part<'a>)) -> Option<Read<'a>> {
+    let Located { descriptor, offset, sector, xts } = part.file.locate(part.offset, part.len)?;
     // To the kernel the highest offset means the position of the file.
     i64::try_from(offset).ok()?;
     let skip = (offset % sector as u64) as usize;
@@ -77,12 +92,13 @@ fn prepare((nth, part): (usize, &Part<'_>)) -> Option<Read> {
         wanted_at: sectors_at + skip,
         request: request.build(),
         read_bytes: 0,
+        xts,
     })
 }
 
 /// Submits all, and waits for all.
 #[expect(unsafe_code, reason = "the kernel is given memory to write to")]
-fn complete(ring: &mut IoUring, reads: &mut [Read]) -> io::Result<()> {
+fn complete(ring: &mut IoUring, reads: &mut [Read<'_>]) -> io::Result<()> {
     for (read, tag) in reads.iter().zip(0..) {
         // SAFETY: the request points into the buffer of its read, which is not touched before all completions are taken below,
         // and never freed after an error. Its descriptor is borrowed from a part, which outlives this call.
