@@ -1,7 +1,7 @@
 //! Everything that can be typed. Each command's flags stand in its own file.
 
 use crate::command::{
-    apply, bench, cordon, delete, describe, dev, drain, explain, get, import, inspect, kv, meta,
+    apply, bench, cordon, delete, describe, dev, drain, explain, get, import, inspect, key, kv, meta,
     move_replica, move_table, release, remove, reshape, resp, run, status, undelete, unsupported,
 };
 use clap::{Parser, Subcommand};
@@ -57,6 +57,7 @@ pub enum Command {
     Import(Box<import::Args>),
     Bench(bench::Args),
     Inspect(inspect::Args),
+    Key(key::Args),
     /// Explain a command, or a topic: exit-codes, config
     Help(crate::command::help::Args),
     #[command(flatten)]

@@ -56,6 +56,9 @@ pub struct Config {
     /// Certificates for what it serves and dials; absent: everything is plain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsFiles>,
+    /// A file with the keys that encrypt all it keeps (docs/encryption.md); absent: nothing is. Fixed at its first start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption_key_file: Option<PathBuf>,
     /// Space the store may use in `dir`, in bytes; 0: the whole file system.
     #[serde(default)]
     pub capacity_bytes: u64,
@@ -370,6 +373,7 @@ impl Config {
             token_file: None,
             admin_token_file: None,
             tls: None,
+            encryption_key_file: None,
             capacity_bytes: 0,
             disk_reserve_bytes: default_disk_reserve_bytes(),
             request_memory_bytes: default_request_memory_bytes(),

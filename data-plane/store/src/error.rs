@@ -27,6 +27,9 @@ pub enum StoreError {
     /// A tier is not the one that this store needs.
     #[error("storage.{}: {} {problem}", tier.name(), path.display())]
     WrongTier { tier: Tier, path: PathBuf, problem: String },
+    /// The key file is not the one that this store needs. Nothing is wrong with the data.
+    #[error("encryption: {} {problem}", path.display())]
+    WrongKey { path: PathBuf, problem: String },
     /// Another store took this one's place; it must never serve again.
     #[error("{} was removed from the cluster for ever{detail}: move {} away to start as an empty store", named(*store_id), path.display())]
     Removed { store_id: u64, detail: String, path: PathBuf },
@@ -75,7 +78,10 @@ impl StoreError {
     pub fn exit_code(&self) -> i32 {
         match self {
             Self::Config(_) => 2,
-            Self::DirectoryInUse { .. } | Self::WrongTier { .. } | Self::Listen { .. } => 10,
+            Self::DirectoryInUse { .. }
+            | Self::WrongTier { .. }
+            | Self::WrongKey { .. }
+            | Self::Listen { .. } => 10,
             Self::OtherCluster { .. } | Self::Removed { .. } | Self::Refused(_) => 11,
             Self::NewerFormat { .. } | Self::UnknownLayout { .. } => 12,
             Self::IdentityMissing { .. } | Self::Corrupt { .. } | Self::Damaged { .. } => 13,

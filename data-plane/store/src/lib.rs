@@ -63,6 +63,7 @@ mod replica;
 mod report;
 mod reporter;
 mod retention;
+mod rotation;
 mod set_aside;
 mod stale;
 mod stats;

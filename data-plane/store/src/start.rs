@@ -10,7 +10,7 @@ use crate::budget::Budget;
 use crate::bulk;
 use crate::config::{CacheMode, Config, EngineConfig};
 use crate::control::{Control, registration};
-use crate::directory::{Directory, Identity, ReplicaState};
+use crate::directory::{Directory, Identity, KeyFile, ReplicaState};
 use crate::error::StoreError;
 use crate::kv::KvServer;
 use crate::large::Large;
@@ -179,7 +179,9 @@ async fn open_disk(
     let options = OsOptions { page_cache, bytes_per_s: disk_bytes_per_s };
     let fs = fs.unwrap_or_else(|| Arc::new(OsFs::with(&config.dir, options)));
     let opened = tokio::task::spawn_blocking(move || {
+        let key_file = config.encryption_key_file.as_deref().map(KeyFile::read).transpose()?;
         let mut directory = Directory::open(fs, &config.dir)?;
+        directory.unlock(key_file.as_ref())?;
         directory.attach(&config.storage, options)?;
         let descriptors = directory.replicas().read_all()?.whole;
         let replicas = descriptors.iter().filter(|d| d.state != ReplicaState::Destroyed).count();
@@ -375,6 +377,9 @@ fn look_after(store: &Arc<Store>, control: Arc<Control>, identity: Identity, end
     ];
     for (name, run) in loops {
         store.lifecycle.tasks.spawn_lasting(name, run);
+    }
+    if let Some(path) = &store.config.encryption_key_file {
+        store.lifecycle.tasks.spawn_lasting("keys", store.clone().follow_key_file(path.clone()));
     }
 }
 

@@ -87,8 +87,8 @@ impl Directory {
             }
         };
         // A log with a tier of its own is on a fast disk already.
-        let below = if config.storage.log.is_some() { self.engine() } else { self.path.clone() };
-        self.fs = Arc::new(CachedFs::new(self.fs.clone(), below, cache.clone()));
+        let cached = if config.storage.log.is_some() { self.engine() } else { self.path.clone() };
+        self.lay_over(Arc::new(CachedFs::new(self.below(), cached, cache.clone())));
         cache.memory_bytes()
     }
 }

@@ -279,6 +279,10 @@ pub fn engine_kind(name: &str, config: &Config) -> Result<EngineKind, String> {
             "engine device needs stores with storage.device, and this one has none; start new ones with it"
                 .into(),
         ),
+        ("sled", _) if config.encryption_key_file.is_some() => Err(
+            "engine sled writes its files by itself, and they would not be encrypted; take another engine, or give it stores without encryption_key_file"
+                .into(),
+        ),
         ("sled", Some(_)) => {
             Err("engine sled needs a file system; give it stores without storage.device".into())
         }

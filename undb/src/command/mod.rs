@@ -12,6 +12,7 @@ pub mod get;
 pub mod help;
 pub mod import;
 pub mod inspect;
+pub mod key;
 pub mod kv;
 pub mod meta;
 pub mod move_replica;
@@ -60,6 +61,7 @@ pub async fn run(command: Command) -> Outcome {
         Command::Import(args) => import::run(*args).await,
         Command::Bench(args) => bench::run(args).await,
         Command::Inspect(args) => inspect::run(args),
+        Command::Key(args) => key::run(args),
         Command::Help(args) => help::run(args),
         Command::Unsupported(command) => unsupported::run(&command),
     }

@@ -1,15 +1,20 @@
-//! identity.json: who this store is. Format version 1, 2 with tiers, or 3 with a level; an unknown version is refused.
+//! identity.json: who this store is. Format version 1, 2 with tiers, 3 with a level, or 4 with encryption; an unknown version is
+//! refused.
 //!
 //! Without it a store is lost with all that it holds, so there is a second copy: identity.json.copy.
 
-use super::{Tiers, sealed};
+use super::{Encryption, Tiers, sealed};
 use crate::error::StoreError;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use undb_vfs::{Found, Fs, Lacks, read_file_twice};
 
 /// Version of the whole directory's layout.
-pub const FORMAT_VERSION: u32 = 3;
+pub const FORMAT_VERSION: u32 = FORMAT_WITH_ENCRYPTION;
+/// That of an encrypted store, whose files older builds would take for damaged.
+pub(super) const FORMAT_WITH_ENCRYPTION: u32 = 4;
+/// That of a store in a cluster with a level.
+pub(super) const FORMAT_WITH_LEVEL: u32 = 3;
 /// That of a store with tiers in a cluster without a level.
 pub(super) const FORMAT_WITH_TIERS: u32 = 2;
 /// That of a store without tiers, which builds that know of none may open.
@@ -37,6 +42,9 @@ pub struct Identity {
     /// What its cluster may have written to it (`undb_types::LEVEL`). Older builds do not open it.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub level: u32,
+    /// The keys of its other files; none: they are plain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<Encryption>,
 }
 
 fn is_zero(level: &u32) -> bool {
@@ -55,6 +63,7 @@ impl Identity {
             address,
             tiers: None,
             level: 0,
+            encryption: None,
         }
     }
 

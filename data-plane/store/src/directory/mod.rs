@@ -14,7 +14,7 @@
 //! engine/                trees and D-segments (undb-engine)
 //! trash/                 what was destroyed by order (undb-engine)
 //! ```
-//! Log and engine may lie elsewhere: `tiers.rs`.
+//! Log and engine may lie elsewhere: `tiers.rs`. All but the identity may be encrypted: `encryption.rs`.
 //!
 //! IMPORTANT: identity first. A directory with data and no identity is refused, because an empty
 //! voter that has forgotten its votes could elect a second leader.
@@ -23,11 +23,13 @@
 //! one replica where there is none.
 
 mod descriptor;
+mod encryption;
 mod identity;
 pub(crate) mod sealed;
 mod tiers;
 
 pub use descriptor::{Descriptor, Descriptors, Parent, ReplicaState, Replicas};
+pub use encryption::{Encryption, KeyFile, decrypted_files_of};
 pub use identity::{FORMAT_VERSION, Identity, read as read_identity};
 pub use tiers::{Tier, Tiers, files_of};
 
@@ -49,6 +51,9 @@ pub struct Directory {
     pub fresh: bool,
     /// The cache tier, if `fs` reads through one.
     pub cache: Option<Arc<Cache>>,
+    /// The files as they are on their disks: `fs` without encryption.
+    below: Arc<dyn Fs>,
+    unlocked: Option<encryption::Unlocked>,
     locks: Vec<Box<dyn Send + Sync>>,
 }
 
@@ -83,7 +88,29 @@ impl Directory {
         }
         // IMPORTANT: also for what a process that was killed has renamed here, identity and authority: both are relied upon now.
         fs.sync_dir(path).map_err(at)?;
-        Ok(Self { path: path.to_path_buf(), fs, identity, fresh, cache: None, locks: vec![lock] })
+        let (path, below, locks) = (path.to_path_buf(), fs.clone(), vec![lock]);
+        Ok(Self { path, fs, identity, fresh, cache: None, below, unlocked: None, locks })
+    }
+
+    /// What a tier is to lie over.
+    pub(crate) fn below(&self) -> Arc<dyn Fs> {
+        self.below.clone()
+    }
+
+    /// IMPORTANT: encryption stays on top, or the cache tier would hold plain bytes.
+    pub(crate) fn lay_over(&mut self, below: Arc<dyn Fs>) {
+        self.below = below.clone();
+        self.fs = match &self.unlocked {
+            Some(unlocked) => Arc::new(unlocked.fs.over(below)),
+            None => below,
+        };
+    }
+
+    /// True when nothing but the identity was ever written, so that the layout may still be chosen.
+    fn is_unused(&self) -> Result<bool, StoreError> {
+        let log =
+            self.below.list(&self.log()).map_err(|source| StoreError::Io { path: self.log(), source })?;
+        Ok(log.is_empty() && self.identity.tiers.is_none() && !self.identity.registered())
     }
 
     /// Where the shared log lies.
@@ -106,13 +133,14 @@ impl Directory {
         self.identity.cluster_id = cluster_id.to_string();
         self.identity.store_id = store_id;
         self.identity.address = address.to_string();
-        self.identity.write(&*self.fs, &self.path)
+        self.identity.write(&*self.below, &self.path)
     }
 
     /// From now on builds below this level do not open it.
     pub fn keep_level(&mut self, level: u32) -> Result<(), StoreError> {
-        (self.identity.format_version, self.identity.level) = (FORMAT_VERSION, level);
-        self.identity.write(&*self.fs, &self.path)
+        self.identity.format_version = self.identity.format_version.max(identity::FORMAT_WITH_LEVEL);
+        self.identity.level = level;
+        self.identity.write(&*self.below, &self.path)
     }
 
     /// The newest authority that was written down.
@@ -249,7 +277,7 @@ mod tests {
             std::fs::write(path, format!("{newer}\n}}")).expect("write");
         }
         let error = Directory::open(fs(), dir.path()).err().expect("refused").to_string();
-        assert!(error.contains("version 9") && error.contains("up to 3"), "{error}");
+        assert!(error.contains("version 9") && error.contains("up to 4"), "{error}");
     }
 
     #[test]

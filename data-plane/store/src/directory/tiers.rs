@@ -11,7 +11,7 @@
 //! - Each start gives identity and tiers a new number, so a part that was restored alone from before the last start is noticed. An
 //!   old log has forgotten votes; an old index would have newer values deleted as garbage.
 
-use super::{Directory, Identity, identity, lock, sealed};
+use super::{Directory, Identity, KeyFile, identity, lock, sealed};
 use crate::config::StorageConfig;
 use crate::error::StoreError;
 use serde::{Deserialize, Serialize};
@@ -75,8 +75,12 @@ struct Mark {
     number: u64,
 }
 
-/// The files of a stopped store, for tools: below `dir` as if it had no tiers.
-pub fn files_of(dir: &Path, access: DeviceAccess) -> Result<Arc<dyn Fs>, StoreError> {
+/// The files of a stopped store, for tools: below `dir` as if it had no tiers and no encryption.
+pub fn files_of(
+    dir: &Path,
+    access: DeviceAccess,
+    key_file: Option<&KeyFile>,
+) -> Result<Arc<dyn Fs>, StoreError> {
     let fs: Arc<dyn Fs> = Arc::new(OsFs::new(dir));
     let Some(identity) = identity::read(&*fs, dir)? else { return Ok(fs) };
     let mut places = Vec::new();
@@ -84,7 +88,7 @@ pub fn files_of(dir: &Path, access: DeviceAccess) -> Result<Arc<dyn Fs>, StoreEr
         let options = DeviceOptions { access, ..DeviceOptions::default() };
         places.push(Place::open(&fs, *tier, dir.join(path), options, &identity)?);
     }
-    Ok(mounted(fs, dir, &places))
+    identity.in_the_clear(mounted(fs, dir, &places), dir, key_file)
 }
 
 impl Directory {
@@ -97,7 +101,7 @@ impl Directory {
             let access = if is_new { DeviceAccess::FormatIfBlank } else { DeviceAccess::Existing };
             let create_bytes = (is_new && bytes > 0).then_some(bytes);
             let options = DeviceOptions { os, access, create_bytes, ..DeviceOptions::default() };
-            places.push(Place::open(&self.fs, tier, path.to_owned(), options, &self.identity)?);
+            places.push(Place::open(&self.below, tier, path.to_owned(), options, &self.identity)?);
         }
         if places.is_empty() {
             return Ok(());
@@ -120,7 +124,7 @@ impl Directory {
             Err(StoreError::Io { source, .. }) if !is_new && !has_twin && is_disk_full(&source) => {}
             numbered => numbered?,
         }
-        self.fs = mounted(self.fs.clone(), &self.path, &places);
+        self.lay_over(mounted(self.below(), &self.path, &places));
         Ok(())
     }
 
@@ -134,8 +138,7 @@ impl Directory {
 
     fn refuse_other_layout(&self, storage: &StorageConfig) -> Result<(), StoreError> {
         let known = self.identity.tiers.as_ref().map(|tiers| tiers.paths.clone()).unwrap_or_default();
-        let log = self.fs.list(&self.log()).map_err(|source| StoreError::Io { path: self.log(), source })?;
-        if known.is_empty() && log.is_empty() && !self.identity.registered() {
+        if self.is_unused()? {
             return Ok(());
         }
         let is_set = |tier: Tier| storage.tiers().any(|(set, ..)| set == tier);
@@ -156,7 +159,7 @@ impl Directory {
         if let Some(Tiers { numbers, .. }) = &mut self.identity.tiers {
             number = numbers.end().saturating_add(1);
             *numbers = *numbers.start()..=number;
-            self.identity.write(&*self.fs, &self.path)?;
+            self.identity.write(&*self.below, &self.path)?;
         }
         let mut paths = BTreeMap::new();
         for place in places {
@@ -167,7 +170,7 @@ impl Directory {
         }
         self.identity.tiers = Some(Tiers { paths, numbers: number..=number });
         self.identity.format_version = self.identity.format_version.max(identity::FORMAT_WITH_TIERS);
-        self.identity.write(&*self.fs, &self.path)
+        self.identity.write(&*self.below, &self.path)
     }
 }
 

@@ -19,6 +19,7 @@ mod start;
 mod storage;
 
 use crate::command::run::LogFlags;
+use crate::command::run::role::store_failed;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use addresses::Addresses;
@@ -27,6 +28,7 @@ use start::Cluster;
 use std::path::PathBuf;
 use std::time::Duration;
 use undb_runtime::Shutdown;
+use undb_store::directory::KeyFile;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -72,6 +74,9 @@ pub struct Args {
     /// File with the token for administrators, which opens everything; without it the clients' does
     #[arg(long, value_name = "FILE", requires = "token_file")]
     pub admin_token_file: Option<PathBuf>,
+    /// File with the keys that encrypt the stores, from their first start on; `undb key new` makes it
+    #[arg(long, value_name = "FILE")]
+    pub encryption_key_file: Option<PathBuf>,
     #[command(flatten)]
     pub log: LogFlags,
     #[command(flatten)]
@@ -94,6 +99,9 @@ pub async fn run(args: Args) -> Outcome {
     // Before anything starts: a bad file is an error of the command line.
     for file in args.token_file.iter().chain(&args.admin_token_file) {
         undb_runtime::read_token_file(file)?;
+    }
+    if let Some(file) = &args.encryption_key_file {
+        KeyFile::read(file).map_err(store_failed)?;
     }
     // openraft calls it an error when one of its tasks ends before another, as they do at every Ctrl-C. What really
     // stops a group is logged by its store, or by metadata.

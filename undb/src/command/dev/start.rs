@@ -168,6 +168,7 @@ async fn start_store(
     config.zone = format!("zone-{n}");
     config.token_file = args.token_file.clone();
     config.admin_token_file = args.admin_token_file.clone();
+    config.encryption_key_file = args.encryption_key_file.clone();
     config.label = name.clone();
     config.stop_deadline_ms = STORE_STOP_MS;
     // On a machine that also compiles, a slow moment must not look like a lost leader.

@@ -8,7 +8,7 @@ use undb_vfs::Fs;
 /// All of it.
 pub fn print(fs: &dyn Fs, dir: &Path, out: &mut String) -> Outcome<()> {
     let identity = dir.join("identity.json");
-    super::print_json(&identity, out)?;
+    super::print_json(fs, &identity, out)?;
     // Since metadata was begun anew with this member its image has another name.
     let text = std::fs::read_to_string(&identity).map_err(|e| Failure::file(&identity, &e))?;
     let identity: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();

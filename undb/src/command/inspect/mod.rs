@@ -12,9 +12,11 @@ mod meta;
 mod store;
 mod verify;
 
+use crate::command::run::role::store_failed;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use std::path::{Path, PathBuf};
+use undb_store::directory::KeyFile;
 use undb_vfs::{Fs, OsFs};
 
 const EXAMPLES: &str = "\
@@ -24,6 +26,7 @@ Examples:
   undb inspect ./undb-data/store-1/log/SEGMENT --entries
   undb inspect ./undb-data/store-1/engine
   undb inspect verify ./undb-data/store-1           exit 12 if something does not fit together
+  undb inspect ./undb-data/store-1 --encryption-key-file keys
 
 Inspecting changes nothing. `verify` opens a stopped store as a start would, so it also repairs what
 a start would repair (a torn tail is cut), and refuses a store that is running.";
@@ -40,6 +43,15 @@ pub struct Args {
     /// Of a log segment: every entry, not only frames
     #[arg(long)]
     entries: bool,
+    #[command(flatten)]
+    keys: KeyFlag,
+}
+
+#[derive(Debug, clap::Args)]
+struct KeyFlag {
+    /// File with the key of an encrypted store
+    #[arg(long, value_name = "FILE")]
+    encryption_key_file: Option<PathBuf>,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -49,23 +61,29 @@ enum Action {
     Verify {
         /// The directory of a store, or of `undb dev`
         path: PathBuf,
+        #[command(flatten)]
+        keys: KeyFlag,
     },
 }
 
 /// Finds out what it is and prints it.
 pub fn run(args: Args) -> Outcome {
-    let ((Some(Action::Verify { path }), _) | (None, Some(path))) = (&args.action, &args.path) else {
-        return Err(Failure::invalid("name a directory or a file"));
+    let (path, keys) = match (&args.action, &args.path) {
+        (Some(Action::Verify { path, keys }), _) => (path, keys),
+        (None, Some(path)) => (path, &args.keys),
+        (None, None) => return Err(Failure::invalid("name a directory or a file")),
     };
+    let key_file =
+        keys.encryption_key_file.as_deref().map(KeyFile::read).transpose().map_err(store_failed)?;
     let meta = std::fs::metadata(path).map_err(|e| Failure::file(path, &e))?;
     let parts = if meta.is_dir() { parts_of(path) } else { Vec::new() };
     if args.action.is_some() {
-        return verify::run(&parts, path);
+        return verify::run(&parts, path, key_file.as_ref());
     }
     let fs = OsFs::new(path);
     let mut out = String::new();
     if !meta.is_dir() {
-        file(&fs, path, &args, &mut out)?;
+        file(&*store::files_around(path, key_file.as_ref())?, path, &args, &mut out)?;
         output::bytes(out.as_bytes())?;
         return Ok(Exit::Ok);
     }
@@ -80,11 +98,12 @@ pub fn run(args: Args) -> Outcome {
             out.push('\n');
         }
         out.push_str(&format!("== {} ({})\n", part.path.display(), part.kind.name()));
+        let around = || store::files_around(&part.path, key_file.as_ref());
         match part.kind {
-            Kind::Store => store::print(&part.path, &mut out)?,
+            Kind::Store => store::print(&part.path, key_file.as_ref(), &mut out)?,
             Kind::Meta => meta::print(&fs, &part.path, &mut out)?,
-            Kind::Log => log::print(&fs, &part.path, &mut out)?,
-            Kind::Engine => engine::print(&fs, &part.path, &mut out)?,
+            Kind::Log => log::print(&*around()?, &part.path, &mut out)?,
+            Kind::Engine => engine::print(&*around()?, &part.path, &mut out)?,
         }
     }
     output::bytes(out.as_bytes())?;
@@ -119,7 +138,7 @@ pub struct Part {
 }
 
 /// The directory itself, or those in it, at most two levels down, that are known.
-fn parts_of(path: &Path) -> Vec<Part> {
+pub fn parts_of(path: &Path) -> Vec<Part> {
     parts_within(path, LEVELS)
 }
 
@@ -156,14 +175,14 @@ fn file(fs: &dyn Fs, path: &Path, args: &Args, out: &mut String) -> Outcome<()> 
         "image" => meta::print_image(fs, path, out),
         _ if name.starts_with("image-") => meta::print_image(fs, path, out),
         _ if name.ends_with(".data") => engine::print_data_file(fs, parent, name, out),
-        _ if name.ends_with(".json") => print_json(path, out),
+        _ if name.ends_with(".json") => print_json(fs, path, out),
         _ => log::print_segment(fs, parent, path, args.entries, out),
     }
 }
 
-fn print_json(path: &Path, out: &mut String) -> Outcome<()> {
-    let text = std::fs::read_to_string(path).map_err(|e| Failure::file(path, &e))?;
-    let value: serde_json::Value = serde_json::from_str(&text)
+fn print_json(fs: &dyn Fs, path: &Path, out: &mut String) -> Outcome<()> {
+    let bytes = undb_vfs::read_file(fs, path).map_err(|e| Failure::file(path, &e))?;
+    let value: serde_json::Value = serde_json::from_slice(&bytes)
         .map_err(|e| Failure::new(Exit::Corrupt, format!("{} is damaged: {e}", path.display())))?;
     out.push_str(&serde_json::to_string_pretty(&value).map_err(Failure::internal)?);
     out.push('\n');

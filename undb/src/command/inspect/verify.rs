@@ -5,12 +5,14 @@ use super::{Kind, Part, damaged};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use std::path::Path;
+use std::sync::Arc;
 use undb_engine::{CheckReport, Engine, EngineOptions};
 use undb_log::{Log, LogOptions};
-use undb_vfs::DeviceAccess;
+use undb_store::directory::{KeyFile, files_of};
+use undb_vfs::{DeviceAccess, OsFs};
 
 /// Checks each store among the parts.
-pub fn run(parts: &[Part], path: &Path) -> Outcome {
+pub fn run(parts: &[Part], path: &Path, key_file: Option<&KeyFile>) -> Outcome {
     let stores: Vec<&Part> = parts.iter().filter(|p| p.kind == Kind::Store).collect();
     if stores.is_empty() {
         return Err(Failure::invalid(format!(
@@ -20,7 +22,7 @@ pub fn run(parts: &[Part], path: &Path) -> Outcome {
     }
     let mut problems = 0;
     for part in stores {
-        let report = check(&part.path)?;
+        let report = check(&part.path, key_file)?;
         let verdict = if report.problems.is_empty() { "good" } else { "does not fit together" };
         output::line(format!(
             "{}: {} keys, {} of them in the log or data files, {} live bytes: {verdict}",
@@ -45,9 +47,9 @@ pub fn run(parts: &[Part], path: &Path) -> Outcome {
     }
 }
 
-fn check(dir: &Path) -> Outcome<CheckReport> {
-    let fs = undb_store::directory::files_of(dir, DeviceAccess::Existing).map_err(Failure::local)?;
-    let identity = undb_store::identity_of(fs.clone(), dir).map_err(Failure::local)?;
+fn check(dir: &Path, key_file: Option<&KeyFile>) -> Outcome<CheckReport> {
+    let fs = files_of(dir, DeviceAccess::Existing, key_file).map_err(Failure::local)?;
+    let identity = undb_store::identity_of(Arc::new(OsFs::new(dir)), dir).map_err(Failure::local)?;
     if identity.is_none() {
         return Err(Failure::invalid(format!("{} has no identity.json", dir.display())));
     }

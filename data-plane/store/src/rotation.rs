@@ -1,0 +1,50 @@
+//! An encrypted store follows its key file while it runs, and says which key it needs.
+
+use crate::directory::KeyFile;
+use crate::error::StoreError;
+use crate::store::Store;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+
+impl Store {
+    /// A key file that is gone or wrong changes nothing.
+    pub(crate) async fn follow_key_file(self: Arc<Self>, path: PathBuf) {
+        let gauge = |key: String| metrics::gauge!("undb_store_encryption_key", "store" => self.names.label.clone(), "key" => key);
+        let (mut shown, mut complaint) = (None, None);
+        loop {
+            let (store, path) = (self.clone(), path.clone());
+            let looked = tokio::task::spawn_blocking(move || store.look_at_key_file(&path)).await;
+            let Ok(Some((key, rotated))) = looked else { return };
+            gauge(key.clone()).set(1.0);
+            if let Some(former) = shown.replace(key.clone()).filter(|former| *former != key) {
+                gauge(former).set(0.0);
+            }
+            let problem = rotated.err().map(|error| error.to_string());
+            if let Some(error) = problem.as_ref().filter(|_| problem != complaint) {
+                tracing::error!(
+                    store = self.names.store_id,
+                    key,
+                    error,
+                    "key file not taken up: keep this key"
+                );
+            }
+            complaint = problem;
+            tokio::select! {
+                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = self.lifecycle.closing.cancelled() => return,
+            }
+        }
+    }
+
+    /// The key that is in use afterwards; none: the store has ended. Blocks.
+    fn look_at_key_file(&self, path: &Path) -> Option<(String, Result<(), StoreError>)> {
+        let key_file = KeyFile::read(path);
+        let mut directory = self.home.directory.lock();
+        let directory = directory.as_mut()?;
+        let rotated = key_file.and_then(|key_file| directory.rotate(&key_file));
+        Some((directory.key_id()?.to_owned(), rotated))
+    }
+}

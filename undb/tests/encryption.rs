@@ -1,0 +1,63 @@
+//! `undb dev` with a key, as a person uses it: made, rotated, forgotten, and given to the tools.
+
+mod harness;
+
+use harness::{Dev, undb, until};
+use std::os::unix::fs::PermissionsExt;
+
+/// What it prints.
+#[track_caller]
+fn good(args: &[&str]) -> String {
+    let ran = undb(args);
+    assert_eq!(ran.code, 0, "{args:?}: {}", ran.stderr);
+    ran.text()
+}
+
+#[test]
+fn a_key_is_made_rotated_and_asked_for_by_a_start_and_by_the_tools() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let [data, keys, store] =
+        ["data", "keys", "data/store-1"].map(|name| dir.path().join(name).display().to_string());
+    let new_key = || good(&["key", "new", &keys]).split(' ').nth(1).expect("its id").to_owned();
+    let mode = || std::fs::metadata(&keys).expect("there").permissions().mode() & 0o777;
+    let (old, flags) = (new_key(), ["--encryption-key-file", &keys, "--stores", "1"]);
+    assert_eq!(mode(), 0o600);
+    let (dev, value) = (Dev::start_at(data.as_ref(), ["127.0.0.1:0"; 3], &flags), "v".repeat(5000));
+    dev.good(&["kv", "put", "large", &value]);
+    assert!(good(&["key", "show", &data]).contains(&old));
+
+    std::fs::set_permissions(&keys, std::fs::Permissions::from_mode(0o640)).expect("ours");
+    let new = new_key();
+    assert!(good(&["key", "show", &keys]).contains(&old) && mode() == 0o640);
+    until("the new key", || good(&["key", "show", &data]).contains(&new));
+    let text = std::fs::read_to_string(&keys).expect("read");
+    std::fs::write(&keys, text.split_once(&format!("# key {old}")).expect("the second").0).expect("write");
+    let api = dev.api.clone();
+    drop(dev);
+    let dev = Dev::start_at(data.as_ref(), [&api, "127.0.0.1:0", "127.0.0.1:0"], &flags);
+    assert_eq!(dev.good(&["kv", "get", "large"]), value);
+    dev.stop();
+
+    let (log, manifest) = (format!("{store}/log"), format!("{store}/engine/MANIFEST"));
+    let tools: [(&[&str], &str); 4] = [
+        (&["inspect", &store], "sealed"),
+        (&["inspect", &log], "sealed"),
+        (&["inspect", &manifest], "manifest: next"),
+        (&["inspect", "verify", &store], " 1 of them in the log"),
+    ];
+    let start = ["dev", "--dir", &data, "--api", &api, "--resp", "127.0.0.1:0", "--http", "127.0.0.1:0"];
+    for args in tools.iter().map(|(args, _)| *args).chain([&start[..]]) {
+        let ran = undb(args);
+        assert!(
+            ran.code == 11 && ran.stderr.contains(&format!("with key {new}")),
+            "{args:?}: {}",
+            ran.stderr
+        );
+    }
+    for (args, words) in tools {
+        assert!(good(&[args, &flags[..2]].concat()).contains(words), "{args:?}");
+    }
+    let identity = format!("{store}/identity.json");
+    assert!(undb(&["key", "new", &identity]).stderr.contains("is no key file"));
+    assert!(good(&["inspect", &identity]).contains(&new));
+}
