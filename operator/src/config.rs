@@ -8,7 +8,7 @@
 //! that were made with the old one keep it until they are gone.
 
 use crate::store_cluster::build::{POD_DIR, ZONE_FILE};
-use crate::store_cluster::volumes;
+use crate::store_cluster::{keys, volumes};
 use crate::workload::names::{
     self, HTTP_PORT, Instance, Role, access_endpoint, meta_addresses, store_address,
 };
@@ -18,7 +18,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use undb_spec::{EngineSpec, StorageSpec};
+use undb_spec::{EncryptionSpec, EngineSpec, StorageSpec};
 
 /// The key of the text in its ConfigMap.
 pub const KEY: &str = "config.toml";
@@ -67,6 +67,8 @@ pub struct StoreSettings<'a> {
     pub engine: &'a EngineSpec,
     /// Its volumes.
     pub storage: &'a StorageSpec,
+    /// Where its keys are, if it is encrypted.
+    pub encryption: Option<&'a EncryptionSpec>,
     /// What its container may use, if bounded.
     pub memory_bytes: Option<u64>,
 }
@@ -168,6 +170,7 @@ pub fn store(place: &Place<'_>, settings: &StoreSettings<'_>) -> String {
     set(&mut fields, "capacity_bytes", settings.storage.size.map(|size| size.bytes()));
     // Only where they are set: the image may be older than these settings.
     set(&mut fields, "storage", volumes::settings(settings.storage));
+    set(&mut fields, "encryption_key_file", settings.encryption.map(|_| keys::file()));
     set(&mut fields["engine"], "cache", settings.engine.cache.map(|mode| mode.as_str()));
     set(
         &mut fields["engine"],

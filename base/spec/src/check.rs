@@ -269,7 +269,7 @@ fn kubernetes_metadata(m: &Metadata) -> [(&'static str, bool); 9] {
     ]
 }
 
-fn kubernetes_store_cluster(s: &StoreClusterSpec) -> [(&'static str, bool); 19] {
+fn kubernetes_store_cluster(s: &StoreClusterSpec) -> [(&'static str, bool); 20] {
     [
         // Elsewhere a store's own configuration says how much it may use.
         ("spec.engine.memory", s.engine.memory.is_some()),
@@ -282,6 +282,7 @@ fn kubernetes_store_cluster(s: &StoreClusterSpec) -> [(&'static str, bool); 19] 
         ("spec.storage.device", s.storage.as_ref().is_some_and(|s| s.device.is_some())),
         ("spec.storage.cache", s.storage.as_ref().is_some_and(|s| s.cache.is_some())),
         ("spec.controlPlaneRef", s.control_plane_ref.is_some()),
+        ("spec.encryption", s.encryption.is_some()),
         ("spec.image", s.image.is_some()),
         ("spec.resources", s.resources.is_some()),
         ("spec.podTemplate", s.pod_template.is_some()),

@@ -42,8 +42,8 @@ pub use migration::{MigrationPhase, MigrationProgress, TableMigration, TableMigr
 pub use parse::{parse_json, parse_stored, parse_yaml};
 pub use quantity::{ByteSize, QuantityError};
 pub use store_cluster::{
-    CacheMode, CacheTierSpec, EngineSpec, EngineType, SeparationSpec, StorageSpec, StoreCluster,
-    StoreClusterSpec, TierSpec,
+    CacheMode, CacheTierSpec, EncryptionSpec, EngineSpec, EngineType, SeparationSpec, StorageSpec,
+    StoreCluster, StoreClusterSpec, TierSpec,
 };
 pub use table::{
     DeletionPolicy, PartitioningSpec, PartitioningType, QuotaSpec, ReplicationSpec, Table, TableSpec,

@@ -52,6 +52,9 @@ pub struct StoreClusterSpec {
     /// Kubernetes only: which ControlPlane; unset: the oldest of the namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub control_plane_ref: Option<ControlPlaneRef>,
+    /// Kubernetes only: encrypts all that the stores keep; it cannot be added or taken away later; unset: nothing is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<EncryptionSpec>,
     /// Kubernetes only: the container image; unset: that of the ControlPlane when the first store began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
@@ -83,6 +86,15 @@ pub struct StoreClusterSpec {
 
 fn default_replicas() -> u32 {
     3
+}
+
+/// Encryption at rest.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct EncryptionSpec {
+    /// A Secret of this namespace whose entry `keys` is a key file, as `undb key new` makes it. Stores follow its changes
+    /// without a restart.
+    pub secret_name: String,
 }
 
 /// How a store keeps data.

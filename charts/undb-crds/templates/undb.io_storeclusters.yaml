@@ -84,6 +84,19 @@ spec:
                     - "Off"
                     type: string
                 type: object
+              encryption:
+                description: "Kubernetes only: encrypts all that the stores keep; it cannot be added or taken away later; unset: nothing is."
+                properties:
+                  secretName:
+                    description: |-
+                      A Secret of this namespace whose entry `keys` is a key file, as `undb key new` makes it. Stores follow its changes
+                      without a restart.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                required:
+                - secretName
+                type: object
               engine:
                 default:
                   separation:
@@ -466,6 +479,16 @@ spec:
                 the engine's memory must be less than the container's limit, or the store is
                 killed; leave about half of it to connections and the log
               rule: "!has(self.engine.memory) || !has(self.resources) || !has(self.resources.limits) || !('memory' in self.resources.limits) || quantity(string(self.engine.memory)).isLessThan(quantity(string(self.resources.limits['memory'])))"
+            - fieldPath: .encryption
+              message: >-
+                encryption cannot be switched on or off later; create another StoreCluster, and
+                move the tables there
+              rule: has(self.encryption) == has(oldSelf.encryption)
+            - fieldPath: .engine.type
+              message: >-
+                engine type sled writes its files by itself, and they would not be encrypted;
+                take another engine
+              rule: "!has(self.encryption) || self.engine.type != 'sled'"
           status:
             description: What is.
             properties:

@@ -48,6 +48,7 @@ fn a_stores_memory_fits_its_container() {
             store_cluster: "a",
             engine: &engine,
             storage: &StorageSpec::default(),
+            encryption: None,
             memory_bytes: Some(total),
         };
         let shares = memory(&settings);

@@ -3,6 +3,7 @@
 //! failure of other operators: README.md.
 
 mod crash;
+mod keys;
 mod newer;
 mod roll;
 mod sleep;

@@ -3,7 +3,7 @@
 
 use super::desired::Desired;
 use super::observe::{REPLACES, ZONE};
-use super::volumes;
+use super::{keys, volumes};
 use crate::apply::owner_reference;
 use crate::error::{Error, Result};
 use crate::fence;
@@ -130,6 +130,9 @@ pub fn pod(store: &Store, desired: &Desired, config_map: &str, spread: Spread<'_
     metadata.owner_references = Some(vec![owner_reference(store)?]);
     let mut spec = template.spec.unwrap_or_default();
     volumes::add_to(&mut spec, &desired.storage, &name);
+    if let Some(encryption) = &desired.encryption {
+        keys::add_to(&mut spec, encryption);
+    }
     // Only with both of them a Pod without a StatefulSet has a name in DNS, by which others dial its store.
     spec.hostname = Some(name);
     spec.subdomain = Some(names::stores_service(&desired.instance.name));

@@ -7,7 +7,7 @@ use kube::ResourceExt;
 use serde::Serialize;
 use serde_json::Value;
 use undb_spec::k8s::{ControlPlane, StoreCluster};
-use undb_spec::{CacheTierSpec, EngineSpec, StorageSpec};
+use undb_spec::{CacheTierSpec, EncryptionSpec, EngineSpec, StorageSpec};
 
 /// Resolved.
 #[derive(Clone, Debug, PartialEq)]
@@ -19,6 +19,7 @@ pub struct Desired {
     pub resources: Option<Value>,
     pub pod_template: Option<Value>,
     pub storage: StorageSpec,
+    pub encryption: Option<EncryptionSpec>,
     pub template_hash: String,
 }
 
@@ -31,6 +32,9 @@ struct Settings<'a> {
     /// Left out when unset, or stores from before it would restart. The other tiers cannot change.
     #[serde(skip_serializing_if = "Option::is_none")]
     cache: Option<&'a CacheTierSpec>,
+    /// Another Secret is another volume.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    encryption: Option<&'a EncryptionSpec>,
 }
 
 /// The image that is named or kept, else that of the ControlPlane. It is kept in the status, so that an
@@ -66,6 +70,7 @@ pub fn resolve(parent: &StoreCluster, control_plane: &ControlPlane, default_imag
         capacity: storage.size.map(|s| s.bytes()),
         control_plane: &control_plane_name,
         cache: storage.cache.as_ref(),
+        encryption: spec.encryption.as_ref(),
     };
     let has_tls = control_plane.spec.tls.enabled;
     let template_hash = restart_hash(&Restart {
@@ -80,7 +85,8 @@ pub fn resolve(parent: &StoreCluster, control_plane: &ControlPlane, default_imag
         name: parent.name_any(),
         control_plane: control_plane_name,
     };
-    Ok(Desired { instance, image, has_tls, resources, pod_template, storage, template_hash })
+    let encryption = spec.encryption.clone();
+    Ok(Desired { instance, image, has_tls, resources, pod_template, storage, encryption, template_hash })
 }
 
 impl Desired {
@@ -103,8 +109,13 @@ mod tests {
 
     #[test]
     fn a_store_cluster_without_tiers_is_hashed_as_before_there_were_any() {
-        let settings =
-            Settings { engine: &EngineSpec::default(), capacity: None, control_plane: "undb", cache: None };
+        let settings = Settings {
+            engine: &EngineSpec::default(),
+            capacity: None,
+            control_plane: "undb",
+            cache: None,
+            encryption: None,
+        };
         let before = r#"{"engine":{"type":"separated","separation":{"threshold":"1Ki"}},"capacity":null,"control_plane":"undb"}"#;
         assert_eq!(serde_json::to_string(&settings).expect("JSON"), before);
     }

@@ -35,6 +35,7 @@
 pub mod act;
 pub mod build;
 pub mod desired;
+pub mod keys;
 pub mod kube_world;
 pub mod model;
 pub mod observe;

@@ -259,6 +259,7 @@ fn config_text(seen: &Seen<'_, StoreClusters>) -> Result<String> {
         store_cluster: &parent.name_any(),
         engine: &parent.spec.engine,
         storage: &seen.desired.storage,
+        encryption: seen.desired.encryption.as_ref(),
         memory_bytes: seen.desired.memory_bytes(),
     };
     Ok(config::store(&place, &settings))

@@ -1,0 +1,36 @@
+//! The key file of encrypted stores: where a Pod has the user's Secret. Pure; the operator never reads it.
+
+use crate::workload::CONTAINER;
+use k8s_openapi::api::core::v1::{KeyToPath, PodSpec, SecretVolumeSource, Volume, VolumeMount};
+use undb_spec::EncryptionSpec;
+
+const VOLUME: &str = "undb-encryption";
+const DIR: &str = "/etc/undb-encryption";
+/// In the Secret, and in the directory.
+const NAME: &str = "keys";
+
+/// For a store's configuration.
+pub fn file() -> String {
+    format!("{DIR}/{NAME}")
+}
+
+/// A whole directory, without a `subPath`: only so does a change of the Secret reach a store that runs.
+pub fn add_to(spec: &mut PodSpec, encryption: &EncryptionSpec) {
+    let secret = SecretVolumeSource {
+        secret_name: Some(encryption.secret_name.clone()),
+        // By name, so that a Secret without it keeps the Pod from starting, with an event that says so.
+        items: Some(vec![KeyToPath { key: NAME.into(), path: NAME.into(), mode: None }]),
+        default_mode: Some(0o440),
+        optional: None,
+    };
+    let volume = Volume { name: VOLUME.into(), secret: Some(secret), ..Volume::default() };
+    spec.volumes.get_or_insert_default().push(volume);
+    for container in spec.containers.iter_mut().filter(|container| container.name == CONTAINER) {
+        container.volume_mounts.get_or_insert_default().push(VolumeMount {
+            name: VOLUME.into(),
+            mount_path: DIR.into(),
+            read_only: Some(true),
+            ..VolumeMount::default()
+        });
+    }
+}
