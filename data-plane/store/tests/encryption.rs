@@ -324,6 +324,9 @@ fn a_rotation_that_fails_leaves_the_old_key_in_use_and_is_made_good() {
     rotate().expect("the way back");
     assert_eq!(needed_by(&dir), id_of(&old));
     put_keys(&dir, &new);
-    rotate().expect("a store that runs does without the key that it leaves");
+    assert_refused(rotate(), "which is in use");
+    assert_eq!(needed_by(&dir), id_of(&old), "a file of somebody else takes no store over");
+    put_keys(&dir, &format!("{new}# replaces {}\n", id_of(&old)));
+    rotate().expect("a store that runs does without a key that is said to be lost");
     assert_eq!(needed_by(&dir), id_of(&new));
 }

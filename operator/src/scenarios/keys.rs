@@ -20,6 +20,10 @@ fn key_source(world: &World) -> (Value, Value) {
     let pod = world.server.get("pods", NS, "main-0").expect("it is there")["spec"].clone();
     let mount = find(&pod["containers"][0]["volumeMounts"], "mountPath", &json!(dir));
     assert_eq!(mount["subPath"], Value::Null, "a change of the Secret would never arrive");
+    assert!(
+        pod["containers"][0]["args"].to_string().contains("--encrypted"),
+        "an older image must not start"
+    );
     let secret = find(&pod["volumes"], "name", &mount["name"])["secret"].clone();
     (secret["secretName"].clone(), find(&secret["items"], "path", &json!(name))["key"].clone())
 }

@@ -26,6 +26,8 @@ pub fn add_to(spec: &mut PodSpec, encryption: &EncryptionSpec) {
     let volume = Volume { name: VOLUME.into(), secret: Some(secret), ..Volume::default() };
     spec.volumes.get_or_insert_default().push(volume);
     for container in spec.containers.iter_mut().filter(|container| container.name == CONTAINER) {
+        // IMPORTANT: an image from before encryption would ignore the setting, and write in the clear. This it refuses.
+        container.args.get_or_insert_default().push("--encrypted".into());
         container.volume_mounts.get_or_insert_default().push(VolumeMount {
             name: VOLUME.into(),
             mount_path: DIR.into(),

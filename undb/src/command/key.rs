@@ -4,10 +4,12 @@ use crate::command::inspect::{Kind, parts_of};
 use crate::command::run::role::store_failed;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
-use std::os::unix::fs::{MetadataExt, chown};
+use std::fs::{File, Metadata};
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 use undb_store::directory::{KeyFile, read_identity};
-use undb_vfs::{MasterKeys, OsFs, write_file_atomic};
+use undb_vfs::{MasterKeys, OsFs};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -53,7 +55,7 @@ pub fn run(args: Args) -> Outcome {
 }
 
 fn new(file: &Path) -> Outcome<()> {
-    let failed = |error: std::io::Error| Failure::file(file, &error);
+    let failed = |error: io::Error| Failure::file(file, &error);
     // Behind a link it is the file that changes: stores may know it by its other name.
     let path = std::fs::canonicalize(file).or_else(|_| std::path::absolute(file)).map_err(failed)?;
     let mut text = MasterKeys::generate().map_err(failed)?;
@@ -64,14 +66,28 @@ fn new(file: &Path) -> Outcome<()> {
         text.push_str(&std::fs::read_to_string(&path).map_err(failed)?);
     }
     undb_runtime::make_files_private();
-    write_file_atomic(&OsFs::default(), &path, text.as_bytes()).map_err(failed)?;
-    // The stores that read it may run as somebody else.
-    if let Some(before) = before {
-        std::fs::set_permissions(&path, before.permissions()).map_err(failed)?;
-        chown(&path, Some(before.uid()), Some(before.gid())).map_err(failed)?;
-    }
+    replace(&path, &text, before.as_ref()).map_err(failed)?;
     let id = KeyFile::read(&path).map_err(store_failed)?.keys().first();
-    output::line(format!("key {id} is the first of {}; keep a copy of that file elsewhere", file.display()))
+    let place = if before.is_some() { "the first of" } else { "the only one of the NEW file" };
+    output::line(format!("key {id} is {place} {}; keep a copy of that file elsewhere", file.display()))
+}
+
+/// At no moment is the file half written, or unreadable for stores that run as somebody else.
+fn replace(path: &Path, text: &str, before: Option<&Metadata>) -> io::Result<()> {
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(format!(".{}.tmp", std::process::id()));
+    let mut file = File::create_new(&temporary)?;
+    let mut write = || {
+        if let Some(before) = before {
+            fchown(&file, Some(before.uid()), Some(before.gid()))?;
+            file.set_permissions(before.permissions())?;
+        }
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        std::fs::rename(&temporary, path)
+    };
+    write().inspect_err(|_| drop(std::fs::remove_file(&temporary)))?;
+    path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
 }
 
 fn show(paths: &[PathBuf]) -> Outcome<()> {

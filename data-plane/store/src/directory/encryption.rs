@@ -19,6 +19,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use undb_vfs::{DataKeys, EncryptedFs, Fs, KeyError, MasterKeys, OsFs, WrappedKeys, is_disk_full, read_file};
 
+/// Begins a line of a key file, before the id of a key that is lost.
+const REPLACES: &str = "# replaces ";
+
 /// What the identity of an encrypted store says. Nothing of it is secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Encryption {
@@ -33,13 +36,15 @@ pub struct Encryption {
 pub struct KeyFile {
     path: PathBuf,
     keys: MasterKeys,
+    /// Ids of keys that a person has declared lost.
+    replaced: Vec<String>,
 }
 
 /// The keys of a store that runs.
 pub(super) struct Unlocked {
     pub fs: EncryptedFs,
-    /// A rotation has failed: the identity on the disk may be that of either key.
-    is_in_doubt: bool,
+    /// A rotation to this key has failed: the identity on the disk may be that of either.
+    in_doubt: Option<String>,
 }
 
 impl KeyFile {
@@ -51,11 +56,18 @@ impl KeyFile {
                 "cannot be read ({error}): bring the key file back; for a new store `undb key new` makes one"
             ))
         })?;
-        let keys = MasterKeys::parse(&String::from_utf8_lossy(&bytes));
-        let keys = keys.map_err(|error| {
+        let text = String::from_utf8_lossy(&bytes);
+        let replaced = text.lines().filter_map(|line| line.trim().strip_prefix(REPLACES));
+        let replaced = replaced.map(|id| id.trim().to_owned()).collect();
+        let keys = MasterKeys::parse(&text).map_err(|error| {
             refuse(format!("is no key file ({error}): correct it, or name the right one"))
         })?;
-        Ok(Self { path: path.to_owned(), keys })
+        Ok(Self { path: path.to_owned(), keys, replaced })
+    }
+
+    /// True when it has that key, or says that it takes its place.
+    fn follows(&self, key_id: &str) -> bool {
+        self.keys.ids().any(|id| id.to_string() == key_id) || self.replaced.iter().any(|id| id == key_id)
     }
 
     /// Its keys.
@@ -92,7 +104,7 @@ impl Identity {
         key_file: Option<&KeyFile>,
     ) -> Result<Option<EncryptedFs>, StoreError> {
         let Some(Encryption { key_id, data_keys }) = self.encryption.clone() else { return Ok(None) };
-        let Some(KeyFile { path, keys }) = key_file else {
+        let Some(KeyFile { path, keys, .. }) = key_file else {
             let problem = format!(
                 "is encrypted with key {key_id}: name the file that has it with encryption_key_file, or --encryption-key-file"
             );
@@ -125,7 +137,7 @@ impl Directory {
             self.write_keys(key_file, &keys)?;
         }
         let fs = self.identity.decrypt(&self.below, &self.path, key_file)?;
-        self.unlocked = fs.map(|fs| Unlocked { fs, is_in_doubt: false });
+        self.unlocked = fs.map(|fs| Unlocked { fs, in_doubt: None });
         self.lay_over(self.below.clone());
         match key_file.map_or(Ok(()), |key_file| self.rotate(key_file)) {
             // Only a store that runs can make room. It tries again.
@@ -137,19 +149,26 @@ impl Directory {
     /// Goes over to the first key of the file, unless that is in use. No other file is written than the identity.
     pub fn rotate(&mut self, key_file: &KeyFile) -> Result<(), StoreError> {
         let wanted = key_file.keys.first().to_string();
-        let is_in_use = self.key_id() == Some(&wanted);
-        let Some(unlocked) = self.unlocked.as_mut().filter(|unlocked| unlocked.is_in_doubt || !is_in_use)
+        let in_use = self.key_id().unwrap_or_default().to_owned();
+        let Some(unlocked) = self.unlocked.as_mut().filter(|u| u.in_doubt.is_some() || in_use != wanted)
         else {
             return Ok(());
         };
-        unlocked.is_in_doubt = true;
+        // IMPORTANT: all replicas may share the file. A stranger's that is there for seconds would be the only one to open them.
+        if !key_file.follows(&in_use) && !unlocked.in_doubt.as_ref().is_some_and(|id| key_file.follows(id)) {
+            let problem = format!(
+                "lacks key {in_use}, which is in use: add it as a further line, or if it is lost the line `{REPLACES}{in_use}`"
+            );
+            return Err(StoreError::WrongKey { path: key_file.path.clone(), problem });
+        }
+        unlocked.in_doubt = Some(wanted.clone());
         let fs = unlocked.fs.clone();
         // Who has the old key and an old copy of the identity must not read what is written from now on.
         let keys = fs.keys().with_another().map_err(|source| self.failed(source))?;
         self.write_keys(key_file, &keys)?;
         // IMPORTANT: after the identity, or a crash leaves files that nobody can read.
         fs.set_keys(keys);
-        self.unlocked = Some(Unlocked { fs, is_in_doubt: false });
+        self.unlocked = Some(Unlocked { fs, in_doubt: None });
         tracing::info!(dir = %self.path.display(), key = wanted, "encryption key rotated");
         Ok(())
     }

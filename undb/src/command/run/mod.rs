@@ -39,6 +39,9 @@ pub struct Args {
     /// Print the documented default configuration
     #[arg(long)]
     print_config: bool,
+    /// Refuse to run a store without encryption_key_file; so does a release that would ignore that setting
+    #[arg(long)]
+    encrypted: bool,
     #[command(flatten)]
     process: Process,
 }
@@ -85,6 +88,11 @@ pub async fn run(args: Args) -> Outcome {
         return Ok(Exit::Ok);
     }
     let path = args.config.ok_or_else(|| Failure::usage("give --config FILE"))?;
+    if args.encrypted && !args.role.is_encrypted(&path)? {
+        let message =
+            "--encrypted is for a store whose configuration has encryption_key_file (docs/encryption.md)";
+        return Err(Failure::invalid(message));
+    }
     // openraft warns of each message that fails: a thousand lines a second for one store that is away. Our links say it once.
     args.process.log.start("info,openraft=error")?;
     undb_runtime::make_files_private();

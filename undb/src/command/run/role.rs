@@ -65,6 +65,12 @@ impl Role {
         running.join().await.map_err(Failure::local)
     }
 
+    /// With this configuration.
+    pub fn is_encrypted(self, path: &Path) -> Outcome<bool> {
+        Ok(matches!(self, Self::Store)
+            && config::load::<undb_store::Config>(path)?.encryption_key_file.is_some())
+    }
+
     fn name(self) -> &'static str {
         match self {
             Self::Meta => "meta",
