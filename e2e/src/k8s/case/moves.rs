@@ -67,7 +67,8 @@ async fn moves(stage: &Stage, client: &Client, load: &LoadPod, spared: &str) -> 
     let there = load.during(stage, "a TableMigration", by_migration(stage, client)).await?;
     load.during(stage, "another, cancelled", cancelled(stage, client)).await?;
     let back = load.during(stage, "an edited Table, a drain", by_edit(stage, client, spared)).await?;
-    load.calm(stage, 6).await?;
+    let stores = stage.store_pods(OLD).await?.len() + stage.store_pods(STORES).await?.len();
+    load.calm(stage, stores).await?;
     let p99 = |phase: &str| load.met(phase).latency.quantile(0.99).as_secs_f64() * 1e3;
     Ok(format!(
         "to separated {there}, back to sled {back}; p99 {:.0} ms while it moved by itself, {:.0} ms before",
@@ -102,8 +103,9 @@ async fn fill(stage: &Stage, client: &Client, bytes: u64) -> Result<(), Failure>
     if ended.ok { Ok(()) } else { Err(found(format!("{bench}: {}", ended.text()))) }
 }
 
+/// One copy at a time: four take all of two cores, and requests wait ten times as long.
 async fn by_migration(stage: &Stage, client: &Client) -> Result<String, Failure> {
-    stage.kube.apply(&migration("there", STORES, json!({"paused": true}))).await?;
+    stage.kube.apply(&migration("there", STORES, json!({"paused": true, "concurrency": 1}))).await?;
     phase(stage, "there", "Paused", WAIT).await?;
     table_names(stage, STORES).await?;
     lies_on(stage, client, OLD, "sled").await?;
