@@ -63,7 +63,13 @@ fn a_store_reads_what_the_operator_writes() {
             [(json!({}), None), (tiers, Some(1 << 30)), (json!({"device": size}), None)]
         {
             let storage = &serde_json::from_value(storage).expect("a StorageSpec");
-            let settings = StoreSettings { store_cluster: "main", engine: &engine, storage, memory_bytes };
+            let settings = StoreSettings {
+                store_cluster: "main",
+                engine: &engine,
+                storage,
+                memory_bytes,
+                encryption: None,
+            };
             let found: undb_store::Config = read("store", &config::store(&place, &settings));
             found.validate().expect("valid");
         }
