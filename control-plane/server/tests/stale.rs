@@ -22,7 +22,7 @@ async fn routed(running: &Running, table: &str, count: usize) -> Vec<v1::Shard> 
     .await
 }
 
-async fn create(running: &Running, name: &str, shards: usize) -> Vec<v1::Shard> {
+async fn create(running: &Running, name: &str, shards: usize) {
     let table = serde_json::json!({
         "apiVersion": "undb.io/v1alpha1", "kind": "Table", "metadata": {"name": name},
         "spec": {"partitioning": {"type": "hash", "shards": shards}},
@@ -33,7 +33,6 @@ async fn create(running: &Running, name: &str, shards: usize) -> Vec<v1::Shard> 
         answer.error.map_or(Ok(()), |error| Err(error.message))
     })
     .await;
-    routed(running, name, shards).await
 }
 
 /// Scenario 1 of the platform: tikv/tikv#3868.
@@ -49,7 +48,8 @@ async fn a_heartbeat_from_before_a_merge_is_counted_as_stale_by_the_next_control
     let running = start(dir.path()).await;
     let world = Shared::new(parking_lot::Mutex::new(World::default()));
     let stores = start_stores(&world, 3, running.address.to_string()).await;
-    let two = create(&running, "t", 2).await;
+    create(&running, "t", 2).await;
+    let two = routed(&running, "t", 2).await;
     let old = eventually("a merge", || async {
         let old: Vec<_> = stores.iter().map(|store| world.lock().reports(store.id)).collect();
         let is_led =
@@ -83,14 +83,20 @@ async fn a_heartbeat_from_before_a_merge_is_counted_as_stale_by_the_next_control
     };
     replay().await;
     assert_eq!(counted() - before, 2, "the leaders of both shards");
-    // A table that is placed shows that control has planned with these reports.
+    // A table that is placed shows that control has planned with these reports. Ready it need not become: they lack its replicas.
+    let placed = async {
+        create(&running, "later", 1).await;
+        let is_new = |r: &v1::ReplicaReport| r.shard.as_ref().is_some_and(|s| s.shard_id > two[1].shard_id);
+        let is_made = || stores.iter().any(|store| world.lock().reports(store.id).iter().any(is_new));
+        eventually("a new replica", || async { is_made().then_some(()).ok_or_else(|| "none".into()) }).await
+    };
     let replaying = async {
         loop {
             replay().await;
         }
     };
     tokio::select! {
-        _ = create(&running, "later", 1) => {}
+        () = placed => {}
         () = replaying => {}
     }
     assert_eq!(routed(&running, "t", 1).await, merged);
