@@ -222,6 +222,12 @@ impl Stage {
         Ok(nodes.iter().map(state::name).collect())
     }
 
+    /// How many stores a StoreCluster is to have. Its Pods are fewer for a moment after a drain, before its status says so.
+    pub async fn stores_wanted(&self, name: &str) -> Result<usize> {
+        let replicas = self.kube.get(&["storecluster", name]).await?["spec"]["replicas"].as_u64();
+        Ok(replicas.unwrap_or(0) as usize)
+    }
+
     /// Pods of a StoreCluster, by name.
     pub async fn store_pods(&self, stores: &str) -> Result<Vec<Value>> {
         let selector = format!("undb.io/component=store,undb.io/store-cluster={stores}");

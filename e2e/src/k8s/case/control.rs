@@ -51,7 +51,7 @@ async fn killed(stage: &Stage, load: &LoadPod) -> Result<()> {
     tokio::time::sleep(Duration::from_secs(10)).await;
     stage.object_settled("controlplane", crate::k8s::objects::CONTROL_PLANE, WAIT).await?;
     stage.object_settled("storecluster", STORES, WAIT).await?;
-    load.calm(stage, stage.store_pods(STORES).await?.len()).await
+    load.calm(stage, stage.stores_wanted(STORES).await?).await
 }
 
 /// No node takes a Pod, so nothing of what is killed comes back. Why the roll waits.

@@ -101,7 +101,7 @@ pub(super) async fn drain(stage: &Stage, load: &LoadPod, node: &str, wait: Durat
     }
     stage.uncordon(node).await?;
     stage.object_settled("storecluster", STORES, wait).await?;
-    load.calm(stage, stage.store_pods(STORES).await?.len()).await
+    load.calm(stage, stage.stores_wanted(STORES).await?).await
 }
 
 /// One store tries the image and cannot; the others must not follow.

@@ -67,7 +67,7 @@ async fn moves(stage: &Stage, client: &Client, load: &LoadPod, spared: &str) -> 
     let there = load.during(stage, "a TableMigration", by_migration(stage, client)).await?;
     load.during(stage, "another, cancelled", cancelled(stage, client)).await?;
     let back = load.during(stage, "an edited Table, a drain", by_edit(stage, client, spared)).await?;
-    let stores = stage.store_pods(OLD).await?.len() + stage.store_pods(STORES).await?.len();
+    let stores = stage.stores_wanted(OLD).await? + stage.stores_wanted(STORES).await?;
     load.calm(stage, stores).await?;
     let p99 = |phase: &str| load.met(phase).latency.quantile(0.99).as_secs_f64() * 1e3;
     Ok(format!(

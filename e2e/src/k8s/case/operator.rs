@@ -119,7 +119,7 @@ async fn past_its_lease(stage: &Stage, machines: Machines, load: &LoadPod) -> Re
         )));
     }
     stage.object_settled("storecluster", STORES, Duration::from_secs(600)).await?;
-    load.calm(stage, stage.store_pods(STORES).await?.len()).await?;
+    load.calm(stage, stage.stores_wanted(STORES).await?).await?;
     Ok(scenario::roll(stage, load, TAG, Duration::from_secs(600)).await?)
 }
 
