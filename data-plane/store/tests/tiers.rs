@@ -2,7 +2,6 @@
 
 mod support;
 
-use futures::future::join_all;
 use rand::{RngCore, SeedableRng};
 use std::ops::Range;
 use std::path::Path;
@@ -41,18 +40,8 @@ fn value(key: u64) -> Vec<u8> {
     value
 }
 
-/// Waits where values move on more slowly than they come.
 async fn write(cluster: &Cluster, keys: Range<u64>) {
-    let (caller, began) = (cluster.caller(), std::time::Instant::now());
-    let put = async |key: &u64| {
-        while let Err(error) = caller.put(&format!("k{key}"), value(*key)).await {
-            assert!(began.elapsed() < 3 * support::PATIENCE, "key {key}: {error:?}");
-            cluster.control.next_heartbeat().await;
-        }
-    };
-    for some in keys.collect::<Vec<_>>().chunks(4) {
-        join_all(some.iter().map(put)).await;
-    }
+    cluster.write_patiently(keys, |key| (format!("k{key}"), value(key))).await;
 }
 
 async fn assert_values(cluster: &Cluster, keys: Range<u64>) {

@@ -249,6 +249,25 @@ impl Cluster {
         answer.error.clone().map_or(Ok(answer), Err)
     }
 
+    /// The record of each number, four at a time. Waits where values move on more slowly than they come.
+    pub async fn write_patiently(
+        &self,
+        keys: std::ops::Range<u64>,
+        record: impl Fn(u64) -> (String, Vec<u8>),
+    ) {
+        let (caller, began) = (self.caller(), std::time::Instant::now());
+        let put = async |key: &u64| {
+            let (name, value) = record(*key);
+            while let Err(error) = caller.put(&name, value.clone()).await {
+                assert!(began.elapsed() < 3 * PATIENCE, "key {key}: {error:?}");
+                self.control.next_heartbeat().await;
+            }
+        };
+        for some in keys.collect::<Vec<_>>().chunks(4) {
+            futures::future::join_all(some.iter().map(put)).await;
+        }
+    }
+
     /// The node that leads, as it says itself and a quorum agrees.
     pub async fn leader(&self) -> usize {
         let store = self.control.wait("a leader", |control| control.leader(self.shard.shard_id)).await;

@@ -123,8 +123,7 @@ async fn whole(stage: &Stage, load: &LoadPod) -> Result<()> {
 
 /// Not as many as there are Pods or records: those of a store that was replaced stay until their machine is back.
 async fn calm(stage: &Stage, load: &LoadPod) -> Result<()> {
-    let cluster = stage.kube.get(&["storecluster", STORES]).await?;
-    load.calm(stage, cluster["spec"]["replicas"].as_u64().unwrap_or_default() as usize).await
+    load.calm(stage, stage.stores_wanted(STORES).await?).await
 }
 
 /// Hurts a machine and waits until nothing is left of it. Whatever comes of it, the machine is well again
