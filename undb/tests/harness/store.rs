@@ -20,13 +20,16 @@ pub async fn start_cluster(
     leader_cooldown_ms: u64,
     stores: usize,
 ) -> (undb_server::Running, Admin, Vec<undb_store::Running>) {
-    let tuning = control::Tuning {
-        lease_ttl_ms: 3_000,
-        suspect_ms: 0,
-        plan_interval_ms: 100,
-        leader_cooldown_ms,
-        ..control::Tuning::default()
-    };
+    start_tuned(dir, control::Tuning { leader_cooldown_ms, ..control::Tuning::default() }, stores).await
+}
+
+/// The same with more of the tuning chosen.
+pub async fn start_tuned(
+    dir: &Path,
+    tuning: control::Tuning,
+    stores: usize,
+) -> (undb_server::Running, Admin, Vec<undb_store::Running>) {
+    let tuning = control::Tuning { lease_ttl_ms: 3_000, suspect_ms: 0, plan_interval_ms: 100, ..tuning };
     let config = embedded::Config {
         listen: "127.0.0.1:0".into(),
         dir: dir.join("control"),
