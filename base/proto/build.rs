@@ -7,6 +7,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "raft",
         "store",
         "migration",
+        "recovery",
         "meta",
         "control",
         "router",

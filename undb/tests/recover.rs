@@ -1,5 +1,7 @@
 //! Most metadata members lose their disks, and a person gets the cluster back by the commands that it names.
 
+#[path = "recover/all_lost.rs"]
+mod all_lost;
 mod harness;
 
 use harness::roles::Roles;

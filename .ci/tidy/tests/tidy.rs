@@ -57,8 +57,9 @@ fn every_crate_imports_only_lower_levels() {
 
 #[test]
 fn libraries_stay_where_the_architecture_puts_them() {
-    let owners: [(&str, &[&str]); 10] = [
+    let owners: [(&str, &[&str]); 11] = [
         ("openraft", &["undb-raft"]),
+        ("sqlx", &["undb-server"]),
         ("lsm-tree", &["undb-engine"]),
         ("sled", &["undb-engine", "undb-sdk", "undb-bench"]),
         ("clap", &["undb", "undb-bench", "undb-e2e", "undb-operator"]),

@@ -13,6 +13,8 @@ pub const LEVEL: u32 = 2;
 pub enum Feature {
     /// Splits, merges, moves of tables and for balance, quotas, bulk load, partitions of control.
     Motion,
+    /// The cold backup of metadata, and holes in tables.
+    Recovery,
 }
 
 impl Feature {
@@ -20,6 +22,7 @@ impl Feature {
     pub const fn level(self) -> u32 {
         match self {
             Self::Motion => 2,
+            Self::Recovery => 2,
         }
     }
 

@@ -96,7 +96,7 @@ impl State {
                 }
             }
             let voters = shard.replicas.iter().filter(|r| r.role() == v1::Role::Voter).count();
-            if !record.bootstrapping && voters == 0 {
+            if !record.bootstrapping && !record.is_hole && voters == 0 {
                 broken.push(format!("shard {shard_id} has no voter"));
             }
             let has_the_same = |id| self.shards.get(&id).is_some_and(|other| other.merge == record.merge);

@@ -26,11 +26,13 @@
 //!
 //! Where to start: a command -> `apply/`; a file or a wire form -> `image`; a copy -> `mirror`;
 //! what cluster control will do -> `plan/`; whether a store may be stopped -> `gate/`; whose clock counts
-//! -> `clock`; when data may go -> `destruction`; a table that moves -> `migration`.
+//! -> `clock`; when data may go -> `destruction`; a table that moves -> `migration`; when all of it is lost -> `cold`,
+//! `rebuild/`.
 
 mod apply;
 mod check;
 pub mod clock;
+pub mod cold;
 mod concerned;
 pub mod destruction;
 mod error;
@@ -42,6 +44,7 @@ pub mod migration;
 mod mirror;
 pub mod plan;
 pub mod quota;
+pub mod rebuild;
 mod roll_group;
 mod room;
 mod state;

@@ -1,5 +1,7 @@
 //! Metadata is restored from a copy that was made in the middle of splits and merges, and the stores have gone on since.
 
+#[path = "plan_restored/rebuilt.rs"]
+mod rebuilt;
 mod world;
 
 use rand::Rng;

@@ -24,6 +24,8 @@ pub struct Config {
     pub token_file: Option<PathBuf>,
     /// The same for what administrators call; absent: the clients' token opens that too.
     pub admin_token_file: Option<PathBuf>,
+    /// As in the configuration of a metadata member.
+    pub cold_backup_url: Option<String>,
     /// What cluster control decides by.
     pub tuning: control::Tuning,
 }
@@ -36,6 +38,7 @@ impl Default for Config {
             dir: "undb-data/control".into(),
             token_file: None,
             admin_token_file: None,
+            cold_backup_url: None,
             // A StoreCluster is only a class here: its tables share the stores of `default`.
             tuning: control::Tuning { share_default_stores: true, ..control::Tuning::default() },
         }
@@ -52,6 +55,7 @@ pub async fn start(config: Config, shutdown: Shutdown) -> Result<Running, Server
     // Alone it waits for nobody; after a restart it stays quiet for twice the election time.
     let meta_config = meta::Config {
         dir: config.dir.join("meta"),
+        cold_backup_url: config.cold_backup_url.clone(),
         heartbeat_ms: 100,
         election_ms: 300,
         ..meta::Config::default()

@@ -35,6 +35,13 @@ impl Addresses {
         }
     }
 
+    /// All of them by store, and the newest revision among them.
+    pub fn all(&self) -> (HashMap<u64, String>, u64) {
+        let known = self.known.read();
+        let revision = known.values().map(|k| k.revision).max().unwrap_or(0);
+        (known.iter().map(|(id, k)| (*id, k.address.clone())).collect(), revision)
+    }
+
     /// The newest address of a store.
     pub fn get(&self, store: u64) -> Option<String> {
         self.known.read().get(&store).map(|k| k.address.clone())

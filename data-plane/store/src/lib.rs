@@ -67,6 +67,7 @@ mod rotation;
 mod set_aside;
 mod stale;
 mod stats;
+mod stock;
 mod storage;
 mod wire;
 mod workers;

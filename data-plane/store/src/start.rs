@@ -29,6 +29,7 @@ use tonic::service::interceptor::InterceptedService;
 use undb_engine::{Engine, EngineError, EngineOptions};
 use undb_log::{Log, LogError, LogOptions};
 use undb_proto::v1::bulk_server::BulkServer;
+use undb_proto::v1::inventory_server::InventoryServer;
 use undb_proto::v1::quotas_server::QuotasServer;
 use undb_proto::v1::store_server::StoreServer;
 use undb_raft::{Host, HostOptions, Timing};
@@ -346,11 +347,13 @@ fn serve(store: &Arc<Store>, listener: TcpListener, tls: Option<Tls>, checks: Ch
     let kv = KvServer { store: store.clone() };
     let admin = StoreServer::new(AdminService { store: store.clone() });
     let quotas = QuotasServer::new(crate::quota::QuotaService { store: store.clone() });
+    let inventory = InventoryServer::new(crate::stock::InventoryService { store: store.clone() });
     let bulk = BulkServer::new(bulk::BulkService { store: store.clone() })
         .max_decoding_message_size(bulk::PART_BYTES_MAX);
     let routes = Routes::new(InterceptedService::new(kv, checks.client.clone()))
         .add_service(InterceptedService::new(bulk, checks.client))
         .add_service(InterceptedService::new(admin, checks.internal.clone()))
+        .add_service(InterceptedService::new(inventory, checks.internal.clone()))
         .add_service(InterceptedService::new(quotas, checks.internal.clone()))
         .add_service(InterceptedService::new(store.host.service(), checks.internal));
     // The server outlives the beginning of the end: leaders move away while it serves.

@@ -10,6 +10,7 @@ pub mod kill9;
 pub mod lost_disk;
 pub mod memory;
 pub mod moving;
+pub mod recover;
 pub mod redis_diff;
 pub mod redis_suite;
 pub mod upgrade;
@@ -57,6 +58,8 @@ pub enum Case {
     Import,
     /// Every store loses its disk in turn and comes back empty: nothing acknowledged is lost, and nobody helps
     LostDisk,
+    /// All metadata members and a store lose their disks under load (50 tables, 500 shards; below 60 --seconds, 12): rebuilt from PostgreSQL and the stores, nothing acknowledged is lost
+    Recover,
     /// The clock of each process in turn jumps a year ahead and back: nothing goes early, and nobody is stopped
     Clocks,
     /// Random commands against redis-server and the proxy, the answers compared
@@ -120,6 +123,7 @@ impl Case {
             Case::Frozen => frozen::run(run).await,
             Case::Import => import::run(run).await,
             Case::LostDisk => lost_disk::run(run).await,
+            Case::Recover => recover::run(run).await,
             Case::Clocks => clocks::run(run).await,
             Case::RedisDiff => redis_diff::run(run).await,
             Case::RedisSuite => redis_suite::run(run).await,

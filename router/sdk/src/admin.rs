@@ -180,6 +180,11 @@ impl Admin {
         Ok(call!(self, explain, request.clone())?.lines)
     }
 
+    /// Compares the cold backup of metadata with metadata; what differs is written anew afterwards.
+    pub async fn verify_cold_backup(&self) -> Result<v1::VerifyColdBackupResponse> {
+        call!(self, verify_cold_backup, v1::Empty {})
+    }
+
     /// The members of the metadata group; one that is `lost` has another, empty directory and is to be replaced.
     pub async fn meta_members(&self) -> Result<v1::MetaMembersResponse> {
         call!(self, meta_members, v1::Empty {})

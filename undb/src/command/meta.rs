@@ -1,4 +1,4 @@
-//! `undb meta`: the members of the metadata group.
+//! `undb meta`: the members of the metadata group, and its cold backup.
 
 use super::recover;
 use crate::bytes_text::span;
@@ -16,10 +16,11 @@ Examples:
   undb meta replace 2 meta-4:7390      the same, at another address
   undb meta add meta-4:7390            one more: start it first, with `join` in its configuration
   undb meta remove 2
-  undb meta recover --config meta.toml most members lost their disks: begin anew with one left
+  undb meta verify-backup              is the cold backup in SQL as metadata is?
+  undb meta recover --config meta.toml most members lost their disks, or all: bring it back
 The group serves all the while. A command that ended without an answer can be given again.";
 
-/// Show, add, remove or replace members of the metadata group
+/// Show or change the members of the metadata group, check its cold backup, bring it back
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -62,6 +63,14 @@ enum Command {
         #[command(flatten)]
         connect: Connect,
     },
+    /// Compare the cold backup with metadata; exit code 12 if they differ, and what differs is written anew
+    VerifyBackup {
+        /// One JSON object
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        connect: Connect,
+    },
     Recover(recover::Args),
 }
 
@@ -83,6 +92,11 @@ pub async fn run(args: Args) -> Outcome {
             };
             change(&connect, member, address).await
         }
+        Command::VerifyBackup { json, connect } => {
+            let found = connect.admin()?.verify_cold_backup().await?;
+            show_backup(&found, json)?;
+            Ok(if found.differences.is_empty() { Exit::Ok } else { Exit::Corrupt })
+        }
         Command::Recover(args) => recover::run(args).await,
     }
 }
@@ -103,6 +117,23 @@ async fn address_of(connect: &Connect, member: u64) -> Outcome<String> {
             format!("there is no metadata member {member}; `undb meta members` lists them"),
         )
     })
+}
+
+fn show_backup(found: &v1::VerifyColdBackupResponse, json: bool) -> Outcome<()> {
+    if json {
+        let object = json!({
+            "database": found.database, "rows": found.rows, "incarnation": found.incarnation,
+            "revision": found.revision, "differences": found.differences, "leftOver": found.left_over,
+        });
+        return output::line(object.to_string());
+    }
+    found.differences.iter().try_for_each(output::line)?;
+    for row in &found.left_over {
+        output::line(format!("{row} is of an earlier incarnation and not in metadata; its row is kept"))?;
+    }
+    let verdict = if found.differences.is_empty() { "is as metadata" } else { "differs from metadata" };
+    let (database, rows, revision) = (&found.database, found.rows, found.revision);
+    output::line(format!("The cold backup in {database} {verdict}: {rows} rows, as of revision {revision}."))
 }
 
 fn show(found: &v1::MetaMembersResponse, json: bool) -> Outcome<()> {

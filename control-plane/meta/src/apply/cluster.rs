@@ -12,7 +12,7 @@ const IDS_LEFT_OUT: u64 = 1 << 17;
 const REVISIONS_LEFT_OUT: u64 = 1 << 20;
 /// No id or revision of a cluster is ever as high. One that is named is of a damaged disk or a liar: taken for seen, it
 /// would use up all that are left.
-const NEVER_REACHED: u64 = 1 << 62;
+pub(crate) const NEVER_REACHED: u64 = 1 << 62;
 /// Why a member of an older era leads nobody.
 pub const GIVEN_UP: &str = "metadata was begun anew with another member (`undb meta recover`), and this is from before. If that \
     one is there, move this one's directory away, and `undb meta add` takes it in. If that one is lost for good, `undb \

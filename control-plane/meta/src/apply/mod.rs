@@ -9,6 +9,7 @@ mod disruption;
 mod level;
 mod migration;
 mod moves;
+mod recovery;
 mod reshape;
 mod shard;
 mod store;
@@ -44,6 +45,8 @@ impl State {
             Op::RaiseIncarnation(op) => self.raise_incarnation(op),
             Op::AcquireControlLease(op) => self.acquire_control_lease(op),
             Op::KeepWorker(op) => self.keep_worker(op),
+            Op::NameHistory(op) => self.name_history(op),
+            Op::FillHoles(op) => self.fill_holes(op),
             Op::AllocateIds(op) => self.allocate_ids(op),
             Op::RaiseLevel(op) => self.raise_level(op),
             Op::Balance(op) => self.balance(op),
@@ -76,7 +79,11 @@ impl State {
     fn fence(&self, lease: u64, op: &Op) -> Result<(), Reject> {
         if matches!(
             op,
-            Op::InitCluster(_) | Op::AcquireControlLease(_) | Op::RaiseIncarnation(_) | Op::KeepWorker(_)
+            Op::InitCluster(_)
+                | Op::AcquireControlLease(_)
+                | Op::RaiseIncarnation(_)
+                | Op::KeepWorker(_)
+                | Op::NameHistory(_)
         ) {
             return Ok(());
         }
@@ -95,8 +102,10 @@ impl State {
 const UNKNOWN_COMMAND: &str =
     "the command has no operation that this build knows; update the metadata members first";
 
+pub(crate) use cluster::NEVER_REACHED;
 pub use cluster::{GIVEN_UP, era};
 pub use disruption::DECISION_MS_MAX;
+pub(crate) use recovery::hole;
 pub use reshape::is_reshaping;
 pub(crate) use reshape::keys_of;
 pub(crate) use shard::{check_cover, replicas};

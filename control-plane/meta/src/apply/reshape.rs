@@ -7,6 +7,7 @@
 //! The id of a shard that was merged away, or never came to be, gets a tombstone: stores destroy its replicas.
 
 use super::Done;
+use super::recovery::{hole, rest_of_holes};
 use super::shard::{check_record, check_replica_ids};
 use crate::state::{epoch_of, range_of, shard_of};
 use crate::{Reject, State};
@@ -186,7 +187,7 @@ impl State {
     }
 
     /// Takes over what has become of some neighbours while metadata did not see it: it was restored from an older copy.
-    fn adopt(&self, first: &v1::ShardRecord, found: Vec<v1::Shard>) -> Outcome {
+    fn adopt(&mut self, first: &v1::ShardRecord, found: Vec<v1::Shard>) -> Outcome {
         let table_id = shard_of(first).table_id;
         let overlap = |a: &v1::Shard, b: &v1::Shard| !keys_of(a).intersect(&keys_of(b)).is_empty();
         let (old, kept): (Vec<_>, Vec<_>) = self
@@ -207,7 +208,8 @@ impl State {
                 )));
             }
             let like = self.shard(new.shard_id).unwrap_or(first);
-            written.push(v1::ShardRecord { shard: Some(new.clone()), bootstrapping: false, ..like.clone() });
+            let shard = Some(new.clone());
+            written.push(v1::ShardRecord { shard, bootstrapping: false, is_hole: false, ..like.clone() });
         }
         let ids: std::collections::BTreeSet<u64> = found.iter().map(|new| new.shard_id).collect();
         if ids.len() != found.len() {
@@ -215,7 +217,13 @@ impl State {
         }
         written.iter().try_for_each(|record| check_record(self, record))?;
         check_replica_ids(self, &written)?;
+        let rest = rest_of_holes(&old, &found);
+        let next_id = self.cluster.next_id + rest.len() as u64;
+        written
+            .extend(rest.into_iter().zip(self.cluster.next_id..).map(|(keys, id)| hole(table_id, id, keys)));
         super::check_cover(kept.into_iter().chain(&written))?;
-        Ok((written, old.iter().map(|old| shard_of(old).shard_id).filter(|id| !ids.contains(id)).collect()))
+        let ended = old.iter().map(|old| shard_of(old).shard_id).filter(|id| !ids.contains(id)).collect();
+        self.cluster.next_id = next_id;
+        Ok((written, ended))
     }
 }

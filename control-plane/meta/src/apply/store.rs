@@ -17,6 +17,7 @@
 
 use super::{Done, unchanged};
 use crate::destruction::is_superseded;
+use crate::rebuild::is_nameless;
 use crate::{Reject, State};
 use undb_proto::v1::{self, ErrorCode, StoreState};
 
@@ -89,7 +90,9 @@ impl State {
     /// one the others of its shards know it, it calls itself so, and an id is never given twice.
     fn register_from_after(&mut self, op: v1::RegisterStore) -> Done {
         let was_given = self.cluster.incarnation > 1 && (1..self.cluster.next_id).contains(&op.store_id);
-        if !was_given || self.stores.contains_key(&op.store_id) {
+        // Rebuilt metadata has a record of one that others had named.
+        let is_awaited = |s: &v1::StoreRecord| is_nameless(s) && s.state() != StoreState::StoreRemoved;
+        if !was_given || !self.stores.get(&op.store_id).is_none_or(is_awaited) {
             let message = "this store has been one before, and no store with its uuid was ever part of this \
                            cluster; check that its directory belongs here";
             return Err(Reject::conflict(message));

@@ -7,13 +7,16 @@
 //! - A shard that has ended is never thawed or merged again: its keys would be served twice.
 
 use super::reshape::version_of;
-use super::{Action, LeaderView, Lost, Planner};
+use super::{Action, Due, LeaderView, Lost, Planner};
 use crate::apply::keys_of;
 use crate::state::{epoch_of, range_of, shard_of};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use undb_proto::v1;
 use undb_proto::v1::reshape_shard::Step;
+
+/// The store that brings the keys of a hole says nothing of the hole itself.
+const LOOK_INTO_HOLES_MS: u64 = 1000;
 
 impl Planner<'_> {
     /// Takes a pass over the reports of its table.
@@ -86,13 +89,39 @@ impl Planner<'_> {
         }
     }
 
+    /// A hole (`rebuild`) closes shard by shard, as their stores come back. Takes a pass over the shards of its table.
+    pub(super) fn look_into(&mut self, hole: &v1::ShardRecord) {
+        let (view, shard) = (&self.view, shard_of(hole));
+        let is_in_it = |found: &v1::Shard| {
+            found.table_id == shard.table_id
+                && !view.state.is_purged(found.shard_id)
+                && !keys_of(found).intersect(&keys_of(shard)).is_empty()
+        };
+        let leaders =
+            view.observations.shards_of_table(shard.table_id).filter_map(|id| view.serving_leader(id));
+        let found = leaders.filter(|leader| leader.shard().is_some_and(is_in_it) && self.lives(leader));
+        let found = found.filter_map(before_freeze).max_by_key(|found| epoch_of(found).version);
+        self.again(Due::Shard(shard.shard_id), LOOK_INTO_HOLES_MS);
+        let Some(found) = found else {
+            return self.wait(
+                shard.shard_id,
+                0,
+                "it is a hole: no store had its keys when metadata was rebuilt",
+            );
+        };
+        let reason = format!("shard {} is back, with keys that were a hole", found.shard_id);
+        self.step(hole, Step::Adopt(v1::FoundShards { shards: vec![found] }), reason);
+    }
+
+    fn lives(&self, leader: &LeaderView<'_>) -> bool {
+        !leader.report.is_frozen || leader.shard().is_some_and(|frozen| !self.is_overtaken(frozen))
+    }
+
     /// The leader has other keys than its record, or there is no replica, and nothing is planned: metadata was restored from an older copy. Takes a
     /// pass over the leaders of its table.
     pub(super) fn adopt_ranges(&mut self, record: &v1::ShardRecord) {
         let (state, shard) = (self.view.state, shard_of(record));
-        let lives = |leader: &LeaderView<'_>| {
-            !leader.report.is_frozen || leader.shard().is_some_and(|frozen| !self.is_overtaken(frozen))
-        };
+        let lives = |leader: &LeaderView<'_>| self.lives(leader);
         let leaders =
             self.view.observations.shards_of_table(shard.table_id).filter_map(|id| self.view.leader(id));
         let mut led: Vec<v1::Shard> = leaders.filter(lives).filter_map(before_freeze).collect();
@@ -104,7 +133,10 @@ impl Planner<'_> {
         while let Some(found) = led.get(&at).filter(|found| !keys_of(found).is_empty()) {
             shards.push((*found).clone());
             at = keys_of(found).end;
-            if at.is_empty() || state.shards_of_table(shard.table_id).any(|known| range_of(known).0 == at) {
+            let ends_there = |known: &v1::ShardRecord| {
+                range_of(known).0 == at || known.is_hole && keys_of(shard_of(known)).contains(&at)
+            };
+            if at.is_empty() || state.shards_of_table(shard.table_id).any(ends_there) {
                 let reason =
                     format!("shard {} was split or merged before metadata was restored", shard.shard_id);
                 return self.step(record, Step::Adopt(v1::FoundShards { shards }), reason);

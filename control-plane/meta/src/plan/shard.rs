@@ -18,6 +18,7 @@ impl<'a> Planner<'a> {
                 table.state() == TableState::TableDeleted && shard_of(record).replicas.is_empty();
             match record.bootstrapping {
                 _ if table.purging || never_began => {}
+                _ if record.is_hole => self.look_into(record),
                 _ if crate::is_reshaping(record) => self.go_on_reshaping(record),
                 true => self.bootstrap(table, record),
                 false => self.keep(table, record),

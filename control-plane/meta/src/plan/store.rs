@@ -17,6 +17,10 @@ impl Planner<'_> {
             }
             let expected_revision = store.revision;
             if is_superseded(store) {
+                // What nobody lists may be on it.
+                if state.cluster().incarnation > 1 && state.shards().any(|record| record.is_hole) {
+                    continue;
+                }
                 let state = StoreState::StoreRemoved as i32;
                 let op = v1::SetStoreState { store_id: id, state, expected_revision, ..Default::default() };
                 let text =

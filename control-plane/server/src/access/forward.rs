@@ -107,6 +107,7 @@ forward! {
     move_replica: MoveReplicaRequest -> MoveReplicaResponse;
     reshape_shard: ReshapeShardRequest -> ReshapeShardResponse;
     explain: ExplainRequest -> ExplainResponse;
+    verify_cold_backup: Empty -> VerifyColdBackupResponse;
     meta_members: Empty -> MetaMembersResponse;
     change_meta_members: ChangeMetaMembersRequest -> MetaMembersResponse;
 }

@@ -1,4 +1,4 @@
-//! The members of the metadata group, asked of the one that leads.
+//! The members of the metadata group and its cold backup, asked of the one that leads.
 
 use super::{BACKOFF_CAP, BACKOFF_FIRST, MetaClient, PROPOSE_WITHIN};
 use crate::error::CallError;
@@ -20,6 +20,29 @@ const LOOK: Patience = Patience { within: Duration::from_secs(4), timeout: Durat
 /// A new member catches up meanwhile. Who asks again goes on where this ended.
 const CHANGE: Patience = Patience { within: PROPOSE_WITHIN, timeout: Duration::from_secs(12) };
 
+/// An answer that only the leader gives.
+trait Answer {
+    /// Its error, and with NOT_LEADER whom to ask.
+    fn refusal(&self) -> (Option<&v1::Error>, &str);
+    fn of(error: v1::Error) -> Self;
+}
+
+macro_rules! answers {
+    ($($response:ident),*) => {$(
+        impl Answer for v1::$response {
+            fn refusal(&self) -> (Option<&v1::Error>, &str) {
+                (self.error.as_ref(), &self.leader_address)
+            }
+
+            fn of(error: v1::Error) -> Self {
+                Self { error: Some(error), ..Default::default() }
+            }
+        }
+    )*};
+}
+
+answers!(MetaMembersResponse, VerifyColdBackupResponse);
+
 impl MetaClient {
     /// Who they are, and which of them have lost their disk.
     pub async fn members(&self) -> v1::MetaMembersResponse {
@@ -36,13 +59,15 @@ impl MetaClient {
         .await
     }
 
-    async fn ask_leader<F>(
-        &self,
-        patience: Patience,
-        call: impl Fn(Rpc<AuthChannel>) -> F,
-    ) -> v1::MetaMembersResponse
+    /// Compares the cold backup with metadata.
+    pub async fn verify_cold_backup(&self) -> v1::VerifyColdBackupResponse {
+        let call = |mut rpc: Rpc<AuthChannel>| async move { rpc.verify_cold_backup(v1::Empty {}).await };
+        self.ask_leader(CHANGE, call).await
+    }
+
+    async fn ask_leader<A: Answer, F>(&self, patience: Patience, call: impl Fn(Rpc<AuthChannel>) -> F) -> A
     where
-        F: Future<Output = Result<tonic::Response<v1::MetaMembersResponse>, tonic::Status>>,
+        F: Future<Output = Result<tonic::Response<A>, tonic::Status>>,
     {
         let deadline = Instant::now() + patience.within;
         let mut backoff = Backoff::new(BACKOFF_FIRST, BACKOFF_CAP);
@@ -51,9 +76,9 @@ impl MetaClient {
             let error = match tokio::time::timeout(patience.timeout, call(rpc)).await {
                 Ok(Ok(response)) => {
                     let response = response.into_inner();
-                    match &response.error {
-                        Some(error) if error.code() == ErrorCode::NotLeader => {
-                            self.0.leader.redirected(&address, &response.leader_address);
+                    match response.refusal() {
+                        (Some(error), leader) if error.code() == ErrorCode::NotLeader => {
+                            self.0.leader.redirected(&address, leader);
                             CallError::Refused(error.clone())
                         }
                         _ => return response,
@@ -65,10 +90,7 @@ impl MetaClient {
             let delay = backoff.next_delay();
             if Instant::now() + delay >= deadline {
                 // Never NOT_LEADER: access would look for another holder of the control lease, and ask again and again.
-                return v1::MetaMembersResponse {
-                    error: Some(super::no_answer(&error).into()),
-                    ..Default::default()
-                };
+                return A::of(super::no_answer(&error).into());
             }
             tokio::time::sleep(delay).await;
         }

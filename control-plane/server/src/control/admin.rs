@@ -390,6 +390,13 @@ impl v1::admin_server::Admin for Control {
         }))
     }
 
+    async fn verify_cold_backup(
+        &self,
+        _request: Request<v1::Empty>,
+    ) -> Result<Response<v1::VerifyColdBackupResponse>, Status> {
+        Ok(Response::new(self.0.meta.verify_cold_backup().await))
+    }
+
     async fn meta_members(
         &self,
         _request: Request<v1::Empty>,

@@ -114,6 +114,13 @@ fn table_problem(view: &View<'_>, table: &v1::TableRecord, health: &Health) -> O
         return Some(format!("table {name} is being created; this passes by itself"));
     }
     if available < shards {
+        let holes = view.state.shards_of_table(table.table_id).filter(|record| record.is_hole).count();
+        if holes > 0 {
+            return Some(format!(
+                "table {name} has {holes} holes since metadata was rebuilt; start the stores that had their keys, or give \
+                 those up with `undb meta recover --accept-data-loss {name}`"
+            ));
+        }
         let silent = silent_stores(view, table);
         let next = match silent.is_empty() {
             true => ELECTS.to_owned(),

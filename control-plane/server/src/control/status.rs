@@ -60,6 +60,9 @@ pub(super) fn answer(
     (status.level, status.level_wanted) = (view.state.cluster().level, undb_types::LEVEL);
     status.level_holders = super::level::holders(view, members, meta.as_ref().ok().map(|meta| meta.level));
     status.meta = meta.ok();
+    // No problem: nothing that waits for a healthy cluster is to wait for a database.
+    let cold = status.meta.iter().map(|meta| meta.cold_backup_problem.clone()).find(|why| !why.is_empty());
+    status.notes.extend(cold);
     status
 }
 

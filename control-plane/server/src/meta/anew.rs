@@ -1,4 +1,5 @@
-//! The group begins anew with this member, and with all that its log holds. `recover` says when.
+//! The group begins anew with this member, and with all that its log holds. `recover` says when. `rebuild` brings a state
+//! of its own, and takes the same way.
 //!
 //! ```text
 //! image + log, committed or not --> State::begin_anew --> a group of one, new id --> image-ID --> identity.json
@@ -36,10 +37,22 @@ impl MetaService {
         let (own, before) = (self.as_member(&old.status()), self.machine());
         // IMPORTANT: first. What it still acknowledged after its log is read would be lost.
         self.0.host.close(old.id()).await?;
-        let log = self.0.disk.log();
-        let reading = (before.clone(), log.clone(), old.id());
+        let reading = (before, self.0.disk.log().clone(), old.id());
         let read = tokio::task::spawn_blocking(move || last_state(&reading.0, &reading.1, reading.2)).await;
-        let mut state = read.map_err(|e| ServerError::Log(format!("reading the log: {e}")))??;
+        self.begin_with(read.map_err(|e| ServerError::Log(format!("reading the log: {e}")))??, own).await
+    }
+
+    /// The same of a process that has never been a member.
+    pub(super) async fn begin_rebuilt(&self, state: State) -> Result<(), ServerError> {
+        let address = self.0.config.named().unwrap_or(&self.0.advertise).clone();
+        self.begin_with(state, Member { store: self.0.volume, address }).await?;
+        let looking = self.clone();
+        self.0.tasks.spawn_until_end("meta-look-around", async move { looking.look_around().await });
+        Ok(())
+    }
+
+    async fn begin_with(&self, mut state: State, own: Member) -> Result<(), ServerError> {
+        let (log, before) = (self.0.disk.log(), self.machine());
         let newest = self.0.peers.incarnation();
         let mut id = state.begin_anew(newest, rand::random());
         // An attempt that a crash broke off has taken that one.

@@ -1,5 +1,6 @@
 //! The configuration of a metadata member.
 
+use super::cold::Database;
 use crate::ServerError;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -30,6 +31,11 @@ pub struct Config {
     /// A file that is there once the group has begun, kept apart from the data. With it an empty directory is one
     /// that was lost: the member waits, where it would begin a group that knows nothing.
     pub begun_file: Option<PathBuf>,
+    /// Where what people have declared is kept as it changes, for `undb meta recover`: `postgres://USER@HOST:PORT/DATABASE`,
+    /// or `sqlite:FILE` on another disk than `dir`. Never with a password. Absent: nowhere.
+    pub cold_backup_url: Option<String>,
+    /// A file with the password of that database; read for each connection.
+    pub cold_backup_password_file: Option<PathBuf>,
     /// A file with the token that every call must carry; absent: no token.
     pub token_file: Option<PathBuf>,
     /// The same for everything else: what administrators and the cluster's own processes call. Absent: the
@@ -70,6 +76,8 @@ impl Default for Config {
             members: Vec::new(),
             join: Vec::new(),
             begun_file: None,
+            cold_backup_url: None,
+            cold_backup_password_file: None,
             token_file: None,
             admin_token_file: None,
             tls: None,
@@ -98,10 +106,19 @@ impl Config {
         let file = self.begun_file.as_ref().filter(|file| file.try_exists().unwrap_or(true))?;
         Some(format!(
             "the directory {} is empty, and {file} says that there was metadata in it: its disk is lost or not \
-             mounted. Mount it, or restore a copy. Only if everything may be forgotten, remove {file} and start again",
+             mounted. Mount it, restore a copy, or rebuild it with `undb meta recover`. Only if everything may be \
+             forgotten, remove {file} and start again",
             self.dir.display(),
             file = file.display()
         ))
+    }
+
+    /// The database of the cold backup, if there is one.
+    pub(super) fn cold_backup(&self) -> Result<Option<Database>, ServerError> {
+        let password_file = self.cold_backup_password_file.as_deref();
+        let database =
+            self.cold_backup_url.as_deref().map(|url| Database::at(url, password_file)).transpose();
+        database.map_err(|problem| ServerError::Config { field: "cold_backup_url", problem })
     }
 
     /// Refuses what cannot work, before anything is opened.
@@ -134,6 +151,6 @@ impl Config {
         if self.image_after_entries == 0 || self.watch_ring_len == 0 {
             return refuse("image_after_entries, watch_ring_len", "must be at least 1".into());
         }
-        Ok(())
+        self.cold_backup().map(drop)
     }
 }

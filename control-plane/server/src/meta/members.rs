@@ -141,7 +141,7 @@ impl MetaService {
         }
     }
 
-    fn leading(&self) -> Result<(Group, GroupStatus), v1::Error> {
+    pub(super) fn leading(&self) -> Result<(Group, GroupStatus), v1::Error> {
         let group = self.group().map_err(|e| self.refusal(&e))?;
         let status = group.status();
         match status.is_leader {

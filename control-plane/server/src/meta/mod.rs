@@ -11,6 +11,7 @@
 //! lost is replaced by one with a new id (`join`, `members`).
 
 mod anew;
+pub mod cold;
 mod config;
 mod directory;
 mod disk;
@@ -21,6 +22,7 @@ mod machine;
 mod members;
 mod own;
 mod peers;
+mod rebuild;
 mod recover;
 mod ring;
 mod service;
@@ -55,7 +57,7 @@ use undb_vfs::{Fs, OsFs};
 
 /// What to do when too few members run.
 pub(crate) const NO_MAJORITY: &str = "start a majority of its members. Only if the disks of a majority are lost for good, \
-    `undb meta recover` on the machine of one that still has its disk";
+    `undb meta recover` on the machine of one that still has its disk (of any, if none has)";
 
 /// Reads the bytes of an image file without starting a member, for tools.
 pub fn read_image(
@@ -116,6 +118,7 @@ pub(crate) async fn open(config: Config, shell: &Shell, fs: Arc<dyn Fs>) -> Resu
     let service = MetaService::new(service::Parts {
         config: config.clone(),
         cluster_id: identity.cluster_id.clone(),
+        advertise: shell.advertise.clone(),
         volume: identity.volume,
         replica: RwLock::new(Replica { machine, group: None }),
         waits_for: Mutex::default(),
@@ -127,6 +130,7 @@ pub(crate) async fn open(config: Config, shell: &Shell, fs: Arc<dyn Fs>) -> Resu
         around: Mutex::default(),
         watchers: level::Watchers::default(),
         recovers: Arc::default(),
+        cold: cold::Cold::new(config.cold_backup()?),
         time: LeaderTime::new(Clock::real()),
         tasks: shell.tasks.clone(),
     });
@@ -142,7 +146,7 @@ pub(crate) async fn open(config: Config, shell: &Shell, fs: Arc<dyn Fs>) -> Resu
     // It asks nobody: after a power cut all members start at once, and each would wait for the others.
     if member.identity.started {
         member.begin(member.identity.replica, None).await?;
-    } else if let Some(why) = member.config.has_begun().filter(|_| alone) {
+    } else if alone && let Some(why) = service.has_begun().await {
         tracing::error!(why, "not a metadata member");
         service.waits_for(why);
     } else if alone {
@@ -158,6 +162,12 @@ pub(crate) async fn open(config: Config, shell: &Shell, fs: Arc<dyn Fs>) -> Resu
                 joined = member.join() => joined,
             }
         });
+    }
+    if let Some(database) = service.0.cold.database.clone() {
+        let keeping = service.clone();
+        shell
+            .tasks
+            .spawn_until_end("meta-cold-backup", async move { keeping.keep_cold_backup(database).await });
     }
     Ok(Part { service, host })
 }
@@ -185,9 +195,14 @@ impl Joining {
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
         loop {
             let answers = self.service.peers().ask(join::others(&self.config), PATIENTLY).await;
+            // A person may have this process rebuild metadata meanwhile (`rebuild`).
+            let turn = self.service.0.recovers.lock().await;
+            if self.service.replica().group.is_some() {
+                return Ok(());
+            }
             let (cluster_id, volume) = (&self.identity.cluster_id, self.identity.volume);
             match join::decide(&self.config, cluster_id, volume, &answers) {
-                Seat::Begin(members) => match self.config.has_begun() {
+                Seat::Begin(members) => match self.service.has_begun().await {
                     // All members have lost their disks at once.
                     Some(why) => self.wait_for(why),
                     None => return self.begin(self.config.member_id, Some(members)).await,
@@ -195,6 +210,7 @@ impl Joining {
                 Seat::Join(id) => return self.begin(id, None).await,
                 Seat::Wait(why) => self.wait_for(why),
             }
+            drop(turn);
             tokio::time::sleep(backoff.next_delay()).await;
         }
     }

@@ -6,12 +6,12 @@ use std::time::Duration;
 use undb_proto::v1::meta_client::MetaClient;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
-use undb_runtime::rpc::{AuthChannel, auth_channel};
+use undb_runtime::rpc::{AuthChannel, MESSAGE_BYTES_MAX, auth_channel};
 use undb_runtime::{Credentials, RoleTokens, Tls};
 
 const STATUS_WITHIN: Duration = Duration::from_secs(2);
-/// It asks the others several times, and may have a slow disk.
-const RECOVER_WITHIN: Duration = Duration::from_secs(90);
+/// It asks the others several times, or a thousand stores, and may have a slow disk.
+const RECOVER_WITHIN: Duration = Duration::from_secs(300);
 
 /// A way to one member. Its tokens and certificates are those that the member itself has.
 pub struct Own {
@@ -26,7 +26,7 @@ impl Own {
         let tls = config.tls.as_ref().map(Tls::open_server).transpose()?;
         let address = config.named().unwrap_or(&config.listen).clone();
         let rpc = MetaClient::new(auth_channel(&address, Credentials::new(tokens.shown(), tls))?);
-        Ok(Self { address, rpc })
+        Ok(Self { address, rpc: rpc.max_decoding_message_size(MESSAGE_BYTES_MAX) })
     }
 
     /// HOST:PORT.
@@ -42,7 +42,10 @@ impl Own {
     }
 
     /// Lets it begin the group anew, or say what that would mean.
-    pub async fn recover(&self, request: v1::RecoverMetaRequest) -> Result<Vec<String>, v1::Error> {
+    pub async fn recover(
+        &self,
+        request: v1::RecoverMetaRequest,
+    ) -> Result<v1::RecoverMetaResponse, v1::Error> {
         let mut rpc = self.rpc.clone();
         let silent = |problem: &str| {
             let message = format!(
@@ -57,6 +60,6 @@ impl Own {
             Ok(Err(status)) => return Err(silent(status.message())),
             Err(_) => return Err(silent("no answer in time")),
         };
-        answer.error.map_or(Ok(answer.findings), Err)
+        answer.error.clone().map_or(Ok(answer), Err)
     }
 }

@@ -1,16 +1,18 @@
-//! Asking other metadata processes who they are.
+//! Asking other metadata processes who they are, and stores what they have.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
-use undb_proto::v1::{self, meta_client::MetaClient};
+use undb_proto::v1::{self, inventory_client::InventoryClient, meta_client::MetaClient};
 use undb_raft::Member;
 use undb_runtime::Credentials;
-use undb_runtime::rpc::auth_channel;
+use undb_runtime::rpc::{MESSAGE_BYTES_MAX, auth_channel};
 
 /// Where a proposal waits, or a person for several in a row.
 pub(super) const SOON: Duration = Duration::from_millis(500);
 /// Where nobody does: a new connection with TLS takes several round trips, and a starved process its time.
 pub(super) const PATIENTLY: Duration = Duration::from_secs(3);
+/// A store with thousands of replicas, under load.
+const STOCK_WITHIN: Duration = Duration::from_secs(8);
 
 /// A member as others are told.
 pub(super) fn member_of(id: u64, member: &Member, voter: bool) -> v1::MetaMember {
@@ -57,7 +59,23 @@ impl Peers {
         }
     }
 
-    /// The same of several at once, in their order.
+    /// All that the store at an address knows; none: it does not say.
+    pub async fn stock(&self, address: String) -> Option<v1::Stock> {
+        let channel = auth_channel(&address, self.credentials.clone()).ok()?;
+        let mut store = InventoryClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let problem = match tokio::time::timeout(STOCK_WITHIN, store.take_stock(v1::Empty {})).await {
+            Ok(Ok(stock)) => match &stock.get_ref().error {
+                Some(error) => error.message.clone(),
+                None => return Some(stock.into_inner()),
+            },
+            Ok(Err(status)) => status.message().to_owned(),
+            Err(_) => "no answer in time".into(),
+        };
+        tracing::warn!(address, problem, "store does not say what it has");
+        None
+    }
+
+    /// The status of several at once, in their order.
     pub async fn ask(
         &self,
         addresses: impl IntoIterator<Item = String>,

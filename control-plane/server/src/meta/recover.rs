@@ -1,5 +1,5 @@
 //! The way back when most members have lost their disks: a person lets one that still has its own begin the group
-//! anew, with what it has.
+//! anew, with what it has. When all have, `rebuild` goes on from here.
 //!
 //! ```text
 //! undb meta recover        --> this member asks the others --> what may be lost, or why not
@@ -17,6 +17,7 @@ use super::join;
 use super::peers::PATIENTLY;
 use super::service::MetaService;
 use super::survey::{ASK_EVERY, Survey};
+use crate::ServerError;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::{OwnedMutexGuard, oneshot};
@@ -28,8 +29,6 @@ use undb_raft::Group;
 /// A member that is on its way back, or that begins the group anew itself, is noticed in between.
 const SURVEYS: usize = 3;
 const BETWEEN_SURVEYS: Duration = Duration::from_secs(2);
-const NOTHING: &str =
-    "this process has nothing that metadata could begin anew with: its directory was empty when it started";
 const ENDS: &str = "this process ends; when it starts again it is the member that it was";
 
 impl MetaService {
@@ -37,16 +36,19 @@ impl MetaService {
     pub(super) async fn asked_to_recover(
         &self,
         request: v1::RecoverMetaRequest,
-    ) -> Result<Vec<String>, v1::Error> {
+    ) -> Result<v1::RecoverMetaResponse, v1::Error> {
         if let Some(error) = self.wrong_cluster(&request.cluster_id) {
             return Err(error);
         }
         self.has_room().map_err(|full| wire_error(ErrorCode::DiskFull, full))?;
+        if !request.accept_data_loss.is_empty() {
+            return self.accept_data_loss(&request).await;
+        }
         // Whoever asks meanwhile finds a group that serves.
         let turn = self.0.recovers.clone().lock_owned().await;
         // Also one that was given up: it may have the only copy.
         let group = self.replica().group.filter(|group| !self.is_stranger(group));
-        let group = group.ok_or_else(|| wire_error(ErrorCode::Conflict, NOTHING))?;
+        let Some(group) = group else { return self.asked_to_rebuild(request, turn).await };
         let mut survey = self.survey(&group).await;
         for _ in 1..SURVEYS {
             if self.refuses(&survey).is_some() {
@@ -66,9 +68,10 @@ impl MetaService {
         }
         if request.confirmed {
             tracing::warn!(reason = request.reason, "metadata begins anew with this member alone");
-            self.begin_apart(group, turn).await.map_err(|why| wire_error(ErrorCode::Internal, why))?;
+            let service = self.clone();
+            self.apart(turn, async move { service.begin_anew(&group).await }).await?;
         }
-        Ok(survey.findings())
+        Ok(v1::RecoverMetaResponse { findings: survey.findings(), ..Default::default() })
     }
 
     fn refuses(&self, survey: &Survey) -> Option<String> {
@@ -76,16 +79,22 @@ impl MetaService {
     }
 
     /// Apart from the call: whoever asked may hang up, and half of it is no member at all.
-    async fn begin_apart(&self, group: Group, turn: OwnedMutexGuard<()>) -> Result<(), String> {
+    pub(super) async fn apart(
+        &self,
+        turn: OwnedMutexGuard<()>,
+        begin: impl Future<Output = Result<(), ServerError>> + Send + 'static,
+    ) -> Result<(), v1::Error> {
         let (answer, answered) = oneshot::channel();
-        let service = self.clone();
         self.0.tasks.spawn_critical("meta-recover", async move {
-            let begun = service.begin_anew(&group).await.map_err(|e| format!("{e}; {ENDS}"));
+            let begun = begin.await.map_err(|e| format!("{e}; {ENDS}"));
             drop(turn);
             let _nobody_waits = answer.send(begun.clone());
             begun
         });
-        answered.await.unwrap_or_else(|_| Err(ENDS.into()))
+        answered
+            .await
+            .unwrap_or_else(|_| Err(ENDS.into()))
+            .map_err(|why| wire_error(ErrorCode::Internal, why))
     }
 
     async fn survey(&self, group: &Group) -> Survey {

@@ -1,6 +1,7 @@
 //! The Meta service of one member. The leader proposes and lets watch; the others name it.
 
 use super::Config;
+use super::cold::Cold;
 use super::directory::IdentityFile;
 use super::disk::Disk;
 use super::level::Watchers;
@@ -42,6 +43,8 @@ pub(super) struct Replica {
 pub(super) struct Parts {
     pub config: Config,
     pub cluster_id: String,
+    /// Where others reach this process.
+    pub advertise: String,
     /// The number of the directory.
     pub volume: u64,
     // Leaf lock. Another one once the group has begun anew with this member (`anew`).
@@ -60,6 +63,7 @@ pub(super) struct Parts {
     pub watchers: Watchers,
     // Held from the first question to the others until the group has begun anew, or has not.
     pub recovers: Arc<tokio::sync::Mutex<()>>,
+    pub cold: Cold,
     pub time: LeaderTime,
     pub tasks: Tasks,
 }
@@ -445,6 +449,7 @@ impl v1::meta_server::Meta for MetaService {
             incarnation: self.incarnation().max(self.0.peers.incarnation()),
             last_term: last.term,
             last_index: last.index,
+            cold_backup_problem: self.0.cold.problem(),
             level: undb_types::LEVEL,
             ..Default::default()
         };
@@ -482,9 +487,18 @@ impl v1::meta_server::Meta for MetaService {
         &self,
         request: Request<v1::RecoverMetaRequest>,
     ) -> Result<Response<v1::RecoverMetaResponse>, Status> {
-        Ok(Response::new(match self.asked_to_recover(request.into_inner()).await {
-            Ok(findings) => v1::RecoverMetaResponse { findings, error: None },
-            Err(error) => v1::RecoverMetaResponse { error: Some(error), ..Default::default() },
-        }))
+        let refused = |error| v1::RecoverMetaResponse { error: Some(error), ..Default::default() };
+        Ok(Response::new(self.asked_to_recover(request.into_inner()).await.unwrap_or_else(refused)))
+    }
+
+    async fn verify_cold_backup(
+        &self,
+        _request: Request<v1::Empty>,
+    ) -> Result<Response<v1::VerifyColdBackupResponse>, Status> {
+        Ok(Response::new(self.verify_cold().await.unwrap_or_else(|error| v1::VerifyColdBackupResponse {
+            error: Some(error),
+            leader_address: self.leader_address(),
+            ..Default::default()
+        })))
     }
 }

@@ -52,9 +52,7 @@ impl LastGood {
             path: path.into(),
             source,
         })?;
-        let body = SEAL.unwrap(&bytes, path)?;
-        v1::LastGoodRoutes::decode(body)
-            .map_err(|e| ServerError::Damaged { path: path.into(), problem: e.to_string() })
+        read_routes(&bytes, path)
     }
 
     /// Blocks.
@@ -73,6 +71,13 @@ impl LastGood {
             tracing::warn!(%error, path = %path.display(), "last good routes not written");
         }
     }
+}
+
+/// What the bytes of the file at `path` say; also for tools.
+pub fn read_routes(bytes: &[u8], path: &Path) -> Result<v1::LastGoodRoutes, ServerError> {
+    let body = SEAL.unwrap(bytes, path)?;
+    v1::LastGoodRoutes::decode(body)
+        .map_err(|e| ServerError::Damaged { path: path.into(), problem: e.to_string() })
 }
 
 fn published(file: v1::LastGoodRoutes) -> Published {

@@ -19,6 +19,7 @@ mod service;
 mod subscriber;
 
 pub use config::Config;
+pub use last_good::read_routes;
 
 use crate::client::MetaClient;
 use crate::running::{Bound, QUESTION_BYTES_MAX, Shell};

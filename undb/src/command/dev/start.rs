@@ -106,6 +106,7 @@ async fn start_control(
         dir: directory.path.join("control"),
         token_file: args.token_file.clone(),
         admin_token_file: args.admin_token_file.clone(),
+        cold_backup_url: Some(format!("sqlite:{}", directory.path.join("metadata.sqlite").display())),
         ..embedded::Config::default()
     };
     config.tuning.stores_expected = directory.stores.min(3);

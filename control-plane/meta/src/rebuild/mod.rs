@@ -1,0 +1,175 @@
+//! Metadata from nothing but what others have kept of it: every member has lost its disk.
+//!
+//! ```text
+//! cold backup ── what people declared ──┐
+//! stores ─────── shards, and themselves ├─ rebuild ─> a state, and findings for a person
+//! routers' files ── shards, as hints ───┘
+//! ```
+//! Any source may be stale, or missing. Whose word counts: `stores`, `ranges`, `tables`.
+//!
+//! ## Invariants
+//! - The state has no tombstone, no table that is being purged, and no shard that is to be made. So the plan destroys no
+//!   replica but with its leader's agreement, and makes no empty shard.
+//! - Keys that no store has are a *hole*: a record without replicas, until a store brings them (`plan/restored.rs`) or a
+//!   person gives them up (`apply/recovery.rs`).
+//! - Incarnation, ids, revision and control lease are above all that any source has seen, once `State::begin_anew` has
+//!   left out what missing ones may have.
+
+mod ranges;
+mod stores;
+mod tables;
+
+use crate::State;
+use crate::apply::NEVER_REACHED;
+use crate::cold::Backup;
+use std::collections::BTreeSet;
+use undb_proto::v1;
+
+pub(crate) use stores::is_nameless;
+
+/// The kind of finding that says that keys are missing.
+pub const HOLE: &str = "Hole";
+/// Each renewal of the control lease is a revision, and no source sees those. Enough for a century.
+const REVISIONS_UNSEEN: u64 = 1 << 32;
+const LEASES_UNSEEN: u64 = 1 << 20;
+
+/// All that was found.
+#[derive(Clone, Debug, Default)]
+pub struct Sources {
+    pub cluster_id: String,
+    pub backup: Option<Backup>,
+    pub mirrors: Vec<v1::LastGoodRoutes>,
+    /// Of the stores that have answered.
+    pub stocks: Vec<v1::Stock>,
+    pub now_ms: u64,
+}
+
+/// What metadata would be.
+#[derive(Clone, Debug)]
+pub struct Rebuilt {
+    /// To go through `State::begin_anew`.
+    pub state: State,
+    /// Holes first, then shards without a majority.
+    pub findings: Vec<v1::Finding>,
+}
+
+impl Sources {
+    /// Where any source says that a store is. Those that answer name more.
+    pub fn addresses(&self) -> BTreeSet<String> {
+        let kept = self.backup.iter().flat_map(|backup| &backup.image.stores);
+        let kept =
+            kept.filter(|store| store.state() != v1::StoreState::StoreRemoved).map(|store| &store.address);
+        let routed = self.routes().flat_map(|route| &route.stores).map(|store| &store.address);
+        let ours = self.stocks.iter().filter(|stock| stock.cluster_id == self.cluster_id);
+        let heard = ours.flat_map(|stock| stock.addresses.values());
+        let all: BTreeSet<&String> = kept.chain(routed).chain(heard).collect();
+        all.into_iter().filter(|address| !address.is_empty()).cloned().collect()
+    }
+
+    fn routes(&self) -> impl Iterator<Item = &v1::TableRoute> {
+        self.mirrors
+            .iter()
+            .filter(|mirror| mirror.cluster_id == self.cluster_id)
+            .flat_map(|mirror| &mirror.routes)
+    }
+}
+
+/// `Err`: why not, and what to do. Costs by all replicas.
+pub fn rebuild(sources: &Sources) -> Result<Rebuilt, String> {
+    let mut image = sources.backup.as_ref().map(|backup| backup.image.clone()).unwrap_or_default();
+    let kept = image.cluster.take().unwrap_or_default();
+    if sources.backup.is_some() && kept.cluster_id != sources.cluster_id {
+        return Err(format!(
+            "the cold backup is of cluster {0}, and this member of {1}; write cluster_id = \"{0}\" into its configuration, \
+             move its directory away, and start it again",
+            kept.cluster_id, sources.cluster_id
+        ));
+    }
+    let mut findings = Vec::new();
+    for mirror in sources.mirrors.iter().filter(|mirror| mirror.cluster_id != sources.cluster_id) {
+        findings.push(finding("Ignored", format!("a router's file is of cluster {}", mirror.cluster_id)));
+    }
+    let stocks = stores::counted(sources, &image.stores, &mut findings);
+    if stocks.is_empty() {
+        return Err("no store of this cluster answers; start them, or name one with --store HOST:PORT".into());
+    }
+    let mut cluster = cluster(sources, &stocks, kept.clone());
+    let claims = ranges::claims(sources, &stocks);
+    image.stores = stores::records(sources, &stocks, image.stores, &claims, &mut findings);
+    let known = tables::Known::new(sources, &stocks, &image.stores, kept.next_id);
+    (image.tables, image.shards) = known.tables(image.tables, claims, &mut cluster.next_id, &mut findings);
+    tables::add_store_clusters(&mut image, &mut findings);
+    image.cluster = Some(cluster);
+    let state = seal(image, sources, &stocks)?;
+    findings.sort_by_key(|finding| (finding.kind != HOLE, finding.kind != "NoQuorum", finding.kind.clone()));
+    Ok(Rebuilt { state, findings })
+}
+
+/// Above all that was seen, also by stores that do not count.
+fn cluster(sources: &Sources, counted: &[&v1::Stock], kept: v1::ClusterRecord) -> v1::ClusterRecord {
+    let stocks = || sources.stocks.iter().filter(|stock| stock.cluster_id == sources.cluster_id);
+    let reports = || stocks().flat_map(|stock| &stock.replicas).flat_map(|replica| &replica.report);
+    let routed = sources.routes().flat_map(|route| &route.shards).flat_map(|routed| &routed.shard);
+    let of_shards = reports().flat_map(|report| &report.shard).chain(routed).flat_map(|shard| {
+        let members = shard.replicas.iter().flat_map(|r| [r.replica_id, r.store_id]);
+        members.chain([shard.shard_id, shard.table_id])
+    });
+    let of_stores = stocks().flat_map(|stock| stock.addresses.keys().copied().chain([stock.store_id]));
+    let images = || sources.backup.iter().flat_map(|backup| [&backup.image, &backup.left_over]);
+    let ids = (of_shards.chain(of_stores).chain(reports().map(|report| report.replica_id)))
+        .chain(sources.routes().flat_map(|route| &route.stores).map(|store| store.store_id))
+        .chain(images().flat_map(|image| &image.tables).map(|table| table.table_id))
+        .chain(images().flat_map(|image| &image.stores).map(|store| store.store_id));
+    let mirrors = sources.mirrors.iter().filter(|mirror| mirror.cluster_id == sources.cluster_id);
+    let incarnations = stocks().map(|stock| stock.seen_incarnation).chain(mirrors.map(|m| m.incarnation));
+    // A store marks its directory only when every process has the level.
+    let level = counted.iter().map(|stock| stock.level_kept).fold(kept.level_coming, u32::max);
+    v1::ClusterRecord {
+        cluster_id: sources.cluster_id.clone(),
+        incarnation: incarnations.fold(kept.incarnation, u32::max),
+        next_id: highest(ids.chain([kept.next_id])) + 1,
+        // Else an empty one would take the name of one that is only not found.
+        default_table_created: true,
+        level,
+        level_coming: level,
+        ..kept
+    }
+}
+
+/// Gives every record its revision, and refuses what is no metadata.
+fn seal(mut image: v1::MetaImage, sources: &Sources, stocks: &[&v1::Stock]) -> Result<State, String> {
+    let of_options = image.tables.iter().map(|table| table.options_revision);
+    let seen = stocks.iter().map(|stock| stock.seen_revision).chain(of_options).chain([image.revision]);
+    let revision = highest(seen) + REVISIONS_UNSEEN;
+    image.stores.iter_mut().for_each(|record| record.revision = revision);
+    image.store_clusters.iter_mut().for_each(|record| record.revision = revision);
+    image.tables.iter_mut().for_each(|record| record.revision = revision);
+    image.shards.iter_mut().for_each(|record| record.revision = revision);
+    let epoch = highest(stocks.iter().map(|stock| stock.seen_control_lease)) + LEASES_UNSEEN;
+    image.control_lease = Some(v1::ControlLease { epoch, ..Default::default() });
+    (image.format_version, image.revision, image.now_ms) = (crate::FORMAT_VERSION, revision, sources.now_ms);
+    let why = "metadata was rebuilt; what its report names may need a person";
+    image.interception = Some(crate::intercept::begin_frozen("undb meta recover", why, sources.now_ms));
+    let mut state = State::from_image(image).map_err(|error| error.to_string())?;
+    state.give_roll_groups();
+    state.revision += 1;
+    match state.check().first() {
+        None => Ok(state),
+        Some(broken) => Err(format!(
+            "what the sources say does not fit together: {broken}; leave out the router's file, or stop the store, that \
+             says it"
+        )),
+    }
+}
+
+fn highest(numbers: impl Iterator<Item = u64>) -> u64 {
+    numbers.filter(|number| *number < NEVER_REACHED).max().unwrap_or(0)
+}
+
+fn is_id(number: u64) -> bool {
+    (1..NEVER_REACHED).contains(&number)
+}
+
+fn finding(kind: &str, message: String) -> v1::Finding {
+    v1::Finding { kind: kind.into(), message, ..Default::default() }
+}

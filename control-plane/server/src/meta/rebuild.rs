@@ -1,0 +1,219 @@
+//! The way back when *all* members have lost their disks: one with an empty directory gathers what others have kept, and
+//! begins the group with what `undb_meta::rebuild` makes of it.
+//!
+//! ```text
+//! do other members have metadata? --> cold backup --> stores, and those that they name --> rebuild --> `anew`
+//! ```
+//! Nothing is changed anywhere before the last step, and that is one write of identity.json. The state is of a new era, so
+//! stores refuse older orders from its first heartbeat on, and a member that comes back with its old disk steps back.
+
+use super::join;
+use super::peers::PATIENTLY;
+use super::service::MetaService;
+use futures::{StreamExt, stream};
+use std::collections::BTreeSet;
+use tokio::sync::OwnedMutexGuard;
+use undb_meta::State;
+use undb_meta::cold::Backup;
+use undb_meta::rebuild::{HOLE, Rebuilt, Sources, rebuild};
+use undb_proto::v1::{self, ErrorCode, meta_command::Op};
+use undb_proto::wire_error;
+
+const STORES_AT_ONCE: usize = 256;
+const NOTHING: &str =
+    "this process has nothing that metadata could begin anew with: its directory was empty when it started";
+const WHAT_FOLLOWS: [&str; 2] = [
+    "Not brought back: disruption leases, moves of single replicas, and which shards may be merged.",
+    "Then this member is the only one, and the cluster is frozen: it serves and repairs, and destroys nothing, until `undb \
+     mode lively --reason WHY`. Processes with empty directories become members again with `undb meta add HOST:PORT`.",
+];
+
+/// What was found out, for a person.
+#[derive(Default)]
+struct Notes {
+    lines: Vec<String>,
+    /// What it is not done in spite of, unless a person gives a reason.
+    doubts: Vec<String>,
+}
+
+impl MetaService {
+    /// Of a process that is in no group.
+    pub(super) async fn asked_to_rebuild(
+        &self,
+        request: v1::RecoverMetaRequest,
+        turn: OwnedMutexGuard<()>,
+    ) -> Result<v1::RecoverMetaResponse, v1::Error> {
+        if self.replica().group.is_some() {
+            return Err(conflict(NOTHING.into()));
+        }
+        let mut notes = Notes::default();
+        self.ask_members(&mut notes).await.map_err(conflict)?;
+        let mut sources = Sources {
+            cluster_id: self.0.cluster_id.clone(),
+            backup: self.read_backup(&mut notes).await,
+            mirrors: request.mirrors,
+            stocks: Vec::new(),
+            now_ms: self.0.time.wall_ms(),
+        };
+        self.ask_stores(&mut sources, request.stores).await;
+        let answered = sources.stocks.len();
+        let rebuilt = tokio::task::spawn_blocking(move || rebuild(&sources)).await;
+        let rebuilt = rebuilt.map_err(|error| wire_error(ErrorCode::Internal, error.to_string()))?;
+        let Rebuilt { state, findings } =
+            rebuilt.map_err(|why| conflict([notes.doubts.clone(), vec![why]].concat().join(". ")))?;
+        notes.sum_up(&state, &findings, answered);
+        if request.confirmed {
+            if request.reason.is_empty() && !notes.doubts.is_empty() {
+                return Err(conflict(format!(
+                    "{}. If you know better, --reason WHY",
+                    notes.doubts.join(". ")
+                )));
+            }
+            // Gathering takes its time, and somebody may have done the same on another member.
+            self.ask_members(&mut Notes::default()).await.map_err(conflict)?;
+            tracing::warn!(reason = request.reason, findings = findings.len(), "metadata is rebuilt");
+            let service = self.clone();
+            self.apart(turn, async move { service.begin_rebuilt(state).await }).await?;
+        }
+        let lead = if request.confirmed { "Done although" } else { "Needs --reason WHY, since" };
+        let doubts = notes.doubts.iter().map(|doubt| format!("{lead} {doubt}."));
+        let lines = notes.lines.into_iter().chain(doubts).chain(WHAT_FOLLOWS.map(String::from));
+        Ok(v1::RecoverMetaResponse { findings: lines.collect(), details: findings, error: None })
+    }
+
+    /// `Err`: one has metadata, which is better than any that is rebuilt.
+    async fn ask_members(&self, notes: &mut Notes) -> Result<(), String> {
+        let others = join::others(&self.0.config);
+        let answers = self.0.peers.ask(others.clone(), PATIENTLY).await;
+        for (address, answer) in others.iter().zip(answers) {
+            match answer.filter(|answer| answer.cluster_id == self.0.cluster_id) {
+                Some(there) if !there.members.is_empty() || there.volume == 0 => {
+                    return Err(format!(
+                        "{NOTHING}. The member at {address} has metadata: give this command there, or if it has a leader \
+                         `undb meta add` takes this one in"
+                    ));
+                }
+                Some(_) => notes.lines.push(format!("The metadata member at {address} has lost its disk.")),
+                None => notes.doubts.push(format!(
+                    "the metadata member at {address} does not answer, and may still have its disk; start it, with an \
+                     empty directory if that is lost"
+                )),
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_backup(&self, notes: &mut Notes) -> Option<Backup> {
+        let Some(database) = &self.0.cold.database else {
+            notes.lines.push(
+                "There is no cold backup: quotas are lost, and all tables come back for review.".into(),
+            );
+            return None;
+        };
+        let read = database.read().await.map_err(|error| error.to_string());
+        let kept = read.and_then(|kept| kept.ok_or_else(|| "it holds no backup".to_owned()));
+        match kept.and_then(|kept| Ok((Backup::decode(&kept.head, &kept.rows)?, kept))) {
+            Ok((backup, kept)) => {
+                notes.lines.push(format!(
+                    "The cold backup in {database} has {} tables and {} stores, as of revision {}; it was written {} s ago.",
+                    backup.image.tables.len(),
+                    backup.image.stores.len(),
+                    kept.head.revision,
+                    self.0.time.wall_ms().saturating_sub(kept.written_ms) / 1000
+                ));
+                Some(backup)
+            }
+            Err(why) => {
+                notes.doubts.push(format!("the cold backup in {database} cannot be used: {why}"));
+                None
+            }
+        }
+    }
+
+    /// Until those that answer name no other.
+    async fn ask_stores(&self, sources: &mut Sources, named: Vec<String>) {
+        let mut asked = BTreeSet::new();
+        loop {
+            let known = sources.addresses().into_iter().chain(named.clone());
+            let due: Vec<String> = known.filter(|address| asked.insert(address.clone())).collect();
+            if due.is_empty() {
+                return;
+            }
+            let calls: Vec<_> = due.into_iter().map(|address| self.0.peers.stock(address)).collect();
+            let answers: Vec<_> = stream::iter(calls).buffer_unordered(STORES_AT_ONCE).collect().await;
+            sources.stocks.extend(answers.into_iter().flatten());
+        }
+    }
+
+    /// On the leader, once metadata is back: a person gives up what no store has brought.
+    pub(super) async fn accept_data_loss(
+        &self,
+        request: &v1::RecoverMetaRequest,
+    ) -> Result<v1::RecoverMetaResponse, v1::Error> {
+        if self.leading().is_err() {
+            let leader = Some(self.leader_address()).filter(|address| !address.is_empty());
+            return Err(conflict(
+                leader.map_or("metadata has no leader; bring it back first".into(), |address| {
+                    format!("the member at {address} leads: give this command there")
+                }),
+            ));
+        }
+        let (state, name) = (self.machine().read(State::clone), &request.accept_data_loss);
+        let missing = || wire_error(ErrorCode::TableNotFound, format!("there is no table {name}"));
+        let table_id = state.live_table(name).ok_or_else(missing)?.table_id;
+        let holes = state.holes(table_id).into_iter().filter_map(|record| record.shard.clone());
+        let details: Vec<v1::Finding> = holes.map(|hole| given_up(name, hole)).collect();
+        if details.is_empty() {
+            return Err(conflict(format!("table {name} has no hole; nothing needs to be given up")));
+        }
+        if request.confirmed {
+            tracing::warn!(table = name, reason = request.reason, "keys are given up");
+            let op = Some(Op::FillHoles(v1::FillHoles { table_id }));
+            let command =
+                v1::MetaCommand { control_lease: state.control_lease().epoch, op, ..Default::default() };
+            self.propose(command).await.map_err(|error| self.refusal(&error))?.error.map_or(Ok(()), Err)?;
+        }
+        let line = format!(
+            "Table {name} gets an empty shard for each of its {} holes. What a store brings of these keys later stays on \
+             it, and is never served.",
+            details.len()
+        );
+        Ok(v1::RecoverMetaResponse { findings: vec![line], details, error: None })
+    }
+}
+
+impl Notes {
+    fn sum_up(&mut self, state: &State, findings: &[v1::Finding], answered: usize) {
+        let count = |kind: &str| findings.iter().filter(|finding| finding.kind == kind).count();
+        let holes = count(HOLE);
+        self.lines.push(format!("{answered} stores answer, {} do not.", count("MissingStore")));
+        self.lines.push(format!(
+            "Metadata comes back with {} tables and {} shards; {} shards lack a majority, and there are {holes} holes.",
+            state.tables().count(),
+            state.shard_count() - holes,
+            count("NoQuorum")
+        ));
+        if holes > 0 {
+            self.doubts.push(format!(
+                "there are {holes} holes, whose keys are neither read nor written until their stores are back, or \
+                 --accept-data-loss gives them up"
+            ));
+        }
+    }
+}
+
+fn given_up(table: &str, hole: v1::Shard) -> v1::Finding {
+    let (kind, message) = (HOLE.into(), "no store has brought these keys".into());
+    v1::Finding {
+        kind,
+        message,
+        table: table.into(),
+        shard_id: hole.shard_id,
+        range: hole.range,
+        store_ids: Vec::new(),
+    }
+}
+
+fn conflict(why: String) -> v1::Error {
+    wire_error(ErrorCode::Conflict, why)
+}

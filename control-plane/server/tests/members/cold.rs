@@ -1,0 +1,135 @@
+//! The cold backup, in SQLite and in a real PostgreSQL: what is written, and who may.
+//!
+//! Without PostgreSQL that test says aloud that it is skipped; where UNDB_REQUIRE_ALL is set it fails instead.
+
+#[path = "../../../../e2e/src/harness/postgres.rs"]
+mod postgres;
+
+use postgres::{PASSWORD, Postgres};
+use undb_meta::State;
+use undb_meta::cold::{self, Backup};
+use undb_proto::v1;
+use undb_server::meta::cold::{ColdError, Database, Writer};
+
+fn table(table_id: u64, spec: &str) -> v1::TableRecord {
+    v1::TableRecord { table_id, name: format!("t{table_id}"), spec_json: spec.into(), ..Default::default() }
+}
+
+fn state(cluster_id: &str, history: u64, (incarnation, revision): (u32, u64), tables: u64) -> State {
+    let cluster =
+        v1::ClusterRecord { cluster_id: cluster_id.into(), history, incarnation, ..Default::default() };
+    let tables = (1..=tables).map(|id| table(id, "{}")).collect();
+    let image =
+        v1::MetaImage { format_version: 1, revision, cluster: Some(cluster), tables, ..Default::default() };
+    State::from_image(image).expect("whole")
+}
+
+fn after(state: &State, change: v1::MetaChange) -> State {
+    let mut next = state.clone();
+    next.absorb(state.revision() + 1, change);
+    next
+}
+
+async fn assert_holds(database: &Database, state: &State) -> Backup {
+    let kept = database.read().await.expect("read").expect("a backup");
+    assert_eq!((&kept.head, cold::differences(&kept.rows, state).len()), (&cold::Head::of(state), 0));
+    let backup = Backup::decode(&kept.head, &kept.rows).expect("whole");
+    assert_eq!(backup.image.tables.len(), state.tables().count());
+    assert!(backup.image.tables.iter().all(|table| state.table(table.table_id) == Some(table)));
+    backup
+}
+
+/// Gives what the database holds in the end, and its writer.
+async fn writes_what_changed_and_only_for_its_owner(database: &Database) -> (State, Writer) {
+    assert!(database.read().await.expect("read").is_none());
+    let (mut first, mut second) = (Writer::new(database.clone()), Writer::new(database.clone()));
+    let begun = state("c", 7, (1, 10), 100);
+    assert_eq!(first.write(&begun, 0).await, Ok(101));
+    let change =
+        v1::MetaChange {
+            tables: vec![table(5, "{\"ü\":1}")], deleted_tables: vec![6], ..Default::default()
+        };
+    let changed = after(&begun, change);
+    assert!(!first.is_behind(&after(&begun, v1::MetaChange::default())) && first.is_behind(&changed));
+    assert_eq!(first.write(&changed, 0).await, Ok(2));
+    assert_holds(database, &changed).await;
+
+    // Another leads, and then the first again, which has not seen what that wrote.
+    let made = after(&changed, v1::MetaChange { tables: vec![table(200, "{}")], ..Default::default() });
+    assert_eq!(second.write(&made, 0).await, Ok(1));
+    let purged = after(&made, v1::MetaChange { deleted_tables: vec![200], ..Default::default() });
+    assert_eq!(first.write(&purged, 0).await, Ok(1));
+
+    let others = [
+        (made, "newer metadata"),
+        (state("other", 7, (9, 999), 1), "backup of cluster c"),
+        (state("c", 8, (9, 999), 1), "began empty"),
+    ];
+    for (other, why) in others {
+        let refused = second.write(&other, 0).await;
+        assert!(
+            matches!(&refused, Err(ColdError::Refused(said)) if said.contains(why)),
+            "{why}: {refused:?}"
+        );
+        assert_holds(database, &purged).await;
+    }
+
+    // Restored from an older copy: what it has forgotten stays.
+    let restored = state("c", 7, (2, 5), 90);
+    first.write(&restored, 0).await.expect("a later incarnation");
+    assert_eq!(assert_holds(database, &restored).await.left_over.tables.len(), 10);
+    assert!(matches!(second.write(&purged, 0).await, Err(ColdError::Refused(_))));
+    (restored, first)
+}
+
+#[tokio::test]
+async fn sqlite_gets_what_changed_and_no_older_or_foreign_writer_overwrites_it() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let url = format!("sqlite:{}", dir.path().join("cold ?#%41.sqlite").display());
+    writes_what_changed_and_only_for_its_owner(&Database::at(&url, None).expect("a file")).await;
+    assert_eq!(std::fs::read_dir(dir.path()).expect("there").count(), 1, "the file of that very name");
+}
+
+#[tokio::test]
+async fn postgresql_gets_the_same_and_catches_up_after_a_crash() {
+    let Some(postgres) = Postgres::start().expect("it starts") else {
+        assert!(std::env::var_os("UNDB_REQUIRE_ALL").is_none(), "PostgreSQL is not installed");
+        return eprintln!("SKIPPED: PostgreSQL is not installed");
+    };
+    let database = Database::at(&postgres.url(), Some(&postgres.password_file())).expect("a URL");
+    let (state, mut writer) = writes_what_changed_and_only_for_its_owner(&database).await;
+
+    // A transaction that fails half way leaves nothing: PostgreSQL has no text with a zero byte.
+    let tables = vec![table(1, "{\"new\":1}"), table(2, "\0")];
+    let failed = writer.write(&after(&state, v1::MetaChange { tables, ..Default::default() }), 0).await;
+    assert!(matches!(failed, Err(ColdError::Away(_))), "{failed:?}");
+    assert_holds(&database, &state).await;
+
+    postgres.stop().expect("stopped");
+    let later = after(&state, v1::MetaChange { tables: vec![table(300, "{}")], ..Default::default() });
+    assert!(matches!(writer.write(&later, 0).await, Err(ColdError::Away(_))));
+    postgres.resume().expect("started");
+    assert_eq!(writer.write(&later, 0).await, Ok(1));
+    assert_holds(&database, &later).await;
+
+    std::fs::write(postgres.password_file(), format!("{PASSWORD}x")).expect("written");
+    let denied = database.read().await.expect_err("a wrong password").to_string();
+    assert!(denied.contains("authentication failed") && !denied.contains(&PASSWORD[..6]), "{denied}");
+}
+
+#[test]
+fn a_url_with_a_password_is_refused_and_not_repeated() {
+    let urls = [
+        "postgres://u:s3cret@h/d",
+        "postgres://u@h/d?password=s3cret",
+        "postgres://u@h/d?sslPassword=s3cret",
+        "postgres://u:12/s3cret@h/d",
+        "postgres://u:s3cret#@h/d",
+        "mysql://u:s3cret@h/d",
+    ];
+    for url in urls {
+        let config = undb_server::meta::Config { cold_backup_url: Some(url.into()), ..Default::default() };
+        let refused = config.validate().expect_err(url).to_string();
+        assert!(refused.contains("cold_backup_url") && !refused.contains("s3cret"), "{refused}");
+    }
+}

@@ -1,0 +1,70 @@
+//! The `Inventory` service: all that this store knows of the cluster, for whoever rebuilds metadata that is lost.
+
+use crate::replica::Replica;
+use crate::store::Store;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use tonic::{Request, Response, Status};
+use undb_proto::v1::{self, ErrorCode};
+use undb_proto::wire_error;
+
+/// The service.
+pub struct InventoryService {
+    pub(crate) store: Arc<Store>,
+}
+
+#[tonic::async_trait]
+impl v1::inventory_server::Inventory for InventoryService {
+    async fn take_stock(&self, _request: Request<v1::Empty>) -> Result<Response<v1::Stock>, Status> {
+        let store = self.store.clone();
+        let taken = tokio::task::spawn_blocking(move || take(&store)).await;
+        taken.map(Response::new).map_err(|error| Status::internal(error.to_string()))
+    }
+}
+
+/// Blocks.
+fn take(store: &Store) -> v1::Stock {
+    let has_opened = store.lifecycle.has_opened.load(Ordering::Acquire);
+    let replicas = store.all().iter().map(|replica| stocked(replica)).collect();
+    // IMPORTANT: one before they are gathered, the other after. Replicas that are not open would look lost.
+    if !has_opened || store.lifecycle.closing.is_cancelled() {
+        let error = Some(wire_error(ErrorCode::RecoveryInProgress, "the store starts or ends"));
+        return v1::Stock { error, ..Default::default() };
+    }
+    let seen = *store.home.authority.lock();
+    let (addresses, seen_revision) = store.addresses.all();
+    v1::Stock {
+        error: None,
+        cluster_id: store.names.cluster_id.clone(),
+        store_id: store.names.store_id,
+        uuid: store.names.uuid.clone(),
+        address: store.names.address.clone(),
+        zone: store.config.zone.clone(),
+        store_cluster: store.config.store_cluster.clone(),
+        seen_incarnation: seen.incarnation,
+        seen_control_lease: seen.control_lease,
+        seen_revision,
+        level_kept: store.home.level.kept(),
+        clock_ms: store.clock.now_ms(),
+        addresses,
+        replicas,
+    }
+}
+
+fn stocked(replica: &Replica) -> v1::StockedReplica {
+    let mut report = replica.report();
+    // Also where its parent has a fault, which heartbeats say instead: its split may never have happened.
+    report.is_unborn |= replica.unborn().is_some();
+    let applied = replica.serving().map(|open| *open.machine.options.lock()).unwrap_or_default();
+    report.options_revision = applied.revision;
+    let made = replica.descriptor.lock().clone();
+    let partitioning = if made.hash { v1::Partitioning::Hash } else { v1::Partitioning::Range };
+    let options = v1::TableOptions {
+        name: made.table_name,
+        ttl_ms: applied.ttl_ms_or(made.ttl_ms),
+        engine: made.engine,
+        threshold_bytes: made.threshold_bytes,
+        partitioning: partitioning as i32,
+    };
+    v1::StockedReplica { report: Some(report), options: Some(options) }
+}
