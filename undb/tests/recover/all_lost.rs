@@ -6,10 +6,11 @@
 mod postgres;
 
 use super::{Cluster, TABLE};
-use crate::harness::Ran;
 use crate::harness::roles::Roles;
+use crate::harness::{Dev, Ran, undb, until};
 use postgres::{PASSWORD, Postgres};
 use serde_json::Value;
+use std::io::{Read, Write};
 
 const ROLES: [&str; 7] = ["meta-1", "control", "router", "access", "store", "store-2", "store-3"];
 
@@ -17,7 +18,8 @@ impl Cluster {
     /// One member with these lines in its configuration. Stores 2 and 3 are of StoreClusters of their own.
     fn start_with_backup(roles: Roles, backup: &str) -> Self {
         let address = |name| (name, undb_runtime::listen::unused_address().expect("a free port").to_string());
-        let mut cluster = Self { roles, addresses: ROLES.into_iter().map(address).collect() };
+        let mut cluster =
+            Self { roles, addresses: ROLES.into_iter().chain(["metrics"]).map(address).collect() };
         for name in ROLES {
             let at = |name: &str| format!("{:?}", cluster.addresses[name]);
             let (dir, meta) = (cluster.roles.file(name), format!("meta = [{}]", at("meta-1")));
@@ -36,7 +38,8 @@ impl Cluster {
                 let file = cluster.roles.write("class.yaml", &(class + "spec: {replicas: 1}\n"));
                 cluster.good(&["apply", "-f", &file]);
             }
-            cluster.roles.start(name);
+            let metrics = [("UNDB_ADMIN", &cluster.addresses["metrics"][..])];
+            cluster.roles.start_with(name, if name == "meta-1" { &metrics[..] } else { &[] });
         }
         cluster
     }
@@ -47,6 +50,15 @@ impl Cluster {
         let file = self.roles.write("table.yaml", &text);
         self.good(&["apply", "-f", &file]);
         self.good(&["kv", "put", "--table", table, "key", table]);
+    }
+
+    fn lag_seconds(&self) -> f64 {
+        let mut stream = std::net::TcpStream::connect(&self.addresses["metrics"]).expect("it listens");
+        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("asked");
+        let mut page = String::new();
+        stream.read_to_string(&mut page).expect("answered");
+        let lag = page.lines().find_map(|line| line.strip_prefix("undb_meta_cold_backup_lag_seconds "));
+        lag.expect("a gauge").parse().expect("a number")
     }
 
     fn assert_has_its_key(&mut self, table: &str) {
@@ -75,8 +87,10 @@ fn all_is_lost(mut cluster: Cluster, away: impl Fn(), back: impl Fn()) {
     cluster.until(copy, |_| std::path::Path::new(&stale).exists());
 
     // Nothing waits for the database.
+    until("the backup has no lag", || cluster.lag_seconds() == 0.0);
     away();
     cluster.make("unknown", "partitioning: {type: hash, shards: 2}");
+    until("the lag shows", || cluster.lag_seconds() > 0.0);
     assert_ne!(cluster.run(&["meta", "verify-backup"]).code, 0);
     cluster.lose_disk("meta-1");
     cluster.roles.kill("store-2");
@@ -149,4 +163,24 @@ fn all_metadata_comes_back_from_postgresql_and_the_stores() {
     let backup = format!("cold_backup_url = {url:?}\ncold_backup_password_file = {password_file:?}");
     let cluster = Cluster::start_with_backup(Roles::new(), &backup);
     all_is_lost(cluster, || postgres.stop().expect("stopped"), || postgres.resume().expect("started"));
+}
+
+/// Its stores start behind its metadata, so none answers, and every table is a hole until they are there.
+#[test]
+fn undb_dev_keeps_a_backup_and_comes_back_from_it() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let (data, config) = (dir.path().join("data"), dir.path().join("meta.toml"));
+    let dev = Dev::start(&data);
+    dev.good(&["kv", "put", "ada", "1815"]);
+    until("the backup is as metadata", || dev.run(&["meta", "verify-backup"]).code == 0);
+    let [api, resp, http] = [dev.api.clone(), dev.resp.clone(), dev.http.clone()];
+    dev.stop();
+    std::fs::remove_dir_all(data.join("control")).expect("its metadata");
+    std::fs::write(&config, format!("listen = {api:?}")).expect("written");
+    let args = ["meta", "recover", "--config", config.to_str().expect("text"), "--yes", "--reason", "dev"];
+    let dev = std::thread::scope(|scope| {
+        scope.spawn(|| until("it is rebuilt", || undb(&args).code == 0));
+        Dev::start_at(&data, [&api, &resp, &http], &[])
+    });
+    assert_eq!(dev.good(&["kv", "get", "ada"]), "1815");
 }

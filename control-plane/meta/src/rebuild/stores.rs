@@ -98,8 +98,7 @@ fn missing(store: &v1::StoreRecord) -> v1::Finding {
     let id = store.store_id;
     let place = if store.address.is_empty() { "an address that nobody knows" } else { &store.address };
     let message = format!(
-        "store {id} at {place} does not answer; if its disk exists, start it, and if it has moved name it with --store. It \
-         may also come back later"
+        "store {id} at {place} does not answer; if its disk exists, start it. It may also come back later"
     );
     v1::Finding { store_ids: vec![id], ..finding("MissingStore", message) }
 }

@@ -99,6 +99,7 @@ impl Part {
 /// Opens the directory, and spawns what joins the group and keeps it going.
 pub(crate) async fn open(config: Config, shell: &Shell, fs: Arc<dyn Fs>) -> Result<Part, ServerError> {
     config.validate()?;
+    let config = cold::with_cluster_id(config, &*fs).await?;
     let opening = config.clone();
     let (directory, machine, log) = tokio::task::spawn_blocking(move || open_files(&opening, fs))
         .await

@@ -217,3 +217,69 @@ fn given_up(table: &str, hole: v1::Shard) -> v1::Finding {
 fn conflict(why: String) -> v1::Error {
     wire_error(ErrorCode::Conflict, why)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Config, open};
+    use super::*;
+    use crate::running::Bound;
+    use std::path::Path;
+    use std::sync::Arc;
+    use std::time::Duration;
+    use undb_runtime::Shutdown;
+    use undb_vfs::SimFs;
+
+    /// One life of a member that waits unless it has metadata: `work`, then the power fails.
+    async fn live<T>(dir: &Path, seed: u64, work: impl AsyncFnOnce(&MetaService, &SimFs) -> T) -> T {
+        let shutdown = Shutdown::new(Duration::from_secs(5));
+        let bound = Bound::open("127.0.0.1:0", &None, [&None, &None], &None, shutdown.clone()).await;
+        let (shell, fs) = (bound.expect("a port").shell, SimFs::new(dir));
+        let config = Config {
+            dir: dir.join("meta"),
+            cluster_id: Some("c".into()),
+            begun_file: Some(dir.into()),
+            ..Config::default()
+        };
+        let part = open(config, &shell, Arc::new(fs.clone())).await.expect("it starts");
+        let outcome = work(&part.service, &fs).await;
+        fs.crash(seed);
+        shutdown.begin();
+        let _of_the_crash = shell.tasks.join().await;
+        outcome
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_crash_at_any_step_leaves_a_member_that_waits_or_one_that_has_it_all() {
+        let store = v1::Stock { cluster_id: "c".into(), store_id: 7, uuid: "u".into(), ..Default::default() };
+        let sources = Sources { cluster_id: "c".into(), stocks: vec![store], ..Default::default() };
+        let state = rebuild(&sources).expect("rebuilt").state;
+        for step in 0.. {
+            let dir = tempfile::tempdir().expect("a directory");
+            let was_done = live(dir.path(), step, async |service, fs| {
+                fs.crash_at(fs.ops() + step);
+                let begun = service.begin_rebuilt(state.clone());
+                let crashed = async {
+                    while !fs.crashed() {
+                        tokio::time::sleep(Duration::from_millis(5)).await;
+                    }
+                };
+                tokio::select! {
+                    begun = begun => begun.is_ok(),
+                    () = crashed => false,
+                }
+            })
+            .await;
+            live(dir.path(), step, async |service, _| {
+                if service.replica().group.is_none() {
+                    assert!(!was_done, "step {step}: it was answered, and is lost");
+                    service.begin_rebuilt(state.clone()).await.expect("a person asks again");
+                }
+                assert!(service.machine().read(|now| now.store(7).is_some()), "step {step}");
+            })
+            .await;
+            if was_done {
+                return assert!(step > 5, "it writes an image, a log and its identity");
+            }
+        }
+    }
+}

@@ -7,7 +7,9 @@ mod database;
 
 pub use database::{ColdError, Database, Kept, Writer};
 
+use super::Config;
 use super::service::MetaService;
+use crate::ServerError;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -17,6 +19,7 @@ use undb_meta::{Feature, State};
 use undb_proto::v1::{self, ErrorCode, meta_command::Op};
 use undb_proto::wire_error;
 use undb_runtime::Backoff;
+use undb_vfs::Fs;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const RETRY_FIRST: Duration = Duration::from_millis(200);
@@ -67,6 +70,29 @@ impl Cold {
     }
 }
 
+/// A new directory whose configuration names no cluster is of the one in the backup: it can be rebuilt as nothing else.
+pub(super) async fn with_cluster_id(config: Config, fs: &dyn Fs) -> Result<Config, ServerError> {
+    let is_new = matches!(fs.exists(&config.dir.join("identity.json")), Ok(false));
+    let is_nameless = config.cluster_id.as_ref().is_none_or(String::is_empty);
+    match config.cold_backup()? {
+        Some(database) if is_new && is_nameless => {
+            Ok(Config { cluster_id: kept_cluster(&database).await, ..config })
+        }
+        Some(_) | None => Ok(config),
+    }
+}
+
+/// Whose backup it holds; none: nobody's, or it does not say.
+async fn kept_cluster(database: &Database) -> Option<String> {
+    let problem = match tokio::time::timeout(ASK_WITHIN, database.read()).await {
+        Ok(Ok(kept)) => return kept.map(|kept| kept.head.cluster_id),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "no answer in time".into(),
+    };
+    tracing::warn!(%database, problem, "cold backup not asked whether there was metadata");
+    None
+}
+
 impl MetaService {
     /// Why this directory, which is empty, must not begin a group; none: it may. A database that is away does not keep a
     /// new cluster from starting: `begun_file` is the guard that needs nobody.
@@ -75,15 +101,7 @@ impl MetaService {
             return Some(why);
         }
         let database = self.0.cold.database.as_ref()?;
-        let kept = match tokio::time::timeout(ASK_WITHIN, database.read()).await {
-            Ok(Ok(kept)) => kept?,
-            failed => {
-                let problem = failed.ok().and_then(Result::err).map(|error| error.to_string());
-                tracing::warn!(%database, problem, "cold backup not asked whether there was metadata");
-                return None;
-            }
-        };
-        let theirs = &kept.head.cluster_id;
+        let theirs = &kept_cluster(database).await?;
         let named = self.0.config.cluster_id.as_ref().filter(|id| !id.is_empty());
         named.is_none_or(|ours| ours == theirs).then(|| {
             format!(
