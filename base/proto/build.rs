@@ -8,6 +8,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "store",
         "migration",
         "recovery",
+        "intercept",
         "meta",
         "control",
         "router",

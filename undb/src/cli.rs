@@ -38,6 +38,8 @@ pub enum Command {
     Undelete(undelete::Args),
     Status(status::Args),
     Explain(explain::Args),
+    Mode(crate::command::intercept::ModeArgs),
+    Allow(crate::command::intercept::AllowArgs),
     /// Place nothing new on a store
     Cordon(cordon::Args),
     /// Let a store take replicas and leaders again; cancels a drain

@@ -41,6 +41,7 @@ fn a_quota_refuses_says_why_and_ends_when_it_is_taken_away() {
         dev.run(&["status"]).text().contains("table default: the hot key `small` gets")
     });
 
+    dev.good(&["allow", "quota_below_use", "--table", "default", "--reason", "to see it full"]);
     apply(&dev, "{bytes: 50k}");
     until("a refused put", || dev.run(&["kv", "put", "more", "v"]).stderr.contains("reached its quota"));
     assert!(dev.good(&["describe", "table", "default"]).contains("state: Full"));

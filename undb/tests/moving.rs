@@ -90,6 +90,7 @@ fn a_table_moves_pauses_and_comes_back_and_only_its_spec_says_where_it_belongs()
         (Some("small"), [0, 6, 0])
     );
 
+    dev.good(&["allow", "one_copy", "--table", "t", "--reason", "a test"]);
     // An edited Table begins a move that a TableMigration takes over, and an old one moves nothing back.
     apply(&dev, dir, &table("{storeCluster: default, ttlSeconds: 3600, replication: {factor: 1}}"));
     assert!(apply(&dev, dir, &migration).contains("unchanged"));

@@ -139,6 +139,10 @@ impl Cluster {
 
     /// Gives the table a quota that it is over, or none, and waits until both shards refuse writes, or take them.
     async fn hold_to(&self, client: &Client, table: &str, store_cluster: &str, quota: Value) {
+        if !quota.is_null() {
+            let admin = client.admin();
+            admin.allow(v1::Rule::QuotaBelowUse, table, "a test", "to see it full").await.expect("allowed");
+        }
         self.apply("Table", table, json!({"storeCluster": store_cluster, "quota": quota})).await;
         for key in ["a", "z"] {
             eventually(&format!("{table} with the quota {quota}"), async || {

@@ -269,6 +269,7 @@ fn every_function_that_the_map_names_is_there() {
 #[test]
 fn every_test_that_a_scenario_names_is_there() {
     assert_functions_are_there("docs/scenarios.md");
+    assert_functions_are_there("docs/interception.md");
 }
 
 /// The headings of a page as links name them.

@@ -32,6 +32,29 @@ pub fn wire_error(code: v1::ErrorCode, message: impl Into<String>) -> v1::Error 
     v1::Error { code: code as i32, message: message.into(), ..Default::default() }
 }
 
+impl v1::Rule {
+    /// As people and metrics name it: `goes_back`.
+    pub fn name(self) -> String {
+        self.as_str_name().trim_start_matches("RULE_").to_ascii_lowercase()
+    }
+
+    /// An error that says that this rule has stopped a change.
+    pub fn refusal(self, code: v1::ErrorCode, message: impl Into<String>) -> v1::Error {
+        v1::Error { rule: self as i32, ..wire_error(code, message) }
+    }
+}
+
+impl v1::Mode {
+    /// As people name it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Unspecified | Self::Lively => "lively",
+            Self::Steady => "steady",
+            Self::Frozen => "frozen",
+        }
+    }
+}
+
 /// What a caller does about an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {

@@ -15,6 +15,8 @@ pub enum Feature {
     Motion,
     /// The cold backup of metadata, and holes in tables.
     Recovery,
+    /// Modes, and changes that a person lets through.
+    Interception,
 }
 
 impl Feature {
@@ -23,6 +25,7 @@ impl Feature {
         match self {
             Self::Motion => 2,
             Self::Recovery => 2,
+            Self::Interception => 2,
         }
     }
 

@@ -239,6 +239,7 @@ fn command(action: &Action) -> Option<Op> {
         }
         Action::NoteSilence(op) => Op::NoteSilence(op),
         Action::Balance(op) => Op::Balance(op),
+        Action::Intercept(op) => Op::Intercept(op),
         _ => return None,
     })
 }

@@ -10,11 +10,17 @@ pub struct Reject {
     pub code: v1::ErrorCode,
     /// What a person reads.
     pub message: String,
+    /// What it is counted as, if a rule of interception has stopped it.
+    pub rule: v1::Rule,
 }
 
 impl Reject {
     pub(crate) fn new(code: v1::ErrorCode, message: impl Into<String>) -> Self {
-        Self { code, message: message.into() }
+        Self { code, message: message.into(), rule: v1::Rule::Unspecified }
+    }
+
+    pub(crate) fn by(self, rule: v1::Rule) -> Self {
+        Self { rule, ..self }
     }
 
     pub(crate) fn invalid(message: impl Into<String>) -> Self {
@@ -28,7 +34,7 @@ impl Reject {
 
 impl From<Reject> for v1::Error {
     fn from(reject: Reject) -> Self {
-        undb_proto::wire_error(reject.code, reject.message)
+        reject.rule.refusal(reject.code, reject.message)
     }
 }
 

@@ -27,7 +27,7 @@
 //! Where to start: a command -> `apply/`; a file or a wire form -> `image`; a copy -> `mirror`;
 //! what cluster control will do -> `plan/`; whether a store may be stopped -> `gate/`; whose clock counts
 //! -> `clock`; when data may go -> `destruction`; a table that moves -> `migration`; when all of it is lost -> `cold`,
-//! `rebuild/`.
+//! `rebuild/`; what is held back -> `intercept`.
 
 mod apply;
 mod check;
@@ -40,6 +40,7 @@ pub mod gate;
 mod id_map;
 mod image;
 mod index;
+pub mod intercept;
 pub mod migration;
 mod mirror;
 pub mod plan;

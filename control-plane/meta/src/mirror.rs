@@ -49,6 +49,9 @@ impl State {
         if let Some(workers) = change.workers {
             self.workers = workers;
         }
+        if let Some(interception) = change.interception {
+            self.interception = interception;
+        }
         if let Some(cluster) = change.cluster {
             self.cluster = cluster;
         }

@@ -26,3 +26,11 @@ mod sealed;
 
 pub use error::ServerError;
 pub use running::{Running, ServerRole};
+
+/// Counts a change that a rule has stopped; `place` is `control` or `router`.
+fn count_intercepted(place: &'static str, rule: undb_proto::v1::Rule) {
+    if rule != undb_proto::v1::Rule::Unspecified {
+        metrics::counter!("undb_intercepted_changes_total", "place" => place, "rule" => rule.name())
+            .increment(1);
+    }
+}

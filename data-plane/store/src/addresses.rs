@@ -1,14 +1,38 @@
 //! Where other stores are: the newest address that cluster control named for each.
+//!
+//! It is kept in addresses.json, for a start while control is away. The members of a group name addresses too, but those
+//! of the day when they became members. The file is a hint: control's first answer puts it right.
 
+use crate::directory::sealed;
+use crate::error::StoreError;
+use crate::store::Store;
 use parking_lot::RwLock;
-use std::collections::HashMap;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, HashMap};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
 use undb_proto::v1::{StoreRecord, StoreState};
+use undb_vfs::Fs;
+
+const NAME: &str = "addresses.json";
+const FORMAT_VERSION: u32 = 1;
+/// While a cluster starts, every heartbeat brings a new store.
+const WRITE_EVERY: Duration = Duration::from_secs(1);
+
+#[derive(Serialize, Deserialize)]
+struct File {
+    format_version: u32,
+    stores: BTreeMap<u64, String>,
+}
 
 /// The address book of this store. It only learns: when control is away, the last one stays.
 #[derive(Debug, Default)]
 pub struct Addresses {
     // Leaf lock.
     known: RwLock<HashMap<u64, Known>>,
+    changed: Notify,
 }
 
 #[derive(Debug)]
@@ -18,6 +42,26 @@ struct Known {
 }
 
 impl Addresses {
+    /// As the last run left it; empty if that cannot be read. Blocks.
+    pub fn read(fs: &dyn Fs, dir: &Path) -> Self {
+        let file = sealed::read::<File>(fs, &dir.join(NAME), FORMAT_VERSION).unwrap_or_else(|error| {
+            tracing::warn!(%error, "addresses of other stores not read; they wait for cluster control");
+            None
+        });
+        // Older than whatever control says, also after its revisions went back.
+        let known = |(id, address): (u64, String)| (id, Known { address, revision: 0 });
+        let known = file.into_iter().flat_map(|file| file.stores).map(known).collect();
+        Self { known: RwLock::new(known), changed: Notify::new() }
+    }
+
+    /// Blocks.
+    fn write(&self, fs: &dyn Fs, dir: &Path) -> Result<(), StoreError> {
+        let stores = self.known.read().iter().map(|(id, known)| (*id, known.address.clone())).collect();
+        let (bytes, path) =
+            (sealed::encode(&File { format_version: FORMAT_VERSION, stores })?, dir.join(NAME));
+        undb_vfs::write_file_atomic(fs, &path, &bytes).map_err(|source| StoreError::Io { path, source })
+    }
+
     /// Takes over what a heartbeat's answer says; an older revision changes nothing.
     pub fn learn(&self, stores: &[StoreRecord]) {
         let mut known = self.known.write();
@@ -27,11 +71,15 @@ impl Addresses {
                 continue;
             }
             if store.state() == StoreState::StoreRemoved || store.address.is_empty() {
-                known.remove(&store.store_id);
+                if known.remove(&store.store_id).is_some() {
+                    self.changed.notify_one();
+                }
                 continue;
             }
             let entry = Known { address: store.address.clone(), revision: store.revision };
-            known.insert(store.store_id, entry);
+            if known.insert(store.store_id, entry).is_none_or(|old| old.address != store.address) {
+                self.changed.notify_one();
+            }
         }
     }
 
@@ -45,6 +93,22 @@ impl Addresses {
     /// The newest address of a store.
     pub fn get(&self, store: u64) -> Option<String> {
         self.known.read().get(&store).map(|k| k.address.clone())
+    }
+}
+
+impl Store {
+    /// Writes the address book down whenever it has changed, until the end.
+    pub(crate) async fn keep_addresses(self: Arc<Self>) {
+        let closing = &self.lifecycle.closing;
+        while closing.run_until_cancelled(self.addresses.changed.notified()).await.is_some() {
+            let store = self.clone();
+            let write = move || store.addresses.write(&*store.home.fs, &store.home.dir);
+            if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
+                tracing::debug!(%error, "addresses of other stores not kept");
+                self.addresses.changed.notify_one();
+            }
+            closing.run_until_cancelled(tokio::time::sleep(WRITE_EVERY)).await;
+        }
     }
 }
 
@@ -69,6 +133,20 @@ mod tests {
         book.learn(&[record(1, "old:1", 4), record(2, "b:1", 1)]);
         assert_eq!(book.get(1).as_deref(), Some("new:1"));
         assert_eq!(book.get(2).as_deref(), Some("b:1"));
+    }
+
+    #[test]
+    fn the_book_outlives_a_restart_gives_way_to_control_and_a_damaged_one_is_empty() {
+        let (dir, fs) = (tempfile::tempdir().expect("tempdir"), undb_vfs::OsFs::default());
+        let book = Addresses::read(&fs, dir.path());
+        book.learn(&[record(1, "moved:1", 5)]);
+        book.write(&fs, dir.path()).expect("written");
+        let book = Addresses::read(&fs, dir.path());
+        assert_eq!(book.get(1).as_deref(), Some("moved:1"));
+        book.learn(&[record(1, "restored:1", 1)]);
+        assert_eq!(book.get(1).as_deref(), Some("restored:1"));
+        std::fs::write(dir.path().join(NAME), b"{").expect("writable");
+        assert_eq!(Addresses::read(&fs, dir.path()).get(1), None);
     }
 
     #[test]

@@ -5,14 +5,14 @@ use crate::directory::{AuthoritySeen, Descriptor, ReplicaState};
 use crate::replica::{Open, Replica};
 use crate::store::{Store, engine_kind, log_is_empty};
 use crate::trash::Trashed;
-use crate::wire::raft_error;
+use crate::wire::{intercepted, raft_error};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
-use undb_proto::v1::ErrorCode;
+use undb_proto::v1::{ErrorCode, Rule};
 use undb_proto::{v1, wire_error};
 use undb_raft::{GroupStatus, Member, RaftError};
 use undb_types::{GroupId, KeyRange, ReplicaId, ShardId};
@@ -140,10 +140,11 @@ impl Store {
             authority.ok_or_else(|| wire_error(ErrorCode::InvalidArgument, "the call names no authority"))?;
         if a.cluster_id != self.names.cluster_id {
             let message = format!("this store belongs to cluster {}", self.names.cluster_id);
-            return Err(wire_error(ErrorCode::ClusterMismatch, message));
+            return Err(intercepted(Rule::OtherCluster, ErrorCode::ClusterMismatch, message));
         }
         if a.store_id != self.names.store_id {
-            return Err(wire_error(
+            return Err(intercepted(
+                Rule::OtherStore,
                 ErrorCode::StoreMismatch,
                 format!("this is store {}", self.names.store_id),
             ));
@@ -413,7 +414,7 @@ impl Store {
             || status.lag(to).is_none_or(|lag| lag > CAUGHT_UP_LAG_MAX)
         {
             let message = format!("replica {} is not caught up", request.to_replica_id);
-            return Err(wire_error(ErrorCode::Conflict, message));
+            return Err(intercepted(Rule::LaggingLeader, ErrorCode::Conflict, message));
         }
         open.group.transfer_leader(request.to_replica_id).await.map_err(raft_error)
     }
@@ -446,7 +447,10 @@ fn refuse_older_epoch(request: &v1::DestroyReplicaRequest, shard: &v1::Shard) ->
         return Ok(());
     }
     let message = format!("the order's epoch {claimed:?} is older than the replica's {ours:?}");
-    Err(v1::Error { shards: vec![shard.clone()], ..wire_error(ErrorCode::EpochNotMatch, message) })
+    Err(v1::Error {
+        shards: vec![shard.clone()],
+        ..intercepted(Rule::GoesBack, ErrorCode::EpochNotMatch, message)
+    })
 }
 
 fn is_reached(
@@ -482,7 +486,7 @@ fn refuse_without_quorum(status: &GroupStatus, voters: &BTreeMap<u64, Member>, a
     }
     let message =
         format!("only {count} of {} wanted voters are caught up; {quorum} are needed", voters.len());
-    Err(wire_error(ErrorCode::Conflict, message))
+    Err(intercepted(Rule::NoQuorum, ErrorCode::Conflict, message))
 }
 
 #[cfg(test)]
@@ -534,7 +538,7 @@ mod tests {
     fn removing_a_healthy_voter_while_another_is_dead_is_refused() {
         let status = leader(&[1, 2, 3], &[(2, Some(5000), Some(10)), (3, Some(100), None)]);
         let error = refuse_without_quorum(&status, &members(&[1, 3]), ACK_MAX).expect_err("refused");
-        assert_eq!(error.code(), ErrorCode::Conflict);
+        assert_eq!((error.code(), error.rule()), (ErrorCode::Conflict, Rule::NoQuorum));
         assert!(refuse_without_quorum(&status, &members(&[1, 2]), ACK_MAX).is_ok());
     }
 

@@ -49,10 +49,10 @@ impl Arrivals {
                 "this store has room for {} bytes, and the copies that it would receive have {needed}; free space, or add stores",
                 budget.bytes
             );
-            return Err(wire_error(
-                if coming.is_empty() { ErrorCode::DiskFull } else { ErrorCode::ServerBusy },
-                message,
-            ));
+            return Err(match coming.is_empty() {
+                true => crate::wire::intercepted(v1::Rule::FullDisk, ErrorCode::DiskFull, message),
+                false => wire_error(ErrorCode::ServerBusy, message),
+            });
         }
         let announced = Arc::new(());
         coming.insert(id, (bytes, Arc::downgrade(&announced)));

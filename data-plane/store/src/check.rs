@@ -4,8 +4,9 @@
 //! In this order: cluster, store, shard, epoch, range. Of the epoch only the version counts: who the members
 //! are does not matter to a reader of the right leader.
 
+use crate::wire::intercepted;
 use bytes::Bytes;
-use undb_proto::v1::{ErrorCode, Header};
+use undb_proto::v1::{ErrorCode, Header, Rule};
 use undb_proto::{v1, wire_error};
 use undb_types::{BATCH_LEN_MAX, KeyRange};
 
@@ -16,10 +17,14 @@ pub const GET_BYTES_MAX: usize = 32 << 20;
 pub fn check_store(header: &Header, cluster_id: &str, store_id: u64) -> Result<(), v1::Error> {
     if header.cluster_id != cluster_id {
         let message = format!("this store belongs to cluster {cluster_id}");
-        return Err(wire_error(ErrorCode::ClusterMismatch, message));
+        return Err(intercepted(Rule::OtherCluster, ErrorCode::ClusterMismatch, message));
     }
     if header.store_id != store_id {
-        return Err(wire_error(ErrorCode::StoreMismatch, format!("this is store {store_id}")));
+        return Err(intercepted(
+            Rule::OtherStore,
+            ErrorCode::StoreMismatch,
+            format!("this is store {store_id}"),
+        ));
     }
     Ok(())
 }

@@ -67,7 +67,7 @@ impl Home {
         if claimed < *seen {
             let message =
                 format!("authority {claimed:?} is older than {:?}, which this store has seen", *seen);
-            return Err(wire_error(ErrorCode::Fenced, message));
+            return Err(crate::wire::intercepted(v1::Rule::OldOrder, ErrorCode::Fenced, message));
         }
         if claimed > *seen {
             // Before it is obeyed: after a crash the older authority must still be refused.

@@ -111,7 +111,9 @@ pub async fn start_with(mut config: Config, env: Env, shutdown: Shutdown) -> Res
     checks.refuse_open(&listener, "listen").map_err(refuse)?;
     let address = advertised(&config, &listener)?;
     let control = Arc::new(Control::new(&config.control, credentials.clone()).map_err(refuse)?);
-    let addresses = Arc::new(Addresses::default());
+    let (fs, dir) = (directory.fs.clone(), directory.path.clone());
+    let addresses = tokio::task::spawn_blocking(move || Addresses::read(&*fs, &dir)).await;
+    let addresses = Arc::new(addresses.map_err(|e| StoreError::Internal(e.to_string()))?);
     // IMPORTANT: before a replica is opened. A copy of a directory has the votes of another store, which control asks.
     if !directory.identity.registered() || directory.identity.has_moved(&address) {
         directory = register_first(&config, directory, &control, &address, &shutdown).await?;
@@ -372,6 +374,7 @@ fn look_after(store: &Arc<Store>, control: Arc<Control>, identity: Identity, end
         ("tend", store.clone().tend().boxed()),
         ("weigh", store.clone().weigh().boxed()),
         ("shares", store.clone().keep_shares().boxed()),
+        ("addresses", store.clone().keep_addresses().boxed()),
         ("loads", store.clone().keep_loads().boxed()),
         ("collect", store.clone().collect().boxed()),
         ("compare", store.clone().compare().boxed()),

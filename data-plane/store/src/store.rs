@@ -149,7 +149,8 @@ impl Store {
         let kind = engine_kind(&descriptor.engine, &self.config)?;
         // IMPORTANT: a voter that has forgotten its votes could elect a second leader.
         if descriptor.state == ReplicaState::Started && log_is_empty(&self.log, id) {
-            return Err("its log is gone although it had one: the replica must be replaced".into());
+            let why = "its log is gone although it had one: the replica must be replaced";
+            return Err(crate::wire::intercepted(v1::Rule::LostLog, ErrorCode::Corruption, why).message);
         }
         let engine = self.engine.clone();
         let threshold = descriptor.threshold();

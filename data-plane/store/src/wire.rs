@@ -185,6 +185,13 @@ pub fn check_key(key: &Bytes, range: &KeyRange) -> Result<(), v1::Error> {
     Ok(())
 }
 
+/// Counts a change that a rule has stopped here (docs/interception.md), and says so to its sender.
+pub fn intercepted(rule: v1::Rule, code: ErrorCode, message: impl Into<String>) -> v1::Error {
+    metrics::counter!("undb_intercepted_changes_total", "place" => "store", "rule" => rule.name())
+        .increment(1);
+    rule.refusal(code, message)
+}
+
 /// For a request that a split or a merge is in the way of. The next attempt learns what has come of it.
 pub fn reshaping() -> v1::Error {
     v1::Error { retry_after_ms: 2, ..wire_error(ErrorCode::Splitting, "the shard is being split or merged") }

@@ -65,7 +65,7 @@ impl Workers {
         if let Some(partition) = partitions_in(share.partitions).find(|at| epochs[*at] > claimed) {
             let message =
                 format!("control partition {partition} has changed hands since epoch {}", share.epoch);
-            return Err(wire_error(ErrorCode::Fenced, message));
+            return Err(crate::wire::intercepted(v1::Rule::OldOrder, ErrorCode::Fenced, message));
         }
         partitions_in(share.partitions).for_each(|at| epochs[at] = claimed);
         Ok(())

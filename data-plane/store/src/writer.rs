@@ -395,5 +395,5 @@ fn ambiguous(why: &str) -> v1::Error {
 fn disk_full(whose: &str) -> v1::Error {
     let message =
         format!("the disk of {whose} is full; deletes still work: remove data, or add space or stores");
-    wire_error(ErrorCode::DiskFull, message)
+    crate::wire::intercepted(v1::Rule::FullDisk, ErrorCode::DiskFull, message)
 }

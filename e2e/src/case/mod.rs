@@ -6,6 +6,7 @@ pub mod growing;
 pub mod hostile;
 mod hurt;
 pub mod import;
+pub mod intercept;
 pub mod kill9;
 pub mod lost_disk;
 pub mod memory;
@@ -60,6 +61,8 @@ pub enum Case {
     LostDisk,
     /// All metadata members and a store lose their disks under load (50 tables, 500 shards; below 60 --seconds, 12): rebuilt from PostgreSQL and the stores, nothing acknowledged is lost
     Recover,
+    /// The cluster freezes itself, a held change is let through, everything restarts while the control plane is away, metadata forgets a table: nothing acknowledged is lost
+    Intercept,
     /// The clock of each process in turn jumps a year ahead and back: nothing goes early, and nobody is stopped
     Clocks,
     /// Random commands against redis-server and the proxy, the answers compared
@@ -124,6 +127,7 @@ impl Case {
             Case::Import => import::run(run).await,
             Case::LostDisk => lost_disk::run(run).await,
             Case::Recover => recover::run(run).await,
+            Case::Intercept => intercept::run(run).await,
             Case::Clocks => clocks::run(run).await,
             Case::RedisDiff => redis_diff::run(run).await,
             Case::RedisSuite => redis_suite::run(run).await,

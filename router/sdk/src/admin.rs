@@ -185,6 +185,20 @@ impl Admin {
         call!(self, verify_cold_backup, v1::Empty {})
     }
 
+    /// Sets how much cluster control does by itself; that also ends a freeze of its own. Who and why are written down.
+    pub async fn set_mode(&self, mode: v1::Mode, who: &str, reason: &str) -> Result<String> {
+        let (who, reason) = (who.into(), reason.into());
+        let request = v1::InterceptRequest { mode: mode as i32, who, reason, ..Default::default() };
+        Ok(call!(self, intercept, request)?.message)
+    }
+
+    /// For an hour the rule holds no change of this table. Who and why are written down.
+    pub async fn allow(&self, rule: v1::Rule, table: &str, who: &str, reason: &str) -> Result<String> {
+        let (table, who, reason) = (table.into(), who.into(), reason.into());
+        let request = v1::InterceptRequest { rule: rule as i32, table, who, reason, mode: 0 };
+        Ok(call!(self, intercept, request)?.message)
+    }
+
     /// The members of the metadata group; one that is `lost` has another, empty directory and is to be replaced.
     pub async fn meta_members(&self) -> Result<v1::MetaMembersResponse> {
         call!(self, meta_members, v1::Empty {})

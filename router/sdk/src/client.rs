@@ -11,7 +11,7 @@ use undb_runtime::{Clock, Credentials, rpc};
 
 use crate::admin::Admin;
 use crate::retry::Budget;
-use crate::route::{Cache, Discovery, LiveRoute, RouteTable, discover, resolve, subscribe};
+use crate::route::{Cache, Discovery, LiveRoute, Resolved, RouteTable, discover, resolve, subscribe};
 use crate::session::Session;
 use crate::time::ClusterTime;
 use crate::{Error, Options, Result, Table};
@@ -118,14 +118,16 @@ impl Core {
         let mut round = 0;
         let route = loop {
             let error = match resolve(self, name, None).await {
-                Ok(Some(route)) => break route,
-                Ok(None) => Error::invalid("a router says not modified to one who knows nothing"),
+                Ok(Resolved::Route(route)) => break route,
+                Ok(Resolved::Absent) => Error::TableNotFound { table: name.to_owned() },
+                Ok(Resolved::Same) => Error::invalid("a router says not modified to one who knows nothing"),
                 Err(error) => error,
             };
             if error.kind() != undb_proto::ErrorKind::Retry {
                 return Err(error);
             }
             if let Some(known) = self.cache.route(name) {
+                crate::probe::count(undb_proto::v1::Rule::NoRouter);
                 tracing::warn!(table = name, %error, "route from the cache");
                 break known;
             }
@@ -214,6 +216,8 @@ impl Core {
             self.cache.save_discovery(&response);
             self.discovery.store(Arc::new(next));
         } else {
+            use undb_proto::v1::Rule;
+            crate::probe::count(if same_cluster { Rule::GoesBack } else { Rule::OtherCluster });
             tracing::warn!(cluster = next.cluster_id, incarnation = next.incarnation, "discovery refused");
         }
         Ok(())

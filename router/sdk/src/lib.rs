@@ -68,6 +68,8 @@ mod invoke;
 mod many;
 mod op;
 mod options;
+#[doc(hidden)] // For the routing service.
+pub mod probe;
 mod request_id;
 mod retry;
 mod route;

@@ -219,6 +219,7 @@ impl Breaker {
         }
         self.failures = self.failures.saturating_add(1);
         if self.failures >= BREAKER_FAILURES {
+            crate::probe::count(undb_proto::v1::Rule::SilentStore);
             let doublings = (self.failures - BREAKER_FAILURES).min(4);
             self.open_until = Some(now + (BREAKER_PAUSE * (1 << doublings)).min(BREAKER_PAUSE_MAX));
         }

@@ -4,8 +4,10 @@
 mod cluster;
 
 use cluster::{Cluster, World, shard};
-use std::time::Instant;
-use undb_sdk::ErrorCode;
+use std::time::{Duration, Instant};
+use undb_proto::v1::{self, route_update::Update};
+use undb_sdk::probe::{Doubt, Outline};
+use undb_sdk::{Client, ErrorCode};
 
 async fn until(cluster: &Cluster, is_so: impl Fn(&World) -> bool) {
     while !is_so(&cluster.world.lock()) {
@@ -105,4 +107,113 @@ async fn a_client_whose_address_now_leads_to_another_cluster_writes_nothing_ther
     cluster.world.lock().cluster_id = "another";
     let error = table.put("k", "w").await.expect_err("not its cluster");
     assert_eq!((error.code(), cluster.world.lock().applies), (ErrorCode::ClusterMismatch, 1));
+}
+
+fn five_shards() -> Vec<v1::Shard> {
+    let bounds = ["", "c", "f", "k", "p", ""];
+    (0..5).map(|at| shard(at as u64 + 1, bounds[at], bounds[at + 1], 1)).collect()
+}
+
+/// The router says from now on that these are the shards, and pushes that until stores were asked about it.
+async fn push_until_probed(cluster: &Cluster, shards: Vec<v1::Shard>) {
+    let update = {
+        let mut world = cluster.world.lock();
+        (world.stale_route, world.route_version) = (Some(shards), world.route_version + 1);
+        Update::Snapshot(world.route())
+    };
+    until_probed(cluster, update).await;
+}
+
+/// Until a second probe has begun, so the first is over: one asks three stores about three places twice at most.
+async fn until_probed(cluster: &Cluster, update: Update) {
+    let sessions = cluster.world.lock().sessions;
+    while cluster.world.lock().sessions <= sessions + 18 {
+        cluster.push(update.clone());
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Scenario 22, envoyproxy/envoy#13072.
+#[tokio::test]
+async fn a_route_that_lacks_two_of_five_shards_is_held_until_stores_bear_it_out() {
+    let cluster = Cluster::start(five_shards()).await;
+    let table = cluster.client().await.table("default").await.expect("exists");
+    table.put("z", "v").await.expect("written");
+    let mut fewer = five_shards();
+    fewer.splice(2.., [shard(3, "f", "", 9)]);
+    push_until_probed(&cluster, fewer.clone()).await;
+    assert_eq!(table.shard_count(), 5);
+    assert!(table.get("z").await.expect("served by the last good route").is_some());
+
+    // The damage: a client that has nothing to compare it with takes it.
+    let mut options = cluster.options();
+    options.timeouts.read = Duration::from_millis(300);
+    let misled = Client::connect(options).await.expect("there").table("default").await.expect("exists");
+    misled.get("z").await.expect_err("no store serves that route");
+
+    cluster.world.lock().shards = fewer;
+    while table.shard_count() != 3 {
+        let update = Update::Snapshot(cluster.world.lock().route());
+        cluster.push(update);
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Scenario 22: "missing" is not "deleted".
+#[tokio::test]
+async fn a_table_that_a_router_merely_lacks_is_used_for_as_long_as_stores_serve_it() {
+    let cluster = Cluster::start(five_shards()).await;
+    let client = cluster.client().await;
+    let table = client.table("default").await.expect("exists");
+    table.put("z", "v").await.expect("written");
+    let absent = Update::Error(v1::Rule::EmptiesTable.refusal(ErrorCode::TableNotFound, ""));
+    until_probed(&cluster, absent.clone()).await;
+    table.put("z", "w").await.expect("its stores serve it");
+
+    let is_gone_by = async |table: &undb_sdk::Table, update: &Update| loop {
+        cluster.push(update.clone());
+        let found = tokio::time::timeout(Duration::from_millis(50), table.get("z")).await;
+        if found.is_ok_and(|found| found.is_err_and(|error| error.code() == ErrorCode::TableNotFound)) {
+            break;
+        }
+    };
+    // A deletion is believed although they do; so would the absence be without the rule.
+    is_gone_by(&table, &Update::Error(undb_proto::wire_error(ErrorCode::TableNotFound, ""))).await;
+
+    let table = client.table("default").await.expect("the router has it again");
+    {
+        let mut world = cluster.world.lock();
+        world.shards.clear();
+        world.silent.extend([2, 3]);
+    }
+    is_gone_by(&table, &absent).await;
+}
+
+#[tokio::test]
+async fn no_failover_split_merge_move_or_new_table_is_in_doubt() {
+    let mut known = Cluster::start(five_shards()).await.world.lock().route();
+    known.stores.push(v1::RouteStore { store_id: 4, address: "new:1".into(), zone: String::new() });
+    known.shards.iter_mut().for_each(|s| (s.leader_replica_id, s.term) = (1, 1));
+    let doubt = |change: &dyn Fn(&mut v1::TableRoute)| {
+        let mut next = known.clone();
+        change(&mut next);
+        Doubt::of(&Outline::from(&known), Some(&Outline::from(&next))).map(|doubt| doubt.rule)
+    };
+    let led = |leader, term| {
+        doubt(&|next| next.shards.iter_mut().for_each(|s| (s.leader_replica_id, s.term) = (leader, term)))
+    };
+    let moved = |copies: usize| {
+        doubt(&|next| {
+            let shards = next.shards.iter_mut().flat_map(|s| &mut s.shard);
+            shards.flat_map(|s| &mut s.replicas[..copies]).for_each(|r| r.store_id = 4);
+        })
+    };
+    let heir = v1::RouteShard { shard: Some(shard(6, "x", "", 2)), ..Default::default() };
+    assert_eq!([led(2, 2), led(0, 2), moved(1)], [None; 3], "elections everywhere, a copy of each moves");
+    assert_eq!(doubt(&|next| next.shards.push(heir.clone())), None, "a split");
+    assert_eq!(doubt(&|next| next.shards.truncate(4)), None, "a merge");
+    assert_eq!(doubt(&|next| (next.table_id, next.shards) = (2, vec![heir.clone()])), None, "another table");
+    let wrong =
+        [led(0, 1), moved(3), doubt(&|next| next.stores.clear()), doubt(&|next| next.shards.truncate(3))];
+    assert_eq!(wrong, [Some(v1::Rule::TooLarge); 4], "no leaders, other stores, no addresses, fewer shards");
 }

@@ -12,6 +12,7 @@ pub mod get;
 pub mod help;
 pub mod import;
 pub mod inspect;
+pub mod intercept;
 pub mod key;
 pub mod kv;
 pub mod meta;
@@ -45,6 +46,8 @@ pub async fn run(command: Command) -> Outcome {
         Command::Undelete(args) => undelete::run(args).await,
         Command::Status(args) => status::run(args).await,
         Command::Explain(args) => explain::run(args).await,
+        Command::Mode(args) => intercept::mode(args).await,
+        Command::Allow(args) => intercept::allow(args).await,
         Command::Cordon(args) => cordon::run(args, StoreAction::StoreCordon).await,
         Command::Uncordon(args) => cordon::run(args, StoreAction::StoreUncordon).await,
         Command::Drain(args) => drain::run(args).await,

@@ -53,6 +53,7 @@ fn as_text(s: &v1::StatusResponse) -> String {
         ));
     }
     out.push_str(&level_lines(s));
+    out.push_str(&mode_lines(s));
     out.push_str(&format!("tables    {}\n", s.tables));
     for note in &s.notes {
         out.push_str(&format!("  - {note}\n"));
@@ -91,6 +92,13 @@ fn level_lines(s: &v1::StatusResponse) -> String {
     format!("level     {} of {}; {why}\n{holders}", s.level, s.level_wanted)
 }
 
+/// Of decisions only the last; `undb mode` has all.
+fn mode_lines(s: &v1::StatusResponse) -> String {
+    let decided = s.decisions.last().map(|line| format!("  - {line}\n"));
+    let stopped = s.intercepted.iter().map(|line| format!("  - intercepted by {line}\n"));
+    format!("mode      {}\n{}", s.mode().name(), decided.into_iter().chain(stopped).collect::<String>())
+}
+
 fn store_row(s: &v1::StoreStatus) -> Vec<String> {
     let record = s.store.clone().unwrap_or_default();
     let stats = s.stats.unwrap_or_default();
@@ -125,6 +133,7 @@ fn as_json(s: &v1::StatusResponse) -> Value {
         "tables": s.tables, "shards": s.shards, "shardsAvailable": s.shards_available,
         "shardsUnderReplicated": s.shards_under_replicated, "stores": stores,
         "level": s.level, "levelWanted": s.level_wanted, "levelHolders": s.level_holders,
+        "mode": s.mode().name(), "intercepted": s.intercepted, "decisions": s.decisions,
     })
 }
 

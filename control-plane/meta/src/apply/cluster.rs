@@ -81,7 +81,7 @@ impl State {
             return unchanged(v1::MetaResult::default());
         }
         if era(op.seen_incarnation) > era(self.cluster.incarnation) {
-            return Err(Reject::conflict(GIVEN_UP));
+            return Err(Reject::conflict(GIVEN_UP).by(v1::Rule::GoesBack));
         }
         let (seen_id, seen_revision) = possible(&op);
         let cluster = &mut self.cluster;

@@ -6,6 +6,7 @@
 mod balance;
 mod cluster;
 mod disruption;
+mod intercept;
 mod level;
 mod migration;
 mod moves;
@@ -26,7 +27,7 @@ impl State {
         let op = command.op.ok_or_else(|| Reject::new(ErrorCode::NotSupported, UNKNOWN_COMMAND))?;
         self.fence(command.control_lease, &op)?;
         command.share.map_or(Ok(()), |share| self.fence_share(share))?;
-        let (result, change) = self.run(op)?;
+        let (result, change) = self.run_unless_held(op)?;
         let changed = change != v1::MetaChange::default();
         if changed {
             self.revision += 1;
@@ -50,6 +51,7 @@ impl State {
             Op::AllocateIds(op) => self.allocate_ids(op),
             Op::RaiseLevel(op) => self.raise_level(op),
             Op::Balance(op) => self.balance(op),
+            Op::Intercept(op) => self.intercept(op),
             Op::RegisterStore(op) => self.register_store(op),
             Op::SetStoreState(op) => self.set_store_state(op),
             Op::NoteSilence(op) => self.note_silence(op),
@@ -93,7 +95,7 @@ impl State {
         if lease == 0 || lease != self.control_lease.epoch {
             let current = self.control_lease.epoch;
             let message = format!("control lease {lease} is not the current one, {current}");
-            return Err(Reject::new(ErrorCode::Fenced, message));
+            return Err(Reject::new(ErrorCode::Fenced, message).by(v1::Rule::OldOrder));
         }
         Ok(())
     }

@@ -5,7 +5,7 @@ use super::{Done, unchanged};
 use crate::state::{epoch_of, range_of, shard_of};
 use crate::{Reject, State};
 use std::collections::BTreeSet;
-use undb_proto::v1::{self, ErrorCode, Role, StoreState};
+use undb_proto::v1::{self, ErrorCode, Role, Rule, StoreState};
 
 const SHARDS_PER_CALL_MAX: usize = 10_000;
 
@@ -47,7 +47,9 @@ impl State {
         }
         // Stores destroy every replica of a purged shard, so its id must never name live data again.
         if self.is_purged(id) {
-            return Err(Reject::conflict(format!("shard {id} was purged and never returns")));
+            return Err(
+                Reject::conflict(format!("shard {id} was purged and never returns")).by(Rule::GoesBack)
+            );
         }
         check_record(self, record)?;
         let Some(old) = self.shards.get(&id) else {
@@ -111,7 +113,7 @@ pub(super) fn check_record(state: &State, record: &v1::ShardRecord) -> Result<()
         return Err(Reject::invalid(format!("shard {id} lacks its epoch or its range")));
     }
     if !record.bootstrapping && !shard.replicas.iter().any(|r| r.role() == Role::Voter) {
-        return Err(Reject::invalid(format!("shard {id} would have no voter")));
+        return Err(Reject::invalid(format!("shard {id} would have no voter")).by(Rule::LastCopy));
     }
     let mut stores = BTreeSet::new();
     for replica in &shard.replicas {
@@ -180,11 +182,13 @@ fn check_succession(old: &v1::ShardRecord, new: &v1::ShardRecord) -> Result<(), 
         return Err(Reject::conflict(format!(
             "shard {id} would go back from epoch {}.{} to {}.{}",
             before.version, before.conf, after.version, after.conf
-        )));
+        ))
+        .by(Rule::GoesBack));
     }
     // Tokens of compare-and-set are version_base + Raft index: with a lower base they would come back.
     if was.table_id != is.table_id || is.version_base < was.version_base {
-        return Err(Reject::invalid(format!("shard {id} cannot change its table or lower its version base")));
+        return Err(Reject::invalid(format!("shard {id} cannot change its table or lower its version base"))
+            .by(Rule::GoesBack));
     }
     if was.range != is.range && after.version == before.version {
         return Err(Reject::invalid(format!("shard {id} changes its range without a new version")));
@@ -192,13 +196,18 @@ fn check_succession(old: &v1::ShardRecord, new: &v1::ShardRecord) -> Result<(), 
     // IMPORTANT: while a shard is bootstrapping, control has its replicas made empty. That must never happen
     // to one that has data.
     if new.bootstrapping && !old.bootstrapping {
-        return Err(Reject::invalid(format!("shard {id} has been created; it cannot be created again")));
+        return Err(Reject::invalid(format!("shard {id} has been created; it cannot be created again"))
+            .by(Rule::EmptiesTable));
     }
     Ok(())
 }
 
 /// From the first key to the last, each once.
 pub(crate) fn check_cover<'a>(shards: impl Iterator<Item = &'a v1::ShardRecord>) -> Result<(), Reject> {
+    first_gap(shards).map_err(|reject| reject.by(Rule::Hole))
+}
+
+fn first_gap<'a>(shards: impl Iterator<Item = &'a v1::ShardRecord>) -> Result<(), Reject> {
     let mut ranges: Vec<(&[u8], &[u8], u64)> = shards
         .map(|s| {
             let (start, end) = range_of(s);

@@ -159,7 +159,7 @@ impl State {
         let count = self.replica_count(store_id);
         if count > 0 {
             let message = format!("store {store_id} still holds {count} replicas; drain it first");
-            return Err(Reject::conflict(message));
+            return Err(Reject::conflict(message).by(v1::Rule::LastCopy));
         }
         Ok(())
     }
@@ -180,7 +180,7 @@ impl State {
             "store {} is alive at {}; a store that lost its disk can take its place once that one has been silent",
             holder.store_id, op.address
         );
-        Err(Reject::new(ErrorCode::AlreadyExists, message))
+        Err(Reject::new(ErrorCode::AlreadyExists, message).by(v1::Rule::TakenAddress))
     }
 
     /// The answer names the last one written.

@@ -44,7 +44,7 @@ impl State {
                     "control partition {partition} has another worker since epoch {}",
                     epoch_of(partition)
                 );
-                Err(Reject::new(ErrorCode::Fenced, message))
+                Err(Reject::new(ErrorCode::Fenced, message).by(v1::Rule::OldOrder))
             }
         }
     }

@@ -141,6 +141,10 @@ impl Agenda {
         for table_id in changed.tables.iter().filter(|id| view.observations.is_ours(**id)) {
             shards.extend(view.state.shards_of_table(*table_id).map(|r| shard_of(r).shard_id));
         }
+        // Balance has not looked at what changed meanwhile. What other rules have held is open.
+        if view.state.mode() == v1::Mode::Lively && self.state.mode() != v1::Mode::Lively {
+            shards.extend(view.state.shards.keys());
+        }
         let mut has_news = !changed.tables.is_empty() || !changed.stores.is_empty();
         self.tables.extend(changed.tables);
         for store in view.state.stores() {

@@ -115,6 +115,9 @@ impl Planner<'_> {
         if pace.paused || !migration.halted.is_empty() || window_opens_in(&self.view, &pace) != Some(0) {
             return;
         }
+        if self.holds_migration(table) {
+            return;
+        }
         let concurrency = if pace.concurrency == 0 { CONCURRENCY } else { pace.concurrency };
         let (mut free, mut tries) = ((concurrency as usize).saturating_sub(moving.len()), TRIES_MAX);
         let mut ahead_ms = migration.paid_until_ms.saturating_sub(self.view.now.wall_ms);

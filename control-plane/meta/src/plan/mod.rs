@@ -39,6 +39,7 @@ mod evacuate;
 mod found;
 mod gathered;
 mod heard;
+mod hold;
 mod lost;
 mod migrate;
 mod moves;
@@ -59,6 +60,7 @@ pub use agenda::Agenda;
 pub use balance::{balance_of_shard, balance_of_store, move_reason};
 pub use gathered::{Gathered, Told};
 pub use heard::{Heard, is_stale};
+pub use hold::Held;
 pub use lost::Lost;
 pub use moves::{MoveStep, move_step};
 pub use observe::{Observations, StoreSeen};
@@ -170,6 +172,8 @@ pub enum Action {
     CompareReplicas { store_id: u64, request: v1::CompareReplicasRequest },
     /// Tell the leader the changed options of its table.
     SetOptions { store_id: u64, request: v1::SetOptionsRequest },
+    /// Write down that the cluster freezes itself, or ends that.
+    Intercept(v1::Intercept),
 }
 
 /// What an action works on; two actions on one subject never run at the same time.
@@ -180,6 +184,7 @@ pub enum Subject {
     Table(u64),
     Move(u64),
     Store(u64),
+    Cluster,
 }
 
 impl Action {
@@ -208,6 +213,7 @@ impl Action {
             Self::StepMigration { shard_id, .. } => Subject::Move(*shard_id),
             Self::CompareReplicas { request, .. } => Subject::Shard(request.shard_id),
             Self::SetOptions { request, .. } => Subject::Shard(request.shard_id),
+            Self::Intercept(_) => Subject::Cluster,
         }
     }
 
@@ -232,6 +238,7 @@ impl Action {
             Self::StepMigration { .. } => "step_migration",
             Self::CompareReplicas { .. } => "compare_replicas",
             Self::SetOptions { .. } => "set_options",
+            Self::Intercept(_) => "set_mode",
         }
     }
 }
@@ -245,6 +252,8 @@ pub struct Plan {
     pub waits: Vec<Wait>,
     /// Tables that wait for stores, by id, and how they say so.
     pub short: BTreeMap<u64, String>,
+    /// What rules hold back.
+    pub held: Vec<Held>,
 }
 
 /// Something that is wanted and cannot be done now.
@@ -273,6 +282,8 @@ pub fn plan_and_waits(state: &State, observations: &Observations, settings: &Set
 fn plan_within(view: View<'_>, scope: Scope, traffic: &traffic::Traffic) -> (Plan, Scope) {
     let (load, led) = (place::Load::new(traffic), evacuate::led(&view));
     let mut planner = Planner {
+        mode: view.state.mode(),
+        unforced_left: view.state.unforced_left(view.now.wall_ms),
         view,
         scope,
         load,
@@ -281,6 +292,7 @@ fn plan_within(view: View<'_>, scope: Scope, traffic: &traffic::Traffic) -> (Pla
         founding: BTreeMap::new(),
         plan: Plan::default(),
     };
+    planner.mind_mode();
     planner.evacuate();
     planner.shards();
     planner.moves();
@@ -292,12 +304,16 @@ fn plan_within(view: View<'_>, scope: Scope, traffic: &traffic::Traffic) -> (Pla
     planner.destroy();
     planner.balance();
     planner.silences();
+    planner.note_patience();
     (planner.plan, planner.scope)
 }
 
 /// A plan in the making.
 struct Planner<'a> {
     view: View<'a>,
+    mode: v1::Mode,
+    /// Of this minute's budget, less what this plan has begun.
+    unforced_left: usize,
     scope: Scope,
     load: place::Load,
     /// By StoreCluster, and in it by store; made when a shard of it needs a place.
@@ -311,7 +327,10 @@ struct Planner<'a> {
 
 impl Planner<'_> {
     fn push(&mut self, action: Action, reason: impl Into<String>) {
-        self.plan.tasks.push(Task { action, reason: reason.into() });
+        let reason = reason.into();
+        if !self.holds(&action, &reason) {
+            self.plan.tasks.push(Task { action, reason });
+        }
     }
 
     fn wait(&mut self, shard_id: u64, store_id: u64, reason: impl Into<String>) {

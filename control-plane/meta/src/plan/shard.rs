@@ -299,6 +299,10 @@ impl<'a> Planner<'a> {
     ) {
         let id = shard_of(record).shard_id;
         let planned = lost.filter(|(why, _)| why.is_planned()).map(|(_, store_id)| store_id);
+        if let Some(store_id) = planned.filter(|_| self.holds_leaving(table, shard_of(record), reason)) {
+            let why = self.view.state.why_held(v1::Rule::Frozen);
+            return self.wait(id, store_id, format!("{reason}; held: {why}"));
+        }
         if let Some(store_id) = planned.filter(|id| !self.gives_more(*id)) {
             let limit = self.view.settings.moves_per_store_max;
             let text = format!("{reason}; {limit} replicas are leaving store {store_id}, the others wait");

@@ -218,6 +218,9 @@ impl Run {
             Action::NoteSilence(op) => {
                 self.apply(Op::NoteSilence(op));
             }
+            Action::Intercept(op) => {
+                self.apply(Op::Intercept(op));
+            }
             Action::BeginPurge(op) => {
                 self.apply(Op::BeginPurge(op));
             }

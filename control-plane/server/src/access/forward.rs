@@ -108,6 +108,7 @@ forward! {
     reshape_shard: ReshapeShardRequest -> ReshapeShardResponse;
     explain: ExplainRequest -> ExplainResponse;
     verify_cold_backup: Empty -> VerifyColdBackupResponse;
+    intercept: InterceptRequest -> InterceptResponse;
     meta_members: Empty -> MetaMembersResponse;
     change_meta_members: ChangeMetaMembersRequest -> MetaMembersResponse;
 }

@@ -3,6 +3,7 @@
 
 mod config;
 mod forward;
+mod identity;
 
 pub use config::Config;
 
@@ -40,17 +41,21 @@ pub async fn start(config: Config, shutdown: Shutdown) -> Result<Running, Server
 
 /// Adds Discover. Admin is added by whoever knows where it is.
 pub(crate) fn add_to(routes: Routes, config: Config, meta: MetaClient, shell: &Shell) -> Routes {
-    let known = meta.clone();
-    shell.readiness.register("access", move || match known.seen().borrow().begun {
+    let borrowed = identity::Borrowed::default();
+    let asks =
+        identity::borrow(borrowed.clone(), config.routers.clone(), meta.clone(), shell.credentials.clone());
+    shell.tasks.spawn_until_end("access-identity", asks);
+    let (known, lent) = (meta.clone(), borrowed.clone());
+    shell.readiness.register("access", move || match known.seen().borrow().begun || lent.get().is_some() {
         true => Ok(()),
         false => Err("metadata was not heard of yet; check that its members run".into()),
     });
-    let service =
-        AccessServer::new(Access(Arc::new((config, meta)))).max_decoding_message_size(QUESTION_BYTES_MAX);
+    let service = AccessServer::new(Access(Arc::new((config, meta, borrowed))))
+        .max_decoding_message_size(QUESTION_BYTES_MAX);
     routes.add_service(InterceptedService::new(service, shell.check.clone()))
 }
 
-struct Access(Arc<(Config, MetaClient)>);
+struct Access(Arc<(Config, MetaClient, identity::Borrowed)>);
 
 #[tonic::async_trait]
 impl v1::access_server::Access for Access {
@@ -58,17 +63,20 @@ impl v1::access_server::Access for Access {
         &self,
         request: Request<v1::DiscoverRequest>,
     ) -> Result<Response<v1::DiscoverResponse>, Status> {
-        let (config, meta) = &*self.0;
+        let (config, meta, borrowed) = &*self.0;
         let table = request.into_inner().table;
         let state = meta.state();
         let refused = |code, message: String| {
             let error = v1::Error { retry_after_ms: 200, ..wire_error(code, message) };
             Ok(Response::new(v1::DiscoverResponse { error: Some(error), ..Default::default() }))
         };
-        if state.cluster().cluster_id.is_empty() {
+        let cluster = state.cluster();
+        let is_known = !cluster.cluster_id.is_empty();
+        let own = is_known.then(|| (cluster.cluster_id.clone(), cluster.incarnation));
+        let Some((cluster_id, incarnation)) = own.or_else(|| borrowed.get().cloned()) else {
             return refused(ErrorCode::RecoveryInProgress, "the cluster is starting".into());
-        }
-        if !table.is_empty() && state.live_table(&table).is_none() {
+        };
+        if is_known && !table.is_empty() && state.live_table(&table).is_none() {
             return refused(ErrorCode::TableNotFound, format!("there is no table {table}"));
         }
         // Each client gets a few, in an order of its own. So routers share the load, and the loss of one
@@ -78,8 +86,8 @@ impl v1::access_server::Access for Access {
         routers.truncate(ROUTERS_PER_CLIENT_MAX);
         Ok(Response::new(v1::DiscoverResponse {
             error: None,
-            cluster_id: state.cluster().cluster_id.clone(),
-            incarnation: state.cluster().incarnation,
+            cluster_id,
+            incarnation,
             router_group: config.router_group.clone(),
             routers,
             ttl_seconds: config.discover_ttl_seconds,

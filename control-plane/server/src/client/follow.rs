@@ -100,6 +100,7 @@ impl MetaClient {
                     Ok(snapshot) if is_newer(&state, &snapshot) => *state = Arc::new(snapshot),
                     Ok(snapshot) => {
                         let (ours, theirs) = (state.revision(), snapshot.revision());
+                        crate::count_intercepted("control", v1::Rule::GoesBack);
                         tracing::warn!(ours, theirs, "older metadata refused");
                         return false;
                     }

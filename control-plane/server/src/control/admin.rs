@@ -129,6 +129,8 @@ impl Control {
         if matches!(applied, Applied::Unchanged) {
             return Ok(applied);
         }
+        let quota_bytes = object.spec.quota.as_ref().and_then(|quota| quota.bytes).map(|size| size.0);
+        self.check_table_change(known, object.spec.replication.factor, quota_bytes)?;
         if self.reaches_replicas(known, object) {
             let table = Some(self.moved_record(known, object)?);
             if !dry_run {
@@ -310,6 +312,7 @@ impl v1::admin_server::Admin for Control {
         let mut status =
             self.view(&state, |view| status::answer(view, &mut self.0.census.lock(), meta, &members));
         status.problems.splice(..0, self.0.gather.problems(&state));
+        self.tell_interception(&state, &mut status);
         status.healthy &= status.problems.is_empty();
         Ok(Response::new(status))
     }
@@ -395,6 +398,16 @@ impl v1::admin_server::Admin for Control {
         _request: Request<v1::Empty>,
     ) -> Result<Response<v1::VerifyColdBackupResponse>, Status> {
         Ok(Response::new(self.0.meta.verify_cold_backup().await))
+    }
+
+    async fn intercept(
+        &self,
+        request: Request<v1::InterceptRequest>,
+    ) -> Result<Response<v1::InterceptResponse>, Status> {
+        Ok(Response::new(match self.decide(request.into_inner()).await {
+            Ok(message) => v1::InterceptResponse { message, error: None },
+            Err(error) => v1::InterceptResponse { error: Some(error), ..Default::default() },
+        }))
     }
 
     async fn meta_members(

@@ -122,6 +122,8 @@ async fn round(
     metrics::gauge!("undb_control_planned_tasks").set(plan.tasks.len() as f64);
     metrics::gauge!("undb_control_waiting_tasks").set(plan.waits.len() as f64);
     metrics::gauge!("undb_control_replica_moves").set(state.replica_moves().count() as f64);
+    metrics::gauge!("undb_control_frozen").set(f64::from(u8::from(state.mode() == v1::Mode::Frozen)));
+    control.note_held(plan.held);
     let mut taken = BTreeSet::new();
     let mut shards = Vec::new();
     for task in plan.tasks {

@@ -49,6 +49,7 @@ pub(super) fn how(action: &Action) -> How {
         Action::SetStore(op) => record_by(op.store_id, Op::SetStoreState(*op)),
         Action::NoteSilence(op) => record_by(op.store_id, Op::NoteSilence(*op)),
         Action::Balance(op) => record_by(op.shard_id, Op::Balance(*op)),
+        Action::Intercept(op) => record_by(0, Op::Intercept(op.clone())),
         Action::BeginPurge(op) => record_by(op.table_id, Op::BeginPurge(*op)),
         Action::PurgeTable { table_id } => {
             record_by(*table_id, Op::PurgeTable(v1::PurgeTable { table_id: *table_id }))
@@ -176,6 +177,7 @@ pub(super) async fn record(
         }
         Err(error) => {
             failed(name, &error);
+            control.note_refused(task.action.subject(), "metadata", &error);
             Some(pause_after(&error))
         }
     }
@@ -206,7 +208,11 @@ pub(super) async fn call(control: &Control, epoch: u64, task: Task, on: On) {
     }
     let is_transfer = matches!(task.action, Action::TransferLeader { .. });
     let is_copy = matches!(task.action, Action::CreateReplica { bootstrap: false, .. });
+    let subject = task.action.subject();
     let done = run(control, epoch, store_id, task.action).await;
+    if let Err(error) = &done {
+        control.note_refused(subject, &format!("{name} of shard {shard_id}: store {store_id}"), error);
+    }
     let is_final = |error: &v1::Error| matches!(error.code().kind(), ErrorKind::Reject | ErrorKind::Fatal);
     let is_refused = matches!(&done, Err(CallError::Refused(error)) if is_final(error));
     if is_copy && (done.is_ok() || is_refused) {
@@ -308,6 +314,7 @@ async fn run(control: &Control, epoch: u64, store_id: u64, action: Action) -> Re
         | Action::SetTable { .. }
         | Action::SetStore(_)
         | Action::Balance(_)
+        | Action::Intercept(_)
         | Action::NoteSilence(_)
         | Action::BeginPurge(_)
         | Action::PurgeTable { .. }

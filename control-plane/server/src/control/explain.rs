@@ -78,7 +78,7 @@ fn explain_shard(view: &View<'_>, plan: &Plan, id: u64) -> Result<Vec<String>, v
             replicas.contains(&replica_id)
                 || matches!(action, Action::DestroyReplica { shard_id, .. } if *shard_id == id)
         }
-        Subject::Table(_) | Subject::Store(_) => false,
+        Subject::Table(_) | Subject::Store(_) | Subject::Cluster => false,
     };
     let waits = plan.waits.iter().filter(|w| w.shard_id == id).map(|w| w.reason.clone());
     let turn =
@@ -181,7 +181,7 @@ fn explain_store(view: &View<'_>, plan: &Plan, id: u64) -> Result<Vec<String>, v
         other => match other.subject() {
             Subject::Shard(shard_id) | Subject::Move(shard_id) => on(shard_id),
             Subject::Store(store_id) => store_id == id,
-            Subject::Replica(_) | Subject::Table(_) => false,
+            Subject::Replica(_) | Subject::Table(_) | Subject::Cluster => false,
         },
     };
     let waits = plan.waits.iter().filter(|w| w.store_id == id);
@@ -219,7 +219,7 @@ fn explain_table(view: &View<'_>, plan: &Plan, name: &str) -> Result<Vec<String>
         other => match other.subject() {
             Subject::Shard(id) | Subject::Move(id) => shards.contains(&id),
             Subject::Table(id) => id == table.table_id,
-            Subject::Replica(_) | Subject::Store(_) => false,
+            Subject::Replica(_) | Subject::Store(_) | Subject::Cluster => false,
         },
     };
     let short = plan.short.get(&table.table_id).map(|condition| short_words(condition));

@@ -11,6 +11,7 @@ use super::shared::Control;
 use std::collections::BTreeSet;
 use undb_meta::destruction::StoreHolds;
 use undb_meta::gate::{self, Decision, Denial, Inquiry, Question, Step};
+use undb_meta::plan::Subject;
 use undb_meta::{DECISION_MS_MAX, State};
 use undb_proto::v1::{self, DisruptionPhase as Phase, ErrorCode, meta_command::Op};
 use undb_proto::wire_error;
@@ -43,6 +44,11 @@ impl Control {
         if let Some(lease) = held(&question) {
             return Ok(self.respond(true, &self.unasked(question), Some(lease)));
         }
+        let subject = Subject::Store(request.stores.first().copied().unwrap_or(0));
+        if let Err(frozen) = self.0.meta.state().check_disruption(&request) {
+            let denial = Denial { refusal: self.held(subject, frozen).message, ..Denial::default() };
+            return Ok(self.denied(denial, &self.unasked(question), None));
+        }
         let asked = self.ask(epoch, question, &request.stopped_stores).await;
         for _ in 0..ATTEMPTS_MAX {
             let decision = self.judge(&self.0.meta.state(), &asked);
@@ -51,6 +57,9 @@ impl Control {
                 return Ok(self.respond(true, &asked, Some(lease)));
             }
             count(request.kind(), step, &decision);
+            if let (Decision::Denied(denial), false) = (&decision, request.dry_run) {
+                self.note_denial(subject, denial);
+            }
             let decision = match decision {
                 Decision::Denied(denial) => return Ok(self.denied(denial, &asked, None)),
                 Decision::Granted(_) if request.dry_run => return Ok(self.respond(true, &asked, None)),

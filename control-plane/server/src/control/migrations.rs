@@ -60,6 +60,7 @@ impl Control {
         if meaning == Meaning::Steers && stays && last.pace == Some(pace) {
             return Ok("unchanged");
         }
+        self.check_table_change(known, place.replication, None)?;
         let table = if stays { known.clone() } else { self.moved_record(known, &placed(known, place)?)? };
         state.require(Feature::Motion, "a move of a table")?;
         if !dry_run {

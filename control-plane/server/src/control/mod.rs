@@ -26,6 +26,7 @@ mod gate_ask;
 mod gate_gauges;
 mod gate_since;
 mod gather;
+mod intercept;
 mod kind;
 mod lease;
 mod level;
@@ -96,6 +97,7 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
             gate: gate_settings_of(&tuning),
             blocked_since: parking_lot::Mutex::default(),
             census: parking_lot::Mutex::default(),
+            stopped: parking_lot::Mutex::default(),
             settings,
             meta,
             clock,

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 use undb_meta::gate::{Decision, Question, Step};
+use undb_meta::plan::{Held, Subject};
 use undb_meta::{DEFAULT_NAME, State};
 use undb_proto::v1::{self, DisruptionKind, ErrorCode, StoreState, meta_command::Op};
 use undb_proto::wire_error;
@@ -98,6 +99,8 @@ impl Control {
             return Ok(());
         }
         if matches!(answers, Answers::Itself) {
+            let what = format!("a copy of store {id} wants in at {}", request.address);
+            self.note_held([Held { rule: v1::Rule::TakenAddress, subject: Subject::Store(id), what }]);
             return Err(again(&format!(
                 "store {id} answers at {address}, and this is a copy of its directory: stop one of the two, and never start \
                  both"

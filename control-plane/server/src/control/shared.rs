@@ -25,6 +25,8 @@ pub(super) struct Inner {
     pub blocked_since: parking_lot::Mutex<super::gate_since::Since>,
     // Leaf lock.
     pub census: parking_lot::Mutex<super::census::Census>,
+    // Leaf lock.
+    pub stopped: parking_lot::Mutex<super::intercept::Stopped>,
     /// What is true.
     pub meta: MetaClient,
     /// Whether this process decides.

@@ -115,6 +115,7 @@ impl Control {
 
     /// The gate refuses: an answer, not an error, with the shards that would not bear it.
     fn refused(&self, id: u64, denial: Denial) -> v1::SetStoreResponse {
+        self.note_denial(undb_meta::plan::Subject::Store(id), &denial);
         let message = match denial.refusal.is_empty() {
             false => format!("store {id} stays: {}", denial.refusal),
             true => format!(

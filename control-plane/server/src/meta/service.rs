@@ -412,6 +412,9 @@ impl v1::meta_server::Meta for MetaService {
                 ..Default::default()
             },
         };
+        if let Some(error) = &response.error {
+            crate::count_intercepted("control", error.rule());
+        }
         let outcome = if response.error.is_none() { "accepted" } else { "refused" };
         metrics::counter!("undb_meta_proposals_total", "outcome" => outcome).increment(1);
         Ok(Response::new(response))

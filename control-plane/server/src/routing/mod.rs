@@ -8,10 +8,12 @@
 //!                                     last-good file (served as stale while metadata is away)
 //! ```
 //! Invariants: a shard's epoch and term never go back; a route with a hole is refused and the last
-//! good one stays; only what metadata says removes a route, never its absence.
+//! good one stays; only what metadata says removes a route, never its absence; one that takes much away
+//! waits until stores bear it out (`held`).
 
 mod build;
 mod config;
+mod held;
 mod last_good;
 mod leaders;
 mod publish;
@@ -75,6 +77,7 @@ pub(crate) async fn open(config: Config, shell: &Shell, meta: MetaClient) -> Res
         .tasks
         .spawn_until_end("router-leaders", leaders::follow(routing.clone(), shell.credentials.clone()));
     shell.tasks.spawn_until_end("router-publish", publish::publish(routing.clone()));
+    shell.tasks.spawn_until_end("router-held", held::probe(routing.clone(), shell.credentials.clone()));
     let shutdown = shell.tasks.shutdown().clone();
     shell.tasks.spawn_lasting("router-last-good", last_good::save(routing.clone(), last_good, shutdown));
     // Ready also with the last good routes: clients must find their stores while metadata is away.

@@ -5,6 +5,8 @@
 
 use super::Routing;
 use super::build::{is_whole, table_route};
+use super::held::Held;
+use crate::count_intercepted;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -12,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use undb_meta::{IdMap, State};
-use undb_proto::v1::{self, ErrorCode, TableState};
+use undb_proto::v1::{self, ErrorCode, Rule, TableState};
 use undb_proto::wire_error;
 
 /// Long, since only what is held is among the last good routes: a job that runs every night must find its table there.
@@ -26,6 +28,8 @@ pub(super) struct Published {
     pub incarnation: u32,
     /// By `key` of the table's name.
     pub routes: IdMap<Arc<v1::TableRoute>>,
+    /// By the same key: what would replace a route, and is in doubt.
+    pub held: IdMap<Arc<Held>>,
     /// There was a source once, or a last-good file.
     pub begun: bool,
     /// Metadata is not followed now.
@@ -44,7 +48,7 @@ pub(super) fn key(table: &str) -> u64 {
 impl Published {
     /// The route of a table, or why there is none.
     pub fn find(&self, table: &str) -> Result<Arc<v1::TableRoute>, v1::Error> {
-        if let Some(route) = self.held(table).cloned().or_else(|| self.make(table).map(Arc::new)) {
+        if let Some(route) = self.kept(table).cloned().or_else(|| self.make(table).map(Arc::new)) {
             return Ok(route);
         }
         if let Some(v1::TableRecord { condition, .. }) = self.state.live_table(table) {
@@ -56,7 +60,10 @@ impl Published {
             let message = format!("table {table} is not known here, and metadata is away");
             return Err(v1::Error { retry_after_ms: 200, ..wire_error(ErrorCode::Unavailable, message) });
         }
-        Err(wire_error(ErrorCode::TableNotFound, format!("there is no table {table}")))
+        // A client that has a route believes a deletion at once, and a mere absence only when the stores agree.
+        let rule =
+            if self.state.deleted_table(table).is_some() { Rule::Unspecified } else { Rule::EmptiesTable };
+        Err(rule.refusal(ErrorCode::TableNotFound, format!("there is no table {table}")))
     }
 
     /// A route as it is sent now.
@@ -64,7 +71,7 @@ impl Published {
         v1::TableRoute { stale: self.stale, ..route.clone() }
     }
 
-    fn held(&self, table: &str) -> Option<&Arc<v1::TableRoute>> {
+    fn kept(&self, table: &str) -> Option<&Arc<v1::TableRoute>> {
         self.routes.get(&key(table)).filter(|route| route.name == table)
     }
 
@@ -83,7 +90,7 @@ impl Published {
         }
         let same_cluster = self.cluster_id == cluster.cluster_id;
         if same_cluster && cluster.incarnation < self.incarnation {
-            metrics::counter!("undb_router_refused_updates_total", "reason" => "incarnation").increment(1);
+            count_intercepted("router", Rule::GoesBack);
             return false;
         }
         let old = self.clone();
@@ -95,14 +102,32 @@ impl Published {
         let keys = if is_anew { old.routes.keys().copied().collect() } else { self.keys_of(&changed, &old) };
         let mut is_other = self.tables_changed != old.tables_changed;
         for (key, known) in keys.into_iter().filter_map(|key| Some((key, old.routes.get(&key)?))) {
-            match self.make(&known.name).map(|new| chosen(same_cluster.then_some(known), new)) {
-                Some(route) if Arc::ptr_eq(&route, known) => continue,
-                Some(route) => self.routes.insert(key, route),
-                None => drop(self.routes.remove(&key)),
+            let next = self.make(&known.name).map(|new| chosen(same_cluster.then_some(known), new));
+            self.held.remove(&key);
+            if next.as_ref().is_some_and(|next| Arc::ptr_eq(next, known)) {
+                continue;
+            }
+            let is_checked = same_cluster && (next.is_some() || !self.accounts_for(known));
+            match is_checked.then(|| Held::of(known, next.as_ref())).flatten() {
+                Some(held) => self.held.insert(key, Arc::new(held)),
+                None => self.replace(key, next),
             }
             is_other = true;
         }
         is_other
+    }
+
+    /// True when metadata says why a table has no route: it has its record, or tombstones of its shards.
+    fn accounts_for(&self, known: &v1::TableRoute) -> bool {
+        let mut shards = known.shards.iter().filter_map(|shard| shard.shard.as_ref());
+        self.state.table(known.table_id).is_some() || shards.all(|shard| self.state.is_purged(shard.shard_id))
+    }
+
+    fn replace(&mut self, key: u64, next: Option<Arc<v1::TableRoute>>) {
+        match next {
+            Some(route) => self.routes.insert(key, route),
+            None => drop(self.routes.remove(&key)),
+        }
     }
 
     /// Of the tables in whose routes something may have changed.
@@ -155,6 +180,27 @@ impl Publisher {
         }
     }
 
+    /// Stores have borne out what was held.
+    pub fn clear(&self, key: u64, probed: &Held) {
+        self.current.send_if_modified(|now| {
+            // Else metadata has put it right meanwhile.
+            let Some(latest) = now.held.remove(&key) else { return false };
+            if !now.routes.contains_key(&key) {
+                return true;
+            }
+            // What has come since is compared with what was borne out: while leaders change, a probe is never of the latest.
+            let held = match (&probed.next, &latest.next) {
+                (Some(probed), next) => Held::of(probed, next.as_ref()),
+                (None, _) => None,
+            };
+            now.replace(key, if held.is_some() { probed.next.clone() } else { latest.next.clone() });
+            if let Some(held) = held {
+                now.held.insert(key, Arc::new(held));
+            }
+            true
+        });
+    }
+
     fn forget_unasked(&self, at: Instant) {
         let now = self.now();
         let mut asked = self.asked.lock();
@@ -163,8 +209,13 @@ impl Publisher {
         let mut is_unasked = |key: u64| !now.stale && at - *asked.entry(key).or_insert(at) >= UNASKED_MAX;
         let unasked: Vec<u64> = now.routes.keys().copied().filter(|key| is_unasked(*key)).collect();
         drop(asked);
-        self.current
-            .send_if_modified(|now| unasked.iter().filter_map(|key| now.routes.remove(key)).count() > 0);
+        self.current.send_if_modified(|now| {
+            for key in &unasked {
+                now.routes.remove(key);
+                now.held.remove(key);
+            }
+            !unasked.is_empty()
+        });
     }
 }
 
@@ -197,12 +248,12 @@ fn chosen(known: Option<&Arc<v1::TableRoute>>, new: v1::TableRoute) -> Arc<v1::T
     let rank = |r: &v1::TableRoute| r.version.map_or((0, 0), |v| (v.incarnation, v.version));
     if rank(&new) <= rank(known) {
         if rank(&new) < rank(known) {
-            metrics::counter!("undb_router_refused_updates_total", "reason" => "older").increment(1);
+            count_intercepted("router", Rule::GoesBack);
         }
         return known.clone();
     }
     if !is_whole(&new) {
-        metrics::counter!("undb_router_refused_updates_total", "reason" => "hole").increment(1);
+        count_intercepted("router", if new.shards.is_empty() { Rule::EmptiesTable } else { Rule::Hole });
         tracing::error!(table = new.name, "route with a hole refused");
         return known.clone();
     }
@@ -210,98 +261,4 @@ fn chosen(known: Option<&Arc<v1::TableRoute>>, new: v1::TableRoute) -> Arc<v1::T
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn route(version: u64, starts: &[&'static str]) -> v1::TableRoute {
-        let ends = starts.iter().skip(1).copied().chain(std::iter::once(""));
-        let shards = starts.iter().zip(ends).zip(1..).map(|((start, end), shard_id)| v1::RouteShard {
-            shard: Some(v1::Shard {
-                shard_id,
-                range: Some(v1::KeyRange { start: (*start).into(), end: end.into() }),
-                ..Default::default()
-            }),
-            ..Default::default()
-        });
-        v1::TableRoute {
-            shards: shards.collect(),
-            version: Some(v1::RouteVersion { incarnation: 1, version }),
-            ..Default::default()
-        }
-    }
-
-    /// Tables `t1` to `t3`, each with the one shard of ten times its id.
-    fn publisher() -> (Publisher, Arc<State>) {
-        let state = TableState::TableReady as i32;
-        let table = |table_id| v1::TableRecord {
-            table_id,
-            name: format!("t{table_id}"),
-            state,
-            ..Default::default()
-        };
-        let shard = |table_id| v1::ShardRecord {
-            shard: Some(v1::Shard {
-                shard_id: 10 * table_id,
-                table_id,
-                range: Some(Default::default()),
-                ..Default::default()
-            }),
-            ..Default::default()
-        };
-        let cluster =
-            Some(v1::ClusterRecord { cluster_id: "c".into(), incarnation: 1, ..Default::default() });
-        let (tables, shards) = ((1..=3).map(table).collect(), (1..=3).map(shard).collect());
-        let image = v1::MetaImage { format_version: 1, cluster, tables, shards, ..Default::default() };
-        let (state, mut now) = (Arc::new(State::from_image(image).expect("whole")), Published::default());
-        assert!(now.advance(state.clone(), IdMap::new(), true));
-        (Publisher::new(Some(now)), state)
-    }
-
-    #[test]
-    fn only_routes_that_were_asked_for_are_held_and_only_those_that_change_are_made_again() {
-        let (publisher, state) = publisher();
-        ["t1", "t2", "none"].into_iter().for_each(|table| publisher.hold(table));
-        let (before, mut now) = (publisher.now(), publisher.now());
-        assert_eq!(now.routes.len(), 2);
-        let led = |shard_id| (shard_id, v1::LeaderInfo { shard_id, term: 2, ..Default::default() });
-        assert!(!now.advance(state.clone(), IdMap::from_iter([led(30)]), true), "nobody has asked for t3");
-        assert!(now.advance(state.clone(), IdMap::from_iter([led(20), led(30)]), true));
-        assert_eq!(now.routes.changed_since(&before.routes), [key("t2")]);
-        assert_eq!(now.find("t3").expect("made when asked").shards[0].term, 2);
-        let mut purged = State::clone(&state);
-        purged.absorb(
-            1,
-            v1::MetaChange { deleted_tables: vec![1], deleted_shards: vec![10], ..Default::default() },
-        );
-        assert!(now.advance(Arc::new(purged), now.leaders.clone(), true));
-        assert_eq!(now.find("t1").map_err(|e| e.code()), Err(ErrorCode::TableNotFound));
-    }
-
-    #[test]
-    fn a_route_that_nobody_asks_for_is_forgotten_but_not_while_metadata_is_away() {
-        let (publisher, state) = publisher();
-        publisher.hold("t1");
-        let held_after = |time, following| {
-            publisher.current.send_if_modified(|now| now.advance(state.clone(), IdMap::new(), following));
-            publisher.forget_unasked(Instant::now() + time);
-            publisher.now().routes.len()
-        };
-        assert_eq!(
-            [
-                held_after(UNASKED_MAX / 2, true),
-                held_after(UNASKED_MAX, false),
-                held_after(UNASKED_MAX, true)
-            ],
-            [1, 1, 0]
-        );
-    }
-
-    #[test]
-    fn a_route_that_is_older_or_has_a_hole_does_not_replace_the_last_good_one() {
-        let good = Arc::new(route(5, &["", "m"]));
-        assert!(Arc::ptr_eq(&chosen(Some(&good), route(4, &["", "k"])), &good), "older");
-        assert!(Arc::ptr_eq(&chosen(Some(&good), route(6, &["a", "m"])), &good), "a hole at the start");
-        assert!(Arc::ptr_eq(&chosen(Some(&good), route(6, &[])), &good), "emptied");
-        assert_eq!(chosen(Some(&good), route(6, &["", "k"])).version.map(|v| v.version), Some(6));
-    }
-}
+mod tests;

@@ -37,13 +37,15 @@ impl v1::router_server::Router for Routing {
             Some(error) => Err(error),
             None => routes.find(&request.table),
         };
-        Ok(Response::new(match found {
+        let response = match found {
             Ok(route) if request.known.is_some() && request.known == route.version => {
                 v1::ResolveResponse { not_modified: true, ..Default::default() }
             }
             Ok(route) => v1::ResolveResponse { route: Some(routes.as_sent(&route)), ..Default::default() },
             Err(error) => v1::ResolveResponse { error: Some(error), ..Default::default() },
-        }))
+        };
+        let (cluster_id, incarnation) = (routes.cluster_id, routes.incarnation);
+        Ok(Response::new(v1::ResolveResponse { cluster_id, incarnation, ..response }))
     }
 
     type SubscribeStream = ReceiverStream<Result<v1::RouteUpdate, Status>>;

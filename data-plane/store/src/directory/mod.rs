@@ -7,6 +7,7 @@
 //! *.json.copy            second copies of these two                            never deleted
 //! compared.json          how far shards were compared (compare/progress.rs)    may be deleted
 //! shares.json            shares of quotas (quota/mod.rs)                       may be deleted
+//! addresses.json         where other stores are (addresses.rs)                 may be deleted
 //! LOCK                   held while a process runs; contains its pid
 //! replicas/S-R.json      one replica: range, epoch, options (descriptor.rs)    stays as a tombstone
 //! bulk/S-ID/             parts of a bulk load (bulk/staged.rs)                 once installed or given up

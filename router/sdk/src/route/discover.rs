@@ -75,13 +75,18 @@ async fn discover_at(endpoint: &str, credentials: &Credentials) -> Result<v1::Di
     Ok(response)
 }
 
+/// What a router says of a table.
+pub(crate) enum Resolved {
+    Route(v1::TableRoute),
+    /// As it is known.
+    Same,
+    /// It knows no such table, and does not know that one was deleted.
+    Absent,
+}
+
 /// A table's route if it is newer than `known`. Asks the routers one after the other; when none answers,
 /// finds out anew who they are and tries once more.
-pub(crate) async fn resolve(
-    core: &Core,
-    table: &str,
-    known: Option<(u32, u64)>,
-) -> Result<Option<v1::TableRoute>> {
+pub(crate) async fn resolve(core: &Core, table: &str, known: Option<(u32, u64)>) -> Result<Resolved> {
     match resolve_at(core, table, known).await {
         Err(error) if error.kind() == undb_proto::ErrorKind::Retry => {
             core.rediscover(Instant::now() + ASK_TIMEOUT).await?;
@@ -91,7 +96,7 @@ pub(crate) async fn resolve(
     }
 }
 
-async fn resolve_at(core: &Core, table: &str, known: Option<(u32, u64)>) -> Result<Option<v1::TableRoute>> {
+async fn resolve_at(core: &Core, table: &str, known: Option<(u32, u64)>) -> Result<Resolved> {
     let discovery = core.discovery.load_full();
     let request = v1::ResolveRequest {
         cluster_id: discovery.cluster_id.clone(),
@@ -111,6 +116,9 @@ async fn resolve_at(core: &Core, table: &str, known: Option<(u32, u64)>) -> Resu
         };
         let mut client = RouterClient::new(channel).max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
         match within(client.resolve(request.clone())).await.map(|r| r.into_inner()) {
+            Ok(v1::ResolveResponse { error: Some(error), .. }) if error.rule() == v1::Rule::EmptiesTable => {
+                return Ok(Resolved::Absent);
+            }
             Ok(v1::ResolveResponse { error: Some(error), .. }) => {
                 let error = table_error(&error, table);
                 if error.kind() != undb_proto::ErrorKind::Retry {
@@ -118,8 +126,8 @@ async fn resolve_at(core: &Core, table: &str, known: Option<(u32, u64)>) -> Resu
                 }
                 last = error;
             }
-            Ok(v1::ResolveResponse { not_modified: true, .. }) => return Ok(None),
-            Ok(v1::ResolveResponse { route: Some(route), .. }) => return Ok(Some(route)),
+            Ok(v1::ResolveResponse { not_modified: true, .. }) => return Ok(Resolved::Same),
+            Ok(v1::ResolveResponse { route: Some(route), .. }) => return Ok(Resolved::Route(route)),
             Ok(_) => {
                 last = Error::Unavailable { code: ErrorCode::Unavailable, message: "empty answer".into() }
             }

@@ -1,6 +1,7 @@
 //! The current route of one table, shared by all its handles.
 //!
 //! Stores teach it too: a refusal names the leader or the shards, and whoever answers is the leader.
+//! What a router says is held while it is in doubt (`probe`); calls go on by the route that there is.
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -8,16 +9,32 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
-use undb_proto::v1::{self, ErrorCode};
+use undb_proto::v1::{self, ErrorCode, Rule};
 
-use super::table::{Refused, RouteTable};
-use super::{Cache, resolve};
+use super::table::{Refused, RouteTable, Version};
+use super::{Cache, Resolved, resolve};
 use crate::client::Core;
+use crate::probe::{Doubt, count};
 use crate::request_id::RequestIds;
 use crate::{Error, Result};
 
 /// Routers are not asked more often than this for one table, give or take half.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
+
+/// What a router has said, and stores are to bear out.
+#[derive(Debug)]
+enum Offer {
+    Route(Box<RouteTable>),
+    /// There is no such table, of which this version was known then.
+    Absence(Version),
+}
+
+/// One probe at a time; of what comes meanwhile only the last counts.
+#[derive(Debug, Default)]
+struct Held {
+    next: Option<(Offer, Doubt)>,
+    is_probing: bool,
+}
 
 /// A table's route and how it is renewed.
 #[derive(Debug)]
@@ -29,6 +46,8 @@ pub(crate) struct LiveRoute {
     // When the last refresh ended; held while one runs, so that one asks for all.
     refreshing: tokio::sync::Mutex<Option<Instant>>,
     refresh_runs: AtomicBool,
+    // Leaf lock.
+    held: Mutex<Held>,
     gone: AtomicBool,
     /// Here, so that they go with the table.
     pub request_ids: Arc<RequestIds>,
@@ -42,6 +61,7 @@ impl LiveRoute {
             changing: Mutex::new(()),
             refreshing: tokio::sync::Mutex::new(None),
             refresh_runs: AtomicBool::new(false),
+            held: Mutex::default(),
             gone: AtomicBool::new(false),
             request_ids: RequestIds::new(rand::random::<u64>),
         }
@@ -61,13 +81,26 @@ impl LiveRoute {
     }
 
     /// Takes a snapshot if it fits.
-    pub fn take_snapshot(&self, route: v1::TableRoute, cache: &Cache) -> Result<(), Refused> {
-        self.change(cache, |now| now.with_snapshot(route))
+    pub fn take_snapshot(self: &Arc<Self>, route: v1::TableRoute, core: &Arc<Core>) -> Result<(), Refused> {
+        let taken = self.offer(core, |now| now.with_snapshot(route));
+        // Not of deltas: one that comes after the snapshot which had it is no more than late.
+        if taken == Err(Refused::Older) {
+            count(Rule::GoesBack);
+        }
+        taken
     }
 
     /// Takes a delta if it fits.
-    pub fn take_delta(&self, delta: v1::RouteDelta, cache: &Cache) -> Result<(), Refused> {
-        self.change(cache, |now| now.with_delta(delta))
+    pub fn take_delta(self: &Arc<Self>, delta: v1::RouteDelta, core: &Arc<Core>) -> Result<(), Refused> {
+        self.offer(core, |now| now.with_delta(delta))
+    }
+
+    /// The table is gone once its stores say so too.
+    pub fn take_absence(self: &Arc<Self>, core: &Arc<Core>) {
+        let now = self.current();
+        if let Some(doubt) = Doubt::of(&now.outline(), None).filter(|_| !self.is_gone()) {
+            self.hold(core, Offer::Absence(now.version), doubt);
+        }
     }
 
     /// Learns from a store. True: it was news.
@@ -83,6 +116,71 @@ impl LiveRoute {
     /// Learns that a store leads, because it answered.
     pub fn prove_leader(&self, shard: u64, store: u64) {
         self.learn(|now| now.with_proven_leader(shard, store));
+    }
+
+    fn offer(
+        self: &Arc<Self>,
+        core: &Arc<Core>,
+        next: impl FnOnce(&RouteTable) -> Result<RouteTable, Refused>,
+    ) -> Result<(), Refused> {
+        let mut held = None;
+        let taken = self.change(&core.cache, |now| {
+            let next = next(now)?;
+            let Some(doubt) = Doubt::of(&now.outline(), Some(&next.outline())) else { return Ok(next) };
+            held = Some((next, doubt));
+            Err(Refused::Held)
+        });
+        match (held, taken) {
+            (Some((next, doubt)), _) => self.hold(core, Offer::Route(Box::new(next)), doubt),
+            (None, Err(Refused::Hole)) => count(Rule::Hole),
+            (None, Err(Refused::Empty)) => count(Rule::EmptiesTable),
+            _ => {}
+        }
+        taken
+    }
+
+    /// What stores do not bear out is dropped. It comes again with the router's next digest, or when a call fails.
+    fn hold(self: &Arc<Self>, core: &Arc<Core>, offer: Offer, doubt: Doubt) {
+        let mut held = self.held.lock();
+        held.next = Some((offer, doubt));
+        if std::mem::replace(&mut held.is_probing, true) {
+            return;
+        }
+        let (route, core) = (self.clone(), core.clone());
+        // Detached: nobody waits for it, and each probe ends with its answers or their timeout.
+        tokio::spawn(async move {
+            while let Some((offer, doubt)) = route.next_held() {
+                let cluster_id = core.discovery.load().cluster_id.clone();
+                if doubt.is_cleared(&cluster_id, &core.credentials).await {
+                    route.take_cleared(offer, &core.cache);
+                } else {
+                    count(doubt.rule);
+                    tracing::warn!(table = route.name, rule = doubt.rule.name(), "route update held");
+                }
+            }
+        });
+    }
+
+    fn next_held(&self) -> Option<(Offer, Doubt)> {
+        let mut held = self.held.lock();
+        held.is_probing = held.next.is_some();
+        held.next.take()
+    }
+
+    /// Unless something newer was taken meanwhile.
+    fn take_cleared(&self, offer: Offer, cache: &Cache) {
+        match offer {
+            Offer::Route(next) => {
+                let _overtaken = self.change(cache, |now| now.with_snapshot(next.to_snapshot()));
+            }
+            Offer::Absence(version) => {
+                let _changing = self.changing.lock();
+                if self.current.load().version == version {
+                    self.set_gone();
+                    cache.forget_route(&self.name);
+                }
+            }
+        }
     }
 
     fn change(
@@ -113,7 +211,7 @@ impl LiveRoute {
 
     /// Asks a router, unless somebody did since `since`. A router that is away is no error: what is known
     /// goes on being used.
-    pub async fn refresh(&self, core: &Core, since: Instant) -> Result<()> {
+    pub async fn refresh(self: &Arc<Self>, core: &Arc<Core>, since: Instant) -> Result<()> {
         let mut last = self.refreshing.lock().await;
         if let Some(ended) = *last {
             if ended >= since {
@@ -125,14 +223,18 @@ impl LiveRoute {
             tokio::time::sleep_until(ended + REFRESH_INTERVAL.mul_f64(spread)).await;
         }
         match resolve(core, &self.name, Some(self.current().version)).await {
-            Ok(Some(route)) => {
-                if let Err(refused) = self.take_snapshot(route, &core.cache) {
+            Ok(Resolved::Route(route)) => {
+                if let Err(refused) = self.take_snapshot(route, core) {
                     tracing::debug!(table = self.name, %refused, "route not taken");
                 }
             }
-            Ok(None) => self.gone.store(false, Ordering::Relaxed),
+            Ok(Resolved::Absent) => self.take_absence(core),
+            Ok(Resolved::Same) => self.gone.store(false, Ordering::Relaxed),
             Err(error) if error.code() == ErrorCode::TableNotFound => self.set_gone(),
-            Err(error) => tracing::debug!(table = self.name, %error, "route refresh failed"),
+            Err(error) => {
+                count(Rule::NoRouter);
+                tracing::debug!(table = self.name, %error, "route refresh failed");
+            }
         }
         *last = Some(Instant::now());
         drop(last);

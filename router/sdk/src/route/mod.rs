@@ -9,7 +9,7 @@ mod table;
 mod tests;
 
 pub(crate) use cache::Cache;
-pub(crate) use discover::{Discovery, discover, resolve};
+pub(crate) use discover::{Discovery, Resolved, discover, resolve};
 pub(crate) use live::LiveRoute;
 pub(crate) use subscribe::subscribe;
 pub(crate) use table::{RouteTable, ShardRoute, pick};

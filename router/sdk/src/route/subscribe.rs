@@ -120,14 +120,14 @@ enum Handled {
     End(String),
 }
 
-fn handle(core: &Core, update: v1::RouteUpdate) -> Handled {
+fn handle(core: &Arc<Core>, update: v1::RouteUpdate) -> Handled {
     let named = update.table;
     match update.update {
         Some(Update::Snapshot(route)) => {
             let Some(live) = core.open_table(&route.name) else { return Handled::Fine };
             // Asking again at once would bring the same hole again: the next digest asks.
-            if let Err(refused) = live.take_snapshot(route, &core.cache)
-                && refused != Refused::Older
+            if let Err(refused) = live.take_snapshot(route, core)
+                && !matches!(refused, Refused::Older | Refused::Held)
             {
                 tracing::warn!(table = live.name, %refused, "route snapshot refused, keeping the last good one");
             }
@@ -135,8 +135,8 @@ fn handle(core: &Core, update: v1::RouteUpdate) -> Handled {
         }
         Some(Update::Delta(delta)) => {
             let Some(live) = core.open_table(&delta.name) else { return Handled::Fine };
-            match live.take_delta(delta, &core.cache) {
-                Ok(()) | Err(Refused::Older) => Handled::Fine,
+            match live.take_delta(delta, core) {
+                Ok(()) | Err(Refused::Older | Refused::Held) => Handled::Fine,
                 Err(refused) => {
                     tracing::debug!(table = live.name, %refused, "route delta refused");
                     Handled::Unfit(vec![live.name.clone()])
@@ -154,6 +154,12 @@ fn handle(core: &Core, update: v1::RouteUpdate) -> Handled {
             if unfit.is_empty() { Handled::Fine } else { Handled::Unfit(unfit) }
         }
         Some(Update::Goaway(_)) => Handled::End("goaway".into()),
+        Some(Update::Error(error)) if error.rule() == v1::Rule::EmptiesTable => {
+            if let Some(live) = core.open_table(&named) {
+                live.take_absence(core);
+            }
+            Handled::Fine
+        }
         Some(Update::Error(error)) if error.code() == ErrorCode::TableNotFound => {
             core.close_table(&named);
             Handled::Fine

@@ -11,6 +11,8 @@ use std::sync::Arc;
 use undb_proto::v1;
 use undb_types::{Epoch, KeyRange, Partitioning};
 
+use crate::probe::{Outline, ShardOutline};
+
 /// (incarnation, version).
 pub(crate) type Version = (u32, u64);
 
@@ -83,6 +85,8 @@ pub(crate) enum Refused {
     Partitioning,
     #[error("made for another base")]
     Base,
+    #[error("held until stores bear it out")]
+    Held,
 }
 
 pub(crate) fn version_of(version: &Option<v1::RouteVersion>) -> Version {
@@ -270,6 +274,20 @@ impl RouteTable {
     /// None: it has none.
     pub fn zone(&self, store: u64) -> Option<&str> {
         self.zones.get(&store).map(String::as_str)
+    }
+
+    /// For a comparison with another.
+    pub fn outline(&self) -> Outline<'_> {
+        let shards = self.shards.iter().map(|s| ShardOutline {
+            id: s.id,
+            start: &s.range.start,
+            epoch: s.epoch.into(),
+            replicas: &s.replicas,
+            leader: s.leader,
+            term: s.term,
+        });
+        let addresses = self.stores.iter().map(|(id, address)| (*id, &address[..])).collect();
+        Outline { table_id: self.table_id, shards: shards.collect(), addresses }
     }
 
     /// Back to the wire form, for the cache on disk.

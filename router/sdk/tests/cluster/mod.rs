@@ -170,8 +170,8 @@ impl Cluster {
     }
 
     pub fn push(&self, update: v1::route_update::Update) {
-        let update = v1::RouteUpdate { update: Some(update), table: String::new() };
-        self.world.lock().subscribers.retain(|s| s.try_send(Ok(update.clone())).is_ok());
+        let update = v1::RouteUpdate { update: Some(update), table: "default".into() };
+        self.world.lock().subscribers.retain(|s| s.try_send(Ok(update.clone())).is_ok() || !s.is_closed());
     }
 }
 

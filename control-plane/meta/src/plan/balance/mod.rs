@@ -35,7 +35,7 @@ use pool::Pools;
 use std::collections::BTreeSet;
 use undb_proto::v1::{self, Role, TableState};
 
-const RULE: &str = "balance";
+pub(super) const RULE: &str = "balance";
 /// Moves of replicas that one plan begins. Each is a write to metadata, and repairs wait behind them.
 const BEGUN_MAX: usize = 32;
 /// A move that has not found its place by then never may; it holds a part of two budgets.
@@ -53,6 +53,9 @@ struct Round<'a> {
 impl<'a> Planner<'a> {
     pub(super) fn balance(&mut self) {
         self.give_up_moves();
+        if self.mode != v1::Mode::Lively {
+            return;
+        }
         let shard_of_task = |task: &super::Task| match task.action.subject() {
             Subject::Shard(id) | Subject::Move(id) => Some(id),
             _ => None,
@@ -99,7 +102,8 @@ impl<'a> View<'a> {
         if self.settings.balance_moves_per_store_max == 0 {
             return Some("tuning.balance_moves_per_store_max is 0".into());
         }
-        self.state.require(Feature::Motion, "that").err().map(|refused| refused.message)
+        let refused = self.state.require(Feature::Motion, "that").err();
+        refused.map(|refused| refused.message).or_else(|| self.state.why_not_lively())
     }
 
     /// What a move for balance must give way to.

@@ -1,0 +1,126 @@
+//! The mode is set, a held change is let through, and what the mode holds is refused.
+//!
+//! The plan holds the same things back by itself. But it decides from a copy that is a moment old, beside other workers
+//! and people: only here is it certain that nothing begins once a freeze has been answered.
+
+use super::{Done, unchanged};
+use crate::intercept::{Change, PASS_MS, UNFORCED_WINDOW_MS};
+use crate::{Feature, Reject, State};
+use undb_proto::v1::{self, Mode, Rule, intercept::Step, meta_command::Op};
+
+/// Decisions that are remembered.
+const HISTORY_MAX: usize = 32;
+const PASSES_MAX: usize = 1000;
+const WHO_BYTES_MAX: usize = 100;
+const REASON_BYTES_MAX: usize = 500;
+const CONTROL: &str = "cluster control";
+
+impl State {
+    pub(super) fn run_unless_held(&mut self, op: Op) -> Done {
+        let Some(kind) = Change::of(&op) else { return self.run(op) };
+        if let Some(rule) = kind.held_by(self.mode(), self.unforced_left(self.now_ms)) {
+            return Err(Reject::conflict(format!("this is held: {}", self.why_held(rule))).by(rule));
+        }
+        let (result, mut change) = self.run(op)?;
+        if kind == Change::Unforced && change != v1::MetaChange::default() {
+            let cluster = &mut self.cluster;
+            if self.now_ms >= cluster.unforced_since_ms.saturating_add(UNFORCED_WINDOW_MS) {
+                (cluster.unforced_since_ms, cluster.unforced) = (self.now_ms, 0);
+            }
+            cluster.unforced = cluster.unforced.saturating_add(1);
+            change.cluster = Some(cluster.clone());
+        }
+        Ok((result, change))
+    }
+
+    pub(super) fn intercept(&mut self, op: v1::Intercept) -> Done {
+        self.require(Feature::Interception, "a mode, or letting a change through,")?;
+        let step = op.step.ok_or_else(|| Reject::invalid("it names no step"))?;
+        let mut record = self.interception.clone();
+        let at_ms = self.now_ms;
+        let of_person = |what: String| word_of_person(&op.who, &op.reason, what, at_ms);
+        let of_control = |what: &str| {
+            let (who, reason) = (CONTROL.into(), op.reason.clone());
+            v1::Word { at_ms, who, what: what.into(), reason }
+        };
+        let word = match step {
+            Step::SetMode(mode) => {
+                let mode = Mode::try_from(mode).ok().filter(|mode| *mode != Mode::Unspecified);
+                let mode = mode.ok_or_else(|| Reject::invalid("the mode is lively, steady or frozen"))?;
+                let word = of_person(format!("set the mode {}", mode.name()))?;
+                // Who lost the answer asks again.
+                if record.self_freeze.is_none() && record.why.as_ref().is_some_and(|why| is_same(why, &word))
+                {
+                    return unchanged(v1::MetaResult::default());
+                }
+                if record.self_freeze.take().is_some() {
+                    record.excused_stores.clone_from(&op.excused_stores);
+                }
+                (record.mode, record.why) = (mode as i32, Some(word.clone()));
+                Some(word)
+            }
+            Step::Allow(pass) => Some(of_person(self.add_pass(&mut record, pass)?)?),
+            // What control has concluded before a person spoke must not undo that.
+            _ if op.expected_revision != record.revision => {
+                return Err(Reject::conflict("the mode has changed meanwhile"));
+            }
+            Step::Freeze(freeze) => {
+                record.self_freeze = Some(v1::SelfFreeze { at_ms, ..freeze });
+                Some(of_control("froze the cluster"))
+            }
+            Step::Thaw(_) => record.self_freeze.take().map(|_| of_control("ended its freeze")),
+            Step::ExcuseFewer(_) => {
+                record.excused_stores.retain(|id| op.excused_stores.contains(id));
+                None
+            }
+        };
+        remember(&mut record.history, word);
+        record.revision = self.next_revision();
+        self.interception = record.clone();
+        Ok((v1::MetaResult::default(), v1::MetaChange { interception: Some(record), ..Default::default() }))
+    }
+
+    /// Says what was done.
+    fn add_pass(&self, record: &mut v1::Interception, pass: v1::Pass) -> Result<String, Reject> {
+        if !matches!(pass.rule(), Rule::OneCopy | Rule::QuotaBelowUse) {
+            return Err(Reject::invalid(
+                "only one_copy and quota_below_use can be let through for a table; `undb mode` ends a freeze",
+            ));
+        }
+        let table = self.table(pass.table_id).ok_or_else(|| Reject::conflict("the table is gone"))?;
+        let is_other = |old: &v1::Pass| (old.rule, old.table_id) != (pass.rule, pass.table_id);
+        record.passes.retain(|old| old.until_ms > self.now_ms && is_other(old));
+        if record.passes.len() >= PASSES_MAX {
+            return Err(Reject::conflict(format!("{PASSES_MAX} passes are open; each ends after an hour")));
+        }
+        record.passes.push(v1::Pass { until_ms: self.now_ms.saturating_add(PASS_MS), ..pass });
+        Ok(format!("let table {} pass the rule {}", table.name, pass.rule().name()))
+    }
+}
+
+fn word_of_person(who: &str, reason: &str, what: String, at_ms: u64) -> Result<v1::Word, Reject> {
+    // They are printed on the terminals of others.
+    let fits = |text: &str, bytes_max: usize| {
+        !text.trim().is_empty() && text.len() <= bytes_max && !text.chars().any(char::is_control)
+    };
+    if !fits(who, WHO_BYTES_MAX) || !fits(reason, REASON_BYTES_MAX) {
+        return Err(Reject::invalid(format!(
+            "say who you are (up to {WHO_BYTES_MAX} bytes) and why (up to {REASON_BYTES_MAX}), each in one line"
+        )));
+    }
+    Ok(v1::Word { at_ms, who: who.into(), what, reason: reason.into() })
+}
+
+fn is_same(a: &v1::Word, b: &v1::Word) -> bool {
+    (&a.who, &a.what, &a.reason) == (&b.who, &b.what, &b.reason)
+}
+
+/// A network that comes and goes must not push out what people have said.
+fn remember(history: &mut Vec<v1::Word>, word: Option<v1::Word>) {
+    history.extend(word);
+    if history.len() > HISTORY_MAX {
+        let older = &history[..HISTORY_MAX * 3 / 4];
+        let at = older.iter().position(|word| word.who == CONTROL).unwrap_or(0);
+        history.remove(at);
+    }
+}

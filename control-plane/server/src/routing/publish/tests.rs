@@ -1,0 +1,118 @@
+//! What is served as metadata changes, also wrongly.
+
+use super::*;
+
+fn route(version: u64, starts: &[&'static str]) -> v1::TableRoute {
+    let ends = starts.iter().skip(1).copied().chain(std::iter::once(""));
+    let shards = starts.iter().zip(ends).zip(1..).map(|((start, end), shard_id)| v1::RouteShard {
+        shard: Some(v1::Shard {
+            shard_id,
+            range: Some(v1::KeyRange { start: (*start).into(), end: end.into() }),
+            ..Default::default()
+        }),
+        ..Default::default()
+    });
+    v1::TableRoute {
+        shards: shards.collect(),
+        version: Some(v1::RouteVersion { incarnation: 1, version }),
+        ..Default::default()
+    }
+}
+
+/// Tables `t1` to `t3`, each with the one shard of ten times its id.
+fn publisher() -> (Publisher, Arc<State>) {
+    let state = TableState::TableReady as i32;
+    let table =
+        |table_id| v1::TableRecord { table_id, name: format!("t{table_id}"), state, ..Default::default() };
+    let shard = |table_id| v1::ShardRecord {
+        shard: Some(v1::Shard {
+            shard_id: 10 * table_id,
+            table_id,
+            range: Some(Default::default()),
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let cluster = Some(v1::ClusterRecord { cluster_id: "c".into(), incarnation: 1, ..Default::default() });
+    let (tables, shards) = ((1..=3).map(table).collect(), (1..=3).map(shard).collect());
+    let image = v1::MetaImage { format_version: 1, cluster, tables, shards, ..Default::default() };
+    let (state, mut now) = (Arc::new(State::from_image(image).expect("whole")), Published::default());
+    assert!(now.advance(state.clone(), IdMap::new(), true));
+    (Publisher::new(Some(now)), state)
+}
+
+#[test]
+fn only_routes_that_were_asked_for_are_held_and_only_those_that_change_are_made_again() {
+    let (publisher, state) = publisher();
+    ["t1", "t2", "none"].into_iter().for_each(|table| publisher.hold(table));
+    let (before, mut now) = (publisher.now(), publisher.now());
+    assert_eq!(now.routes.len(), 2);
+    let led = |shard_id| (shard_id, v1::LeaderInfo { shard_id, term: 2, ..Default::default() });
+    assert!(!now.advance(state.clone(), IdMap::from_iter([led(30)]), true), "nobody has asked for t3");
+    assert!(now.advance(state.clone(), IdMap::from_iter([led(20), led(30)]), true));
+    assert_eq!(now.routes.changed_since(&before.routes), [key("t2")]);
+    assert_eq!(now.find("t3").expect("made when asked").shards[0].term, 2);
+    let mut purged = State::clone(&state);
+    purged.absorb(
+        1,
+        v1::MetaChange { deleted_tables: vec![1], deleted_shards: vec![10], ..Default::default() },
+    );
+    assert!(now.advance(Arc::new(purged), now.leaders.clone(), true));
+    assert_eq!(now.find("t1").map_err(|e| e.code()), Err(ErrorCode::TableNotFound));
+}
+
+#[test]
+fn a_route_that_nobody_asks_for_is_forgotten_but_not_while_metadata_is_away() {
+    let (publisher, state) = publisher();
+    publisher.hold("t1");
+    let held_after = |time, following| {
+        publisher.current.send_if_modified(|now| now.advance(state.clone(), IdMap::new(), following));
+        publisher.forget_unasked(Instant::now() + time);
+        publisher.now().routes.len()
+    };
+    assert_eq!(
+        [held_after(UNASKED_MAX / 2, true), held_after(UNASKED_MAX, false), held_after(UNASKED_MAX, true)],
+        [1, 1, 0]
+    );
+}
+
+#[test]
+fn a_route_that_is_older_or_has_a_hole_does_not_replace_the_last_good_one() {
+    let good = Arc::new(route(5, &["", "m"]));
+    assert!(Arc::ptr_eq(&chosen(Some(&good), route(4, &["", "k"])), &good), "older");
+    assert!(Arc::ptr_eq(&chosen(Some(&good), route(6, &["a", "m"])), &good), "a hole at the start");
+    assert!(Arc::ptr_eq(&chosen(Some(&good), route(6, &[])), &good), "emptied");
+    assert_eq!(chosen(Some(&good), route(6, &["", "k"])).version.map(|v| v.version), Some(6));
+}
+
+/// Scenario 22: metadata was restored from before a table.
+#[test]
+fn a_table_that_is_merely_absent_keeps_its_route_until_its_stores_deny_it() {
+    let (publisher, state) = publisher();
+    publisher.hold("t1");
+    let mut image = state.image();
+    image.cluster = image.cluster.map(|cluster| v1::ClusterRecord { incarnation: 2, ..cluster });
+    (image.tables, image.shards) = (Vec::new(), Vec::new());
+    let restored = Arc::new(State::from_image(image).expect("whole"));
+    publisher.current.send_if_modified(|now| now.advance(restored, IdMap::new(), true));
+    let now = publisher.now();
+    assert!(now.find("t1").is_ok());
+    let unasked = now.find("t2").expect_err("without a last good route the table is lost to clients");
+    assert_eq!((unasked.code(), unasked.rule()), (ErrorCode::TableNotFound, Rule::EmptiesTable));
+    publisher.clear(key("t1"), &now.held[&key("t1")]);
+    assert!(publisher.now().find("t1").is_err() && publisher.now().held.is_empty());
+}
+
+#[test]
+fn a_route_that_was_borne_out_is_served_with_what_has_come_since() {
+    let (known, probed) = (route(5, &["", "c", "f", "k"]), Arc::new(route(6, &[""])));
+    let latest = Arc::new(route(7, &[""]));
+    let held = |next| Held::of(&known, Some(next)).expect("three of four shards go");
+    let publisher = Publisher::new(Some(Published {
+        routes: IdMap::from_iter([(1, Arc::new(known.clone()))]),
+        held: IdMap::from_iter([(1, Arc::new(held(&latest)))]),
+        ..Published::default()
+    }));
+    publisher.clear(1, &held(&probed));
+    assert!(Arc::ptr_eq(&publisher.now().routes[&1], &latest) && publisher.now().held.is_empty());
+}
