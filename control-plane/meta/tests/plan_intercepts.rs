@@ -251,6 +251,7 @@ fn control_begins_only_so_much_in_a_minute_that_nothing_forces() {
         assert!(run.now_ms < 3_000_000, "balance wants nothing");
     }
     let (balance, now_ms) = (|| Op::Balance(wanted.expect("found")), run.now_ms);
+    assert!(begins(&run) > 1, "with all of the budget");
     edit(&mut run, |image| {
         let cluster = image.cluster.as_mut().expect("begun");
         (cluster.unforced_since_ms, cluster.unforced) = (now_ms, UNFORCED_MIN as u32 - 1);
@@ -315,18 +316,31 @@ fn one_copy_and_a_quota_below_use_are_held_until_a_person_allows_them_for_that_t
 }
 
 #[test]
+fn many_silent_stores_that_come_back_have_cost_no_copy() {
+    let copies_made = |down_ms: u64| {
+        let (mut run, ids) = cluster(7, 14);
+        run.settings.down_ms = down_ms;
+        set_up(&mut run, &ids[..3], false);
+        let before = copies(&run);
+        run.settle(2 * DOWN_S);
+        copies(&run) - before
+    };
+    assert_eq!(copies_made(DOWN_S * 1000), 0);
+    assert!(
+        copies_made(DOWN_S * 1000 / 4) > 0,
+        "with the ordinary patience the four that are left are filled"
+    );
+}
+
+#[test]
 fn a_record_that_goes_back_leaves_a_hole_or_has_no_copy_is_refused_by_its_rule() {
-    let (mut run, ids) = cluster(4, 2);
+    let (mut run, ids) = cluster(4, 4);
+    let early = run.state.shards_on(ids[0]).next().expect("it has one").shard.clone().expect("whole");
     run.set(ids[0], StoreState::StoreDraining);
     run.settle(30);
-    let old = (*run
-        .state
-        .shards()
-        .max_by_key(|r| r.shard.as_ref().and_then(|s| s.epoch).map(|e| e.conf))
-        .expect("two"))
-    .clone();
+    let now = run.state.shard(early.shard_id).expect("kept").clone();
     let changed = |change: fn(&mut v1::Shard)| {
-        let mut record = old.clone();
+        let mut record = now.clone();
         record.shard.iter_mut().for_each(change);
         record
     };
@@ -335,7 +349,7 @@ fn a_record_that_goes_back_leaves_a_hole_or_has_no_copy_is_refused_by_its_rule()
         shard.range.iter_mut().for_each(|range| range.start = [&range.start[..], b"x"].concat().into());
     });
     let no_copy = changed(|shard| shard.replicas.clear());
-    let back = changed(|shard| shard.epoch = Some(v1::Epoch::default()));
+    let back = v1::ShardRecord { shard: Some(early), ..now.clone() };
     let anew = v1::ShardRecord { bootstrapping: true, ..no_copy.clone() };
     let unchecked = |record: &v1::ShardRecord| {
         let mut twin = run.state.clone();
@@ -343,16 +357,51 @@ fn a_record_that_goes_back_leaves_a_hole_or_has_no_copy_is_refused_by_its_rule()
         twin
     };
     assert!(!unchecked(&hole).check().is_empty(), "keys would have no shard");
-    let made_empty = plan_and_waits(&unchecked(&anew), &run.seen, &run.settings, run.now());
-    assert_ne!(made_empty.tasks, plan(&run).tasks, "the plan would take a shard with data for new");
-    for (record, rule) in
-        [(hole, Rule::Hole), (no_copy, Rule::LastCopy), (back, Rule::GoesBack), (anew, Rule::EmptiesTable)]
-    {
+    let listed = unchecked(&back).replica_count(ids[0]);
+    assert!(listed > run.world.stores[&ids[0]].replicas.len(), "a copy would count that is destroyed");
+    // While its leader is silent nothing else would stand in the way.
+    let mut seen = Observations::new(run.now_ms);
+    for id in &ids {
+        seen.note_report(*id, run.now_ms, run.settings.disconnected_ms, Vec::new());
+    }
+    let tasks = plan_and_waits(&unchecked(&anew), &seen, &run.settings, run.now()).tasks;
+    let begins_empty =
+        |action: &Action| matches!(action, Action::PlaceReplicas { role: v1::Role::Voter, .. });
+    assert!(tasks.iter().any(|task| begins_empty(&task.action)), "a shard with data would begin empty");
+    let refusals =
+        [(hole, Rule::Hole), (no_copy, Rule::LastCopy), (back, Rule::GoesBack), (anew, Rule::EmptiesTable)];
+    for (record, rule) in refusals {
         let refused =
             run.try_apply(Op::PutShards(v1::PutShards { shards: vec![record] })).expect_err("refused");
         assert_eq!(v1::Error::from(refused).rule(), rule);
     }
-    let op = Some(Op::AllocateIds(v1::AllocateIds { count: 1 }));
-    let fenced = run.state.apply(v1::MetaCommand { control_lease: 7, op, ..Default::default() });
-    assert_eq!(fenced.expect_err("not the lease").rule, Rule::OldOrder);
+}
+
+#[test]
+fn neither_a_deposed_control_nor_a_store_at_a_taken_address_changes_anything() {
+    let (mut run, ids) = cluster(3, 1);
+    let lease = v1::AcquireControlLease { owner: "next".into(), address: "b".into(), ttl_ms: 1000 };
+    run.apply(Op::AcquireControlLease(lease));
+    let tried = |control_lease, op| {
+        let mut state = run.state.clone();
+        let applied = state.apply(v1::MetaCommand { control_lease, op: Some(op), ..Default::default() });
+        applied.map(|_| state).map_err(|reject| reject.rule)
+    };
+    let delete = || Op::DeleteTable(v1::DeleteTable { name: "t".into(), now: true, ..Default::default() });
+    assert_eq!(tried(1, delete()).err(), Some(Rule::OldOrder));
+    assert!(tried(2, delete()).expect("if it were believed").live_table("t").is_none());
+    let living = run.state.store(ids[0]).expect("known");
+    let register = |disconnected: &[u64]| {
+        Op::RegisterStore(v1::RegisterStore {
+            uuid: "new".into(),
+            address: living.address.clone(),
+            store_cluster: living.store_cluster.clone(),
+            empty: true,
+            disconnected: disconnected.into(),
+            ..Default::default()
+        })
+    };
+    assert_eq!(tried(2, register(&[])).err(), Some(Rule::TakenAddress));
+    let after = tried(2, register(&ids)).expect("if nobody asked whether the other lives");
+    assert_eq!(after.store(ids[0]).map(v1::StoreRecord::state), Some(StoreState::StoreRemoved));
 }
