@@ -24,7 +24,7 @@ const NOTHING: &str =
     "this process has nothing that metadata could begin anew with: its directory was empty when it started";
 const WHAT_FOLLOWS: [&str; 2] = [
     "Not brought back: disruption leases, moves of single replicas, and which shards may be merged.",
-    "Then this member is the only one, and the cluster is frozen: it serves and repairs, and destroys nothing, until `undb \
+    "Then this member is the only one, and the cluster is frozen: it serves and repairs, and no more, until `undb \
      mode lively --reason WHY`. Processes with empty directories become members again with `undb meta add HOST:PORT`.",
 ];
 
