@@ -11,4 +11,6 @@ jobs:
         with: {components: "clippy, rustfmt"}
       - uses: actions/setup-go@v5
         with: {go-version: "1.26"}
+      - uses: mamba-org/setup-micromamba@v2
+        with: {init-shell: none}
       - run: sudo --preserve-env=PATH,HOME .ci/run

@@ -4,6 +4,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let names = [
         "common",
         "kv",
+        "export",
         "raft",
         "store",
         "migration",

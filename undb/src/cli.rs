@@ -12,6 +12,7 @@ Examples:
   undb apply -f examples/                     create StoreClusters and Tables from YAML
   undb kv put greeting 'hello'                write; `undb kv get greeting` reads it back
   undb import --table packages --key package packages.jsonl
+  undb backup create /mnt/backups --all       `undb restore` brings it back
   undb status                                 what is where, is it fine, and if not why
   undb drain store 3 --wait                   move everything from a store; `undb explain store 3`
   undb bench kv --workload a --duration 30    throughput and latencies
@@ -57,6 +58,8 @@ pub enum Command {
     Kv(kv::Args),
     Resp(resp::Args),
     Import(Box<import::Args>),
+    Backup(crate::command::backup::Args),
+    Restore(Box<crate::command::backup::restore::Args>),
     Bench(bench::Args),
     Inspect(inspect::Args),
     Key(key::Args),

@@ -57,7 +57,7 @@ pub const TABLE: &str = "\
 9   not supported yet
 10  partly done: import rejected rows (they are in a file), apply failed for some objects
 11  this machine stands in the way: port in use, directory in use or of another cluster, a file
-12  data is damaged, or `inspect verify` found that it does not fit together
+12  data is damaged, a backup is not whole, or `inspect verify` found that it does not fit together
 13  status: the cluster answers, but something is not fine
 20  a fault of UNDB itself; please report it
 130 ended by Ctrl-C before it was done

@@ -160,11 +160,9 @@ fn wrong_yaml_is_told_with_line_and_column_before_anything_is_sent() {
 
 #[test]
 fn what_is_not_there_yet_says_so() {
-    for command in ["export", "backup", "restore"] {
-        let ran = undb(&[command, "--table", "t"]);
-        assert_eq!(ran.code, 9, "{command}: {}", ran.stderr);
-        assert!(ran.stderr.contains("not supported yet"), "{}", ran.stderr);
-    }
+    let ran = undb(&["export", "--table", "t"]);
+    assert_eq!(ran.code, 9, "{}", ran.stderr);
+    assert!(ran.stderr.contains("not supported yet"), "{}", ran.stderr);
 }
 
 #[test]

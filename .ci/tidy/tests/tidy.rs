@@ -64,11 +64,12 @@ fn libraries_stay_where_the_architecture_puts_them() {
         ("sled", &["undb-engine", "undb-sdk", "undb-bench"]),
         ("clap", &["undb", "undb-bench", "undb-e2e", "undb-operator"]),
         // Others take connections from the shell; the webhook has certificates of its own, and e2e plays strangers.
-        ("rustls", &["undb-runtime", "undb-operator"]),
+        // The HTTP client of object stores must be told its provider.
+        ("rustls", &["undb-runtime", "undb-operator", "undb-backup"]),
         ("tokio-rustls", &["undb-runtime", "undb-e2e"]),
         ("rcgen", &["undb-operator", "undb-e2e"]),
         ("aes", &["undb-vfs"]),
-        ("ring", &["undb-vfs"]),
+        ("ring", &["undb-vfs", "undb-backup"]),
         ("rustix", &["undb-vfs", "undb-raft", "undb-runtime"]),
     ];
     for package in packages() {

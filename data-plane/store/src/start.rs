@@ -12,7 +12,7 @@ use crate::config::{CacheMode, Config, EngineConfig};
 use crate::control::{Control, registration};
 use crate::directory::{Directory, Identity, KeyFile, ReplicaState};
 use crate::error::StoreError;
-use crate::kv::KvServer;
+use crate::kv::{ExportServer, KvServer};
 use crate::large::Large;
 use crate::meters::Meters;
 use crate::parts::{Home, Intake, Lifecycle, Names, Shards};
@@ -353,6 +353,7 @@ fn serve(store: &Arc<Store>, listener: TcpListener, tls: Option<Tls>, checks: Ch
     let bulk = BulkServer::new(bulk::BulkService { store: store.clone() })
         .max_decoding_message_size(bulk::PART_BYTES_MAX);
     let routes = Routes::new(InterceptedService::new(kv, checks.client.clone()))
+        .add_service(InterceptedService::new(ExportServer::new(store.clone()), checks.client.clone()))
         .add_service(InterceptedService::new(bulk, checks.client))
         .add_service(InterceptedService::new(admin, checks.internal.clone()))
         .add_service(InterceptedService::new(inventory, checks.internal.clone()))

@@ -1,5 +1,6 @@
 //! The cases. Each answers with its figure, or with what it found wrong.
 
+pub mod backup;
 pub mod clocks;
 pub mod frozen;
 pub mod growing;
@@ -57,6 +58,8 @@ pub enum Case {
     Frozen,
     /// The Debian package index, imported with an interruption, every value compared with the source
     Import,
+    /// 2 GB (34 MB for each of --seconds; below 10, 4 MB) are backed up under load to a directory and to S3, with increments, and restored into an empty cluster with other shards: every key is equal
+    Backup,
     /// Every store loses its disk in turn and comes back empty: nothing acknowledged is lost, and nobody helps
     LostDisk,
     /// All metadata members and a store lose their disks under load (50 tables, 500 shards; below 60 --seconds, 12): rebuilt from PostgreSQL and the stores, nothing acknowledged is lost
@@ -125,6 +128,7 @@ impl Case {
             Case::Kill9 => kill9::run(run).await,
             Case::Frozen => frozen::run(run).await,
             Case::Import => import::run(run).await,
+            Case::Backup => backup::run(run).await,
             Case::LostDisk => lost_disk::run(run).await,
             Case::Recover => recover::run(run).await,
             Case::Intercept => intercept::run(run).await,

@@ -88,6 +88,11 @@ impl Loader {
         self.shard.id
     }
 
+    /// The encoded keys of its shard.
+    pub fn range(&self) -> &undb_types::KeyRange {
+        &self.shard.range
+    }
+
     /// True when an encoded key lies in its shard.
     pub fn takes(&self, key: &[u8]) -> bool {
         self.shard.range.contains(key)
@@ -138,8 +143,8 @@ impl Loader {
         }
     }
 
-    /// Makes all records the shard's content, or none. Those without an expiry get `ttl`, or else the table's default. The code
-    /// `AlreadyExists` says that the shard has records.
+    /// Makes all records the shard's content, or none. Those without an expiry get `ttl`, or else the table's default; with
+    /// `Duration::MAX` they get none. The code `AlreadyExists` says that the shard has records.
     pub async fn commit(mut self, ttl: Option<Duration>) -> Result<()> {
         if !self.part.is_empty() {
             self.send().await?;

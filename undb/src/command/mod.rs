@@ -1,6 +1,7 @@
 //! One command a file. Each has `Args` (what can be typed) and `run`.
 
 pub mod apply;
+pub mod backup;
 pub mod bench;
 pub mod cordon;
 pub mod delete;
@@ -62,6 +63,8 @@ pub async fn run(command: Command) -> Outcome {
         Command::Kv(args) => kv::run(args).await,
         Command::Resp(args) => resp::run(args).await,
         Command::Import(args) => import::run(*args).await,
+        Command::Backup(args) => backup::run(args).await,
+        Command::Restore(args) => backup::restore::run(*args).await,
         Command::Bench(args) => bench::run(args).await,
         Command::Inspect(args) => inspect::run(args),
         Command::Key(args) => key::run(args),

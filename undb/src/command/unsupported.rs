@@ -15,25 +15,15 @@ pub enum Command {
     /// Not supported yet: write a table to files
     #[command(hide = true, disable_help_flag = true)]
     Export(Anything),
-    /// Not supported yet: back up a table
-    #[command(hide = true, disable_help_flag = true)]
-    Backup(Anything),
-    /// Not supported yet: restore a table
-    #[command(hide = true, disable_help_flag = true)]
-    Restore(Anything),
 }
 
 /// Says that it is not there yet.
 pub fn run(command: &Command) -> Outcome {
     let (name, instead) = match command {
-        Command::Export(_) => ("export", "`undb kv scan --json > FILE` writes a table as JSON lines"),
-        Command::Backup(_) => (
-            "backup",
-            "stop the process and copy its directory, or write each table with `undb kv scan --json > FILE`",
+        Command::Export(_) => (
+            "export",
+            "`undb kv scan --json > FILE` writes a table as JSON lines, and `undb backup create` backs it up",
         ),
-        Command::Restore(_) => {
-            ("restore", "`undb import FILE` reads what `undb kv scan --json > FILE` wrote")
-        }
     };
     Err(Failure::new(Exit::Unsupported, format!("`undb {name}` is not supported yet; {instead}")))
 }

@@ -8,6 +8,7 @@
 //! split, freeze, merge                                                                reshape.rs
 //! rows from beside the log -> an empty shard                                          load.rs
 //! slice -> checksum                                                                   sum.rs
+//! view -> pages, for a backup                                                         view.rs
 //! ```
 //! ## Invariants
 //! - Every replica that applied the same entries holds the same records, request ids, expiry index and
@@ -38,6 +39,7 @@ mod state;
 mod sum;
 mod transfer;
 mod verdicts;
+mod view;
 
 use crate::command::{self, Action, Decoder, begin_outcomes};
 use crate::tree::{Applied, Tree, TreeBatch, TreeOp};
@@ -63,6 +65,7 @@ pub use reshape::{Change, Reshape, check_export};
 pub use shape::Shape;
 pub use sum::{SUM_FORMAT_VERSION, Slice, Sum};
 pub use transfer::{SNAPSHOT_FORMAT_VERSION, ShardSnapshot};
+pub use view::View;
 
 /// The shard's result.
 pub type Result<T, E = ShardError> = std::result::Result<T, E>;

@@ -42,6 +42,8 @@ use undb_types::Feature;
 pub const PART_BYTES_MAX: usize = undb_types::VALUE_BYTES_MAX + (5 << 20);
 /// Beside its key and value, with room for an expiry.
 const INDEX_BYTES_PER_KEY: u64 = 128;
+/// As the TTL of a load: records without an expiry get none, whatever the table's default says.
+const NEVER: u64 = u64::MAX;
 const PIN_WITHIN: Duration = Duration::from_secs(5);
 
 type Outcome<T = ()> = Result<T, v1::Error>;
@@ -118,7 +120,8 @@ impl Store {
         let (now_ms, first_ttl_ms) = (self.host.now_ms(), replica.descriptor.lock().ttl_ms);
         let default_ttl_ms = open.machine.options.lock().ttl_ms_or(first_ttl_ms);
         let ttl_ms = [request.ttl_ms, default_ttl_ms].into_iter().find(|ttl_ms| *ttl_ms > 0);
-        let expire_at_ms = ttl_ms.map_or(0, |ttl_ms| now_ms.saturating_add(ttl_ms));
+        let expire_at_ms =
+            ttl_ms.filter(|ttl_ms| *ttl_ms != NEVER).map_or(0, |ttl_ms| now_ms.saturating_add(ttl_ms));
         let entry = entry::encode(&v1::LoadEntry { load: Some(load), now_ms, expire_at_ms });
         let (_, answer) = open.group.propose(entry).await.map_err(raft_error)?;
         if answer != entry::YES {

@@ -1,10 +1,12 @@
-//! The `Kv` service: sessions, reads, writes.
+//! The `Kv` service: sessions, reads, writes. And `Export`, the long read of a backup.
 
 mod connection;
+mod export;
 mod read;
 mod reply;
 mod server;
 mod session;
 mod write;
 
+pub use export::ExportServer;
 pub use server::KvServer;

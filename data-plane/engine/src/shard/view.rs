@@ -1,0 +1,43 @@
+//! A range of a shard as of one moment, for a reader that takes its time: a backup.
+//!
+//! It copies nothing. The index keeps the versions of that moment, and garbage collection deletes no file of the whole store that
+//! was alive then: whoever holds a view bounds its age.
+
+use super::expiry::expired;
+use super::{Result, Shard};
+use crate::tree::{Row, Rows};
+use undb_types::KeyRange;
+
+/// What a record counts for beside its key and value: a page of small ones takes memory too.
+const ROW_BYTES: usize = 128;
+
+/// The records of one moment that have not been read yet. Later writes, splits and merges change nothing in it.
+pub struct View {
+    /// What had expired by then is left out.
+    pub moment_ms: u64,
+    rows: Rows<'static>,
+}
+
+impl Shard {
+    /// Freezes a range between two entries, as of `now_ms` on the reader's clock. Reads no values and flushes nothing.
+    pub fn view(&self, range: &KeyRange, now_ms: u64) -> Result<View> {
+        let freeze = || Ok(self.tree.scan(range, false, false)?);
+        let rows = self.shape.read(|shape| shape.serves_all(range), freeze)?;
+        Ok(View { moment_ms: now_ms.max(self.now_ms()), rows })
+    }
+}
+
+impl View {
+    /// The live ones of the next records, of which it reads about `bytes_max`; none: that was all. Blocks.
+    pub fn next_page(&mut self, bytes_max: usize) -> Result<Option<Vec<Row>>> {
+        let (mut page, mut bytes) = (Vec::new(), 0);
+        while bytes < bytes_max {
+            let Some(row) = self.rows.next().transpose()? else { break };
+            bytes += ROW_BYTES + row.key.len() + row.meta.value_len as usize;
+            if !expired(row.meta.expire_at_ms, self.moment_ms) {
+                page.push(row);
+            }
+        }
+        Ok((bytes > 0).then_some(page))
+    }
+}

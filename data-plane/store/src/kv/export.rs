@@ -1,0 +1,251 @@
+//! The service `Export`: a shard as of one moment, a page at a time, as fast as its client takes them.
+//!
+//! ```text
+//! checks --> barrier --> view --> begun, page, page ... ended
+//! ```
+//! ## Invariants
+//! - The view is taken behind a barrier, so it has every write that was acknowledged before the call. From then on it needs
+//!   neither the leadership nor the range.
+//! - A view keeps garbage collection from deleting files. So there are few, none gets older than an hour, and each gives way
+//!   to a disk that fills up.
+//! - A page counts against the memory for requests until it has left the process. That is why the service is not the generated
+//!   one, which cannot tell. A client that takes nothing loses its connection.
+
+use super::read::Failure;
+use crate::budget::Permit;
+use crate::check::{check_store, epoch_matches};
+use crate::mend::is_unreadable;
+use crate::replica::{Open, Replica};
+use crate::store::Store;
+use crate::wire::{raft_error, row_to_wire};
+use crate::writer::busy;
+use futures::StreamExt;
+use futures::future::{Ready, ready};
+use prost::Message;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::{Instant, timeout};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::{Service, http};
+use tonic::server::NamedService;
+use undb_engine::shard::{ShardError, View};
+use undb_engine::tree::Row;
+use undb_proto::v1::export_response::Step;
+use undb_proto::v1::{self, ErrorCode};
+use undb_proto::wire_error;
+use undb_runtime::listen::Peer;
+use undb_runtime::rpc::framing;
+use undb_types::{KEY_BYTES_MAX, KeyRange};
+
+const READ: &str = "/undb.v1.Export/Read";
+/// Two keys and a header.
+const REQUEST_BYTES_MAX: usize = 2 * KEY_BYTES_MAX + 4096;
+/// Of one store at a time.
+const VIEWS_MAX: usize = 4;
+const VIEW_AGE_MAX: Duration = Duration::from_secs(3600);
+/// One record more may be of any size.
+const PAGE_BYTES: usize = 512 << 10;
+/// The next is read while one leaves.
+const UNTAKEN_MAX: u32 = 2;
+const BEGINS_WITHIN: Duration = Duration::from_secs(10);
+/// For memory, and for the client to take a page.
+const WAITS_FOR: Duration = Duration::from_secs(120);
+
+type Outcome<T = ()> = Result<T, v1::Error>;
+/// Dropped when its message has left the process.
+type Held = Option<(OwnedSemaphorePermit, Permit)>;
+
+/// The server's half of the service. Clones are the same.
+#[derive(Clone)]
+pub struct ExportServer {
+    store: Arc<Store>,
+    places: Arc<Semaphore>,
+}
+
+impl ExportServer {
+    pub(crate) fn new(store: Arc<Store>) -> Self {
+        Self { store, places: Arc::new(Semaphore::new(VIEWS_MAX)) }
+    }
+}
+
+impl NamedService for ExportServer {
+    const NAME: &'static str = v1::export_server::SERVICE_NAME;
+}
+
+impl Service<http::Request<Body>> for ExportServer {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = Ready<Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        if request.uri().path() != READ {
+            return ready(Ok(Status::unimplemented("Export has one method: Read").into_http()));
+        }
+        let (messages, outgoing) = mpsc::unbounded_channel();
+        let call = Call {
+            store: self.store.clone(),
+            peer: request.extensions().get::<Peer>().cloned(),
+            messages,
+            untaken: Arc::new(Semaphore::new(UNTAKEN_MAX as usize)),
+        };
+        self.store.lifecycle.tasks.spawn("export", call.run(request.into_body(), self.places.clone()));
+        ready(Ok(framing::response(UnboundedReceiverStream::new(outgoing).map(Ok::<_, Status>))))
+    }
+}
+
+struct Call {
+    store: Arc<Store>,
+    peer: Option<Peer>,
+    /// Bounded by `untaken`, but for the first and the last, which are small.
+    messages: mpsc::UnboundedSender<(v1::ExportResponse, Held)>,
+    untaken: Arc<Semaphore>,
+}
+
+impl Call {
+    async fn run(self, body: Body, places: Arc<Semaphore>) {
+        let last = tokio::select! {
+            ended = self.export(body, &places) => ended.map_or_else(Step::Error, Step::Ended),
+            () = self.messages.closed() => return,
+            () = self.store.lifecycle.closing.cancelled() => {
+                Step::Error(wire_error(ErrorCode::Unavailable, "the store ends"))
+            }
+        };
+        self.send(last, None);
+    }
+
+    async fn export(&self, body: Body, places: &Semaphore) -> Outcome<v1::ExportEnded> {
+        let late = |_| wire_error(ErrorCode::Unavailable, "the export did not begin in time");
+        let request = timeout(BEGINS_WITHIN, read_request(body)).await.map_err(late)??;
+        let range = KeyRange::from(request.range.unwrap_or_default());
+        let replica = self.store.to_export(&request.header.unwrap_or_default(), &range)?;
+        let open = replica.serving()?;
+        let _place =
+            places.try_acquire().map_err(|_| busy("the store has too many exports under way", 1000))?;
+        timeout(BEGINS_WITHIN, open.barrier.pass()).await.map_err(late)?.map_err(raft_error)?;
+        let ended = self.send_all(&replica, &open, range).await;
+        // IMPORTANT: before the place is free. Else a client that takes nothing could leave pages here without end.
+        drop(self.await_taken(UNTAKEN_MAX).await?);
+        ended
+    }
+
+    async fn send_all(
+        &self,
+        replica: &Arc<Replica>,
+        open: &Arc<Open>,
+        range: KeyRange,
+    ) -> Outcome<v1::ExportEnded> {
+        let (store, machine) = (&self.store, open.machine.clone());
+        let (since, was_full, now_ms) = (Instant::now(), store.intake.disk.is_full(), store.host.now_ms());
+        let mut view = self.read(replica, open, move || machine.shard().view(&range, now_ms)).await?;
+        let is_encrypted = store.config.encryption_key_file.is_some();
+        self.send(Step::Begun(v1::ExportBegun { moment_ms: view.moment_ms, is_encrypted }), None);
+        let exported =
+            metrics::counter!("undb_store_exported_bytes_total", "store" => store.names.label.clone());
+        let mut records = 0;
+        loop {
+            let turn = self.await_taken(1).await?;
+            if since.elapsed() > VIEW_AGE_MAX {
+                let message = "a shard must be read within an hour; raise the rate, or split the shard";
+                return Err(wire_error(ErrorCode::TooLarge, message));
+            }
+            // One that was full before can still be backed up: what was garbage then is not kept by this view.
+            if !was_full && store.intake.disk.is_full() {
+                return Err(busy("the store's disk has filled up, and needs what this export keeps", 5000));
+            }
+            let memory = store.intake.budget.take_by(PAGE_BYTES as u64, Instant::now() + WAITS_FOR).await;
+            let mut memory = memory.ok_or_else(|| busy("the store's memory for requests is in use", 1000))?;
+            let (rest, page) = self.read(replica, open, move || next_page(view)).await?;
+            let Some(page) = page else { return Ok(v1::ExportEnded { records }) };
+            let bytes = page.encoded_len() as u64;
+            memory.settle(bytes);
+            exported.increment(bytes);
+            records += page.records.len() as u64;
+            self.send(Step::Page(page), Some((turn, memory)));
+            view = rest;
+        }
+    }
+
+    /// On a thread that may block.
+    async fn read<T: Send + 'static>(
+        &self,
+        replica: &Arc<Replica>,
+        open: &Arc<Open>,
+        read: impl FnOnce() -> Result<T, ShardError> + Send + 'static,
+    ) -> Outcome<T> {
+        match tokio::task::spawn_blocking(read).await {
+            Ok(Ok(found)) => Ok(found),
+            // The view points at the bad copy for ever. The next one finds what the other replicas gave.
+            Ok(Err(error)) if is_unreadable(&error) => {
+                self.store.scrub(replica, open).await;
+                Err(wire_error(ErrorCode::Unavailable, error.to_string()))
+            }
+            Ok(Err(error)) => Err(self.store.read_failed(replica, Failure::Shard(error))),
+            Err(_panicked) => Err(wire_error(ErrorCode::Internal, "read failed")),
+        }
+    }
+
+    /// Returns when so many more pages may be on their way.
+    async fn await_taken(&self, pages: u32) -> Outcome<OwnedSemaphorePermit> {
+        if let Ok(Ok(turn)) = timeout(WAITS_FOR, self.untaken.clone().acquire_many_owned(pages)).await {
+            return Ok(turn);
+        }
+        // Nothing less frees a message that has begun to leave.
+        if let Some(peer) = &self.peer {
+            peer.give_up();
+        }
+        Err(wire_error(ErrorCode::Unavailable, "the client of an export took nothing for too long"))
+    }
+
+    fn send(&self, step: Step, held: Held) {
+        // `run` notices a client that is gone.
+        let _gone = self.messages.send((v1::ExportResponse { step: Some(step) }, held));
+    }
+}
+
+impl Store {
+    /// The replica that a call means, if the call fits it.
+    fn to_export(&self, header: &v1::Header, range: &KeyRange) -> Outcome<Arc<Replica>> {
+        check_store(header, &self.names.cluster_id, self.names.store_id)?;
+        if range.is_empty() {
+            return Err(wire_error(
+                ErrorCode::InvalidArgument,
+                "the range of an export ends before it begins",
+            ));
+        }
+        let replica = self.replica(header.shard_id).ok_or_else(|| {
+            wire_error(ErrorCode::ShardNotFound, format!("shard {} is not on this store", header.shard_id))
+        })?;
+        let (table_id, shape) = (replica.descriptor.lock().table_id, replica.shape());
+        if !epoch_matches(header, table_id, shape.version) || !shape.serves_all(range) {
+            return Err(self.epoch_error(table_id, &shape.range));
+        }
+        Ok(replica)
+    }
+}
+
+async fn read_request(body: Body) -> Outcome<v1::ExportRequest> {
+    let invalid =
+        |why: &str| wire_error(ErrorCode::InvalidArgument, format!("the request of an export: {why}"));
+    let mut messages = Box::pin(framing::messages(body, REQUEST_BYTES_MAX));
+    let message = messages.next().await.ok_or_else(|| invalid("there is none"))?;
+    let message = message.map_err(|status| invalid(status.message()))?;
+    v1::ExportRequest::decode(message).map_err(|error| invalid(&error.to_string()))
+}
+
+fn next_page(mut view: View) -> Result<(View, Option<v1::ExportPage>), ShardError> {
+    let record = |row: Row| {
+        let key = row.key.clone();
+        row_to_wire(row, key)
+    };
+    let rows = view.next_page(PAGE_BYTES)?;
+    Ok((view, rows.map(|rows| v1::ExportPage { records: rows.into_iter().map(record).collect() })))
+}

@@ -1,0 +1,62 @@
+//! What can go wrong, by what the caller does about it.
+
+/// Why something was not done.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The cluster has refused, or has not answered for as long as it was tried.
+    #[error(transparent)]
+    Cluster(#[from] undb_sdk::Error),
+    /// The directory or the object store has. The same call may succeed later.
+    #[error("{place}: {why}")]
+    Storage {
+        /// As it was given.
+        place: String,
+        /// In its own words.
+        why: String,
+    },
+    /// Something of a backup is missing, or is not what it was.
+    #[error("{0}")]
+    Damaged(String),
+    /// Written by a later version.
+    #[error("{path} has format version {found}, and this build reads up to {known}; take a newer undb")]
+    Newer {
+        /// Within the place.
+        path: String,
+        /// Its version.
+        found: u32,
+        /// Ours.
+        known: u32,
+    },
+    /// There is no such backup, or it has no such table.
+    #[error("{0}")]
+    NotFound(String),
+    /// It was cut off, or still runs.
+    #[error(
+        "backup {id} is not whole: it was cut off, or still runs. `undb backup create PLACE --resume {id}` goes on with it"
+    )]
+    Unfinished {
+        /// Of the backup.
+        id: String,
+    },
+    /// The table that was to be restored has other records.
+    #[error("table {table} {why}")]
+    Occupied {
+        /// Its name in the cluster.
+        table: String,
+        /// With the next step.
+        why: &'static str,
+    },
+    /// What was asked for cannot be, and will be refused again.
+    #[error("{0}")]
+    Invalid(String),
+}
+
+impl Error {
+    /// Damage, with where it was met said before it.
+    pub(crate) fn within(self, whole: &str) -> Self {
+        match self {
+            Error::Damaged(what) => Error::Damaged(format!("{whole}: {what}")),
+            other => other,
+        }
+    }
+}

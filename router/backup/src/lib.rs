@@ -1,0 +1,51 @@
+//! Backups of tables, in a directory or an object store.
+//!
+//! - **What**: [`begin`] and [`finish`] one, [`list`] and [`verify`] them, [`prune`] and [`delete`], [`restore`].
+//! - **What not**: it keeps nothing in the cluster, and knows no more of it than any client.
+//! - **Picture**:
+//! ```text
+//! leader's view of a shard --> records --cut at keys--> chunks --> as in the backup before: named again
+//!                                                          |-----> a little changed: a patch on that one's base
+//!                                                          `-----> else written whole
+//! ID/head   what is to be in it, and what it builds on     written first
+//! ID/done   --> index of a table --> list of a part --> base, patch of a chunk      written last, once
+//! ID/objects/SHA256    indexes, lists, bases, patches      ID/parts/...   how far it is      ID/deleted
+//! ```
+//! - **Invariants**:
+//!   - A backup names every object that it needs, and needs no other backup. It is whole when it has `done`, and not before.
+//!   - The parts of a table cover its keys exactly once. Each is what one shard had of them at one moment.
+//!   - Nothing that was read is used before its checksum and its counts have been compared with what names it.
+//!   - A backup writes into its own folder only, and beside that names only what the backups in its head name. So an object that
+//!     nobody needs is never needed again, and pruning takes neither locks nor clocks (`prune.rs`).
+//!   - A restore changes no record that is there.
+//! - **Start** at [`format`], then `take/mod.rs`.
+
+mod catalog;
+mod prune;
+mod restore;
+mod take;
+mod verify;
+
+pub mod chunk;
+pub mod cover;
+pub mod format;
+pub mod patch;
+mod policy;
+
+mod error;
+mod pace;
+mod place;
+mod read;
+
+pub use catalog::{Backup, State, list};
+pub use error::Error;
+pub use pace::{Event, Pace};
+pub use place::Place;
+pub use policy::Policy;
+pub use prune::{Freed, delete, prune, unwanted};
+pub use restore::{Restore, Restored, Tally, restore};
+pub use take::{Wanted, begin, finish};
+pub use verify::verify;
+
+/// What a result of this crate is.
+pub type Result<T, E = Error> = std::result::Result<T, E>;

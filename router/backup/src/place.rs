@@ -1,0 +1,204 @@
+//! Where backups lie, and the files in it. A file is there whole and durably, or not at all.
+
+use crate::format::{BODY_BYTES_MAX, Body, Link, hex, is_id};
+use crate::pace::on_thread;
+use crate::{Error, Result};
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use object_store::aws::AmazonS3Builder;
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::prefix::PrefixStore;
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions};
+use prost::Message;
+use std::os::unix::fs::DirBuilderExt;
+use std::sync::Arc;
+
+/// A directory, or a prefix in a bucket. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Place {
+    store: Arc<dyn ObjectStore>,
+    name: String,
+}
+
+impl Place {
+    /// A directory that exists, `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. Credentials and endpoints are
+    /// those of the environment: `AWS_*`, `GOOGLE_*`, `AZURE_*`.
+    pub fn open(name: &str) -> Result<Place> {
+        let refused = |why: &dyn std::fmt::Display| Error::Invalid(format!("{name}: {why}"));
+        let Some((scheme, rest)) = name.split_once("://") else {
+            if !std::path::Path::new(name).is_dir() {
+                return Err(Error::NotFound(format!("{name} is no directory")));
+            }
+            let directory = LocalFileSystem::new_with_prefix(name).map_err(|error| refused(&error))?;
+            return Ok(Place::of(Arc::new(directory.with_fsync(true).with_automatic_cleanup(true)), name));
+        };
+        // The HTTP client takes that of the process.
+        let _had_one = rustls::crypto::ring::default_provider().install_default();
+        let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        let prefix = Path::parse(prefix).map_err(|error| refused(&error))?;
+        let url = format!("{scheme}://{bucket}");
+        let store = match scheme {
+            "s3" => AmazonS3Builder::from_env().with_url(url).build().map(|store| below(store, prefix)),
+            "gs" => {
+                GoogleCloudStorageBuilder::from_env().with_url(url).build().map(|store| below(store, prefix))
+            }
+            "az" => MicrosoftAzureBuilder::from_env().with_url(url).build().map(|store| below(store, prefix)),
+            _ => return Err(refused(&"write a directory, or begin with s3://, gs:// or az://")),
+        };
+        Ok(Place::of(store.map_err(|error| refused(&error))?, name))
+    }
+
+    /// The same, and a directory is made if it is not there: for its owner alone, since it will hold every record.
+    pub fn create(name: &str) -> Result<Place> {
+        if !name.contains("://") {
+            make_directory(name.as_ref())
+                .map_err(|error| Error::Storage { place: name.into(), why: error.to_string() })?;
+        }
+        Place::open(name)
+    }
+
+    /// All of a store. It must list what was written before, and refuse to create what is there.
+    pub fn of(store: Arc<dyn ObjectStore>, name: &str) -> Place {
+        Place { store, name: name.into() }
+    }
+
+    /// As it was given.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The folders that are named as backups are, oldest first.
+    pub(crate) async fn ids(&self) -> Result<Vec<String>> {
+        let found = self.store.list_with_delimiter(None).await.map_err(|error| self.failed(&error))?;
+        let names = found.common_prefixes.iter().filter_map(Path::filename);
+        let mut ids: Vec<String> = names.filter(|name| is_id(name)).map(String::from).collect();
+        ids.sort();
+        Ok(ids)
+    }
+
+    /// All files below a folder.
+    pub(crate) fn files(&self, folder: &Path) -> BoxStream<'_, Result<ObjectMeta>> {
+        self.store.list(Some(folder)).map_err(|error| self.failed(&error)).boxed()
+    }
+
+    pub(crate) async fn has(&self, path: &Path) -> Result<bool> {
+        match self.store.head(path).await {
+            Ok(_) => Ok(true),
+            Err(object_store::Error::NotFound { .. }) => Ok(false),
+            Err(error) => Err(self.failed(&error)),
+        }
+    }
+
+    /// None: there is no such file.
+    pub(crate) async fn read(&self, path: &Path) -> Result<Option<Body>> {
+        let found = match self.store.get(path).await {
+            Err(object_store::Error::NotFound { .. }) => return Ok(None),
+            found => found.map_err(|error| self.failed(&error))?,
+        };
+        if found.meta.size > 2 * BODY_BYTES_MAX as u64 {
+            return Err(Error::Damaged(format!("{path} is larger than any file of a backup")));
+        }
+        let (file, name) = (found.bytes().await.map_err(|error| self.failed(&error))?, path.to_string());
+        on_thread(move || Body::unseal(&name, &file)).await.map(Some)
+    }
+
+    /// The same for a file that holds a message.
+    pub(crate) async fn read_as<M: Message + Default>(&self, path: &Path) -> Result<Option<M>> {
+        self.read(path).await?.map(|body| body.decode(path.as_ref())).transpose()
+    }
+
+    /// What a link names; that it is missing is damage.
+    pub(crate) async fn object(&self, link: &Link) -> Result<Body> {
+        let path = object_path(link);
+        match self.read(&path).await? {
+            Some(body) if body.sum == link.sum => Ok(body),
+            Some(_) => Err(Error::Damaged(format!("{path} holds what belongs to another file"))),
+            None => Err(Error::Damaged(format!("{path} is missing"))),
+        }
+    }
+
+    /// The same for an object that is a message.
+    pub(crate) async fn object_as<M: Message + Default>(&self, link: &Link) -> Result<M> {
+        self.object(link).await?.decode(object_path(link).as_ref())
+    }
+
+    /// Gives the bytes of the file.
+    pub(crate) async fn write(&self, path: &Path, body: Body) -> Result<u64> {
+        let file = on_thread(move || body.seal()).await?;
+        let bytes = file.len() as u64;
+        self.store.put(path, file.into()).await.map_err(|error| self.failed(&error))?;
+        Ok(bytes)
+    }
+
+    /// A file that is there stays as it is.
+    pub(crate) async fn write_once(&self, path: &Path, body: Body) -> Result<()> {
+        let file = on_thread(move || body.seal()).await?;
+        let options = PutOptions { mode: PutMode::Create, ..Default::default() };
+        match self.store.put_opts(path, file.into(), options).await {
+            Ok(_) | Err(object_store::Error::AlreadyExists { .. }) => Ok(()),
+            Err(error) => Err(self.failed(&error)),
+        }
+    }
+
+    /// Into the folder of a backup. Gives the bytes of the file too.
+    pub(crate) async fn add(&self, backup: &str, body: Body) -> Result<(Link, u64)> {
+        let link = Link { backup: backup.into(), sum: body.sum.clone() };
+        let bytes = self.write(&object_path(&link), body).await?;
+        Ok((link, bytes))
+    }
+
+    /// Those that are gone already are no error.
+    pub(crate) async fn remove(&self, paths: Vec<Path>) -> Result<()> {
+        let mut removed = self.store.delete_stream(stream::iter(paths).map(Ok).boxed());
+        while let Some(outcome) = removed.next().await {
+            match outcome {
+                Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
+                Err(error) => return Err(self.failed(&error)),
+            }
+        }
+        Ok(())
+    }
+
+    fn failed(&self, error: &object_store::Error) -> Error {
+        Error::Storage { place: self.name.clone(), why: error.to_string() }
+    }
+}
+
+fn below(store: impl ObjectStore, prefix: Path) -> Arc<dyn ObjectStore> {
+    Arc::new(PrefixStore::new(store, prefix))
+}
+
+fn make_directory(path: &std::path::Path) -> std::io::Result<()> {
+    let path = std::path::absolute(path)?;
+    let new = path.ancestors().take_while(|folder| !folder.exists()).count();
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
+    // Their names must outlive a power failure as the files in them do.
+    path.ancestors().skip(1).take(new).try_for_each(|parent| std::fs::File::open(parent)?.sync_all())
+}
+
+pub(crate) fn head_path(id: &str) -> Path {
+    Path::from_iter([id, "head"])
+}
+
+pub(crate) fn done_path(id: &str) -> Path {
+    Path::from_iter([id, "done"])
+}
+
+pub(crate) fn deleted_path(id: &str) -> Path {
+    Path::from_iter([id, "deleted"])
+}
+
+pub(crate) fn parts_path(id: &str, table_id: u64) -> Path {
+    Path::from_iter([id, "parts", table_id.to_string().as_str()])
+}
+
+pub(crate) fn objects_path(id: &str) -> Path {
+    Path::from_iter([id, "objects"])
+}
+
+pub(crate) fn object_path(link: &Link) -> Path {
+    objects_path(&link.backup).join(hex(&link.sum))
+}

@@ -1,0 +1,170 @@
+//! Deletes backups, and the objects that nobody needs any more; beside backups that run, and beside itself.
+//!
+//! ```text
+//! prune    mark ID/deleted --> list all backups --> what do they need? --> remove the rest --> remove the mark of an empty folder
+//! backup   write its head, which names its parents --> is the parent marked? then build on nothing --> go on
+//! ```
+//! Each writes first and looks then. So the backup sees the mark, or the prune sees the head and keeps all that the parent had.
+//! What is not needed at that moment never is again: a process may stand still at any step, for any time.
+//!
+//! What an unreadable backup needs is unknown, so then nothing is removed.
+
+use crate::catalog::{self, Backup, READS_MAX, State};
+use crate::format::{Body, Index, Link, List};
+use crate::place::{deleted_path, object_path, objects_path};
+use crate::{Error, Place, Policy, Result};
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use object_store::ObjectMeta;
+use object_store::path::Path;
+use prost::Message;
+use std::collections::{BTreeSet, HashSet};
+
+/// What was removed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Freed {
+    /// The ids of backups.
+    pub backups: Vec<String>,
+    /// Also of those that were deleted earlier.
+    pub files: u64,
+    /// Of these files.
+    pub bytes: u64,
+}
+
+/// The ids of the whole backups that a policy does not keep. Changes nothing, and refuses while a file of those that it keeps is
+/// missing: good ones must not go for them.
+pub async fn unwanted(place: &Place, policy: &Policy) -> Result<Vec<String>> {
+    let mut backups = catalog::list(place).await?;
+    let unwanted = policy.unwanted(backups.iter().filter_map(|backup| match &backup.state {
+        State::Whole(head, _) => Some(head),
+        _ => None,
+    }));
+    if unwanted.is_empty() {
+        return Ok(Vec::new());
+    }
+    let folders: BTreeSet<String> = backups.iter().map(|backup| backup.id.clone()).collect();
+    backups.retain(|backup| !unwanted.contains(&backup.id) && !matches!(backup.state, State::Unfinished(_)));
+    let mut missing = needed(place, &backups).await?;
+    for id in &folders {
+        let mut files = place.files(&objects_path(id));
+        while let Some(file) = files.try_next().await? {
+            missing.remove(&file.location);
+        }
+    }
+    match missing.iter().min() {
+        None => Ok(unwanted.into_iter().collect()),
+        Some(path) => Err(Error::Damaged(format!(
+            "{path} is missing, and a backup that would stay needs it; nothing was deleted. `undb backup verify` says which"
+        ))),
+    }
+}
+
+/// Deletes what [`unwanted`] names. One that is not whole stays: it may be running.
+pub async fn prune(place: &Place, policy: &Policy) -> Result<Freed> {
+    let ids = unwanted(place, policy).await?;
+    remove(place, ids).await
+}
+
+/// Deletes these, whatever their state. One that is running fails at its end.
+pub async fn delete(place: &Place, ids: &[String]) -> Result<Freed> {
+    for id in ids {
+        catalog::state(place, id).await?.ok_or_else(|| catalog::no_such(place, id))?;
+    }
+    remove(place, ids.to_vec()).await
+}
+
+async fn remove(place: &Place, ids: Vec<String>) -> Result<Freed> {
+    for id in &ids {
+        place.write(&deleted_path(id), Body::new(Bytes::new())).await?;
+    }
+    // IMPORTANT: after the marks.
+    let backups = catalog::list(place).await?;
+    let needed = needed(place, &backups).await?;
+    let mut freed = Freed { backups: ids, ..Freed::default() };
+    for backup in &backups {
+        let files = sweep(place, backup, &needed).await?;
+        freed.files += files.len() as u64;
+        freed.bytes += files.iter().map(|file| file.size).sum::<u64>();
+    }
+    Ok(freed)
+}
+
+/// Removes from one folder, and says what.
+async fn sweep(place: &Place, backup: &Backup, needed: &HashSet<Path>) -> Result<Vec<ObjectMeta>> {
+    let folder = match backup.state {
+        State::Deleted => Path::from(backup.id.as_str()),
+        // What attempts have left that were given up.
+        State::Whole(..) => objects_path(&backup.id),
+        State::Unfinished(_) | State::Unreadable(_) => return Ok(Vec::new()),
+    };
+    let mark = deleted_path(&backup.id);
+    let mut files: Vec<ObjectMeta> = place.files(&folder).try_collect().await?;
+    let stays = files.iter().any(|file| needed.contains(&file.location));
+    files.retain(|file| !needed.contains(&file.location) && file.location != mark);
+    if !files.is_empty() {
+        place.remove(files.iter().map(|file| file.location.clone()).collect()).await?;
+    }
+    if !stays && matches!(backup.state, State::Deleted) {
+        place.remove(vec![mark]).await?;
+    }
+    Ok(files)
+}
+
+/// Whether an object that cannot be found is damage.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Named {
+    ByWhole,
+    /// The parent may have gone before the head was there. Then the backup has seen that, and builds on nothing.
+    AsParent,
+}
+
+/// Every object that these name. That is not all that one needs which is not whole: its own folder is left alone.
+async fn needed(place: &Place, backups: &[Backup]) -> Result<HashSet<Path>> {
+    let mut needed = HashSet::new();
+    for Backup { id, state } in backups {
+        let unknown = |why: &Error| {
+            format!(
+                "no file was removed, since it is unknown which ones backup {id} needs: {why}. `undb backup delete {} {id}` \
+                 gives it up",
+                place.name()
+            )
+        };
+        let (indexes, named): (Vec<&Link>, _) = match state {
+            State::Whole(_, done) => (done.tables.iter().map(|table| &table.index).collect(), Named::ByWhole),
+            State::Unfinished(head) => {
+                (head.tables.iter().filter_map(|table| table.parent.as_ref()).collect(), Named::AsParent)
+            }
+            State::Deleted => continue,
+            State::Unreadable(error) => return Err(Error::Damaged(unknown(error))),
+        };
+        for index in indexes {
+            match add_table(place, index, named, &mut needed).await {
+                Err(error @ Error::Damaged(_)) => return Err(Error::Damaged(unknown(&error))),
+                other => other?,
+            }
+        }
+    }
+    Ok(needed)
+}
+
+async fn add_table(place: &Place, index: &Link, named: Named, needed: &mut HashSet<Path>) -> Result<()> {
+    needed.insert(object_path(index));
+    let Index { parts } = follow(place, index.clone(), named).await?;
+    needed.extend(parts.iter().map(|part| object_path(&part.list)));
+    let mut lists =
+        stream::iter(parts).map(|part| follow::<List>(place, part.list, named)).buffered(READS_MAX);
+    while let Some(list) = lists.try_next().await? {
+        needed.extend(list.chunks.iter().flat_map(|chunk| chunk.links()).map(object_path));
+    }
+    Ok(())
+}
+
+async fn follow<M: Message + Default>(place: &Place, link: Link, named: Named) -> Result<M> {
+    match place.object_as(&link).await {
+        Err(Error::Damaged(what)) => {
+            let is_gone = named == Named::AsParent && !place.has(&object_path(&link)).await?;
+            if is_gone { Ok(M::default()) } else { Err(Error::Damaged(what)) }
+        }
+        other => other,
+    }
+}

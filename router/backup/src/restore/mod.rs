@@ -1,0 +1,180 @@
+//! Brings tables of a backup into a cluster.
+//!
+//! ```text
+//! is it whole? --> are the tables that exist empty? --> read all of it once --> make the others --> fill them, shard by shard
+//! `------------------------------ nothing is changed so far ---------------'
+//! ```
+//! Nothing is written down, neither in the cluster nor in the place, which may be read-only. How far a restore came is what the
+//! table has: to go on, all of that is compared with the backup first.
+
+mod fill;
+mod target;
+
+pub use fill::Tally;
+
+use crate::catalog::find_whole;
+use crate::format::{Done, Head, TableDone};
+use crate::pace::Pacer;
+use crate::verify::verify_tables;
+use crate::{Error, Pace, Place, Result, read};
+use fill::{Filling, Left};
+use futures::{StreamExt, TryStreamExt, stream};
+use undb_sdk::{Client, Table};
+use undb_spec::{Object, Table as TableObject};
+
+/// What is to be restored, and as what.
+#[derive(Clone, Debug, Default)]
+pub struct Restore {
+    /// By their names in the backup; none: all that it has.
+    pub tables: Vec<String>,
+    /// Another name, for one table.
+    pub name: Option<String>,
+    /// Of a table that is made; none: as it began, or more if it has grown.
+    pub shards: Option<u32>,
+    /// Of a table that is made; none: as it was.
+    pub store_cluster: Option<String>,
+    /// Of a table that is made; none: as it was.
+    pub replication: Option<u32>,
+    /// Tables may have records already, if all of them are those of the backup.
+    pub resumes: bool,
+    /// The backup is not read beforehand. Damage then ends the restore where it is met.
+    pub skips_verify: bool,
+    /// Also into a table in which proxies look for keys with a hash tag elsewhere.
+    pub ignores_hash_tags: bool,
+}
+
+/// A table that has all records of its backup now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Restored {
+    /// In the cluster.
+    pub name: String,
+    /// That it has.
+    pub shards: usize,
+    /// Of all records of the backup.
+    pub tally: Tally,
+}
+
+/// Ends well only when every record of these tables is in the cluster, or has expired. After an error the same call with `resumes`
+/// goes on.
+pub async fn restore(
+    client: &Client,
+    place: &Place,
+    id: &str,
+    wanted: &Restore,
+    pace: &Pace,
+) -> Result<Vec<Restored>> {
+    let (head, done) = find_whole(place, id).await?;
+    let tables = chosen(&done, wanted)?;
+    let restoring = Restoring { client, place, wanted, pacer: Pacer::new(pace) };
+    let (parallel, damaged) = (restoring.pacer.parallel, format!("backup {id} is damaged"));
+    let plans = stream::iter(&tables).map(|table| restoring.plan(&head, table)).buffered(parallel);
+    let plans: Vec<Plan<'_>> = plans.try_collect().await.map_err(|error| error.within(&damaged))?;
+    if !wanted.skips_verify {
+        restoring.pacer.say(format!("reading backup {id} before anything is changed"));
+        verify_tables(place, id, &tables, &restoring.pacer).await?;
+    }
+    let restored = stream::iter(plans).map(|plan| restoring.carry_out(plan)).buffered(parallel);
+    let restored: Result<Vec<Restored>> = restored.try_collect().await;
+    restored.map_err(|error| error.within(&format!("{damaged}, and its tables are NOT restored whole")))
+}
+
+fn chosen(done: &Done, wanted: &Restore) -> Result<Vec<TableDone>> {
+    let has = |name: &String| done.tables.iter().any(|table| table.name == *name);
+    if let Some(name) = wanted.tables.iter().find(|name| !has(name)) {
+        return Err(Error::NotFound(format!(
+            "backup {} has no table {name}; `undb backup list` names its tables",
+            done.id
+        )));
+    }
+    let is_wanted = |table: &&TableDone| wanted.tables.is_empty() || wanted.tables.contains(&table.name);
+    let tables: Vec<TableDone> = done.tables.iter().filter(is_wanted).cloned().collect();
+    if wanted.name.is_some() && tables.len() != 1 {
+        return Err(Error::Invalid("another name is for one table; say which with --table".into()));
+    }
+    Ok(tables)
+}
+
+/// One call of [`restore`].
+struct Restoring<'a> {
+    client: &'a Client,
+    place: &'a Place,
+    wanted: &'a Restore,
+    pacer: Pacer<'a>,
+}
+
+/// A table before anything is changed.
+struct Plan<'a> {
+    done: &'a TableDone,
+    /// As it would be made.
+    object: TableObject,
+    /// None: it does not exist.
+    found: Option<Found>,
+}
+
+/// A table that can take the records.
+struct Found {
+    table: Table,
+    /// When it was looked at.
+    table_id: u64,
+    left: Left,
+}
+
+impl Restoring<'_> {
+    async fn plan<'t>(&self, head: &Head, done: &'t TableDone) -> Result<Plan<'t>> {
+        let json = head.tables.iter().find(|table| table.name == done.name).map(|table| &table.object_json);
+        let Some(Ok(Object::Table(stored))) = json.map(|json| undb_spec::parse_stored(json)) else {
+            return Err(Error::Invalid(format!(
+                "the spec of table {} is not for this build; take a newer undb",
+                done.name
+            )));
+        };
+        let mut object = target::adapted(stored, self.wanted);
+        let Some(table) = self.pacer.patiently(|| target::open(self.client, object.name())).await? else {
+            let parts = read::parts(self.place, done).await?;
+            target::partition(self.place, &parts, self.wanted.shards, &mut object.spec.partitioning).await?;
+            // What the cluster will refuse, it says now and not after hours of reading.
+            self.pacer.patiently(|| target::try_out(self.client, &object)).await?;
+            return Ok(Plan { done, object, found: None });
+        };
+        self.pacer.say(format!("table {} exists, and keeps its spec", table.name()));
+        let found = self.look_at(table, &object, done).await?;
+        Ok(Plan { done, object, found: Some(found) })
+    }
+
+    /// Refuses a table that cannot take these records.
+    async fn look_at(&self, table: Table, object: &TableObject, done: &TableDone) -> Result<Found> {
+        let table_id = table.id();
+        target::check_keys(&table, object)?;
+        if table.hash_tags() != done.hash_tags && !self.wanted.ignores_hash_tags {
+            return Err(Error::Invalid(format!(
+                "table {} keeps Redis keys with a {{tag}} elsewhere than the table of the backup did, so proxies would not \
+                 find them; if it has none, add --ignore-hash-tags",
+                table.name()
+            )));
+        }
+        let parts = read::parts(self.place, done).await?;
+        let filling = Filling { place: self.place, pacer: &self.pacer, table: &table, parts: &parts };
+        let left = if self.wanted.resumes { filling.compare().await? } else { filling.check_empty().await? };
+        Ok(Found { table, table_id, left })
+    }
+
+    async fn carry_out(&self, Plan { done, object, found }: Plan<'_>) -> Result<Restored> {
+        let Found { table, table_id, left } = match found {
+            Some(found) => found,
+            None => {
+                let table = self.pacer.patiently(|| target::create(self.client, &object)).await?;
+                self.look_at(table, &object, done).await?
+            }
+        };
+        let parts = read::parts(self.place, done).await?;
+        let tally = Filling { place: self.place, pacer: &self.pacer, table: &table, parts: &parts }
+            .fill(left)
+            .await?;
+        // A handle follows the name: the first shards may have gone into a table that was deleted since.
+        if table.id() != table_id {
+            return Err(undb_sdk::Error::TableNotFound { table: table.name().into() }.into());
+        }
+        assert_eq!(tally.records(), done.size.records, "table {}: {tally:?}", table.name());
+        Ok(Restored { name: table.name().into(), shards: table.shard_count(), tally })
+    }
+}

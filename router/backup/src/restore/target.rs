@@ -1,0 +1,131 @@
+//! The table that a backup goes into: what it is to be, and making it.
+
+use super::Restore;
+use crate::chunk::bytes_of;
+use crate::format::{Part, Size};
+use crate::{Error, Place, Result, read};
+use serde_json::Value;
+use std::collections::BTreeSet;
+use undb_sdk::{Client, ErrorCode, Partitioning, Table};
+use undb_spec::{
+    Metadata, Object, PartitioningSpec, PartitioningType, ReplicationSpec, Table as TableObject,
+};
+use undb_types::decode_key;
+
+/// From here on cluster control splits a shard, unless it was told otherwise.
+const SHARD_BYTES_MAX: u64 = 512 << 20;
+/// That a table can be made with.
+const SHARDS_MAX: u32 = 1024;
+const SPLIT_KEY_CHARS_MAX: usize = 256;
+
+/// The Table of a backup, without what tied it to where it was.
+pub(super) fn adapted(stored: TableObject, wanted: &Restore) -> TableObject {
+    let Metadata { name, labels, .. } = stored.metadata;
+    let mut object = TableObject::new(TableObject::KIND, wanted.name.as_ref().unwrap_or(&name), stored.spec);
+    object.metadata.labels = labels;
+    object.spec.control_plane_ref = None;
+    if let Some(store_cluster) = &wanted.store_cluster {
+        object.spec.store_cluster = store_cluster.clone();
+    }
+    if let Some(factor) = wanted.replication {
+        object.spec.replication = ReplicationSpec { factor, min_available: None };
+    }
+    object
+}
+
+/// Leaves the spec as it is where that will do: its owner's YAML then still applies.
+pub(super) async fn partition(
+    place: &Place,
+    parts: &[Part],
+    shards: Option<u32>,
+    spec: &mut PartitioningSpec,
+) -> Result<()> {
+    let bytes = parts.iter().map(|part| part.size).sum::<Size>().bytes;
+    let shards = match shards {
+        Some(shards) => shards,
+        None if bytes / u64::from(spec.shard_count().max(1)) <= SHARD_BYTES_MAX => return Ok(()),
+        None => bytes.div_ceil(SHARD_BYTES_MAX / 2).min(SHARDS_MAX.into()) as u32,
+    };
+    if !(1..=SHARDS_MAX).contains(&shards) {
+        return Err(Error::Invalid(format!("{shards} shards are not possible; write 1 to {SHARDS_MAX}")));
+    }
+    match spec.kind {
+        PartitioningType::Hash => spec.shards = Some(shards),
+        PartitioningType::Range => spec.split_keys = split_keys(place, parts, bytes, shards).await?,
+    }
+    Ok(())
+}
+
+/// Hash keys that cut the records into equal bytes. Fewer where they are not text, or one has more than its share.
+async fn split_keys(place: &Place, parts: &[Part], bytes: u64, shards: u32) -> Result<Vec<String>> {
+    let mut marks = (1..u64::from(shards)).map(|n| bytes / u64::from(shards) * n).peekable();
+    let (mut keys, mut passed) = (BTreeSet::new(), 0_u64);
+    for part in parts {
+        for chunk in read::chunks(place, part).await? {
+            let end = passed.saturating_add(chunk.size.bytes);
+            if marks.peek().is_some_and(|mark| *mark < end) {
+                for record in read::records(place, chunk).await? {
+                    passed = passed.saturating_add(bytes_of(&record));
+                    while marks.next_if(|mark| *mark < passed).is_some() {
+                        keys.extend(as_text(&record.key));
+                    }
+                }
+            }
+            passed = end;
+        }
+    }
+    Ok(keys.into_iter().collect())
+}
+
+/// As much of the hash key as is text.
+fn as_text(key: &[u8]) -> Option<String> {
+    let (hash_key, _) = decode_key(Partitioning::Range, key).ok()?;
+    let text: String = hash_key.utf8_chunks().next()?.valid().chars().take(SPLIT_KEY_CHARS_MAX).collect();
+    (!text.is_empty()).then_some(text)
+}
+
+/// Keys are encoded for one kind of table.
+pub(super) fn check_keys(table: &Table, object: &TableObject) -> Result<()> {
+    match (table.partitioning(), object.spec.partitioning.kind) {
+        (Partitioning::Hash, PartitioningType::Hash) | (Partitioning::Range, PartitioningType::Range) => {
+            Ok(())
+        }
+        _ => Err(Error::Invalid(format!(
+            "table {} has another type of partitioning than the table of the backup; restore --as another name",
+            table.name()
+        ))),
+    }
+}
+
+/// The table that has this name for cluster control; none: there is none.
+pub(super) async fn open(client: &Client, name: &str) -> Result<Option<Table>> {
+    let found = match client.admin().get("tables", name, "").await {
+        Err(error) if error.code() == ErrorCode::TableNotFound => return Ok(None),
+        found => found?,
+    };
+    let object = found.first().and_then(|json| serde_json::from_str::<Value>(json).ok()).unwrap_or_default();
+    match client.table(name).await {
+        Ok(table) if object["status"]["tableId"].as_u64() == Some(table.id()) => Ok(Some(table)),
+        Err(error) if error.code() != ErrorCode::TableNotFound => Err(error.into()),
+        _ => Err(not_yet(name)),
+    }
+}
+
+pub(super) async fn try_out(client: &Client, object: &TableObject) -> Result<()> {
+    client.admin().apply(Object::Table(object.clone()).to_json(), true).await?;
+    Ok(())
+}
+
+/// Unless it exists by now: an apply would change the spec of that one.
+pub(super) async fn create(client: &Client, object: &TableObject) -> Result<Table> {
+    if let Some(table) = open(client, object.name()).await? {
+        return Ok(table);
+    }
+    client.admin().apply(Object::Table(object.clone()).to_json(), false).await?;
+    open(client, object.name()).await?.ok_or_else(|| not_yet(object.name()))
+}
+
+fn not_yet(name: &str) -> Error {
+    let message = format!("table {name} has no route yet");
+    Error::Cluster(undb_sdk::Error::Unavailable { code: ErrorCode::Unavailable, message })
+}

@@ -1,0 +1,216 @@
+//! Takes a backup: its head, then each table range by range, then its end.
+//!
+//! Each part is written down when it is whole. So going on with a backup that was cut off is the same as taking one: read the keys
+//! that no part has yet, from the shards that have them now.
+
+mod part;
+
+use crate::catalog::{self, READS_MAX, State};
+use crate::format::{Body, Done, Head, Index, Link, Part, Size, TableDone, TableHead, new_id};
+use crate::pace::Pacer;
+use crate::place::{done_path, head_path, parts_path};
+use crate::{Error, Pace, Place, Result, cover};
+use futures::{StreamExt, TryStreamExt, stream};
+use object_store::ObjectMeta;
+use part::Reading;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use undb_runtime::Clock;
+use undb_sdk::{Client, ErrorCode};
+
+/// What is to be backed up.
+#[derive(Clone, Debug)]
+pub struct Wanted {
+    /// By name; none: all that there are.
+    pub tables: Vec<String>,
+    /// It shares no object with an earlier backup.
+    pub is_full: bool,
+    /// The average size of a chunk. Smaller ones cost more requests, and less to read where few have changed.
+    pub chunk_bytes: u32,
+}
+
+impl Default for Wanted {
+    fn default() -> Self {
+        Self { tables: Vec::new(), is_full: false, chunk_bytes: 1 << 20 }
+    }
+}
+
+/// Writes the head of a new backup and gives its id. [`finish`] does the work.
+pub async fn begin(client: &Client, place: &Place, wanted: &Wanted) -> Result<String> {
+    let mut tables = BTreeMap::new();
+    let all = [String::new()];
+    for name in if wanted.tables.is_empty() { &all[..] } else { &wanted.tables[..] } {
+        for json in client.admin().get("tables", name, "").await? {
+            let table = table_head(&json)?;
+            tables.insert(table.name.clone(), table);
+        }
+    }
+    if let Some(name) = wanted.tables.iter().find(|name| !tables.contains_key(*name)) {
+        return Err(undb_sdk::Error::TableNotFound { table: name.clone() }.into());
+    }
+    let cluster_id = client.cluster_id();
+    if !wanted.is_full {
+        find_parents(place, &cluster_id, &mut tables).await?;
+    }
+    let begun_ms = Clock::real().now_ms();
+    let head = Head {
+        id: new_id(begun_ms, rand::random()),
+        cluster_id,
+        begun_ms,
+        is_of_all: wanted.tables.is_empty(),
+        tables: tables.into_values().collect(),
+        chunk_bytes: wanted.chunk_bytes,
+    };
+    place.write_once(&head_path(&head.id), Body::of(&head)).await?;
+    Ok(head.id)
+}
+
+/// Makes a backup whole, from wherever it is. It may be called again, also while an earlier call still runs.
+pub async fn finish(client: &Client, place: &Place, id: &str, pace: &Pace) -> Result<Done> {
+    let head = match catalog::find(place, id).await? {
+        (_, Some(done)) => return Ok(done),
+        (head, None) => head,
+    };
+    if head.cluster_id != client.cluster_id() {
+        let (begun, here) = (&head.cluster_id, client.cluster_id());
+        return Err(Error::Invalid(format!("backup {id} was begun in cluster {begun}, and this is {here}")));
+    }
+    let taking = Taking { client, place, head: &head, pacer: Pacer::new(pace) };
+    let tables = stream::iter(&head.tables).map(|table| taking.unless_gone(table));
+    let ended: Vec<Option<TableDone>> = tables.buffered(taking.pacer.parallel).try_collect().await?;
+    let gone = head.tables.iter().zip(&ended).filter(|(_, done)| done.is_none());
+    let gone = gone.map(|(table, _)| table.name.clone()).collect();
+    let tables = ended.into_iter().flatten().collect();
+    let done = Done { id: id.into(), ended_ms: Clock::real().now_ms(), tables, gone };
+    // IMPORTANT: the first end stays. A prune may have removed what only a second one names.
+    place.write_once(&done_path(id), Body::of(&done)).await?;
+    // Somebody may have deleted it meanwhile.
+    Ok(catalog::find_whole(place, id).await?.1)
+}
+
+fn table_head(json: &str) -> Result<TableHead> {
+    let strange =
+        || Error::Invalid("the cluster describes its tables in a way that this build does not know".into());
+    let mut object: Value = serde_json::from_str(json).map_err(|_| strange())?;
+    let status = object.as_object_mut().and_then(|fields| fields.remove("status")).ok_or_else(strange)?;
+    Ok(TableHead {
+        name: object["metadata"]["name"].as_str().ok_or_else(strange)?.into(),
+        table_id: status["tableId"].as_u64().ok_or_else(strange)?,
+        object_json: object.to_string(),
+        parent: None,
+    })
+}
+
+/// For each table its index in the newest whole backup that has it.
+async fn find_parents(
+    place: &Place,
+    cluster_id: &str,
+    tables: &mut BTreeMap<String, TableHead>,
+) -> Result<()> {
+    let newest_first = stream::iter(place.ids().await?.into_iter().rev());
+    let look = |id: String| async move { catalog::state(place, &id).await };
+    let mut states = newest_first.map(look).buffered(READS_MAX);
+    while tables.values().any(|table| table.parent.is_none())
+        && let Some(state) = states.try_next().await?
+    {
+        let Some(State::Whole(head, done)) = state else { continue };
+        for earlier in done.tables.into_iter().filter(|_| head.cluster_id == cluster_id) {
+            if let Some(table) = tables.get_mut(&earlier.name) {
+                table.parent.get_or_insert(earlier.index);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// One call of [`finish`].
+struct Taking<'a> {
+    client: &'a Client,
+    place: &'a Place,
+    head: &'a Head,
+    pacer: Pacer<'a>,
+}
+
+impl Taking<'_> {
+    /// None: the table was deleted, and the backup is of all that there are.
+    async fn unless_gone(&self, table: &TableHead) -> Result<Option<TableDone>> {
+        match self.table(table).await {
+            Err(Error::Cluster(error)) if error.code() == ErrorCode::TableNotFound && self.head.is_of_all => {
+                // A router may not have heard of it yet: only cluster control can say that it is gone.
+                if self.pacer.patiently(|| self.exists(table)).await? {
+                    return Err(error.into());
+                }
+                self.pacer.say(format!("table {} was deleted meanwhile, and is left out", table.name));
+                Ok(None)
+            }
+            other => other.map(Some),
+        }
+    }
+
+    async fn exists(&self, table: &TableHead) -> Result<bool> {
+        match self.client.admin().get("tables", &table.name, "").await {
+            Ok(found) => match found.first() {
+                Some(json) => Ok(table_head(json)?.table_id == table.table_id),
+                None => Ok(false),
+            },
+            Err(error) if error.code() == ErrorCode::TableNotFound => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn table(&self, wanted: &TableHead) -> Result<TableDone> {
+        let open = || async { self.client.table(&wanted.name).await.map_err(Error::from) };
+        let table = self.pacer.patiently(open).await?;
+        let (mut parts, gaps) = cover::sort_out(self.written_parts(wanted).await?);
+        let parent = match &wanted.parent {
+            Some(index) => self.parent_parts(index).await?,
+            None => Vec::new(),
+        };
+        let reading = Reading::new(self, wanted, &table, &parent);
+        let pieces = stream::iter(cover::by_shard(&gaps, &table.shard_ranges()));
+        let new = pieces.map(|piece| reading.all_of(piece)).buffer_unordered(self.pacer.parallel);
+        let new: Vec<Vec<Part>> = new.try_collect().await?;
+        parts.extend(new.into_iter().flatten());
+        parts.sort_by(|a, b| a.start.cmp(&b.start));
+        assert!(cover::is_exact(&parts), "the parts of table {}: {parts:?}", wanted.name);
+        let size: Size = parts.iter().map(|part| part.size).sum();
+        let (index, bytes) = self.place.add(&self.head.id, Body::of(&Index { parts })).await?;
+        let size = Size { written_bytes: size.written_bytes.saturating_add(bytes), ..size };
+        Ok(TableDone { name: wanted.name.clone(), index, size, hash_tags: table.hash_tags() })
+    }
+
+    /// By earlier calls. The keys of one that cannot be read are taken again.
+    async fn written_parts(&self, table: &TableHead) -> Result<Vec<Part>> {
+        let read = |file: ObjectMeta| async move {
+            match self.place.read_as::<Part>(&file.location).await {
+                Err(Error::Damaged(_)) => Ok(None),
+                other => other,
+            }
+        };
+        let files = self.place.files(&parts_path(&self.head.id, table.table_id));
+        let parts: Vec<Option<Part>> = files.map_ok(read).try_buffered(READS_MAX).try_collect().await?;
+        Ok(parts.into_iter().flatten().collect())
+    }
+
+    /// None where nothing may be built on them.
+    async fn parent_parts(&self, index: &Link) -> Result<Vec<Part>> {
+        // IMPORTANT: now that our head is there, and not only before (`prune.rs`).
+        if !catalog::is_alive(self.place, &index.backup).await? {
+            self.pacer.say(format!("backup {} was deleted; nothing is shared with it", index.backup));
+            return Ok(Vec::new());
+        }
+        Ok(self.unless_damaged(self.place.object_as::<Index>(index).await)?.unwrap_or_default().parts)
+    }
+
+    /// What is damaged in an earlier backup is only not shared.
+    fn unless_damaged<T>(&self, read: Result<T>) -> Result<Option<T>> {
+        match read {
+            Err(Error::Damaged(what)) => {
+                self.pacer
+                    .say(format!("an earlier backup is damaged: {what}; these records are written anew"));
+                Ok(None)
+            }
+            other => other.map(Some),
+        }
+    }
+}

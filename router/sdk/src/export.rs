@@ -1,0 +1,166 @@
+//! The records of one shard as of one moment, from a view that its leader keeps while they are read.
+//!
+//! An export is one attempt. After an error of [`Kind::Retry`](crate::Kind) the caller forgets what it has got and begins another,
+//! which has a later moment, and after a split a smaller range.
+
+use bytes::Bytes;
+use std::time::Duration;
+use tonic::Streaming;
+use undb_proto::v1::export_client::ExportClient;
+use undb_proto::v1::export_response::Step;
+use undb_proto::v1::{self, ErrorCode, kv_request};
+use undb_runtime::rpc;
+use undb_types::{KeyRange, Partitioning, decode_key};
+
+use crate::invoke::{Anchor, Unanswered};
+use crate::route::ShardRoute;
+use crate::{BulkRecord, Consistency, Error, Result, Scan, ScanOptions, Table};
+
+/// For each message. Longer than a store waits for memory.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(150);
+
+/// A view of a shard. Its store deletes no garbage meanwhile: read it without long pauses, or drop it.
+pub struct Export {
+    /// The encoded keys that it has: those asked for, up to the end of the shard.
+    pub range: KeyRange,
+    /// Whose they were.
+    pub shard_id: u64,
+    /// Its moment, in ms since 1970 by the clocks of the stores.
+    pub moment_ms: u64,
+    /// The store encrypts its files. The records are plain all the same.
+    pub is_encrypted: bool,
+    partitioning: Partitioning,
+    store: u64,
+    /// None: it has ended well.
+    steps: Option<Streaming<v1::ExportResponse>>,
+    records: u64,
+    last_key: Bytes,
+}
+
+impl Table {
+    /// Its id: a later table of the same name has another.
+    pub fn id(&self) -> u64 {
+        self.route.current().table_id
+    }
+
+    /// The encoded keys of each of its shards, as far as they are known; in order, without a hole.
+    pub fn shard_ranges(&self) -> Vec<KeyRange> {
+        self.route.current().shards().iter().map(|shard| shard.range.clone()).collect()
+    }
+
+    /// The records in a range of encoded keys, read linearizably.
+    pub fn scan_encoded(&self, range: KeyRange) -> Scan {
+        Scan::within(self.reading(Consistency::Linearizable), ScanOptions::all(), range)
+    }
+
+    /// Freezes what the shard of `wanted.start` has of these encoded keys, with every write that was acknowledged before.
+    pub async fn export(&self, wanted: &KeyRange) -> Result<Export> {
+        // A small read finds the shard and its leader, by the rules that all calls follow.
+        let probe = |shard: &ShardRoute| {
+            let range = Some(wanted.intersect(&shard.range).into());
+            Some(kv_request::Op::Scan(v1::ScanRequest {
+                range,
+                limit: 1,
+                keys_only: true,
+                ..Default::default()
+            }))
+        };
+        let (table, anchor) = (self.reading(Consistency::Linearizable), Anchor::At(wanted.start.clone()));
+        table.read("scan").run(&anchor, probe).await.map_err(Unanswered::into_error)?;
+        let (routes, discovery) = (self.route.current(), self.core.discovery.load_full());
+        let shard = routes.locate(&wanted.start);
+        let store = shard.leader_store().ok_or_else(|| again(format!("shard {} has no leader", shard.id)))?;
+        let header = v1::Header {
+            cluster_id: discovery.cluster_id.clone(),
+            incarnation: discovery.incarnation,
+            table_id: routes.table_id,
+            shard_id: shard.id,
+            epoch: Some(shard.epoch.into()),
+            store_id: store,
+            tenant: self.core.options.tenant.clone(),
+            ..Default::default()
+        };
+        let range = wanted.intersect(&shard.range);
+        let request = v1::ExportRequest { header: Some(header), range: Some(range.clone().into()) };
+        // A connection of its own: pages that wait for their reader must not use up the window of other calls.
+        let channel =
+            rpc::auth_channel(routes.address(store).unwrap_or_default(), self.core.credentials.clone());
+        let client = ExportClient::new(channel.map_err(|error| broke(store, &error.to_string()))?);
+        let mut client = client.max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
+        let mut steps = answer(store, client.read(request)).await?.into_inner();
+        let Step::Begun(begun) = next_step(store, &mut steps).await? else {
+            return Err(broke(store, "it has not said its moment"));
+        };
+        Ok(Export {
+            range,
+            shard_id: shard.id,
+            moment_ms: begun.moment_ms,
+            is_encrypted: begun.is_encrypted,
+            partitioning: routes.partitioning,
+            store,
+            steps: Some(steps),
+            records: 0,
+            last_key: Bytes::new(),
+        })
+    }
+}
+
+impl Export {
+    /// The next records in key order, perhaps none. `None`: the store has said that these were all.
+    pub async fn next_page(&mut self) -> Result<Option<Vec<BulkRecord>>> {
+        let Some(steps) = &mut self.steps else { return Ok(None) };
+        match next_step(self.store, steps).await? {
+            Step::Page(page) => self.take(page).map(Some),
+            Step::Ended(ended) if ended.records == self.records => {
+                self.steps = None;
+                Ok(None)
+            }
+            _ => Err(broke(self.store, "records are missing")),
+        }
+    }
+
+    fn take(&mut self, page: v1::ExportPage) -> Result<Vec<BulkRecord>> {
+        self.records += page.records.len() as u64;
+        let mut records = Vec::with_capacity(page.records.len());
+        for v1::Record { key, value, kind, expire_at_ms, .. } in page.records {
+            if key <= self.last_key || !self.range.contains(&key) {
+                return Err(broke(self.store, "a key is out of order"));
+            }
+            self.last_key = key.clone();
+            // As in a scan: older stores took any bytes as a key, and no client can name such a record.
+            if decode_key(self.partitioning, &key).is_ok() {
+                records.push(BulkRecord { key, value, kind, expire_at_ms });
+            }
+        }
+        Ok(records)
+    }
+}
+
+async fn next_step(store: u64, steps: &mut Streaming<v1::ExportResponse>) -> Result<Step> {
+    match answer(store, steps.message()).await?.and_then(|message| message.step) {
+        Some(Step::Error(error)) => Err(Error::from_wire(&error)),
+        Some(step) => Ok(step),
+        None => Err(broke(store, "it has ended too early")),
+    }
+}
+
+async fn answer<T>(store: u64, call: impl Future<Output = Result<T, tonic::Status>>) -> Result<T> {
+    let answer = tokio::time::timeout(ANSWERS_WITHIN, call).await;
+    answer.map_err(|_| broke(store, "no answer in time"))?.map_err(|status| {
+        match Error::from_status(&status) {
+            Error::Unavailable { .. } => broke(store, status.message()),
+            Error::Rejected { code: code @ ErrorCode::NotSupported, .. } => {
+                Error::Rejected { code, message: format!("store {store} is too old for backups; upgrade it") }
+            }
+            other => other,
+        }
+    })
+}
+
+fn broke(store: u64, why: &str) -> Error {
+    again(format!("the export from store {store} broke off: {why}"))
+}
+
+fn again(message: String) -> Error {
+    Error::Unavailable { code: ErrorCode::Unavailable, message }
+}

@@ -1,0 +1,73 @@
+//! `undb backup create`.
+
+use super::{pace, resumable};
+use crate::bytes_text::{size, span};
+use crate::connect::Connect;
+use crate::exit::{Exit, Outcome};
+use crate::output;
+use std::time::Instant;
+use undb_backup::{Place, Wanted};
+
+const EXAMPLES: &str = "\
+Examples:
+  undb backup create /mnt/backups --all
+  undb backup create s3://bucket/undb --table orders --table users --rate 50Mi
+  undb backup create /mnt/backups --resume ID       one that was cut off; its shards so far stay
+
+It reads all records, and writes what differs from the last backup of the table in that place.
+Each backup can be restored and deleted without any other. It is NOT encrypted.";
+
+/// Take a backup, or go on with one
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES, group = clap::ArgGroup::new("what").required(true))]
+pub struct Args {
+    /// A directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX
+    place: String,
+    /// This table; may be given several times
+    #[arg(long, value_name = "NAME", group = "what")]
+    table: Vec<String>,
+    /// Every table
+    #[arg(long, group = "what")]
+    all: bool,
+    /// Go on with this backup, which was cut off
+    #[arg(long, value_name = "ID", group = "what")]
+    resume: Option<String>,
+    /// Share no file with earlier backups
+    #[arg(long, conflicts_with = "resume")]
+    full: bool,
+    #[command(flatten)]
+    pace: pace::Flags,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+/// Takes it.
+pub async fn run(args: Args) -> Outcome {
+    let (client, started) = (args.connect.client().await?, Instant::now());
+    let (place, id) = match args.resume {
+        Some(id) => (Place::open(&args.place)?, id),
+        None => {
+            let place = Place::create(&args.place)?;
+            let wanted = Wanted { tables: args.table, is_full: args.full, ..Wanted::default() };
+            let id = undb_backup::begin(&client, &place, &wanted).await?;
+            output::note(format_args!("backup {id} has begun"));
+            (place, id)
+        }
+    };
+    let how = format!("`undb backup create {} --resume {id}` goes on", args.place);
+    let done = undb_backup::finish(&client, &place, &id, &args.pace.pace()).await;
+    let done = done.map_err(|error| resumable(error, &how))?;
+    let all = done.size();
+    output::line(format!(
+        "backup {id} is whole after {}: {} tables, {} records, {}; {} written",
+        span(started.elapsed().as_secs_f64()),
+        done.tables.len(),
+        all.records,
+        size(all.bytes),
+        size(all.written_bytes)
+    ))?;
+    if !done.gone.is_empty() {
+        output::line(format!("deleted meanwhile, and not in it: {}", done.gone.join(", ")))?;
+    }
+    Ok(Exit::Ok)
+}

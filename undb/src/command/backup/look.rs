@@ -1,0 +1,112 @@
+//! `undb backup list` and `undb backup verify`. Neither needs a cluster.
+
+use super::pace;
+use crate::bytes_text::size;
+use crate::exit::{Exit, Failure, Outcome};
+use crate::output;
+use serde_json::{Value, json};
+use std::time::Instant;
+use undb_backup::{Backup, Place, State};
+
+/// More are counted, in a column.
+const NAMED_MAX: usize = 4;
+
+/// Show the backups of a place, oldest first
+#[derive(Debug, clap::Args)]
+pub struct ListArgs {
+    /// A directory, or the URL of an object store
+    place: String,
+    /// One JSON object a line, with all tables
+    #[arg(long)]
+    json: bool,
+}
+
+/// Read backups back, every record, and check them
+#[derive(Debug, clap::Args)]
+pub struct VerifyArgs {
+    /// A directory, or the URL of an object store
+    place: String,
+    /// Which; none: all but those that are unfinished
+    #[arg(value_name = "ID")]
+    ids: Vec<String>,
+    #[command(flatten)]
+    pace: pace::Flags,
+}
+
+/// Lists.
+pub async fn list(args: ListArgs) -> Outcome {
+    let backups = undb_backup::list(&Place::open(&args.place)?).await?;
+    let shown: Vec<Value> = backups.iter().filter_map(describe).collect();
+    if args.json {
+        shown.iter().try_for_each(|backup| output::line(backup.to_string()))?;
+        return Ok(Exit::Ok);
+    }
+    let mut rows = vec![Vec::from(["ID", "STATE", "RECORDS", "SIZE", "WRITTEN", "TABLES"].map(String::from))];
+    rows.extend(shown.iter().map(row));
+    output::bytes(output::aligned(&rows).as_bytes())?;
+    Ok(Exit::Ok)
+}
+
+fn describe(Backup { id, state }: &Backup) -> Option<Value> {
+    Some(match state {
+        State::Deleted => return None,
+        State::Unreadable(error) => json!({"id": id, "state": "unreadable", "reason": error.to_string()}),
+        State::Unfinished(head) => {
+            let tables: Vec<&String> = head.tables.iter().map(|table| &table.name).collect();
+            json!({"id": id, "state": "unfinished", "cluster": head.cluster_id, "begunAtMs": head.begun_ms, "tables": tables})
+        }
+        State::Whole(head, done) => {
+            let tables: Vec<&String> = done.tables.iter().map(|table| &table.name).collect();
+            let all = done.size();
+            json!({
+                "id": id, "state": "whole", "cluster": head.cluster_id, "begunAtMs": head.begun_ms, "endedAtMs": done.ended_ms,
+                "tables": tables, "records": all.records, "bytes": all.bytes, "writtenBytes": all.written_bytes,
+            })
+        }
+    })
+}
+
+fn row(backup: &Value) -> Vec<String> {
+    let field = |pointer: &str| output::field(backup, pointer);
+    let bytes = |name: &str| backup[name].as_u64().map_or("-".into(), size);
+    let names: Vec<&str> =
+        backup["tables"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    let tables = match names.len() {
+        0 => field("/reason"),
+        1..=NAMED_MAX => names.join(", "),
+        len => format!("{} and {} more (--json)", names[..NAMED_MAX].join(", "), len - NAMED_MAX),
+    };
+    vec![field("/id"), field("/state"), field("/records"), bytes("bytes"), bytes("writtenBytes"), tables]
+}
+
+/// Verifies.
+pub async fn verify(args: VerifyArgs) -> Outcome {
+    let (place, mut ids) = (Place::open(&args.place)?, args.ids);
+    if ids.is_empty() {
+        let has_ended = |backup: &Backup| matches!(backup.state, State::Whole(..) | State::Unreadable(_));
+        ids.extend(undb_backup::list(&place).await?.into_iter().filter(has_ended).map(|backup| backup.id));
+    }
+    if ids.is_empty() {
+        return Err(Failure::new(Exit::NotFound, format!("{} has no backup that has ended", args.place)));
+    }
+    let mut exit = Exit::Ok;
+    for id in ids {
+        let started = Instant::now();
+        match undb_backup::verify(&place, &id, &args.pace.pace()).await {
+            Ok(done) => {
+                let all = done.size();
+                output::line(format!(
+                    "backup {id} is good: {} records, {}",
+                    all.records,
+                    pace::speed(all.bytes, started)
+                ))?;
+            }
+            Err(error) => {
+                let failure = Failure::from(error);
+                output::note(format_args!("undb: {}", failure.message));
+                exit = if exit == Exit::Corrupt { exit } else { failure.exit };
+            }
+        }
+    }
+    Ok(exit)
+}

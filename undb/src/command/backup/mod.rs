@@ -1,0 +1,78 @@
+//! `undb backup create, list, verify, prune, delete` and `undb restore`. The work is that of `undb_backup`.
+
+pub mod restore;
+
+mod create;
+mod keep;
+mod look;
+mod pace;
+
+use crate::exit::{Exit, Failure, Outcome};
+use undb_backup::Error;
+
+const EXAMPLES: &str = "\
+Examples:
+  undb backup create /mnt/backups --all             every table; writes only what has changed
+  undb backup create s3://bucket/undb --table orders --rate 50Mi
+  undb backup list /mnt/backups
+  undb backup verify /mnt/backups ID                reads all of it back
+  undb backup prune /mnt/backups --keep-last 3 --keep-daily 14
+  undb restore /mnt/backups ID --table orders --as orders-before
+
+A PLACE is a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. Object
+stores take their settings from the environment: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY,
+AWS_REGION, AWS_ENDPOINT, AWS_ALLOW_HTTP; GOOGLE_SERVICE_ACCOUNT; AZURE_STORAGE_ACCOUNT_NAME, ...
+
+Each shard is read as of one moment; different shards have different ones.
+A backup is NOT encrypted, also where the stores are: who can read the place can read every record.";
+
+/// Back tables up while they are used; list, verify and prune backups
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    Create(Box<create::Args>),
+    List(look::ListArgs),
+    Verify(look::VerifyArgs),
+    Prune(keep::PruneArgs),
+    Delete(keep::DeleteArgs),
+}
+
+/// Runs what was typed.
+pub async fn run(args: Args) -> Outcome {
+    match args.verb {
+        Verb::Create(args) => create::run(*args).await,
+        Verb::List(args) => look::list(args).await,
+        Verb::Verify(args) => look::verify(args).await,
+        Verb::Prune(args) => keep::prune(args).await,
+        Verb::Delete(args) => keep::delete(args).await,
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let exit = match error {
+            Error::Cluster(error) => return error.into(),
+            Error::Storage { .. } => Exit::Unavailable,
+            Error::Damaged(_) | Error::Unfinished { .. } => Exit::Corrupt,
+            Error::Newer { .. } => Exit::Unsupported,
+            Error::NotFound(_) => Exit::NotFound,
+            Error::Occupied { .. } | Error::Invalid(_) => Exit::Invalid,
+        };
+        Failure::new(exit, error)
+    }
+}
+
+/// With how to go on, where that may help.
+fn resumable(error: Error, how: &str) -> Failure {
+    let mut failure = Failure::from(error);
+    if matches!(failure.exit, Exit::Unavailable | Exit::Ambiguous) {
+        failure.message = format!("{}; {how}", failure.message);
+    }
+    failure
+}

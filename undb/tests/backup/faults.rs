@@ -1,0 +1,216 @@
+//! Backups, prunes and restores that are cut off or stand still at each of their steps, and each file damaged.
+
+use crate::stepped::{Stepped, Stop};
+use crate::world::{World, copy_of, files, key, memory, named, put, verify};
+use object_store::ObjectStoreExt;
+use object_store::memory::InMemory;
+use std::sync::Arc;
+use undb_backup::{Error, Place, Policy, Restore, State};
+
+/// Table `t`, two backups of it that share chunks, and writes since the second.
+async fn two_backups() -> (World, Arc<InMemory>, [String; 2]) {
+    let (world, (store, place)) = (World::start().await, memory());
+    let table = world.filled("t", 2, 80).await;
+    let first = world.back_up(&place, "t").await.expect("taken").id;
+    put(&table, [3, 40].into_iter(), 1, 100).await;
+    let second = world.back_up(&place, "t").await.expect("taken").id;
+    put(&table, [7, 80].into_iter(), 2, 100).await;
+    assert!(table.delete(key(11)).await.expect("deleted"));
+    (world, store, [first, second])
+}
+
+/// Those that are not deleted.
+async fn ids(place: &Place) -> Vec<String> {
+    let backups = undb_backup::list(place).await.expect("listed");
+    backups
+        .into_iter()
+        .filter(|backup| !matches!(backup.state, State::Deleted))
+        .map(|backup| backup.id)
+        .collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_that_is_cut_off_at_any_step_is_refused_or_whole_and_can_be_resumed() {
+    let (world, before, [_, second]) = two_backups().await;
+    let (content, mut refused) = (world.content("t").await, 0);
+    for at in 0.. {
+        let (store, place) = copy_of(&before);
+        let stepped = Stepped::new(&store, at, Stop::Fails);
+        let taken = world.back_up(&stepped.place(), "t").await;
+        if !stepped.was_reached() {
+            break;
+        }
+        assert!(matches!(taken, Err(Error::Storage { .. })), "step {at}: {taken:?}");
+        verify(&place, &second).await.expect("the one before is not touched");
+        let Some(id) = ids(&place).await.get(2).cloned() else { continue };
+        if let Err(error) = verify(&place, &id).await {
+            assert!(matches!(error, Error::Unfinished { .. }), "step {at}: {error}");
+            let restored = world.restore(&place, &id, &named("never")).await;
+            assert!(matches!(restored, Err(Error::Unfinished { .. })), "step {at}: {restored:?}");
+            refused += 1;
+        }
+        // What it builds on goes before it is resumed.
+        if at % 2 == 1 {
+            undb_backup::delete(&place, &ids(&place).await[..2]).await.expect("deleted");
+        }
+        world.finish(&place, &id).await.expect("resumed");
+        assert_eq!(verify(&place, &id).await.expect("good").size().records, 80, "step {at}");
+        if at % 15 == 14 {
+            assert!(world.restored(&place, &id, &format!("at-{at}")).await == content, "step {at}");
+        }
+    }
+    assert!(refused > 15 && world.object("never").await.is_none(), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_stays_good_when_all_that_it_builds_on_is_deleted_at_any_of_its_steps() {
+    let (world, before, earlier) = two_backups().await;
+    let (mut shared, mut alone) = (0, 0);
+    for at in 0.. {
+        let (store, place) = copy_of(&before);
+        let stepped = Stepped::new(&store, at, Stop::Waits);
+        let (slow, deleting) = (stepped.place(), undb_backup::delete(&place, &earlier));
+        let Some((taken, deleted)) = stepped.around(world.back_up(&slow, "t"), deleting).await else { break };
+        deleted.expect("deleted");
+        let id = taken.expect("taken").id;
+        undb_backup::prune(&place, &Policy::default()).await.expect("pruned");
+        assert_eq!(verify(&place, &id).await.expect("good").size().records, 80, "step {at}");
+        let is_alone = files(&store).await.iter().all(|path| path.as_ref().starts_with(&id));
+        *(if is_alone { &mut alone } else { &mut shared }) += 1;
+    }
+    assert!(shared > 10 && alone > 3, "{shared} and {alone}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_prune_that_stands_still_or_is_cut_off_at_any_step_damages_no_other_backup() {
+    let (world, before, [first, second]) = two_backups().await;
+    let (both, mut steps) = ([first.clone(), second.clone()], 0);
+    for at in 0.. {
+        let (store, place) = copy_of(&before);
+        let stepped = Stepped::new(&store, at, Stop::Waits);
+        let slow = stepped.place();
+        let both_go = undb_backup::delete(&slow, &both);
+        let Some((deleted, taken)) = stepped.around(both_go, world.back_up(&place, "t")).await else { break };
+        deleted.expect("deleted");
+        let id = taken.expect("taken").id;
+        assert_eq!(verify(&place, &id).await.expect("good").size().records, 80, "step {at}");
+        undb_backup::delete(&place, &[id]).await.expect("deleted");
+        assert_eq!(files(&store).await, [], "step {at}");
+        steps += 1;
+    }
+    let (pruned, place) = copy_of(&before);
+    assert_eq!(undb_backup::prune(&place, &Policy::default()).await.expect("pruned").backups, [first]);
+    assert!(steps > 15 && files(&pruned).await.len() < files(&before).await.len(), "{steps}");
+    for at in 0.. {
+        let (store, place) = copy_of(&before);
+        if undb_backup::prune(&Stepped::new(&store, at, Stop::Fails).place(), &Policy::default())
+            .await
+            .is_ok()
+        {
+            break;
+        }
+        assert_eq!(ids(&place).await.last(), Some(&second));
+        for id in ids(&place).await {
+            verify(&place, &id).await.expect("what is listed is good");
+        }
+        undb_backup::prune(&place, &Policy::default()).await.expect("pruned");
+        assert_eq!(files(&store).await, files(&pruned).await, "step {at}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_that_is_deleted_while_it_runs_never_says_that_it_is_whole() {
+    let (world, (store, place)) = (World::start().await, memory());
+    world.filled("t", 1, 40).await;
+    let id = [world.begin(&place, "t").await.expect("begun")];
+    undb_backup::prune(&place, &Policy::default()).await.expect("pruned");
+    assert_eq!(ids(&place).await, id, "no policy takes one that may be running");
+    let stepped = Stepped::new(&store, 6, Stop::Waits);
+    let slow = stepped.place();
+    let ended = stepped.around(world.finish(&slow, &id[0]), undb_backup::delete(&place, &id)).await;
+    assert!(matches!(ended, Some((Err(_), Ok(_)))), "{ended:?}");
+    assert!(verify(&place, &id[0]).await.is_err());
+    undb_backup::delete(&place, &id).await.expect("what it has written since");
+    assert_eq!(files(&store).await, []);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn any_file_that_is_missing_cut_flipped_or_exchanged_is_named_and_nothing_is_restored() {
+    let (world, before, [first, second]) = two_backups().await;
+    let place = Place::of(before.clone(), "memory");
+    undb_backup::delete(&place, std::slice::from_ref(&first)).await.expect("deleted");
+    let mut needed = files(&before).await;
+    needed.retain(|path| !path.as_ref().contains("/parts/") && path.filename() != Some("deleted"));
+    assert!(needed.len() > 8 && needed.iter().any(|path| path.as_ref().starts_with(&first)), "{needed:?}");
+    let read = async |at: usize| {
+        before.get(&needed[at % needed.len()]).await.expect("there").bytes().await.expect("read").to_vec()
+    };
+    for (at, path) in needed.iter().enumerate() {
+        let (good, mut flipped) = (read(at).await, read(at).await);
+        flipped[(48 + good.len()) / 2] ^= 0x10;
+        for bad in [None, Some(good[..good.len() - 1].to_vec()), Some(flipped), Some(read(at + 1).await)] {
+            let (store, place) = copy_of(&before);
+            match bad {
+                Some(bytes) => drop(store.put(path, bytes.into()).await.expect("written")),
+                None => store.delete(path).await.expect("deleted"),
+            }
+            let restored = world.restore(&place, &second, &named("never")).await.map(drop);
+            for outcome in [verify(&place, &second).await.map(drop), restored] {
+                match outcome {
+                    Err(Error::Damaged(what)) => assert!(what.contains(path.as_ref()), "{path}: {what}"),
+                    Err(Error::Unfinished { .. }) if path.filename() == Some("done") => {}
+                    other => panic!("{path}: {other:?}"),
+                }
+            }
+        }
+    }
+    assert!(world.object("never").await.is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn good_backups_are_not_pruned_for_a_damaged_one_and_the_next_does_not_inherit_what_is_missing() {
+    let (world, before, [first, second]) = two_backups().await;
+    let own = files(&before).await.into_iter().filter(|path| path.as_ref().starts_with(&second));
+    for path in own.filter(|path| !path.as_ref().contains("/parts/") && path.filename() != Some("done")) {
+        let (store, place) = copy_of(&before);
+        store.delete(&path).await.expect("deleted");
+        let left = files(&store).await;
+        let pruned = undb_backup::prune(&place, &Policy::default()).await;
+        assert!(
+            matches!(pruned, Err(Error::Damaged(_))) && files(&store).await == left,
+            "{path}: {pruned:?}"
+        );
+        verify(&place, &first).await.expect("good");
+        verify(&place, &world.back_up(&place, "t").await.expect("taken").id).await.expect("good");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_that_is_cut_off_at_any_step_goes_on_only_when_told_to() {
+    let (world, (store, place)) = (World::start().await, memory());
+    world.filled("t", 2, 50).await;
+    let (id, content) = (world.back_up(&place, "t").await.expect("taken").id, world.content("t").await);
+    let pace = undb_backup::Pace { parallel: 1, ..Default::default() };
+    let mut half_way = 0;
+    for at in 0.. {
+        let (name, stepped) = (format!("at-{at}"), Stepped::new(&store, at, Stop::Fails));
+        let wanted = Restore { shards: Some(3), skips_verify: true, ..named(&name) };
+        if Box::pin(undb_backup::restore(&world.client, &stepped.place(), &id, &wanted, &pace)).await.is_ok()
+        {
+            assert!(!stepped.was_reached() && world.content(&name).await == content);
+            break;
+        }
+        let there =
+            if world.object(&name).await.is_some() { world.content(&name).await.len() } else { continue };
+        if there > 0 {
+            let again = world.restore(&place, &id, &wanted).await;
+            assert!(matches!(again, Err(Error::Occupied { .. })), "step {at}: {again:?}");
+            half_way += 1;
+        }
+        let restored =
+            world.restore(&place, &id, &Restore { resumes: true, ..wanted }).await.expect("resumed");
+        assert_eq!(restored[0].tally.found, there as u64, "step {at}");
+        assert!(world.content(&name).await == content, "step {at}");
+    }
+    assert!(half_way >= 2, "{half_way}");
+}
