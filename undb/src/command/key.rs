@@ -18,7 +18,7 @@ Examples:
   undb key show keys ./undb-data         the keys of the file, and the one that each store needs
 
 Stores go over to a new first key within seconds. Delete the line of an old key when no store needs
-it, and no backup of one. What a lost key has encrypted is lost: keep a copy of the file elsewhere.";
+it, and no copy of its disk. What a lost key has encrypted is lost: keep the file elsewhere too.";
 
 /// Make a key for encryption at rest, or see which keys are in use
 #[derive(Debug, clap::Args)]

@@ -111,7 +111,8 @@ async fn a_shard_whose_leader_dies_half_way_is_read_again_and_not_pieced_togethe
     let (mut world, (store, place)) = (World::start().await, memory());
     let table = large_table(&world).await;
     let client = world.client.clone();
-    let id = undb_backup::begin(&client, &place, &Wanted::default()).await.expect("begun");
+    let small = Wanted { chunk_bytes: 2048, ..Wanted::default() };
+    let id = undb_backup::begin(&client, &place, &small).await.expect("begun");
     let retries = Arc::new(AtomicU32::new(0));
     let counted = retries.clone();
     let listener = move |event: Event| {
