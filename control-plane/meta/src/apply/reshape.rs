@@ -215,7 +215,7 @@ impl State {
         if ids.len() != found.len() {
             return Err(Reject::invalid("a shard occurs twice"));
         }
-        written.iter().try_for_each(|record| check_record(self, record))?;
+        written.iter().try_for_each(|record| check_record(self, record, true))?;
         check_replica_ids(self, &written)?;
         let rest = rest_of_holes(&old, &found);
         let next_id = self.cluster.next_id + rest.len() as u64;

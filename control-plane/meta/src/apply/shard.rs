@@ -51,7 +51,7 @@ impl State {
                 Reject::conflict(format!("shard {id} was purged and never returns")).by(Rule::GoesBack)
             );
         }
-        check_record(self, record)?;
+        check_record(self, record, false)?;
         let Some(old) = self.shards.get(&id) else {
             return match record.revision {
                 0 => Ok(()),
@@ -104,8 +104,8 @@ pub(crate) fn replicas(record: &v1::ShardRecord) -> &[v1::Replica] {
     &shard_of(record).replicas
 }
 
-/// What must hold for a record by itself, given the stores.
-pub(super) fn check_record(state: &State, record: &v1::ShardRecord) -> Result<(), Reject> {
+/// What must hold for a record by itself, given the stores. `is_found`: its members are not placed now, a leader has them.
+pub(super) fn check_record(state: &State, record: &v1::ShardRecord, is_found: bool) -> Result<(), Reject> {
     let shard = shard_of(record);
     let id = shard.shard_id;
     state.check_new_id(id)?;
@@ -126,12 +126,12 @@ pub(super) fn check_record(state: &State, record: &v1::ShardRecord) -> Result<()
             return Err(Reject::conflict(message));
         }
     }
-    check_new_replicas(state, record)
+    check_new_replicas(state, record, is_found)
 }
 
 /// A replica is placed on a store that is part of the cluster; one that is there already may stay on
 /// a store that was removed meanwhile, until it is replaced.
-fn check_new_replicas(state: &State, record: &v1::ShardRecord) -> Result<(), Reject> {
+fn check_new_replicas(state: &State, record: &v1::ShardRecord, is_found: bool) -> Result<(), Reject> {
     let shard = shard_of(record);
     let old = state.shards.get(&shard.shard_id).map(replicas).unwrap_or_default();
     for replica in &shard.replicas {
@@ -143,7 +143,7 @@ fn check_new_replicas(state: &State, record: &v1::ShardRecord) -> Result<(), Rej
                 return Err(Reject::invalid(message));
             }
             (Some(_), _) => {}
-            (None, Some(store)) if store.state() != StoreState::StoreRemoved => {
+            (None, Some(store)) if is_found || store.state() != StoreState::StoreRemoved => {
                 state.check_new_id(replica.replica_id)?;
             }
             (None, _) => {

@@ -68,7 +68,7 @@ impl State {
             if shard.table_id != table.table_id || !record.bootstrapping {
                 return Err(Reject::invalid("a new table's shards are its own and bootstrapping"));
             }
-            check_record(self, record)?;
+            check_record(self, record, false)?;
         }
         super::shard::check_replica_ids(self, shards)?;
         check_cover(shards.iter())

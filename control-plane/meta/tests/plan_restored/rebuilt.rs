@@ -236,6 +236,16 @@ fn a_hole_stays_until_its_stores_come_back_and_closes_shard_by_shard() {
 }
 
 #[test]
+fn a_hole_closes_though_one_of_its_stores_was_removed_meanwhile() {
+    let (mut run, before) = all_in_a_hole();
+    let lost = before[0].replicas[0].store_id;
+    run.set(lost, v1::StoreState::StoreRemoved);
+    run.world.stores.iter_mut().for_each(|(id, store)| store.up = *id != lost);
+    rounds(&mut run, 60);
+    assert_eq!((holes(&run), run.state.replica_count(lost)), (0, 0));
+}
+
+#[test]
 fn keys_that_a_person_gives_up_get_an_empty_shard_and_what_comes_back_is_kept() {
     let (mut run, before) = all_in_a_hole();
     run.apply(Op::FillHoles(v1::FillHoles { table_id: before[0].table_id }));
