@@ -90,6 +90,7 @@ pub fn rebuild(sources: &Sources) -> Result<Rebuilt, String> {
         findings.push(finding("Ignored", format!("a router's file is of cluster {}", mirror.cluster_id)));
     }
     let stocks = stores::counted(sources, &image.stores, &mut findings);
+    stores::refuse_other_history(&stocks, &image.stores)?;
     // With a backup all is holes then, which close as stores register: one at a new address waits for that.
     if stocks.is_empty() && sources.backup.is_none() {
         return Err("no store of this cluster answers; start them, or name one with --store HOST:PORT".into());

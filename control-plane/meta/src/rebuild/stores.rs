@@ -45,6 +45,22 @@ pub(super) fn counted<'a>(
     counted.into_values().collect()
 }
 
+/// `Err`: the backup has another store under the id of one that answers. Then it may be of an earlier cluster of the same id,
+/// whose tables had the same ids too: data would be served under another's name, or purged as another's.
+pub(super) fn refuse_other_history(stocks: &[&v1::Stock], kept: &[v1::StoreRecord]) -> Result<(), String> {
+    let named = kept.iter().filter(|store| !is_nameless(store));
+    let uuids: BTreeMap<u64, &String> = named.map(|store| (store.store_id, &store.uuid)).collect();
+    let other =
+        stocks.iter().find(|stock| uuids.get(&stock.store_id).is_some_and(|uuid| **uuid != stock.uuid));
+    other.map_or(Ok(()), |stock| {
+        Err(format!(
+            "store {} at {} is not the one that the cold backup has under this id: one of the two is of an earlier \
+             cluster of the same id. Stop that store, or start this member with a begun_file and an empty database",
+            stock.store_id, stock.address
+        ))
+    })
+}
+
 /// Of every store that any source names.
 pub(super) fn records(
     sources: &Sources,

@@ -203,6 +203,13 @@ fn what_is_left_of_a_dropped_table_does_not_take_its_name() {
     assert_eq!((table.name.clone(), table.state()), (format!("t-{old}"), TableState::TableReady));
 }
 
+#[test]
+fn the_backup_of_an_earlier_cluster_of_the_same_id_names_no_table() {
+    let (earlier, run) = (cluster(1), cluster(2));
+    let refused = rebuild(&sources(&run, backup(&earlier.state))).expect_err("the ids are the same");
+    assert!(refused.contains("earlier cluster"), "{refused}");
+}
+
 /// A table of two shards on three stores, none of which answers; a fourth does.
 fn all_in_a_hole() -> (Run, Vec<v1::Shard>) {
     let mut run = cluster(1);
