@@ -194,9 +194,11 @@ impl<'a> Known<'a> {
             draft.reviews.push(format!("stores have a newer TTL, of {} s", options.ttl_ms / 1000));
         }
         let held = claims.iter().filter(|claim| claim.weight == Weight::Sure && !claim.holders.is_empty());
-        let copies = held.map(voters).min().filter(|copies| copies % 2 == 1 && *copies > table.replication);
+        // The most that any has: a factor that is too low takes copies away, also in a frozen cluster. An even number is
+        // that of a replica on its way.
+        let copies = held.map(voters).filter(|copies| copies % 2 == 1 && *copies > table.replication).max();
         if let Some(copies) = copies.filter(|_| under_way(table).is_none()) {
-            draft.reviews.push(format!("all its shards have {copies} copies, not {}", table.replication));
+            draft.reviews.push(format!("shards of it have {copies} copies, not {}", table.replication));
             (table.replication, table.min_available) = (copies, copies / 2 + 1);
         }
         if let Some(migration) = table.migrations.last_mut().filter(|migration| is_under_way(migration)) {

@@ -210,6 +210,23 @@ fn the_backup_of_an_earlier_cluster_of_the_same_id_names_no_table() {
     assert!(refused.contains("earlier cluster"), "{refused}");
 }
 
+#[test]
+fn a_stale_factor_takes_no_copy_away_while_some_shards_still_have_that_one() {
+    let mut run = cluster(1);
+    run.create_table("u", 2);
+    run.settle(10);
+    let table_id = run.state.live_table("u").expect("there").table_id;
+    let behind = run.state.table_shards(table_id)[0].shard.as_ref().expect("whole").shard_id;
+    let mut kept = backup(&run.state).expect("made");
+    kept.image.tables.iter_mut().for_each(|table| table.replication = 1);
+    let mut found = sources(&run, Some(kept));
+    let replicas = found.stocks.iter_mut().flat_map(|stock| &mut stock.replicas);
+    let said = replicas.filter_map(|replica| replica.report.as_mut()?.shard.as_mut());
+    said.filter(|shard| shard.shard_id == behind).for_each(|shard| shard.replicas.truncate(1));
+    let rebuilt = rebuild(&found).expect("rebuilt");
+    assert_eq!(rebuilt.state.table(table_id).expect("back").replication, 3);
+}
+
 /// A table of two shards on three stores, none of which answers; a fourth does.
 fn all_in_a_hole() -> (Run, Vec<v1::Shard>) {
     let mut run = cluster(1);
