@@ -5,11 +5,14 @@
 #[path = "../../../../e2e/src/harness/postgres.rs"]
 mod postgres;
 
+use super::support::{eventually, shutdown};
+use super::unused_addresses;
 use postgres::{PASSWORD, Postgres};
 use undb_meta::State;
 use undb_meta::cold::{self, Backup};
 use undb_proto::v1;
 use undb_server::meta::cold::{ColdError, Database, Writer};
+use undb_server::{Running, meta};
 
 fn table(table_id: u64, spec: &str) -> v1::TableRecord {
     v1::TableRecord { table_id, name: format!("t{table_id}"), spec_json: spec.into(), ..Default::default() }
@@ -132,4 +135,36 @@ fn a_url_with_a_password_is_refused_and_not_repeated() {
         let refused = config.validate().expect_err(url).to_string();
         assert!(refused.contains("cold_backup_url") && !refused.contains("s3cret"), "{refused}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_that_have_seen_a_backup_begin_no_empty_group_when_its_database_goes_away() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (file, addresses) = (dir.path().join("cold.sqlite"), unused_addresses(3));
+    Writer::new(Database::Sqlite(file.clone())).write(&state("c", 7, (1, 10), 1), 0).await.expect("written");
+    let mut waiting: Vec<Running> = Vec::new();
+    for (listen, member_id) in addresses.iter().zip(1..) {
+        let members = addresses.iter().zip(1..).map(|(a, id)| meta::Member { id, address: a.clone() });
+        let config = meta::Config {
+            listen: listen.clone(),
+            dir: dir.path().join(format!("meta-{member_id}")),
+            cluster_id: Some("c".into()),
+            member_id,
+            members: members.collect(),
+            cold_backup_url: Some(format!("sqlite:{}", file.display())),
+            ..Default::default()
+        };
+        waiting.push(meta::start(config, shutdown()).await.expect("it starts"));
+    }
+    let all_say = |words: &str| {
+        let reasons: Vec<_> = waiting.iter().map(|member| member.readiness.not_ready()).collect();
+        let is_said = reasons.iter().all(|of_one| of_one.iter().any(|(_, why)| why.contains(words)));
+        if is_said { Ok(()) } else { Err(format!("{reasons:?}")) }
+    };
+    eventually("all have seen it", || std::future::ready(all_say("has the cold backup"))).await;
+    std::fs::remove_file(&file).expect("removed");
+    std::fs::create_dir(&file).expect("nothing can be opened there");
+    // They ask every two seconds at the latest.
+    tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+    assert_eq!(all_say("no member yet"), Ok(()));
 }

@@ -11,6 +11,7 @@ use super::Config;
 use super::service::MetaService;
 use crate::ServerError;
 use parking_lot::Mutex;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -42,11 +43,18 @@ pub(super) struct Cold {
     // Leaf lock. Since when it is behind, and why.
     behind: Mutex<Option<(Instant, String)>>,
     compare_due: AtomicBool,
+    /// Whose backup the database has said that it holds, while this process was no member.
+    seen: OnceLock<String>,
 }
 
 impl Cold {
     pub fn new(database: Option<Database>) -> Self {
-        Self { database, behind: Mutex::default(), compare_due: AtomicBool::new(false) }
+        Self {
+            database,
+            behind: Mutex::default(),
+            compare_due: AtomicBool::new(false),
+            seen: OnceLock::new(),
+        }
     }
 
     /// For a person; empty: none.
@@ -101,7 +109,14 @@ impl MetaService {
             return Some(why);
         }
         let database = self.0.cold.database.as_ref()?;
-        let theirs = &kept_cluster(database).await?;
+        // IMPORTANT: once heard, it holds. Members that wait ask again and again, and one lost answer would end that.
+        let theirs = match self.0.cold.seen.get() {
+            Some(seen) => seen,
+            None => {
+                let kept = kept_cluster(database).await?;
+                self.0.cold.seen.get_or_init(|| kept)
+            }
+        };
         let named = self.0.config.cluster_id.as_ref().filter(|id| !id.is_empty());
         named.is_none_or(|ours| ours == theirs).then(|| {
             format!(
