@@ -332,6 +332,31 @@ async fn a_first_member_that_lost_its_disk_leads_nobody_while_its_group_goes_on(
     .await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_first_member_that_lost_its_disk_rebuilds_nothing_while_its_group_goes_on() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let addresses = unused_addresses(3);
+    let first = member(dir.path(), &addresses[..1], 1).await;
+    let control = control_process(&addresses).await;
+    eventually("the member", || members_now(&control)).await;
+    let _joined = join_all(dir.path(), &addresses, &addresses, &control).await;
+    first.stop().await.expect("an orderly end");
+    let config = meta::Config {
+        listen: addresses[0].clone(),
+        dir: dir.path().join("empty"),
+        cluster_id: Some("three".into()),
+        begun_file: Some(dir.path().into()),
+        ..Default::default()
+    };
+    let _waits = meta::start(config, shutdown()).await.expect("it starts");
+    eventually("the refusal", || async {
+        let answer = MetaClient::new(channel(&addresses[0])).recover(v1::RecoverMetaRequest::default()).await;
+        let why = answer.map_err(|e| e.to_string())?.into_inner().error.unwrap_or_default().message;
+        if why.contains("goes on without it") { Ok(()) } else { Err(why) }
+    })
+    .await;
+}
+
 /// Scenario 10 of the platform: tikv/pd#8800. Metadata is not even there.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_thousand_clients_that_start_together_ask_metadata_nothing() {

@@ -55,6 +55,8 @@ pub(crate) struct Inner {
     pub ended: CancellationToken,
     /// Peers called a replica that is open here, and meant another store at this address.
     pub mistaken: AtomicBool,
+    /// The same of any replica, open here or not.
+    pub misdirected: AtomicBool,
     tasks: TaskTracker,
     // Leaf lock; never held across a call of a group.
     groups: RwLock<BTreeMap<GroupId, Group>>,
@@ -104,6 +106,7 @@ impl Host {
             installs,
             ended,
             mistaken: AtomicBool::new(false),
+            misdirected: AtomicBool::new(false),
             tasks: TaskTracker::new(),
             groups: RwLock::default(),
             running: tokio::sync::RwLock::default(),
@@ -139,6 +142,11 @@ impl Host {
     /// address before, and its group goes on.
     pub fn is_mistaken(&self) -> bool {
         self.inner.mistaken.load(Ordering::Relaxed)
+    }
+
+    /// True once peers have called any replica of another store at this address.
+    pub fn is_misdirected(&self) -> bool {
+        self.inner.misdirected.load(Ordering::Relaxed)
     }
 
     /// Says how much room there is, to the groups here and to other stores.

@@ -9,7 +9,7 @@
 
 use super::join;
 use super::peers::PATIENTLY;
-use super::service::MetaService;
+use super::service::{MetaService, STRANGER};
 use futures::{StreamExt, stream};
 use std::collections::BTreeSet;
 use tokio::sync::OwnedMutexGuard;
@@ -83,6 +83,13 @@ impl MetaService {
 
     /// `Err`: one has metadata, which is better than any that is rebuilt.
     async fn ask_members(&self, notes: &mut Notes) -> Result<(), String> {
+        // IMPORTANT: the first member of a group that has grown knows no other. Rebuilt metadata would end that group.
+        if self.0.alone.is_some() && self.0.host.is_misdirected() {
+            return Err(format!(
+                "other members have called this process: {STRANGER}. If they have lost their disks since, start this \
+                 process again first"
+            ));
+        }
         let others = join::others(&self.0.config);
         let answers = self.0.peers.ask(others.clone(), PATIENTLY).await;
         for (address, answer) in others.iter().zip(answers) {

@@ -27,7 +27,7 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 const EVENTS_QUEUED_MAX: usize = 64;
-const STRANGER: &str = "its directory was empty when it started, and the group that it belonged to goes on without it. \
+pub(super) const STRANGER: &str = "its directory was empty when it started, and the group that it belonged to goes on without it. \
     Stop it, move its directory away, name the other members in `join` instead of `members`, start it again, and let \
     `undb meta replace` put it in the place of the member that was lost";
 

@@ -256,6 +256,7 @@ fn check_address(host: &Inner, group: Option<&RaftGroup>) -> Result<GroupId, Err
     }
     let id = GroupId { shard: ShardId(group.shard_id), replica: ReplicaId(group.to_replica) };
     if group.to_store != host.options.store {
+        host.misdirected.store(true, Ordering::Relaxed);
         if host.find(id).is_some() {
             host.mistaken.store(true, Ordering::Relaxed);
         }
