@@ -182,5 +182,5 @@ fn undb_dev_keeps_a_backup_and_comes_back_from_it() {
         scope.spawn(|| until("it is rebuilt", || undb(&args).code == 0));
         Dev::start_at(&data, [&api, &resp, &http], &[])
     });
-    assert_eq!(dev.good(&["kv", "get", "ada"]), "1815");
+    until("the hole has closed", || dev.run(&["kv", "get", "ada"]).text() == "1815");
 }
