@@ -181,6 +181,23 @@ fn a_store_that_lost_its_disk_is_replaced_in_a_frozen_cluster() {
 }
 
 #[test]
+fn a_freeze_lets_a_move_end_and_its_old_copy_makes_way_when_a_dead_store_is_drained() {
+    let (mut run, ids) = cluster(4, 1);
+    let shard_id = run.world.groups.keys().copied().next().expect("a shard");
+    let (has, spare): (Vec<u64>, Vec<u64>) = ids.iter().partition(|id| run.state.replica_count(**id) > 0);
+    run.apply(Op::StartMove(v1::StartMove { shard_id, from_store_id: has[0], to_store_id: spare[0] }));
+    set_mode(&mut run, Mode::Frozen);
+    run.settle(30);
+    assert_eq!([has[0], spare[0]].map(|id| run.state.replica_count(id)), [0, 1], "it has moved");
+    let old = run.store(has[0]).replicas.keys().copied().next().expect("its old copy waits");
+    set_up(&mut run, &has[1..2], false);
+    run.set(has[1], StoreState::StoreDraining);
+    run.settle(30);
+    assert!(!run.store(has[0]).replicas.contains_key(&old), "a real store would take no second");
+    assert_eq!([has[0], has[1]].map(|id| run.state.replica_count(id)), [1, 0]);
+}
+
+#[test]
 fn a_person_ends_a_freeze_and_the_same_stores_cause_no_other_until_they_were_back() {
     let (mut run, ids) = cluster(5, 10);
     set_up(&mut run, &ids[..2], false);

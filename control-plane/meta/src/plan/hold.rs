@@ -123,8 +123,8 @@ impl Planner<'_> {
                 let begins = matches!(request.step, Some(reshape_request::Step::FindMiddle(_)));
                 (begins.then_some(Change::Unforced), request.shard_id)
             }
-            Action::DestroyReplica { shard_id, .. } => {
-                (self.may_keep(*shard_id).then_some(Change::Wanted), *shard_id)
+            Action::DestroyReplica { shard_id, store_id, .. } => {
+                (self.may_keep(*shard_id, *store_id).then_some(Change::Wanted), *shard_id)
             }
             Action::BeginPurge(_) => (Some(Change::Wanted), 0),
             _ => (None, 0),
@@ -144,11 +144,14 @@ impl Planner<'_> {
         true
     }
 
-    /// An old copy can wait, unless its shard lacks one: a store takes no second, and may be the only one that is left. What
-    /// a merge or a purge leaves behind belongs to something that has begun.
-    fn may_keep(&self, shard_id: u64) -> bool {
+    /// An old copy can wait, unless its shard lacks one or a new one is to come to its store: that takes no second, and may be
+    /// the only one that is left. What a merge or a purge leaves behind belongs to something that has begun.
+    fn may_keep(&self, shard_id: u64, store_id: u64) -> bool {
         let state = self.view.state;
         let Some(shard) = state.shard(shard_id).map(shard_of) else { return false };
+        if shard.replicas.iter().any(|r| r.store_id == store_id) {
+            return false;
+        }
         state.table(shard.table_id).is_some_and(|table| !table.purging && !self.view.is_urgent(table, shard))
     }
 

@@ -299,7 +299,9 @@ impl<'a> Planner<'a> {
     ) {
         let id = shard_of(record).shard_id;
         let planned = lost.filter(|(why, _)| why.is_planned()).map(|(_, store_id)| store_id);
-        if let Some(store_id) = planned.filter(|_| self.holds_leaving(table, shard_of(record), reason)) {
+        // A move that is written down has begun. Held, it would keep its target from a repair for as long as a freeze lasts.
+        let may_wait = planned.filter(|_| !matches!(lost, Some((Lost::Moved, _))));
+        if let Some(store_id) = may_wait.filter(|_| self.holds_leaving(table, shard_of(record), reason)) {
             let why = self.view.state.why_held(v1::Rule::Frozen);
             return self.wait(id, store_id, format!("{reason}; held: {why}"));
         }
