@@ -22,7 +22,8 @@ const PERCENT_MAX: usize = 30;
 /// One merge, or one move of a single copy, may be half of a small table.
 const SHARDS_MIN: usize = 2;
 const PLACES_MAX: usize = 3;
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// With a new connection and its handshake. Whoever is too far away for this would never take a right update.
+const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 /// A route, as far as it is compared with another.
 pub struct Outline<'a> {
@@ -197,6 +198,8 @@ async fn ask(claim: &Claim, cluster_id: &str, credentials: &Credentials) -> Said
         said = said.max(match answer.ok().flatten() {
             None => Said::Nothing,
             Some(kv_response::Result::Error(error)) => match error.code() {
+                // It is starting, and has not opened all that it has.
+                ErrorCode::ShardNotFound if error.retry_after_ms > 0 => Said::Kept,
                 ErrorCode::ShardNotFound | ErrorCode::EpochNotMatch | ErrorCode::StoreMismatch => {
                     Said::Denied
                 }

@@ -189,6 +189,16 @@ async fn a_table_that_a_router_merely_lacks_is_used_for_as_long_as_stores_serve_
     is_gone_by(&table, &absent).await;
 }
 
+/// After a power cut metadata comes back from an old copy, while the stores open their replicas.
+#[tokio::test]
+async fn stores_that_are_starting_deny_no_table() {
+    let cluster = Cluster::start(five_shards()).await;
+    let known = cluster.world.lock().route();
+    let doubt = Doubt::of(&Outline::from(&known), None).expect("nobody has deleted it");
+    cluster.world.lock().is_starting = true;
+    assert!(!doubt.is_cleared("test", &undb_runtime::Credentials::default()).await);
+}
+
 #[tokio::test]
 async fn no_failover_split_merge_move_or_new_table_is_in_doubt() {
     let mut known = Cluster::start(five_shards()).await.world.lock().route();

@@ -35,6 +35,8 @@ const WAITS_BYTES: u64 = 256 << 10;
 const WAITS_FOR: Duration = Duration::from_millis(100);
 /// So many bytes refused a millisecond: the larger a write, the later it comes again.
 const RETRY_BYTES_PER_MS: u64 = 64 << 10;
+/// A store that starts may still open the replica that is asked for.
+const OPENS_AGAIN_MS: u32 = 100;
 
 type Messages<T> = BoxStream<'static, Result<T, Status>>;
 
@@ -269,8 +271,12 @@ impl Session {
     fn replica(&self, header: &v1::Header, op: &Op) -> Result<Arc<Replica>, v1::Error> {
         check_store(header, &self.store.names.cluster_id, self.store.names.store_id)?;
         check_op(op)?;
+        // IMPORTANT: read first. Who probes a route takes a refusal without a time to ask again for a denial.
+        let has_opened = self.store.lifecycle.has_opened.load(Ordering::Acquire);
         let replica = self.store.replica(header.shard_id).ok_or_else(|| {
-            wire_error(ErrorCode::ShardNotFound, format!("shard {} is not on this store", header.shard_id))
+            let message = format!("shard {} is not on this store", header.shard_id);
+            let retry_after_ms = if has_opened { 0 } else { OPENS_AGAIN_MS };
+            v1::Error { retry_after_ms, ..wire_error(ErrorCode::ShardNotFound, message) }
         })?;
         let (table_id, shape) = (replica.descriptor.lock().table_id, replica.shape());
         let is_right = epoch_matches(header, table_id, shape.version);

@@ -41,6 +41,8 @@ pub struct World {
     forgotten: HashSet<(u64, u64)>,
     pub faults: VecDeque<Fault>,
     pub silent: HashSet<u64>,
+    /// No store has opened its replicas yet.
+    pub is_starting: bool,
     pub cluster_id: &'static str,
     pub leader: u64,
     /// Of shards that have another one.
@@ -104,6 +106,7 @@ impl Cluster {
             forgotten: HashSet::new(),
             faults: VecDeque::new(),
             silent: HashSet::new(),
+            is_starting: false,
             cluster_id: "test",
             leader: 1,
             leaders: HashMap::new(),
@@ -252,6 +255,9 @@ impl World {
         let refuse = |error| answer(kv_response::Result::Error(error));
         if header.cluster_id != self.cluster_id {
             return refuse(wire_error(ErrorCode::ClusterMismatch, ""));
+        }
+        if self.is_starting {
+            return refuse(v1::Error { retry_after_ms: 100, ..wire_error(ErrorCode::ShardNotFound, "") });
         }
         if store != leader {
             let mut error = wire_error(ErrorCode::NotLeader, "");
