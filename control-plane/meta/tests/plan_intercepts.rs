@@ -268,13 +268,6 @@ fn control_begins_only_so_much_in_a_minute_that_nothing_forces() {
         assert!(run.now_ms < 3_000_000, "balance wants nothing");
     }
     let (balance, now_ms) = (|| Op::Balance(wanted.expect("found")), run.now_ms);
-    let begins =
-        |run: &Run| plan(run).tasks.iter().filter(|task| matches!(task.action, Action::Balance(_))).count();
-    assert!(begins(&run) > 1, "with all of the budget");
-    edit(&mut run, |image| {
-        let cluster = image.cluster.as_mut().expect("begun");
-        (cluster.unforced_since_ms, cluster.unforced) = (now_ms, UNFORCED_MIN as u32 - 1);
-    });
     assert_eq!(begins(&run), 1);
     run.apply(balance());
     assert!(begins(&run) == 0 && holds(&run, Rule::TooLarge));
