@@ -214,3 +214,18 @@ async fn a_restore_that_is_cut_off_at_any_step_goes_on_only_when_told_to() {
     }
     assert!(half_way >= 2, "{half_way}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_that_is_resumed_takes_again_what_has_gone_since() {
+    let (world, before, [_, second]) = two_backups().await;
+    let all = files(&before).await;
+    let done = all.iter().find(|path| path.as_ref() == format!("{second}/done")).expect("whole");
+    for path in all.iter().filter(|path| path.as_ref().contains("/objects/")) {
+        let (store, place) = copy_of(&before);
+        store.delete(done).await.expect("deleted");
+        store.delete(path).await.expect("deleted");
+        world.finish(&place, &second).await.expect("resumed");
+        let verified = verify(&place, &second).await;
+        assert!(verified.is_ok(), "{path}: {verified:?}");
+    }
+}

@@ -9,7 +9,7 @@ use crate::catalog::{self, READS_MAX, State};
 use crate::format::{Body, Done, Head, Index, Link, Part, Size, TableDone, TableHead, new_id};
 use crate::pace::Pacer;
 use crate::place::{done_path, head_path, parts_path};
-use crate::{Error, Pace, Place, Result, cover};
+use crate::{Error, Pace, Place, Result, cover, read};
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::ObjectMeta;
 use part::Reading;
@@ -179,17 +179,28 @@ impl Taking<'_> {
         Ok(TableDone { name: wanted.name.clone(), index, size, hash_tags: table.hash_tags() })
     }
 
-    /// By earlier calls. The keys of one that cannot be read are taken again.
+    /// By earlier calls. The keys of one that cannot be read, or lacks a file, are taken again.
     async fn written_parts(&self, table: &TableHead) -> Result<Vec<Part>> {
-        let read = |file: ObjectMeta| async move {
-            match self.place.read_as::<Part>(&file.location).await {
+        let look = |file: ObjectMeta| async move {
+            match self.written_part(&file).await {
                 Err(Error::Damaged(_)) => Ok(None),
                 other => other,
             }
         };
         let files = self.place.files(&parts_path(&self.head.id, table.table_id));
-        let parts: Vec<Option<Part>> = files.map_ok(read).try_buffered(READS_MAX).try_collect().await?;
+        let parts: Vec<Option<Part>> = files.map_ok(look).try_buffered(READS_MAX).try_collect().await?;
         Ok(parts.into_iter().flatten().collect())
+    }
+
+    /// It may have lain for days, or be in a copy of the place that was cut off: that looks like an unfinished backup too.
+    async fn written_part(&self, file: &ObjectMeta) -> Result<Option<Part>> {
+        let Some(part) = self.place.read_as::<Part>(&file.location).await? else { return Ok(None) };
+        for chunk in read::chunks(self.place, &part).await? {
+            if !read::is_there(self.place, &chunk).await? {
+                return Ok(None);
+            }
+        }
+        Ok(Some(part))
     }
 
     /// None where nothing may be built on them.

@@ -5,7 +5,7 @@ use crate::chunk::{Cut, Cutter, bytes_of};
 use crate::format::{Body, Chunk, List, Part, Size, TableHead, hex};
 use crate::pace::{Pacer, on_thread};
 use crate::patch::Patch;
-use crate::place::{object_path, parts_path};
+use crate::place::parts_path;
 use crate::read::{self, CHUNKS_MAX};
 use crate::{Error, Result};
 use futures::{TryStreamExt, stream};
@@ -85,7 +85,7 @@ impl<'a> Reading<'a> {
         let mut chunk = Chunk { first_key, last_key, size, sum: body.sum.clone(), ..Chunk::default() };
         let Taking { place, head, .. } = self.taking;
         if let Some(before) = before {
-            if before.sum == body.sum && self.is_there(before).await? {
+            if before.sum == body.sum && read::is_there(place, before).await? {
                 return Ok(Chunk { base: before.base.clone(), patch: before.patch.clone(), ..chunk });
             }
             if let Some(patch) = self.patch(before, &body).await? {
@@ -96,15 +96,6 @@ impl<'a> Reading<'a> {
         }
         (chunk.base, chunk.size.written_bytes) = place.add(&head.id, body).await?;
         Ok(chunk)
-    }
-
-    /// Its files are not read: that is what `verify` is for.
-    async fn is_there(&self, chunk: &Chunk) -> Result<bool> {
-        let has_base = self.taking.place.has(&object_path(&chunk.base)).await?;
-        match &chunk.patch {
-            Some(patch) if has_base => self.taking.place.has(&object_path(patch)).await,
-            _ => Ok(has_base),
-        }
     }
 
     /// On the base of an earlier chunk; none: it is not worth it.
