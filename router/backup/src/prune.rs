@@ -19,6 +19,10 @@ use object_store::ObjectMeta;
 use object_store::path::Path;
 use prost::Message;
 use std::collections::{BTreeSet, HashSet};
+use undb_runtime::Clock;
+
+/// By which the clock of a machine that takes backups may be ahead of this one.
+const AHEAD_MS_MAX: u64 = 600_000;
 
 /// What was removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,8 +39,10 @@ pub struct Freed {
 /// missing: good ones must not go for them.
 pub async fn unwanted(place: &Place, policy: &Policy) -> Result<Vec<String>> {
     let mut backups = catalog::list(place).await?;
+    // One from a machine with a wrong clock would be the newest for years, and push out each that follows. It stays, uncounted.
+    let latest_ms = Clock::real().now_ms().saturating_add(AHEAD_MS_MAX);
     let unwanted = policy.unwanted(backups.iter().filter_map(|backup| match &backup.state {
-        State::Whole(head, _) => Some(head),
+        State::Whole(head, _) if head.begun_ms <= latest_ms => Some(head),
         _ => None,
     }));
     if unwanted.is_empty() {

@@ -1,14 +1,18 @@
 //! What needs no cluster: files, chunks, patches, covers, policies. The rest is in `undb/tests/backup.rs`.
 
 use bytes::Bytes;
+use object_store::ObjectStoreExt;
+use object_store::memory::InMemory;
+use object_store::path::Path;
 use prost::Message;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use undb_backup::chunk::{Cut, Cutter, records};
-use undb_backup::format::{Body, Head, Part, TableHead, is_id, new_id};
+use undb_backup::format::{Body, Done, Head, Part, TableHead, is_id, new_id};
 use undb_backup::patch::Patch;
-use undb_backup::{Error, Policy, cover};
+use undb_backup::{Error, Place, Policy, cover};
 use undb_sdk::BulkRecord;
 use undb_types::KeyRange;
 
@@ -180,4 +184,22 @@ fn a_policy_keeps_what_any_rule_does_and_the_newest_of_each_series() {
     assert_eq!(kept(Policy { hourly: 3, ..Policy::default() }), "a191 a192 a193 b001 a002");
     assert_eq!(kept(Policy { daily: 4, ..Policy::default() }), "a000 a167 a191 a193 b001 a002");
     assert_eq!(kept(Policy { last: 2, weekly: 9, ..Policy::default() }), "a167 a192 a193 b001 a002");
+}
+
+#[tokio::test]
+async fn a_backup_from_a_machine_with_a_wrong_clock_does_not_push_out_the_newest() {
+    let store = Arc::new(InMemory::new());
+    // Twice 1970, and 2286.
+    for begun_ms in [1000, 2000, 10_000_000_000_000] {
+        let id = new_id(begun_ms, 0);
+        let head = Body::of(&Head { id: id.clone(), begun_ms, ..Head::default() });
+        let done = Body::of(&Done { id: id.clone(), ..Done::default() });
+        for (name, body) in [("head", head), ("done", done)] {
+            let path = Path::from(format!("{id}/{name}"));
+            store.put(&path, body.seal().expect("small").into()).await.expect("written");
+        }
+    }
+    let place = Place::of(store, "memory");
+    let unwanted = undb_backup::unwanted(&place, &Policy::default()).await.expect("listed");
+    assert_eq!(unwanted, [new_id(1000, 0)]);
 }
