@@ -9,7 +9,7 @@ use crate::place::{deleted_path, done_path, head_path};
 use crate::{Error, Place, Result};
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::path::Path;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Small files that are read at once.
 pub(crate) const READS_MAX: usize = 16;
@@ -39,13 +39,17 @@ pub enum State {
 /// All backups, oldest first. One that is not among them began after all of these had been looked at: pruning rests on that.
 pub async fn list(place: &Place) -> Result<Vec<Backup>> {
     let mut known: BTreeMap<String, State> = BTreeMap::new();
+    let mut seen: BTreeSet<String> = BTreeSet::new();
     loop {
         let mut ids = place.ids().await?;
         ids.retain(|id| !known.contains_key(id));
+        // IMPORTANT: also one that has gone before it is looked at. Another may have built on it, and on its parents, meanwhile.
+        let has_new = ids.iter().any(|id| !seen.contains(id));
+        seen.extend(ids.iter().cloned());
         let look =
             |id: String| async move { state(place, &id).await.map(|state| state.map(|state| (id, state))) };
         let found: Vec<_> = stream::iter(ids).map(look).buffered(READS_MAX).try_collect().await?;
-        if found.iter().all(Option::is_none) {
+        if !has_new && found.iter().all(Option::is_none) {
             return Ok(known.into_iter().map(|(id, state)| Backup { id, state }).collect());
         }
         known.extend(found.into_iter().flatten());
