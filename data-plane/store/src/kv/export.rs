@@ -38,6 +38,7 @@ use undb_engine::tree::Row;
 use undb_proto::v1::export_response::Step;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
+use undb_raft::DiskRoom;
 use undb_runtime::listen::Peer;
 use undb_runtime::rpc::framing;
 use undb_types::{KEY_BYTES_MAX, KeyRange};
@@ -48,6 +49,8 @@ const REQUEST_BYTES_MAX: usize = 2 * KEY_BYTES_MAX + 4096;
 /// Of one store at a time.
 const VIEWS_MAX: usize = 4;
 const VIEW_AGE_MAX: Duration = Duration::from_secs(3600);
+/// While the disk is full: what people delete to make room is not freed before the view ends.
+const VIEW_AGE_FULL_MAX: Duration = Duration::from_secs(300);
 /// One record more may be of any size.
 const PAGE_BYTES: usize = 512 << 10;
 /// The next is read while one leaves.
@@ -144,8 +147,11 @@ impl Call {
         range: KeyRange,
     ) -> Outcome<v1::ExportEnded> {
         let (store, machine) = (&self.store, open.machine.clone());
-        let (since, was_full, now_ms) = (Instant::now(), store.intake.disk.is_full(), store.host.now_ms());
+        let (since, first_room, now_ms) = (Instant::now(), store.intake.disk.room(), store.host.now_ms());
         let mut view = self.read(replica, open, move || machine.shard().view(&range, now_ms)).await?;
+        // Whoever wonders why no space is freed finds here who holds it.
+        let client = self.peer.as_ref().map(|peer| peer.address);
+        tracing::info!(group = %replica.id, ?client, "an export begins; no file is deleted before it ends");
         let is_encrypted = store.config.encryption_key_file.is_some();
         self.send(Step::Begun(v1::ExportBegun { moment_ms: view.moment_ms, is_encrypted }), None);
         let exported =
@@ -157,9 +163,8 @@ impl Call {
                 let message = "a shard must be read within an hour; raise the rate, or split the shard";
                 return Err(wire_error(ErrorCode::TooLarge, message));
             }
-            // One that was full before can still be backed up: what was garbage then is not kept by this view.
-            if !was_full && store.intake.disk.is_full() {
-                return Err(busy("the store's disk has filled up, and needs what this export keeps", 5000));
+            if gives_way(first_room, store.intake.disk.room(), since.elapsed()) {
+                return Err(busy("the store's disk is full, and needs what this export keeps", 5000));
             }
             let memory = store.intake.budget.take_by(PAGE_BYTES as u64, Instant::now() + WAITS_FOR).await;
             let mut memory = memory.ok_or_else(|| busy("the store's memory for requests is in use", 1000))?;
@@ -232,6 +237,11 @@ impl Store {
     }
 }
 
+/// A disk that is full can still be backed up, but not for long, and not while the copies of garbage collection eat its reserve.
+fn gives_way(first_room: DiskRoom, room: DiskRoom, age: Duration) -> bool {
+    room > first_room || (room != DiskRoom::Enough && age > VIEW_AGE_FULL_MAX)
+}
+
 async fn read_request(body: Body) -> Outcome<v1::ExportRequest> {
     let invalid =
         |why: &str| wire_error(ErrorCode::InvalidArgument, format!("the request of an export: {why}"));
@@ -248,4 +258,18 @@ fn next_page(mut view: View) -> Result<(View, Option<v1::ExportPage>), ShardErro
     };
     let rows = view.next_page(PAGE_BYTES)?;
     Ok((view, rows.map(|rows| v1::ExportPage { records: rows.into_iter().map(record).collect() })))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use undb_raft::DiskRoom::{Enough, Exhausted, Scarce};
+
+    #[test]
+    fn a_view_that_began_on_a_full_disk_gives_way_too() {
+        let (young, old) = (Duration::from_secs(1), 2 * VIEW_AGE_FULL_MAX);
+        assert!(gives_way(Enough, Scarce, young) && gives_way(Scarce, Exhausted, young));
+        assert!(gives_way(Scarce, Scarce, old) && gives_way(Exhausted, Exhausted, old));
+        assert!(!gives_way(Scarce, Scarce, young) && !gives_way(Scarce, Enough, old));
+    }
 }
