@@ -3,10 +3,11 @@
 use crate::{Error, Result};
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use undb_runtime::Backoff;
-use undb_sdk::Kind;
+use undb_sdk::{ErrorCode, Kind};
 use undb_types::RateLimit;
 
 /// Under a rate fewer shards are read at once, so that each is read at least this fast: its store keeps garbage meanwhile.
@@ -47,6 +48,8 @@ pub(crate) struct Pacer<'a> {
     pace: &'a Pace,
     pub parallel: usize,
     turns: Semaphore,
+    /// Calls of `patiently` that have ended.
+    ended: AtomicU64,
     /// Leaf lock.
     rate: Mutex<RateLimit>,
 }
@@ -59,6 +62,7 @@ impl<'a> Pacer<'a> {
             pace,
             parallel,
             turns: Semaphore::new(parallel),
+            ended: AtomicU64::new(0),
             rate: Mutex::new(RateLimit::new(pace.bytes_per_s)),
         }
     }
@@ -83,15 +87,23 @@ impl<'a> Pacer<'a> {
 
     /// Asks the cluster until it answers, refuses, or has been tried for long enough. Object stores try again by themselves.
     pub async fn patiently<T, F: Future<Output = Result<T>>>(&self, attempt: impl Fn() -> F) -> Result<T> {
-        let (mut backoff, mut failing) =
-            (Backoff::new(Duration::from_millis(200), Duration::from_secs(10)), None);
+        let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
+        let (mut failing, mut ended) = (None::<Instant>, self.ended.load(Relaxed));
         loop {
             let error = match attempt().await {
                 Err(Error::Cluster(error)) if !matches!(error.kind(), Kind::Reject | Kind::Fatal) => error,
-                other => return other,
+                other => {
+                    self.ended.fetch_add(1, Relaxed);
+                    return other;
+                }
             };
-            let since: Instant = *failing.get_or_insert_with(Instant::now);
-            if since.elapsed() > self.pace.retry_for && backoff.attempts() + 1 >= ATTEMPTS_MIN {
+            let before = std::mem::replace(&mut ended, self.ended.load(Relaxed));
+            if error.code() == ErrorCode::ServerBusy && ended > before {
+                // A store has few views, and our other shards may get each that is free for hours. That is a queue, no failure.
+                failing = None;
+            } else if failing.get_or_insert_with(Instant::now).elapsed() >= self.pace.retry_for
+                && backoff.attempts() + 1 >= ATTEMPTS_MIN
+            {
                 return Err(error.into());
             }
             self.say(format!("{error}; trying again"));
@@ -107,5 +119,25 @@ pub(crate) async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
         // The runtime ends, and its tasks with it.
         Err(_) => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_shard_waits_for_a_busy_store_as_long_as_others_get_done() {
+        let pace = Pace { retry_for: Duration::ZERO, ..Pace::default() };
+        let (pacer, attempts) = (&Pacer::new(&pace), &AtomicU64::new(0));
+        let attempt = move || async move {
+            if attempts.fetch_add(1, Relaxed) < 10 {
+                pacer.patiently(|| async { Ok(()) }).await.expect("another shard");
+            }
+            let busy = undb_sdk::Error::Unavailable { code: ErrorCode::ServerBusy, message: "busy".into() };
+            Err::<(), Error>(busy.into())
+        };
+        assert!(pacer.patiently(attempt).await.is_err());
+        assert_eq!(attempts.load(Relaxed), 11);
     }
 }
