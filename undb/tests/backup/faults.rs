@@ -4,7 +4,10 @@ use crate::stepped::{Stepped, Stop};
 use crate::world::{World, copy_of, files, key, memory, named, put, verify};
 use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
+use object_store::path::Path;
+use serde_json::{Value, json};
 use std::sync::Arc;
+use undb_backup::format::Body;
 use undb_backup::{Error, Place, Policy, Restore, State};
 
 /// Table `t`, two backups of it that share chunks, and writes since the second.
@@ -228,4 +231,25 @@ async fn a_backup_that_is_resumed_takes_again_what_has_gone_since() {
         let verified = verify(&place, &second).await;
         assert!(verified.is_ok(), "{path}: {verified:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_beyond_its_quota_is_refused_before_anything_is_made() {
+    let (world, (store, place)) = (World::start().await, memory());
+    put(&world.table("t", json!({})).await, 0..40, 0, 100).await;
+    let id = world.back_up(&place, "t").await.expect("taken").id;
+    // How far a real table gets beyond its quota depends on timing.
+    let backup = undb_backup::list(&place).await.expect("listed").remove(0);
+    let State::Whole(mut head, _) = backup.state else { panic!("not whole") };
+    let mut object: Value = serde_json::from_str(&head.tables[0].object_json).expect("JSON");
+    object["spec"]["quota"] = json!({"bytes": "1Ki"});
+    head.tables[0].object_json = object.to_string();
+    let (path, file) = (Path::from(format!("{id}/head")), Body::of(&head).seal().expect("small"));
+    store.put(&path, file.into()).await.expect("written");
+
+    let refused = world.restore(&place, &id, &named("again")).await.expect_err("too large");
+    assert!(refused.to_string().contains("its quota was 1024"), "{refused}");
+    assert!(world.object("again").await.is_none());
+    world.table("again", json!({})).await;
+    assert_eq!(world.restored(&place, &id, "again").await.len(), 40);
 }

@@ -130,6 +130,7 @@ impl Restoring<'_> {
         };
         let mut object = target::adapted(stored, self.wanted);
         let Some(table) = self.pacer.patiently(|| target::open(self.client, object.name())).await? else {
+            target::check_quota(&object, done.size)?;
             let parts = read::parts(self.place, done).await?;
             target::partition(self.place, &parts, self.wanted.shards, &mut object.spec.partitioning).await?;
             // What the cluster will refuse, it says now and not after hours of reading.

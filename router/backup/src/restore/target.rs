@@ -23,6 +23,8 @@ pub(super) fn adapted(stored: TableObject, wanted: &Restore) -> TableObject {
     let Metadata { name, labels, .. } = stored.metadata;
     let mut object = TableObject::new(TableObject::KIND, wanted.name.as_ref().unwrap_or(&name), stored.spec);
     object.metadata.labels = labels;
+    // A table without them would be another one, and nobody be told.
+    object.newer = stored.newer;
     object.spec.control_plane_ref = None;
     if let Some(store_cluster) = &wanted.store_cluster {
         object.spec.store_cluster = store_cluster.clone();
@@ -82,6 +84,19 @@ fn as_text(key: &[u8]) -> Option<String> {
     let (hash_key, _) = decode_key(Partitioning::Range, key).ok()?;
     let text: String = hash_key.utf8_chunks().next()?.valid().chars().take(SPLIT_KEY_CHARS_MAX).collect();
     (!text.is_empty()).then_some(text)
+}
+
+/// A table that was full holds more than its quota. Its stores would refuse the last shards, after hours.
+pub(super) fn check_quota(object: &TableObject, size: Size) -> Result<()> {
+    match object.spec.quota.as_ref().and_then(|quota| quota.bytes).map(|bytes| bytes.bytes()) {
+        Some(quota) if (1..size.bytes).contains(&quota) => Err(Error::Invalid(format!(
+            "table {} would get {} bytes, and its quota was {quota}; make it with `undb apply` and a larger spec.quota.bytes, \
+             then restore again",
+            object.name(),
+            size.bytes
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Keys are encoded for one kind of table.

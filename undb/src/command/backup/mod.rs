@@ -9,6 +9,7 @@ mod pace;
 
 use crate::exit::{Exit, Failure, Outcome};
 use undb_backup::Error;
+use undb_sdk::ErrorCode;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -70,8 +71,9 @@ impl From<Error> for Failure {
 
 /// With how to go on, where that may help.
 fn resumable(error: Error, how: &str) -> Failure {
+    let lacks_room = matches!(&error, Error::Cluster(error) if matches!(error.code(), ErrorCode::DiskFull | ErrorCode::TableFull));
     let mut failure = Failure::from(error);
-    if matches!(failure.exit, Exit::Unavailable | Exit::Ambiguous) {
+    if lacks_room || matches!(failure.exit, Exit::Unavailable | Exit::Ambiguous) {
         failure.message = format!("{}; {how}", failure.message);
     }
     failure
