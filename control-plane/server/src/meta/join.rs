@@ -86,6 +86,15 @@ pub(super) fn decide(
     Seat::Begin(others.map(|(m, s)| member(m, s.volume)).chain(own).collect())
 }
 
+/// Why a group that could begin must not, by the same answers. Those that wait would join it.
+pub(super) fn objection(config: &Config, answers: &[Option<v1::MetaStatusResponse>]) -> Option<String> {
+    let at = answers.iter().position(|answer| answer.as_ref().is_some_and(|s| s.forbids_beginning))?;
+    let address = others(config).into_iter().nth(at)?;
+    Some(format!(
+        "its directory is empty, and the member at {address} cannot rule out that there was metadata; its log says why"
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -147,15 +147,7 @@ pub(crate) async fn open(config: Config, shell: &Shell, fs: Arc<dyn Fs>) -> Resu
     // It asks nobody: after a power cut all members start at once, and each would wait for the others.
     if member.identity.started {
         member.begin(member.identity.replica, None).await?;
-    } else if alone && let Some(why) = service.has_begun().await {
-        tracing::error!(why, "not a metadata member");
-        service.waits_for(why);
-    } else if alone {
-        let id = member.config.member_id;
-        let address = own_address(&member.config, shell)?;
-        let first = undb_raft::Member { store: member.identity.volume, address };
-        member.begin(id, Some(BTreeMap::from([(id, first)]))).await?;
-    } else {
+    } else if !(alone && member.begin_alone().await?) {
         let shutdown = shell.tasks.shutdown().clone();
         shell.tasks.spawn_critical("meta-join", async move {
             tokio::select! {
@@ -203,17 +195,36 @@ impl Joining {
             }
             let (cluster_id, volume) = (&self.identity.cluster_id, self.identity.volume);
             match join::decide(&self.config, cluster_id, volume, &answers) {
-                Seat::Begin(members) => match self.service.has_begun().await {
-                    // All members have lost their disks at once.
-                    Some(why) => self.wait_for(why),
-                    None => return self.begin(self.config.member_id, Some(members)).await,
-                },
+                _ if self.service.0.alone.is_some() => {
+                    if self.begin_alone().await? {
+                        return Ok(());
+                    }
+                }
+                Seat::Begin(members) => {
+                    match self.service.has_begun().await.or(join::objection(&self.config, &answers)) {
+                        // All members have lost their disks at once.
+                        Some(why) => self.wait_for(why),
+                        None => return self.begin(self.config.member_id, Some(members)).await,
+                    }
+                }
                 Seat::Join(id) => return self.begin(id, None).await,
                 Seat::Wait(why) => self.wait_for(why),
             }
             drop(turn);
             tokio::time::sleep(backoff.next_delay()).await;
         }
+    }
+
+    /// Of the only member. False: not now.
+    async fn begin_alone(&self) -> Result<bool, ServerError> {
+        if let Some(why) = self.service.has_begun().await {
+            self.wait_for(why);
+            return Ok(false);
+        }
+        let (id, address) = (self.config.member_id, own_address(&self.config, &self.shell)?);
+        let first = undb_raft::Member { store: self.identity.volume, address };
+        self.begin(id, Some(BTreeMap::from([(id, first)]))).await?;
+        Ok(true)
     }
 
     fn wait_for(&self, why: String) {

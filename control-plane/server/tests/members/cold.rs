@@ -8,6 +8,7 @@ mod postgres;
 use super::support::{eventually, shutdown};
 use super::unused_addresses;
 use postgres::{PASSWORD, Postgres};
+use std::path::Path;
 use undb_meta::State;
 use undb_meta::cold::{self, Backup};
 use undb_proto::v1;
@@ -137,34 +138,61 @@ fn a_url_with_a_password_is_refused_and_not_repeated() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_that_have_seen_a_backup_begin_no_empty_group_when_its_database_goes_away() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let (file, addresses) = (dir.path().join("cold.sqlite"), unused_addresses(3));
-    Writer::new(Database::Sqlite(file.clone())).write(&state("c", 7, (1, 10), 1), 0).await.expect("written");
-    let mut waiting: Vec<Running> = Vec::new();
-    for (listen, member_id) in addresses.iter().zip(1..) {
+/// Members with empty directories, one for each of these files of SQLite.
+async fn start_empty(dir: &Path, files: &[&Path]) -> Vec<Running> {
+    let (addresses, mut started) = (unused_addresses(3), Vec::new());
+    let addresses = &addresses[..files.len()];
+    for ((listen, file), member_id) in addresses.iter().zip(files).zip(1..) {
         let members = addresses.iter().zip(1..).map(|(a, id)| meta::Member { id, address: a.clone() });
         let config = meta::Config {
             listen: listen.clone(),
-            dir: dir.path().join(format!("meta-{member_id}")),
+            dir: dir.join(format!("meta-{member_id}")),
             cluster_id: Some("c".into()),
             member_id,
             members: members.collect(),
             cold_backup_url: Some(format!("sqlite:{}", file.display())),
             ..Default::default()
         };
-        waiting.push(meta::start(config, shutdown()).await.expect("it starts"));
+        started.push(meta::start(config, shutdown()).await.expect("it starts"));
     }
-    let all_say = |words: &str| {
-        let reasons: Vec<_> = waiting.iter().map(|member| member.readiness.not_ready()).collect();
-        let is_said = reasons.iter().all(|of_one| of_one.iter().any(|(_, why)| why.contains(words)));
-        if is_said { Ok(()) } else { Err(format!("{reasons:?}")) }
-    };
-    eventually("all have seen it", || std::future::ready(all_say("has the cold backup"))).await;
+    started
+}
+
+fn all_say(members: &[Running], words: &str) -> Result<(), String> {
+    let reasons: Vec<_> = members.iter().map(|member| member.readiness.not_ready()).collect();
+    let is_said = reasons.iter().all(|of_one| of_one.iter().any(|(_, why)| why.contains(words)));
+    if is_said { Ok(()) } else { Err(format!("{reasons:?}")) }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_group_begins_until_the_database_of_every_member_has_said_that_it_has_no_backup() {
+    for count in [1, 3] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let [away, second, third] = ["1", "2", "3"].map(|name| dir.path().join(name));
+        std::fs::create_dir(&away).expect("nothing can be opened there");
+        let files = [away.as_path(), second.as_path(), third.as_path()];
+        let members = start_empty(dir.path(), &files[..count]).await;
+        let all_wait =
+            || all_say(&members[..1], "does not say").and(all_say(&members[1..], "cannot rule out"));
+        eventually("all wait", || std::future::ready(all_wait())).await;
+        std::fs::remove_dir(&away).expect("removed");
+        let all_serve = || {
+            let reasons: Vec<_> = members.iter().flat_map(|member| member.readiness.not_ready()).collect();
+            if reasons.is_empty() { Ok(()) } else { Err(format!("{reasons:?}")) }
+        };
+        eventually("a new cluster begins", || std::future::ready(all_serve())).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_that_have_seen_a_backup_begin_no_empty_group_when_its_database_goes_away() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("cold.sqlite");
+    Writer::new(Database::Sqlite(file.clone())).write(&state("c", 7, (1, 10), 1), 0).await.expect("written");
+    let waiting = start_empty(dir.path(), &[file.as_path(); 3]).await;
+    eventually("all have seen it", || std::future::ready(all_say(&waiting, "has the cold backup"))).await;
     std::fs::remove_file(&file).expect("removed");
-    std::fs::create_dir(&file).expect("nothing can be opened there");
     // They ask every two seconds at the latest.
     tokio::time::sleep(std::time::Duration::from_secs(5)).await;
-    assert_eq!(all_say("no member yet"), Ok(()));
+    assert_eq!(all_say(&waiting, "no member yet"), Ok(()));
 }

@@ -1,6 +1,6 @@
 //! The cold backup of a member: a task beside the group that follows its state into an SQL database (`undb_meta::cold`).
 //!
-//! Nothing waits for it, and it keeps no queue: however long the database is away, one transaction brings it up to date.
+//! No group waits for it, and it keeps no queue: however long the database is away, one transaction brings it up to date.
 //! The leader writes to PostgreSQL; a file of SQLite is on one machine, so there every member writes its own.
 
 mod database;
@@ -45,6 +45,8 @@ pub(super) struct Cold {
     compare_due: AtomicBool,
     /// Whose backup the database has said that it holds, while this process was no member.
     seen: OnceLock<String>,
+    /// Its last answer was that it has no backup of this cluster.
+    has_none: AtomicBool,
 }
 
 impl Cold {
@@ -54,6 +56,7 @@ impl Cold {
             behind: Mutex::default(),
             compare_due: AtomicBool::new(false),
             seen: OnceLock::new(),
+            has_none: AtomicBool::new(false),
         }
     }
 
@@ -84,46 +87,73 @@ pub(super) async fn with_cluster_id(config: Config, fs: &dyn Fs) -> Result<Confi
     let is_nameless = config.cluster_id.as_ref().is_none_or(String::is_empty);
     match config.cold_backup()? {
         Some(database) if is_new && is_nameless => {
-            Ok(Config { cluster_id: kept_cluster(&database).await, ..config })
+            // An id that was made up now would stay in the directory.
+            let unknown = |problem: String| ServerError::Config {
+                field: "cold_backup_url",
+                problem: format!(
+                    "{database} does not say whether it has a backup, and of which cluster: {problem}. Start again when it \
+                     answers, or set cluster_id"
+                ),
+            };
+            Ok(Config { cluster_id: kept_cluster(&database).await.map_err(unknown)?, ..config })
         }
         Some(_) | None => Ok(config),
     }
 }
 
-/// Whose backup it holds; none: nobody's, or it does not say.
-async fn kept_cluster(database: &Database) -> Option<String> {
-    let problem = match tokio::time::timeout(ASK_WITHIN, database.read()).await {
-        Ok(Ok(kept)) => return kept.map(|kept| kept.head.cluster_id),
-        Ok(Err(error)) => error.to_string(),
-        Err(_) => "no answer in time".into(),
-    };
-    tracing::warn!(%database, problem, "cold backup not asked whether there was metadata");
-    None
+/// Whose backup it holds; none: nobody's. `Err`: why it does not say.
+async fn kept_cluster(database: &Database) -> Result<Option<String>, String> {
+    match tokio::time::timeout(ASK_WITHIN, database.read()).await {
+        Ok(Ok(kept)) => Ok(kept.map(|kept| kept.head.cluster_id)),
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(_) => Err("no answer in time".into()),
+    }
 }
 
 impl MetaService {
-    /// Why this directory, which is empty, must not begin a group; none: it may. A database that is away does not keep a
-    /// new cluster from starting: `begun_file` is the guard that needs nobody.
+    /// Why this directory, which is empty, must not begin a group; none: it may. Only a beginning asks: a member that has
+    /// its disk, or joins a group, never waits for the database.
     pub(super) async fn has_begun(&self) -> Option<String> {
         if let Some(why) = self.0.config.has_begun() {
             return Some(why);
         }
-        let database = self.0.cold.database.as_ref()?;
-        // IMPORTANT: once heard, it holds. Members that wait ask again and again, and one lost answer would end that.
+        let why = self.has_backup(self.0.cold.database.as_ref()?).await;
+        self.0.cold.has_none.store(why.is_none(), Ordering::Relaxed);
+        why
+    }
+
+    /// What the others are told of that, without asking. Each may have a file or a way to the database that they lack.
+    pub(super) fn forbids_beginning(&self) -> bool {
+        let cold = &self.0.cold;
+        self.0.config.has_begun().is_some()
+            || cold.database.is_some() && !cold.has_none.load(Ordering::Relaxed)
+    }
+
+    /// Unknown means that it has.
+    async fn has_backup(&self, database: &Database) -> Option<String> {
+        let dir = self.0.config.dir.display();
+        // IMPORTANT: once heard, it holds. Members that wait ask again and again, and a file of SQLite may go meanwhile.
         let theirs = match self.0.cold.seen.get() {
             Some(seen) => seen,
-            None => {
-                let kept = kept_cluster(database).await?;
-                self.0.cold.seen.get_or_init(|| kept)
-            }
+            None => match kept_cluster(database).await {
+                Ok(kept) => {
+                    let kept = kept?;
+                    self.0.cold.seen.get_or_init(|| kept)
+                }
+                Err(problem) => {
+                    return Some(format!(
+                        "the directory {dir} is empty, and {database} does not say whether there was metadata: {problem}. \
+                         A new cluster begins when it answers; metadata that is lost comes back by `undb meta recover`"
+                    ));
+                }
+            },
         };
         let named = self.0.config.cluster_id.as_ref().filter(|id| !id.is_empty());
         named.is_none_or(|ours| ours == theirs).then(|| {
             format!(
-                "the directory {} is empty, and {database} has the cold backup of cluster {theirs}: its metadata is lost, or \
-                 not mounted. Mount it, or rebuild it with `undb meta recover`. Only if everything may be forgotten, empty \
-                 that database and start again",
-                self.0.config.dir.display()
+                "the directory {dir} is empty, and {database} has the cold backup of cluster {theirs}: its metadata is lost, \
+                 or not mounted. Mount it, or rebuild it with `undb meta recover`. Only if everything may be forgotten, \
+                 empty that database and start again"
             )
         })
     }
