@@ -121,6 +121,12 @@ fn all_is_lost(mut cluster: Cluster, away: impl Fn(), back: impl Fn()) {
     assert!(cluster.good(&["get", "table", "unknown", "-o", "json"]).contains("undb.io/review"));
     cluster.until(|cluster| cluster.run(&["status"]), |ran| ran.text().contains("table burnt has 1 holes"));
 
+    // The gate would see nothing on it.
+    let parsed: Value = serde_json::from_str(&report).expect("JSON");
+    let away = parsed["findings"][2]["storeIds"][0].to_string();
+    let stays = |ran: &Ran| ran.code != 0 && ran.stderr.contains("it may have the keys");
+    cluster.until(|cluster| cluster.run(&["remove", "store", &away, "--lost"]), stays);
+
     cluster.roles.start("store-2");
     cluster.assert_has_its_key("returns");
     assert_eq!(

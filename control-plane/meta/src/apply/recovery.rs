@@ -27,6 +27,13 @@ impl State {
         self.table_shards(table_id).into_iter().filter(|record| record.is_hole).collect()
     }
 
+    /// One that is not deleted. Any store that is silent may have its keys.
+    pub fn table_with_hole(&self) -> Option<&v1::TableRecord> {
+        let holes = self.shards().filter(|record| record.is_hole);
+        let mut tables = holes.filter_map(|record| self.table(shard_of(record).table_id));
+        tables.find(|table| table.state() != TableState::TableDeleted)
+    }
+
     /// Holes become new shards, which the plan makes as those of a new table.
     pub(super) fn fill_holes(&mut self, op: v1::FillHoles) -> Done {
         self.require(Feature::Recovery, "filling holes")?;

@@ -20,8 +20,9 @@ mod stores;
 mod tables;
 
 use crate::State;
-use crate::apply::NEVER_REACHED;
+use crate::apply::{NEVER_REACHED, keys_of};
 use crate::cold::Backup;
+use crate::state::shard_of;
 use std::collections::BTreeSet;
 use undb_proto::v1;
 
@@ -93,7 +94,17 @@ pub fn rebuild(sources: &Sources) -> Result<Rebuilt, String> {
     stores::refuse_other_history(&stocks, &image.stores)?;
     // With a backup all is holes then, which close as stores register: one at a new address waits for that.
     if stocks.is_empty() && sources.backup.is_none() {
-        return Err("no store of this cluster answers; start them, or name one with --store HOST:PORT".into());
+        let other = sources.stocks.iter().find(|stock| stock.cluster_id != sources.cluster_id);
+        let hint = other.map(|v1::Stock { address, cluster_id, .. }| {
+            format!(
+                ". If the one at {address} is meant, write cluster_id = \"{cluster_id}\" into the configuration of this \
+                 member, move its directory away, and start it again"
+            )
+        });
+        let hint = hint.unwrap_or_default();
+        return Err(format!(
+            "no store of this cluster answers; start them, or name one with --store HOST:PORT{hint}"
+        ));
     }
     let mut cluster = cluster(sources, &stocks, kept.clone());
     let claims = ranges::claims(sources, &stocks);
@@ -105,6 +116,42 @@ pub fn rebuild(sources: &Sources) -> Result<Rebuilt, String> {
     let state = seal(image, sources, &stocks)?;
     findings.sort_by_key(|finding| (finding.kind != HOLE, finding.kind != "NoQuorum", finding.kind.clone()));
     Ok(Rebuilt { state, findings })
+}
+
+/// The holes of a table, each with the stores among these that have a copy of some of its keys.
+pub fn holes_and_copies(state: &State, table: &v1::TableRecord, stocks: &[v1::Stock]) -> Vec<v1::Finding> {
+    let holes: Vec<&v1::Shard> = state.holes(table.table_id).into_iter().map(shard_of).collect();
+    let mut holders = vec![BTreeSet::new(); holes.len()];
+    for stock in stocks.iter().filter(|stock| stock.cluster_id == state.cluster().cluster_id) {
+        let shards = stock.replicas.iter().filter_map(|replica| replica.report.as_ref()?.shard.as_ref());
+        let is_stray = |shard: &&v1::Shard| {
+            shard.table_id == table.table_id
+                && state.shard(shard.shard_id).is_none()
+                && !state.is_purged(shard.shard_id)
+        };
+        for keys in shards.filter(is_stray).map(keys_of) {
+            let first = holes.partition_point(|hole| keys_of(hole).start <= keys.start).saturating_sub(1);
+            for (hole, stores) in holes.iter().zip(&mut holders).skip(first) {
+                if !keys_of(hole).intersect(&keys).is_empty() {
+                    stores.insert(stock.store_id);
+                } else if keys_of(hole).start > keys.start {
+                    break;
+                }
+            }
+        }
+    }
+    let found = |(hole, stores): (&v1::Shard, BTreeSet<u64>)| {
+        let store_ids = Vec::from_iter(stores);
+        let message = match store_ids.is_empty() {
+            true => "no store that answers has these keys".to_owned(),
+            false => {
+                format!("stores {store_ids:?} have a copy, which serves when a majority of its shard is back")
+            }
+        };
+        let (table, shard_id, range) = (table.name.clone(), hole.shard_id, hole.range.clone());
+        v1::Finding { table, shard_id, range, store_ids, ..finding(HOLE, message) }
+    };
+    holes.into_iter().zip(holders).map(found).collect()
 }
 
 /// Above all that was seen, also by stores that do not count.

@@ -5,7 +5,7 @@ use crate::world::run::Run;
 use rand::Rng;
 use undb_meta::cold::{self, Backup, Head, Rows};
 use undb_meta::plan::Observations;
-use undb_meta::rebuild::{Sources, rebuild};
+use undb_meta::rebuild::{Sources, holes_and_copies, rebuild};
 use undb_meta::{State, TABLE_RETENTION_MS, era, is_reshaping};
 use undb_proto::v1::reshape_shard::Step;
 use undb_proto::v1::{self, TableState, meta_command::Op};
@@ -267,6 +267,20 @@ fn a_hole_closes_though_one_of_its_stores_was_removed_meanwhile() {
     run.world.stores.iter_mut().for_each(|(id, store)| store.up = *id != lost);
     rounds(&mut run, 60);
     assert_eq!((holes(&run), run.state.replica_count(lost)), (0, 0));
+}
+
+#[test]
+fn who_would_give_up_a_hole_hears_of_a_single_copy_that_is_back() {
+    let (mut run, before) = all_in_a_hole();
+    let copies = |run: &Run| {
+        let table = run.state.table_with_hole().expect("it has one");
+        let holes = holes_and_copies(&run.state, table, &sources(run, None).stocks);
+        holes.into_iter().map(|hole| hole.store_ids).collect::<Vec<_>>()
+    };
+    assert_eq!(copies(&run), [Vec::<u64>::new()]);
+    let back = before[0].replicas[0].store_id;
+    run.store(back).up = true;
+    assert_eq!(copies(&run), [vec![back]]);
 }
 
 #[test]

@@ -118,7 +118,7 @@ fn table_problem(view: &View<'_>, table: &v1::TableRecord, health: &Health) -> O
         if holes > 0 {
             return Some(format!(
                 "table {name} has {holes} holes since metadata was rebuilt; start the stores that had their keys, or give \
-                 those up with `undb meta recover --accept-data-loss {name}`"
+                 those up with `undb meta recover --config FILE --accept-data-loss {name}`"
             ));
         }
         let silent = silent_stores(view, table);

@@ -104,6 +104,14 @@ impl Control {
             );
             return Err(wire_error(ErrorCode::Conflict, message));
         }
+        // The gate judges what metadata lists, and nobody knows where the keys of a hole are.
+        if let Some(v1::TableRecord { name, .. }) = state.table_with_hole() {
+            let message = format!(
+                "store {id} stays: it may have the keys that table {name} lacks, and could never bring them back. If they \
+                 are lost, first `undb meta recover --config FILE --accept-data-loss {name}`"
+            );
+            return Err(wire_error(ErrorCode::Conflict, message));
+        }
         // A person says that it does not run. The gate believes that only of a store that is also silent.
         let asked = self.ask(epoch, replacing(state, id), &[id]).await;
         // IMPORTANT: by metadata as it is now. Asking takes its time, and below the level any write undoes a decision.

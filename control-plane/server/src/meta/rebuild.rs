@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use tokio::sync::OwnedMutexGuard;
 use undb_meta::State;
 use undb_meta::cold::Backup;
-use undb_meta::rebuild::{HOLE, Rebuilt, Sources, rebuild};
+use undb_meta::rebuild::{HOLE, Rebuilt, Sources, holes_and_copies, rebuild};
 use undb_proto::v1::{self, ErrorCode, meta_command::Op};
 use undb_proto::wire_error;
 
@@ -146,10 +146,15 @@ impl MetaService {
             if due.is_empty() {
                 return;
             }
-            let calls: Vec<_> = due.into_iter().map(|address| self.0.peers.stock(address)).collect();
-            let answers: Vec<_> = stream::iter(calls).buffer_unordered(STORES_AT_ONCE).collect().await;
-            sources.stocks.extend(answers.into_iter().flatten());
+            sources.stocks.extend(self.stocks(due).await);
         }
+    }
+
+    /// Of those that answer.
+    async fn stocks(&self, addresses: Vec<String>) -> Vec<v1::Stock> {
+        let calls: Vec<_> = addresses.into_iter().map(|address| self.0.peers.stock(address)).collect();
+        let answers: Vec<_> = stream::iter(calls).buffer_unordered(STORES_AT_ONCE).collect().await;
+        answers.into_iter().flatten().collect()
     }
 
     /// On the leader, once metadata is back: a person gives up what no store has brought.
@@ -165,27 +170,39 @@ impl MetaService {
                 }),
             ));
         }
-        let (state, name) = (self.machine().read(State::clone), &request.accept_data_loss);
+        let (addresses, name) = (self.machine().read(store_addresses), &request.accept_data_loss);
+        let (asked, stocks) = (addresses.len(), self.stocks(addresses).await);
+        // Afterwards: holes close meanwhile.
+        let state = self.machine().read(State::clone);
         let missing = || wire_error(ErrorCode::TableNotFound, format!("there is no table {name}"));
-        let table_id = state.live_table(name).ok_or_else(missing)?.table_id;
-        let holes = state.holes(table_id).into_iter().filter_map(|record| record.shard.clone());
-        let details: Vec<v1::Finding> = holes.map(|hole| given_up(name, hole)).collect();
+        let table = state.live_table(name).ok_or_else(missing)?;
+        let details = holes_and_copies(&state, table, &stocks);
         if details.is_empty() {
             return Err(conflict(format!("table {name} has no hole; nothing needs to be given up")));
         }
+        let mut findings = vec![
+            format!("{} of {asked} stores answer; any other may still have these keys.", stocks.len()),
+            format!(
+                "Table {name} gets an empty shard for each of its {} holes. What a store has or brings of these keys \
+                 stays on it, and is never served.",
+                details.len()
+            ),
+        ];
+        if request.reason.is_empty() && details.iter().any(|hole| !hole.store_ids.is_empty()) {
+            let doubt = "stores that answer have copies of these keys: start the other stores of their shards instead";
+            if request.confirmed {
+                return Err(conflict(format!("{doubt}. If you know better, --reason WHY")));
+            }
+            findings.push(format!("Needs --reason WHY, since {doubt}."));
+        }
         if request.confirmed {
             tracing::warn!(table = name, reason = request.reason, "keys are given up");
-            let op = Some(Op::FillHoles(v1::FillHoles { table_id }));
+            let op = Some(Op::FillHoles(v1::FillHoles { table_id: table.table_id }));
             let command =
                 v1::MetaCommand { control_lease: state.control_lease().epoch, op, ..Default::default() };
             self.propose(command).await.map_err(|error| self.refusal(&error))?.error.map_or(Ok(()), Err)?;
         }
-        let line = format!(
-            "Table {name} gets an empty shard for each of its {} holes. What a store brings of these keys later stays on \
-             it, and is never served.",
-            details.len()
-        );
-        Ok(v1::RecoverMetaResponse { findings: vec![line], details, error: None })
+        Ok(v1::RecoverMetaResponse { findings, details, error: None })
     }
 }
 
@@ -209,16 +226,9 @@ impl Notes {
     }
 }
 
-fn given_up(table: &str, hole: v1::Shard) -> v1::Finding {
-    let (kind, message) = (HOLE.into(), "no store has brought these keys".into());
-    v1::Finding {
-        kind,
-        message,
-        table: table.into(),
-        shard_id: hole.shard_id,
-        range: hole.range,
-        store_ids: Vec::new(),
-    }
+fn store_addresses(state: &State) -> Vec<String> {
+    let part = state.stores().filter(|store| store.state() != v1::StoreState::StoreRemoved);
+    part.map(|store| store.address.clone()).filter(|address| !address.is_empty()).collect()
 }
 
 fn conflict(why: String) -> v1::Error {
