@@ -290,6 +290,7 @@ fn plan_within(view: View<'_>, scope: Scope, traffic: &traffic::Traffic) -> (Pla
         offers: BTreeMap::new(),
         led,
         founding: BTreeMap::new(),
+        strays: BTreeMap::new(),
         plan: Plan::default(),
     };
     planner.mind_mode();
@@ -322,6 +323,8 @@ struct Planner<'a> {
     led: BTreeMap<u64, u64>,
     /// New shards without a leader that this plan has come past, by table.
     founding: BTreeMap<u64, usize>,
+    /// What may close holes, by table; made when one of them is looked into.
+    strays: BTreeMap<u64, Vec<v1::Shard>>,
     plan: Plan,
 }
 

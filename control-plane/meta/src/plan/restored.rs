@@ -14,9 +14,12 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use undb_proto::v1;
 use undb_proto::v1::reshape_shard::Step;
+use undb_types::KeyRange;
 
 /// The store that brings the keys of a hole says nothing of the hole itself.
 const LOOK_INTO_HOLES_MS: u64 = 1000;
+/// In one step. Metadata compares each with every shard of the table.
+const ADOPTED_MAX: usize = 64;
 
 impl Planner<'_> {
     /// Takes a pass over the reports of its table.
@@ -89,28 +92,39 @@ impl Planner<'_> {
         }
     }
 
-    /// A hole (`rebuild`) closes shard by shard, as their stores come back. Takes a pass over the shards of its table.
+    /// A hole (`rebuild`) closes as the stores of its shards come back. All holes of a table share one pass over its shards.
     pub(super) fn look_into(&mut self, hole: &v1::ShardRecord) {
-        let (view, shard) = (&self.view, shard_of(hole));
-        let is_in_it = |found: &v1::Shard| {
-            found.table_id == shard.table_id
-                && !view.state.is_purged(found.shard_id)
-                && !keys_of(found).intersect(&keys_of(shard)).is_empty()
-        };
-        let leaders =
-            view.observations.shards_of_table(shard.table_id).filter_map(|id| view.serving_leader(id));
-        let found = leaders.filter(|leader| leader.shard().is_some_and(is_in_it) && self.lives(leader));
-        let found = found.filter_map(before_freeze).max_by_key(|found| epoch_of(found).version);
+        let (shard, keys) = (shard_of(hole), keys_of(shard_of(hole)));
+        let strays = self.strays.remove(&shard.table_id).unwrap_or_else(|| self.strays_of(shard.table_id));
+        let found = strays.iter().filter(|found| !keys_of(found).intersect(&keys).is_empty());
+        let shards = to_adopt(found.collect(), &keys);
+        self.strays.insert(shard.table_id, strays);
         self.again(Due::Shard(shard.shard_id), LOOK_INTO_HOLES_MS);
-        let Some(found) = found else {
-            return self.wait(
-                shard.shard_id,
-                0,
-                "it is a hole: no store had its keys when metadata was rebuilt",
-            );
+        if shards.is_empty() {
+            let why = "it is a hole: no store had its keys when metadata was rebuilt";
+            return self.wait(shard.shard_id, 0, why);
+        }
+        let ids = Vec::from_iter(shards.iter().map(|found| found.shard_id));
+        let reason = format!("shards {ids:?} are back, with keys that were a hole");
+        self.step(hole, Step::Adopt(v1::FoundShards { shards }), reason);
+    }
+
+    /// Shards that serve keys which metadata does not give them, by their first keys.
+    fn strays_of(&self, table_id: u64) -> Vec<v1::Shard> {
+        let state = self.view.state;
+        let is_stray = |found: &v1::Shard| {
+            found.table_id == table_id
+                && state.shard(found.shard_id).is_none_or(|known| shard_of(known).range != found.range)
+                && !state.is_purged(found.shard_id)
+                // Else it would be refused, and its neighbours with it.
+                && found.replicas.iter().all(|replica| state.store(replica.store_id).is_some())
         };
-        let reason = format!("shard {} is back, with keys that were a hole", found.shard_id);
-        self.step(hole, Step::Adopt(v1::FoundShards { shards: vec![found] }), reason);
+        let ids = self.view.observations.shards_of_table(table_id);
+        let leaders = ids.filter_map(|id| self.view.serving_leader(id));
+        let found = leaders.filter(|leader| leader.shard().is_some_and(is_stray) && self.lives(leader));
+        let mut found: Vec<v1::Shard> = found.filter_map(before_freeze).collect();
+        found.sort_by_cached_key(|found| keys_of(found).start);
+        found
     }
 
     fn lives(&self, leader: &LeaderView<'_>) -> bool {
@@ -150,6 +164,17 @@ impl Planner<'_> {
             );
         }
     }
+}
+
+/// Of the shards that have keys of a hole, in their order: the first neighbours, or the latest where any claims another's keys.
+fn to_adopt(found: Vec<&v1::Shard>, hole: &KeyRange) -> Vec<v1::Shard> {
+    let is_inside = found.iter().all(|shard| keys_of(shard).intersect(hole) == keys_of(shard));
+    let are_apart = found.windows(2).all(|pair| keys_of(pair[0]).intersect(&keys_of(pair[1])).is_empty());
+    if !is_inside || !are_apart {
+        return found.into_iter().max_by_key(|shard| epoch_of(shard).version).cloned().into_iter().collect();
+    }
+    let neighbours = found.chunk_by(|a, b| keys_of(a).end == keys_of(b).start).next().unwrap_or_default();
+    neighbours.iter().take(ADOPTED_MAX).copied().cloned().collect()
 }
 
 /// A frozen shard as it was before, which is how the plan of its merge has it.
