@@ -316,6 +316,37 @@ async fn a_merge_that_meets_a_rotten_value_costs_no_replica() {
     cluster.reshape(leader, 11, 2, merge).await.expect("its leader has applied it");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_export_that_meets_a_rotten_value_says_so_and_the_next_has_it() {
+    use v1::export_response::Step::{Begun, Ended, Error, Page};
+    let cluster = Cluster::start(3).await;
+    let value = vec![0xA7u8; 100_000];
+    cluster.caller().put_once("k", value.clone(), 1).await.expect("written");
+    let export = async |node: usize| {
+        let node = &cluster.nodes[node];
+        let channel = undb_runtime::rpc::channel(&node.address).expect("an address");
+        let request = v1::ExportRequest { header: Some(cluster.caller().header(node.store_id)), range: None };
+        let steps = v1::export_client::ExportClient::new(channel).read(request).await.expect("an answer");
+        steps
+            .into_inner()
+            .map(|message| message.expect("a message").step.expect("a step"))
+            .collect::<Vec<_>>()
+            .await
+    };
+    let leader = cluster.leader().await;
+    let (path, at) = place_in_log(&cluster, leader, &value[..1000]).await;
+    cluster.nodes[leader].fs.flip(&path, at + 50_000, 1).expect("flipped");
+    assert!(
+        matches!(&export((leader + 1) % 3).await[..], [Error(error)] if error.code() == ErrorCode::NotLeader)
+    );
+    assert!(
+        matches!(&export(leader).await[..], [Begun(_), Error(error)] if error.code() == ErrorCode::Unavailable)
+    );
+    assert!(
+        matches!(&export(leader).await[..], [Begun(_), Page(page), Ended(_)] if page.records[0].value == value)
+    );
+}
+
 /// Where a store's log has these bytes, once they are there.
 async fn place_in_log(cluster: &Cluster, node: usize, wanted: &[u8]) -> (PathBuf, u64) {
     let log = cluster.nodes[node].dir.join("log");

@@ -19,7 +19,7 @@ pub(crate) const READS_MAX: usize = 16;
 pub struct Backup {
     /// Its name.
     pub id: String,
-    /// As its head and its end say. Whether all that they name is there, only [`crate::verify`] does.
+    /// As its head and its end say. Whether all that they name is there, only [`crate::verify()`] does.
     pub state: State,
 }
 

@@ -1,6 +1,6 @@
 //! Backups of tables, in a directory or an object store.
 //!
-//! - **What**: [`begin`] and [`finish`] one, [`list`] and [`verify`] them, [`prune`] and [`delete`], [`restore`].
+//! - **What**: [`begin`] and [`finish`] one, [`list`] and [`verify()`] them, [`prune()`] and [`delete`], [`restore()`].
 //! - **What not**: it keeps nothing in the cluster, and knows no more of it than any client.
 //! - **Picture**:
 //! ```text
@@ -18,7 +18,7 @@
 //!   - A backup writes into its own folder only, and beside that names only what the backups in its head name. So an object that
 //!     nobody needs is never needed again, and pruning takes neither locks nor clocks (`prune.rs`).
 //!   - A restore changes no record that is there.
-//! - **Start** at [`format`], then `take/mod.rs`.
+//! - **Start** at [`mod@format`], then `take/mod.rs`.
 
 mod catalog;
 mod prune;

@@ -10,7 +10,7 @@ use undb_backup::{Place, Wanted};
 
 const EXAMPLES: &str = "\
 Examples:
-  undb backup create /mnt/backups --all
+  undb backup create /mnt/backups --all --verify
   undb backup create s3://bucket/undb --table orders --table users --rate 50Mi
   undb backup create /mnt/backups --resume ID       one that was cut off; its shards so far stay
 
@@ -35,6 +35,9 @@ pub struct Args {
     /// Share no file with earlier backups
     #[arg(long, conflicts_with = "resume")]
     full: bool,
+    /// Read all of it back at the end, as `undb backup verify` does
+    #[arg(long)]
+    verify: bool,
     #[command(flatten)]
     pace: pace::Flags,
     #[command(flatten)]
@@ -68,6 +71,10 @@ pub async fn run(args: Args) -> Outcome {
     ))?;
     if !done.gone.is_empty() {
         output::line(format!("deleted meanwhile, and not in it: {}", done.gone.join(", ")))?;
+    }
+    if args.verify {
+        undb_backup::verify(&place, &id, &args.pace.pace()).await?;
+        output::line(format!("backup {id} was read back, and is good"))?;
     }
     Ok(Exit::Ok)
 }
