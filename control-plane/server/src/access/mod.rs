@@ -45,8 +45,9 @@ pub(crate) fn add_to(routes: Routes, config: Config, meta: MetaClient, shell: &S
     let asks =
         identity::borrow(borrowed.clone(), config.routers.clone(), meta.clone(), shell.credentials.clone());
     shell.tasks.spawn_until_end("access-identity", asks);
-    let (known, lent) = (meta.clone(), borrowed.clone());
-    shell.readiness.register("access", move || match known.seen().borrow().begun || lent.get().is_some() {
+    // Not on a router's word, though Discover answers then: a roll would go on with processes that cannot reach metadata.
+    let known = meta.clone();
+    shell.readiness.register("access", move || match known.seen().borrow().begun {
         true => Ok(()),
         false => Err("metadata was not heard of yet; check that its members run".into()),
     });

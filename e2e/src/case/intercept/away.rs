@@ -119,9 +119,14 @@ pub(super) async fn restart_all(
         ),
     );
 
-    restarts += restart(cluster, &["router", "access"]).await?;
-    let count =
-        load.verify(&open(&plain).await.map_err(HarnessError::client("starting without a cache"))?).await?;
+    restarts += restart(cluster, &["router"]).await? + 1;
+    let access = named(cluster, "access")?;
+    access.start()?;
+    let table =
+        until("a client without a cache", async || open(&plain).await.map_err(|error| error.to_string()))
+            .await?;
+    expect(!access.is_ready().await, "access says that it is ready, and has not heard of metadata")?;
+    let count = load.verify(&table).await?;
     say(CASE, format_args!("router and access started without metadata; a new client has read {count} keys"));
     Ok(restarts)
 }
