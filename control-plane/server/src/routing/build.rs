@@ -64,6 +64,20 @@ fn route_store(store: &v1::StoreRecord) -> v1::RouteStore {
     v1::RouteStore { store_id: store.store_id, address: store.address.clone(), zone: store.zone.clone() }
 }
 
+/// `known` with the addresses that `next` has; none: they are no news. It keeps its version, and only its digest differs.
+pub(super) fn with_addresses(known: &v1::TableRoute, next: &v1::TableRoute) -> Option<v1::TableRoute> {
+    let named = next.stores.iter().filter(|store| !store.address.is_empty());
+    let by_id: BTreeMap<u64, &v1::RouteStore> =
+        known.stores.iter().chain(named).map(|s| (s.store_id, s)).collect();
+    let stores: Vec<v1::RouteStore> = by_id.into_values().cloned().collect();
+    if stores == known.stores {
+        return None;
+    }
+    let mut route = v1::TableRoute { stores, ..known.clone() };
+    route.digest = digest(&route);
+    Some(route)
+}
+
 /// 64 bits over all that a client acts on.
 fn digest(route: &v1::TableRoute) -> u64 {
     let mut hash = Xxh3::new();

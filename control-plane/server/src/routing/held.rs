@@ -5,15 +5,19 @@
 
 use super::Routing;
 use futures::StreamExt;
-use std::collections::HashMap;
+use futures::stream::FuturesUnordered;
+use std::cmp::Reverse;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+use undb_meta::IdMap;
 use undb_proto::v1;
 use undb_runtime::Credentials;
 use undb_sdk::probe::{Doubt, Outline};
 
 const AGAIN_AFTER: Duration = Duration::from_secs(3);
+const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// After a recovery of metadata every table may be in doubt, and each probe makes connections.
 const PROBES_MAX: usize = 16;
 
@@ -34,39 +38,71 @@ impl Held {
     }
 }
 
+/// Whose turn it is, by key.
+#[derive(Default)]
+struct Turns {
+    /// Since when it waits for its first probe.
+    new: HashMap<u64, Instant>,
+    refused_at: HashMap<u64, Instant>,
+    running: HashSet<u64>,
+}
+
+impl Turns {
+    /// Those that are probed now. The newest first: a right update must not wait behind tables whose stores are silent.
+    fn take<V>(&mut self, held: &IdMap<V>, now: Instant) -> Vec<u64> {
+        self.refused_at.retain(|key, _| held.contains_key(key));
+        self.new.retain(|key, _| held.contains_key(key));
+        let mut due = Vec::new();
+        for key in held.keys().copied().filter(|key| !self.running.contains(key)) {
+            match self.refused_at.get(&key) {
+                None => due.push((None, Reverse(*self.new.entry(key).or_insert(now)), key)),
+                Some(at) if now - *at >= AGAIN_AFTER => due.push((Some(*at), Reverse(now), key)),
+                Some(_) => {}
+            }
+        }
+        due.sort_unstable();
+        let free = PROBES_MAX - self.running.len();
+        let keys: Vec<u64> = due.into_iter().take(free).map(|(_, _, key)| key).collect();
+        self.running.extend(&keys);
+        keys
+    }
+
+    /// True when it was refused, and not before.
+    fn end(&mut self, key: u64, is_cleared: bool, now: Instant) -> bool {
+        self.running.remove(&key);
+        self.new.remove(&key);
+        if is_cleared {
+            self.refused_at.remove(&key);
+            return false;
+        }
+        self.refused_at.insert(key, now).is_none()
+    }
+}
+
 /// Ends with the process.
 pub(super) async fn probe(routing: Routing, credentials: Credentials) {
     let publisher = &routing.0.publisher;
     let mut routes = publisher.follow();
-    let mut refused_at: HashMap<u64, Instant> = HashMap::new();
+    let (mut turns, mut probes) = (Turns::default(), FuturesUnordered::new());
     loop {
         let now = routes.borrow_and_update().clone();
         metrics::gauge!("undb_router_held_tables").set(now.held.len() as f64);
-        refused_at.retain(|key, _| now.held.contains_key(key));
-        let mut probes = Vec::new();
-        for (key, held) in now.held.iter() {
-            if refused_at.get(key).is_none_or(|at| at.elapsed() >= AGAIN_AFTER) {
-                probes.push(ask(*key, held.clone(), now.cluster_id.clone(), credentials.clone()));
-            }
+        for key in turns.take(&now.held, Instant::now()) {
+            probes.push(ask(key, now.held[&key].clone(), now.cluster_id.clone(), credentials.clone()));
         }
-        let mut answers = futures::stream::iter(probes).buffer_unordered(PROBES_MAX);
-        while let Some((key, held, is_cleared)) = answers.next().await {
-            if is_cleared {
-                publisher.clear(key, &held);
-            } else if refused_at.insert(key, Instant::now()).is_none() {
-                crate::count_intercepted("router", held.doubt.rule);
-                let table = now.routes.get(&key).map(|route| route.name.clone());
-                tracing::error!(
-                    table,
-                    rule = held.doubt.rule.name(),
-                    "route update held; metadata and stores disagree"
-                );
-            }
+        let (key, held, is_cleared) = tokio::select! {
+            Some(answer) = probes.next() => answer,
+            changed = routes.changed() => if changed.is_ok() { continue } else { return },
+            () = tokio::time::sleep(LOOK_EVERY) => continue,
+        };
+        if is_cleared {
+            publisher.clear(key, &held);
         }
-        drop(now);
-        tokio::select! {
-            changed = routes.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(AGAIN_AFTER) => {}
+        if turns.end(key, is_cleared, Instant::now()) {
+            crate::count_intercepted("router", held.doubt.rule);
+            let (table, rule) =
+                (now.routes.get(&key).map(|route| route.name.clone()), held.doubt.rule.name());
+            tracing::error!(table, rule, "route update held; metadata and stores disagree");
         }
     }
 }
@@ -79,4 +115,25 @@ async fn ask(
 ) -> (u64, Arc<Held>, bool) {
     let is_cleared = held.doubt.is_cleared(&cluster_id, &credentials).await;
     (key, held, is_cleared)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_update_is_probed_as_soon_as_one_probe_ends_however_many_tables_wait() {
+        let (mut turns, began) = (Turns::default(), Instant::now());
+        let mut held: IdMap<()> = (0..1000).map(|key| (key, ())).collect();
+        assert_eq!(turns.take(&held, began).len(), PROBES_MAX);
+        held.insert(5000, ());
+        let later = began + AGAIN_AFTER;
+        assert!(turns.take(&held, later).is_empty());
+        assert!(turns.end(0, false, later));
+        assert_eq!(turns.take(&held, later), [5000]);
+        turns.end(5000, true, later);
+        let held = IdMap::from_iter([(0, ())]);
+        assert!(turns.take(&held, later).is_empty(), "it was refused a moment ago");
+        assert_eq!(turns.take(&held, later + AGAIN_AFTER), [0]);
+    }
 }

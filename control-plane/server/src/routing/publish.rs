@@ -4,7 +4,7 @@
 //! cost of its table's shards; with 100,000 shards of which nothing changes, nothing is done.
 
 use super::Routing;
-use super::build::{is_whole, table_route};
+use super::build::{is_whole, table_route, with_addresses};
 use super::held::Held;
 use crate::count_intercepted;
 use parking_lot::Mutex;
@@ -109,7 +109,7 @@ impl Published {
             }
             let is_checked = same_cluster && (next.is_some() || !self.accounts_for(known));
             match is_checked.then(|| Held::of(known, next.as_ref())).flatten() {
-                Some(held) => self.held.insert(key, Arc::new(held)),
+                Some(held) => self.hold_back(key, known, held),
                 None => self.replace(key, next),
             }
             is_other = true;
@@ -121,6 +121,15 @@ impl Published {
     fn accounts_for(&self, known: &v1::TableRoute) -> bool {
         let mut shards = known.shards.iter().filter_map(|shard| shard.shard.as_ref());
         self.state.table(known.table_id).is_some() || shards.all(|shard| self.state.is_purged(shard.shard_id))
+    }
+
+    /// All but the addresses of stores: those that are lost for good bear nothing out, and the others must still be found.
+    fn hold_back(&mut self, key: u64, known: &v1::TableRoute, mut held: Held) {
+        if let Some(route) = held.next.as_ref().and_then(|next| with_addresses(known, next)) {
+            held = Held::of(&route, held.next.as_ref()).unwrap_or(held);
+            self.routes.insert(key, Arc::new(route));
+        }
+        self.held.insert(key, Arc::new(held));
     }
 
     fn replace(&mut self, key: u64, next: Option<Arc<v1::TableRoute>>) {

@@ -224,8 +224,13 @@ impl Subscriber {
 /// What brings a subscriber from what it has to `route`; `None`: nothing.
 fn due(now: &Published, has: &Has, route: &Arc<v1::TableRoute>) -> Option<Update> {
     match has {
-        Has::Version(known) if Some(*known) == route.version => None,
-        Has::Sent(sent, _) if Arc::ptr_eq(sent, route) || sent.version == route.version => None,
+        // While an update is held, the route gets new addresses under its old version.
+        Has::Version(known) if Some(*known) == route.version && !now.held.contains_key(&key(&route.name)) => {
+            None
+        }
+        Has::Sent(sent, _) if sent.version == route.version => {
+            (sent.digest != route.digest).then(|| Update::Snapshot(now.as_sent(route)))
+        }
         Has::Sent(sent, _) => Some(match delta(sent, route) {
             Some(delta) => Update::Delta(delta),
             None => Update::Snapshot(now.as_sent(route)),

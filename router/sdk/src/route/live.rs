@@ -41,7 +41,7 @@ struct Held {
 pub(crate) struct LiveRoute {
     pub name: String,
     current: ArcSwap<RouteTable>,
-    // Serialises changes of `current`. Leaf lock.
+    // Serialises changes of `current` and deletions. Leaf lock.
     changing: Mutex<()>,
     // When the last refresh ended; held while one runs, so that one asks for all.
     refreshing: tokio::sync::Mutex<Option<Instant>>,
@@ -77,6 +77,7 @@ impl LiveRoute {
     }
 
     pub fn set_gone(&self) {
+        let _changing = self.changing.lock();
         self.gone.store(true, Ordering::Relaxed);
     }
 
@@ -126,12 +127,18 @@ impl LiveRoute {
         let mut held = None;
         let taken = self.change(&core.cache, |now| {
             let next = next(now)?;
-            let Some(doubt) = Doubt::of(&now.outline(), Some(&next.outline())) else { return Ok(next) };
+            // Of a table that is gone nothing can be lost.
+            let doubt = Doubt::of(&now.outline(), Some(&next.outline())).filter(|_| !self.is_gone());
+            let Some(doubt) = doubt else { return Ok(next) };
             held = Some((next, doubt));
             Err(Refused::Held)
         });
         match (held, taken) {
-            (Some((next, doubt)), _) => self.hold(core, Offer::Route(Box::new(next)), doubt),
+            (Some((next, doubt)), _) => {
+                // Stores that are lost for good bear nothing out, and the others must still be found.
+                self.learn(|now| now.with_addresses_of(&next));
+                self.hold(core, Offer::Route(Box::new(next)), doubt);
+            }
             (None, Err(Refused::Hole)) => count(Rule::Hole),
             (None, Err(Refused::Empty)) => count(Rule::EmptiesTable),
             _ => {}
@@ -167,16 +174,19 @@ impl LiveRoute {
         held.next.take()
     }
 
-    /// Unless something newer was taken meanwhile.
+    /// Unless something newer was taken meanwhile, or the table was deleted.
     fn take_cleared(&self, offer: Offer, cache: &Cache) {
         match offer {
             Offer::Route(next) => {
-                let _overtaken = self.change(cache, |now| now.with_snapshot(next.to_snapshot()));
+                let _overtaken = self.change(cache, |now| match self.is_gone() {
+                    true => Err(Refused::Older),
+                    false => now.with_snapshot(next.to_snapshot()),
+                });
             }
             Offer::Absence(version) => {
                 let _changing = self.changing.lock();
                 if self.current.load().version == version {
-                    self.set_gone();
+                    self.gone.store(true, Ordering::Relaxed);
                     cache.forget_route(&self.name);
                 }
             }
@@ -256,5 +266,19 @@ impl LiveRoute {
 
     fn check(&self) -> Result<()> {
         if self.is_gone() { Err(Error::TableNotFound { table: self.name.clone() }) } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::two_shards;
+    use super::*;
+
+    #[tokio::test]
+    async fn a_probe_that_ends_after_a_deletion_does_not_bring_the_table_back() {
+        let live = LiveRoute::new(two_shards());
+        live.set_gone();
+        live.take_cleared(Offer::Route(Box::new(two_shards())), &Cache::open(None).await);
+        assert!(live.is_gone());
     }
 }

@@ -169,6 +169,14 @@ impl RouteTable {
         self.overlay(reported)
     }
 
+    /// With the addresses that `other` has. `None`: they bring nothing new.
+    pub fn with_addresses_of(&self, other: &Self) -> Option<Self> {
+        let named = other.stores.iter().filter(|(_, address)| !address.is_empty());
+        let mut stores = self.stores.clone();
+        stores.extend(named.map(|(id, address)| (*id, address.clone())));
+        (stores != self.stores).then(|| Self { stores, ..self.clone() })
+    }
+
     /// With this leader. `None`: known already, or older than what is known.
     pub fn with_leader(&self, shard: u64, replica: u64, term: u64) -> Option<Self> {
         let index = self.shards.iter().position(|s| s.id == shard)?;

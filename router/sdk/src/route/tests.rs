@@ -40,7 +40,7 @@ fn route(version: (u32, u64), shards: Vec<v1::Shard>) -> v1::TableRoute {
     }
 }
 
-fn two_shards() -> RouteTable {
+pub(super) fn two_shards() -> RouteTable {
     RouteTable::from_snapshot(route((1, 5), vec![shard(1, "", "m", (1, 1)), shard(2, "m", "", (1, 1))]))
         .expect("covers all")
 }
@@ -183,4 +183,15 @@ proptest! {
             }
         }
     }
+}
+
+#[test]
+fn addresses_are_learnt_from_a_route_that_is_held_and_none_is_forgotten() {
+    let mut held = route((1, 6), vec![shard(9, "", "", (9, 1))]);
+    (held.stores[0].address, held.stores[1].address) = ("moved:1".into(), String::new());
+    let held = RouteTable::from_snapshot(held).expect("covers all");
+    let table = two_shards().with_addresses_of(&held).expect("news");
+    assert_eq!((table.address(1), table.address(2)), (Some("moved:1"), Some("127.0.0.1:2")));
+    assert_eq!((table.shard_count(), table.version), (2, (1, 5)));
+    assert!(table.with_addresses_of(&held).is_none());
 }

@@ -116,3 +116,19 @@ fn a_route_that_was_borne_out_is_served_with_what_has_come_since() {
     publisher.clear(1, &held(&probed));
     assert!(Arc::ptr_eq(&publisher.now().routes[&1], &latest) && publisher.now().held.is_empty());
 }
+
+#[test]
+fn an_update_that_is_held_keeps_back_no_address() {
+    let store =
+        |store_id, address: &str| v1::RouteStore { store_id, address: address.into(), zone: String::new() };
+    let known =
+        v1::TableRoute { stores: vec![store(1, "a:1"), store(2, "b:1")], ..route(5, &["", "c", "f", "k"]) };
+    let stores = vec![store(1, "moved:1"), store(2, ""), store(3, "new:1")];
+    let next = Arc::new(v1::TableRoute { stores, ..route(6, &[""]) });
+    let mut now = Published::default();
+    now.hold_back(1, &known, Held::of(&known, Some(&next)).expect("three of four shards go"));
+    let served = &now.routes[&1];
+    assert_eq!(served.stores, [store(1, "moved:1"), store(2, "b:1"), store(3, "new:1")]);
+    assert_eq!((&served.shards, served.version), (&known.shards, known.version));
+    assert!(served.digest != known.digest && now.held.contains_key(&1));
+}
