@@ -126,6 +126,16 @@ fn stores_under_a_lease_are_not_gone() {
 }
 
 #[test]
+fn stores_that_go_after_their_tables_were_deleted_freeze_nothing() {
+    let (mut run, ids) = cluster(5, 10);
+    run.apply(Op::DeleteTable(v1::DeleteTable { name: "t".into(), ..Default::default() }));
+    set_up(&mut run, &ids, false);
+    run.settle(25);
+    assert!(ids.iter().all(|id| run.state.replica_count(*id) > 0), "the table is kept");
+    assert_eq!(history(&run), Vec::<&str>::new());
+}
+
+#[test]
 fn a_cold_start_in_which_control_comes_first_needs_no_person() {
     let (mut run, ids) = cluster(3, 4);
     set_mode(&mut run, Mode::Steady);
@@ -268,6 +278,13 @@ fn control_begins_only_so_much_in_a_minute_that_nothing_forces() {
         assert!(run.now_ms < 3_000_000, "balance wants nothing");
     }
     let (balance, now_ms) = (|| Op::Balance(wanted.expect("found")), run.now_ms);
+    let begins =
+        |run: &Run| plan(run).tasks.iter().filter(|task| matches!(task.action, Action::Balance(_))).count();
+    assert!(begins(&run) > 1, "with all of the budget");
+    edit(&mut run, |image| {
+        let cluster = image.cluster.as_mut().expect("begun");
+        (cluster.unforced_since_ms, cluster.unforced) = (now_ms, UNFORCED_MIN as u32 - 1);
+    });
     assert_eq!(begins(&run), 1);
     run.apply(balance());
     assert!(begins(&run) == 0 && holds(&run, Rule::TooLarge));
@@ -414,4 +431,28 @@ fn neither_a_deposed_control_nor_a_store_at_a_taken_address_changes_anything() {
     assert_eq!(tried(2, register(&[])).err(), Some(Rule::TakenAddress));
     let after = tried(2, register(&ids)).expect("if nobody asked whether the other lives");
     assert_eq!(after.store(ids[0]).map(v1::StoreRecord::state), Some(StoreState::StoreRemoved));
+}
+
+#[test]
+fn a_lease_that_was_decided_before_a_persons_freeze_is_refused() {
+    let (mut run, ids) = cluster(3, 1);
+    let decided_now = |run: &Run| {
+        Op::AcquireDisruption(v1::AcquireDisruption {
+            kind: v1::DisruptionKind::Restart as i32,
+            stores: ids[..1].to_vec(),
+            holder: "a roll".into(),
+            ttl_ms: 600_000,
+            max_duration_ms: 600_000,
+            decision: Some(v1::GateDecision {
+                revision: run.state.revision(),
+                at_ms: run.now_ms,
+                scoped: true,
+            }),
+        })
+    };
+    let before = decided_now(&run);
+    set_mode(&mut run, Mode::Frozen);
+    assert!(run.try_apply(before).expect_err("it has not seen the freeze").message.contains("frozen"));
+    // As for a store that is stopped already.
+    run.apply(decided_now(&run));
 }

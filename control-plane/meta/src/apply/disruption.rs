@@ -41,6 +41,11 @@ impl State {
             self.refuse_unless_free(*store_id)?;
         }
         self.check_decision(op.decision, &stores)?;
+        // Only who decides knows whether the stores run (`check_disruption`), so it must have seen the freeze.
+        let is_before_freeze = |decision: v1::GateDecision| decision.revision < self.interception.revision;
+        if self.interception.mode() == v1::Mode::Frozen && op.decision.is_some_and(is_before_freeze) {
+            return Err(Reject::conflict("the cluster was frozen since the gate decided; decide again"));
+        }
         let lease = v1::DisruptionLease {
             lease_id: self.cluster.next_id,
             token: self.next_revision(),

@@ -1,7 +1,8 @@
 //! The mode is set, a held change is let through, and what the mode holds is refused.
 //!
 //! The plan holds the same things back by itself. But it decides from a copy that is a moment old, beside other workers
-//! and people: only here is it certain that nothing begins once a freeze has been answered.
+//! and people: only here is it certain that no move, split, merge or purge begins once a freeze has been answered. Leases:
+//! `disruption.rs`. A drain's next learner cannot be told from a repair here, and is held by the plan alone.
 
 use super::{Done, unchanged};
 use crate::intercept::{Change, PASS_MS, UNFORCED_WINDOW_MS};

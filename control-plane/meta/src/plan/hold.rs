@@ -1,8 +1,9 @@
 //! What the plan holds back, and when the cluster freezes itself (`crate::intercept`).
 //!
-//! A store is *gone* while it is silent and nobody has an answer to that yet: it has replicas, is under no lease, and is
-//! neither being drained nor given up. So stores that die one by one over months freeze nothing, nor does a roll; and a
-//! freeze ends at the latest when the patience with its stores does. Costs two passes over the stores.
+//! A store is *gone* while it is silent and nobody has an answer to that yet: it has replicas of live tables, is under no
+//! lease, and is neither being drained nor given up. So stores that die one by one over months freeze nothing, nor does a roll;
+//! and a freeze ends at the latest when the patience with its stores does. Costs two passes over the stores, and of a silent
+//! one the replicas of deleted tables.
 
 use super::{Action, Due, Planner, Subject, View};
 use crate::Feature;
@@ -31,14 +32,25 @@ impl View<'_> {
         let (mut gone, mut of) = (0, 0);
         for id in self.part().map(|store| store.store_id) {
             let is_there = !is_silent(id) || self.lease(id).is_some();
-            let is_gone = !is_there
-                && self.lost(id).is_none()
-                && self.state.replica_count(id) > 0
-                && !excused.contains(&id);
+            let is_gone =
+                !is_there && self.lost(id).is_none() && !excused.contains(&id) && self.is_missed(id);
             gone += u32::from(is_gone);
             of += u32::from(is_there || is_gone);
         }
         (gone >= GONE_MIN && gone * 3 > of).then_some(v1::SelfFreeze { gone, of, at_ms: 0 })
+    }
+
+    /// Replicas of deleted tables are not: on Kubernetes they go with their StoreCluster, and nobody removes its stores.
+    /// But a deletion does not end the freeze that is to hold it.
+    fn is_missed(&self, store_id: u64) -> bool {
+        let record = self.state.interception();
+        let counts = |table: &v1::TableRecord| {
+            table.state() != v1::TableState::TableDeleted
+                || (record.self_freeze.is_some() && table.revision > record.revision)
+        };
+        self.state
+            .shards_on(store_id)
+            .any(|shard| self.state.table(shard_of(shard).table_id).is_some_and(counts))
     }
 
     /// What control should write down about the mode, if anything.

@@ -45,13 +45,20 @@ impl Control {
             return Ok(self.respond(true, &self.unasked(question), Some(lease)));
         }
         let subject = Subject::Store(request.stores.first().copied().unwrap_or(0));
-        if let Err(frozen) = self.0.meta.state().check_disruption(&request) {
-            let denial = Denial { refusal: self.held(subject, frozen).message, ..Denial::default() };
+        let frozen = |state: &State| {
+            let reject = state.check_disruption(&request).err()?;
+            Some(Denial { refusal: self.held(subject, reject).message, ..Denial::default() })
+        };
+        if let Some(denial) = frozen(&self.0.meta.state()) {
             return Ok(self.denied(denial, &self.unasked(question), None));
         }
         let asked = self.ask(epoch, question, &request.stopped_stores).await;
         for _ in 0..ATTEMPTS_MAX {
-            let decision = self.judge(&self.0.meta.state(), &asked);
+            // IMPORTANT: both by one state. Metadata refuses a decision that is older than a person's freeze.
+            let decision = {
+                let state = self.0.meta.state();
+                frozen(&state).map_or_else(|| self.judge(&state, &asked), Decision::Denied)
+            };
             // After the decision, so that the lease is found if it was the reason of a denial.
             if let Some(lease) = held(&asked.question) {
                 return Ok(self.respond(true, &asked, Some(lease)));
