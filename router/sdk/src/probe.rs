@@ -159,13 +159,16 @@ async fn ask_both(
     cluster_id: &str,
     credentials: &Credentials,
 ) -> (Said, Said) {
+    // Keys that no store had when metadata was rebuilt (docs/recovery.md).
+    let is_hole = new.as_ref().is_some_and(|new| new.stores.is_empty() && new.epoch == v1::Epoch::default());
     let new = match new {
         Some(new) => ask(new, cluster_id, credentials).await,
         None => Said::Nothing,
     };
     // The old stores may be dead, and a right update must not wait for them.
     let old = if new == Said::Served { Said::Nothing } else { ask(old, cluster_id, credentials).await };
-    (old, new)
+    // A hole says that nobody serves these keys, and silence bears that out.
+    (if is_hole && old != Said::Served { Said::Denied } else { old }, new)
 }
 
 /// Of what was said of the old and the new claim at each place: one must speak for the update, and none against it.
@@ -234,4 +237,32 @@ async fn read(
 pub(crate) fn count(rule: Rule) {
     metrics::counter!("undb_intercepted_changes_total", "place" => "client", "rule" => rule.name())
         .increment(1);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Two shards on no store that could be asked.
+    fn outline(first_id: u64, version: u64) -> Outline<'static> {
+        let epoch = v1::Epoch { version, conf: version };
+        let shard = |id: u64, start: &'static [u8]| ShardOutline {
+            id,
+            start,
+            epoch,
+            replicas: &[],
+            leader: 0,
+            term: 0,
+        };
+        let shards = vec![shard(first_id, b""), shard(first_id + 1, b"m")];
+        Outline { table_id: 1, shards, addresses: HashMap::new() }
+    }
+
+    #[tokio::test]
+    async fn silence_bears_out_holes_and_no_other_update() {
+        for (version, is_taken) in [(0, true), (2, false)] {
+            let doubt = Doubt::of(&outline(10, 1), Some(&outline(20, version))).expect("all is other");
+            assert_eq!(doubt.is_cleared("c", &Credentials::default()).await, is_taken);
+        }
+    }
 }
