@@ -110,10 +110,11 @@ async fn lose_and_recover(cluster: &mut Cluster, load: &Load) -> Result<(Duratio
         .for_each(|line| say(CASE, format_args!("          {line}")));
     let serves = lost.elapsed();
     step("3. undb meta recover --yes");
-    let is_back =
-        |now: &v1::StatusResponse| now.shards == before.shards && now.shards_available == now.shards;
-    let back = until_status(&admin, "all shards are led", is_back).await?;
-    expect(back.mode() == v1::Mode::Frozen, "rebuilt metadata is not frozen")?;
+    // As long as its lease lasts, control may still answer by the metadata of before.
+    let is_back = |now: &v1::StatusResponse| {
+        now.mode() == v1::Mode::Frozen && now.shards == before.shards && now.shards_available == now.shards
+    };
+    until_status(&admin, "it is frozen, and all shards are led", is_back).await?;
     expect(specs(&admin).await? == declared, "the tables are not as they were declared")?;
     step("control and stores have found it, and every table is as it was declared");
     for name in &MEMBERS[1..] {
