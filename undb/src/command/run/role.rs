@@ -218,7 +218,16 @@ mod tests {
         documents(
             Role::Meta,
             &meta::Config::default(),
-            &["advertise", "cluster_id", "join", "begun_file", "token_file", "admin_token_file"],
+            &[
+                "advertise",
+                "cluster_id",
+                "join",
+                "begun_file",
+                "cold_backup_url",
+                "cold_backup_password_file",
+                "token_file",
+                "admin_token_file",
+            ],
         );
         documents(
             Role::Control,
