@@ -57,7 +57,7 @@ async fn all_tables_go_into_another_cluster_with_their_specs_expiries_and_redis_
         let ran = new.dev.run(args);
         assert!(ran.code == code && ran.stderr.contains(words), "{args:?}: {} {}", ran.code, ran.stderr);
     }
-    assert!(old.dev.good(&["backup", "create", &place, "--all", "--verify"]).contains("read back"));
+    old.dev.good(&["backup", "create", &place, "--all"]);
     std::fs::write(format!("{place}/notes.txt"), "not ours").expect("written");
     assert!(undb(&["backup", "prune", &place, "--keep-last", "1", "--dry-run"]).text().contains(&id));
     assert_eq!(listed(&place).len(), 2);

@@ -13,6 +13,7 @@
 //! ```
 //! - **Invariants**:
 //!   - A backup names every object that it needs, and needs no other backup. It is whole when it has `done`, and not before.
+//!   - Before that, each of these objects has been read back: also those that it shares.
 //!   - The parts of a table cover its keys exactly once. Each is what one shard had of them at one moment.
 //!   - Nothing that was read is used before its checksum and its counts have been compared with what names it.
 //!   - A backup writes into its own folder only, and beside that names only what the backups in its head name. So an object that

@@ -22,6 +22,8 @@ pub enum Event {
     Moved(u64),
     /// One line.
     Said(String),
+    /// One line that is also for those who want no progress.
+    Warned(String),
 }
 
 /// The same for taking, verifying and restoring.
@@ -83,6 +85,10 @@ impl<'a> Pacer<'a> {
 
     pub fn say(&self, words: String) {
         (self.pace.listener)(Event::Said(words));
+    }
+
+    pub fn warn(&self, words: String) {
+        (self.pace.listener)(Event::Warned(words));
     }
 
     /// Asks the cluster until it answers, refuses, or has been tried for long enough. Object stores try again by themselves.

@@ -143,11 +143,17 @@ impl Place {
         }
     }
 
-    /// Into the folder of a backup. Gives the bytes of the file too.
+    /// Into the folder of a backup, and reads it back. Gives the bytes of the file too.
     pub(crate) async fn add(&self, backup: &str, body: Body) -> Result<(Link, u64)> {
         let link = Link { backup: backup.into(), sum: body.sum.clone() };
         let bytes = self.write(&object_path(&link), body).await?;
-        Ok((link, bytes))
+        match self.object(&link).await {
+            Err(error @ (Error::Damaged(_) | Error::Newer { .. })) => Err(Error::Storage {
+                place: self.name.clone(),
+                why: format!("what was just written does not read back: {error}"),
+            }),
+            read => read.map(|_| (link, bytes)),
+        }
     }
 
     /// Those that are gone already are no error.

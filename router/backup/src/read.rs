@@ -54,15 +54,6 @@ pub(crate) async fn chunks_in(place: &Place, parts: &[Part], range: &KeyRange) -
     Ok(found)
 }
 
-/// Its files are not read: that is what `verify` is for.
-pub(crate) async fn is_there(place: &Place, chunk: &Chunk) -> Result<bool> {
-    let has_base = place.has(&object_path(&chunk.base)).await?;
-    match &chunk.patch {
-        Some(patch) if has_base => place.has(&object_path(patch)).await,
-        _ => Ok(has_base),
-    }
-}
-
 /// The records of each of these, in order; a few are read ahead.
 pub(crate) fn records_of(place: &Place, chunks: Vec<Chunk>) -> impl Stream<Item = Result<Vec<BulkRecord>>> {
     stream::iter(chunks).map(move |chunk| records(place, chunk)).buffered(CHUNKS_MAX)

@@ -33,8 +33,8 @@ pub(crate) async fn verify_tables(
     }
     found.truncate(NAMED_MAX);
     Err(Error::Damaged(format!(
-        "backup {id} is damaged in {damaged} of {} tables: {}. Restore another one; a new one shares nothing with it if \
-         it is taken with --full",
+        "backup {id} is damaged in {damaged} of {} tables: {}. Restore another one, or the other tables with --table; \
+         a new backup does not inherit the damage",
         tables.len(),
         found.join("; ")
     )))

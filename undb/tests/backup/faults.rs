@@ -253,3 +253,44 @@ async fn a_table_beyond_its_quota_is_refused_before_anything_is_made() {
     world.table("again", json!({})).await;
     assert_eq!(world.restored(&place, &id, "again").await.len(), 40);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn neither_an_increment_nor_a_resumed_backup_builds_on_a_rotten_file() {
+    let (world, before, [_, second]) = two_backups().await;
+    for path in files(&before).await.iter().filter(|path| path.as_ref().contains("/objects/")) {
+        let mut bytes = before.get(path).await.expect("there").bytes().await.expect("read").to_vec();
+        // In its checksum.
+        bytes[20] ^= 1;
+        for resumes in [false, true] {
+            let (store, place) = copy_of(&before);
+            store.put(path, bytes.clone().into()).await.expect("written");
+            let taken = if resumes {
+                store.delete(&Path::from(format!("{second}/done"))).await.expect("deleted");
+                world.finish(&place, &second).await
+            } else {
+                world.back_up(&place, "t").await
+            };
+            let verified = verify(&place, &taken.expect("taken").id).await;
+            assert!(verified.is_ok(), "{path}, {resumes}: {verified:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_is_not_whole_in_a_place_that_does_not_give_back_what_it_took() {
+    let (world, (store, place)) = (World::start().await, memory());
+    world.filled("t", 1, 1).await;
+    let id = world.begin(&place, "t").await.expect("begun");
+    // Between the write of its only chunk and the answer.
+    let stepped = Stepped::new(&store, 5, Stop::Waits);
+    let slow = stepped.place();
+    let rot = async {
+        let chunk = files(&store).await.into_iter().find(|path| path.as_ref().contains("/objects/"));
+        store.put(&chunk.expect("written"), "rot".into()).await.expect("written");
+    };
+    let (taken, ()) = stepped.around(world.finish(&slow, &id), rot).await.expect("stopped");
+    assert!(matches!(&taken, Err(Error::Storage { why, .. }) if why.contains("read back")), "{taken:?}");
+    assert!(matches!(verify(&place, &id).await, Err(Error::Unfinished { .. })));
+    world.finish(&place, &id).await.expect("resumed");
+    verify(&place, &id).await.expect("good");
+}

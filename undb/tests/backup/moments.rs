@@ -121,7 +121,7 @@ async fn a_shard_whose_leader_dies_half_way_is_read_again_and_not_pieced_togethe
     };
     let pace = Pace { parallel: 1, listener: Arc::new(listener), ..Pace::default() };
     // Behind the empty table `default`, at the first chunks of this one.
-    let stepped = Stepped::new(&store, 12, Stop::Waits);
+    let stepped = Stepped::new(&store, 14, Stop::Waits);
     let slow: Place = stepped.place();
     let restart = async {
         let (dev, dir) = (world.dev, world.dir.path().join("data"));

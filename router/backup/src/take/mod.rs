@@ -179,13 +179,10 @@ impl Taking<'_> {
         Ok(TableDone { name: wanted.name.clone(), index, size, hash_tags: table.hash_tags() })
     }
 
-    /// By earlier calls. The keys of one that cannot be read, or lacks a file, are taken again.
+    /// By earlier calls. The keys of one that does not read back are taken again.
     async fn written_parts(&self, table: &TableHead) -> Result<Vec<Part>> {
         let look = |file: ObjectMeta| async move {
-            match self.written_part(&file).await {
-                Err(Error::Damaged(_)) => Ok(None),
-                other => other,
-            }
+            self.unless_damaged(self.written_part(&file).await).map(Option::flatten)
         };
         let files = self.place.files(&parts_path(&self.head.id, table.table_id));
         let parts: Vec<Option<Part>> = files.map_ok(look).try_buffered(READS_MAX).try_collect().await?;
@@ -196,9 +193,7 @@ impl Taking<'_> {
     async fn written_part(&self, file: &ObjectMeta) -> Result<Option<Part>> {
         let Some(part) = self.place.read_as::<Part>(&file.location).await? else { return Ok(None) };
         for chunk in read::chunks(self.place, &part).await? {
-            if !read::is_there(self.place, &chunk).await? {
-                return Ok(None);
-            }
+            read::records(self.place, chunk).await?;
         }
         Ok(Some(part))
     }
@@ -213,12 +208,13 @@ impl Taking<'_> {
         Ok(self.unless_damaged(self.place.object_as::<Index>(index).await)?.unwrap_or_default().parts)
     }
 
-    /// What is damaged in an earlier backup is only not shared.
+    /// What is damaged of earlier work is only not shared. A rotten version number looks like a newer one.
     fn unless_damaged<T>(&self, read: Result<T>) -> Result<Option<T>> {
         match read {
-            Err(Error::Damaged(what)) => {
-                self.pacer
-                    .say(format!("an earlier backup is damaged: {what}; these records are written anew"));
+            Err(what @ (Error::Damaged(_) | Error::Newer { .. })) => {
+                self.pacer.warn(format!(
+                    "{what}. These records are written anew; `undb backup verify` says which earlier backups are damaged"
+                ));
                 Ok(None)
             }
             other => other.map(Some),

@@ -59,7 +59,7 @@ impl<'a> Reading<'a> {
         if export.is_encrypted {
             let name = &self.wanted.name;
             self.warns.call_once(|| {
-                pacer.say(format!("table {name} is encrypted in its stores, and NOT in this backup"))
+                pacer.warn(format!("table {name} is encrypted in its stores, and NOT in this backup"))
             });
         }
         let (range, shard_id, moment_ms) = (export.range.clone(), export.shard_id, export.moment_ms);
@@ -85,7 +85,7 @@ impl<'a> Reading<'a> {
         let mut chunk = Chunk { first_key, last_key, size, sum: body.sum.clone(), ..Chunk::default() };
         let Taking { place, head, .. } = self.taking;
         if let Some(before) = before {
-            if before.sum == body.sum && read::is_there(place, before).await? {
+            if before.sum == body.sum && self.is_good(before).await? {
                 return Ok(Chunk { base: before.base.clone(), patch: before.patch.clone(), ..chunk });
             }
             if let Some(patch) = self.patch(before, &body).await? {
@@ -96,6 +96,12 @@ impl<'a> Reading<'a> {
         }
         (chunk.base, chunk.size.written_bytes) = place.add(&head.id, body).await?;
         Ok(chunk)
+    }
+
+    /// As a restore reads it. Else one rotten file would be in every backup from here on.
+    async fn is_good(&self, before: &Chunk) -> Result<bool> {
+        let records = read::records(self.taking.place, before.clone()).await;
+        Ok(self.taking.unless_damaged(records)?.is_some())
     }
 
     /// On the base of an earlier chunk; none: it is not worth it.

@@ -10,11 +10,12 @@ use undb_backup::{Place, Wanted};
 
 const EXAMPLES: &str = "\
 Examples:
-  undb backup create /mnt/backups --all --verify
+  undb backup create /mnt/backups --all
   undb backup create s3://bucket/undb --table orders --table users --rate 50Mi
   undb backup create /mnt/backups --resume ID       one that was cut off; its shards so far stay
 
 It reads all records, and writes what differs from the last backup of the table in that place.
+All that it writes or shares is read back before it is called whole.
 Each backup can be restored and deleted without any other. It is NOT encrypted.";
 
 /// Take a backup, or go on with one
@@ -35,9 +36,6 @@ pub struct Args {
     /// Share no file with earlier backups
     #[arg(long, conflicts_with = "resume")]
     full: bool,
-    /// Read all of it back at the end, as `undb backup verify` does
-    #[arg(long)]
-    verify: bool,
     #[command(flatten)]
     pace: pace::Flags,
     #[command(flatten)]
@@ -71,10 +69,6 @@ pub async fn run(args: Args) -> Outcome {
     ))?;
     if !done.gone.is_empty() {
         output::line(format!("deleted meanwhile, and not in it: {}", done.gone.join(", ")))?;
-    }
-    if args.verify {
-        undb_backup::verify(&place, &id, &args.pace.pace()).await?;
-        output::line(format!("backup {id} was read back, and is good"))?;
     }
     Ok(Exit::Ok)
 }

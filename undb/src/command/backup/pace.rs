@@ -23,7 +23,7 @@ pub struct Flags {
     /// Give up when a shard has failed for so long
     #[arg(long, default_value_t = 300, value_name = "SECONDS")]
     retry_for: u64,
-    /// Print no progress
+    /// Print no progress, only warnings
     #[arg(long)]
     quiet: bool,
 }
@@ -34,6 +34,7 @@ impl Flags {
         let (started, bytes, said) = (Instant::now(), AtomicU64::new(0), AtomicU64::new(0));
         let quiet = self.quiet;
         let listener = move |event: Event| match event {
+            Event::Warned(words) => output::note(format_args!("warning: {words}")),
             _ if quiet => {}
             Event::Said(words) => output::note(words),
             Event::Moved(more) => {
