@@ -55,7 +55,7 @@ pub const TABLE: &str = "\
 7   the condition of a write did not hold (kv cas, kv put --if-...); nothing was changed
 8   the write may or may not have happened; read before you decide
 9   not supported yet
-10  partly done: import rejected rows (they are in a file), apply failed for some objects
+10  partly done: import rejected rows (they are in a file), apply failed for some objects, a backup lacks tables
 11  this machine stands in the way: port in use, directory in use or of another cluster, a file
 12  data is damaged, a backup is not whole, or `inspect verify` found that it does not fit together
 13  status: the cluster answers, but something is not fine

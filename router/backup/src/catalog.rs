@@ -28,7 +28,7 @@ pub struct Backup {
 pub enum State {
     /// It runs, or was cut off.
     Unfinished(Head),
-    /// It has ended well.
+    /// It has ended. Its end names the tables that it lacks, if any.
     Whole(Head, Done),
     /// Its folder is left, for objects that others name.
     Deleted,
@@ -93,6 +93,7 @@ async fn read_state(place: &Place, id: &str) -> Result<Option<State>> {
 
 fn belongs(head: &Head, done: &Done) -> bool {
     let mut ended: Vec<&String> = done.tables.iter().map(|table| &table.name).chain(&done.gone).collect();
+    ended.extend(done.lacking.iter().map(|table| &table.name));
     ended.sort();
     done.id == head.id && ended.into_iter().eq(head.tables.iter().map(|table| &table.name))
 }
@@ -108,8 +109,8 @@ pub(crate) async fn find(place: &Place, id: &str) -> Result<(Head, Option<Done>)
     }
 }
 
-/// The same for one that must have ended.
-pub(crate) async fn find_whole(place: &Place, id: &str) -> Result<(Head, Done)> {
+/// The head and the end of a backup that must have ended.
+pub async fn find_whole(place: &Place, id: &str) -> Result<(Head, Done)> {
     let (head, done) = find(place, id).await?;
     Ok((head, done.ok_or_else(|| Error::Unfinished { id: id.into() })?))
 }

@@ -72,7 +72,7 @@ pub struct TableHead {
     pub parent: Option<Link>,
 }
 
-/// `ID/done`: a backup is whole.
+/// `ID/done`: a backup has ended, and the tables that it has are whole.
 #[derive(Clone, PartialEq, Message)]
 pub struct Done {
     /// As in its head.
@@ -87,6 +87,20 @@ pub struct Done {
     /// Tables of its head that were deleted before they had been read. Only of a backup of all.
     #[prost(string, repeated, tag = "4")]
     pub gone: Vec<String>,
+    /// Tables of its head that exist and could not be read: it is partial. Only of a backup of all.
+    #[prost(message, repeated, tag = "5")]
+    pub lacking: Vec<Lacking>,
+}
+
+/// A table that should be in a backup, and is not.
+#[derive(Clone, PartialEq, Message)]
+pub struct Lacking {
+    /// As in the head.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// What the cluster said last.
+    #[prost(string, tag = "2")]
+    pub why: String,
 }
 
 /// A table that is in a backup.

@@ -38,7 +38,7 @@ mod pace;
 mod place;
 mod read;
 
-pub use catalog::{Backup, State, list};
+pub use catalog::{Backup, State, find_whole, list};
 pub use error::Error;
 pub use pace::{Event, Pace};
 pub use place::Place;

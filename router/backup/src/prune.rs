@@ -10,7 +10,7 @@
 //! What an unreadable backup needs is unknown, so then nothing is removed.
 
 use crate::catalog::{self, Backup, READS_MAX, State};
-use crate::format::{Body, Index, Link, List};
+use crate::format::{Body, Head, Index, Link, List};
 use crate::place::{deleted_path, object_path, objects_path};
 use crate::{Error, Place, Policy, Result};
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use object_store::ObjectMeta;
 use object_store::path::Path;
 use prost::Message;
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use undb_runtime::Clock;
 
 /// By which the clock of a machine that takes backups may be ahead of this one.
@@ -39,12 +39,7 @@ pub struct Freed {
 /// missing: good ones must not go for them.
 pub async fn unwanted(place: &Place, policy: &Policy) -> Result<Vec<String>> {
     let mut backups = catalog::list(place).await?;
-    // One from a machine with a wrong clock would be the newest for years, and push out each that follows. It stays, uncounted.
-    let latest_ms = Clock::real().now_ms().saturating_add(AHEAD_MS_MAX);
-    let unwanted = policy.unwanted(backups.iter().filter_map(|backup| match &backup.state {
-        State::Whole(head, _) if head.begun_ms <= latest_ms => Some(head),
-        _ => None,
-    }));
+    let unwanted = not_kept(&backups, policy, Clock::real().now_ms());
     if unwanted.is_empty() {
         return Ok(Vec::new());
     }
@@ -63,6 +58,22 @@ pub async fn unwanted(place: &Place, policy: &Policy) -> Result<Vec<String>> {
             "{path} is missing, and a backup that would stay needs it; nothing was deleted. `undb backup verify` says which"
         ))),
     }
+}
+
+fn not_kept(backups: &[Backup], policy: &Policy, now_ms: u64) -> BTreeSet<String> {
+    // One from a machine with a wrong clock would be the newest for years, and push out each that follows. It stays, uncounted.
+    let latest_ms = now_ms.saturating_add(AHEAD_MS_MAX);
+    // By what they lack: those without a table must not push out the last that has it.
+    let mut alike: BTreeMap<Vec<&str>, Vec<&Head>> = BTreeMap::new();
+    for backup in backups {
+        if let State::Whole(head, done) = &backup.state
+            && head.begun_ms <= latest_ms
+        {
+            let lacking = done.lacking.iter().map(|table| table.name.as_str()).collect();
+            alike.entry(lacking).or_default().push(head);
+        }
+    }
+    alike.into_values().flat_map(|heads| policy.unwanted(heads)).collect()
 }
 
 /// Deletes what [`unwanted`] names. One that is not whole stays: it may be running.

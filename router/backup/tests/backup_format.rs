@@ -10,7 +10,7 @@ use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use undb_backup::chunk::{Cut, Cutter, records};
-use undb_backup::format::{Body, Done, Head, Part, TableHead, is_id, new_id};
+use undb_backup::format::{Body, Done, Head, Lacking, Part, TableHead, is_id, new_id};
 use undb_backup::patch::Patch;
 use undb_backup::{Error, Place, Policy, cover};
 use undb_sdk::BulkRecord;
@@ -202,4 +202,23 @@ async fn a_backup_from_a_machine_with_a_wrong_clock_does_not_push_out_the_newest
     let place = Place::of(store, "memory");
     let unwanted = undb_backup::unwanted(&place, &Policy::default()).await.expect("listed");
     assert_eq!(unwanted, [new_id(1000, 0)]);
+}
+
+#[tokio::test]
+async fn backups_that_lack_a_table_do_not_push_out_the_last_that_has_it() {
+    let store = Arc::new(InMemory::new());
+    for (begun_ms, lacks) in [(1000, 0), (2000, 1), (3000, 1)] {
+        let id = new_id(begun_ms, 0);
+        let tables = vec![TableHead { name: "t".into(), ..TableHead::default() }; lacks];
+        let lacking = vec![Lacking { name: "t".into(), why: "no leader".into() }; lacks];
+        let head = Body::of(&Head { id: id.clone(), begun_ms, is_of_all: true, tables, ..Head::default() });
+        let done = Body::of(&Done { id: id.clone(), lacking, ..Done::default() });
+        for (name, body) in [("head", head), ("done", done)] {
+            let path = Path::from(format!("{id}/{name}"));
+            store.put(&path, body.seal().expect("small").into()).await.expect("written");
+        }
+    }
+    let place = Place::of(store, "memory");
+    let unwanted = undb_backup::unwanted(&place, &Policy::default()).await.expect("listed");
+    assert_eq!(unwanted, [new_id(2000, 0)]);
 }

@@ -13,7 +13,7 @@ mod target;
 pub use fill::Tally;
 
 use crate::catalog::find_whole;
-use crate::format::{Done, Head, TableDone};
+use crate::format::{Done, Head, Lacking, TableDone};
 use crate::pace::Pacer;
 use crate::verify::verify_tables;
 use crate::{Error, Pace, Place, Result, read};
@@ -79,6 +79,13 @@ pub async fn restore(
 }
 
 fn chosen(done: &Done, wanted: &Restore) -> Result<Vec<TableDone>> {
+    if let Some(Lacking { name, why }) = done.lacking.iter().find(|table| wanted.tables.contains(&table.name))
+    {
+        return Err(Error::NotFound(format!(
+            "backup {} lacks table {name}, which could not be read ({why}); take an earlier one",
+            done.id
+        )));
+    }
     let has = |name: &String| done.tables.iter().any(|table| table.name == *name);
     if let Some(name) = wanted.tables.iter().find(|name| !has(name)) {
         return Err(Error::NotFound(format!(

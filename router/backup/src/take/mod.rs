@@ -6,7 +6,7 @@
 mod part;
 
 use crate::catalog::{self, READS_MAX, State};
-use crate::format::{Body, Done, Head, Index, Link, Part, Size, TableDone, TableHead, new_id};
+use crate::format::{Body, Done, Head, Index, Lacking, Link, Part, Size, TableDone, TableHead, new_id};
 use crate::pace::Pacer;
 use crate::place::{done_path, head_path, parts_path};
 use crate::{Error, Pace, Place, Result, cover, read};
@@ -16,7 +16,7 @@ use part::Reading;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use undb_runtime::Clock;
-use undb_sdk::{Client, ErrorCode};
+use undb_sdk::{Client, ErrorCode, Table};
 
 /// What is to be backed up.
 #[derive(Clone, Debug)]
@@ -66,6 +66,8 @@ pub async fn begin(client: &Client, place: &Place, wanted: &Wanted) -> Result<St
 }
 
 /// Makes a backup whole, from wherever it is. It may be called again, also while an earlier call still runs.
+///
+/// One of all tables also ends well without some that cannot be read: look at [`Done::lacking`].
 pub async fn finish(client: &Client, place: &Place, id: &str, pace: &Pace) -> Result<Done> {
     let head = match catalog::find(place, id).await? {
         (_, Some(done)) => return Ok(done),
@@ -76,16 +78,35 @@ pub async fn finish(client: &Client, place: &Place, id: &str, pace: &Pace) -> Re
         return Err(Error::Invalid(format!("backup {id} was begun in cluster {begun}, and this is {here}")));
     }
     let taking = Taking { client, place, head: &head, pacer: Pacer::new(pace) };
-    let tables = stream::iter(&head.tables).map(|table| taking.unless_gone(table));
-    let ended: Vec<Option<TableDone>> = tables.buffered(taking.pacer.parallel).try_collect().await?;
-    let gone = head.tables.iter().zip(&ended).filter(|(_, done)| done.is_none());
-    let gone = gone.map(|(table, _)| table.name.clone()).collect();
-    let tables = ended.into_iter().flatten().collect();
-    let done = Done { id: id.into(), ended_ms: Clock::real().now_ms(), tables, gone };
+    let tables = stream::iter(&head.tables).map(|table| taking.if_possible(table));
+    let ended: Vec<Ended> = tables.buffered(taking.pacer.parallel).try_collect().await?;
+    let done = end_of(&head, ended, Clock::real().now_ms())?;
     // IMPORTANT: the first end stays. A prune may have removed what only a second one names.
     place.write_once(&done_path(id), Body::of(&done)).await?;
     // Somebody may have deleted it meanwhile.
     Ok(catalog::find_whole(place, id).await?.1)
+}
+
+/// What has become of a table.
+enum Ended {
+    Taken(TableDone),
+    Gone,
+    Failed(undb_sdk::Error),
+}
+
+/// `ended` is in the order of the head. Where no table could be read the backup stays unfinished: an end would save nothing.
+fn end_of(head: &Head, ended: Vec<Ended>, ended_ms: u64) -> Result<Done> {
+    let has_any = ended.iter().any(|ended| matches!(ended, Ended::Taken(_)));
+    let mut done = Done { id: head.id.clone(), ended_ms, ..Done::default() };
+    for (TableHead { name, .. }, ended) in head.tables.iter().zip(ended) {
+        match ended {
+            Ended::Taken(table) => done.tables.push(table),
+            Ended::Gone => done.gone.push(name.clone()),
+            Ended::Failed(error) if !has_any => return Err(error.into()),
+            Ended::Failed(error) => done.lacking.push(Lacking { name: name.clone(), why: error.to_string() }),
+        }
+    }
+    Ok(done)
 }
 
 fn table_head(json: &str) -> Result<TableHead> {
@@ -132,19 +153,32 @@ struct Taking<'a> {
 }
 
 impl Taking<'_> {
-    /// None: the table was deleted, and the backup is of all that there are.
-    async fn unless_gone(&self, table: &TableHead) -> Result<Option<TableDone>> {
-        match self.table(table).await {
-            Err(Error::Cluster(error)) if error.code() == ErrorCode::TableNotFound && self.head.is_of_all => {
-                // A router may not have heard of it yet: only cluster control can say that it is gone.
-                if self.pacer.patiently(|| self.exists(table)).await? {
-                    return Err(error.into());
-                }
-                self.pacer.say(format!("table {} was deleted meanwhile, and is left out", table.name));
-                Ok(None)
-            }
-            other => other.map(Some),
+    /// A backup of all goes on without a table that is deleted, or cannot be read.
+    async fn if_possible(&self, table: &TableHead) -> Result<Ended> {
+        let error = match self.table(table).await {
+            Err(Error::Cluster(error)) if self.head.is_of_all => error,
+            other => return other.map(Ended::Taken),
+        };
+        // Only cluster control can say that it is gone. If that does not answer either, the backup stays to be resumed.
+        if self.pacer.patiently(|| self.exists(table)).await? {
+            self.pacer.warn(format!("table {} cannot be read: {error}", table.name));
+            return Ok(Ended::Failed(error));
         }
+        self.pacer.say(format!("table {} was deleted meanwhile, and is left out", table.name));
+        Ok(Ended::Gone)
+    }
+
+    async fn open(&self, wanted: &TableHead) -> Result<Table> {
+        let error = match self.client.table(&wanted.name).await {
+            Ok(table) => return Ok(table),
+            Err(error) => error,
+        };
+        // A router may not have heard of it yet.
+        if error.code() == ErrorCode::TableNotFound && self.exists(wanted).await? {
+            let message = format!("table {} has no route yet", wanted.name);
+            return Err(undb_sdk::Error::Unavailable { code: ErrorCode::Unavailable, message }.into());
+        }
+        Err(error.into())
     }
 
     async fn exists(&self, table: &TableHead) -> Result<bool> {
@@ -159,8 +193,7 @@ impl Taking<'_> {
     }
 
     async fn table(&self, wanted: &TableHead) -> Result<TableDone> {
-        let open = || async { self.client.table(&wanted.name).await.map_err(Error::from) };
-        let table = self.pacer.patiently(open).await?;
+        let table = self.pacer.patiently(|| self.open(wanted)).await?;
         let (mut parts, gaps) = cover::sort_out(self.written_parts(wanted).await?);
         let parent = match &wanted.parent {
             Some(index) => self.parent_parts(index).await?,

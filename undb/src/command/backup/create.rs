@@ -1,9 +1,9 @@
 //! `undb backup create`.
 
-use super::{pace, resumable};
+use super::{pace, report_lacking, resumable};
 use crate::bytes_text::{size, span};
 use crate::connect::Connect;
-use crate::exit::{Exit, Outcome};
+use crate::exit::Outcome;
 use crate::output;
 use std::time::Instant;
 use undb_backup::{Place, Wanted};
@@ -27,7 +27,7 @@ pub struct Args {
     /// This table; may be given several times
     #[arg(long, value_name = "NAME", group = "what")]
     table: Vec<String>,
-    /// Every table
+    /// Every table; one that cannot be read is left out and named, and the exit code is 10
     #[arg(long, group = "what")]
     all: bool,
     /// Go on with this backup, which was cut off
@@ -58,9 +58,9 @@ pub async fn run(args: Args) -> Outcome {
     let how = format!("`undb backup create {} --resume {id}` goes on", args.place);
     let done = undb_backup::finish(&client, &place, &id, &args.pace.pace()).await;
     let done = done.map_err(|error| resumable(error, &how))?;
-    let all = done.size();
+    let (all, state) = (done.size(), if done.lacking.is_empty() { "whole" } else { "PARTIAL" });
     output::line(format!(
-        "backup {id} is whole after {}: {} tables, {} records, {}; {} written",
+        "backup {id} is {state} after {}: {} tables, {} records, {}; {} written",
         span(started.elapsed().as_secs_f64()),
         done.tables.len(),
         all.records,
@@ -70,5 +70,5 @@ pub async fn run(args: Args) -> Outcome {
     if !done.gone.is_empty() {
         output::line(format!("deleted meanwhile, and not in it: {}", done.gone.join(", ")))?;
     }
-    Ok(Exit::Ok)
+    report_lacking(&done)
 }

@@ -1,6 +1,6 @@
 //! `undb backup list` and `undb backup verify`. Neither needs a cluster.
 
-use super::pace;
+use super::{pace, report_lacking};
 use crate::bytes_text::size;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
@@ -57,10 +57,11 @@ fn describe(Backup { id, state }: &Backup) -> Option<Value> {
         }
         State::Whole(head, done) => {
             let tables: Vec<&String> = done.tables.iter().map(|table| &table.name).collect();
-            let all = done.size();
+            let lacking: Vec<&String> = done.lacking.iter().map(|table| &table.name).collect();
+            let (all, state) = (done.size(), if lacking.is_empty() { "whole" } else { "partial" });
             json!({
-                "id": id, "state": "whole", "cluster": head.cluster_id, "begunAtMs": head.begun_ms, "endedAtMs": done.ended_ms,
-                "tables": tables, "records": all.records, "bytes": all.bytes, "writtenBytes": all.written_bytes,
+                "id": id, "state": state, "cluster": head.cluster_id, "begunAtMs": head.begun_ms, "endedAtMs": done.ended_ms,
+                "tables": tables, "lacking": lacking, "records": all.records, "bytes": all.bytes, "writtenBytes": all.written_bytes,
             })
         }
     })
@@ -100,6 +101,8 @@ pub async fn verify(args: VerifyArgs) -> Outcome {
                     all.records,
                     pace::speed(all.bytes, started)
                 ))?;
+                // Said, but no damage.
+                report_lacking(&done)?;
             }
             Err(error) => {
                 let failure = Failure::from(error);

@@ -8,7 +8,9 @@ mod look;
 mod pace;
 
 use crate::exit::{Exit, Failure, Outcome};
+use crate::output;
 use undb_backup::Error;
+use undb_backup::format::{Done, Lacking};
 use undb_sdk::ErrorCode;
 
 const EXAMPLES: &str = "\
@@ -67,6 +69,14 @@ impl From<Error> for Failure {
         };
         Failure::new(exit, error)
     }
+}
+
+/// Names the tables that could not be read for a backup.
+fn report_lacking(done: &Done) -> Outcome {
+    for Lacking { name, why } in &done.lacking {
+        output::line(format!("table {name} is NOT in it, since it could not be read: {why}"))?;
+    }
+    Ok(if done.lacking.is_empty() { Exit::Ok } else { Exit::Partial })
 }
 
 /// With how to go on, where that may help.

@@ -1,6 +1,6 @@
 //! `undb restore`.
 
-use super::{pace, resumable};
+use super::{pace, report_lacking, resumable};
 use crate::connect::Connect;
 use crate::exit::{Exit, Outcome};
 use crate::output;
@@ -59,6 +59,7 @@ pub struct Args {
 /// Restores.
 pub async fn run(args: Args) -> Outcome {
     let (place, started) = (Place::open(&args.place)?, Instant::now());
+    let (_, done) = undb_backup::find_whole(&place, &args.id).await?;
     let client = args.connect.client().await?;
     let wanted = Restore {
         tables: args.table,
@@ -81,5 +82,5 @@ pub async fn run(args: Args) -> Outcome {
     }
     let bytes = restored.iter().map(|table| table.tally.written_bytes).sum();
     output::line(format!("backup {} is restored: {}", args.id, pace::speed(bytes, started)))?;
-    Ok(Exit::Ok)
+    if wanted.tables.is_empty() { report_lacking(&done) } else { Ok(Exit::Ok) }
 }
