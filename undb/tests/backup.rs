@@ -161,6 +161,27 @@ async fn what_has_expired_since_is_left_out_and_a_table_that_goes_meanwhile_is_n
     assert!(tally.records() == 11 && world.content("later").await == world.content("t").await, "{tally:?}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_that_cannot_be_read_is_named_and_the_others_are_restored() {
+    let world = World::start().await;
+    let place = world.dir.path().join("backups").display().to_string();
+    world.filled("t", 1, 10).await;
+    // More copies than there are stores: it is never placed.
+    let spec = json!({"replication": {"factor": 5}});
+    let wide = json!({"apiVersion": "undb.io/v1alpha1", "kind": "Table", "metadata": {"name": "wide"}, "spec": spec});
+    world.client.admin().apply(wide.to_string(), false).await.expect("applied");
+    let ran = world.dev.run(&["backup", "create", &place, "--all", "--retry-for", "0", "--quiet"]);
+    assert!(ran.code == 10 && ran.stderr.contains("wide cannot be read"), "{} {}", ran.code, ran.stderr);
+    let backup = listed(&place).remove(0);
+    assert!(backup["state"] == "partial" && backup["lacking"] == json!(["wide"]), "{backup}");
+    let id = backup["id"].as_str().expect("an id");
+    world.dev.good(&["restore", &place, id, "--table", "t", "--as", "again"]);
+    assert!(world.content("again").await == world.content("t").await);
+    let ran = world.dev.run(&["restore", &place, id, "--table", "wide"]);
+    assert!(ran.code == 5 && ran.stderr.contains("lacks table wide"), "{} {}", ran.code, ran.stderr);
+    assert_eq!(world.dev.run(&["restore", &place, id, "--resume"]).code, 10);
+}
+
 /// Written by the first build that took backups: a full one of `default`, deleted since, and an increment. It must never change.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_of_format_version_1_is_restored_for_ever() {

@@ -128,7 +128,8 @@ async fn a_backup_that_is_deleted_while_it_runs_never_says_that_it_is_whole() {
     let id = [world.begin(&place, "t").await.expect("begun")];
     undb_backup::prune(&place, &Policy::default()).await.expect("pruned");
     assert_eq!(ids(&place).await, id, "no policy takes one that may be running");
-    let stepped = Stepped::new(&store, 6, Stop::Waits);
+    // Before its first write, so that all it writes reads back.
+    let stepped = Stepped::new(&store, 4, Stop::Waits);
     let slow = stepped.place();
     let ended = stepped.around(world.finish(&slow, &id[0]), undb_backup::delete(&place, &id)).await;
     assert!(matches!(ended, Some((Err(_), Ok(_)))), "{ended:?}");
