@@ -47,11 +47,12 @@ async fn all_tables_go_into_another_cluster_with_their_specs_expiries_and_redis_
     assert_eq!(new.object("timed").await.expect("made")["spec"]["ttlSeconds"], 86_400);
     assert!(redis(&new, &["HGET", "{user}:1", "name"]).contains("Ada"));
 
-    let refusals: [(&[&str], i32, &str); 4] = [
+    let refusals: [(&[&str], i32, &str); 5] = [
         (&["restore", &place, &id], 6, "overwrites nothing"),
         (&["restore", &place, &id, "--as", "one"], 6, "say which with --table"),
         (&["restore", &place, "latest"], 5, "undb backup list"),
         (&["backup", "create", &place, "--table", "none"], 5, "no table none"),
+        (&["backup", "create", "s3:/bucket/undb", "--all"], 6, "write s3://BUCKET"),
     ];
     for (args, code, words) in refusals {
         let ran = new.dev.run(args);

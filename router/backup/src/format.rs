@@ -4,6 +4,8 @@
 //! every file   "UNDBBACK" | version u32 LE | length of the body u32 LE | SHA-256 of the body | zstd(body)
 //! body         one of the messages below (protobuf), the records of a chunk (chunk.rs), or a patch (patch.rs)
 //! ```
+//! Only `ID/deleted` is empty: that it is there is all it says.
+//!
 //! Fields may be added that a reader can do without. Anything else needs a new version: above all a new [`Link`], since a prune that
 //! overlooks one deletes what it names.
 

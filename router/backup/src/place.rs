@@ -11,7 +11,7 @@ use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload};
 use prost::Message;
 use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
@@ -29,6 +29,7 @@ impl Place {
     pub fn open(name: &str) -> Result<Place> {
         let refused = |why: &dyn std::fmt::Display| Error::Invalid(format!("{name}: {why}"));
         let Some((scheme, rest)) = name.split_once("://") else {
+            check_is_no_url(name)?;
             if !std::path::Path::new(name).is_dir() {
                 return Err(Error::NotFound(format!("{name} is no directory")));
             }
@@ -54,6 +55,7 @@ impl Place {
     /// The same, and a directory is made if it is not there: for its owner alone, since it will hold every record.
     pub fn create(name: &str) -> Result<Place> {
         if !name.contains("://") {
+            check_is_no_url(name)?;
             make_directory(name.as_ref())
                 .map_err(|error| Error::Storage { place: name.into(), why: error.to_string() })?;
         }
@@ -133,6 +135,11 @@ impl Place {
         Ok(bytes)
     }
 
+    /// An empty file. It needs no block, so backups can be deleted from a disk that is full.
+    pub(crate) async fn mark(&self, path: &Path) -> Result<()> {
+        self.store.put(path, PutPayload::new()).await.map(drop).map_err(|error| self.failed(&error))
+    }
+
     /// A file that is there stays as it is.
     pub(crate) async fn write_once(&self, path: &Path, body: Body) -> Result<()> {
         let file = on_thread(move || body.seal()).await?;
@@ -169,7 +176,28 @@ impl Place {
     }
 
     fn failed(&self, error: &object_store::Error) -> Error {
-        Error::Storage { place: self.name.clone(), why: error.to_string() }
+        let said = error.to_string();
+        // The library's words are all there is to go by: most of its errors are of one kind.
+        let next = if said.contains("169.254.169.254") {
+            "; no credentials are set, so this machine's role was asked for: `undb backup --help` names the variables"
+        } else if self.name.contains("://") {
+            "; check the bucket's name, and the settings that `undb backup --help` names"
+        } else if said.contains("No space left") {
+            "; `undb backup prune` and `undb backup delete` make room"
+        } else {
+            ""
+        };
+        Error::Storage { place: self.name.clone(), why: format!("{said}{next}") }
+    }
+}
+
+/// With a slash too few, a backup that is believed to be elsewhere would lie in a new directory of this machine.
+fn check_is_no_url(name: &str) -> Result<()> {
+    match name.split_once(':').or_else(|| name.split_once("//")) {
+        Some((scheme @ ("s3" | "gs" | "az"), _)) => Err(Error::Invalid(format!(
+            "{name}: write {scheme}://BUCKET/PREFIX, or ./{name} if a directory is meant"
+        ))),
+        _ => Ok(()),
     }
 }
 

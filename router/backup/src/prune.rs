@@ -10,10 +10,9 @@
 //! What an unreadable backup needs is unknown, so then nothing is removed.
 
 use crate::catalog::{self, Backup, READS_MAX, State};
-use crate::format::{Body, Head, Index, Link, List};
+use crate::format::{Head, Index, Link, List};
 use crate::place::{deleted_path, object_path, objects_path};
 use crate::{Error, Place, Policy, Result};
-use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::ObjectMeta;
 use object_store::path::Path;
@@ -92,7 +91,7 @@ pub async fn delete(place: &Place, ids: &[String]) -> Result<Freed> {
 
 async fn remove(place: &Place, ids: Vec<String>) -> Result<Freed> {
     for id in &ids {
-        place.write(&deleted_path(id), Body::new(Bytes::new())).await?;
+        place.mark(&deleted_path(id)).await?;
     }
     // IMPORTANT: after the marks.
     let backups = catalog::list(place).await?;

@@ -51,7 +51,10 @@ pub async fn run(args: Args) -> Outcome {
             let place = Place::create(&args.place)?;
             let wanted = Wanted { tables: args.table, is_full: args.full, ..Wanted::default() };
             let id = undb_backup::begin(&client, &place, &wanted).await?;
-            output::note(format_args!("backup {id} has begun"));
+            let name = &args.place;
+            output::note(format_args!(
+                "backup {id} has begun; if it is cut off, `undb backup create {name} --resume {id}` goes on"
+            ));
             (place, id)
         }
     };

@@ -3,7 +3,7 @@
 use crate::bytes_text::size;
 use crate::exit::{Exit, Outcome};
 use crate::output;
-use undb_backup::{Freed, Place, Policy};
+use undb_backup::{Backup, Freed, Place, Policy, State};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -56,7 +56,17 @@ pub async fn prune(args: PruneArgs) -> Outcome {
         weekly: args.keep_weekly.unwrap_or(0),
     };
     if !args.dry_run {
-        return report(&undb_backup::prune(&place, &policy).await?);
+        let freed = undb_backup::prune(&place, &policy).await?;
+        // Else each run that was killed would keep its files, and those of the backup before it, unnoticed.
+        for Backup { id, state } in undb_backup::list(&place).await? {
+            if matches!(state, State::Unfinished(_)) {
+                let name = &args.place;
+                output::note(format_args!(
+                    "backup {id} is unfinished and stays; unless it runs, `undb backup delete {name} {id}` frees its room"
+                ));
+            }
+        }
+        return report(&freed);
     }
     let ids = undb_backup::unwanted(&place, &policy).await?;
     ids.iter().try_for_each(|id| output::line(format!("backup {id} would be deleted")))?;

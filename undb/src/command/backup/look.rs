@@ -37,6 +37,12 @@ pub struct VerifyArgs {
 pub async fn list(args: ListArgs) -> Outcome {
     let backups = undb_backup::list(&Place::open(&args.place)?).await?;
     let shown: Vec<Value> = backups.iter().filter_map(describe).collect();
+    if shown.is_empty() {
+        output::note(format_args!(
+            "{} has no backups; give the place as `undb backup create` got it",
+            args.place
+        ));
+    }
     if args.json {
         shown.iter().try_for_each(|backup| output::line(backup.to_string()))?;
         return Ok(Exit::Ok);

@@ -25,6 +25,7 @@ Examples:
 A PLACE is a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. Object
 stores take their settings from the environment: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY,
 AWS_REGION, AWS_ENDPOINT, AWS_ALLOW_HTTP; GOOGLE_SERVICE_ACCOUNT; AZURE_STORAGE_ACCOUNT_NAME, ...
+Profiles in ~/.aws are not read.
 
 Each shard is read as of one moment; different shards have different ones.
 A backup is NOT encrypted, also where the stores are: who can read the place can read every record.";
