@@ -264,7 +264,6 @@ impl RouteTable {
     }
 
     /// All shards in key order.
-    #[cfg(test)]
     pub fn shards(&self) -> &[Arc<ShardRoute>] {
         &self.shards
     }
