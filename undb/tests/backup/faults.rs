@@ -195,27 +195,36 @@ async fn a_restore_that_is_cut_off_at_any_step_goes_on_only_when_told_to() {
     world.filled("t", 2, 50).await;
     let (id, content) = (world.back_up(&place, "t").await.expect("taken").id, world.content("t").await);
     let pace = undb_backup::Pace { parallel: 1, ..Default::default() };
-    let mut half_way = 0;
-    for at in 0.. {
+    // The records that the table had then; none: there is no such step.
+    let cut_off = async |at: u64| {
         let (name, stepped) = (format!("at-{at}"), Stepped::new(&store, at, Stop::Fails));
         let wanted = Restore { shards: Some(3), skips_verify: true, ..named(&name) };
         if Box::pin(undb_backup::restore(&world.client, &stepped.place(), &id, &wanted, &pace)).await.is_ok()
         {
             assert!(!stepped.was_reached() && world.content(&name).await == content);
-            break;
+            return None;
         }
-        let there =
-            if world.object(&name).await.is_some() { world.content(&name).await.len() } else { continue };
+        if world.object(&name).await.is_none() {
+            return Some(0);
+        }
+        let there = world.content(&name).await.len();
         if there > 0 {
             let again = world.restore(&place, &id, &wanted).await;
             assert!(matches!(again, Err(Error::Occupied { .. })), "step {at}: {again:?}");
-            half_way += 1;
         }
         let restored =
             world.restore(&place, &id, &Restore { resumes: true, ..wanted }).await.expect("resumed");
         assert_eq!(restored[0].tally.found, there as u64, "step {at}");
         assert!(world.content(&name).await == content, "step {at}");
+        Some(there)
+    };
+    // Several at once: the first load of a new table waits for seconds.
+    let mut found = Vec::new();
+    while !found.contains(&None) {
+        let steps = (found.len() as u64..).take(6);
+        found.extend(futures::future::join_all(steps.map(&cut_off)).await);
     }
+    let half_way = found.into_iter().flatten().filter(|there| *there > 0).count();
     assert!(half_way >= 2, "{half_way}");
 }
 

@@ -82,7 +82,7 @@ async fn a_backup_during_splits_and_merges_has_every_row_exactly_once() {
     put(&table, 0..120, 0, 100).await;
     let (content, pace) = (world.content("t").await, Pace { parallel: 1, ..Pace::default() });
     let (first, mut new) = (world.shards("t").await, None::<String>);
-    let mut shapes = 0;
+    let mut backups = Vec::new();
     // At every third step the middle shard is split, or merged again.
     for at in (0..).step_by(3) {
         let (store, place) = copy_of(&empty);
@@ -100,10 +100,16 @@ async fn a_backup_during_splits_and_merges_has_every_row_exactly_once() {
         new = world.shards("t").await.into_iter().find(|id| !first.contains(id));
         taken.expect("taken");
         assert_eq!(verify(&place, &id).await.expect("good").size().records, 120, "step {at}");
-        assert!(world.restored(&place, &id, &format!("at-{at}")).await == content, "step {at}");
-        shapes += 1;
+        backups.push((place, id, format!("at-{at}")));
     }
-    assert!(shapes >= 6, "{shapes}");
+    assert!(backups.len() >= 6, "{}", backups.len());
+    // Several at once: the first load of a new table waits for seconds.
+    for backups in backups.chunks(6) {
+        let restores = backups.iter().map(|(place, id, name)| world.restored(place, id, name));
+        for (restored, (_, _, name)) in futures::future::join_all(restores).await.iter().zip(backups) {
+            assert!(*restored == content, "{name}");
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

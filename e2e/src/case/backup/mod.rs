@@ -106,11 +106,12 @@ impl Case {
         {
             return Err(Failure::Found(format!("a backup that was killed is not refused: {cut_off}")));
         }
-        // Slow enough to be under way for a part of what follows.
+        self.split_last(&endpoint, table).await?;
+        // Slow enough to be under way when the store dies.
         let rate = (3 * self.bytes / SLOW_SECONDS).to_string();
         let resume = ["--resume", id, "--rate", &rate, "--endpoint", &endpoint];
         let (increment, ()) =
-            tokio::try_join!(self.take(&self.directory, &resume, before), self.disturb(cluster, table))?;
+            tokio::try_join!(self.take(&self.directory, &resume, before), kill_a_store(cluster))?;
         Ok([full, full_s3, increment, increment_s3])
     }
 
@@ -126,26 +127,21 @@ impl Case {
         }
     }
 
-    /// Splits the last shard, then kills a store and starts it again.
-    async fn disturb(&self, cluster: &mut Cluster, table: &Table) -> Result<(), Failure> {
-        let endpoint = cluster.endpoint().to_owned();
+    async fn split_last(&self, endpoint: &str, table: &Table) -> Result<(), Failure> {
         let shards = self
             .tool
-            .run(&["get", "shards", "--table", table.name(), "-o", "json", "--endpoint", &endpoint])
+            .run(&["get", "shards", "--table", table.name(), "-o", "json", "--endpoint", endpoint])
             .await?;
         let shards: Value = serde_json::from_str(&shards).unwrap_or_default();
         let last = shards["items"][SHARDS as usize - 1]["metadata"]["name"].as_str().unwrap_or_default();
         let began = Instant::now();
-        while let Err(failure) = self.tool.run(&["split", "shard", last, "--endpoint", &endpoint]).await {
+        while let Err(failure) = self.tool.run(&["split", "shard", last, "--endpoint", endpoint]).await {
             if began.elapsed() > PATIENCE {
                 return Err(failure);
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        let store = cluster.processes().iter_mut().find(|process| process.name.starts_with("store"));
-        store.expect("it has three").kill();
-        cluster.wait_ready().await?;
-        say(CASE, format_args!("shard {last} was split, and a store killed"));
+        say(CASE, format_args!("a backup was killed, and shard {last} split before it goes on"));
         Ok(())
     }
 
@@ -209,4 +205,13 @@ impl Case {
     fn mb_per_s(&self, began: Instant) -> f64 {
         self.bytes as f64 / 1e6 / began.elapsed().as_secs_f64()
     }
+}
+
+/// In a moment, and starts it again.
+async fn kill_a_store(cluster: &mut Cluster) -> Result<(), Failure> {
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let store = cluster.processes().iter_mut().find(|process| process.name.starts_with("store"));
+    store.expect("it has three").kill();
+    say(CASE, "a store was killed");
+    Ok(cluster.wait_ready().await?)
 }
