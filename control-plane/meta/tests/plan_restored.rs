@@ -79,6 +79,8 @@ fn good_round(run: &mut Run) {
             Action::PutShard { record } => {
                 _ = run.try_apply(Op::PutShards(v1::PutShards { shards: vec![record] }))
             }
+            Action::Balance(op) => _ = run.try_apply(Op::Balance(op)),
+            Action::PlaceReplicas { ref record, .. } if !run.state.shards().any(|now| now == record) => {}
             _ => run.execute(task),
         }
     }

@@ -22,6 +22,8 @@ const MAKE_RECORDS_POSTGRES: &str = "CREATE TABLE IF NOT EXISTS undb_records (ki
     incarnation BIGINT NOT NULL, spec TEXT NOT NULL, body BYTEA NOT NULL, PRIMARY KEY (kind, name))";
 const MAKE_RECORDS_SQLITE: &str = "CREATE TABLE IF NOT EXISTS undb_records (kind TEXT NOT NULL, name TEXT NOT NULL, \
     incarnation BIGINT NOT NULL, spec TEXT NOT NULL, body BLOB NOT NULL, PRIMARY KEY (kind, name))";
+/// Else the log says at each connection that the tables exist.
+const QUIET_POSTGRES: &str = "SET client_min_messages = warning";
 /// A writer that stands still in the middle must not keep the head from its successor.
 const LET_GO_POSTGRES: &str = "SET LOCAL idle_in_transaction_session_timeout = '30s'";
 /// Takes an empty database, and in any case locks the head until the transaction ends.
@@ -144,7 +146,8 @@ impl Database {
 
     async fn make_tables(&self, connection: &mut AnyConnection) -> Result<(), ColdError> {
         let records = if self.is_postgres() { MAKE_RECORDS_POSTGRES } else { MAKE_RECORDS_SQLITE };
-        for statement in [MAKE_HEAD, records] {
+        let quiet = self.is_postgres().then_some(QUIET_POSTGRES);
+        for statement in quiet.into_iter().chain([MAKE_HEAD, records]) {
             within(sqlx::query(statement).execute(&mut *connection)).await?;
         }
         Ok(())
