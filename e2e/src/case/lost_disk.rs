@@ -74,19 +74,19 @@ fn named<'a>(cluster: &'a mut Cluster, name: &str) -> Result<&'a mut crate::harn
     found.ok_or_else(|| Failure::Found(format!("the cluster has no process {name}")))
 }
 
-fn kill(cluster: &mut Cluster, name: &str) -> Result<(), Failure> {
+pub(super) fn kill(cluster: &mut Cluster, name: &str) -> Result<(), Failure> {
     named(cluster, name)?.kill();
     Ok(())
 }
 
-fn start(cluster: &mut Cluster, name: &str) -> Result<(), Failure> {
+pub(super) fn start(cluster: &mut Cluster, name: &str) -> Result<(), Failure> {
     Ok(named(cluster, name)?.start()?)
 }
 
-fn lose_disk(cluster: &mut Cluster, name: &str) -> Result<(), Failure> {
+pub(super) fn lose_disk(cluster: &mut Cluster, name: &str) -> Result<(), Failure> {
     kill(cluster, name)?;
     let dir = cluster.dir().join(name);
-    Ok(std::fs::remove_dir_all(dir).map_err(HarnessError::io("removing a store's directory"))?)
+    Ok(std::fs::remove_dir_all(dir).map_err(HarnessError::io("removing a directory"))?)
 }
 
 fn key(n: u64) -> String {

@@ -4,6 +4,7 @@
 //! Control, router, access, the other stores and the clients run throughout. In the end one more store is stopped, so that
 //! quorums need the copies that were made again, and everything that was ever acknowledged is read back.
 
+use super::lost_disk::{kill, lose_disk, start};
 use super::{Failure, Run, say};
 use crate::harness::{Cluster, HarnessError, PASSWORD, Postgres, Role, Shape, apply, binary, wait_for_table};
 use futures::future::join_all;
@@ -91,9 +92,7 @@ async fn lose_and_recover(cluster: &mut Cluster, load: &Load) -> Result<(Duratio
     let lost = Instant::now();
     let step = |what: &str| say(CASE, format_args!("{:>6.1} s  {what}", lost.elapsed().as_secs_f64()));
     for name in MEMBERS.into_iter().chain([LOST_STORE]) {
-        kill(cluster, name)?;
-        std::fs::remove_dir_all(cluster.dir().join(name))
-            .map_err(HarnessError::io("removing a directory"))?;
+        lose_disk(cluster, name)?;
     }
     step("the disks of all metadata members and of one store are gone");
     load.goes_on().await?;
@@ -211,20 +210,6 @@ async fn undb(args: &[&str]) -> Result<String, Failure> {
 
 fn expect(holds: bool, otherwise: &str) -> Result<(), Failure> {
     if holds { Ok(()) } else { Err(Failure::Found(otherwise.into())) }
-}
-
-fn named<'a>(cluster: &'a mut Cluster, name: &str) -> Result<&'a mut crate::harness::Process, Failure> {
-    let found = cluster.processes().iter_mut().find(|process| process.name == name);
-    found.ok_or_else(|| Failure::Found(format!("the cluster has no process {name}")))
-}
-
-fn kill(cluster: &mut Cluster, name: &str) -> Result<(), Failure> {
-    named(cluster, name)?.kill();
-    Ok(())
-}
-
-fn start(cluster: &mut Cluster, name: &str) -> Result<(), Failure> {
-    Ok(named(cluster, name)?.start()?)
 }
 
 /// Keys that are written once, by their number, each to the table that the number says.

@@ -117,8 +117,10 @@ fn all_is_lost(mut cluster: Cluster, away: impl Fn(), back: impl Fn()) {
     std::fs::remove_file(cluster.roles.file("router")).expect("its file");
     ["meta-1", "router"].into_iter().for_each(|name| cluster.roles.start(name));
     ["users", "unknown"].into_iter().for_each(|table| cluster.assert_has_its_key(table));
+    // As long as its lease lasts, control may still answer by the metadata of before.
+    let is_marked = |ran: &Ran| ran.text().contains("undb.io/review");
+    cluster.until(|cluster| cluster.run(&["get", "table", "unknown", "-o", "json"]), is_marked);
     assert!(cluster.good(&["get", "table", "users", "-o", "json"]).contains("77Mi"));
-    assert!(cluster.good(&["get", "table", "unknown", "-o", "json"]).contains("undb.io/review"));
     cluster.until(|cluster| cluster.run(&["status"]), |ran| ran.text().contains("table burnt has 1 holes"));
 
     // The gate would see nothing on it.

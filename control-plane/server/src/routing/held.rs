@@ -102,7 +102,8 @@ pub(super) async fn probe(routing: Routing, credentials: Credentials) {
             crate::count_intercepted("router", held.doubt.rule);
             let (table, rule) =
                 (now.routes.get(&key).map(|route| route.name.clone()), held.doubt.rule.name());
-            tracing::error!(table, rule, "route update held; metadata and stores disagree");
+            // No error: after a start of everything no leader is known and no store answers yet, and that passes by itself.
+            tracing::warn!(table, rule, "route update held; stores have not borne it out");
         }
     }
 }
