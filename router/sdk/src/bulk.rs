@@ -58,15 +58,7 @@ impl Table {
             let address = routes.address(replica.store_id).unwrap_or_default();
             let channel = rpc::auth_channel(address, self.core.credentials.clone());
             let channel = channel.map_err(|e| again(replica.store_id, &e.to_string()))?;
-            let header = v1::Header {
-                cluster_id: discovery.cluster_id.clone(),
-                incarnation: discovery.incarnation,
-                table_id: routes.table_id,
-                shard_id: shard.id,
-                epoch: Some(shard.epoch.into()),
-                store_id: replica.store_id,
-                ..Default::default()
-            };
+            let header = discovery.header(routes.table_id, shard.id, shard.epoch.into(), replica.store_id);
             Ok((header, BulkClient::new(channel)))
         };
         let replicas = shard.replicas.iter().map(replica).collect::<Result<_>>()?;

@@ -71,14 +71,8 @@ impl Table {
         let shard = routes.locate(&wanted.start);
         let store = shard.leader_store().ok_or_else(|| again(format!("shard {} has no leader", shard.id)))?;
         let header = v1::Header {
-            cluster_id: discovery.cluster_id.clone(),
-            incarnation: discovery.incarnation,
-            table_id: routes.table_id,
-            shard_id: shard.id,
-            epoch: Some(shard.epoch.into()),
-            store_id: store,
             tenant: self.core.options.tenant.clone(),
-            ..Default::default()
+            ..discovery.header(routes.table_id, shard.id, shard.epoch.into(), store)
         };
         let range = wanted.intersect(&shard.range);
         let request = v1::ExportRequest { header: Some(header), range: Some(range.clone().into()) };

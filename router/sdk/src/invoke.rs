@@ -306,18 +306,11 @@ impl Call<'_> {
         let whole = attempt_timeout(self.core.options.timeouts.attempt, bytes, timeouts);
         let timeout = whole.min(left());
         let discovery = self.core.discovery.load();
+        // The deadline is set when it goes.
         let header = v1::Header {
-            cluster_id: discovery.cluster_id.clone(),
-            incarnation: discovery.incarnation,
-            table_id: routes.table_id,
-            shard_id: shard.id,
-            epoch: Some(shard.epoch.into()),
-            store_id: store,
-            // Set when it goes.
-            deadline_ms: 0,
             tenant: self.core.options.tenant.clone(),
             request_id: self.ticket.filter(|_| matches!(op, kv_request::Op::Write(_))).map(|t| t.id),
-            traceparent: String::new(),
+            ..discovery.header(routes.table_id, shard.id, shard.epoch.into(), store)
         };
         let request = v1::KvRequest { id: 0, header: Some(header), op: Some(op) };
         let result = session.call(request, turn.is_some(), timeout).await;

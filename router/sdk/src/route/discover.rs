@@ -20,6 +20,22 @@ pub(crate) struct Discovery {
     pub routers: Vec<String>,
 }
 
+impl Discovery {
+    /// What a store checks of every call to a shard.
+    pub fn header(&self, table_id: u64, shard_id: u64, epoch: v1::Epoch, store_id: u64) -> v1::Header {
+        let (cluster_id, incarnation) = (self.cluster_id.clone(), self.incarnation);
+        v1::Header {
+            cluster_id,
+            incarnation,
+            table_id,
+            shard_id,
+            epoch: Some(epoch),
+            store_id,
+            ..Default::default()
+        }
+    }
+}
+
 impl From<&v1::DiscoverResponse> for Discovery {
     fn from(r: &v1::DiscoverResponse) -> Self {
         Self { cluster_id: r.cluster_id.clone(), incarnation: r.incarnation, routers: r.routers.clone() }
