@@ -113,26 +113,31 @@ fn outcome(seed: u64) -> (Option<String>, bool) {
     let is_midway = copy.shards().any(is_reshaping);
     go_on(&mut run, 40);
     restore(&mut run, copy);
-    for round in 0..80 {
-        match round {
-            ..20 => some_store_comes_or_goes(&mut run),
-            _ => run.world.stores.values_mut().for_each(|store| store.up = true),
+    (wrong_after(&mut run, 20, 80, |_| true), is_midway)
+}
+
+/// What is wrong during or after so many rounds, in the first of which stores come and go. Only shards that `may_serve` count.
+fn wrong_after(run: &mut Run, restless: u32, rounds: u32, may_serve: impl Fn(u64) -> bool) -> Option<String> {
+    for round in 0..rounds {
+        if round < restless {
+            some_store_comes_or_goes(run);
+        } else {
+            run.world.stores.values_mut().for_each(|store| store.up = true);
         }
-        good_round(&mut run);
+        good_round(run);
         if run.world.has_two_owners() {
-            return (Some("a key is served twice".into()), is_midway);
+            return Some("a key is served twice".into());
         }
     }
     let is_served = |shard: &v1::Shard| {
-        let group = run.world.groups.get(&shard.shard_id);
+        let group = run.world.groups.get(&shard.shard_id).filter(|_| may_serve(shard.shard_id));
         group.is_some_and(|g| g.shard == *shard && g.leader != 0)
             && !run.world.frozen.contains(&shard.shard_id)
     };
-    let unserved = shards(&run).into_iter().find(|shard| !is_served(shard));
-    let wrong = (run.world.violations.first().cloned())
+    let unserved = shards(run).into_iter().find(|shard| !is_served(shard));
+    (run.world.violations.first().cloned())
         .or(run.state.shards().any(is_reshaping).then(|| "a change is planned for ever".into()))
-        .or(unserved.map(|shard| format!("shard {} is not served as metadata has it", shard.shard_id)));
-    (wrong, is_midway)
+        .or(unserved.map(|shard| format!("shard {} is not served as metadata has it", shard.shard_id)))
 }
 
 /// More of them: `UNDB_RESTORES=20000`.

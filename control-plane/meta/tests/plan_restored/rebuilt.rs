@@ -1,12 +1,14 @@
 //! All metadata is lost, and rebuilt from a cold backup, routers' files and the stores, any of which may be stale or missing.
 
-use super::{bad_round, begin, begin_some_change, cluster, good_round, shards, some_store_comes_or_goes};
+use super::{
+    bad_round, begin, begin_some_change, cluster, good_round, shards, some_store_comes_or_goes, wrong_after,
+};
 use crate::world::run::Run;
 use rand::Rng;
 use undb_meta::cold::{self, Backup, Head, Rows};
 use undb_meta::plan::Observations;
 use undb_meta::rebuild::{Sources, holes_and_copies, rebuild};
-use undb_meta::{State, TABLE_RETENTION_MS, era, is_reshaping};
+use undb_meta::{State, TABLE_RETENTION_MS, era};
 use undb_proto::v1::reshape_shard::Step;
 use undb_proto::v1::{self, TableState, meta_command::Op};
 
@@ -330,26 +332,7 @@ fn outcome(seed: u64) -> (Option<String>, Vec<String>) {
     let mirrors = Vec::from_iter((!seed.is_multiple_of(3)).then(|| mirror(&stale)));
     let found = Sources { mirrors, ..sources(&run, backup(&stale)) };
     let (kinds, groups) = (recover(&mut run, &found), Vec::from_iter(run.world.groups.keys().copied()));
-    for round in 0..120 {
-        match round {
-            ..30 => some_store_comes_or_goes(&mut run),
-            _ => run.world.stores.values_mut().for_each(|store| store.up = true),
-        }
-        good_round(&mut run);
-        if run.world.has_two_owners() {
-            return (Some("a key is served twice".into()), kinds);
-        }
-    }
-    let is_served = |shard: &v1::Shard| {
-        let group = run.world.groups.get(&shard.shard_id).filter(|_| groups.contains(&shard.shard_id));
-        group.is_some_and(|g| g.shard == *shard && g.leader != 0)
-            && !run.world.frozen.contains(&shard.shard_id)
-    };
-    let unserved = shards(&run).into_iter().find(|shard| !is_served(shard));
-    let wrong = (run.world.violations.first().cloned())
-        .or(run.state.shards().any(is_reshaping).then(|| "a change is planned for ever".into()))
-        .or(unserved.map(|shard| format!("shard {} is not served as metadata has it", shard.shard_id)));
-    (wrong, kinds)
+    (wrong_after(&mut run, 30, 120, |shard_id| groups.contains(&shard_id)), kinds)
 }
 
 /// More of them: `UNDB_RESTORES=20000`.
