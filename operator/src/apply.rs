@@ -59,6 +59,12 @@ pub async fn apply_if_changed<K: Object>(ctx: &Ctx, object: K, existing: Option<
     Ok(())
 }
 
+/// The same, for an object that has not been read yet.
+pub async fn keep<K: Object>(ctx: &Ctx, object: K) -> Result<()> {
+    let existing = api::<K>(ctx, &namespace(&object)?).get_opt(&object.name_any()).await?;
+    apply_if_changed(ctx, object, existing.as_ref()).await
+}
+
 /// The object with the hash of its content, and whether `existing` has another one.
 pub fn stamped<K: Object>(mut object: K, existing: Option<&K>) -> (K, bool) {
     let wanted = hash(&object);

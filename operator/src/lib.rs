@@ -37,6 +37,7 @@ pub mod driver;
 pub mod elector;
 pub mod error;
 pub mod fence;
+pub mod finalizer;
 pub mod gate;
 pub mod migration;
 pub mod permit;

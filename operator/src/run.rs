@@ -16,8 +16,8 @@ use crate::error::{Error, Result};
 use crate::migration::Migrations;
 use crate::router::Routers;
 use crate::store_cluster::StoreClusters;
-use crate::table::{self, Tables};
-use crate::{client, driver, telemetry, webhook};
+use crate::table::Tables;
+use crate::{client, driver, finalizer, telemetry, webhook};
 use k8s_openapi::api::coordination::v1::Lease;
 use kube::{Api, Client, Config, CustomResourceExt};
 use std::future::Future;
@@ -109,12 +109,18 @@ pub async fn run(options: Run) -> Result<End, Failure> {
         return ended;
     }
     shutdown.begin();
-    let released = tokio::time::timeout(RELEASE, table::release(&ctx)).await;
+    let released = tokio::time::timeout(RELEASE, release(&ctx)).await;
     if !matches!(released, Ok(Ok(()))) {
-        tracing::warn!(?released, "finalizers of tables not looked at");
+        tracing::warn!(?released, "finalizers not looked at");
     }
     tasks.join().await.map_err(|failure| Failure::Task(failure.to_string()))?;
     ended
+}
+
+/// Of each kind with a finalizer: see [`finalizer::release`].
+async fn release(ctx: &Ctx) -> Result<()> {
+    finalizer::release::<k8s::Table>(ctx).await?;
+    Ok(())
 }
 
 fn serve_webhook(

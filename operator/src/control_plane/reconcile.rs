@@ -7,7 +7,7 @@ use super::replace::{self, Replace};
 use super::roll::{self, Answers, Member, Step};
 use super::status::{self, Pass};
 use super::{ControlPlanes, build, classes};
-use crate::apply::{self, Object, api, apply_if_changed, owner_reference};
+use crate::apply::{self, Object, api, apply_if_changed, keep, owner_reference};
 use crate::certs;
 use crate::conditions;
 use crate::config;
@@ -338,11 +338,6 @@ async fn around(ctx: &Ctx, parent: &ControlPlane, desired: &Desired) -> Result<(
         keep(ctx, object).await?;
     }
     Ok(())
-}
-
-async fn keep<K: Object>(ctx: &Ctx, object: K) -> Result<()> {
-    let existing = api::<K>(ctx, &apply::namespace(&object)?).get_opt(&object.name_any()).await?;
-    apply_if_changed(ctx, object, existing.as_ref()).await
 }
 
 async fn ask(ctx: &Ctx, subject: &Subject<ControlPlane>, desired: &Desired) -> Asked {

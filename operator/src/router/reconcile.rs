@@ -2,7 +2,7 @@
 
 use super::Routers;
 use super::build::{self, Desired};
-use crate::apply::{self, Object, api, apply_if_changed, owner_reference};
+use crate::apply::{self, api, apply_if_changed, keep, owner_reference};
 use crate::conditions::Condition;
 use crate::config;
 use crate::ctx::{Ctx, Settings};
@@ -152,11 +152,6 @@ fn part(seen: &Seen<'_, Routers>, role: Role, existing: Option<&Deployment>, is_
     // What a paused one has is as it should be for now.
     found.is_done &= router.spec.paused || !apply::stamped(wanted.clone(), existing).1;
     Ok(Part { role, config, wanted, existing: existing.cloned(), is_due, progress: found })
-}
-
-async fn keep<K: Object>(ctx: &Ctx, object: K) -> Result<()> {
-    let existing = api::<K>(ctx, &apply::namespace(&object)?).get_opt(&object.name_any()).await?;
-    apply_if_changed(ctx, object, existing.as_ref()).await
 }
 
 async fn apply_part(ctx: &Ctx, seen: &Seen<'_, Routers>, part: &Part) -> Result<()> {

@@ -4,8 +4,6 @@
 //! here: finalizer -> apply -> status from the control plane
 //! gone: delete there (Retain: it can be brought back for seven days; Delete: at once) -> finalizer off
 //! ```
-//! The finalizer never keeps anybody waiting for a control plane that goes as well: with its
-//! ControlPlane, or with the namespace.
 //!
 //! Where to look: what a pass does -> `reconcile`; where it belongs -> `place`; passes that are left out -> `quiet`;
 //! words -> `status`.
@@ -18,7 +16,6 @@ mod status;
 mod tests;
 
 pub use quiet::Quiet;
-pub use reconcile::release;
 
 /// Keeps a Table until the control plane has been told that it goes.
 pub const FINALIZER: &str = "undb.io/table";

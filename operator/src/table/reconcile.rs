@@ -4,36 +4,25 @@ use super::place;
 use super::quiet::Note;
 use super::status::{self, Shown};
 use super::{FINALIZER, Tables};
-use crate::apply::api;
 use crate::conditions;
 use crate::control::ControlApi;
 use crate::ctx::{Ctx, Settings};
 use crate::driver::{Acted, Reconcile, Seen, Subject, Watched};
 use crate::error::{Error, Result};
-use crate::read::{self, Named, Newer};
+use crate::finalizer::{self, Fate, Finalized, is_held};
+use crate::read::{Named, Newer};
 use crate::scope::Scope;
-use k8s_openapi::api::core::v1::Namespace;
-use kube::api::{Patch, PatchParams};
+use kube::ResourceExt;
 use kube::runtime::events::EventType;
-use kube::runtime::reflector::ObjectRef;
-use kube::runtime::watcher;
-use kube::{Api, ResourceExt};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use undb_sdk::ErrorCode;
-use undb_spec::k8s::{ControlPlane, Table, TableSpec, TableStatus};
+use undb_spec::k8s::{Table, TableSpec, TableStatus};
 use undb_spec::{ControlPlaneRef, DeletionPolicy};
 
-/// What is next.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
-    /// It is made, and kept, as it is written here. `hold`: it gets its finalizer first.
-    Keep { hold: bool },
-    /// The control plane is told that it goes, and how; then its finalizer is taken off.
-    Delete { now: bool },
-    /// There is no control plane to be told, or none for long.
-    LetGo,
+impl Finalized for Table {
+    const FINALIZER: &'static str = FINALIZER;
 }
 
 impl Reconcile for Tables {
@@ -41,9 +30,8 @@ impl Reconcile for Tables {
     type Status = TableStatus;
     /// As the control plane takes it.
     type Desired = String;
-    /// Whether its namespace goes.
-    type Observed = bool;
-    type Plan = Step;
+    type Observed = Fate;
+    type Plan = Fate;
     /// What the control plane shows of it.
     type Done = Option<Shown>;
 
@@ -54,18 +42,7 @@ impl Reconcile for Tables {
     const KNOWN_BY_CONTROL_PLANE: &'static [&'static str] = &["Ready", "FullyReplicated"];
 
     fn watch(controller: Watched<Table>, scope: &Scope) -> Watched<Table> {
-        let known = controller.store();
-        // Only what goes: a control plane's own changes would wake every table at once.
-        let of_control_plane = move |parent: Named<ControlPlane>| {
-            let here = known.state();
-            let is_leaving = parent.metadata.deletion_timestamp.is_some();
-            let waiting = here.iter().filter(|table| {
-                table.namespace() == parent.namespace()
-                    && (is_leaving || table.metadata.deletion_timestamp.is_some())
-            });
-            waiting.map(|table| ObjectRef::from_obj(table.as_ref())).collect::<Vec<_>>()
-        };
-        controller.watches(scope.named::<ControlPlane>(), watcher::Config::default(), of_control_plane)
+        finalizer::watch(controller, scope)
     }
 
     fn control_plane_ref(table: &Table) -> Option<Option<&ControlPlaneRef>> {
@@ -89,39 +66,28 @@ impl Reconcile for Tables {
         Ok(object_json(&subject.object, subject.newer.clone()))
     }
 
-    async fn observe(ctx: &Ctx, subject: &Subject<Table>, _: &String) -> Result<bool> {
-        let is_kept = is_held(&subject.object) && subject.object.metadata.deletion_timestamp.is_none();
-        Ok(!is_kept && is_terminating(ctx, &subject.namespace).await?)
+    async fn observe(ctx: &Ctx, subject: &Subject<Table>, _: &String) -> Result<Fate> {
+        finalizer::fate(ctx, subject).await
     }
 
-    fn plan(seen: &Seen<'_, Self>) -> Result<Step> {
-        let (table, is_namespace_leaving) = (&seen.subject.object, *seen.observed);
-        let control_plane = seen.subject.control_plane.as_ref();
-        let is_alone = control_plane.is_none_or(|found| found.metadata.deletion_timestamp.is_some());
-        Ok(match table.metadata.deletion_timestamp {
-            // A finalizer that nobody takes off would hold up what goes anyway.
-            None => Step::Keep { hold: !is_held(table) && !is_alone && !is_namespace_leaving },
-            Some(_) if is_alone || is_namespace_leaving => Step::LetGo,
-            Some(_) => Step::Delete { now: table.spec.deletion_policy == DeletionPolicy::Delete },
-        })
+    fn plan(seen: &Seen<'_, Self>) -> Result<Fate> {
+        Ok(*seen.observed)
     }
 
     fn first(seen: &Seen<'_, Self>, status: &mut TableStatus) {
         status.last_place = place::agreed(&seen.subject.object).cloned();
-        if let Ok(Step::Delete { now }) = Self::plan(seen) {
+        if *seen.observed == Fate::Delete {
+            let now = goes_at_once(&seen.subject.object);
             status::leaving(leaving(now), status, seen.subject.object.metadata.generation, seen.now_ms);
         }
     }
 
-    async fn act(ctx: &Ctx, seen: &Seen<'_, Self>, step: &Step) -> Result<Acted<Option<Shown>>> {
+    async fn act(ctx: &Ctx, seen: &Seen<'_, Self>, fate: &Fate) -> Result<Acted<Option<Shown>>> {
         let Subject { object: table, namespace, name, .. } = seen.subject;
-        match step {
-            Step::Keep { hold } => {
+        match fate {
+            Fate::Keep { hold } => {
                 if *hold {
-                    // Before the control plane has it: deleted in between, it would leave its data for ever.
-                    let mut finalizers = table.finalizers().to_vec();
-                    finalizers.push(FINALIZER.into());
-                    set_finalizers(ctx, namespace, table, &finalizers).await?;
+                    finalizer::hold(ctx, table).await?;
                 }
                 let control =
                     ctx.control.connect(namespace, &seen.subject.control_plane()?.name_any()).await?;
@@ -129,7 +95,8 @@ impl Reconcile for Tables {
                 note_if_quiet(ctx, seen, control, shown.as_ref());
                 Ok(Acted::new(shown))
             }
-            Step::Delete { now } => {
+            Fate::Delete => {
+                let now = goes_at_once(table);
                 let control_plane = seen.subject.control_plane()?.name_any();
                 let control = ctx.control.connect(namespace, &control_plane).await?;
                 let known = table.status.as_ref().and_then(|status| status.table_id);
@@ -137,9 +104,9 @@ impl Reconcile for Tables {
                 // IMPORTANT: only the table that this object became. One of the same name may have been made by
                 // `undb apply`, and the object refused; it must outlive the object.
                 if found.is_some() && found == known {
-                    match control.delete("table", name, *now).await {
+                    match control.delete("table", name, now).await {
                         Err(error) if !is_no_table(&error) => return Err(error),
-                        _ => ctx.event(table, EventType::Normal, "Deleted", leaving(*now)).await,
+                        _ => ctx.event(table, EventType::Normal, "Deleted", leaving(now)).await,
                     }
                 } else if found.is_some() {
                     let note = format!(
@@ -147,22 +114,22 @@ impl Reconcile for Tables {
                     );
                     ctx.event(table, EventType::Warning, "TableKept", note).await;
                 }
-                let_go(ctx, namespace, table).await?;
+                finalizer::let_go(ctx, table).await?;
                 Ok(Acted { is_gone: true, ..Acted::new(None) })
             }
-            Step::LetGo => {
-                let_go(ctx, namespace, table).await?;
+            Fate::LetGo => {
+                finalizer::let_go(ctx, table).await?;
                 Ok(Acted { is_gone: true, ..Acted::new(None) })
             }
         }
     }
 
-    fn status(seen: &Seen<'_, Self>, _: &Step, acted: &Acted<Option<Shown>>, status: &mut TableStatus) {
+    fn status(seen: &Seen<'_, Self>, _: &Fate, acted: &Acted<Option<Shown>>, status: &mut TableStatus) {
         let generation = seen.subject.object.metadata.generation;
         status::of_table(acted.done.as_ref(), status, generation, seen.now_ms);
     }
 
-    fn is_settled(_: &Seen<'_, Self>, _: &Step, _: &Acted<Option<Shown>>, status: &TableStatus) -> bool {
+    fn is_settled(_: &Seen<'_, Self>, _: &Fate, _: &Acted<Option<Shown>>, status: &TableStatus) -> bool {
         is_whole(status)
     }
 }
@@ -187,8 +154,8 @@ fn note_if_quiet(ctx: &Ctx, seen: &Seen<'_, Tables>, control: Arc<dyn ControlApi
     }
 }
 
-fn is_held(table: &impl ResourceExt) -> bool {
-    table.finalizers().iter().any(|finalizer| finalizer == FINALIZER)
+fn goes_at_once(table: &Table) -> bool {
+    table.spec.deletion_policy == DeletionPolicy::Delete
 }
 
 fn leaving(now: bool) -> &'static str {
@@ -253,56 +220,4 @@ async fn shown_by(control: &dyn ControlApi, name: &str) -> Result<Option<Shown>>
 
 fn is_no_table(error: &Error) -> bool {
     matches!(error, Error::Control(error) if error.code() == ErrorCode::TableNotFound)
-}
-
-async fn let_go(ctx: &Ctx, namespace: &str, table: &impl ResourceExt) -> Result<()> {
-    // Its status was written since it was read, which is another version.
-    let api: Api<Named<Table>> = Api::namespaced(ctx.client.clone(), namespace);
-    let now = api.get_opt(&table.name_any()).await?;
-    let Some(table) = now.filter(|now| now.uid() == table.uid()) else { return Ok(()) };
-    let others: Vec<String> = table.finalizers().iter().filter(|f| *f != FINALIZER).cloned().collect();
-    match set_finalizers(ctx, namespace, &table, &others).await {
-        Err(error) if error.is_not_found() => Ok(()),
-        outcome => outcome,
-    }
-}
-
-/// At the end of this process: when its own namespace goes, Pods go first and Tables after them, and nobody
-/// would be there to let them go.
-pub async fn release(ctx: &Ctx) -> Result<()> {
-    let namespace = &ctx.settings.namespace;
-    if !is_terminating(ctx, namespace).await? {
-        return Ok(());
-    }
-    for table in read::named::<Table>(ctx, namespace).await?.iter().filter(|table| is_held(*table)) {
-        let_go(ctx, namespace, table).await?;
-    }
-    Ok(())
-}
-
-/// With the version that was read, so that a finalizer of somebody else is not lost.
-async fn set_finalizers(
-    ctx: &Ctx,
-    namespace: &str,
-    table: &impl ResourceExt,
-    finalizers: &[String],
-) -> Result<()> {
-    let body = json!({"metadata": {
-        "uid": table.uid(),
-        "resourceVersion": table.resource_version(),
-        "finalizers": finalizers,
-    }});
-    let api = api::<Table>(ctx, namespace);
-    api.patch(&table.name_any(), &PatchParams::default(), &Patch::Merge(&body)).await?;
-    Ok(())
-}
-
-/// A namespace that goes takes its control plane with it. One that cannot be read is taken to stay.
-async fn is_terminating(ctx: &Ctx, namespace: &str) -> Result<bool> {
-    let namespaces: Api<Namespace> = Api::all(ctx.client.clone());
-    match namespaces.get_opt(namespace).await.map_err(Error::from) {
-        Ok(found) => Ok(found.is_none_or(|found| found.metadata.deletion_timestamp.is_some())),
-        Err(error) if error.code() == Some(403) => Ok(false),
-        Err(error) => Err(error),
-    }
 }

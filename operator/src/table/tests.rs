@@ -179,7 +179,7 @@ async fn a_namespace_that_terminates_is_not_kept_waiting() {
 async fn an_operator_that_ends_with_its_namespace_lets_the_tables_go_and_takes_none_again() {
     let world = world(json!({}));
     world.pass().await.expect("a pass");
-    super::release(&world.ctx).await.expect("nothing to do");
+    crate::finalizer::release::<Table>(&world.ctx).await.expect("nothing to do");
     let held = |table: Table| table.metadata.finalizers.unwrap_or_default().contains(&FINALIZER.to_string());
     assert!(world.table().is_some_and(held), "the namespace stays");
     world.server.put(
@@ -187,7 +187,7 @@ async fn an_operator_that_ends_with_its_namespace_lets_the_tables_go_and_takes_n
         json!({"apiVersion": "v1", "kind": "Namespace",
                "metadata": {"name": NS, "deletionTimestamp": "2026-01-01T00:00:00Z"}}),
     );
-    super::release(&world.ctx).await.expect("released");
+    crate::finalizer::release::<Table>(&world.ctx).await.expect("released");
     assert!(!world.table().is_some_and(held));
     world.pass().await.expect("a pass");
     assert!(!world.table().is_some_and(held), "not taken again");
