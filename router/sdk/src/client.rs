@@ -117,7 +117,11 @@ impl Core {
         let deadline = Instant::now() + self.options.timeouts.connect;
         let mut round = 0;
         let route = loop {
-            let error = match resolve(self, name, None).await {
+            // Many who ask for a large route share the router's line. Were each to give up after the same time and ask again,
+            // none would ever get it.
+            let longest = std::time::Duration::from_secs(1 << (2 * u32::min(round, 3)));
+            let patience = move || longest.min(deadline.saturating_duration_since(Instant::now()));
+            let error = match resolve(self, name, None, patience).await {
                 Ok(Resolved::Route(route)) => break route,
                 Ok(Resolved::Absent) => Error::TableNotFound { table: name.to_owned() },
                 Ok(Resolved::Same) => Error::invalid("a router says not modified to one who knows nothing"),

@@ -6,6 +6,7 @@ pub mod framing;
 mod halves;
 mod leader;
 mod serve;
+pub mod spliced;
 mod unfinished;
 
 pub use channel::{AuthChannel, auth_channel, channel, channel_over};

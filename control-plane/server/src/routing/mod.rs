@@ -13,6 +13,7 @@
 
 mod build;
 mod config;
+mod encoded;
 mod held;
 mod last_good;
 mod leaders;
@@ -33,6 +34,7 @@ use std::sync::Arc;
 use tonic::service::interceptor::InterceptedService;
 use undb_proto::v1::router_server::RouterServer;
 use undb_runtime::Shutdown;
+use undb_runtime::rpc::spliced::Splicing;
 use undb_runtime::rpc::{MESSAGE_BYTES_MAX, Routes};
 
 /// Starts routing on its own listener.
@@ -56,6 +58,7 @@ struct Inner {
     meta: MetaClient,
     leaders: Leaders,
     publisher: Publisher,
+    encoded: encoded::Encoded,
     tasks: undb_runtime::Tasks,
 }
 
@@ -69,6 +72,7 @@ pub(crate) async fn open(config: Config, shell: &Shell, meta: MetaClient) -> Res
     let routing = Routing(Arc::new(Inner {
         leaders: Leaders::default(),
         publisher,
+        encoded: Default::default(),
         meta,
         config,
         tasks: shell.tasks.clone(),
@@ -94,5 +98,5 @@ pub(crate) fn add_to(routes: Routes, routing: &Routing, shell: &Shell) -> Routes
     let service = RouterServer::new(routing.clone())
         .max_decoding_message_size(QUESTION_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    routes.add_service(InterceptedService::new(service, shell.check.clone()))
+    routes.add_service(InterceptedService::new(Splicing(service), shell.check.clone()))
 }

@@ -1,13 +1,16 @@
 //! What clients ask.
 
 use super::Routing;
+use super::encoded::IN_RESOLVE;
 use super::subscriber::Subscriber;
+use futures::stream;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
 use undb_runtime::listen::Peer;
+use undb_runtime::rpc::spliced::{Spliced, respond};
 
 /// Subscriptions of one connection. A client has one.
 const SUBSCRIPTIONS_MAX: usize = 4;
@@ -37,18 +40,25 @@ impl v1::router_server::Router for Routing {
             Some(error) => Err(error),
             None => routes.find(&request.table),
         };
+        let mut encoded = None;
         let response = match found {
             Ok(route) if request.known.is_some() && request.known == route.version => {
                 v1::ResolveResponse { not_modified: true, ..Default::default() }
             }
-            Ok(route) => v1::ResolveResponse { route: Some(routes.as_sent(&route)), ..Default::default() },
+            Ok(route) => {
+                encoded = Some(self.0.encoded.of(&routes, &route));
+                v1::ResolveResponse::default()
+            }
             Err(error) => v1::ResolveResponse { error: Some(error), ..Default::default() },
         };
         let (cluster_id, incarnation) = (routes.cluster_id, routes.incarnation);
-        Ok(Response::new(v1::ResolveResponse { cluster_id, incarnation, ..response }))
+        let response = v1::ResolveResponse { cluster_id, incarnation, ..response };
+        let Some(route) = encoded else { return Ok(Response::new(response)) };
+        let whole = Spliced::with_field(&response, IN_RESOLVE, route);
+        Ok(respond(response, stream::iter([Ok(whole)])))
     }
 
-    type SubscribeStream = ReceiverStream<Result<v1::RouteUpdate, Status>>;
+    type SubscribeStream = stream::Empty<Result<v1::RouteUpdate, Status>>;
 
     async fn subscribe(
         &self,
@@ -68,7 +78,7 @@ impl v1::router_server::Router for Routing {
             subscriber.run(request.into_inner()).await;
             drop(place);
         });
-        Ok(Response::new(ReceiverStream::new(receiver)))
+        Ok(respond(stream::empty(), ReceiverStream::new(receiver)))
     }
 
     /// A hint that a route is old. Nothing is taken over from it: whoever may read one table may call this, and a

@@ -5,6 +5,7 @@
 
 use super::Routing;
 use super::build::delta;
+use super::encoded::IN_UPDATE;
 use super::publish::{Published, key};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,8 +15,9 @@ use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 use undb_proto::v1::{self, ErrorCode, route_update::Update};
 use undb_proto::wire_error;
+use undb_runtime::rpc::spliced::Spliced;
 
-type Updates = mpsc::Sender<Result<v1::RouteUpdate, Status>>;
+type Updates = mpsc::Sender<Result<Spliced, Status>>;
 
 static SUBSCRIBERS: AtomicUsize = AtomicUsize::new(0);
 /// Names of tables that all subscribers have given.
@@ -165,7 +167,14 @@ impl Subscriber {
             let has = self.tables.get(&name).cloned().unwrap_or(Has::Nothing);
             let (update, next) = match now.find(&name) {
                 Ok(route) => match due(&now, &has, &route) {
-                    Some(update) => (update, Has::Sent(route, now.stale)),
+                    Some(Due::Delta(delta)) => (Update::Delta(delta), Has::Sent(route, now.stale)),
+                    Some(Due::Whole) => {
+                        if !self.send_whole(&now, &route).await {
+                            return false;
+                        }
+                        self.tables.insert(name, Has::Sent(route, now.stale));
+                        continue;
+                    }
                     None => {
                         self.tables.insert(name, Has::Sent(route, now.stale));
                         continue;
@@ -211,30 +220,41 @@ impl Subscriber {
             Update::Error(_) => "error",
         };
         metrics::counter!("undb_router_updates_total", "kind" => kind).increment(1);
+        let message = Spliced::plain(&v1::RouteUpdate { update: Some(update), table });
+        self.updates.send(Ok(message)).await.is_ok()
+    }
+
+    async fn send_whole(&self, now: &Published, route: &Arc<v1::TableRoute>) -> bool {
+        metrics::counter!("undb_router_updates_total", "kind" => "snapshot").increment(1);
+        let rest = v1::RouteUpdate { update: None, table: route.name.clone() };
+        let message = Spliced::with_field(&rest, IN_UPDATE, self.routing.0.encoded.of(now, route));
         // Whoever asks for whole routes again and again, and does not read, is sent none while one waits.
-        let places = if matches!(update, Update::Snapshot(_)) { self.updates.max_capacity() } else { 1 };
-        let Ok(mut places) = self.updates.reserve_many(places).await else { return false };
+        let Ok(mut places) = self.updates.reserve_many(self.updates.max_capacity()).await else {
+            return false;
+        };
         if let Some(place) = places.next() {
-            place.send(Ok(v1::RouteUpdate { update: Some(update), table }));
+            place.send(Ok(message));
         }
         true
     }
 }
 
+enum Due {
+    Whole,
+    Delta(v1::RouteDelta),
+}
+
 /// What brings a subscriber from what it has to `route`; `None`: nothing.
-fn due(now: &Published, has: &Has, route: &Arc<v1::TableRoute>) -> Option<Update> {
+fn due(now: &Published, has: &Has, route: &Arc<v1::TableRoute>) -> Option<Due> {
     match has {
         // While an update is held, the route gets new addresses under its old version.
         Has::Version(known) if Some(*known) == route.version && !now.held.contains_key(&key(&route.name)) => {
             None
         }
         Has::Sent(sent, _) if sent.version == route.version => {
-            (sent.digest != route.digest).then(|| Update::Snapshot(now.as_sent(route)))
+            (sent.digest != route.digest).then_some(Due::Whole)
         }
-        Has::Sent(sent, _) => Some(match delta(sent, route) {
-            Some(delta) => Update::Delta(delta),
-            None => Update::Snapshot(now.as_sent(route)),
-        }),
-        Has::Version(_) | Has::Nothing | Has::Error(_) => Some(Update::Snapshot(now.as_sent(route))),
+        Has::Sent(sent, _) => Some(delta(sent, route).map_or(Due::Whole, Due::Delta)),
+        Has::Version(_) | Has::Nothing | Has::Error(_) => Some(Due::Whole),
     }
 }

@@ -80,7 +80,7 @@ async fn discover_at(endpoint: &str, credentials: &Credentials) -> Result<v1::Di
         rpc::auth_channel(endpoint, credentials.clone()).map_err(|e| Error::invalid(e.to_string()))?;
     let mut client = AccessClient::new(channel);
     let asked = client.discover(v1::DiscoverRequest::default());
-    let response = within(asked).await?.into_inner();
+    let response = within(ASK_TIMEOUT, asked).await?.into_inner();
     if let Some(error) = &response.error {
         return Err(Error::from_wire(error));
     }
@@ -101,18 +101,28 @@ pub(crate) enum Resolved {
 }
 
 /// A table's route if it is newer than `known`. Asks the routers one after the other; when none answers,
-/// finds out anew who they are and tries once more.
-pub(crate) async fn resolve(core: &Core, table: &str, known: Option<(u32, u64)>) -> Result<Resolved> {
-    match resolve_at(core, table, known).await {
+/// finds out anew who they are and tries once more. Each is waited for as long as `patience` says, and a second at least.
+pub(crate) async fn resolve(
+    core: &Core,
+    table: &str,
+    known: Option<(u32, u64)>,
+    patience: impl Fn() -> Duration + Copy,
+) -> Result<Resolved> {
+    match resolve_at(core, table, known, patience).await {
         Err(error) if error.kind() == undb_proto::ErrorKind::Retry => {
             core.rediscover(Instant::now() + ASK_TIMEOUT).await?;
-            resolve_at(core, table, known).await
+            resolve_at(core, table, known, patience).await
         }
         other => other,
     }
 }
 
-async fn resolve_at(core: &Core, table: &str, known: Option<(u32, u64)>) -> Result<Resolved> {
+async fn resolve_at(
+    core: &Core,
+    table: &str,
+    known: Option<(u32, u64)>,
+    patience: impl Fn() -> Duration + Copy,
+) -> Result<Resolved> {
     let discovery = core.discovery.load_full();
     let request = v1::ResolveRequest {
         cluster_id: discovery.cluster_id.clone(),
@@ -131,7 +141,10 @@ async fn resolve_at(core: &Core, table: &str, known: Option<(u32, u64)>) -> Resu
             }
         };
         let mut client = RouterClient::new(channel).max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
-        match within(client.resolve(request.clone())).await.map(|r| r.into_inner()) {
+        match within(patience().max(ASK_TIMEOUT), client.resolve(request.clone()))
+            .await
+            .map(|r| r.into_inner())
+        {
             Ok(v1::ResolveResponse { error: Some(error), .. }) if error.rule() == v1::Rule::EmptiesTable => {
                 return Ok(Resolved::Absent);
             }
@@ -165,11 +178,12 @@ pub(crate) fn table_error(error: &v1::Error, table: &str) -> Error {
     }
 }
 
-async fn within<T>(call: impl Future<Output = Result<T, tonic::Status>>) -> Result<T> {
-    match tokio::time::timeout(ASK_TIMEOUT, call).await {
+async fn within<T>(patience: Duration, call: impl Future<Output = Result<T, tonic::Status>>) -> Result<T> {
+    match tokio::time::timeout(patience, call).await {
         Ok(result) => result.map_err(|status| Error::from_status(&status)),
         Err(_) => {
-            Err(Error::Unavailable { code: ErrorCode::Unavailable, message: "no answer in 1 s".into() })
+            let message = format!("no answer in {} s", patience.as_secs());
+            Err(Error::Unavailable { code: ErrorCode::Unavailable, message })
         }
     }
 }

@@ -232,7 +232,7 @@ impl LiveRoute {
             let spread = 0.5 + rand::random::<f64>();
             tokio::time::sleep_until(ended + REFRESH_INTERVAL.mul_f64(spread)).await;
         }
-        match resolve(core, &self.name, Some(self.current().version)).await {
+        match resolve(core, &self.name, Some(self.current().version), Duration::default).await {
             Ok(Resolved::Route(route)) => {
                 if let Err(refused) = self.take_snapshot(route, core) {
                     tracing::debug!(table = self.name, %refused, "route not taken");
