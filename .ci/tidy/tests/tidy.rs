@@ -69,7 +69,7 @@ fn libraries_stay_where_the_architecture_puts_them() {
         ("tokio-rustls", &["undb-runtime", "undb-e2e"]),
         ("rcgen", &["undb-operator", "undb-e2e"]),
         ("aes", &["undb-vfs"]),
-        ("ring", &["undb-vfs", "undb-backup"]),
+        ("ring", &["undb-vfs", "undb-backup", "undb-access"]),
         ("rustix", &["undb-vfs", "undb-raft", "undb-runtime"]),
     ];
     for package in packages() {

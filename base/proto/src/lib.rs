@@ -10,5 +10,6 @@ pub mod v1 {
 }
 
 mod convert;
+mod secret;
 
 pub use convert::{ErrorKind, wire_error};

@@ -24,6 +24,14 @@ pub fn changes(old: &Object, new: &Object) -> Result<Vec<Change>, Vec<Violation>
         (Object::StoreCluster(a), Object::StoreCluster(b)) => store_cluster(&mut diff, &a.spec, &b.spec),
         (Object::Table(a), Object::Table(b)) => table(&mut diff, &a.spec, &b.spec),
         (Object::TableMigration(a), Object::TableMigration(b)) => migration(&mut diff, &a.spec, &b.spec),
+        (Object::Tenant(a), Object::Tenant(b)) => {
+            diff.allow("spec.tables", json(&a.spec.tables), json(&b.spec.tables));
+        }
+        (Object::AccessPolicy(a), Object::AccessPolicy(b)) => {
+            diff.fixed("spec.tenant", &a.spec.tenant, &b.spec.tenant, "delete the policy, and apply it anew");
+            diff.allow("spec.subjects", json(&a.spec.subjects), json(&b.spec.subjects));
+            diff.allow("spec.rules", json(&a.spec.rules), json(&b.spec.rules));
+        }
         _ => {
             diff.refuse("kind", format!("a {} cannot become a {}; use another name", old.kind(), new.kind()))
         }
@@ -75,6 +83,10 @@ impl Diff {
             self.refuse(path, format!("cannot be changed from {from} to {to}; {instead}"));
         }
     }
+}
+
+fn json(value: &impl serde::Serialize) -> String {
+    serde_json::to_string(value).unwrap_or_default()
 }
 
 fn or_unset(value: Option<impl Display>) -> String {

@@ -20,10 +20,10 @@ const TTL_SECONDS_MAX: u64 = 3_155_760_000;
 
 /// Collects what does not hold.
 #[derive(Default)]
-struct Rules(Vec<Violation>);
+pub(crate) struct Rules(Vec<Violation>);
 
 impl Rules {
-    fn require(&mut self, holds: bool, path: &str, message: impl FnOnce() -> String) {
+    pub(crate) fn require(&mut self, holds: bool, path: &str, message: impl FnOnce() -> String) {
         if !holds {
             self.0.push(Violation { path: path.into(), message: message() });
         }
@@ -45,6 +45,20 @@ pub(crate) fn violations(object: &Object) -> Vec<Violation> {
             envelope(&mut rules, &o.api_version, &o.metadata);
             migration(&mut rules, &o.spec);
         }
+        Object::Tenant(o) => {
+            envelope(&mut rules, &o.api_version, &o.metadata);
+            crate::access::tenant(&mut rules, &o.spec);
+        }
+        Object::AccessPolicy(o) => {
+            envelope(&mut rules, &o.api_version, &o.metadata);
+            crate::access::policy(&mut rules, &o.spec);
+            // Kept and without effect, a field that narrows a rule would leave it wide.
+            for (path, _) in &o.newer {
+                rules.require(!path.starts_with(&["spec".to_owned()]), &path.join("."), || {
+                    "this version does not know the field, and would allow more than is meant; upgrade first".into()
+                });
+            }
+        }
     }
     rules.0
 }
@@ -56,7 +70,7 @@ fn envelope(rules: &mut Rules, api_version: &str, metadata: &Metadata) {
     name(rules, "metadata.name", &metadata.name);
 }
 
-fn name(rules: &mut Rules, path: &str, name: &str) {
+pub(crate) fn name(rules: &mut Rules, path: &str, name: &str) {
     let edge = |b: Option<&u8>| b.is_some_and(u8::is_ascii_alphanumeric);
     let bytes = name.as_bytes();
     let fits = bytes.iter().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || *b == b'-')
@@ -236,6 +250,14 @@ pub(crate) fn warnings(object: &Object) -> Vec<String> {
             if o.spec.replication_factor == Some(1) && !o.spec.cancel {
                 out.push("spec.replicationFactor: 1 keeps one copy, and the others go first; a lost disk loses data".into());
             }
+        }
+        Object::Tenant(o) => {
+            ignored(&mut out, kubernetes_metadata(&o.metadata).into_iter());
+            server_side(&mut out, o.status.is_some());
+        }
+        Object::AccessPolicy(o) => {
+            ignored(&mut out, kubernetes_metadata(&o.metadata).into_iter());
+            server_side(&mut out, o.status.is_some());
         }
     }
     out

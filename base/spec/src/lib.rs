@@ -13,6 +13,7 @@
 //! Never: I/O, other crates of ours. To add a field: the struct in `table` or `store_cluster`, its
 //! rule in `check`, and whether it may change in `change`.
 
+mod access;
 mod advice;
 mod change;
 mod check;
@@ -30,6 +31,9 @@ mod tree;
 mod unavailable;
 pub mod unknown;
 
+pub use access::{
+    AccessPolicy, AccessPolicySpec, AccessRole, AccessRule, Subject, Tenant, TenantSpec, matches_table,
+};
 pub use change::{Change, changes};
 pub use error::{Problem, SpecError, Violation};
 pub use kubernetes::{

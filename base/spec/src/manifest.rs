@@ -1,6 +1,6 @@
 //! The envelope that every object has: apiVersion, kind, metadata, spec, and a status on the way out.
 
-use crate::{SpecError, StoreCluster, Table, TableMigration, Violation};
+use crate::{AccessPolicy, SpecError, StoreCluster, Table, TableMigration, Tenant, Violation};
 use crate::{check, unknown};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ pub const API_VERSION: &str = "undb.io/v1alpha1";
 pub struct Manifest<S> {
     /// `undb.io/v1alpha1`.
     pub api_version: String,
-    /// `StoreCluster`, `Table` or `TableMigration`.
+    /// `StoreCluster`, `Table`, `TableMigration`, `Tenant` or `AccessPolicy`.
     pub kind: String,
     /// What it is called.
     pub metadata: Metadata,
@@ -98,6 +98,10 @@ pub enum Object {
     Table(Table),
     /// A move of a table.
     TableMigration(TableMigration),
+    /// A team with tables of its own.
+    Tenant(Tenant),
+    /// Who may do what.
+    AccessPolicy(AccessPolicy),
 }
 
 /// An object that keeps the rules, and what its writer should know.
@@ -112,12 +116,14 @@ pub struct Parsed {
 }
 
 impl Object {
-    /// `StoreCluster`, `Table` or `TableMigration`.
+    /// `StoreCluster`, `Table`, `TableMigration`, `Tenant` or `AccessPolicy`.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::StoreCluster(_) => StoreCluster::KIND,
             Self::Table(_) => Table::KIND,
             Self::TableMigration(_) => TableMigration::KIND,
+            Self::Tenant(_) => Tenant::KIND,
+            Self::AccessPolicy(_) => AccessPolicy::KIND,
         }
     }
 
@@ -127,6 +133,8 @@ impl Object {
             Self::StoreCluster(object) => object.name(),
             Self::Table(object) => object.name(),
             Self::TableMigration(object) => object.name(),
+            Self::Tenant(object) => object.name(),
+            Self::AccessPolicy(object) => object.name(),
         }
     }
 
@@ -146,6 +154,8 @@ impl Object {
             Self::StoreCluster(object) => &object.newer,
             Self::Table(object) => &object.newer,
             Self::TableMigration(object) => &object.newer,
+            Self::Tenant(object) => &object.newer,
+            Self::AccessPolicy(object) => &object.newer,
         }
     }
 

@@ -4,6 +4,7 @@
 use crate::advice::{advised, missing};
 use crate::tree::{Tree, field_of};
 use crate::unknown::{self, Unknown};
+use crate::{AccessPolicy, Tenant};
 use crate::{Manifest, Object, Parsed, Problem, SpecError, StoreCluster, Table, TableMigration, Violation};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -73,6 +74,10 @@ fn read_json(json: &str) -> Result<Object, SpecError> {
         Kind::TableMigration => {
             Object::TableMigration(Manifest { newer, ..serde_json::from_str(json).map_err(refuse)? })
         }
+        Kind::Tenant => Object::Tenant(Manifest { newer, ..serde_json::from_str(json).map_err(refuse)? }),
+        Kind::AccessPolicy => {
+            Object::AccessPolicy(Manifest { newer, ..serde_json::from_str(json).map_err(refuse)? })
+        }
     })
 }
 
@@ -81,6 +86,8 @@ enum Kind {
     StoreCluster,
     Table,
     TableMigration,
+    Tenant,
+    AccessPolicy,
 }
 
 impl Kind {
@@ -89,10 +96,14 @@ impl Kind {
         static STORE_CLUSTER: LazyLock<Value> = LazyLock::new(unknown::schema_of::<StoreCluster>);
         static TABLE: LazyLock<Value> = LazyLock::new(unknown::schema_of::<Table>);
         static MIGRATION: LazyLock<Value> = LazyLock::new(unknown::schema_of::<TableMigration>);
+        static TENANT: LazyLock<Value> = LazyLock::new(unknown::schema_of::<Tenant>);
+        static POLICY: LazyLock<Value> = LazyLock::new(unknown::schema_of::<AccessPolicy>);
         match self {
             Self::StoreCluster => &STORE_CLUSTER,
             Self::Table => &TABLE,
             Self::TableMigration => &MIGRATION,
+            Self::Tenant => &TENANT,
+            Self::AccessPolicy => &POLICY,
         }
     }
 }
@@ -109,6 +120,8 @@ fn kind_of(head: &Head) -> Result<Kind, Problem> {
         Some(StoreCluster::KIND) => Ok(Kind::StoreCluster),
         Some(Table::KIND) => Ok(Kind::Table),
         Some(TableMigration::KIND) => Ok(Kind::TableMigration),
+        Some(Tenant::KIND) => Ok(Kind::Tenant),
+        Some(AccessPolicy::KIND) => Ok(Kind::AccessPolicy),
         Some(known @ ("ControlPlane" | "Router" | "Store" | "Backup" | "Restore")) => {
             refuse(format!("{known} is not supported here; apply StoreCluster and Table objects"))
         }
@@ -174,6 +187,8 @@ fn parse_document(document: &Document<'_>) -> Result<Object, Vec<Problem>> {
                 Kind::StoreCluster => Object::StoreCluster(typed(document, &tree)?),
                 Kind::Table => Object::Table(typed(document, &tree)?),
                 Kind::TableMigration => Object::TableMigration(typed(document, &tree)?),
+                Kind::Tenant => Object::Tenant(typed(document, &tree)?),
+                Kind::AccessPolicy => Object::AccessPolicy(typed(document, &tree)?),
             }
         }
         Err(mut refused) => {

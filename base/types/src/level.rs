@@ -17,6 +17,8 @@ pub enum Feature {
     Recovery,
     /// Modes, and changes that a person lets through.
     Interception,
+    /// Tenants, users, policies, and the audit log.
+    Access,
 }
 
 impl Feature {
@@ -26,6 +28,7 @@ impl Feature {
             Self::Motion => 2,
             Self::Recovery => 2,
             Self::Interception => 2,
+            Self::Access => 2,
         }
     }
 

@@ -416,6 +416,7 @@ impl Store {
             replicas_left_out: left_out.replicas,
             left_out_id_max: left_out.id_max,
             to_worker: control.is_worker,
+            ..Default::default()
         };
         Ok((request, changes))
     }

@@ -92,6 +92,7 @@ impl v1::access_server::Access for Access {
             router_group: config.router_group.clone(),
             routers,
             ttl_seconds: config.discover_ttl_seconds,
+            ..Default::default()
         }))
     }
 }

@@ -220,7 +220,7 @@ impl Subscriber {
             Update::Error(_) => "error",
         };
         metrics::counter!("undb_router_updates_total", "kind" => kind).increment(1);
-        let message = Spliced::plain(&v1::RouteUpdate { update: Some(update), table });
+        let message = Spliced::plain(&v1::RouteUpdate { update: Some(update), table, trust: None });
         self.updates.send(Ok(message)).await.is_ok()
     }
 

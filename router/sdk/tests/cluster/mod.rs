@@ -173,7 +173,7 @@ impl Cluster {
     }
 
     pub fn push(&self, update: v1::route_update::Update) {
-        let update = v1::RouteUpdate { update: Some(update), table: "default".into() };
+        let update = v1::RouteUpdate { update: Some(update), table: "default".into(), trust: None };
         self.world.lock().subscribers.retain(|s| s.try_send(Ok(update.clone())).is_ok() || !s.is_closed());
     }
 }
@@ -475,7 +475,7 @@ impl router_server::Router for Front {
                 let behind = |t: &v1::KnownTable| t.known.is_none_or(|k| k.version < world.route_version);
                 if request.tables.iter().any(behind) {
                     let update = Some(v1::route_update::Update::Snapshot(world.route()));
-                    let update = v1::RouteUpdate { update, table: String::new() };
+                    let update = v1::RouteUpdate { update, ..Default::default() };
                     world.subscribers.retain(|s| s.try_send(Ok(update.clone())).is_ok());
                 }
             }
