@@ -10,6 +10,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "migration",
         "recovery",
         "intercept",
+        "groups",
         "meta",
         "control",
         "router",

@@ -22,6 +22,9 @@ pub fn changes(old: &Object, new: &Object) -> Result<Vec<Change>, Vec<Violation>
     let mut diff = Diff::default();
     match (old, new) {
         (Object::StoreCluster(a), Object::StoreCluster(b)) => store_cluster(&mut diff, &a.spec, &b.spec),
+        (Object::RouterGroup(a), Object::RouterGroup(b)) => {
+            diff.allow("spec", serde_json::json!(a.spec), serde_json::json!(b.spec));
+        }
         (Object::Table(a), Object::Table(b)) => table(&mut diff, &a.spec, &b.spec),
         (Object::TableMigration(a), Object::TableMigration(b)) => migration(&mut diff, &a.spec, &b.spec),
         (Object::Tenant(a), Object::Tenant(b)) => {

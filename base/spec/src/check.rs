@@ -37,6 +37,11 @@ pub(crate) fn violations(object: &Object) -> Vec<Violation> {
             envelope(&mut rules, &o.api_version, &o.metadata);
             store_cluster(&mut rules, &o.spec);
         }
+        Object::RouterGroup(o) => {
+            envelope(&mut rules, &o.api_version, &o.metadata);
+            o.spec.tenants.iter().for_each(|tenant| name(&mut rules, "spec.tenants", tenant));
+            rules.0.extend(crate::router_group::violations(o));
+        }
         Object::Table(o) => {
             envelope(&mut rules, &o.api_version, &o.metadata);
             table(&mut rules, &o.spec);
@@ -236,6 +241,7 @@ pub(crate) fn warnings(object: &Object) -> Vec<String> {
                 );
             }
         }
+        Object::RouterGroup(o) => server_side(&mut out, o.status.is_some()),
         Object::Table(o) => {
             let reference = ("spec.controlPlaneRef", o.spec.control_plane_ref.is_some());
             ignored(&mut out, kubernetes_metadata(&o.metadata).into_iter().chain([reference]));

@@ -25,6 +25,7 @@ mod manifest;
 mod migration;
 mod parse;
 mod quantity;
+mod router_group;
 mod store_cluster;
 mod table;
 mod tree;
@@ -45,6 +46,7 @@ pub use manifest::{API_VERSION, Manifest, Metadata, Object, Parsed};
 pub use migration::{MigrationPhase, MigrationProgress, TableMigration, TableMigrationSpec, Window};
 pub use parse::{parse_json, parse_stored, parse_yaml};
 pub use quantity::{ByteSize, QuantityError};
+pub use router_group::{RouterGroup, RouterGroupSpec, TenantLimits};
 pub use store_cluster::{
     CacheMode, CacheTierSpec, EncryptionSpec, EngineSpec, EngineType, SeparationSpec, StorageSpec,
     StoreCluster, StoreClusterSpec, TierSpec,

@@ -94,6 +94,8 @@ impl<S> Manifest<S> {
 pub enum Object {
     /// A class of stores.
     StoreCluster(StoreCluster),
+    /// Routing processes and proxies of some tenants.
+    RouterGroup(crate::RouterGroup),
     /// A table.
     Table(Table),
     /// A move of a table.
@@ -120,6 +122,7 @@ impl Object {
     pub fn kind(&self) -> &'static str {
         match self {
             Self::StoreCluster(_) => StoreCluster::KIND,
+            Self::RouterGroup(_) => crate::RouterGroup::KIND,
             Self::Table(_) => Table::KIND,
             Self::TableMigration(_) => TableMigration::KIND,
             Self::Tenant(_) => Tenant::KIND,
@@ -131,6 +134,7 @@ impl Object {
     pub fn name(&self) -> &str {
         match self {
             Self::StoreCluster(object) => object.name(),
+            Self::RouterGroup(object) => object.name(),
             Self::Table(object) => object.name(),
             Self::TableMigration(object) => object.name(),
             Self::Tenant(object) => object.name(),
@@ -152,6 +156,7 @@ impl Object {
     pub fn newer(&self) -> &[(Vec<String>, Value)] {
         match self {
             Self::StoreCluster(object) => &object.newer,
+            Self::RouterGroup(object) => &object.newer,
             Self::Table(object) => &object.newer,
             Self::TableMigration(object) => &object.newer,
             Self::Tenant(object) => &object.newer,

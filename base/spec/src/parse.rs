@@ -70,6 +70,9 @@ fn read_json(json: &str) -> Result<Object, SpecError> {
         Kind::StoreCluster => {
             Object::StoreCluster(Manifest { newer, ..serde_json::from_str(json).map_err(refuse)? })
         }
+        Kind::RouterGroup => {
+            Object::RouterGroup(Manifest { newer, ..serde_json::from_str(json).map_err(refuse)? })
+        }
         Kind::Table => Object::Table(Manifest { newer, ..serde_json::from_str(json).map_err(refuse)? }),
         Kind::TableMigration => {
             Object::TableMigration(Manifest { newer, ..serde_json::from_str(json).map_err(refuse)? })
@@ -84,6 +87,7 @@ fn read_json(json: &str) -> Result<Object, SpecError> {
 #[derive(Clone, Copy)]
 enum Kind {
     StoreCluster,
+    RouterGroup,
     Table,
     TableMigration,
     Tenant,
@@ -94,12 +98,14 @@ impl Kind {
     /// Which fields an object of it has.
     fn schema(self) -> &'static Value {
         static STORE_CLUSTER: LazyLock<Value> = LazyLock::new(unknown::schema_of::<StoreCluster>);
+        static GROUP: LazyLock<Value> = LazyLock::new(unknown::schema_of::<crate::RouterGroup>);
         static TABLE: LazyLock<Value> = LazyLock::new(unknown::schema_of::<Table>);
         static MIGRATION: LazyLock<Value> = LazyLock::new(unknown::schema_of::<TableMigration>);
         static TENANT: LazyLock<Value> = LazyLock::new(unknown::schema_of::<Tenant>);
         static POLICY: LazyLock<Value> = LazyLock::new(unknown::schema_of::<AccessPolicy>);
         match self {
             Self::StoreCluster => &STORE_CLUSTER,
+            Self::RouterGroup => &GROUP,
             Self::Table => &TABLE,
             Self::TableMigration => &MIGRATION,
             Self::Tenant => &TENANT,
@@ -118,6 +124,7 @@ fn kind_of(head: &Head) -> Result<Kind, Problem> {
     let refuse = |message: String| Err(Problem { at: None, path: "kind".into(), message });
     match head.kind.as_deref() {
         Some(StoreCluster::KIND) => Ok(Kind::StoreCluster),
+        Some(crate::RouterGroup::KIND) => Ok(Kind::RouterGroup),
         Some(Table::KIND) => Ok(Kind::Table),
         Some(TableMigration::KIND) => Ok(Kind::TableMigration),
         Some(Tenant::KIND) => Ok(Kind::Tenant),
@@ -185,6 +192,7 @@ fn parse_document(document: &Document<'_>) -> Result<Object, Vec<Problem>> {
             }
             match kind {
                 Kind::StoreCluster => Object::StoreCluster(typed(document, &tree)?),
+                Kind::RouterGroup => Object::RouterGroup(typed(document, &tree)?),
                 Kind::Table => Object::Table(typed(document, &tree)?),
                 Kind::TableMigration => Object::TableMigration(typed(document, &tree)?),
                 Kind::Tenant => Object::Tenant(typed(document, &tree)?),

@@ -13,6 +13,8 @@ pub const LEVEL: u32 = 2;
 pub enum Feature {
     /// Splits, merges, moves of tables and for balance, quotas, bulk load, partitions of control.
     Motion,
+    /// Router groups.
+    RouterGroups,
     /// The cold backup of metadata, and holes in tables.
     Recovery,
     /// Modes, and changes that a person lets through.
@@ -26,6 +28,7 @@ impl Feature {
     pub const fn level(self) -> u32 {
         match self {
             Self::Motion => 2,
+            Self::RouterGroups => 2,
             Self::Recovery => 2,
             Self::Interception => 2,
             Self::Access => 2,

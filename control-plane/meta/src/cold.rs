@@ -55,6 +55,14 @@ pub fn changes(old: &State, new: &State) -> Changes {
         let image = v1::MetaImage { cluster: Some(new.cluster.clone()), ..Default::default() };
         diff.note("cluster", String::new(), Some(image));
     }
+    if old.router_groups.revision != new.router_groups.revision {
+        let router_groups = Some((*new.router_groups).clone());
+        diff.note(
+            "router_groups",
+            String::new(),
+            Some(v1::MetaImage { router_groups, ..Default::default() }),
+        );
+    }
     diff.found
 }
 

@@ -14,6 +14,9 @@ impl State {
         for store_cluster in change.store_clusters {
             self.store_clusters.insert(store_cluster.name.clone(), store_cluster);
         }
+        if let Some(groups) = change.router_groups {
+            self.router_groups = groups.into();
+        }
         for table in change.tables {
             self.tables.insert(table.table_id, table);
         }

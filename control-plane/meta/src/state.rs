@@ -17,6 +17,7 @@ pub struct State {
     pub(crate) cluster: v1::ClusterRecord,
     pub(crate) stores: Stores,
     pub(crate) store_clusters: BTreeMap<String, v1::StoreClusterRecord>,
+    pub(crate) router_groups: std::sync::Arc<v1::RouterGroups>,
     pub(crate) tables: Tables,
     pub(crate) shards: Shards,
     pub(crate) control_lease: v1::ControlLease,

@@ -79,7 +79,10 @@ async fn the_default_table_is_there_after_the_first_start_and_after_the_next() {
     let found = access.discover(v1::DiscoverRequest::default()).await.expect("an answer").into_inner();
     assert_eq!(found.routers, [running.address.to_string()]);
     assert_eq!(found.cluster_id, status.cluster_id);
-    let unknown = access.discover(v1::DiscoverRequest { table: "nope".into() }).await.expect("an answer");
+    let unknown = access
+        .discover(v1::DiscoverRequest { table: "nope".into(), ..Default::default() })
+        .await
+        .expect("an answer");
     assert_eq!(unknown.into_inner().error.expect("unknown").code(), ErrorCode::TableNotFound);
 
     let listen = running.address.to_string();

@@ -14,6 +14,8 @@ pub struct Config {
     pub http: String,
     /// Access addresses of the cluster, HOST:PORT each.
     pub endpoints: Vec<String>,
+    /// The RouterGroup whose tenants it serves; `default`: those that no group names.
+    pub group: String,
     /// File with the token that the cluster asks for, and that clients must give with AUTH or as a bearer
     /// token. None: everybody may come in, so only listen on loopback.
     pub token_file: Option<PathBuf>,
@@ -39,6 +41,7 @@ impl Default for Config {
             resp: "127.0.0.1:7379".into(),
             http: "127.0.0.1:7381".into(),
             endpoints: vec!["127.0.0.1:7380".into()],
+            group: "default".into(),
             token_file: None,
             tls: None,
             resp_tls: false,

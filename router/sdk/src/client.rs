@@ -71,6 +71,9 @@ impl Client {
             }
             (Err(error), _) => return Err(error),
         };
+        for groups in [cache.groups(), response.groups.clone()] {
+            crate::route::take_groups(&options, &cache, groups);
+        }
         let core = Arc::new(Core {
             options,
             credentials,
@@ -85,6 +88,7 @@ impl Client {
             subscription: Mutex::default(),
             rediscovering: tokio::sync::Mutex::default(),
         });
+        core.turn_to_own_group();
         // Detached: the core aborts it when the last client is dropped.
         let task = tokio::spawn(subscribe(Arc::downgrade(&core)));
         *core.subscription.lock() = Some(task.abort_handle());
@@ -204,6 +208,12 @@ impl Core {
         Ok(channel)
     }
 
+    /// A connection that nobody uses any more would count for its tenant at the old group for ever.
+    pub fn leave_other_routers(&self) {
+        let discovery = self.discovery.load();
+        self.routers.lock().retain(|address, _| discovery.routers.contains(address));
+    }
+
     /// Finds out anew who routes; at most one caller asks, and not more than once a second.
     pub async fn rediscover(&self, deadline: Instant) -> Result<()> {
         let mut last = self.rediscovering.lock().await;
@@ -219,6 +229,9 @@ impl Core {
         if same_cluster && next.incarnation >= known.incarnation {
             self.cache.save_discovery(&response);
             self.discovery.store(Arc::new(next));
+            crate::route::take_groups(&self.options, &self.cache, response.groups);
+            self.turn_to_own_group();
+            self.leave_other_routers();
         } else {
             use undb_proto::v1::Rule;
             crate::probe::count(if same_cluster { Rule::GoesBack } else { Rule::OtherCluster });

@@ -65,6 +65,8 @@ mod bulk;
 mod client;
 mod error;
 mod export;
+#[doc(hidden)] // For routers, access and proxies.
+pub mod groups;
 mod invoke;
 mod many;
 mod op;

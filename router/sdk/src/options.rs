@@ -27,6 +27,9 @@ pub struct Options {
     pub cache_dir: Option<PathBuf>,
     /// Where this client runs, as stores name their zones: reads that allow staleness go to a replica there. Empty: to any.
     pub zone: String,
+    /// For proxies: the client takes routes from the group of this door, and keeps it told of all groups.
+    #[doc(hidden)]
+    pub door: Option<std::sync::Arc<crate::groups::Door>>,
 }
 
 impl Options {
@@ -41,6 +44,7 @@ impl Options {
             timeouts: Timeouts::default(),
             cache_dir: None,
             zone: String::new(),
+            door: None,
         }
     }
 

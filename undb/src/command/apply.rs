@@ -58,7 +58,7 @@ pub async fn run(args: Args) -> Outcome {
     }
     // A table needs its StoreCluster, and a migration its table; the order within a kind stays.
     objects.sort_by_key(|(_, parsed)| match parsed.object {
-        Object::StoreCluster(_) | Object::Tenant(_) => 0,
+        Object::StoreCluster(_) | Object::Tenant(_) | Object::RouterGroup(_) => 0,
         Object::Table(_) | Object::AccessPolicy(_) => 1,
         Object::TableMigration(_) => 2,
     });

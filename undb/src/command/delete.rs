@@ -34,9 +34,9 @@ pub struct Args {
 /// Deletes one object.
 pub async fn run(args: Args) -> Outcome {
     let kind = Kind::parse(&args.kind)?;
-    if !matches!(kind, Kind::Tables | Kind::StoreClusters) {
+    if !matches!(kind, Kind::Tables | Kind::StoreClusters | Kind::RouterGroups) {
         return Err(Failure::usage(format!(
-            "{} are not deleted by hand; delete a table or a storecluster",
+            "{} are not deleted by hand; delete a table, a storecluster or a routergroup",
             kind.as_str()
         )));
     }

@@ -13,6 +13,7 @@ Examples:
   undb get shards --table packages
   undb get table packages -o yaml > packages.yaml     `undb apply -f packages.yaml` takes it back
   undb get storeclusters,tables
+  undb get routergroups                               who serves which tenants, and who is leaving
   undb get migrations                                 tables that move, and how far they are
   undb get leases                                     who may have which stores down";
 
@@ -42,6 +43,7 @@ pub enum Kind {
     Stores,
     Shards,
     StoreClusters,
+    RouterGroups,
     Leases,
     Migrations,
 }
@@ -54,6 +56,7 @@ impl Kind {
             "store" | "stores" | "ust" => Ok(Self::Stores),
             "shard" | "shards" => Ok(Self::Shards),
             "storecluster" | "storeclusters" | "usc" => Ok(Self::StoreClusters),
+            "routergroup" | "routergroups" => Ok(Self::RouterGroups),
             "lease" | "leases" => Ok(Self::Leases),
             "migration" | "migrations" | "tablemigration" | "tablemigrations" => Ok(Self::Migrations),
             _ => Err(Failure::usage(format!(
@@ -69,6 +72,7 @@ impl Kind {
             Self::Stores => "stores",
             Self::Shards => "shards",
             Self::StoreClusters => "storeclusters",
+            Self::RouterGroups => "routergroups",
             Self::Leases => "leases",
             Self::Migrations => "migrations",
         }
@@ -80,6 +84,7 @@ impl Kind {
             Self::Stores => STORES,
             Self::Shards => SHARDS,
             Self::StoreClusters => STORE_CLUSTERS,
+            Self::RouterGroups => ROUTER_GROUPS,
             Self::Leases => LEASES,
             Self::Migrations => MIGRATIONS,
         }
@@ -233,6 +238,26 @@ const STORE_CLUSTERS: &[Column] = &[
     column("ENGINE", |o| field(o, "/spec/engine/type")),
     column("THRESHOLD", |o| field(o, "/spec/engine/separation/threshold")),
     wide("SIZE", |o| field(o, "/spec/storage/size")),
+    REASON,
+];
+
+/// The first few of a list, `a,b,c,+7`.
+fn some_of(o: &Value, pointer: &str, word: fn(&Value) -> String) -> String {
+    let all = o.pointer(pointer).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
+    let mut words: Vec<String> = all.iter().take(3).map(word).collect();
+    words.extend((all.len() > 3).then(|| format!("+{}", all.len() - 3)));
+    if words.is_empty() { "-".into() } else { words.join(",") }
+}
+
+const ROUTER_GROUPS: &[Column] = &[
+    NAME,
+    READY,
+    column("TENANTS", |o| some_of(o, "/status/tenants", |name| field(name, ""))),
+    column("LEAVING", |o| {
+        some_of(o, "/status/leaving", |l| format!("{}({}s)", field(l, "/tenant"), field(l, "/secondsLeft")))
+    }),
+    column("ROUTERS", |o| some_of(o, "/spec/routers", |address| field(address, ""))),
+    wide("PROXIES", |o| some_of(o, "/spec/proxies", |address| field(address, ""))),
     REASON,
 ];
 

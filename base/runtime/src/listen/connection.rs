@@ -3,13 +3,14 @@
 use super::http::HEAD_BYTES_MAX;
 use super::slots::{Full, Held, Slot, Standing};
 use super::{Reason, Speaks, count};
+use parking_lot::Mutex;
 use std::any::Any;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -40,14 +41,20 @@ pub struct Peer {
     pub has_certificate: bool,
     speaks: Speaks,
     held: Arc<Held>,
-    kept: Arc<OnceLock<Arc<dyn Any + Send + Sync>>>,
+    kept: Arc<Mutex<Vec<Arc<dyn Any + Send + Sync>>>>,
 }
 
 impl Peer {
-    /// What a service keeps for all calls of this connection together; made by the first. None: another service of
-    /// the same port keeps something else.
+    /// What a service keeps for all calls of this connection together; made by the first, one of each type. `make` runs
+    /// under a lock, and keeps nothing itself.
     pub fn keep<T: Send + Sync + 'static>(&self, make: impl FnOnce() -> T) -> Option<Arc<T>> {
-        self.kept.get_or_init(|| Arc::new(make())).clone().downcast().ok()
+        let mut kept = self.kept.lock();
+        if let Some(known) = kept.iter().find_map(|one| one.clone().downcast::<T>().ok()) {
+            return Some(known);
+        }
+        let made = Arc::new(make());
+        kept.push(made.clone());
+        Some(made)
     }
 
     /// Ends the connection: its peer does not take the answers that it asked for. Where streams share a connection, only
@@ -62,7 +69,7 @@ impl Peer {
         let held = slot.held().clone();
         // It keeps its place, so that it can be let in.
         let slot: Arc<dyn Any + Send + Sync> = Arc::new(slot);
-        Self { address, has_certificate, speaks: Speaks::Rpc, held, kept: Arc::new(OnceLock::from(slot)) }
+        Self { address, has_certificate, speaks: Speaks::Rpc, held, kept: Arc::new(Mutex::new(vec![slot])) }
     }
 
     /// It has shown that it may call us: from now on its connection does not make room for others. `Full`:

@@ -6,6 +6,7 @@
 mod balance;
 mod cluster;
 mod disruption;
+mod groups;
 mod intercept;
 mod level;
 mod migration;
@@ -57,6 +58,7 @@ impl State {
             Op::NoteSilence(op) => self.note_silence(op),
             Op::PutStoreCluster(op) => self.put_store_cluster(op),
             Op::DeleteStoreCluster(op) => self.delete_store_cluster(op),
+            Op::PutRouterGroup(op) => self.put_router_group(op),
             Op::CreateTable(op) => self.create_table(op),
             Op::AlterTable(op) => self.alter_table(op),
             Op::DeleteTable(op) => self.delete_table(op),

@@ -25,7 +25,12 @@ fn mirror(state: &State) -> v1::LastGoodRoutes {
         let (table_id, name) = (table.table_id, table.name.clone());
         v1::TableRoute { table_id, name, shards: shards.collect(), ..Default::default() }
     };
-    v1::LastGoodRoutes { cluster_id: "c".into(), incarnation: 1, routes: state.tables().map(route).collect() }
+    v1::LastGoodRoutes {
+        cluster_id: "c".into(),
+        incarnation: 1,
+        routes: state.tables().map(route).collect(),
+        ..Default::default()
+    }
 }
 
 /// What the stores that are up say.
@@ -134,7 +139,12 @@ fn a_stale_mirror_changes_nothing_and_a_newer_one_shows_what_a_stale_store_has_l
         let shard = |stock: &v1::Stock| stock.replicas[0].report.clone().and_then(|report| report.shard);
         let shards = stocks.iter().map(|stock| v1::RouteShard { shard: shard(stock), ..Default::default() });
         let route = v1::TableRoute { table_id: 100, shards: shards.collect(), ..Default::default() };
-        vec![v1::LastGoodRoutes { cluster_id: "c".into(), incarnation: 1, routes: vec![route] }]
+        vec![v1::LastGoodRoutes {
+            cluster_id: "c".into(),
+            incarnation: 1,
+            routes: vec![route],
+            ..Default::default()
+        }]
     };
     let (whole, split) =
         (vec![lone(1, 201, ["", ""], 1)], vec![lone(1, 201, ["", "m"], 2), lone(2, 202, ["m", ""], 2)]);

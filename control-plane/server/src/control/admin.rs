@@ -40,6 +40,9 @@ impl Control {
         if let Object::Table(object) = &parsed.object {
             self.warn_of_table(object, &mut warnings);
         }
+        if let Object::RouterGroup(object) = &parsed.object {
+            self.warn_of_router_group(object, &mut warnings);
+        }
         let mut attempts = 1;
         let result = loop {
             let revision = self.0.meta.state().revision();
@@ -47,6 +50,7 @@ impl Control {
                 Object::StoreCluster(object) => {
                     break self.apply_store_cluster(epoch, object, dry_run).await?.word();
                 }
+                Object::RouterGroup(object) => self.apply_router_group(epoch, object, dry_run).await,
                 Object::Table(object) => self.apply_table(epoch, object, dry_run).await.map(Applied::word),
                 Object::TableMigration(object) => self.apply_migration(epoch, object, dry_run).await,
             };
@@ -158,6 +162,7 @@ impl Control {
                 self.0.meta.propose(epoch, op).await.map_err(v1::Error::from)?;
                 Ok(format!("storecluster {name} deleted"))
             }
+            Kind::RouterGroups => self.delete_router_group(epoch, &name).await,
             Kind::Stores => {
                 let message =
                     format!("`undb drain store {name}` empties a store, `undb remove store {name}` ends it");

@@ -18,6 +18,10 @@ pub(super) fn objects(view: &View<'_>, kind: Kind, name: &str, table: &str) -> R
         Kind::Stores => stores(view, name),
         Kind::Shards => shards(view, name, table),
         Kind::StoreClusters => store_clusters(view, name),
+        Kind::RouterGroups => {
+            let found = super::groups::objects(view.state.router_groups(), name, view.now.wall_ms);
+            named(found, ErrorCode::NotFound, "routergroup", name)
+        }
         Kind::Leases => leases(view, name),
         Kind::Migrations => {
             named(migrations::objects(view, name, table), ErrorCode::NotFound, "migration", name)

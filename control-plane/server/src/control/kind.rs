@@ -10,6 +10,7 @@ pub(super) enum Kind {
     Stores,
     Shards,
     StoreClusters,
+    RouterGroups,
     Leases,
     Migrations,
 }
@@ -22,6 +23,7 @@ impl Kind {
             "store" | "stores" | "ust" => Ok(Self::Stores),
             "shard" | "shards" => Ok(Self::Shards),
             "storecluster" | "storeclusters" | "usc" => Ok(Self::StoreClusters),
+            "routergroup" | "routergroups" => Ok(Self::RouterGroups),
             "lease" | "leases" | "disruptionlease" | "disruptionleases" => Ok(Self::Leases),
             "migration" | "migrations" | "tablemigration" | "tablemigrations" => Ok(Self::Migrations),
             _ => {

@@ -26,6 +26,7 @@ mod gate_ask;
 mod gate_gauges;
 mod gate_since;
 mod gather;
+mod groups;
 mod intercept;
 mod kind;
 mod lease;

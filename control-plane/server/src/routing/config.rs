@@ -15,6 +15,8 @@ pub struct Config {
     pub advertise: Option<String>,
     /// HOST:PORT of the metadata members.
     pub meta: Vec<String>,
+    /// The RouterGroup whose tenants it serves; `default`: those that no group names.
+    pub group: String,
     /// A file with the token that every call must carry; absent: no token.
     pub token_file: Option<PathBuf>,
     /// The same for everything else: what administrators and the cluster's own processes call. Absent: the
@@ -42,6 +44,7 @@ impl Default for Config {
             listen: "127.0.0.1:7392".into(),
             advertise: None,
             meta: vec!["127.0.0.1:7390".into()],
+            group: "default".into(),
             token_file: None,
             admin_token_file: None,
             tls: None,

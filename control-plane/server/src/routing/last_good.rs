@@ -62,6 +62,7 @@ impl LastGood {
             cluster_id: routes.cluster_id.clone(),
             incarnation: routes.incarnation,
             routes: routes.routes.values().map(|r| (**r).clone()).collect(),
+            groups: (routes.groups.revision > 0).then(|| (*routes.groups).clone()),
         };
         let parent = path.parent().filter(|p| !p.as_os_str().is_empty());
         let made = parent.map_or(Ok(()), |p| self.fs.create_dir_all(p));
@@ -85,6 +86,7 @@ fn published(file: v1::LastGoodRoutes) -> Published {
         cluster_id: file.cluster_id,
         incarnation: file.incarnation,
         routes: file.routes.into_iter().map(|r| (key(&r.name), Arc::new(r))).collect(),
+        groups: file.groups.unwrap_or_default().into(),
         begun: true,
         stale: true,
         ..Published::default()
@@ -116,6 +118,7 @@ async fn save_if_changed(saved: &mut Published, now: Published, last_good: &Last
     // Whether they are stale is about the moment, not about the routes.
     if (&now.cluster_id, now.incarnation) == (&saved.cluster_id, saved.incarnation)
         && now.routes.changed_since(&saved.routes).is_empty()
+        && now.groups.revision == saved.groups.revision
     {
         return;
     }

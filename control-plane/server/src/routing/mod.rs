@@ -19,6 +19,7 @@ mod last_good;
 mod leaders;
 mod publish;
 mod service;
+mod stay;
 mod subscriber;
 
 pub use config::Config;
@@ -36,6 +37,7 @@ use undb_proto::v1::router_server::RouterServer;
 use undb_runtime::Shutdown;
 use undb_runtime::rpc::spliced::Splicing;
 use undb_runtime::rpc::{MESSAGE_BYTES_MAX, Routes};
+use undb_sdk::groups::{Door, Host};
 
 /// Starts routing on its own listener.
 pub async fn start(config: Config, shutdown: Shutdown) -> Result<Running, ServerError> {
@@ -59,6 +61,7 @@ struct Inner {
     leaders: Leaders,
     publisher: Publisher,
     encoded: encoded::Encoded,
+    door: Arc<Door>,
     tasks: undb_runtime::Tasks,
 }
 
@@ -69,10 +72,13 @@ pub(crate) async fn open(config: Config, shell: &Shell, meta: MetaClient) -> Res
     let loading = last_good.clone();
     let loaded = tokio::task::spawn_blocking(move || loading.load()).await.unwrap_or_default();
     let publisher = Publisher::new(loaded);
+    let door = Door::new(Host::Router(config.group.clone()));
+    door.follow(&publisher.now().groups);
     let routing = Routing(Arc::new(Inner {
         leaders: Leaders::default(),
         publisher,
         encoded: Default::default(),
+        door,
         meta,
         config,
         tasks: shell.tasks.clone(),

@@ -30,6 +30,8 @@ pub(super) struct Published {
     pub routes: IdMap<Arc<v1::TableRoute>>,
     /// By the same key: what would replace a route, and is in doubt.
     pub held: IdMap<Arc<Held>>,
+    /// Who serves which tenant.
+    pub groups: Arc<v1::RouterGroups>,
     /// There was a source once, or a last-good file.
     pub begun: bool,
     /// Metadata is not followed now.
@@ -100,7 +102,9 @@ impl Published {
         let is_anew = old.state.cluster().incarnation != self.incarnation || !same_cluster;
         self.tables_changed += u64::from(is_anew || !changed.tables.is_empty() || old.stale != self.stale);
         let keys = if is_anew { old.routes.keys().copied().collect() } else { self.keys_of(&changed, &old) };
-        let mut is_other = self.tables_changed != old.tables_changed;
+        self.groups = self.state.router_groups().clone();
+        let mut is_other =
+            self.tables_changed != old.tables_changed || self.groups.revision != old.groups.revision;
         for (key, known) in keys.into_iter().filter_map(|key| Some((key, old.routes.get(&key)?))) {
             let next = self.make(&known.name).map(|new| chosen(same_cluster.then_some(known), new));
             self.held.remove(&key);
@@ -239,7 +243,12 @@ pub(super) async fn publish(routing: Routing) {
         let following = seen.borrow_and_update().following;
         leaders.borrow_and_update();
         let (state, led) = (routing.0.meta.state(), routing.0.leaders.now());
-        publisher.current.send_if_modified(|now| now.advance(state, led, following));
+        publisher.current.send_if_modified(|now| {
+            let is_other = now.advance(state, led, following);
+            // Before subscribers are woken, who ask the door.
+            routing.0.door.follow(&now.groups);
+            is_other
+        });
         metrics::gauge!("undb_router_tables").set(publisher.now().routes.len() as f64);
         tokio::select! {
             changed = seen.changed() => if changed.is_err() { return },

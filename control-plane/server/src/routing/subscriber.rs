@@ -217,6 +217,7 @@ impl Subscriber {
             Update::Delta(_) => "delta",
             Update::Digests(_) => "digests",
             Update::Goaway(_) => "goaway",
+            Update::Groups(_) => "groups",
             Update::Error(_) => "error",
         };
         metrics::counter!("undb_router_updates_total", "kind" => kind).increment(1);

@@ -8,6 +8,8 @@ use std::time::Duration;
 use undb_proto::v1;
 
 const DISCOVERY: &[u8] = b"discovery";
+/// Of a proxy.
+const GROUPS: &[u8] = b"groups";
 const ROUTE_PREFIX: &str = "route/";
 
 /// A sled database: `discovery` -> DiscoverResponse, `route/TABLE` -> TableRoute.
@@ -44,6 +46,14 @@ impl Cache {
 
     pub fn save_discovery(&self, discovery: &v1::DiscoverResponse) {
         self.write(DISCOVERY, discovery);
+    }
+
+    pub fn groups(&self) -> Option<v1::RouterGroups> {
+        self.read(GROUPS)
+    }
+
+    pub fn save_groups(&self, groups: &v1::RouterGroups) {
+        self.write(GROUPS, groups);
     }
 
     pub fn route(&self, table: &str) -> Option<v1::TableRoute> {

@@ -54,7 +54,7 @@ pub(crate) async fn discover(
     let mut round = 0;
     loop {
         let mut asked: FuturesUnordered<_> =
-            options.endpoints.iter().map(|endpoint| discover_at(endpoint, credentials)).collect();
+            options.endpoints.iter().map(|endpoint| discover_at(endpoint, options, credentials)).collect();
         let mut cause = String::new();
         while let Some(answer) = asked.next().await {
             match answer {
@@ -75,11 +75,16 @@ pub(crate) async fn discover(
     }
 }
 
-async fn discover_at(endpoint: &str, credentials: &Credentials) -> Result<v1::DiscoverResponse> {
+async fn discover_at(
+    endpoint: &str,
+    options: &Options,
+    credentials: &Credentials,
+) -> Result<v1::DiscoverResponse> {
     let channel =
         rpc::auth_channel(endpoint, credentials.clone()).map_err(|e| Error::invalid(e.to_string()))?;
     let mut client = AccessClient::new(channel);
-    let asked = client.discover(v1::DiscoverRequest::default());
+    let router_group = options.door.as_ref().and_then(|door| door.group()).unwrap_or_default().to_owned();
+    let asked = client.discover(v1::DiscoverRequest { router_group, ..Default::default() });
     let response = within(ASK_TIMEOUT, asked).await?.into_inner();
     if let Some(error) = &response.error {
         return Err(Error::from_wire(error));
@@ -108,9 +113,13 @@ pub(crate) async fn resolve(
     known: Option<(u32, u64)>,
     patience: impl Fn() -> Duration + Copy,
 ) -> Result<Resolved> {
+    let asked = core.discovery.load_full();
     match resolve_at(core, table, known, patience).await {
         Err(error) if error.kind() == undb_proto::ErrorKind::Retry => {
-            core.rediscover(Instant::now() + ASK_TIMEOUT).await?;
+            // Else a router has said who they are, and may know better: access keeps nothing over a restart.
+            if core.discovery.load().routers == asked.routers {
+                core.rediscover(Instant::now() + ASK_TIMEOUT).await?;
+            }
             resolve_at(core, table, known, patience).await
         }
         other => other,
@@ -145,6 +154,10 @@ async fn resolve_at(
             .await
             .map(|r| r.into_inner())
         {
+            Ok(v1::ResolveResponse { error: Some(error), goaway: Some(goaway), .. }) => {
+                core.turn_to(goaway.endpoints);
+                return Err(Error::from_wire(&error));
+            }
             Ok(v1::ResolveResponse { error: Some(error), .. }) if error.rule() == v1::Rule::EmptiesTable => {
                 return Ok(Resolved::Absent);
             }

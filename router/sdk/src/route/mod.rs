@@ -2,6 +2,7 @@
 
 mod cache;
 mod discover;
+mod group;
 mod live;
 mod subscribe;
 mod table;
@@ -10,6 +11,7 @@ mod tests;
 
 pub(crate) use cache::Cache;
 pub(crate) use discover::{Discovery, Resolved, discover, resolve};
+pub(crate) use group::take_groups;
 pub(crate) use live::LiveRoute;
 pub(crate) use subscribe::subscribe;
 pub(crate) use table::{RouteTable, ShardRoute, pick};

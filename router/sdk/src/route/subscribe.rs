@@ -43,7 +43,8 @@ pub(crate) async fn subscribe(core: Weak<Core>) {
             }
         }
         tokio::time::sleep(backoff.next_delay()).await;
-        if let Some(strong) = core.upgrade() {
+        // Not where a router has just said who they are.
+        if let Some(strong) = core.upgrade().filter(|strong| strong.discovery.load().routers == routers) {
             let _ = strong.rediscover(Instant::now() + REDISCOVER_TIMEOUT).await;
         }
     }
@@ -110,6 +111,7 @@ fn request(core: &Core, unfit: &[String]) -> v1::SubscribeRequest {
         cluster_id: core.discovery.load().cluster_id.clone(),
         // It travels in the call's metadata.
         token: String::new(),
+        groups_known: core.options.door.as_ref().map(|door| door.groups().revision),
         tables: core.open_tables().into_iter().take(TABLES_MAX).map(known).collect(),
     }
 }
@@ -153,7 +155,18 @@ fn handle(core: &Arc<Core>, update: v1::RouteUpdate) -> Handled {
                 digests.digests.iter().filter(|d| differs(d)).map(|d| d.table.clone()).collect();
             if unfit.is_empty() { Handled::Fine } else { Handled::Unfit(unfit) }
         }
-        Some(Update::Goaway(_)) => Handled::End("goaway".into()),
+        Some(Update::Goaway(goaway)) => {
+            core.turn_to(goaway.endpoints);
+            Handled::End("goaway".into())
+        }
+        Some(Update::Groups(groups)) => {
+            super::take_groups(&core.options, &core.cache, Some(groups));
+            if core.turn_to_own_group() {
+                Handled::End("its group has other routers".into())
+            } else {
+                Handled::Fine
+            }
+        }
         Some(Update::Error(error)) if error.rule() == v1::Rule::EmptiesTable => {
             if let Some(live) = core.open_table(&named) {
                 live.take_absence(core);

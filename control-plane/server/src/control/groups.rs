@@ -1,0 +1,115 @@
+//! RouterGroups as people apply and see them.
+
+use super::shared::Control;
+use serde_json::{Value, json};
+use undb_meta::Feature;
+use undb_proto::v1::{self, meta_command::Op};
+use undb_spec::{Object, RouterGroup};
+
+impl Control {
+    /// Says what was done.
+    pub(super) async fn apply_router_group(
+        &self,
+        epoch: u64,
+        object: &RouterGroup,
+        dry_run: bool,
+    ) -> Result<&'static str, v1::Error> {
+        let state = self.0.meta.state();
+        state.require(Feature::RouterGroups, "a RouterGroup")?;
+        let wanted = record(object);
+        let known = state.router_groups().groups.iter().find(|group| group.name == wanted.name);
+        let result = match known {
+            None => "created",
+            Some(known) if *known == wanted => return Ok("unchanged"),
+            Some(_) => "configured",
+        };
+        if !dry_run {
+            let op = v1::PutRouterGroup { group: Some(wanted), delete: false };
+            self.0.meta.propose(epoch, Op::PutRouterGroup(op)).await?;
+        }
+        Ok(result)
+    }
+
+    pub(super) fn warn_of_router_group(&self, object: &RouterGroup, warnings: &mut Vec<String>) {
+        let state = self.0.meta.state();
+        let elsewhere = homes_elsewhere(state.router_groups(), object.name(), &object.spec.tenants);
+        warnings.extend(elsewhere.take(10).map(|v1::TenantHome { tenant, group, .. }| {
+            format!(
+                "spec.tenants: {tenant} is in the group {group}, and comes here when that names it no more"
+            )
+        }));
+    }
+
+    pub(super) async fn delete_router_group(&self, epoch: u64, name: &str) -> Result<String, v1::Error> {
+        // Also keeps a command that it does not know from metadata of an older build.
+        if !self.0.meta.state().router_groups().groups.iter().any(|group| group.name == name) {
+            return Ok(format!("there is no routergroup {name}; there was nothing to do"));
+        }
+        let group = Some(v1::RouterGroup { name: name.into(), ..Default::default() });
+        self.0.meta.propose(epoch, Op::PutRouterGroup(v1::PutRouterGroup { group, delete: true })).await?;
+        Ok(format!("routergroup {name} deleted; keep its processes until its tenants' clients have left"))
+    }
+}
+
+fn record(object: &RouterGroup) -> v1::RouterGroup {
+    let (spec, limits) = (object.spec.clone(), object.spec.limits);
+    v1::RouterGroup {
+        name: object.name().into(),
+        spec_json: Object::RouterGroup(RouterGroup { status: None, ..object.clone() }).to_json(),
+        routers: spec.routers,
+        proxies: spec.proxies,
+        tenants: spec.tenants,
+        limits: Some(v1::TenantLimits {
+            connections: limits.connections,
+            streams: limits.streams,
+            requests_per_second: limits.requests_per_second,
+            commands_per_second: limits.commands_per_second,
+            memory_bytes: limits.memory.map(|size| size.0),
+        }),
+        spread_seconds: spec.spread_seconds,
+        grace_seconds: spec.grace_seconds,
+    }
+}
+
+/// Of those of `tenants` that another group than this one names and has.
+fn homes_elsewhere<'a>(
+    all: &'a v1::RouterGroups,
+    name: &'a str,
+    tenants: &'a [String],
+) -> impl Iterator<Item = &'a v1::TenantHome> {
+    let home =
+        move |tenant: &String| all.homes.get(all.homes.binary_search_by(|h| h.tenant.cmp(tenant)).ok()?);
+    tenants
+        .iter()
+        .filter_map(home)
+        .filter(move |home| home.group != name && home.group != undb_meta::DEFAULT_NAME)
+}
+
+/// The group of this name; no name: all.
+pub(super) fn objects(all: &v1::RouterGroups, name: &str, now_ms: u64) -> Vec<Value> {
+    let named = all.groups.iter().filter(|group| name.is_empty() || group.name == name);
+    named.map(|group| object(all, group, now_ms)).collect()
+}
+
+fn object(all: &v1::RouterGroups, group: &v1::RouterGroup, now_ms: u64) -> Value {
+    let own = all.homes.iter().filter(|home| home.group == group.name);
+    let tenants: Vec<&String> = own.map(|home| &home.tenant).collect();
+    let elsewhere: Vec<_> = homes_elsewhere(all, &group.name, &group.tenants).collect();
+    let waiting: Vec<&String> = elsewhere.iter().map(|home| &home.tenant).collect();
+    let leaving = all.homes.iter().filter_map(|home| {
+        let former =
+            home.former.iter().find(|former| former.group == group.name && former.until_ms > now_ms)?;
+        let seconds_left = (former.until_ms - now_ms).div_ceil(1000);
+        Some(json!({"tenant": home.tenant, "to": home.group, "secondsLeft": seconds_left}))
+    });
+    let leaving: Vec<Value> = leaving.collect();
+    let reason = elsewhere.first().map(|v1::TenantHome { tenant, group, .. }| {
+        format!("TenantElsewhere: {tenant} comes when the group {group} names it no more")
+    });
+    let mut object: Value = serde_json::from_str(&group.spec_json).unwrap_or_else(|_| json!({}));
+    object["status"] = json!({
+        "ready": reason.is_none(), "reason": reason.unwrap_or_default(),
+        "tenants": tenants, "waiting": waiting, "leaving": leaving,
+    });
+    object
+}
