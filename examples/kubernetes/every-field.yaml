@@ -8,6 +8,7 @@ spec:
     replicas: 3                            # 1, 3 or 5
     storage: {size: 1Gi}                   # class: the cluster's default
     resources: {requests: {cpu: 100m, memory: 256Mi}}   # default: none
+    # coldBackup: {secretName: undb-database, key: url}   # default: none; docs/recovery.md
   control: {replicas: 2}
   access: {replicas: 2}
   tls: {enabled: true}

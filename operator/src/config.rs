@@ -227,6 +227,12 @@ fn finish(place: &Place<'_>, role: Role, mut fields: Value) -> String {
         fields["admin_token_file"] = json!(format!("{FILES_DIR}/admin-token"));
     }
     set(&mut fields, "tls", tls(place));
+    set(
+        &mut fields,
+        "last_good_file",
+        (role == Role::Routing).then(|| format!("{DATA_DIR}/routes/last-good")),
+    );
+    set(&mut fields, "cache_dir", (role == Role::Proxy).then(|| format!("{DATA_DIR}/routes")));
     to_toml(&fields)
 }
 

@@ -64,8 +64,8 @@ pub fn status(pass: &Pass<'_>, before: &ControlPlaneStatus) -> ControlPlaneStatu
         members: members.collect(),
         control_ready_replicas: pass.control.ready,
         access_ready_replicas: pass.access.ready,
-        version: before.version.clone(),
-        conditions: before.conditions.clone(),
+        // With the conditions, and what other files report.
+        ..before.clone()
     };
     if missing(pass, ready_members).is_none() && *pass.step == Step::Done && !pass.is_paused {
         status.version = Some(version_of(&pass.desired.image).to_owned());

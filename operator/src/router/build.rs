@@ -129,7 +129,7 @@ pub fn pods(parent: &Router, desired: &Desired, role: Role, config_map: &str) ->
         token_secret: &token,
         tls_secret: desired.has_tls.then_some(tls.as_str()),
         resources: desired.resources(role),
-        data: Data::None,
+        data: Data::Routes,
         pod_template: desired.pod_template.as_ref(),
         template_hash: &desired.template_hash(role),
         store: None,

@@ -41,6 +41,8 @@ const DEREGISTER_SECONDS: i64 = 3;
 pub enum Data {
     /// Nowhere.
     None,
+    /// Its last good routes, for as long as its Pod lives: they are of use to a process that starts again while metadata is away.
+    Routes,
     /// In this claim.
     Claim(String),
     /// In a claim that a StatefulSet makes from its template `data`.
@@ -97,7 +99,7 @@ impl RolePod<'_> {
     }
 
     fn spec(&self) -> Result<PodSpec, TemplateError> {
-        let keeps_data = self.data != Data::None;
+        let keeps_data = !matches!(self.data, Data::None | Data::Routes);
         let grace = if self.role == Role::Store { STORE_GRACE_SECONDS } else { OTHER_GRACE_SECONDS };
         Ok(PodSpec {
             automount_service_account_token: Some(false),
@@ -211,6 +213,11 @@ impl RolePod<'_> {
         };
         let mut volumes =
             vec![self.files(), Volume { name: TMP_VOLUME.into(), empty_dir: Some(tmp), ..Volume::default() }];
+        if self.data == Data::Routes {
+            // Without a limit, beyond which the Pod would be evicted: the file grows with the shards.
+            let empty_dir = Some(EmptyDirVolumeSource::default());
+            volumes.push(Volume { name: DATA_VOLUME.into(), empty_dir, ..Volume::default() });
+        }
         if let Data::Claim(claim) = &self.data {
             let source = PersistentVolumeClaimVolumeSource { claim_name: claim.clone(), read_only: None };
             volumes.push(Volume {

@@ -32,6 +32,7 @@ pub(super) fn face(kind: &str) -> Face {
                 column("Version", "string", ".status.version"),
             ],
             vec![
+                wide("Mode", "string", ".status.mode"),
                 wide("Endpoint", "string", ".status.endpoint"),
                 wide("Client-Secret", "string", ".status.clientSecret"),
                 wide("Image", "string", ".status.image"),

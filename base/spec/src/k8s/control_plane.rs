@@ -1,6 +1,6 @@
 //! ControlPlane: metadata, cluster control and access of one UNDB.
 
-use super::Condition;
+use super::{Condition, Time};
 use crate::kubernetes::is_default;
 use crate::{ByteSize, PodTemplate, ResourcesSpec, VolumeRetention};
 use kube::CustomResource;
@@ -64,6 +64,25 @@ pub struct MetadataSpec {
     /// CPU and memory of each.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourcesSpec>,
+    /// Where what people have declared is kept too, for the day when all volumes are lost; unset: nowhere.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cold_backup: Option<ColdBackupSpec>,
+}
+
+/// A PostgreSQL database, or a schema, for this ControlPlane alone.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ColdBackupSpec {
+    /// A Secret of this namespace with `postgres://USER@HOST:PORT/DATABASE`. The password is in the URL, or in the entry
+    /// `password`. Another URL restarts the members one by one, another password none.
+    pub secret_name: String,
+    /// The entry with the URL.
+    #[serde(default = "default_url_key")]
+    pub key: String,
+}
+
+fn default_url_key() -> String {
+    "url".into()
 }
 
 fn default_members() -> u32 {
@@ -72,7 +91,8 @@ fn default_members() -> u32 {
 
 impl Default for MetadataSpec {
     fn default() -> Self {
-        Self { replicas: default_members(), storage: MetadataStorageSpec::default(), resources: None }
+        let storage = MetadataStorageSpec::default();
+        Self { replicas: default_members(), storage, resources: None, cold_backup: None }
     }
 }
 
@@ -197,8 +217,36 @@ pub struct ControlPlaneStatus {
     pub control_ready_replicas: u32,
     /// Access processes that are ready.
     pub access_ready_replicas: u32,
-    /// Ready, Reconciling, Stalled, Degraded.
+    /// How much cluster control does by itself: lively, steady or frozen; unset: nobody can tell.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mode: Option<String>,
+    /// For how long the cold backup has been behind, in steps of ten; unset: there is none, or nobody can tell.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cold_backup_lag_seconds: Option<u64>,
+    /// Of the last time that all volumes of metadata were lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<RecoveryStatus>,
+    /// Ready, Reconciling, Stalled, Degraded; ColdBackupCurrent if there is one; MetadataLost once it was.
     pub conditions: Vec<Condition>,
+}
+
+/// A loss of all metadata, and what a recovery would make of it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RecoveryStatus {
+    /// When the report was made, the last time that metadata was seen lost. An older Table is never made anew, empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reported_at: Option<Time>,
+    /// What the annotation `undb.io/recover` must say. It is of this loss and this report; unset: there is nothing to approve.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    /// What speaks against a recovery now. Who approves it accepts that.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub doubts: Vec<String>,
+    /// Ranges of keys that no store had.
+    pub holes: u32,
+    /// What the dry run has found, for a person.
+    pub report: Vec<String>,
 }
 
 /// A member of metadata.

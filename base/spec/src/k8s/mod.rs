@@ -35,8 +35,9 @@ pub use crate::store_cluster::StoreClusterResource as StoreCluster;
 pub use crate::table::TableResource as Table;
 pub use crate::{StoreClusterSpec, TableSpec};
 pub use control_plane::{
-    ComponentSpec, ControlPlane, ControlPlaneSpec, ControlPlaneStatus, ControlPlaneVolumeRetentionSpec,
-    MemberStatus, MetadataSpec, MetadataStorageSpec, TlsSpec, TuningSpec,
+    ColdBackupSpec, ComponentSpec, ControlPlane, ControlPlaneSpec, ControlPlaneStatus,
+    ControlPlaneVolumeRetentionSpec, MemberStatus, MetadataSpec, MetadataStorageSpec, RecoveryStatus,
+    TlsSpec, TuningSpec,
 };
 pub use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 pub use migration::{TableMigrationStatus, TablePlace};

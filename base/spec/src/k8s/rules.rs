@@ -156,6 +156,8 @@ pub(super) fn bounds() -> Vec<(&'static str, &'static str, Value)> {
         (CP, "spec.metadata.storage.class", class.clone()),
         (CP, "spec.tuning.disconnectedSeconds", json!({"minimum": 2, "maximum": 3600})),
         (CP, "spec.tuning.downSeconds", json!({"minimum": 10, "maximum": 604_800})),
+        (CP, "spec.metadata.coldBackup.secretName", json!({"minLength": 1, "maxLength": 253})),
+        (CP, "spec.metadata.coldBackup.key", json!({"minLength": 1, "maxLength": 253})),
         (CP, "status.members", json!({"maxItems": 9})),
         (RT, "spec.routing.replicas", json!({"minimum": 1, "maximum": 100})),
         (RT, "spec.proxy.replicas", json!({"minimum": 0, "maximum": 1000})),

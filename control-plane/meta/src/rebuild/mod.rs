@@ -30,6 +30,8 @@ pub(crate) use stores::is_nameless;
 
 /// The kind of finding that says that keys are missing.
 pub const HOLE: &str = "Hole";
+/// The annotation that says why a person should look at an object. The next apply that changes it takes it away.
+pub const REVIEW: &str = "undb.io/review";
 /// Each renewal of the control lease is a revision, and no source sees those. Enough for a century.
 const REVISIONS_UNSEEN: u64 = 1 << 32;
 const LEASES_UNSEEN: u64 = 1 << 20;

@@ -9,7 +9,7 @@
 //! | that only a router remembers | as a hole if a missing store may have it, else not |
 
 use super::ranges::{Claim, Claims, Piece, Weight, lay_out};
-use super::{HOLE, Sources, finding};
+use super::{HOLE, REVIEW, Sources, finding};
 use crate::apply::{hole, keys_of};
 use crate::migration::{class_now, is_under_way, under_way};
 use crate::{DEFAULT_NAME, TABLE_RETENTION_MS};
@@ -17,8 +17,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use undb_proto::v1::{self, Role, StoreState, TableState};
 use undb_spec::{Object, PartitioningType, StoreCluster, Table};
 
-/// The annotation that says why a person should look at a table.
-const REVIEW: &str = "undb.io/review";
 /// Leaves room for an id in a name.
 const NAME_KEPT_MAX: usize = 40;
 const HASH_SHARDS_MAX: usize = 1024;
@@ -364,7 +362,11 @@ pub(super) fn add_store_clusters(image: &mut v1::MetaImage, findings: &mut Vec<v
             spec.engine.kind = serde_json::from_value(options.engine.clone().into()).unwrap_or_default();
             spec.engine.separation.threshold = undb_spec::ByteSize(options.threshold_bytes);
         }
-        let spec_json = Object::StoreCluster(StoreCluster::new(StoreCluster::KIND, &name, spec)).to_json();
+        let mut class = StoreCluster::new(StoreCluster::KIND, &name, spec);
+        if table.is_none() {
+            class.metadata.annotations.insert(REVIEW.into(), "no table says which engine it had".into());
+        }
+        let spec_json = Object::StoreCluster(class).to_json();
         let message = format!("the cold backup does not have StoreCluster {name}; apply it again");
         findings.push(finding("UnknownStoreCluster", message));
         image.store_clusters.push(v1::StoreClusterRecord { name, spec_json, revision: 0 });

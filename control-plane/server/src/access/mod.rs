@@ -45,11 +45,13 @@ pub(crate) fn add_to(routes: Routes, config: Config, meta: MetaClient, shell: &S
     let asks =
         identity::borrow(borrowed.clone(), config.routers.clone(), meta.clone(), shell.credentials.clone());
     shell.tasks.spawn_until_end("access-identity", asks);
-    // Not on a router's word, though Discover answers then: a roll would go on with processes that cannot reach metadata.
-    let known = meta.clone();
-    shell.readiness.register("access", move || match known.seen().borrow().begun {
-        true => Ok(()),
-        false => Err("metadata was not heard of yet; check that its members run".into()),
+    // Not while routers reach metadata, though Discover answers then: a roll would go on with processes that cannot.
+    let (known, word) = (meta.clone(), borrowed.clone());
+    shell.readiness.register("access", move || {
+        match known.seen().borrow().begun || word.is_metadata_away() {
+            true => Ok(()),
+            false => Err("metadata was not heard of yet; check that its members run".into()),
+        }
     });
     let service = AccessServer::new(Access(Arc::new((config, meta, borrowed))))
         .max_decoding_message_size(QUESTION_BYTES_MAX);

@@ -257,9 +257,10 @@ impl Control {
 
 /// Whether an object that exists changes, or why it cannot.
 fn changed(stored: &str, wanted: &Object) -> Result<Applied, v1::Error> {
-    let old = parse_stored(stored)?;
+    let mut old = parse_stored(stored)?;
+    let was_guessed = super::review::take_word(&mut old, wanted);
     match undb_spec::changes(&old, wanted) {
-        Ok(changes) if changes.is_empty() => Ok(Applied::Unchanged),
+        Ok(changes) if changes.is_empty() && !was_guessed => Ok(Applied::Unchanged),
         Ok(_) => Ok(Applied::Configured),
         Err(violations) => {
             let lines: Vec<String> = violations.iter().map(ToString::to_string).collect();

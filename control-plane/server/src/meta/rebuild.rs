@@ -12,6 +12,7 @@ use super::peers::PATIENTLY;
 use super::service::{MetaService, STRANGER};
 use futures::{StreamExt, stream};
 use std::collections::BTreeSet;
+use std::hash::Hash;
 use tokio::sync::OwnedMutexGuard;
 use undb_meta::State;
 use undb_meta::cold::Backup;
@@ -22,6 +23,7 @@ use undb_proto::wire_error;
 const STORES_AT_ONCE: usize = 256;
 const NOTHING: &str =
     "this process has nothing that metadata could begin anew with: its directory was empty when it started";
+pub(super) const OTHER_REPORT: &str = "things are not as in the report that was approved; read a new one";
 const WHAT_FOLLOWS: [&str; 2] = [
     "Not brought back: disruption leases, moves of single replicas, and which shards may be merged.",
     "Then this member is the only one, and the cluster is frozen: it serves and repairs, and no more, until `undb \
@@ -56,13 +58,19 @@ impl MetaService {
             now_ms: self.0.time.wall_ms(),
         };
         self.ask_stores(&mut sources, request.stores).await;
-        let answered = sources.stocks.len();
+        let (answered, has_backup) = (sources.stocks.len(), sources.backup.is_some());
         let rebuilt = tokio::task::spawn_blocking(move || rebuild(&sources)).await;
         let rebuilt = rebuilt.map_err(|error| wire_error(ErrorCode::Internal, error.to_string()))?;
         let Rebuilt { state, findings } =
             rebuilt.map_err(|why| conflict([notes.doubts.clone(), vec![why]].concat().join(". ")))?;
         notes.sum_up(&state, &findings, answered);
+        let live = state.tables().filter(|table| table.state() != v1::TableState::TableDeleted);
+        let tables: Vec<String> = live.map(|table| table.name.clone()).collect();
+        let report_id = report_id((self.0.volume, has_backup, notes.doubts.len(), &tables), &findings);
         if request.confirmed {
+            if !request.report_id.is_empty() && request.report_id != report_id {
+                return Err(conflict(OTHER_REPORT.into()));
+            }
             if request.reason.is_empty() && !notes.doubts.is_empty() {
                 return Err(conflict(format!(
                     "{}. If you know better, --reason WHY",
@@ -78,7 +86,15 @@ impl MetaService {
         let lead = if request.confirmed { "Done although" } else { "Needs --reason WHY, since" };
         let doubts = notes.doubts.iter().map(|doubt| format!("{lead} {doubt}."));
         let lines = notes.lines.into_iter().chain(doubts).chain(WHAT_FOLLOWS.map(String::from));
-        Ok(v1::RecoverMetaResponse { findings: lines.collect(), details: findings, error: None })
+        let (details, findings) = (findings, lines.collect());
+        Ok(v1::RecoverMetaResponse {
+            findings,
+            details,
+            report_id,
+            doubts: notes.doubts,
+            tables,
+            error: None,
+        })
     }
 
     /// `Err`: one has metadata, which is better than any that is rebuilt.
@@ -202,7 +218,7 @@ impl MetaService {
                 v1::MetaCommand { control_lease: state.control_lease().epoch, op, ..Default::default() };
             self.propose(command).await.map_err(|error| self.refusal(&error))?.error.map_or(Ok(()), Err)?;
         }
-        Ok(v1::RecoverMetaResponse { findings, details, error: None })
+        Ok(v1::RecoverMetaResponse { findings, details, ..Default::default() })
     }
 }
 
@@ -224,6 +240,19 @@ impl Notes {
             ));
         }
     }
+}
+
+/// Of all that a person decides by, and of no time. `gist` has the number of this directory, which every loss draws anew.
+fn report_id(gist: impl Hash, findings: &[v1::Finding]) -> String {
+    let mut hasher = xxhash_rust::xxh3::Xxh3::new();
+    gist.hash(&mut hasher);
+    // Stores answer in any order.
+    let each = findings.iter().map(|found| {
+        let range = found.range.as_ref().map(|range| (&range.start, &range.end));
+        (&found.kind, &found.table, range, BTreeSet::from_iter(&found.store_ids))
+    });
+    each.collect::<BTreeSet<_>>().hash(&mut hasher);
+    format!("{:016x}", hasher.digest())
 }
 
 fn store_addresses(state: &State) -> Vec<String> {

@@ -49,6 +49,10 @@ impl MetaService {
         // Also one that was given up: it may have the only copy.
         let group = self.replica().group.filter(|group| !self.is_stranger(group));
         let Some(group) = group else { return self.asked_to_rebuild(request, turn).await };
+        // IMPORTANT: the same call again, whose first answer was lost. Its reason was not given for this.
+        if !request.report_id.is_empty() {
+            return Err(wire_error(ErrorCode::Conflict, super::rebuild::OTHER_REPORT));
+        }
         let mut survey = self.survey(&group).await;
         for _ in 1..SURVEYS {
             if self.refuses(&survey).is_some() {

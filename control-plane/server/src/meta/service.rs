@@ -453,6 +453,7 @@ impl v1::meta_server::Meta for MetaService {
             last_term: last.term,
             last_index: last.index,
             cold_backup_problem: self.0.cold.problem(),
+            cold_backup: self.0.cold.state(),
             forbids_beginning: replica.group.is_none() && self.forbids_beginning(),
             level: undb_types::LEVEL,
             ..Default::default()

@@ -125,7 +125,7 @@ pub(super) async fn restart_all(
     let table =
         until("a client without a cache", async || open(&plain).await.map_err(|error| error.to_string()))
             .await?;
-    expect(!access.is_ready().await, "access says that it is ready, and has not heard of metadata")?;
+    access.wait_ready().await?;
     let count = load.verify(&table).await?;
     say(CASE, format_args!("router and access started without metadata; a new client has read {count} keys"));
     Ok(restarts)

@@ -43,6 +43,7 @@ pub(super) struct Cold {
     // Leaf lock. Since when it is behind, and why.
     behind: Mutex<Option<(Instant, String)>>,
     compare_due: AtomicBool,
+    is_written: AtomicBool,
     /// Whose backup the database has said that it holds, while this process was no member.
     seen: OnceLock<String>,
     /// Its last answer was that it has no backup of this cluster.
@@ -55,6 +56,7 @@ impl Cold {
             database,
             behind: Mutex::default(),
             compare_due: AtomicBool::new(false),
+            is_written: AtomicBool::new(false),
             seen: OnceLock::new(),
             has_none: AtomicBool::new(false),
         }
@@ -71,6 +73,18 @@ impl Cold {
             }
             _ => String::new(),
         }
+    }
+
+    /// For the operator; none: there is no backup.
+    pub fn state(&self) -> Option<v1::ColdBackupState> {
+        let behind = self.behind.lock().clone();
+        let (lag, problem) = behind.map(|(since, why)| (since.elapsed(), why)).unwrap_or_default();
+        let is_written = self.is_written.load(Ordering::Relaxed);
+        self.database.as_ref().map(|_| v1::ColdBackupState {
+            is_written,
+            lag_ms: lag.as_millis() as u64,
+            problem,
+        })
     }
 
     /// True when that is news.
@@ -216,6 +230,7 @@ impl MetaService {
         self.0.cold.behind.lock().get_or_insert_with(|| (Instant::now(), String::new()));
         let error = match writer.write(state, self.0.time.wall_ms()).await {
             Ok(rows) => {
+                self.0.cold.is_written.store(true, Ordering::Relaxed);
                 metrics::counter!("undb_meta_cold_backup_rows_total").increment(rows as u64);
                 return true;
             }
