@@ -46,7 +46,7 @@ pub struct RouterGroupSpec {
     pub grace_seconds: Option<u32>,
 }
 
-/// What one tenant may take of one routing process, proxy or access process.
+/// What one tenant may take of one routing process or proxy. Those of the group `default` hold at access too, for all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TenantLimits {

@@ -14,6 +14,7 @@
 
 use crate::resp::{Parser, Protocol, Reply, bytes_of};
 use crate::room::{Held, Precedence, Room, SMALL_BYTES_MAX, Unwritten, too_slow_for_others};
+use crate::seat::{Seat, rate_of};
 use crate::server::{Counted, Shared};
 use crate::session::{Found, Session, Step};
 use crate::writes::Write;
@@ -41,6 +42,8 @@ const STRANGER_BYTES_MAX: usize = 128 * 1024;
 /// How large an answer is thought to be before there was one: the first commands of a pipeline may all ask
 /// for the largest values.
 const ANSWER_BYTES_GUESS: usize = VALUE_BYTES_MAX;
+/// Shorter than the words that would refuse it.
+const SMALL_ANSWER_BYTES: usize = 256;
 /// Commands taken before others of this thread have their turn.
 const TURN: usize = 256;
 const CHECK_EVERY: Duration = Duration::from_secs(5);
@@ -77,6 +80,7 @@ pub struct Connection<S> {
     peer: Option<Peer>,
     shared: Arc<Shared>,
     session: Session,
+    seat: Seat,
     parser: Parser,
     input: BytesMut,
     output: BytesMut,
@@ -128,6 +132,7 @@ impl<S: Stream> Connection<S> {
             peer,
             shared,
             session,
+            seat: Seat::default(),
             parser: Parser::default(),
             input: BytesMut::new(),
             output: BytesMut::new(),
@@ -160,6 +165,7 @@ impl<S: Stream> Connection<S> {
         loop {
             self.take_commands();
             self.count_held();
+            self.keep_to_tenants_memory();
             self.follow_large_command();
             if self.is_over() {
                 return match self.lost.take() {
@@ -174,6 +180,7 @@ impl<S: Stream> Connection<S> {
             let must_write = !self.output.is_empty() || !self.is_flushed;
             let held_back = self.pace.filter(|_| !may_read).map(|_| Instant::now());
             let goes_on = self.has_more && self.may_take();
+            let is_paused = self.seat.is_paused();
             let reading = read_some(&mut self.reader, &mut self.input, self.pace, &self.shared.room);
             tokio::select! {
                 read = reading, if may_read => match read {
@@ -186,12 +193,17 @@ impl<S: Stream> Connection<S> {
                 written = write_some(&mut self.writer, &self.output), if must_write => self.wrote(written),
                 Some(done) = self.running.next(), if !self.running.is_empty() => self.finish(done),
                 () = tokio::task::yield_now(), if goes_on => {}
+                () = self.seat.rest(), if is_paused => {}
                 () = shutdown.begun(), if !self.is_ending => self.is_ending = true,
                 _ = check.tick() => {
                     if self.is_given_up() {
                         return Ok(());
                     }
                     self.sip_bytes = READ_BYTES;
+                    // An idle connection of a tenant whose grace is over goes too.
+                    if !self.is_ending && let Err(last) = self.follow_tenant() {
+                        self.turn_away(last);
+                    }
                 }
             }
             if let (Some(pace), Some(since)) = (&mut self.pace, held_back) {
@@ -254,6 +266,24 @@ impl<S: Stream> Connection<S> {
         self.end_with(Reply::error(format!("ERR {}", too_slow_for_others())));
     }
 
+    fn follow_tenant(&mut self) -> Result<(), Reply> {
+        self.seat.follow(&self.shared.door, self.session.tenant())
+    }
+
+    fn keep_to_tenants_memory(&mut self) {
+        if let Err(last) = self.seat.hold(self.held.commands + self.held.kept)
+            && !self.is_ending
+        {
+            self.turn_away(last);
+        }
+    }
+
+    /// What has begun is answered; `last` is the answer to the first command that has not.
+    fn turn_away(&mut self, last: Reply) {
+        (self.input, self.next) = (BytesMut::new(), None);
+        self.end_with(last);
+    }
+
     fn may_take(&self) -> bool {
         // A pipeline's own answers must not be why the next one is refused.
         let answers_bytes = self.output.len() + (self.running.len() + 1) * self.answer_bytes;
@@ -262,6 +292,7 @@ impl<S: Stream> Connection<S> {
         let room = fits && self.running.len() < IN_FLIGHT_MAX && self.running_bytes < self.waiting_max();
         room && !self.is_ending
             && !self.is_alone
+            && !self.seat.is_paused()
             && self.next.is_none()
             && self.output.len() < self.waiting_max()
     }
@@ -308,6 +339,10 @@ impl<S: Stream> Connection<S> {
                 Ok(Some(args)) if args.is_empty() => {}
                 Ok(Some(args)) => {
                     let bytes = bytes_of(&args);
+                    if let Err(last) = self.follow_tenant() {
+                        return self.end_with(last);
+                    }
+                    self.seat.count(rate_of(&args[0]));
                     let step = self.session.step(args);
                     if !self.is_let_in() {
                         return self.end_with(Reply::error("ERR max number of clients reached"));
@@ -426,7 +461,12 @@ impl<S: Stream> Connection<S> {
             drop(unwritten);
             let (protocol, replies) = answers.unwrap_or_else(|found| {
                 self.is_alone = false;
-                (self.session.protocol, vec![self.session.found(found)])
+                let (protocol, reply) = (self.session.protocol, self.session.found(found));
+                // A login that the tenant has no room for is answered so, and nothing stays of it.
+                let is_login = self.seat.tenant() != self.session.tenant();
+                let refused = if is_login { self.follow_tenant().err() } else { None };
+                self.is_ending |= refused.is_some();
+                (protocol, vec![refused.unwrap_or(reply)])
             });
             replies.iter().for_each(|reply| self.send(protocol, reply, write));
             done = self.running.next().now_or_never().flatten();
@@ -448,8 +488,12 @@ impl<S: Stream> Connection<S> {
         }
         let refused = if write { None } else { self.shared.room.check(bytes).err() };
         let before = self.output.len();
+        let mut refused = refused.map(|failure| Reply::Error(failure.0));
+        if !write && refused.is_none() && bytes > SMALL_ANSWER_BYTES {
+            refused = self.seat.refuse(self.held.commands + before, bytes);
+        }
         match refused {
-            Some(failure) => Reply::Error(failure.0).write(protocol, &mut self.output),
+            Some(refusal) => refusal.write(protocol, &mut self.output),
             None => {
                 // At once: a buffer that grows takes up to twice as much.
                 self.output.reserve(bytes);

@@ -34,6 +34,7 @@ mod multi;
 mod resp;
 mod room;
 mod sdk_keyspace;
+mod seat;
 mod semantics;
 mod server;
 mod session;
@@ -55,6 +56,7 @@ use tokio::net::TcpListener;
 use undb_runtime::admin::{self, Readiness};
 use undb_runtime::listen::{self, Listener, Speaks};
 use undb_runtime::{Role, Shutdown, TaskFailure, Tasks, Tls, TokenCheck, Tokens, rpc};
+use undb_sdk::groups::{Door, Host};
 use undb_sdk::{Client, Options, TlsOptions};
 
 /// A proxy that runs.
@@ -97,10 +99,14 @@ pub async fn start(config: Config, readiness: Readiness, shutdown: Shutdown) -> 
     options.tls = config.tls.clone().map(TlsOptions::Files);
     options.cache_dir = config.cache_dir.clone();
     options.zone = config.zone.clone();
+    let door = Door::new(Host::Proxy(config.group.clone()));
+    options.door = Some(door.clone());
     let client = connect(options, &shutdown).await?;
     let tables = tables::Tables::new(&config.tables);
     let room = room::Room::new(undb_runtime::memory_bytes());
-    let shared = Arc::new(server::Shared::new(check, tables, config.connections_max, room, opener(client)));
+    let shared = Arc::new(
+        server::Shared::new(check, tables, config.connections_max, room, opener(client)).behind(door),
+    );
 
     let tasks = Tasks::new(shutdown.clone());
     let router = http::router(shared.clone(), admin::router(readiness.clone()));

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use undb_runtime::listen::{self, Listener};
 use undb_runtime::{Clock, Shutdown, Tasks, TokenCheck};
+use undb_sdk::groups::{DEFAULT_GROUP, Door, Host};
 
 /// Finds a table by its name.
 pub type Opener = Box<dyn Fn(String) -> BoxFuture<'static, Result<Arc<dyn Keyspace>, Failure>> + Send + Sync>;
@@ -40,6 +41,8 @@ pub struct Shared {
     pub connections_max: usize,
     /// What is held for clients.
     pub room: Arc<Room>,
+    /// Which tenants are served, and how much of all this each may take.
+    pub door: Arc<Door>,
     open: Opener,
     connections: AtomicUsize,
     next_id: AtomicU64,
@@ -60,10 +63,16 @@ impl Shared {
             clock,
             connections_max,
             room: Arc::new(room),
+            door: Door::new(Host::Proxy(DEFAULT_GROUP.into())),
             open,
             connections: AtomicUsize::new(0),
             next_id: AtomicU64::new(1),
         }
+    }
+
+    /// For the tenants of this door.
+    pub fn behind(self, door: Arc<Door>) -> Self {
+        Self { door, ..self }
     }
 
     /// Clients now.

@@ -2,6 +2,7 @@
 //! holds the control lease.
 
 mod config;
+mod discover;
 mod forward;
 mod identity;
 
@@ -10,19 +11,16 @@ pub use config::Config;
 use crate::client::MetaClient;
 use crate::running::{Bound, QUESTION_BYTES_MAX, Shell};
 use crate::{Running, ServerError};
+use discover::{Discover, Limits};
 use forward::Forward;
-use rand::seq::SliceRandom;
-use std::sync::Arc;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Response, Status};
+use undb_proto::v1;
 use undb_proto::v1::access_server::AccessServer;
 use undb_proto::v1::admin_server::AdminServer;
-use undb_proto::v1::{self, ErrorCode};
-use undb_proto::wire_error;
 use undb_runtime::Shutdown;
+use undb_runtime::listen::Peer;
 use undb_runtime::rpc::{MESSAGE_BYTES_MAX, Routes};
-
-const ROUTERS_PER_CLIENT_MAX: usize = 3;
 
 /// Starts access on its own listener.
 pub async fn start(config: Config, shutdown: Shutdown) -> Result<Running, ServerError> {
@@ -53,12 +51,13 @@ pub(crate) fn add_to(routes: Routes, config: Config, meta: MetaClient, shell: &S
             false => Err("metadata was not heard of yet; check that its members run".into()),
         }
     });
-    let service = AccessServer::new(Access(Arc::new((config, meta, borrowed))))
+    let limits = Limits::new(meta.clone());
+    let service = AccessServer::new(Access(Discover { config, meta, borrowed, limits }))
         .max_decoding_message_size(QUESTION_BYTES_MAX);
     routes.add_service(InterceptedService::new(service, shell.check.clone()))
 }
 
-struct Access(Arc<(Config, MetaClient, identity::Borrowed)>);
+struct Access(Discover);
 
 #[tonic::async_trait]
 impl v1::access_server::Access for Access {
@@ -66,35 +65,7 @@ impl v1::access_server::Access for Access {
         &self,
         request: Request<v1::DiscoverRequest>,
     ) -> Result<Response<v1::DiscoverResponse>, Status> {
-        let (config, meta, borrowed) = &*self.0;
-        let table = request.into_inner().table;
-        let state = meta.state();
-        let refused = |code, message: String| {
-            let error = v1::Error { retry_after_ms: 200, ..wire_error(code, message) };
-            Ok(Response::new(v1::DiscoverResponse { error: Some(error), ..Default::default() }))
-        };
-        let cluster = state.cluster();
-        let is_known = !cluster.cluster_id.is_empty();
-        let own = is_known.then(|| (cluster.cluster_id.clone(), cluster.incarnation));
-        let Some((cluster_id, incarnation)) = own.or_else(|| borrowed.get().cloned()) else {
-            return refused(ErrorCode::RecoveryInProgress, "the cluster is starting".into());
-        };
-        if is_known && !table.is_empty() && state.live_table(&table).is_none() {
-            return refused(ErrorCode::TableNotFound, format!("there is no table {table}"));
-        }
-        // Each client gets a few, in an order of its own. So routers share the load, and the loss of one
-        // concerns only a part of the clients.
-        let mut routers = config.routers.clone();
-        routers.shuffle(&mut rand::rng());
-        routers.truncate(ROUTERS_PER_CLIENT_MAX);
-        Ok(Response::new(v1::DiscoverResponse {
-            error: None,
-            cluster_id,
-            incarnation,
-            router_group: config.router_group.clone(),
-            routers,
-            ttl_seconds: config.discover_ttl_seconds,
-            ..Default::default()
-        }))
+        let peer = request.extensions().get::<Peer>().cloned();
+        Ok(Response::new(self.0.answer(None, peer.as_ref(), request.into_inner()).await))
     }
 }

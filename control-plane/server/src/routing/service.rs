@@ -2,6 +2,7 @@
 
 use super::Routing;
 use super::encoded::IN_RESOLVE;
+use super::stay::{Stay, charge_route, last_update};
 use super::subscriber::Subscriber;
 use futures::stream;
 use tokio::sync::{Semaphore, mpsc};
@@ -32,6 +33,10 @@ impl v1::router_server::Router for Routing {
         &self,
         request: Request<v1::ResolveRequest>,
     ) -> Result<Response<v1::ResolveResponse>, Status> {
+        let pass = match self.enter(caller(&request).tenant(), request.extensions().get::<Peer>()).await {
+            Ok(pass) => pass,
+            Err(refused) => return Ok(Response::new(*refused)),
+        };
         let request = request.into_inner();
         metrics::counter!("undb_router_resolves_total").increment(1);
         self.0.publisher.hold(&request.table);
@@ -46,6 +51,7 @@ impl v1::router_server::Router for Routing {
                 v1::ResolveResponse { not_modified: true, ..Default::default() }
             }
             Ok(route) => {
+                charge_route(pass.as_ref(), &route);
                 encoded = Some(self.0.encoded.of(&routes, &route));
                 v1::ResolveResponse::default()
             }
@@ -64,6 +70,14 @@ impl v1::router_server::Router for Routing {
         &self,
         request: Request<Streaming<v1::SubscribeRequest>>,
     ) -> Result<Response<Self::SubscribeStream>, Status> {
+        let (who, peer) = (caller(&request), request.extensions().get::<Peer>().cloned());
+        let stay = match self.enter(who.tenant(), peer.as_ref()).await {
+            Ok(pass) => Stay::new(self.0.door.clone(), pass),
+            Err(refused) => {
+                let last = Spliced::plain(&last_update(*refused));
+                return Ok(respond(stream::empty(), stream::iter([Ok(last)])));
+            }
+        };
         let places = request.extensions().get::<Peer>();
         let places = places.and_then(|peer| peer.keep(|| Semaphore::new(SUBSCRIPTIONS_MAX)));
         let place = places.map(Semaphore::try_acquire_owned).transpose().map_err(|_| {
@@ -75,7 +89,7 @@ impl v1::router_server::Router for Routing {
             Status::resource_exhausted("this routing process has as many subscribers as it takes")
         })?;
         self.0.tasks.spawn("router-subscriber", async move {
-            subscriber.run(request.into_inner()).await;
+            subscriber.run(request.into_inner(), stay).await;
             drop(place);
         });
         Ok(respond(stream::empty(), ReceiverStream::new(receiver)))

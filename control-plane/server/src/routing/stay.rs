@@ -4,12 +4,33 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use undb_proto::v1::{self, route_update::Update};
+use undb_runtime::listen::Peer;
 use undb_sdk::groups::{Door, Limit, Pass, Place};
 
 /// So many shards of a route, or names in a subscription, cost as much as a question.
 const ITEMS_PER_REQUEST: usize = 500;
 /// What a subscriber keeps for a table beside its name.
 const TABLE_BYTES: usize = 128;
+
+impl super::Routing {
+    /// Waits for the turn of a call. `Err`: what a Resolve is answered.
+    pub(super) async fn enter(
+        &self,
+        tenant: Option<&str>,
+        peer: Option<&Peer>,
+    ) -> Result<Option<Pass>, Box<v1::ResolveResponse>> {
+        self.0.door.call(tenant, peer).await.map_err(|refusal| {
+            let goaway = tenant.filter(|_| refusal.limit.is_none()).map(|tenant| self.0.door.goaway(tenant));
+            Box::new(v1::ResolveResponse { error: Some(refusal.into()), goaway, ..Default::default() })
+        })
+    }
+}
+
+/// The one update of a subscription that is refused like this Resolve.
+pub(super) fn last_update(refused: v1::ResolveResponse) -> v1::RouteUpdate {
+    let update = refused.goaway.map(Update::Goaway).or(refused.error.map(Update::Error));
+    v1::RouteUpdate { update, ..Default::default() }
+}
 
 /// Counts a whole route that a tenant is sent.
 pub(super) fn charge_route(pass: Option<&Pass>, route: &v1::TableRoute) {
@@ -47,9 +68,9 @@ impl Stay {
         Ok(pass.charge(Limit::Requests, 1 + requests(request.tables.len())))
     }
 
-    /// Counts what it is sent: one request may bring thousands of whole routes.
-    pub fn gets(&self, update: &Update) {
-        if let (Some(pass), Update::Snapshot(route)) = (&self.pass, update) {
+    /// Counts a whole route that it is sent: one request may bring thousands.
+    pub fn gets(&self, route: &v1::TableRoute) {
+        if let Some(pass) = &self.pass {
             pass.charge(Limit::Requests, 1 + requests(route.shards.len()));
         }
     }

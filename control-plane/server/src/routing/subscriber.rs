@@ -7,6 +7,7 @@ use super::Routing;
 use super::build::delta;
 use super::encoded::IN_UPDATE;
 use super::publish::{Published, key};
+use super::stay::Stay;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -48,6 +49,7 @@ pub(super) struct Subscriber {
     /// The routes when its tables were last looked at; none: it has named others since.
     looked_at: Option<Published>,
     counted: Counted,
+    stay: Stay,
 }
 
 /// Takes a subscriber and its tables off the counts however it ends.
@@ -92,6 +94,7 @@ impl Subscriber {
         let counted = Counted::default();
         metrics::gauge!("undb_router_subscribers").set(count as f64);
         (count <= routing.0.config.subscribers_max).then(|| Self {
+            stay: Stay::new(routing.0.door.clone(), None),
             routing,
             updates,
             tables: BTreeMap::new(),
@@ -101,19 +104,21 @@ impl Subscriber {
     }
 
     /// Until the subscriber or the server is gone.
-    pub async fn run(mut self, mut requests: Streaming<v1::SubscribeRequest>) {
+    pub async fn run(mut self, mut requests: Streaming<v1::SubscribeRequest>, stay: Stay) {
+        self.stay = stay;
         let mut routes = self.routing.0.publisher.follow();
         let shutdown = self.routing.0.tasks.shutdown().clone();
         let every = Duration::from_millis(self.routing.0.config.digest_interval_ms);
         let mut digests = tokio::time::interval_at(tokio::time::Instant::now() + every, every);
         loop {
             let now = routes.borrow_and_update().clone();
-            if !self.send_due(now).await {
+            if !self.send_group_news().await || !self.send_due(now).await {
                 return;
             }
             tokio::select! {
                 () = shutdown.begun() => return,
                 () = self.updates.closed() => return,
+                () = self.stay.over() => {}
                 changed = routes.changed() => if changed.is_err() { return },
                 _ = digests.tick() => if !self.send_digests().await { return },
                 request = requests.message() => match request {
@@ -124,9 +129,30 @@ impl Subscriber {
         }
     }
 
+    /// False: it was sent on to another group, or is gone.
+    async fn send_group_news(&mut self) -> bool {
+        let Some(update) = self.stay.due(tokio::time::Instant::now()) else { return true };
+        let stays = !matches!(update, Update::Goaway(_));
+        self.send(String::new(), update).await && stays
+    }
+
+    /// Waits until its tenant may ask again.
+    async fn await_turn(&mut self, request: &v1::SubscribeRequest) -> Option<v1::Error> {
+        match self.stay.asks(request) {
+            Ok(wait) if wait.is_zero() => {}
+            Ok(wait) => tokio::select! {
+                () = tokio::time::sleep(wait) => {}
+                () = self.updates.closed() => {}
+                () = self.routing.0.tasks.shutdown().begun() => {}
+            },
+            Err(error) => return Some(error),
+        }
+        None
+    }
+
     /// The tables that it wants from now on.
     async fn take(&mut self, request: v1::SubscribeRequest) -> bool {
-        let refused = self.routing.wrong_cluster(&request.cluster_id);
+        let refused = self.await_turn(&request).await.or(self.routing.wrong_cluster(&request.cluster_id));
         if let Some(error) = refused.or_else(|| self.counted.refuse(&request.tables)) {
             let _gone = self.send(String::new(), Update::Error(error)).await;
             return false;
@@ -227,6 +253,7 @@ impl Subscriber {
 
     async fn send_whole(&self, now: &Published, route: &Arc<v1::TableRoute>) -> bool {
         metrics::counter!("undb_router_updates_total", "kind" => "snapshot").increment(1);
+        self.stay.gets(route);
         let rest = v1::RouteUpdate { update: None, table: route.name.clone() };
         let message = Spliced::with_field(&rest, IN_UPDATE, self.routing.0.encoded.of(now, route));
         // Whoever asks for whole routes again and again, and does not read, is sent none while one waits.

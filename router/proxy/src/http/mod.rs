@@ -16,6 +16,7 @@
 mod body;
 mod content_type;
 mod scan;
+mod tenant;
 mod wanted;
 
 use crate::Failure;
@@ -58,6 +59,7 @@ pub fn router(shared: Arc<Shared>, pages: Router) -> Router {
         .route("/v1/tables/{table}/kv/{*key}", get(read).put(write).delete(remove))
         .route("/v1/tables/{table}/scan", get(scan))
         .with_state(shared.clone())
+        .layer(from_fn_with_state(shared.clone(), tenant::admit))
         .layer(from_fn_with_state(shared.clone(), authorize));
     let openapi = get(async || ([(header::CONTENT_TYPE, "application/json")], OPENAPI));
     let all = explained(keys.route("/v1/openapi.json", openapi).merge(pages));

@@ -53,7 +53,7 @@ impl From<Refusal> for v1::Error {
 /// Whose door it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Host {
-    /// It serves all tenants, each by the limits of its group.
+    /// It serves all tenants, by the limits of `default`: those of a group are about what only that group loses.
     Access,
     /// Of this group.
     Router(String),
@@ -279,8 +279,7 @@ impl Pass {
     }
 
     fn limit(&self, limit: Limit) -> Option<u64> {
-        let all = self.door.groups.load();
-        limit.of(&all, self.door.group().unwrap_or_else(|| group_of(&all, self.tenant())))
+        limit.of(&self.door.groups.load(), self.door.group().unwrap_or(DEFAULT_GROUP))
     }
 
     fn require(&self, limit: Limit, used: u64) -> Result<(), Refusal> {
@@ -288,8 +287,7 @@ impl Pass {
     }
 
     fn refuse(&self, limit: Limit) -> Refusal {
-        let (all, tenant) = (self.door.groups(), self.tenant());
-        let group = self.door.group().unwrap_or_else(|| group_of(&all, tenant));
+        let (group, tenant) = (self.door.group().unwrap_or(DEFAULT_GROUP), self.tenant());
         let message = format!(
             "tenant {tenant} is at its limit at this {}; use less, or raise spec.limits.{} ({}) of the RouterGroup {group}",
             self.door.role(),
