@@ -11,6 +11,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use undb_proto::v1::export_client::ExportClient;
 use undb_proto::v1::meta_client::MetaClient;
 use undb_runtime::{Bearer, Credentials, Tls, rpc};
 use undb_sdk::{Client, Options, TlsFiles};
@@ -183,6 +184,7 @@ async fn six_roles_with_tls_are_used_and_change_their_certificates() {
     let (shards, voters) = (ran.text().matches("\"term\"").count(), ran.text().matches("\"Voter\"").count());
     assert!(shards > 0 && voters == 3 * shards, "{}{}", ran.text(), ran.stderr);
     strangers(&cluster).await;
+    backed_up_and_restored(&cluster).await;
 
     // The CA is replaced: both, then new certificates, then the new one alone.
     cluster.roles.write("ca.crt", &format!("{}{}", old.pem(), new.pem()));
@@ -213,6 +215,31 @@ fn from_the_command_line(cluster: &Cluster) {
     assert_eq!((ran.code, ran.text().as_str()), (0, "hello\n"), "{}", ran.stderr);
     let ran = cluster.undb(&["kv", "get", "greeting"], &["--cert-file", &ca_file]);
     assert!(ran.code == 2 && ran.stderr.contains("give --ca-file FILE too"), "{}", ran.stderr);
+}
+
+/// Export and bulk load are services of their own, each with its own connection to a store.
+async fn backed_up_and_restored(cluster: &Cluster) {
+    let (ca_file, place, endpoint) = (cluster.file("ca.crt"), cluster.file("backups"), cluster.at(3));
+    let good = |args: &[&str]| {
+        let token = cluster.file("token");
+        let ran =
+            undb(&[args, &["--endpoint", &endpoint, "--token-file", &token, "--ca-file", &ca_file]].concat());
+        assert_eq!(ran.code, 0, "{args:?}: {}", ran.stderr);
+        ran.text()
+    };
+    good(&["backup", "create", &place, "--all"]);
+    let id = std::fs::read_dir(&place).expect("made").flatten().next().expect("a backup").file_name();
+    good(&["restore", &place, &id.to_string_lossy(), "--as", "again"]);
+    assert_eq!(good(&["kv", "get", "--table", "again", "greeting"]), "hello");
+
+    let tls = Tls::open(TlsFiles { ca_file: ca_file.into(), cert_file: None, key_file: None }).expect("a CA");
+    for token in [None, Some("not-the-right-token")] {
+        let credentials = Credentials::new(Bearer::new(token).expect("visible"), Some(tls.clone()));
+        let mut store =
+            ExportClient::new(rpc::auth_channel(&cluster.at(4), credentials).expect("an address"));
+        let refused = store.read(undb_proto::v1::ExportRequest::default()).await.expect_err("a stranger");
+        assert_eq!(format!("{:?}", refused.code()), "Unauthenticated", "{refused}");
+    }
 }
 
 async fn strangers(cluster: &Cluster) {

@@ -52,6 +52,7 @@ pub use store_cluster::{
     StoreCluster, StoreClusterSpec, TierSpec,
 };
 pub use table::{
-    DeletionPolicy, PartitioningSpec, PartitioningType, QuotaSpec, ReplicationSpec, Table, TableSpec,
+    DeletionPolicy, PartitioningSpec, PartitioningType, QuotaSpec, RESTORING, ReplicationSpec, Table,
+    TableSpec,
 };
 pub use unavailable::MaxUnavailable;

@@ -7,6 +7,9 @@ use crate::{ByteSize, ControlPlaneRef, Manifest};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// The annotation of a table that a restore has begun to fill and not finished; it names the backup.
+pub const RESTORING: &str = "undb.io/restoring";
+
 /// The object.
 pub type Table = Manifest<TableSpec>;
 

@@ -415,6 +415,21 @@ fn a_store_whose_roll_was_abandoned_gets_its_leaders_back_and_holds_up_no_balanc
     cluster.assert_quiet(15);
 }
 
+/// tikv/pd#9562. The lease only takes its leaders away, as the store itself would.
+#[test]
+fn a_store_that_says_its_disk_is_slow_gets_no_leaders_back_until_that_is_over() {
+    let mut cluster = Weighed::filled(15, &[""; 3], 12);
+    let lease = cluster.lease(cluster.stores()[0], 5_000);
+    cluster.slow = cluster.stores()[..1].to_vec();
+    cluster.settle(20);
+    cluster.release(&lease);
+    cluster.settle(300);
+    assert_eq!(cluster.led(|_| 1)[0], 0);
+    cluster.slow.clear();
+    cluster.settle(300);
+    assert!(gap(&cluster.led(|_| 1)) <= 2, "{:?}", cluster.led(|_| 1));
+}
+
 /// Scenario 16, yugabyte/yugabyte-db#21135.
 #[test]
 fn one_of_three_stores_is_drained_and_neither_drain_nor_balance_removes_a_replica() {

@@ -2,8 +2,8 @@
 
 #[path = "members/cold.rs"]
 mod cold;
-#[path = "members/many_clients.rs"]
-mod many_clients;
+#[path = "members/pushes.rs"]
+mod pushes;
 #[path = "members/recover.rs"]
 mod recover;
 mod support;

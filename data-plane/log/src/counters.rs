@@ -12,6 +12,7 @@ pub(crate) struct Counters {
     payload_bytes: Total,
     written_bytes: Total,
     syncs: Total,
+    sync_us: AtomicU64,
     frames: Total,
     entries: Total,
     segments: Total,
@@ -45,6 +46,7 @@ impl Counters {
             payload_bytes: total("undb_log_payload_bytes_total"),
             written_bytes: total("undb_log_written_bytes_total"),
             syncs: total("undb_log_syncs_total"),
+            sync_us: AtomicU64::default(),
             frames: total("undb_log_frames_total"),
             entries: total("undb_log_entries_total"),
             segments: total("undb_log_segments_total"),
@@ -64,6 +66,7 @@ impl Counters {
     }
 
     pub fn synced(&self, took: Duration) {
+        self.sync_us.fetch_add(took.as_micros() as u64, Ordering::Relaxed);
         self.syncs.add(1);
         self.sync_seconds.record(took.as_secs_f64());
     }
@@ -81,6 +84,7 @@ impl Counters {
             payload_bytes: self.payload_bytes.get(),
             written_bytes: self.written_bytes.get(),
             syncs: self.syncs.get(),
+            sync_us: self.sync_us.load(Ordering::Relaxed),
             frames: self.frames.get(),
             entries: self.entries.get(),
             segments: self.segments.get(),

@@ -85,6 +85,8 @@ pub struct LogCounters {
     pub written_bytes: u64,
     /// Syncs of segment files and of the directory.
     pub syncs: u64,
+    /// What they have taken together, in µs.
+    pub sync_us: u64,
     /// Frames written.
     pub frames: u64,
     /// Entries appended.

@@ -154,6 +154,16 @@ impl Host {
         self.inner.neighbours.set_disk(room);
     }
 
+    /// Says to other stores how long the syncs of the log take, in µs.
+    pub fn set_sync_us(&self, sync_us: u64) {
+        self.inner.neighbours.set_sync_us(sync_us);
+    }
+
+    /// What another store has last said of that; 0: nothing.
+    pub fn sync_us_of(&self, store: u64) -> u64 {
+        self.inner.neighbours.sync_us_of(store)
+    }
+
     /// What this store shows to others.
     pub fn credentials(&self) -> undb_runtime::Credentials {
         self.inner.options.credentials.clone()

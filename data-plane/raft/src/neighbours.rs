@@ -1,5 +1,5 @@
 //! What other stores say of themselves with every batch of messages: what time it is, and whether their disk
-//! has room. Nobody's clock is trusted alone, and no leader adds data that a quorum cannot keep.
+//! has room and is fast. Nobody's clock is trusted alone, and no leader adds data that a quorum cannot keep.
 //!
 //! ## Invariants
 //! - `now_ms` is a time that a majority of the stores heard from, this one included, says has come. One clock
@@ -11,7 +11,7 @@
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use undb_proto::v1::StoreNews;
 use undb_runtime::Clock;
 
@@ -33,6 +33,7 @@ pub(crate) struct Neighbours {
     store: u64,
     clock: Clock,
     disk: AtomicU8,
+    sync_us: AtomicU64,
     /// Some store has said that its disk is scarce: only then is it worth to look closer.
     any_scarce: AtomicBool,
     // Leaf lock.
@@ -44,6 +45,7 @@ struct Report {
     /// Its wall clock less our monotonic one, in ms: both go on while it is silent.
     offset_ms: i64,
     disk_scarce: bool,
+    sync_us: u64,
 }
 
 fn signed(ms: u64) -> i64 {
@@ -53,7 +55,7 @@ fn signed(ms: u64) -> i64 {
 impl Neighbours {
     pub fn new(store: u64, clock: Clock) -> Self {
         let (disk, any_scarce) = (AtomicU8::new(DiskRoom::Enough as u8), AtomicBool::new(false));
-        Self { store, clock, disk, any_scarce, reports: Mutex::default() }
+        Self { store, clock, disk, sync_us: AtomicU64::new(0), any_scarce, reports: Mutex::default() }
     }
 
     fn monotonic_ms(&self) -> i64 {
@@ -63,7 +65,8 @@ impl Neighbours {
     /// What this store says.
     pub fn say(&self) -> StoreNews {
         let disk_scarce = self.disk() != DiskRoom::Enough;
-        StoreNews { store: self.store, now_ms: self.clock.now_ms(), disk_scarce }
+        let sync_us = self.sync_us.load(Ordering::Relaxed);
+        StoreNews { store: self.store, now_ms: self.clock.now_ms(), disk_scarce, sync_us }
     }
 
     /// Takes what another says; an older build says nothing.
@@ -71,7 +74,8 @@ impl Neighbours {
         let Some(news) = news.filter(|news| news.store != self.store && news.now_ms != 0) else { return };
         let offset_ms = signed(news.now_ms).saturating_sub(self.monotonic_ms());
         let mut reports = self.reports.lock();
-        reports.insert(news.store, Report { offset_ms, disk_scarce: news.disk_scarce });
+        reports
+            .insert(news.store, Report { offset_ms, disk_scarce: news.disk_scarce, sync_us: news.sync_us });
         self.any_scarce.store(reports.values().any(|store| store.disk_scarce), Ordering::Relaxed);
     }
 
@@ -87,6 +91,14 @@ impl Neighbours {
         let majority = says.len() / 2;
         let (_, agreed, _) = says.select_nth_unstable_by(majority, |a, b| b.cmp(a));
         u64::try_from(*agreed).unwrap_or(0)
+    }
+
+    pub fn set_sync_us(&self, sync_us: u64) {
+        self.sync_us.store(sync_us, Ordering::Relaxed);
+    }
+
+    pub fn sync_us_of(&self, store: u64) -> u64 {
+        self.reports.lock().get(&store).map_or(0, |report| report.sync_us)
     }
 
     pub fn set_disk(&self, room: DiskRoom) {
@@ -123,7 +135,7 @@ mod tests {
     const YEAR: u64 = 365 * 24 * 3600 * 1000;
 
     fn news(store: u64, now_ms: u64) -> Option<StoreNews> {
-        Some(StoreNews { store, now_ms, disk_scarce: false })
+        Some(StoreNews { store, now_ms, ..Default::default() })
     }
 
     #[test]
@@ -159,7 +171,9 @@ mod tests {
     #[test]
     fn data_is_added_while_a_quorum_has_room() {
         let stores = Neighbours::new(1, Clock::manual(NOW));
-        let scarce = |store, disk_scarce| stores.hear(Some(&StoreNews { store, now_ms: NOW, disk_scarce }));
+        let scarce = |store, disk_scarce| {
+            stores.hear(Some(&StoreNews { store, now_ms: NOW, disk_scarce, sync_us: 0 }))
+        };
         assert!(stores.quorum_has_room(|| [1, 2, 3]));
         scarce(2, true);
         assert!(stores.quorum_has_room(|| [1, 2, 3]));

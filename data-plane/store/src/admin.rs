@@ -140,20 +140,18 @@ impl Store {
             authority.ok_or_else(|| wire_error(ErrorCode::InvalidArgument, "the call names no authority"))?;
         if a.cluster_id != self.names.cluster_id {
             let message = format!("this store belongs to cluster {}", self.names.cluster_id);
-            return Err(intercepted(Rule::OtherCluster, ErrorCode::ClusterMismatch, message));
+            self.by_rule(Err(intercepted(Rule::OtherCluster, ErrorCode::ClusterMismatch, message)))?;
         }
         if a.store_id != self.names.store_id {
-            return Err(intercepted(
-                Rule::OtherStore,
-                ErrorCode::StoreMismatch,
-                format!("this is store {}", self.names.store_id),
-            ));
+            let message = format!("this is store {}", self.names.store_id);
+            self.by_rule(Err(intercepted(Rule::OtherStore, ErrorCode::StoreMismatch, message)))?;
         }
         // IMPORTANT: one that is not open yet would look missing, and be made again over its own log.
         if !self.lifecycle.has_opened.load(Ordering::Acquire) {
             return Err(wire_error(ErrorCode::RecoveryInProgress, "the store is still opening its replicas"));
         }
-        self.admit(AuthoritySeen { incarnation: a.incarnation, control_lease: a.control_lease }).await?;
+        let claimed = AuthoritySeen { incarnation: a.incarnation, control_lease: a.control_lease };
+        self.by_rule(self.admit(claimed).await)?;
         a.share.map_or(Ok(()), |share| self.workers.admit(a.incarnation, share))
     }
 
@@ -296,7 +294,7 @@ impl Store {
         let there = here();
         let mut descriptor = match &there {
             Some(replica) => {
-                refuse_older_epoch(&request, &replica.shard())?;
+                self.by_rule(refuse_older_epoch(&request, &replica.shard()))?;
                 replica.descriptor.lock().clone()
             }
             // Not here; the tombstone keeps a late CreateReplica from making it.
@@ -376,7 +374,7 @@ impl Store {
                 wire_error(ErrorCode::EpochNotMatch, format!("the members have changed: conf is {conf}"));
             return Err(v1::Error { shards: vec![shard], ..error });
         }
-        refuse_without_quorum(&status, &voters, self.heartbeat_max())?;
+        self.by_rule(refuse_without_quorum(&status, &voters, self.heartbeat_max()))?;
         let is_new = |id: &u64| !status.voters.contains_key(id) && !status.learners.contains_key(id);
         let _no_load = if voters.keys().chain(learners.keys()).any(is_new) {
             let joining = open.joining.lock().await;
@@ -414,7 +412,7 @@ impl Store {
             || status.lag(to).is_none_or(|lag| lag > CAUGHT_UP_LAG_MAX)
         {
             let message = format!("replica {} is not caught up", request.to_replica_id);
-            return Err(intercepted(Rule::LaggingLeader, ErrorCode::Conflict, message));
+            self.by_rule(Err(intercepted(Rule::LaggingLeader, ErrorCode::Conflict, message)))?;
         }
         open.group.transfer_leader(request.to_replica_id).await.map_err(raft_error)
     }

@@ -97,6 +97,10 @@ pub struct Config {
     /// Value of the label `store` on this store's metrics; empty: the store id.
     #[serde(default)]
     pub label: String,
+    /// Rules of interception that refuse nothing, for the tests that show why they are there. No file or flag can set it.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub rules_off: Vec<undb_proto::v1::Rule>,
 }
 
 /// Parts of a store on disks of their own (docs/storage.md). Which there are is fixed at its first start, but for the cache.
@@ -238,6 +242,9 @@ pub struct RaftConfig {
     pub election_max_ms: u64,
     /// Rate at which snapshots are sent, all together, and at which they are received, in bytes a second; 0: no limit.
     pub snapshot_bytes_per_s: u64,
+    /// Leaders go to stores with faster disks when syncs of the log keep taking so long, in ms; 0: never. Lower it where
+    /// a disk that is well takes a millisecond and tails matter.
+    pub slow_sync_ms: u64,
     /// How a leader makes sure that it still leads before a read: `lease` costs no message and trusts
     /// that clocks run at about the same speed; `read_index` asks a quorum. A machine that was suspended is
     /// noticed; where a hypervisor resumes snapshots of running machines, take `read_index`.
@@ -319,6 +326,7 @@ impl Default for RaftConfig {
             election_min_ms: 1000,
             election_max_ms: 2000,
             snapshot_bytes_per_s: 64 * MIB,
+            slow_sync_ms: 500,
             reads: ReadBarrier::Lease,
         }
     }
@@ -386,6 +394,7 @@ impl Config {
             stop_deadline_ms: default_stop_deadline_ms(),
             heartbeat_ms: default_heartbeat_ms(),
             label: String::new(),
+            rules_off: Vec::new(),
         }
     }
 

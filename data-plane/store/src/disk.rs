@@ -155,6 +155,27 @@ mod tests {
     }
 
     #[test]
+    fn without_the_gate_writes_would_leave_no_room_for_a_vote() {
+        const DISK_BYTES: u64 = 1 << 20;
+        let may_vote = |is_gated: bool| {
+            let dir = tempfile::tempdir().expect("a directory");
+            let (fs, gate) = (undb_vfs::SimFs::new(dir.path()), DiskGate::default());
+            fs.set_quota(Some(DISK_BYTES));
+            let write =
+                |name: String| undb_vfs::write_file_atomic(&fs, &dir.path().join(name), &[1; 16 << 10]);
+            for n in 0.. {
+                let free = DISK_BYTES.saturating_sub(fs.used());
+                gate.measured(&[(Measured { capacity: DISK_BYTES, free }, DISK_BYTES / 10)]);
+                if (is_gated && gate.admit(16 << 10) != Admission::Let) || write(format!("{n}")).is_err() {
+                    break;
+                }
+            }
+            write("vote".into()).is_ok()
+        };
+        assert_eq!((may_vote(true), may_vote(false)), (true, false));
+    }
+
+    #[test]
     fn a_follower_takes_entries_into_its_reserve_but_not_through_it() {
         let gate = DiskGate::default();
         let room = |free| {

@@ -29,6 +29,7 @@ mod control;
 mod kv;
 mod maintain;
 mod reshape;
+mod slow;
 mod stop;
 mod tend;
 mod trash;

@@ -178,6 +178,8 @@ pub struct Lifecycle {
     pub beat_now: Notify,
     /// Leaders are being moved away; control gives it no new ones.
     pub stopping: AtomicBool,
+    /// It has lately given leaders away because its disk is slow (`slow.rs`).
+    pub is_slow: AtomicBool,
     /// Sessions end.
     pub closing: CancellationToken,
     /// Why the store ends; the first reason stays.
@@ -195,6 +197,7 @@ impl Lifecycle {
             was_ready: AtomicBool::new(false),
             beat_now: Notify::new(),
             stopping: AtomicBool::new(false),
+            is_slow: AtomicBool::new(false),
             closing: CancellationToken::new(),
             fatal: Mutex::new(None),
         }

@@ -379,6 +379,7 @@ fn look_after(store: &Arc<Store>, control: Arc<Control>, identity: Identity, end
         ("loads", store.clone().keep_loads().boxed()),
         ("collect", store.clone().collect().boxed()),
         ("compare", store.clone().compare().boxed()),
+        ("slow disk", store.clone().shed_leaders_while_slow().boxed()),
         ("trash", store.clone().empty_trash().boxed()),
         ("stop", store.clone().stop_in_order(ended).boxed()),
     ];

@@ -37,6 +37,7 @@ pub fn collect(store: &Store, reported: &Reported) -> v1::StoreStats {
         memory_bytes: resident_bytes(),
         segments: store.log.segments().len() as u64,
         disk_full: store.intake.disk.refuses(),
+        disk_slow: store.lifecycle.is_slow.load(Ordering::Relaxed),
         trash_bytes: store.shards.trash.bytes(),
         level: undb_types::LEVEL,
         level_kept: store.home.level.kept(),

@@ -104,7 +104,7 @@ async fn move_away(replica: &Arc<Replica>, until: Instant) -> bool {
 
 /// The voter that has most of the log, of those that answered lately. Equals take turns by shard: sleeping followers of
 /// one store all have the same age, and that store would get every leader.
-fn best_successor(status: &GroupStatus, shard: u64) -> Option<u64> {
+pub(crate) fn best_successor(status: &GroupStatus, shard: u64) -> Option<u64> {
     let answers = |age: Option<Duration>| age.is_some_and(|age| age < SILENT_AFTER);
     let voters =
         || status.peers.iter().filter(|p| status.voters.contains_key(&p.replica) && answers(p.ack_age));

@@ -68,6 +68,14 @@ impl Store {
         log.or_else(|| self.engine.poisoned())
     }
 
+    /// What a rule of interception has found, unless a test has switched that rule off.
+    pub fn by_rule(&self, found: Result<(), v1::Error>) -> Result<(), v1::Error> {
+        match found {
+            Err(refusal) if self.config.rules_off.contains(&refusal.rule()) => Ok(()),
+            found => found,
+        }
+    }
+
     /// Ends the store, saying why; the first reason counts.
     pub fn fail(&self, error: StoreError) {
         let mut fatal = self.lifecycle.fatal.lock();
@@ -150,7 +158,8 @@ impl Store {
         // IMPORTANT: a voter that has forgotten its votes could elect a second leader.
         if descriptor.state == ReplicaState::Started && log_is_empty(&self.log, id) {
             let why = "its log is gone although it had one: the replica must be replaced";
-            return Err(crate::wire::intercepted(v1::Rule::LostLog, ErrorCode::Corruption, why).message);
+            let refusal = crate::wire::intercepted(v1::Rule::LostLog, ErrorCode::Corruption, why);
+            self.by_rule(Err(refusal)).map_err(|refusal| refusal.message)?;
         }
         let engine = self.engine.clone();
         let threshold = descriptor.threshold();

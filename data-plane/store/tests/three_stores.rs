@@ -1,5 +1,7 @@
 //! One shard on three stores over real gRPC: what a client may rely on.
 
+#[path = "three_stores/rules.rs"]
+mod rules;
 mod support;
 
 use bytes::Bytes;
@@ -421,26 +423,4 @@ async fn a_store_that_starts_asks_for_the_others_addresses_at_once() {
     let store = cluster.nodes[0].store_id;
     let beat = |control: &support::control::State| control.heartbeats.contains_key(&store).then_some(());
     cluster.control.wait("its first heartbeat", beat).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_leader_hands_over_to_a_replica_that_is_away() {
-    let mut cluster = Cluster::start(3).await;
-    let away = (cluster.leader().await + 1) % 3;
-    let replica = cluster.shard.replicas.iter().find(|r| r.store_id == cluster.nodes[away].store_id);
-    let (shard_id, to_replica_id) = (cluster.shard.shard_id, replica.expect("it has one").replica_id);
-    cluster.down(away).await;
-    // Its last answer counts for a moment, and whoever tries to hand over then may lose the lead to the third.
-    let refused = async {
-        for at in (0..3).filter(|at| *at != away).cycle() {
-            let authority = cluster.authority(cluster.nodes[at].store_id);
-            let request = v1::TransferLeaderRequest { authority, shard_id, to_replica_id };
-            let answer = cluster.admin(at).transfer_leader(request).await.expect("an answer").into_inner();
-            if answer.error.is_some_and(|error| error.rule() == v1::Rule::LaggingLeader) {
-                return;
-            }
-            tokio::time::sleep(std::time::Duration::from_millis(200)).await;
-        }
-    };
-    tokio::time::timeout(std::time::Duration::from_secs(120), refused).await.expect("refused by its rule");
 }

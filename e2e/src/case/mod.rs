@@ -2,6 +2,7 @@
 
 pub mod backup;
 pub mod clocks;
+pub mod cold_clients;
 pub mod frozen;
 pub mod growing;
 pub mod hostile;
@@ -66,6 +67,8 @@ pub enum Case {
     Recover,
     /// The cluster freezes itself, a held change is let through, everything restarts while the control plane is away, metadata forgets a table: nothing acknowledged is lost
     Intercept,
+    /// A thousand clients (below 60 --seconds, 16 for each) open a table of 10,000 shards at once, also after a restart of router and metadata: none reaches metadata, and the router's memory is bounded
+    ColdClients,
     /// The clock of each process in turn jumps a year ahead and back: nothing goes early, and nobody is stopped
     Clocks,
     /// Random commands against redis-server and the proxy, the answers compared
@@ -132,6 +135,7 @@ impl Case {
             Case::LostDisk => lost_disk::run(run).await,
             Case::Recover => recover::run(run).await,
             Case::Intercept => intercept::run(run).await,
+            Case::ColdClients => cold_clients::run(run).await,
             Case::Clocks => clocks::run(run).await,
             Case::RedisDiff => redis_diff::run(run).await,
             Case::RedisSuite => redis_suite::run(run).await,

@@ -99,11 +99,13 @@ impl Process {
         tokio::time::timeout(Duration::from_secs(2), asked).await.unwrap_or(false)
     }
 
-    /// The sum of a counter over all its labels. None: the process does not answer.
+    /// The sum of a counter over all its labels, or with those that `name` has. None: the process does not answer.
     pub async fn counter(&self, name: &str) -> Option<u64> {
         let Ready::Http(address) = &self.ready else { return None };
         let page = tokio::time::timeout(READY_WAIT, get(address, "/metrics")).await.ok()??;
-        let lines = page.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
+        let lines = page
+            .lines()
+            .filter(|line| line.strip_prefix(name).is_some_and(|rest| rest.starts_with(['{', ' '])));
         lines.map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum()
     }
 

@@ -430,6 +430,8 @@ async fn the_control_plane_may_be_away() {
     table.put("k", "w").await.expect("no router is needed");
     drop((client, table));
 
+    let forgetful = undb_sdk::Options { cache_dir: None, ..options.clone() };
+    assert!(Client::connect(forgetful).await.is_err(), "without its last good routes a client has nothing");
     let client = Client::connect(options).await.expect("from the cache");
     let table = client.table("default").await.expect("from the cache");
     assert_eq!(&table.get("k").await.expect("answers").expect("there").value[..], b"w");

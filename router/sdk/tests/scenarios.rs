@@ -107,6 +107,10 @@ async fn a_client_whose_address_now_leads_to_another_cluster_writes_nothing_ther
     cluster.world.lock().cluster_id = "another";
     let error = table.put("k", "w").await.expect_err("not its cluster");
     assert_eq!((error.code(), cluster.world.lock().applies), (ErrorCode::ClusterMismatch, 1));
+
+    // The damage: one that believes whoever answers at its address.
+    let trusting = cluster.client().await.table("default").await.expect("that cluster has one too");
+    trusting.put("k", "w").await.expect("written, into the other cluster");
 }
 
 fn five_shards() -> Vec<v1::Shard> {

@@ -207,6 +207,9 @@ async fn a_restore_that_is_cut_off_at_any_step_goes_on_only_when_told_to() {
         if world.object(&name).await.is_none() {
             return Some(0);
         }
+        let status = async || world.object(&name).await.expect("made")["status"].take();
+        let cut_off = status().await;
+        assert!(cut_off["restoring"] == id && cut_off["ready"] == false, "step {at}: {cut_off}");
         let there = world.content(&name).await.len();
         if there > 0 {
             let again = world.restore(&place, &id, &wanted).await;
@@ -215,7 +218,7 @@ async fn a_restore_that_is_cut_off_at_any_step_goes_on_only_when_told_to() {
         let restored =
             world.restore(&place, &id, &Restore { resumes: true, ..wanted }).await.expect("resumed");
         assert_eq!(restored[0].tally.found, there as u64, "step {at}");
-        assert!(world.content(&name).await == content, "step {at}");
+        assert!(world.content(&name).await == content && status().await["restoring"].is_null(), "step {at}");
         Some(there)
     };
     // Several at once: the first load of a new table waits for seconds.
@@ -303,4 +306,38 @@ async fn a_backup_is_not_whole_in_a_place_that_does_not_give_back_what_it_took()
     assert!(matches!(verify(&place, &id).await, Err(Error::Unfinished { .. })));
     world.finish(&place, &id).await.expect("resumed");
     verify(&place, &id).await.expect("good");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_that_a_restore_left_half_way_says_so_whatever_is_applied_and_is_in_no_backup() {
+    let (world, (store, place)) = (World::start().await, memory());
+    world.filled("t", 1, 50).await;
+    let id = world.back_up(&place, "t").await.expect("taken").id;
+    let spec =
+        |bytes: &str| json!({"partitioning": {"type": "hash", "shards": 2}, "quota": {"bytes": bytes}});
+    world.table("half", spec("1Gi")).await;
+    let (wanted, mut at) = (Restore { skips_verify: true, ..named("half") }, 0);
+    let marked = async || world.object("half").await.expect("there")["status"]["restoring"] == id;
+    while !marked().await {
+        world
+            .restore(&Stepped::new(&store, at, Stop::Fails).place(), &id, &wanted)
+            .await
+            .expect_err("cut off");
+        at += 1;
+    }
+    let apply = async |metadata: Value| {
+        let table = json!({"apiVersion": "undb.io/v1alpha1", "kind": "Table", "metadata": metadata, "spec": spec("2Gi")});
+        world.client.admin().apply(table.to_string(), false).await.expect("applied");
+    };
+    apply(json!({"name": "half"})).await;
+    let notes = world.client.admin().status().await.expect("a status").notes;
+    assert!(marked().await && notes.iter().any(|note| note.contains(&format!("{id} --resume"))), "{notes:?}");
+
+    assert!(world.begin(&place, "half").await.expect_err("by name").to_string().contains("has not ended"));
+    let all = undb_backup::begin(&world.client, &place, &Default::default()).await.expect("begun");
+    let lacking = world.finish(&place, &all).await.expect("the others").lacking;
+    assert!(lacking.len() == 1 && lacking[0].name == "half", "{lacking:?}");
+
+    apply(json!({"name": "half", "annotations": {"undb.io/restoring": ""}})).await;
+    assert!(!marked().await, "a person takes it as it is");
 }

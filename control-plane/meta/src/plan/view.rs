@@ -237,7 +237,8 @@ impl<'a> View<'a> {
 
     /// True when new replicas and leaders may go to a store.
     pub fn takes_more(&self, store_id: u64) -> bool {
-        self.may_lead(store_id) && self.fresh(store_id).is_some_and(|seen| !self.is_suspect(seen))
+        let is_sound = |seen: &StoreSeen| !self.is_suspect(seen) && !seen.stats.disk_slow;
+        self.may_lead(store_id) && self.fresh(store_id).is_some_and(is_sound)
     }
 
     /// True for a while after a store has refused copies again and again.

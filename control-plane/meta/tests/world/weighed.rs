@@ -16,6 +16,8 @@ pub struct Weighed {
     pub load: BTreeMap<u64, u64>,
     /// By store; none: it does not say.
     pub capacity: BTreeMap<u64, u64>,
+    /// Stores that say that their disks are slow.
+    pub slow: Vec<u64>,
     /// Load is reported wrong by up to so much, and the load of a store so late.
     pub noise_percent: u64,
     pub delay_s: usize,
@@ -38,6 +40,7 @@ impl Weighed {
             agenda: Agenda::default(),
             bytes: BTreeMap::new(),
             load: BTreeMap::new(),
+            slow: Vec::new(),
             capacity: BTreeMap::new(),
             noise_percent: 0,
             delay_s: 0,
@@ -127,6 +130,7 @@ impl Weighed {
                     live_bytes,
                     load_per_s: said.and_then(|said| said.get(&id)).copied().unwrap_or(0),
                     capacity_bytes,
+                    disk_slow: self.slow.contains(&id),
                     free_bytes: capacity_bytes.saturating_sub(live_bytes),
                     ..Default::default()
                 };

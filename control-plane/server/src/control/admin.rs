@@ -4,7 +4,7 @@ use super::kind::Kind;
 use super::migrations::ATTEMPTS_MAX;
 use super::shared::Control;
 use super::table_spec::parse_stored;
-use super::{describe, explain, gate, status};
+use super::{describe, explain, gate, restoring, status};
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 use undb_proto::v1::{self, ErrorCode, meta_command::Op};
@@ -129,9 +129,15 @@ impl Control {
             }
             return Ok(Applied::Created);
         };
+        let object = &restoring::carried_over(known, object);
         let applied = changed(&known.spec_json, &Object::Table(object.clone()))?;
         if matches!(applied, Applied::Unchanged) {
-            return Ok(applied);
+            if restoring::mark(object) == restoring::backup_of(known).as_ref() {
+                return Ok(applied);
+            }
+            let spec_json = Object::Table(object.clone()).to_json();
+            self.alter(epoch, v1::TableRecord { spec_json, ..known.clone() }, dry_run).await?;
+            return Ok(Applied::Configured);
         }
         let quota_bytes = object.spec.quota.as_ref().and_then(|quota| quota.bytes).map(|size| size.0);
         self.check_table_change(known, object.spec.replication.factor, quota_bytes)?;
@@ -143,13 +149,18 @@ impl Control {
             }
             return Ok(applied);
         }
-        let record = self.altered_record(known, object)?;
+        self.alter(epoch, self.altered_record(known, object)?, dry_run).await?;
+        Ok(applied)
+    }
+
+    /// `record` has the revision of the one that it was made from.
+    async fn alter(&self, epoch: u64, record: v1::TableRecord, dry_run: bool) -> Result<(), v1::Error> {
         if !dry_run {
             let alter =
-                v1::AlterTable { table: Some(record), expected_revision: known.revision, shrinks: true };
+                v1::AlterTable { expected_revision: record.revision, table: Some(record), shrinks: true };
             self.0.meta.propose(epoch, Op::AlterTable(alter)).await.map_err(v1::Error::from)?;
         }
-        Ok(applied)
+        Ok(())
     }
 
     async fn delete_object(&self, request: v1::DeleteObjectRequest) -> Result<String, v1::Error> {

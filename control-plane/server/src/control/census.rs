@@ -6,6 +6,7 @@
 //! which stores are fresh; never on the time.
 
 use super::describe::{ELECTS, Health, health, short_words};
+use super::restoring;
 use std::collections::{BTreeMap, BTreeSet};
 use undb_meta::State;
 use undb_meta::plan::{Observations, View};
@@ -86,11 +87,14 @@ impl Census {
 impl Counted {
     fn of(view: &View<'_>, table: &v1::TableRecord) -> Self {
         let health = health(view, table);
+        // No problem: a roll need not wait for a restore.
+        let restoring =
+            restoring::backup_of(table).map(|id| format!("table {}: {}", table.name, restoring::words(&id)));
         Self {
             class: table.store_cluster.clone(),
             classes_left: classes_left(view, table),
             problem: table_problem(view, table, &health),
-            notes: super::usage::notes(view, table),
+            notes: restoring.into_iter().chain(super::usage::notes(view, table)).collect(),
             health,
         }
     }

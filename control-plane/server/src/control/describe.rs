@@ -2,7 +2,7 @@
 //! is fine, and if not why.
 
 use super::kind::Kind;
-use super::migrations;
+use super::{migrations, restoring};
 use serde_json::{Value, json};
 use undb_meta::destruction::is_superseded;
 use undb_meta::migration::class_of;
@@ -103,12 +103,16 @@ pub(super) fn health(view: &View<'_>, table: &v1::TableRecord) -> Health {
 fn table(view: &View<'_>, record: &v1::TableRecord) -> Value {
     let health = health(view, record);
     let unled = health.shards - health.available;
-    let ready = record.state() == TableState::TableReady && unled == 0;
+    let backup = restoring::backup_of(record);
+    let ready = record.state() == TableState::TableReady && unled == 0 && backup.is_none();
     let reason = match () {
         () if !record.condition.is_empty() => record.condition.clone(),
         () if record.state() == TableState::TableCreating => "Creating: replicas are being made".into(),
         () if unled > 0 => {
             format!("ShardsUnavailable: {unled} of {} have no leader with a majority", health.shards)
+        }
+        () if backup.is_some() => {
+            format!("Restoring: {}", restoring::words(backup.as_deref().unwrap_or_default()))
         }
         () if health.under_replicated > 0 => {
             format!("UnderReplicated: {} of {} shards lack a replica", health.under_replicated, health.shards)
@@ -125,6 +129,9 @@ fn table(view: &View<'_>, record: &v1::TableRecord) -> Value {
     let shards = view.table_shards(record.table_id).iter().filter_map(|s| s.shard.as_ref());
     let behind =
         shards.filter(|s| record.options_revision > 0 && view.lacks_options(record, s.shard_id)).count();
+    if let Some(backup) = backup {
+        status["restoring"] = backup.into();
+    }
     if behind > 0 {
         status["shardsWithOldOptions"] = behind.into();
     }

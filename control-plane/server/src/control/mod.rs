@@ -37,6 +37,7 @@ mod quotas;
 mod registration;
 mod reports;
 mod reshape;
+mod restoring;
 mod review;
 mod rollout;
 mod service;

@@ -63,6 +63,14 @@ pub(super) fn answer(
     // No problem: nothing that waits for a healthy cluster is to wait for a database.
     let cold = status.meta.iter().map(|meta| meta.cold_backup_problem.clone()).find(|why| !why.is_empty());
     status.notes.extend(cold);
+    let is_slow =
+        |store: &&v1::StoreRecord| view.fresh(store.store_id).is_some_and(|seen| seen.stats.disk_slow);
+    status.notes.extend(view.part().filter(is_slow).take(NOTES_MAX).map(|store| {
+        format!(
+            "store {} has given its leaders away since its disk is slow; look at the disk",
+            store.store_id
+        )
+    }));
     status
 }
 

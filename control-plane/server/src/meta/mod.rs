@@ -89,6 +89,10 @@ impl Part {
         let meta = MetaServer::new(self.service.clone())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        let meta = tonic::service::interceptor::InterceptedService::new(meta, |call: tonic::Request<()>| {
+            metrics::counter!("undb_meta_calls_total").increment(1);
+            Ok::<_, tonic::Status>(call)
+        });
         let check = shell.internal.clone();
         routes
             .add_service(tonic::service::interceptor::InterceptedService::new(meta, check.clone()))

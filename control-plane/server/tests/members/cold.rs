@@ -138,9 +138,9 @@ fn a_url_with_a_password_is_refused_and_not_repeated() {
     }
 }
 
-/// Members with empty directories, one for each of these files of SQLite.
-async fn start_empty(dir: &Path, files: &[&Path]) -> Vec<Running> {
-    let (addresses, mut started) = (unused_addresses(3), Vec::new());
+/// Of members with empty directories, one for each of these files of SQLite.
+fn configs(dir: &Path, files: &[&Path]) -> Vec<meta::Config> {
+    let (addresses, mut configs) = (unused_addresses(3), Vec::new());
     let addresses = &addresses[..files.len()];
     for ((listen, file), member_id) in addresses.iter().zip(files).zip(1..) {
         let members = addresses.iter().zip(1..).map(|(a, id)| meta::Member { id, address: a.clone() });
@@ -153,7 +153,15 @@ async fn start_empty(dir: &Path, files: &[&Path]) -> Vec<Running> {
             cold_backup_url: Some(format!("sqlite:{}", file.display())),
             ..Default::default()
         };
-        started.push(meta::start(config, shutdown()).await.expect("it starts"));
+        configs.push(config);
+    }
+    configs
+}
+
+async fn start(configs: &[meta::Config]) -> Vec<Running> {
+    let mut started = Vec::new();
+    for config in configs {
+        started.push(meta::start(config.clone(), shutdown()).await.expect("it starts"));
     }
     started
 }
@@ -171,7 +179,7 @@ async fn no_group_begins_until_the_database_of_every_member_has_said_that_it_has
         let [away, second, third] = ["1", "2", "3"].map(|name| dir.path().join(name));
         std::fs::create_dir(&away).expect("nothing can be opened there");
         let files = [away.as_path(), second.as_path(), third.as_path()];
-        let members = start_empty(dir.path(), &files[..count]).await;
+        let members = start(&configs(dir.path(), &files[..count])).await;
         let all_wait =
             || all_say(&members[..1], "does not say").and(all_say(&members[1..], "cannot rule out"));
         eventually("all wait", || std::future::ready(all_wait())).await;
@@ -189,10 +197,14 @@ async fn members_that_have_seen_a_backup_begin_no_empty_group_when_its_database_
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("cold.sqlite");
     Writer::new(Database::Sqlite(file.clone())).write(&state("c", 7, (1, 10), 1), 0).await.expect("written");
-    let waiting = start_empty(dir.path(), &[file.as_path(); 3]).await;
+    let configs = configs(dir.path(), &[file.as_path(); 3]);
+    let mut waiting = start(&configs).await;
     eventually("all have seen it", || std::future::ready(all_say(&waiting, "has the cold backup"))).await;
+    // The third goes and comes back, so that the others are seen to decide anew once the file is gone.
+    let _late_or_not = waiting.pop().expect("three").stop().await;
+    eventually("it is missed", || std::future::ready(all_say(&waiting, "do not answer"))).await;
     std::fs::remove_file(&file).expect("removed");
-    // They ask every two seconds at the latest.
-    tokio::time::sleep(std::time::Duration::from_secs(5)).await;
-    assert_eq!(all_say(&waiting, "no member yet"), Ok(()));
+    let third = start(&configs[2..]).await;
+    let all_wait = || all_say(&waiting, "has the cold backup").and(all_say(&third, "cannot rule out"));
+    eventually("they remember it", || std::future::ready(all_wait())).await;
 }

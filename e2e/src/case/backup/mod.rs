@@ -110,8 +110,9 @@ impl Case {
         // Slow enough to be under way when the store dies.
         let rate = (3 * self.bytes / SLOW_SECONDS).to_string();
         let resume = ["--resume", id, "--rate", &rate, "--endpoint", &endpoint];
+        let sent = exported(cluster).await;
         let (increment, ()) =
-            tokio::try_join!(self.take(&self.directory, &resume, before), kill_a_store(cluster))?;
+            tokio::try_join!(self.take(&self.directory, &resume, before), kill_a_store(cluster, &sent))?;
         Ok([full, full_s3, increment, increment_s3])
     }
 
@@ -207,11 +208,26 @@ impl Case {
     }
 }
 
-/// In a moment, and starts it again.
-async fn kill_a_store(cluster: &mut Cluster) -> Result<(), Failure> {
-    tokio::time::sleep(Duration::from_secs(2)).await;
-    let store = cluster.processes().iter_mut().find(|process| process.name.starts_with("store"));
-    store.expect("it has three").kill();
-    say(CASE, "a store was killed");
+/// Bytes that each process has sent to backups.
+async fn exported(cluster: &mut Cluster) -> Vec<Option<u64>> {
+    let counters =
+        cluster.processes().iter().map(|process| process.counter("undb_store_exported_bytes_total"));
+    futures::future::join_all(counters).await
+}
+
+/// The first that sends more than `before`; and starts it again.
+async fn kill_a_store(cluster: &mut Cluster, before: &[Option<u64>]) -> Result<(), Failure> {
+    let began = Instant::now();
+    let at = loop {
+        match exported(cluster).await.iter().zip(before).position(|(now, before)| now > before) {
+            Some(at) => break at,
+            None if began.elapsed() > 5 * PATIENCE => {
+                return Err(Failure::Found("no store sends anything".into()));
+            }
+            None => tokio::time::sleep(Duration::from_millis(50)).await,
+        }
+    };
+    cluster.processes()[at].kill();
+    say(CASE, "a store was killed while it sent a shard");
     Ok(cluster.wait_ready().await?)
 }

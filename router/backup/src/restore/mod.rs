@@ -4,8 +4,9 @@
 //! is it whole? --> are the tables that exist empty? --> read all of it once --> make the others --> fill them, shard by shard
 //! `------------------------------ nothing is changed so far ---------------'
 //! ```
-//! Nothing is written down, neither in the cluster nor in the place, which may be read-only. How far a restore came is what the
-//! table has: to go on, all of that is compared with the backup first.
+//! A table has the annotation [`RESTORING`] from before its first record until after its last. Nothing else is written down, and
+//! nothing in the place, which may be read-only. How far a restore came is what the table has: to go on, all of that is compared
+//! with the backup first.
 
 mod fill;
 mod target;
@@ -20,7 +21,7 @@ use crate::{Error, Pace, Place, Result, read};
 use fill::{Filling, Left};
 use futures::{StreamExt, TryStreamExt, stream};
 use undb_sdk::{Client, Table};
-use undb_spec::{Object, Table as TableObject};
+use undb_spec::{Object, RESTORING, Table as TableObject};
 
 /// What is to be restored, and as what.
 #[derive(Clone, Debug, Default)]
@@ -72,6 +73,10 @@ pub async fn restore(
     if !wanted.skips_verify {
         restoring.pacer.say(format!("reading backup {id} before anything is changed"));
         verify_tables(place, id, &tables, &restoring.pacer).await?;
+    }
+    // All at first: else one whose turn never came would look like a table that is empty by right.
+    for Found { table, table_id, .. } in plans.iter().flat_map(|plan| &plan.found) {
+        restoring.pacer.patiently(|| target::mark(client, table.name(), *table_id, id)).await?;
     }
     let restored = stream::iter(plans).map(|plan| restoring.carry_out(plan)).buffered(parallel);
     let restored: Result<Vec<Restored>> = restored.try_collect().await;
@@ -136,6 +141,7 @@ impl Restoring<'_> {
             )));
         };
         let mut object = target::adapted(stored, self.wanted);
+        object.metadata.annotations.insert(RESTORING.into(), head.id.clone());
         let Some(table) = self.pacer.patiently(|| target::open(self.client, object.name())).await? else {
             target::check_quota(&object, done.size)?;
             let parts = read::parts(self.place, done).await?;
@@ -183,6 +189,7 @@ impl Restoring<'_> {
             return Err(undb_sdk::Error::TableNotFound { table: table.name().into() }.into());
         }
         assert_eq!(tally.records(), done.size.records, "table {}: {tally:?}", table.name());
+        self.pacer.patiently(|| target::mark(self.client, table.name(), table_id, "")).await?;
         Ok(Restored { name: table.name().into(), shards: table.shard_count(), tally })
     }
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use undb_sdk::{Client, ErrorCode, Partitioning, Table};
 use undb_spec::{
-    Metadata, Object, PartitioningSpec, PartitioningType, ReplicationSpec, Table as TableObject,
+    Metadata, Object, PartitioningSpec, PartitioningType, RESTORING, ReplicationSpec, Table as TableObject,
 };
 use undb_types::decode_key;
 
@@ -138,6 +138,25 @@ pub(super) async fn create(client: &Client, object: &TableObject) -> Result<Tabl
     }
     client.admin().apply(Object::Table(object.clone()).to_json(), false).await?;
     open(client, object.name()).await?.ok_or_else(|| not_yet(object.name()))
+}
+
+/// Says on a table which backup is not all in it; empty: none any more.
+pub(super) async fn mark(client: &Client, name: &str, table_id: u64, backup: &str) -> Result<()> {
+    let found = client.admin().get("tables", name, "").await?;
+    let mut object =
+        found.first().and_then(|json| serde_json::from_str::<Value>(json).ok()).unwrap_or_default();
+    let status = object.as_object_mut().and_then(|fields| fields.remove("status")).unwrap_or_default();
+    if status["tableId"].as_u64() != Some(table_id) {
+        return Err(undb_sdk::Error::TableNotFound { table: name.into() }.into());
+    }
+    let Ok(Object::Table(mut object)) = undb_spec::parse_stored(&object.to_string()) else {
+        return Err(Error::Invalid(format!(
+            "the spec of table {name} is not for this build; take a newer undb"
+        )));
+    };
+    object.metadata.annotations.insert(RESTORING.into(), backup.into());
+    client.admin().apply(Object::Table(object).to_json(), false).await?;
+    Ok(())
 }
 
 fn not_yet(name: &str) -> Error {

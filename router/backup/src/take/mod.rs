@@ -42,6 +42,9 @@ pub async fn begin(client: &Client, place: &Place, wanted: &Wanted) -> Result<St
     for name in if wanted.tables.is_empty() { &all[..] } else { &wanted.tables[..] } {
         for json in client.admin().get("tables", name, "").await? {
             let table = table_head(&json)?;
+            if !wanted.tables.is_empty() {
+                refuse_half_restored(&table)?;
+            }
             tables.insert(table.name.clone(), table);
         }
     }
@@ -122,6 +125,18 @@ fn table_head(json: &str) -> Result<TableHead> {
     })
 }
 
+/// IMPORTANT: a backup of it would count as whole, and a prune take the one that is still needed to fill it.
+fn refuse_half_restored(table: &TableHead) -> Result<()> {
+    let object: Value = serde_json::from_str(&table.object_json).unwrap_or_default();
+    match object["metadata"]["annotations"][undb_spec::RESTORING].as_str() {
+        None | Some("") => Ok(()),
+        Some(id) => {
+            let message = format!("the restore of backup {id} into table {} has not ended", table.name);
+            Err(undb_sdk::Error::Unavailable { code: ErrorCode::Unavailable, message }.into())
+        }
+    }
+}
+
 /// For each table its index in the newest whole backup that has it.
 async fn find_parents(
     place: &Place,
@@ -193,6 +208,7 @@ impl Taking<'_> {
     }
 
     async fn table(&self, wanted: &TableHead) -> Result<TableDone> {
+        refuse_half_restored(wanted)?;
         let table = self.pacer.patiently(|| self.open(wanted)).await?;
         let (mut parts, gaps) = cover::sort_out(self.written_parts(wanted).await?);
         let parent = match &wanted.parent {

@@ -334,6 +334,17 @@ impl RouteTable {
     }
 }
 
+#[cfg(test)]
+impl RouteTable {
+    /// With these shards, whatever they are: as it would be without its rules.
+    pub fn unchecked(&self, shards: Vec<v1::Shard>) -> Self {
+        Self {
+            shards: shards.into_iter().map(|shard| Arc::new(ShardRoute::new(shard, 0, 0))).collect(),
+            ..self.clone()
+        }
+    }
+}
+
 fn zones(stores: &[v1::RouteStore]) -> impl Iterator<Item = (u64, String)> {
     stores.iter().filter(|s| !s.zone.is_empty()).map(|s| (s.store_id, s.zone.clone()))
 }

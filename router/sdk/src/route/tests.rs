@@ -60,6 +60,7 @@ fn every_key_has_one_shard() {
 fn a_hole_an_overlap_or_nothing_keeps_the_last_good() {
     let table = two_shards();
     let holed = vec![shard(1, "", "k", (1, 1)), shard(2, "m", "", (1, 1))];
+    assert!(!table.unchecked(holed.clone()).locate(b"l").range.contains(b"l"), "taken, it misleads a key");
     assert_eq!(table.with_snapshot(route((1, 6), holed)).expect_err("hole"), Refused::Hole);
     let overlapping = vec![shard(1, "", "n", (1, 1)), shard(2, "m", "", (1, 1))];
     assert_eq!(table.with_snapshot(route((1, 6), overlapping)).expect_err("overlap"), Refused::Hole);
@@ -72,10 +73,21 @@ fn a_lower_version_or_incarnation_is_refused() {
     let table = two_shards();
     for version in [(1, 4), (0, 99)] {
         let older = route(version, vec![shard(9, "", "", (9, 9))]);
+        let forgetful = RouteTable::from_snapshot(older.clone()).expect("whole");
+        assert_eq!(forgetful.locate(b"z").id, 9, "taken, it leads to a shard that is no more");
         assert_eq!(table.with_snapshot(older).expect_err("older"), Refused::Older);
     }
     let newer = route((2, 1), vec![shard(9, "", "", (0, 0))]);
     assert_eq!(table.with_snapshot(newer).expect("newer incarnation").version, (2, 1));
+}
+
+#[test]
+fn a_store_that_is_known_to_be_silent_is_not_asked_for_one_shard_after_the_other() {
+    let table =
+        two_shards().with_leader(1, 11, 1).and_then(|table| table.with_leader(2, 21, 1)).expect("news");
+    let asked =
+        |avoid: fn(u64) -> bool| table.shards().iter().filter(|s| pick(s, 0, avoid) == Some(1)).count();
+    assert_eq!((asked(|store| store == 1), asked(|_| false)), (0, 2), "without the rule each waits for it");
 }
 
 #[test]

@@ -15,7 +15,8 @@ Examples:
   undb restore s3://bucket/undb ID --shards 64 --endpoint other:7380
 
 A table is made, or must be empty: a restore overwrites nothing. Let nobody use it before the
-command has ended well; one that was cut off leaves some shards empty, and goes on with --resume.
+command has ended well; until then it is not ready, and `undb status` says so. One that was cut off
+leaves some shards empty, and goes on with --resume.
 Records expire when they would have. Their versions are new.";
 
 /// Bring tables of a backup into this or another cluster
