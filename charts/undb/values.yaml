@@ -38,6 +38,11 @@ evictionWebhook:
 admissionPolicy:
   enabled: true
 
+# Pods log in to the first database with the tokens of their ServiceAccounts. For that its access Pods get a ServiceAccount,
+# NAME-access, that may create TokenReviews and nothing else.
+tokenReview:
+  enabled: true
+
 networkPolicy:
   enabled: true
 

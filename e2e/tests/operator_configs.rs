@@ -46,10 +46,14 @@ fn cluster_control_reads_what_the_operator_writes() {
 #[test]
 fn access_and_routing_read_what_the_operator_writes() {
     for place in places() {
-        let found: undb_server::access::Config = read("access", &config::access(&place));
-        found.validate().expect("valid");
-        let found: undb_server::routing::Config = read("router", &config::routing(&place));
-        found.validate().expect("valid");
+        for text in [config::access(&place), config::access_with_token_review(&place)] {
+            let found: undb_server::access::Config = read("access", &text);
+            found.validate().expect("valid");
+        }
+        for group in [None, Some("shop")] {
+            let found: undb_server::routing::Config = read("router", &config::routing(&place, group));
+            found.validate().expect("valid");
+        }
     }
 }
 
@@ -79,8 +83,8 @@ fn a_store_reads_what_the_operator_writes() {
 #[test]
 fn a_proxy_reads_what_the_operator_writes() {
     for place in places() {
-        for client_tls in [ClientTls::Plain, ClientTls::Required] {
-            let text = config::proxy(&place, &["a".into(), "b".into()], client_tls);
+        for (client_tls, group) in [(ClientTls::Plain, None), (ClientTls::Required, Some("shop"))] {
+            let text = config::proxy(&place, &["a".into(), "b".into()], client_tls, group);
             let _found: undb_proxy::Config = read("proxy", &text);
         }
     }

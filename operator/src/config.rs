@@ -118,18 +118,39 @@ pub fn control(place: &Place<'_>, tuning: &Tuning) -> String {
 
 /// Where clients begin.
 pub fn access(place: &Place<'_>) -> String {
-    let routers = [names::routing_endpoint(place.control_plane, place.namespace)];
-    render(place, Role::Access, json!({ "meta": place.meta(), "routers": routers }))
+    render(place, Role::Access, of_access(place))
 }
 
-/// A routing process of a Router.
-pub fn routing(place: &Place<'_>) -> String {
-    let advertise = names::routing_endpoint(place.control_plane, place.namespace);
-    render(place, Role::Routing, json!({ "advertise": advertise, "meta": place.meta() }))
+/// The same where Pods log in with their ServiceAccounts. Its own Pod has the token that Kubernetes mounts.
+pub fn access_with_token_review(place: &Place<'_>) -> String {
+    const MOUNTED: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+    let mut fields = of_access(place);
+    fields["kubernetes"] = json!({
+        "api_server": "https://kubernetes.default.svc",
+        "ca_file": format!("{MOUNTED}/ca.crt"),
+        "token_file": format!("{MOUNTED}/token"),
+        "audience": names::audience(place.control_plane, place.namespace),
+    });
+    render(place, Role::Access, fields)
+}
+
+fn of_access(place: &Place<'_>) -> Value {
+    json!({ "meta": place.meta(), "routers": [names::routing_endpoint(place.control_plane, place.namespace)] })
+}
+
+/// A routing process of a Router. `group`: the name of that, if it has tenants.
+pub fn routing(place: &Place<'_>, group: Option<&str>) -> String {
+    let advertise = match group {
+        Some(router) => names::group_endpoint(router, place.namespace),
+        None => names::routing_endpoint(place.control_plane, place.namespace),
+    };
+    let mut fields = json!({ "advertise": advertise, "meta": place.meta() });
+    set(&mut fields, "group", group);
+    render(place, Role::Routing, fields)
 }
 
 /// A proxy of a Router. With `client_tls` Redis and HTTP clients must speak TLS.
-pub fn proxy(place: &Place<'_>, tables: &[String], client_tls: ClientTls) -> String {
+pub fn proxy(place: &Place<'_>, tables: &[String], client_tls: ClientTls, group: Option<&str>) -> String {
     let tables = if tables.is_empty() { vec!["default".to_string()] } else { tables.to_vec() };
     let mut fields = json!({
         "resp": format!("0.0.0.0:{}", Role::Proxy.port()),
@@ -138,6 +159,7 @@ pub fn proxy(place: &Place<'_>, tables: &[String], client_tls: ClientTls) -> Str
         "tables": tables,
     });
     set(&mut fields, "resp_tls", (client_tls == ClientTls::Required && place.has_tls).then_some(true));
+    set(&mut fields, "group", group);
     finish(place, Role::Proxy, fields)
 }
 

@@ -32,6 +32,10 @@ pub trait ControlApi: Send + Sync {
     /// Objects of a kind (tables, stores, shards, storeclusters) with their status, as JSON.
     async fn get(&self, kind: &str, name: &str, table: &str) -> Result<Vec<String>>;
     async fn delete(&self, kind: &str, name: &str, now: bool) -> Result<String>;
+    /// Makes a user, or adds or revokes a token. Those that only stand in for the gate need not know it.
+    async fn change_access(&self, _: v1::change_access_request::Change) -> Result<()> {
+        Err(crate::error::Error::Fatal("this control plane has no users".into()))
+    }
     /// May these stores go down? A denial is an answer.
     async fn acquire(&self, request: v1::AcquireDisruptionRequest) -> Result<v1::DisruptionResponse>;
     /// Looks at a lease, keeps it alive, moves it on.

@@ -20,6 +20,8 @@ pub struct Ctx {
     pub clock: Clock,
     /// Tables of which the last pass found nothing to write.
     pub quiet: crate::table::Quiet,
+    /// Control planes that have been searched for policies without an object.
+    pub swept: crate::access::Swept,
 }
 
 /// What the process was started with.
@@ -59,6 +61,7 @@ impl Ctx {
             recorder,
             clock: Clock::real(),
             quiet: Default::default(),
+            swept: Default::default(),
         })
     }
 

@@ -75,6 +75,11 @@ pub trait Reconcile: Sized + Send + Sync + 'static {
         false
     }
 
+    /// Instead of the pass over such an object, where that needs a valid spec or a ControlPlane: when to look again.
+    fn leave(_: &Ctx, _: &Subject<Self::Kind>) -> impl Future<Output = Result<Option<Duration>>> + Send {
+        async { Ok(None) }
+    }
+
     /// When to look again, if it is known without the API server that a pass would change nothing.
     fn unchanged(_: &Ctx, _: &Named<Self::Kind>) -> impl Future<Output = Option<Duration>> + Send {
         async { None }
@@ -219,6 +224,7 @@ macro_rules! reported {
 }
 reported!(
     undb_spec::k8s::ControlPlaneStatus,
+    undb_spec::k8s::DeclaredStatus,
     undb_spec::k8s::RouterStatus,
     undb_spec::k8s::StoreClusterStatus,
     undb_spec::k8s::TableMigrationStatus,
@@ -311,6 +317,11 @@ async fn pass<R: Reconcile>(ctx: &Ctx, subject: &mut Subject<R::Kind>) -> Result
         };
     }
     let subject = &*subject;
+    if subject.object.meta().deletion_timestamp.is_some()
+        && let Some(pause) = Box::pin(R::leave(ctx, subject)).await?
+    {
+        return Ok(Requeue::requeue(pause));
+    }
     let desired = R::resolve(subject, &ctx.settings)?;
     let observed = Box::pin(R::observe(ctx, subject, &desired)).await?;
     let (settings, now_ms) = (&ctx.settings, ctx.clock.now_ms());

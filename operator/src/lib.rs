@@ -23,6 +23,7 @@
 //! `elector`; in which order a budget is opened -> `permit`; `kubectl drain` -> `webhook`;
 //! leases of the gate -> `gate`; a store's disruption budget -> `fence`; the tests' API server -> `testing`.
 
+pub mod access;
 pub mod apply;
 pub mod certs;
 pub mod cli;
@@ -33,6 +34,7 @@ pub mod control;
 pub mod control_plane;
 pub mod crds;
 pub mod ctx;
+pub mod declared;
 pub mod driver;
 pub mod elector;
 pub mod error;

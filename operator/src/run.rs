@@ -7,6 +7,7 @@
 //! Lease lost:     the process ends at once, whatever controllers are doing; no orderly end is due
 //! ```
 
+use crate::access::{AccessPolicies, Tenants};
 use crate::cli::Run;
 use crate::control::KubeConnector;
 use crate::control_plane::ControlPlanes;
@@ -64,6 +65,8 @@ fn controllers(ctx: &Arc<Ctx>, shutdown: &Shutdown) -> Vec<Controller> {
         ("ControlPlane", Box::pin(driver::run::<ControlPlanes>(ctx.clone(), shutdown.clone()))),
         ("StoreCluster", Box::pin(driver::run::<StoreClusters>(ctx.clone(), shutdown.clone()))),
         ("Router", Box::pin(driver::run::<Routers>(ctx.clone(), shutdown.clone()))),
+        ("Tenant", Box::pin(driver::run::<Tenants>(ctx.clone(), shutdown.clone()))),
+        ("AccessPolicy", Box::pin(driver::run::<AccessPolicies>(ctx.clone(), shutdown.clone()))),
         ("Table", Box::pin(driver::run::<Tables>(ctx.clone(), shutdown.clone()))),
         ("TableMigration", Box::pin(driver::run::<Migrations>(ctx.clone(), shutdown.clone()))),
     ]
@@ -119,6 +122,9 @@ pub async fn run(options: Run) -> Result<End, Failure> {
 
 /// Of each kind with a finalizer: see [`finalizer::release`].
 async fn release(ctx: &Ctx) -> Result<()> {
+    finalizer::release::<k8s::AccessPolicy>(ctx).await?;
+    finalizer::release::<k8s::Tenant>(ctx).await?;
+    finalizer::release::<k8s::Router>(ctx).await?;
     finalizer::release::<k8s::Table>(ctx).await?;
     Ok(())
 }
@@ -226,6 +232,8 @@ fn wanted_definitions() -> Vec<(String, String)> {
         of::<k8s::StoreCluster>(),
         of::<k8s::Store>(),
         of::<k8s::Router>(),
+        of::<k8s::Tenant>(),
+        of::<k8s::AccessPolicy>(),
         of::<k8s::Table>(),
         of::<k8s::TableMigration>(),
     ]

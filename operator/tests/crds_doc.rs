@@ -9,7 +9,8 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-const KINDS: [&str; 6] = ["ControlPlane", "StoreCluster", "Router", "Table", "TableMigration", "Store"];
+const KINDS: [&str; 8] =
+    ["ControlPlane", "StoreCluster", "Router", "Table", "TableMigration", "Tenant", "AccessPolicy", "Store"];
 
 fn range(of: &Value) -> String {
     let bound = |name: &str| of.get(name).and_then(Value::as_f64).map(|n| format!("{n}"));

@@ -69,6 +69,15 @@ namespaceSelector:
 - apiGroups: [undb.io]     # owner references that block the owner's deletion
   resources: [controlplanes/finalizers, storeclusters/finalizers, stores/finalizers, routers/finalizers, tables/finalizers]
   verbs: [update]
+- apiGroups: [undb.io]     # their finalizers
+  resources: [accesspolicies, tenants, routers]
+  verbs: [get, list, watch, patch]
+- apiGroups: [undb.io]
+  resources: [accesspolicies/status, tenants/status]
+  verbs: [get, patch]
+- apiGroups: [undb.io]     # a policy owns its Secret
+  resources: [accesspolicies/finalizers]
+  verbs: [update]
 - apiGroups: [""]
   resources: [pods]
   verbs: [get, list, watch, create, patch, delete]

@@ -106,6 +106,9 @@ rules:
   - apiGroups: [undb.io]
     resources: [controlplanes, storeclusters, stores, routers, tables, tablemigrations]
     verbs: [get, list, watch]
+  - apiGroups: [undb.io]
+    resources: [accesspolicies, tenants]
+    verbs: [get, list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -125,3 +128,6 @@ rules:
   - apiGroups: [undb.io]
     resources: [storeclusters/scale]
     verbs: [get, patch, update]
+  - apiGroups: [undb.io]           # they can read the administrators' Secret anyway
+    resources: [accesspolicies, tenants]
+    verbs: [create, patch, update, delete]

@@ -273,7 +273,7 @@ impl Stage {
             if self.is_installed().await? {
                 self.kube.helm(&["uninstall", RELEASE, "--wait", "--timeout", "100s"]).await?;
             }
-            self.forget_tables().await?;
+            self.forget_finalizers().await?;
             let args = ["delete", "namespace", &self.kube.namespace, "--wait", "--timeout=180s"];
             let ended = self.kube.try_kubectl_for(&args, Duration::from_secs(200)).await?;
             super::kube::must("kubectl", &args, ended)?;
@@ -282,8 +282,10 @@ impl Stage {
         let kinds = "clusterroles,clusterrolebindings,validatingwebhookconfigurations";
         let label = "app.kubernetes.io/name=undb-operator";
         self.kube.kubectl(&["delete", kinds, "-l", label, "--ignore-not-found"]).await?;
-        let crds = ["controlplanes", "routers", "stores", "storeclusters", "tables", "tablemigrations"]
-            .map(|name| format!("{name}.undb.io"));
+        let crds = self.definitions().await?;
+        if crds.is_empty() {
+            return Ok(());
+        }
         let args: Vec<&str> = ["delete", "crd", "--ignore-not-found"]
             .into_iter()
             .chain(crds.iter().map(String::as_str))
@@ -308,17 +310,27 @@ impl Stage {
         }
     }
 
-    /// Takes the finalizer off every table: it is the operator's, which is gone.
-    async fn forget_tables(&self) -> Result<()> {
-        if !self.kube.try_kubectl(&["get", "tables"]).await?.ok {
+    /// The names of our resource definitions that are there.
+    async fn definitions(&self) -> Result<Vec<String>> {
+        let all = self.kube.kubectl(&["get", "crd", "-o", "jsonpath={.items[*].metadata.name}"]).await?;
+        Ok(all.split_whitespace().filter(|name| name.ends_with(".undb.io")).map(String::from).collect())
+    }
+
+    /// Takes the finalizer off every object of ours: it is the operator's, which is gone.
+    async fn forget_finalizers(&self) -> Result<()> {
+        let kinds = self.definitions().await?.join(",");
+        if kinds.is_empty() {
             return Ok(());
         }
-        self.kube.kubectl(&["delete", "tables", "--all", "--wait=false"]).await?;
-        for table in self.kube.list(&["tables"]).await? {
-            let patch = json!({"metadata": {"finalizers": null}});
-            let args = ["patch", "table", &state::name(&table), "--type", "merge", "-p", &patch.to_string()];
-            // One without a finalizer is gone already.
-            self.kube.try_kubectl(&args).await?;
+        for object in self.kube.list(&[&kinds]).await? {
+            if object["metadata"]["finalizers"].is_array() {
+                let kind = format!("{}.undb.io", object["kind"].as_str().unwrap_or_default());
+                let patch = json!({"metadata": {"finalizers": null}}).to_string();
+                // It may be gone by now.
+                self.kube
+                    .try_kubectl(&["patch", &kind, &state::name(&object), "--type", "merge", "-p", &patch])
+                    .await?;
+            }
         }
         Ok(())
     }

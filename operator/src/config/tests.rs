@@ -27,7 +27,7 @@ fn a_member_is_told_all_members_and_finds_itself_by_its_pod() {
 fn without_tls_there_is_no_table_of_it() {
     let place = Place { has_tls: false, ..place() };
     assert!(!parsed(&access(&place)).contains_key("tls"));
-    assert!(!parsed(&proxy(&place, &[], ClientTls::Required)).contains_key("resp_tls"));
+    assert!(!parsed(&proxy(&place, &[], ClientTls::Required, None)).contains_key("resp_tls"));
 }
 
 #[test]

@@ -152,6 +152,10 @@ impl ControlApi for AdminApi {
         self.named(self.admin.delete(kind, name, now).await)
     }
 
+    async fn change_access(&self, change: v1::change_access_request::Change) -> Result<()> {
+        self.named(self.admin.change_access(change).await).map(|_| ())
+    }
+
     async fn acquire(&self, request: v1::AcquireDisruptionRequest) -> Result<v1::DisruptionResponse> {
         self.named(self.admin.acquire_disruption(request).await)
     }

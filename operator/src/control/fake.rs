@@ -1,5 +1,9 @@
 //! A control plane for tests: it answers from what a test put in, and remembers what it was asked.
 
+mod declared;
+
+pub use declared::Declared;
+
 use super::{Connector, ControlApi, MetaMember};
 use crate::error::{Error, Result};
 use async_trait::async_trait;
@@ -28,6 +32,8 @@ pub struct State {
     pub objects: Vec<String>,
     /// The objects of this kind.
     pub migrations: Vec<String>,
+    /// Tenants, policies, users and router groups: it keeps what it is told.
+    pub declared: Declared,
     /// What a check says.
     pub refusal: Option<String>,
     /// Of the metadata group.
@@ -82,6 +88,7 @@ impl ControlApi for FakeControl {
     async fn apply(&self, object_json: String) -> Result<ApplyOutcome> {
         self.called(format!("apply {object_json}"), |s| {
             s.down = s.ends_at_apply;
+            s.declared.apply(&object_json);
             ApplyOutcome { result: "configured".into(), warnings: Vec::new() }
         })
     }
@@ -94,12 +101,22 @@ impl ControlApi for FakeControl {
 
     async fn get(&self, kind: &str, name: &str, table: &str) -> Result<Vec<String>> {
         self.called(format!("get {kind} {name} {table}"), |s| {
+            if Declared::KINDS.contains(&kind) {
+                return s.declared.get(kind, name);
+            }
             if kind == "migrations" { s.migrations.clone() } else { s.objects.clone() }
         })
     }
 
     async fn delete(&self, kind: &str, name: &str, now: bool) -> Result<String> {
-        self.called(format!("delete {kind} {name} now={now}"), |_| String::new())
+        self.called(format!("delete {kind} {name} now={now}"), |s| {
+            s.declared.0.remove(&(kind.to_owned(), name.to_owned()));
+            String::new()
+        })
+    }
+
+    async fn change_access(&self, change: v1::change_access_request::Change) -> Result<()> {
+        self.called("change access".into(), |s| s.declared.change(change))
     }
 
     async fn acquire(&self, request: v1::AcquireDisruptionRequest) -> Result<v1::DisruptionResponse> {

@@ -36,6 +36,10 @@ impl ControlApi for Ungated {
         self.0.delete(kind, name, now).await
     }
 
+    async fn change_access(&self, change: v1::change_access_request::Change) -> Result<()> {
+        self.0.change_access(change).await
+    }
+
     async fn acquire(&self, request: v1::AcquireDisruptionRequest) -> Result<v1::DisruptionResponse> {
         tracing::warn!(holder = request.holder, stores = ?request.stores, "the gate is switched off: granted unasked");
         Ok(yes(v1::DisruptionLease {

@@ -136,7 +136,11 @@ pub fn control(parent: &ControlPlane, desired: &Desired, template: PodTemplateSp
 }
 
 /// Where clients begin.
-pub fn access(parent: &ControlPlane, desired: &Desired, template: PodTemplateSpec) -> Result<Deployment> {
+pub fn access(parent: &ControlPlane, desired: &Desired, mut template: PodTemplateSpec) -> Result<Deployment> {
+    if let (Some(reviewer), Some(pod)) = (&desired.token_reviewer, &mut template.spec) {
+        pod.service_account_name = Some(reviewer.clone());
+        pod.automount_service_account_token = Some(true);
+    }
     let mut object =
         deployment(&desired.instance, Role::Access, template, Replicas(parent.spec.access.replicas));
     object.metadata.owner_references = Some(vec![owner_reference(parent)?]);

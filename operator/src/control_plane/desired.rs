@@ -29,6 +29,8 @@ pub struct Desired {
     pub members: u32,
     /// What users and tests set of cluster control.
     pub tuning: Tuning,
+    /// The ServiceAccount as which access asks whose a token is.
+    pub token_reviewer: Option<String>,
     /// The user's, as JSON.
     pub pod_template: Option<Value>,
     /// By role.
@@ -75,6 +77,7 @@ pub fn resolve(parent: &ControlPlane, default_image: &str, is_gate_off: GateOff)
             shares_work: spec.tuning.shares_work.unwrap_or(spec.control.replicas >= SHARING_REPLICAS_MIN),
             unsafe_gate_off: is_gate_off == GateOff::Yes,
         },
+        token_reviewer: spec.token_review.as_ref().map(|review| review.service_account_name.clone()),
         pod_template: spec.pod_template.as_ref().and_then(|template| serde_json::to_value(template).ok()),
         resources: [
             json(&spec.metadata.resources),
@@ -119,6 +122,7 @@ impl Desired {
         match role {
             Role::Meta => config::meta(&self.place(), cluster_id),
             Role::Control => config::control(&self.place(), &self.tuning),
+            _ if self.token_reviewer.is_some() => config::access_with_token_review(&self.place()),
             _ => config::access(&self.place()),
         }
     }

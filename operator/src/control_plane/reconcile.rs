@@ -215,6 +215,11 @@ impl Reconcile for ControlPlanes {
         {
             tracing::debug!(%error, "classes of stores not looked at");
         }
+        if let Some(control) = &observed.asked.control
+            && let Err(error) = Box::pin(crate::access::sweep(ctx, parent, control.as_ref())).await
+        {
+            tracing::debug!(%error, "policies without an object not looked for");
+        }
         Ok(Acted::new(match &plan.next {
             Next::Replace(candidates) => {
                 replace_one(ctx, seen.subject, observed.asked.control.as_deref(), candidates).await?

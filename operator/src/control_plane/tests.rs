@@ -426,3 +426,18 @@ async fn three_processes_of_control_share_the_tables_unless_they_are_told_otherw
     assert_eq!(of(json!({"control": {"replicas": 3}, "tuning": {"sharesWork": false}})), two);
     assert_eq!(of(json!({"tuning": {"sharesWork": true}})), three);
 }
+
+#[tokio::test]
+async fn only_access_gets_a_token_of_the_api_server_and_only_for_token_reviews() {
+    for reviewer in [None, Some("undb-access")] {
+        let world = world(json!({"tokenReview": reviewer.map(|name| json!({"serviceAccountName": name}))}));
+        world.pass().await;
+        let identity = |resource: &str, name: &str| {
+            let found = world.server.get(resource, NS, name).expect("there");
+            let pod = &found["spec"]["template"]["spec"];
+            json!([pod["serviceAccountName"], pod["automountServiceAccountToken"]])
+        };
+        assert_eq!(identity("deployments.apps", "undb-access"), json!([reviewer, reviewer.is_some()]));
+        assert_eq!(identity("statefulsets.apps", "undb-control"), json!([null, false]));
+    }
+}

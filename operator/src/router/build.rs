@@ -35,6 +35,8 @@ pub struct Desired {
     pub client_tls: ClientTls,
     /// Tables by their number.
     pub tables: Vec<String>,
+    /// With tenants, one that the Service of everybody else leaves out.
+    pub routing: Role,
     pod_template: Option<Value>,
     resources: [Option<Value>; 2],
 }
@@ -76,6 +78,7 @@ pub fn resolve(parent: &Router, control_plane: &ControlPlane, default_image: &st
         members: control_plane.spec.metadata.replicas,
         client_tls: if spec.proxy.tls.enabled { ClientTls::Required } else { ClientTls::Plain },
         tables: spec.proxy.tables.clone(),
+        routing: if spec.tenants.is_empty() { Role::Routing } else { Role::GroupRouting },
         pod_template: spec.pod_template.as_ref().and_then(|template| serde_json::to_value(template).ok()),
         resources: [json(&spec.routing.resources), json(&spec.proxy.resources)],
     })
@@ -90,10 +93,15 @@ impl Desired {
             members: self.members,
             has_tls: self.has_tls,
         };
+        let group = self.has_tenants().then_some(self.instance.name.as_str());
         match role {
-            Role::Proxy => config::proxy(&place, &self.tables, self.client_tls),
-            _ => config::routing(&place),
+            Role::Proxy => config::proxy(&place, &self.tables, self.client_tls, group),
+            _ => config::routing(&place, group),
         }
+    }
+
+    pub fn has_tenants(&self) -> bool {
+        self.routing == Role::GroupRouting
     }
 
     fn resources(&self, role: Role) -> Option<&Value> {
@@ -142,7 +150,7 @@ pub fn pods(parent: &Router, desired: &Desired, role: Role, config_map: &str) ->
     Ok(object)
 }
 
-/// Where Redis and HTTP clients connect. Routing is reached by the ControlPlane's own Service.
+/// Where Redis and HTTP clients connect.
 pub fn service(parent: &Router, desired: &Desired) -> Result<Service> {
     let port = |name: &str, port: i32| ServicePort {
         name: Some(name.into()),
@@ -170,9 +178,17 @@ pub fn service(parent: &Router, desired: &Desired) -> Result<Service> {
     })
 }
 
+/// Where its tenants get routes. Everybody else does at the ControlPlane's own Service.
+pub fn group_service(parent: &Router, desired: &Desired) -> Result<Service> {
+    let (instance, role) = (&desired.instance, Role::GroupRouting);
+    let mut object = crate::workload::service(instance, role, selector(instance, role));
+    object.metadata.owner_references = Some(vec![owner_reference(parent)?]);
+    Ok(object)
+}
+
 /// How many of a part may be away on purpose.
 pub fn budgets(parent: &Router, desired: &Desired) -> Result<Vec<PodDisruptionBudget>> {
-    let mut all = [Role::Routing, Role::Proxy].map(|role| budget(&desired.instance, role)).to_vec();
+    let mut all = [desired.routing, Role::Proxy].map(|role| budget(&desired.instance, role)).to_vec();
     for object in &mut all {
         object.metadata.owner_references = Some(vec![owner_reference(parent)?]);
     }
@@ -181,7 +197,7 @@ pub fn budgets(parent: &Router, desired: &Desired) -> Result<Vec<PodDisruptionBu
 
 /// Who may connect.
 pub fn policies(parent: &Router, desired: &Desired) -> Result<Vec<NetworkPolicy>> {
-    let mut all = [Role::Routing, Role::Proxy].map(|role| network_policy(&desired.instance, role)).to_vec();
+    let mut all = [desired.routing, Role::Proxy].map(|role| network_policy(&desired.instance, role)).to_vec();
     for object in &mut all {
         object.metadata.owner_references = Some(vec![owner_reference(parent)?]);
     }

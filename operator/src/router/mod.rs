@@ -4,9 +4,10 @@
 //! ControlPlane is there --> routing Deployment, proxy Deployment, Service, budgets, policies --> status
 //! changed: routing first, proxies once routing is done
 //! ```
-//! Where to look: the objects -> `build`; the order -> `reconcile`.
+//! Where to look: the objects -> `build`; the order -> `reconcile`; `spec.tenants` -> `group`.
 
 mod build;
+mod group;
 mod reconcile;
 #[cfg(test)]
 mod tests;

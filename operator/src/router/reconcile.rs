@@ -1,13 +1,14 @@
 //! One pass over one Router.
 
-use super::Routers;
 use super::build::{self, Desired};
+use super::{Routers, group};
 use crate::apply::{self, api, apply_if_changed, keep, owner_reference};
-use crate::conditions::Condition;
+use crate::conditions::{Condition, Status};
 use crate::config;
 use crate::ctx::{Ctx, Settings};
 use crate::driver::{Acted, Reconcile, Reported, Seen, Subject, Watched};
 use crate::error::Result;
+use crate::finalizer;
 use crate::read::Named;
 use crate::scope::Scope;
 use crate::workload::{
@@ -55,7 +56,8 @@ impl Reconcile for Routers {
     type Desired = Desired;
     type Observed = Observed;
     type Plan = Plan;
-    type Done = ();
+    /// Its condition TenantsServed, if it has tenants.
+    type Done = Option<Condition>;
 
     const CONCURRENCY: u16 = 4;
     const BUSY: Duration = Duration::from_secs(3);
@@ -80,6 +82,14 @@ impl Reconcile for Routers {
         Some(router.spec.control_plane_ref.as_ref())
     }
 
+    fn outlives_deletion(router: &Router) -> bool {
+        finalizer::is_held(router)
+    }
+
+    async fn leave(ctx: &Ctx, subject: &Subject<Router>) -> Result<Option<Duration>> {
+        group::leave(ctx, subject).await.map(Some)
+    }
+
     fn resolve(subject: &Subject<Router>, settings: &Settings) -> Result<Desired> {
         build::resolve(&subject.object, subject.control_plane()?, &settings.image)
     }
@@ -87,14 +97,17 @@ impl Reconcile for Routers {
     async fn observe(ctx: &Ctx, subject: &Subject<Router>, desired: &Desired) -> Result<Observed> {
         let deployments = api::<Deployment>(ctx, &subject.namespace);
         let name = |role| names::service_name(&desired.instance.name, role);
-        let routing = deployments.get_opt(&name(Role::Routing)).await?;
+        let routing = deployments.get_opt(&name(desired.routing)).await?;
+        if routing.is_none() && desired.has_tenants() && desired.has_tls {
+            group::require_certificate(ctx, desired).await?;
+        }
         let proxy = deployments.get_opt(&name(Role::Proxy)).await?;
         Ok(Observed { routing, proxy, trouble: trouble(ctx, &subject.namespace, desired).await? })
     }
 
     /// Routing first: a proxy of a newer version asks a routing process of at least its own.
     fn plan(seen: &Seen<'_, Self>) -> Result<Plan> {
-        let routing = part(seen, Role::Routing, seen.observed.routing.as_ref(), true)?;
+        let routing = part(seen, seen.desired.routing, seen.observed.routing.as_ref(), true)?;
         let proxy = part(seen, Role::Proxy, seen.observed.proxy.as_ref(), routing.progress.is_done)?;
         Ok(Plan { routing, proxy })
     }
@@ -105,10 +118,10 @@ impl Reconcile for Routers {
         }
     }
 
-    async fn act(ctx: &Ctx, seen: &Seen<'_, Self>, plan: &Plan) -> Result<Acted<()>> {
+    async fn act(ctx: &Ctx, seen: &Seen<'_, Self>, plan: &Plan) -> Result<Acted<Option<Condition>>> {
         let (router, desired) = (&seen.subject.object, seen.desired);
         if router.spec.paused {
-            return Ok(Acted::new(()));
+            return Ok(Acted::new(None));
         }
         keep(ctx, build::service(router, desired)?).await?;
         for object in build::budgets(router, desired)? {
@@ -120,10 +133,23 @@ impl Reconcile for Routers {
         for part in [&plan.routing, &plan.proxy] {
             apply_part(ctx, seen, part).await?;
         }
-        Ok(Acted::new(()))
+        if !desired.has_tenants() {
+            return Ok(Acted::new(None));
+        }
+        keep(ctx, build::group_service(router, desired)?).await?;
+        // What is said of its Pods does not depend on the control plane.
+        Ok(match group::keep(ctx, seen.subject, desired, plan.routing.progress).await {
+            Ok(served) => Acted::new(Some(served)),
+            Err(error) => Acted { done: Some(group::not_kept(&error)), failure: Some(error), is_gone: false },
+        })
     }
 
-    fn status(seen: &Seen<'_, Self>, plan: &Plan, _: &Acted<()>, status: &mut RouterStatus) {
+    fn status(
+        seen: &Seen<'_, Self>,
+        plan: &Plan,
+        acted: &Acted<Option<Condition>>,
+        status: &mut RouterStatus,
+    ) {
         let (routing, proxy) = (plan.routing.progress, plan.proxy.progress);
         status.image = Some(seen.desired.image.clone());
         status.endpoint = Some(build::endpoint(seen.desired));
@@ -132,14 +158,20 @@ impl Reconcile for Routers {
         status.proxy_ready_replicas = proxy.ready;
         status.selector = Some(text(&selector(&seen.desired.instance, Role::Proxy)));
         status.set_conditions(
-            conditions_of(seen, plan),
+            conditions_of(seen, plan).into_iter().chain(acted.done.clone()),
             seen.subject.object.metadata.generation,
             seen.now_ms,
         );
     }
 
-    fn is_settled(_: &Seen<'_, Self>, plan: &Plan, _: &Acted<()>, _: &RouterStatus) -> bool {
-        plan.routing.progress.is_done && plan.proxy.progress.is_done
+    fn is_settled(
+        _: &Seen<'_, Self>,
+        plan: &Plan,
+        acted: &Acted<Option<Condition>>,
+        _: &RouterStatus,
+    ) -> bool {
+        let is_served = acted.done.as_ref().is_none_or(|served| served.status == Status::True);
+        plan.routing.progress.is_done && plan.proxy.progress.is_done && is_served
     }
 }
 
@@ -190,7 +222,7 @@ fn text(labels: &BTreeMap<String, String>) -> String {
 
 /// Of the first Pod that a person must help.
 async fn trouble(ctx: &Ctx, namespace: &str, desired: &Desired) -> Result<Option<(String, String)>> {
-    for role in [Role::Routing, Role::Proxy] {
+    for role in [desired.routing, Role::Proxy] {
         let params = ListParams::default().labels(&text(&selector(&desired.instance, role)));
         let pods = api::<Pod>(ctx, namespace).list(&params).await?.items;
         let mut all = pods.iter().filter_map(kubelet_trouble);

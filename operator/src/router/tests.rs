@@ -8,6 +8,8 @@ use crate::read::by_name;
 use crate::testing::{ApiServer, Link};
 use serde_json::{Value, json};
 use std::sync::Arc;
+use std::time::Duration;
+use undb_runtime::Clock;
 use undb_spec::k8s::Router;
 
 const NS: &str = "ns";
@@ -16,6 +18,7 @@ const CRD: &str = "routers.undb.io";
 struct World {
     server: ApiServer,
     link: Link,
+    control: FakeControl,
     ctx: Arc<Ctx>,
 }
 
@@ -32,8 +35,10 @@ fn world(control_plane: Option<Value>, spec: Value) -> World {
     let mut router = object("Router", "edge", spec);
     router["status"] = Value::Null;
     server.put(CRD, router);
-    let ctx = Ctx::new(client, Settings::default(), Arc::new(FakeControl::default()));
-    World { server, link, ctx }
+    server.put("namespaces", json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NS}}));
+    let control = FakeControl::default();
+    let ctx = Ctx::new(client, Settings::default(), Arc::new(control.clone()));
+    World { server, link, control, ctx: Arc::new(Ctx { clock: Clock::manual(1_000_000), ..(*ctx).clone() }) }
 }
 
 impl World {
@@ -59,6 +64,15 @@ impl World {
         });
     }
 
+    fn group(&self) -> Option<Value> {
+        let shown = self.control.with(|state| state.declared.get("routergroups", "edge")).pop()?;
+        Some(serde_json::from_str::<Value>(&shown).expect("JSON")["spec"].clone())
+    }
+
+    async fn delete<K: crate::apply::Object>(&self, name: &str) {
+        crate::apply::api::<K>(&self.ctx, NS).delete(name, &Default::default()).await.expect("deleted");
+    }
+
     fn image_of(&self, name: &str) -> String {
         let found = self.server.get("deployments.apps", NS, name).expect("there");
         found["spec"]["template"]["spec"]["containers"][0]["image"].as_str().unwrap_or_default().into()
@@ -78,6 +92,9 @@ async fn a_router_comes_up_with_the_image_of_its_control_plane_and_then_is_still
     let status = world.parent().status.expect("a status");
     assert_eq!((status.ready_replicas, status.proxy_ready_replicas), (5, 3));
     assert_eq!(status.endpoint.as_deref(), Some("edge-proxy.ns.svc:6379"));
+    assert!(
+        world.parent().metadata.finalizers.is_none() && world.control.with(|state| state.calls.is_empty())
+    );
     world.link.clear();
     world.pass().await;
     assert_eq!(world.link.writes(), Vec::<String>::new());
@@ -113,4 +130,65 @@ async fn tls_towards_clients_needs_certificates() {
     let world = world(Some(json!({"tls": {"enabled": false}})), json!({"proxy": {"tls": {"enabled": true}}}));
     world.pass().await;
     assert_eq!(world.condition("Stalled"), ("True".into(), "InvalidSpec".into()));
+}
+
+async fn serving_a_tenant() -> World {
+    let spec = json!({"tenants": ["shop"], "limits": {"connections": 50}});
+    let world = world(Some(json!({"tls": {"enabled": false}})), spec);
+    world.pass().await;
+    assert_eq!(world.group(), None, "nobody is sent where nobody answers");
+    world.runs("edge-group-routing");
+    world.pass().await;
+    world
+}
+
+#[tokio::test]
+async fn tenants_get_routing_that_the_service_of_everybody_leaves_out() {
+    let world = serving_a_tenant().await;
+    let group = json!({"routers": ["edge-group-routing.ns.svc:7392"], "proxies": ["edge-proxy.ns.svc:6379"],
+        "tenants": ["shop"], "limits": {"connections": 50}});
+    assert_eq!((world.group(), world.condition("TenantsServed").0), (Some(group), "True".to_owned()));
+    let pods = world.server.get("deployments.apps", NS, "edge-group-routing").expect("there");
+    let has = |(key, value): (&String, &Value)| pods["spec"]["template"]["metadata"]["labels"][key] == *value;
+    let own = world.server.get("services", NS, "edge-group-routing").expect("there");
+    assert!(own["spec"]["selector"].as_object().expect("labels").iter().all(has));
+    let of_all = json!(crate::workload::names::routing_of_control_plane("undb"));
+    assert!(!of_all.as_object().expect("labels").iter().all(has));
+
+    world.runs("edge-proxy");
+    world.control.with(|state| state.down = true);
+    assert!(reconcile::<Routers>(by_name(&world.parent()), world.ctx.clone()).await.is_err());
+    assert_eq!([world.condition("Ready").0, world.condition("TenantsServed").0], ["True", "Unknown"]);
+}
+
+#[tokio::test]
+async fn routing_of_tenants_waits_for_its_name_in_the_certificate() {
+    let world = world(Some(json!({})), json!({"tenants": ["shop"]}));
+    assert!(reconcile::<Routers>(by_name(&world.parent()), world.ctx.clone()).await.is_err());
+    assert_eq!(world.server.names("deployments.apps", NS), Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn pods_of_a_deleted_router_stay_until_its_tenants_are_sent_on() {
+    let world = serving_a_tenant().await;
+    world.delete::<Router>("edge").await;
+    for _ in 0..2 {
+        world.pass().await;
+    }
+    assert_eq!((world.group(), world.server.names("deployments.apps", NS).len()), (None, 2));
+    world.ctx.clock.advance(Duration::from_secs(40));
+    world.pass().await;
+    assert_eq!(
+        (world.server.get(CRD, NS, "edge"), world.server.names("deployments.apps", NS).len()),
+        (None, 0)
+    );
+}
+
+#[tokio::test]
+async fn a_router_of_tenants_does_not_wait_for_a_control_plane_that_is_gone() {
+    let world = serving_a_tenant().await;
+    world.delete::<undb_spec::k8s::ControlPlane>("undb").await;
+    world.delete::<Router>("edge").await;
+    world.pass().await;
+    assert_eq!(world.server.get(CRD, NS, "edge"), None);
 }

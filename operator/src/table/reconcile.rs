@@ -7,6 +7,7 @@ use super::{FINALIZER, Tables};
 use crate::conditions;
 use crate::control::ControlApi;
 use crate::ctx::{Ctx, Settings};
+use crate::declared;
 use crate::driver::{Acted, Reconcile, Seen, Subject, Watched};
 use crate::error::{Error, Result};
 use crate::finalizer::{self, Fate, Finalized, is_held};
@@ -170,8 +171,7 @@ fn leaving(now: bool) -> &'static str {
 pub(super) fn object_json(table: &Table, newer: Newer) -> String {
     let spec = TableSpec { control_plane_ref: None, ..table.spec.clone() };
     let mut object = undb_spec::Table::new(undb_spec::Table::KIND, &table.name_any(), spec);
-    object.newer = newer;
-    object.newer.retain(|(path, _)| path.get(1).is_none_or(|part| part != "controlPlaneRef"));
+    object.newer = declared::handed_on(newer);
     undb_spec::Object::Table(object).to_json()
 }
 
@@ -196,17 +196,7 @@ async fn keep(ctx: &Ctx, seen: &Seen<'_, Tables>, control: &dyn ControlApi) -> R
             return Ok(Some(shown));
         }
     }
-    let outcome = control.apply(seen.desired.clone()).await?;
-    if outcome.result != "unchanged" {
-        tracing::info!(table = name, result = outcome.result, "table applied");
-        let note = format!("the control plane says: {}", outcome.result);
-        ctx.event(table, EventType::Normal, "Applied", note).await;
-        // Also that a deleted table of this name is still kept: the new one is empty, and who did not mean to
-        // delete it has some days to notice.
-        for warning in &outcome.warnings {
-            ctx.event(table, EventType::Warning, "ControlPlaneWarns", warning.as_str()).await;
-        }
-    }
+    declared::apply(ctx, control, table, seen.desired).await?;
     shown_by(control, name).await
 }
 

@@ -4,7 +4,7 @@
 //! RolePod { role, image, config ... } --template--> PodTemplateSpec --merge--> with what the user set
 //!                                      restart_hash: of what a running Pod must be restarted for
 //! ```
-//! Every Pod: not root, no privileges, a read-only root file system, no token of the API server, one
+//! Every Pod: not root, no privileges, a read-only root file system, no token of the API server (but access, for TokenReviews), one
 //! volume with its files (`/etc/undb`: config.toml, token, tls/), probes on a plain port. No liveness
 //! probe: one that kills what is slow makes it slower.
 //!

@@ -23,6 +23,8 @@ pub enum Role {
     Access,
     /// Tells clients where shards are.
     Routing,
+    /// The same for the tenants of one Router. Another component, so that the Service of everybody else leaves it out.
+    GroupRouting,
     /// Redis and HTTP.
     Proxy,
     /// Keeps data.
@@ -30,8 +32,15 @@ pub enum Role {
 }
 
 impl Role {
-    pub const ALL: [Self; 6] =
-        [Self::Meta, Self::Control, Self::Access, Self::Routing, Self::Proxy, Self::Store];
+    pub const ALL: [Self; 7] = [
+        Self::Meta,
+        Self::Control,
+        Self::Access,
+        Self::Routing,
+        Self::GroupRouting,
+        Self::Proxy,
+        Self::Store,
+    ];
 
     /// The value of `undb.io/component`.
     pub fn component(self) -> &'static str {
@@ -40,6 +49,7 @@ impl Role {
             Self::Control => "control",
             Self::Access => "access",
             Self::Routing => "routing",
+            Self::GroupRouting => "group-routing",
             Self::Proxy => "proxy",
             Self::Store => "store",
         }
@@ -48,7 +58,7 @@ impl Role {
     /// The argument of `undb run`.
     pub fn argument(self) -> &'static str {
         match self {
-            Self::Routing => "router",
+            Self::Routing | Self::GroupRouting => "router",
             other => other.component(),
         }
     }
@@ -59,7 +69,7 @@ impl Role {
             Self::Meta => 7390,
             Self::Control => 7391,
             Self::Access => 7380,
-            Self::Routing => 7392,
+            Self::Routing | Self::GroupRouting => 7392,
             Self::Proxy => 7379,
             Self::Store => 7400,
         }
@@ -151,6 +161,16 @@ pub fn control_endpoint(control_plane: &str, namespace: &str) -> String {
 /// Routing, as clients reach it: any Router of the control plane.
 pub fn routing_endpoint(control_plane: &str, namespace: &str) -> String {
     address(&service_name(control_plane, Role::Routing), namespace, Role::Routing.port())
+}
+
+/// Routing of a Router that has tenants.
+pub fn group_endpoint(router: &str, namespace: &str) -> String {
+    address(&service_name(router, Role::GroupRouting), namespace, Role::GroupRouting.port())
+}
+
+/// For whom a ServiceAccount's token must be made. Each control plane has its own, so that none can pass a token on to another.
+pub fn audience(control_plane: &str, namespace: &str) -> String {
+    format!("{}.{namespace}.svc", service_name(control_plane, Role::Access))
 }
 
 /// Metadata member number `ordinal`, from 0.

@@ -85,7 +85,9 @@ pub fn network_policy(instance: &Instance, role: Role) -> NetworkPolicy {
     let main = match role {
         Role::Meta | Role::Control => rule(vec![port(role.port())], Some(vec![roles_of(instance)])),
         Role::Proxy => rule(vec![port(role.port()), port(super::names::HTTP_PORT)], None),
-        Role::Access | Role::Routing | Role::Store => rule(vec![port(role.port())], None),
+        Role::Access | Role::Routing | Role::GroupRouting | Role::Store => {
+            rule(vec![port(role.port())], None)
+        }
     };
     NetworkPolicy {
         metadata: metadata(instance, role, &super::names::service_name(&instance.name, role)),

@@ -46,8 +46,20 @@ pub(super) fn face(kind: &str) -> Face {
                 integer("Proxies", ".status.proxyReadyReplicas"),
                 column("Endpoint", "string", ".status.endpoint"),
             ],
-            vec![wide("Image", "string", ".status.image")],
+            vec![wide("Tenants", "string", ".spec.tenants"), wide("Image", "string", ".status.image")],
             &[".spec.controlPlaneRef.name"],
+            false,
+        ),
+        "Tenant" => (
+            vec![column("Tables", "string", ".spec.tables")],
+            Vec::new(),
+            &[".spec.controlPlaneRef.name"],
+            false,
+        ),
+        "AccessPolicy" => (
+            vec![column("Tenant", "string", ".spec.tenant"), column("Secret", "string", ".spec.secretName")],
+            vec![wide("Subjects", "string", ".spec.subjects"), wide("Rules", "string", ".spec.rules")],
+            &[".spec.tenant", ".spec.controlPlaneRef.name"],
             false,
         ),
         "StoreCluster" => (

@@ -34,6 +34,9 @@ pub struct ControlPlaneSpec {
     /// The processes that clients and the operator ask.
     #[serde(default)]
     pub access: ComponentSpec,
+    /// Lets Pods log in with tokens of their ServiceAccounts, for the audience `NAME-access.NAMESPACE.svc`; unset: they cannot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token_review: Option<TokenReviewSpec>,
     /// Certificates between all processes and for clients.
     #[serde(default)]
     pub tls: TlsSpec,
@@ -138,6 +141,15 @@ impl Default for ComponentSpec {
     fn default() -> Self {
         Self { replicas: default_component_replicas(), resources: None }
     }
+}
+
+/// How access finds out whose a token is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct TokenReviewSpec {
+    /// The ServiceAccount of the access Pods; it must be allowed to create TokenReviews.
+    #[schemars(length(min = 1, max = 253))]
+    pub service_account_name: String,
 }
 
 /// Certificates.

@@ -3,7 +3,7 @@
 
 use super::columns::face;
 use super::rules::{RULES, bounds};
-use super::{ControlPlane, Router, Store, StoreCluster, Table, TableMigration};
+use super::{AccessPolicy, ControlPlane, Router, Store, StoreCluster, Table, TableMigration, Tenant};
 use crate::unknown::{self, Unknown};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt;
@@ -20,6 +20,8 @@ pub fn all() -> Vec<CustomResourceDefinition> {
         StoreCluster::crd(),
         Table::crd(),
         TableMigration::crd(),
+        Tenant::crd(),
+        AccessPolicy::crd(),
     ];
     derived.iter().map(finish).collect()
 }
@@ -61,6 +63,8 @@ pub fn unknown(kind: &str, object: &Value) -> Vec<Unknown> {
 fn about(kind: &str) -> &'static str {
     match kind {
         "ControlPlane" => "Metadata, cluster control and access of one UNDB.",
+        "Tenant" => "A team or a business with tables of its own, which bound all its policies.",
+        "AccessPolicy" => "Who may do what with the tables of a Tenant, and the Secret of an application.",
         "Router" => "Processes that hand out routes, and proxies that speak Redis and HTTP.",
         "Store" => "One store of a StoreCluster, made by the operator. Only spec.offline may be changed.",
         "StoreCluster" => "A class of stores: how many, which engine, which volumes.",

@@ -19,6 +19,7 @@
 //!
 //! Never: decisions. A status holds what was seen, not what is to be done.
 
+mod access;
 mod columns;
 mod control_plane;
 mod convert;
@@ -34,10 +35,11 @@ pub use crate::migration::TableMigrationResource as TableMigration;
 pub use crate::store_cluster::StoreClusterResource as StoreCluster;
 pub use crate::table::TableResource as Table;
 pub use crate::{StoreClusterSpec, TableSpec};
+pub use access::{AccessPolicy, AccessPolicySpec, DeclaredStatus, Tenant, TenantSpec};
 pub use control_plane::{
     ColdBackupSpec, ComponentSpec, ControlPlane, ControlPlaneSpec, ControlPlaneStatus,
     ControlPlaneVolumeRetentionSpec, MemberStatus, MetadataSpec, MetadataStorageSpec, RecoveryStatus,
-    TlsSpec, TuningSpec,
+    TlsSpec, TokenReviewSpec, TuningSpec,
 };
 pub use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 pub use migration::{TableMigrationStatus, TablePlace};

@@ -3,7 +3,7 @@
 use super::Condition;
 use super::control_plane::default_component_replicas;
 use crate::kubernetes::is_default;
-use crate::{ControlPlaneRef, PodTemplate, ResourcesSpec};
+use crate::{ControlPlaneRef, PodTemplate, ResourcesSpec, TenantLimits};
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -30,6 +30,13 @@ pub struct RouterSpec {
     /// The container image; unset: that of the ControlPlane when the first Pod began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
+    /// The tenants that it serves, and no other Router does; unset: all that no Router names. The list may change, but cannot be
+    /// added or left out later.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tenants: Vec<String>,
+    /// What each of these tenants may take of each process.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub limits: TenantLimits,
     /// The processes that hand out routes to SDKs and proxies.
     #[serde(default)]
     pub routing: RoutingSpec,
@@ -154,6 +161,6 @@ pub struct RouterStatus {
     /// Labels of the proxies' Pods, as one selector.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub selector: Option<String>,
-    /// Ready, Reconciling, Stalled.
+    /// Ready, Reconciling, Stalled; with tenants also TenantsServed.
     pub conditions: Vec<Condition>,
 }

@@ -34,12 +34,14 @@ impl Rule {
     }
 }
 
+const AP: &str = "AccessPolicy";
 const CP: &str = "ControlPlane";
 const RT: &str = "Router";
 const SC: &str = "StoreCluster";
 const ST: &str = "Store";
 const TB: &str = "Table";
 const TM: &str = "TableMigration";
+const TN: &str = "Tenant";
 
 // Pods, Services and claims add to the name, and a host name has 63 characters.
 const SHORT_NAME: &str =
@@ -81,6 +83,20 @@ pub(super) const RULES: &[Rule] = &[
     rule(RT, "spec.routing.resources", RESOURCES, RESOURCES_MESSAGE),
     rule(RT, "spec.proxy.resources", RESOURCES, RESOURCES_MESSAGE),
     rule(RT, "spec.podTemplate.metadata.labels", OUR_LABELS, OUR_LABELS_MESSAGE),
+    rule(RT, "spec", "has(self.tenants) == has(oldSelf.tenants)", "a Router serves some tenants or everybody else from its start; create another Router").field(".tenants"),
+    rule(RT, "spec", "!has(self.limits) || has(self.tenants)", "limits are those of the tenants of this Router; name them in tenants, or leave limits out").field(".limits"),
+    rule(RT, "", "self.metadata.name != 'default' || !has(self.spec.tenants)", "default is the group of all tenants that no Router names; give a Router with tenants another name"),
+    //
+    rule(TN, "", "self.metadata.name.size() <= 63 && self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')", "metadata.name must have 1 to 63 of a-z, 0-9 and -, with a letter or digit at both ends"),
+    rule(TN, "spec", KEPT_REF, "a Tenant cannot go over to another ControlPlane; create another Tenant there").field(".controlPlaneRef"),
+    //
+    rule(AP, "", "self.metadata.name.size() <= 56 && self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')", "metadata.name must have 1 to 56 of a-z, 0-9 and -, with a letter or digit at both ends; the name of a user is made from it"),
+    rule(AP, "spec", KEPT_REF, "an AccessPolicy cannot go over to another ControlPlane, where it would be withdrawn instead; create another AccessPolicy").field(".controlPlaneRef"),
+    rule(AP, "spec.tenant", "self == oldSelf", "a policy stays with its tenant; create another AccessPolicy"),
+    rule(AP, "spec", "has(self.subjects) || has(self.secretName)", "nobody gets these rights; write subjects, or a secretName").field(".subjects"),
+    rule(AP, "spec", "!has(oldSelf.secretName) || (has(self.secretName) && self.secretName == oldSelf.secretName)", "a Secret stays as long as its policy; create another AccessPolicy, and delete this one").field(".secretName"),
+    rule(AP, "spec.subjects[]", "(has(self.user) ? 1 : 0) + (has(self.certificate) ? 1 : 0) + (has(self.serviceAccount) ? 1 : 0) == 1", "write exactly one of user, certificate, serviceAccount"),
+    rule(AP, "spec.rules[]", "self.role != 'admin' || !has(self.prefixes)", "who may delete a table is not confined to keys; write role: write, or leave prefixes out").field(".prefixes"),
     //
     rule(SC, "", SHORT_NAME, SHORT_NAME_MESSAGE),
     rule(SC, "spec", KEPT_REF, "stores cannot go over to another ControlPlane: their data belongs to this one; create another StoreCluster").field(".controlPlaneRef"),
@@ -187,6 +203,7 @@ pub(super) fn bounds() -> Vec<(&'static str, &'static str, Value)> {
         (TB, "spec.ttlSeconds", json!({"maximum": 3_155_760_000_u64})),
         (TB, "spec.quota.requestsPerSecond", json!({"minimum": 1})),
     ];
+    all.extend(bounds_of_access());
     for place in ["spec.resources", "spec.metadata.resources", "spec.control.resources"].into_iter().chain([
         "spec.access.resources",
         "spec.routing.resources",
@@ -195,4 +212,29 @@ pub(super) fn bounds() -> Vec<(&'static str, &'static str, Value)> {
         all.push(("", place, json!({"maxProperties": 8})));
     }
     all
+}
+
+/// As patterns, which cost nothing: a rule over lists in lists would be too dear.
+fn bounds_of_access() -> Vec<(&'static str, &'static str, Value)> {
+    let name = json!({"maxLength": 63, "pattern": "^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"});
+    let tables = json!({"minLength": 1, "maxLength": 64, "pattern": r"^[-a-z0-9]*\*?$"});
+    let list = json!({"minItems": 1, "maxItems": 64});
+    vec![
+        (RT, "spec.tenants", json!({"minItems": 1, "maxItems": 10_000, "x-kubernetes-list-type": "set"})),
+        (RT, "spec.tenants[]", name.clone()),
+        (TN, "spec.tables", list.clone()),
+        (TN, "spec.tables[]", tables.clone()),
+        (AP, "spec.tenant", name.clone()),
+        (AP, "spec.secretName", json!({"maxLength": 253, "pattern": "^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$"})),
+        // The holder of its Secret is one more.
+        (AP, "spec.subjects", json!({"minItems": 1, "maxItems": 63})),
+        (AP, "spec.subjects[].user", name),
+        (AP, "spec.subjects[].certificate", json!({"minLength": 1, "maxLength": 185})),
+        (AP, "spec.subjects[].serviceAccount", json!({"maxLength": 187, "pattern": "^[^/]+/[^/]+$"})),
+        (AP, "spec.rules", list.clone()),
+        (AP, "spec.rules[].tables", list.clone()),
+        (AP, "spec.rules[].tables[]", tables),
+        (AP, "spec.rules[].prefixes", list),
+        (AP, "spec.rules[].prefixes[]", json!({"minLength": 1, "maxLength": 128})),
+    ]
 }

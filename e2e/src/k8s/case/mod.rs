@@ -1,5 +1,6 @@
 //! The cases, in the order in which they are run; each can run alone.
 
+pub mod access;
 pub mod changes;
 pub mod control;
 pub mod data;

@@ -1,0 +1,10 @@
+# refused: a Tenant cannot go over to another ControlPlane; create another Tenant there
+apiVersion: undb.io/v1alpha1
+kind: Tenant
+metadata: {name: shop}
+spec: {tables: [orders], controlPlaneRef: {name: a}}
+---
+apiVersion: undb.io/v1alpha1
+kind: Tenant
+metadata: {name: shop}
+spec: {tables: [orders], controlPlaneRef: {name: b}}

@@ -1,0 +1,10 @@
+# refused: an AccessPolicy cannot go over to another ControlPlane, where it would be withdrawn instead; create another AccessPolicy
+apiVersion: undb.io/v1alpha1
+kind: AccessPolicy
+metadata: {name: moved}
+spec: {tenant: shop, secretName: web, controlPlaneRef: {name: a}, rules: [{tables: [orders], role: read}]}
+---
+apiVersion: undb.io/v1alpha1
+kind: AccessPolicy
+metadata: {name: moved}
+spec: {tenant: shop, secretName: web, controlPlaneRef: {name: b}, rules: [{tables: [orders], role: read}]}

@@ -1,0 +1,10 @@
+# refused: a Secret stays as long as its policy; create another AccessPolicy, and delete this one
+apiVersion: undb.io/v1alpha1
+kind: AccessPolicy
+metadata: {name: renamed}
+spec: {tenant: shop, secretName: a, rules: [{tables: [orders], role: read}]}
+---
+apiVersion: undb.io/v1alpha1
+kind: AccessPolicy
+metadata: {name: renamed}
+spec: {tenant: shop, secretName: b, rules: [{tables: [orders], role: read}]}

@@ -1,0 +1,122 @@
+//! One pass over one Tenant or AccessPolicy.
+
+use crate::conditions::{self, Condition};
+use crate::control::ControlApi;
+use crate::ctx::{Ctx, Settings};
+use crate::driver::{Acted, Reconcile, Reported, Seen, Subject, Watched};
+use crate::error::Result;
+use crate::finalizer::{self, Fate, Finalized};
+use crate::scope::Scope;
+use kube::ResourceExt;
+use kube::core::object::HasStatus;
+use std::future::Future;
+use std::marker::PhantomData;
+use std::time::Duration;
+use undb_spec::ControlPlaneRef;
+use undb_spec::k8s::DeclaredStatus;
+
+/// What is a kind's own.
+pub trait Declared: Finalized + HasStatus<Status = DeclaredStatus> {
+    fn control_plane_ref(&self) -> Option<&ControlPlaneRef>;
+
+    /// What else wakes it.
+    fn watch(controller: Watched<Self>, _: &Scope) -> Watched<Self> {
+        controller
+    }
+
+    /// Makes the control plane have it as it is written here; the answer is its condition Ready.
+    fn keep(
+        ctx: &Ctx,
+        control: &dyn ControlApi,
+        subject: &Subject<Self>,
+    ) -> impl Future<Output = Result<Condition>> + Send;
+
+    /// By its name alone, so that it works without the object too.
+    fn withdraw(control: &dyn ControlApi, name: &str) -> impl Future<Output = Result<()>> + Send;
+}
+
+/// The controller of such a kind.
+pub struct Declarations<K>(PhantomData<K>);
+
+impl<K: Declared> Reconcile for Declarations<K> {
+    type Kind = K;
+    type Status = DeclaredStatus;
+    type Desired = ();
+    type Observed = Fate;
+    type Plan = Fate;
+    /// Its condition Ready, while it stays.
+    type Done = Option<Condition>;
+
+    const CONCURRENCY: u16 = 8;
+    const BUSY: Duration = Duration::from_secs(15);
+    /// A pass reads five objects, and there may be thousands. Well within the hour in which a new authority must reach
+    /// every Secret.
+    const IDLE: Duration = Duration::from_secs(300);
+    const KNOWN_BY_CONTROL_PLANE: &'static [&'static str] = &["Ready"];
+
+    fn watch(controller: Watched<K>, scope: &Scope) -> Watched<K> {
+        K::watch(finalizer::watch(controller, scope), scope)
+    }
+
+    fn control_plane_ref(object: &K) -> Option<Option<&ControlPlaneRef>> {
+        Some(object.control_plane_ref())
+    }
+
+    fn outlives_deletion(object: &K) -> bool {
+        finalizer::is_held(object)
+    }
+
+    fn resolve(_: &Subject<K>, _: &Settings) -> Result<()> {
+        Ok(())
+    }
+
+    async fn observe(ctx: &Ctx, subject: &Subject<K>, _: &()) -> Result<Fate> {
+        finalizer::fate(ctx, subject).await
+    }
+
+    fn plan(seen: &Seen<'_, Self>) -> Result<Fate> {
+        Ok(*seen.observed)
+    }
+
+    async fn act(ctx: &Ctx, seen: &Seen<'_, Self>, fate: &Fate) -> Result<Acted<Option<Condition>>> {
+        let subject = seen.subject;
+        if *fate == (Fate::Keep { hold: true }) {
+            finalizer::hold(ctx, &subject.object).await?;
+        }
+        if *fate != Fate::LetGo {
+            let control_plane = subject.control_plane()?.name_any();
+            let control = ctx.control.connect(&subject.namespace, &control_plane).await?;
+            if *fate != Fate::Delete {
+                return Ok(Acted::new(Some(K::keep(ctx, control.as_ref(), subject).await?)));
+            }
+            K::withdraw(control.as_ref(), &subject.name).await?;
+            tracing::info!(kind = %K::kind(&()), object = subject.name, "withdrawn");
+        }
+        finalizer::let_go(ctx, &subject.object).await?;
+        Ok(Acted { is_gone: true, ..Acted::new(None) })
+    }
+
+    fn status(
+        seen: &Seen<'_, Self>,
+        _: &Fate,
+        acted: &Acted<Option<Condition>>,
+        status: &mut DeclaredStatus,
+    ) {
+        let generation = seen.subject.object.meta().generation;
+        status.applied_generation = generation;
+        let still = [
+            Condition::new("Reconciling", false, "Reconciled", ""),
+            Condition::new("Stalled", false, "NotStalled", ""),
+        ];
+        status.set_conditions(acted.done.clone().into_iter().chain(still), generation, seen.now_ms);
+    }
+
+    fn is_settled(
+        _: &Seen<'_, Self>,
+        _: &Fate,
+        _: &Acted<Option<Condition>>,
+        status: &DeclaredStatus,
+    ) -> bool {
+        conditions::is_true(&status.conditions, "Ready")
+    }
+}

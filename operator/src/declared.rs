@@ -1,0 +1,66 @@
+//! Objects that the control plane takes as `undb apply` gives them: shown, applied, withdrawn.
+
+use crate::apply::Object;
+use crate::control::ControlApi;
+use crate::ctx::Ctx;
+use crate::error::{Error, Result};
+use crate::read::Newer;
+use kube::ResourceExt;
+use kube::runtime::events::EventType;
+use serde_json::Value;
+use undb_sdk::ErrorCode;
+
+/// Kinds, as the control plane is asked for them.
+pub const TENANTS: &str = "tenants";
+pub const POLICIES: &str = "accesspolicies";
+pub const USERS: &str = "users";
+pub const ROUTER_GROUPS: &str = "routergroups";
+
+/// What only a newer control plane knows. It is handed on, or that would take its absence for a change.
+pub fn handed_on(mut newer: Newer) -> Newer {
+    newer.retain(|(path, _)| path.get(1).is_none_or(|part| part != "controlPlaneRef"));
+    newer
+}
+
+/// With its status. None: there is no such object.
+pub async fn shown(control: &dyn ControlApi, kind: &str, name: &str) -> Result<Option<Value>> {
+    match control.get(kind, name, "").await {
+        Err(error) if is_absent(&error) => Ok(None),
+        found => Ok(found?.first().and_then(|json| serde_json::from_str(json).ok())),
+    }
+}
+
+/// What is the same is not applied: each apply is a line of the audit log.
+pub fn is_same(wanted: &str, shown: Option<&Value>) -> bool {
+    let (Ok(wanted), Some(shown)) = (serde_json::from_str::<Value>(wanted), shown) else { return false };
+    ["/spec", "/metadata/labels"].iter().all(|part| wanted.pointer(part) == shown.pointer(part))
+}
+
+/// Applies it, and tells in events of `about` what the control plane says.
+pub async fn apply<K: Object>(ctx: &Ctx, control: &dyn ControlApi, about: &K, wanted: &str) -> Result<()> {
+    let outcome = control.apply(wanted.to_owned()).await?;
+    if outcome.result == "unchanged" {
+        return Ok(());
+    }
+    tracing::info!(kind = %K::kind(&()), object = about.name_any(), result = outcome.result, "applied");
+    let note = format!("the control plane says: {}", outcome.result);
+    ctx.event(about, EventType::Normal, "Applied", note).await;
+    // Also that a deleted table of this name is still kept: the new one is empty, and who did not mean to
+    // delete it has some days to notice.
+    for warning in &outcome.warnings {
+        ctx.event(about, EventType::Warning, "ControlPlaneWarns", warning.as_str()).await;
+    }
+    Ok(())
+}
+
+/// Afterwards the control plane has no such object.
+pub async fn withdraw(control: &dyn ControlApi, kind: &str, name: &str) -> Result<()> {
+    match control.delete(kind, name, false).await {
+        Err(error) if !is_absent(&error) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+fn is_absent(error: &Error) -> bool {
+    matches!(error, Error::Control(error) if error.code() == ErrorCode::NotFound)
+}
