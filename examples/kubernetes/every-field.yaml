@@ -11,6 +11,7 @@ spec:
     # coldBackup: {secretName: undb-database, key: url}   # default: none; docs/recovery.md
   control: {replicas: 2}
   access: {replicas: 2}
+  # tokenReview: {serviceAccountName: undb-access}   # default: none; the chart makes that ServiceAccount
   tls: {enabled: true}
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain}
   tuning: {balanceReplicas: true, disconnectedSeconds: 20, downSeconds: 1800, sharesWork: false}   # sharesWork: true from 3 of control on
@@ -44,6 +45,7 @@ apiVersion: undb.io/v1alpha1
 kind: Router
 metadata: {name: undb}
 spec:
+  # tenants: [shop]                        # default: everybody; access.yaml has it, a Tenant and an AccessPolicy
   routing: {replicas: 2}
   proxy:
     replicas: 2

@@ -21,6 +21,7 @@
 //!
 //! Where to look: what every controller does -> `driver`; stores -> `store_cluster`; moves -> `migration`; who runs controllers ->
 //! `elector`; in which order a budget is opened -> `permit`; `kubectl drain` -> `webhook`;
+//! tenants and policies -> `access`; what holds a deleted object -> `finalizer`;
 //! leases of the gate -> `gate`; a store's disruption budget -> `fence`; the tests' API server -> `testing`.
 
 pub mod access;
