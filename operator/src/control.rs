@@ -9,9 +9,11 @@
 mod connector;
 #[cfg(test)]
 pub mod fake;
+mod members;
 mod ungated;
 
 pub use connector::{AdminApi, KubeConnector};
+pub use members::MembersApi;
 pub use ungated::Ungated;
 
 use crate::error::Result;
@@ -76,4 +78,9 @@ pub struct MetaMember {
 pub trait Connector: Send + Sync {
     /// Cheap when it was asked before; the connection itself is made by the first call.
     async fn connect(&self, namespace: &str, control_plane: &str) -> Result<Arc<dyn ControlApi>>;
+
+    /// Its members of metadata, for when that does not serve.
+    async fn members(&self, _namespace: &str, control_plane: &str) -> Result<Arc<dyn MembersApi>> {
+        Err(crate::error::Error::Fatal(format!("the members of {control_plane} cannot be asked this way")))
+    }
 }

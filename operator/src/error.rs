@@ -38,6 +38,12 @@ pub enum Error {
         /// What is wrong and what to write instead.
         problem: String,
     },
+    /// A Table had a table, which did not come back with metadata.
+    #[error(
+        "table {0} did not come back when metadata was rebuilt, and is not made anew: it would be empty, and hide what \
+         missing stores may still have. To begin with an empty one, delete this Table and create it again"
+    )]
+    TableLost(String),
     /// Certificates and keys.
     #[error("certificate {name}: {problem}")]
     Certificate {
@@ -112,7 +118,7 @@ impl Error {
     /// It comes back until somebody changes the object.
     pub fn needs_a_person(&self) -> bool {
         match self {
-            Self::InvalidSpec { .. } => true,
+            Self::InvalidSpec { .. } | Self::TableLost(_) => true,
             Self::Control(error) => matches!(
                 error,
                 SdkError::Rejected { .. } | SdkError::InvalidArgument { .. } | SdkError::TooLarge { .. }
@@ -131,6 +137,7 @@ impl Error {
             Self::Control(_) => "ControlPlaneRefused",
             Self::Missing { .. } => "DependencyNotFound",
             Self::InvalidSpec { .. } => "InvalidSpec",
+            Self::TableLost(_) => "TableLost",
             Self::Certificate { .. } => "CertificateError",
             Self::Fatal(_) => "Fatal",
         }

@@ -107,6 +107,8 @@ pub enum Case {
     K8sOperator,
     /// Kubernetes: metadata and control are gone while stores serve
     K8sControl,
+    /// Kubernetes: all volumes of metadata are deleted under load; after a person has said so the operator brings it back, without SQL and from PostgreSQL
+    K8sRecover,
     /// Stores with volumes for log and values, and a cache: written, restarted, read, deleted.
     K8sTiers,
     /// Kubernetes: a table moves under load, by a TableMigration and by an edited Table, with the operator killed and a node drained; 2 GB, or below 120 --seconds a short form
@@ -157,6 +159,7 @@ impl Case {
             Case::K8sMachine => k8s::machine::run(run).await,
             Case::K8sOperator => k8s::operator::run(run).await,
             Case::K8sControl => k8s::control::run(run).await,
+            Case::K8sRecover => k8s::recover::run(run).await,
             Case::K8sTiers => k8s::tiers::run(run).await,
             Case::K8sAccess => k8s::access::run(run).await,
             Case::K8sMove => k8s::moves::run(run).await,

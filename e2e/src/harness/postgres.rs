@@ -13,6 +13,7 @@ const NOBODY: u32 = 65534;
 /// It ends when this is dropped.
 pub struct Postgres {
     bin: PathBuf,
+    host: String,
     port: u16,
     is_root: bool,
     dir: tempfile::TempDir,
@@ -21,6 +22,11 @@ pub struct Postgres {
 impl Postgres {
     /// None: it is not installed.
     pub fn start() -> Result<Option<Self>, String> {
+        Self::start_at("127.0.0.1")
+    }
+
+    /// The same at another address of this machine, for those in its network.
+    pub fn start_at(host: &str) -> Result<Option<Self>, String> {
         let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
         let Some(bin) =
             versions.map(|version| version.path().join("bin")).find(|bin| bin.join("initdb").exists())
@@ -32,7 +38,7 @@ impl Postgres {
         let dir = tempfile::tempdir_in("/tmp").map_err(failed)?;
         let is_root = dir.path().metadata().map_err(failed)?.uid() == 0;
         let port = undb_runtime::listen::unused_address().map_err(failed)?.port();
-        let postgres = Self { bin, port, is_root, dir };
+        let postgres = Self { bin, host: host.into(), port, is_root, dir };
         std::fs::write(postgres.password_file(), format!("{PASSWORD}\n")).map_err(failed)?;
         for path in [postgres.dir.path(), &postgres.password_file()].into_iter().filter(|_| is_root) {
             std::os::unix::fs::chown(path, Some(NOBODY), Some(NOBODY)).map_err(failed)?;
@@ -50,13 +56,15 @@ impl Postgres {
             "--no-locale",
         ];
         postgres.run("initdb", &args)?;
+        let who_may = "host all all samenet scram-sha-256\n";
+        std::fs::write(postgres.dir.path().join("data/pg_hba.conf"), who_may).map_err(failed)?;
         postgres.resume()?;
         Ok(Some(postgres))
     }
 
     /// Without the password.
     pub fn url(&self) -> String {
-        format!("postgres://undb@127.0.0.1:{}/postgres", self.port)
+        format!("postgres://undb@{}:{}/postgres", self.host, self.port)
     }
 
     /// Has the password.
@@ -71,7 +79,7 @@ impl Postgres {
 
     /// Starts it again, and waits until it answers.
     pub fn resume(&self) -> Result<(), String> {
-        let options = format!("-h 127.0.0.1 -p {} -k '' -c fsync=off", self.port);
+        let options = format!("-h {} -p {} -k '' -c fsync=off", self.host, self.port);
         self.run("pg_ctl", &["-D", "data", "-w", "-t", "120", "-l", "log", "-o", &options, "start"])
     }
 

@@ -81,6 +81,35 @@ impl Machines {
         docker(&[&run, [image.trim(), "-c", empty, directory].as_slice()].concat()).await.map(|_| ())
     }
 
+    /// The address of the machine that runs them all, in their network.
+    pub async fn host(self, node: &str) -> Result<String> {
+        let gateways = "{{range .NetworkSettings.Networks}}{{.Gateway}}{{end}}";
+        Ok(docker(&["inspect", "--format", gateways, node]).await?.trim().to_owned())
+    }
+
+    /// Pods reach that address, and no other, under that of their machine: the host knows no way back to a Pod. `change`:
+    /// `-I`, or `-D` to end it.
+    pub async fn lead_to_host(self, nodes: &[String], host: &str, change: &str) -> Result<()> {
+        for node in nodes {
+            docker(&[
+                "exec",
+                node,
+                "iptables",
+                "-w",
+                "-t",
+                "nat",
+                change,
+                "POSTROUTING",
+                "-d",
+                host,
+                "-j",
+                "MASQUERADE",
+            ])
+            .await?;
+        }
+        Ok(())
+    }
+
     /// Stops the process of a Pod's first container, with SIGSTOP.
     pub async fn freeze(self, kube: &Kube, pod: &str) -> Result<Frozen> {
         let pod_json = kube.get(&["pod", pod]).await?;
@@ -96,6 +125,11 @@ impl Machines {
 }
 
 impl Frozen {
+    /// It ends, and its container starts again.
+    pub async fn kill(&self) -> Result<()> {
+        docker(&["exec", &self.node, "kill", "-KILL", &self.pid]).await.map(|_| ())
+    }
+
     /// It goes on, if it is still there.
     pub async fn thaw(&self) -> Result<()> {
         docker(&["exec", &self.node, "kill", "-CONT", &self.pid]).await.map(|_| ())

@@ -1,5 +1,6 @@
 //! The real control plane: the SDK, with the token and certificates of the ControlPlane's Secrets.
 
+use super::members::{Dialled, MembersApi};
 use super::{Connector, ControlApi, MetaMember, Ungated};
 use crate::apply;
 use crate::error::{Error, Result};
@@ -12,7 +13,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use undb_proto::v1;
-use undb_runtime::{TlsOptions, TlsPem};
+use undb_runtime::{Bearer, Credentials, Tls, TlsOptions, TlsPem};
 use undb_sdk::{Admin, ApplyOutcome, Options, Timeouts};
 use undb_spec::k8s::ControlPlane;
 
@@ -57,6 +58,15 @@ impl KubeConnector {
         Ok(Some(TlsPem { ca, cert: bytes("tls.crt"), key: bytes("tls.key") }))
     }
 
+    async fn token(&self, namespace: &str, control_plane: &str) -> Result<String> {
+        let name = names::token_secret(control_plane);
+        let token =
+            self.secret(namespace, &name).await?.ok_or_else(|| missing(name.clone(), control_plane))?;
+        // Made before there were two: one opens everything.
+        let token = text(&token, "admin-token").or_else(|| text(&token, "token"));
+        token.ok_or_else(|| missing(name, control_plane))
+    }
+
     async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Secret>> {
         Ok(Api::<Secret>::namespaced(self.client.clone(), namespace).get_opt(name).await?)
     }
@@ -75,12 +85,7 @@ fn text(secret: &Secret, key: &str) -> Option<String> {
 #[async_trait]
 impl Connector for KubeConnector {
     async fn connect(&self, namespace: &str, control_plane: &str) -> Result<Arc<dyn ControlApi>> {
-        let name = names::token_secret(control_plane);
-        let token =
-            self.secret(namespace, &name).await?.ok_or_else(|| missing(name.clone(), control_plane))?;
-        // Made before there were two: one opens everything.
-        let token = text(&token, "admin-token").or_else(|| text(&token, "token"));
-        let token = token.ok_or_else(|| missing(name, control_plane))?;
+        let token = self.token(namespace, control_plane).await?;
         let tls = self.tls(namespace, control_plane).await?;
         // The Secrets are read at each call, so that a renewed token or certificate is used without a
         // restart. The key is left out: it changes only with its certificate.
@@ -104,6 +109,17 @@ impl Connector for KubeConnector {
         }
         self.known.lock().insert(key, Known { fingerprint, api: api.clone() });
         Ok(api)
+    }
+
+    async fn members(&self, namespace: &str, control_plane: &str) -> Result<Arc<dyn MembersApi>> {
+        let unusable = |error: undb_runtime::RuntimeError| Error::Certificate {
+            name: names::tls_secret(control_plane),
+            problem: error.to_string(),
+        };
+        let token = self.token(namespace, control_plane).await?;
+        let tls = self.tls(namespace, control_plane).await?;
+        let tls = tls.map(|pem| Tls::open(TlsOptions::Pem(pem))).transpose().map_err(unusable)?;
+        Ok(Arc::new(Dialled(Credentials::new(Bearer::new(Some(&token)).map_err(unusable)?, tls))))
     }
 }
 

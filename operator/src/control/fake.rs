@@ -42,6 +42,8 @@ pub struct State {
     pub refuses: Vec<String>,
     /// Answers to acquire, disruption_status and release, in order; none left: done.
     pub disruptions: VecDeque<v1::DisruptionResponse>,
+    /// The members of metadata, asked one by one.
+    pub dialled: Option<Arc<dyn super::MembersApi>>,
     /// One line for each call.
     pub calls: Vec<String>,
 }
@@ -176,5 +178,9 @@ impl ControlApi for FakeControl {
 impl Connector for FakeControl {
     async fn connect(&self, _namespace: &str, _control_plane: &str) -> Result<Arc<dyn ControlApi>> {
         Ok(Arc::new(self.clone()))
+    }
+
+    async fn members(&self, _namespace: &str, _control_plane: &str) -> Result<Arc<dyn super::MembersApi>> {
+        self.with(|state| state.dialled.clone()).ok_or_else(|| Error::Fatal("no member answers".into()))
     }
 }

@@ -15,7 +15,7 @@ use k8s_openapi::api::core::v1::{
     ConfigMap, PersistentVolumeClaim, PersistentVolumeClaimSpec, PodTemplateSpec, Service,
     VolumeResourceRequirements,
 };
-use k8s_openapi::api::networking::v1::NetworkPolicy;
+use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPeer};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference};
@@ -205,10 +205,22 @@ pub fn budgets(parent: &ControlPlane, desired: &Desired) -> Result<Vec<PodDisrup
     Ok(all)
 }
 
-/// Who may connect to a part.
-pub fn policies(parent: &ControlPlane, desired: &Desired) -> Result<Vec<NetworkPolicy>> {
+/// Who may connect to a part. The operator, in its namespace, asks the members of metadata itself when they do not serve.
+pub fn policies(parent: &ControlPlane, desired: &Desired, operator: &str) -> Result<Vec<NetworkPolicy>> {
     let roles = [Role::Meta, Role::Control, Role::Access];
     let mut all = roles.map(|role| network_policy(&desired.instance, role)).to_vec();
+    let only = |key: &str, value: &str| {
+        let match_labels = Some(BTreeMap::from([(key.to_owned(), value.to_owned())]));
+        Some(LabelSelector { match_labels, ..LabelSelector::default() })
+    };
+    let of_meta = all.first_mut().and_then(|policy| policy.spec.as_mut()?.ingress.as_mut()?.first_mut());
+    if let Some(rule) = of_meta {
+        rule.from.get_or_insert_default().push(NetworkPolicyPeer {
+            namespace_selector: only("kubernetes.io/metadata.name", operator),
+            pod_selector: only("app.kubernetes.io/name", "undb-operator"),
+            ip_block: None,
+        });
+    }
     for object in &mut all {
         object.metadata.owner_references = Some(vec![owner_reference(parent)?]);
     }

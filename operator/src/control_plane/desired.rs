@@ -33,6 +33,8 @@ pub struct Desired {
     pub token_reviewer: Option<String>,
     /// The user's, as JSON.
     pub pod_template: Option<Value>,
+    /// Without its password. It is in a Secret, so only the plan knows it.
+    pub cold_backup_url: Option<String>,
     /// By role.
     resources: [Option<Value>; 3],
 }
@@ -43,6 +45,8 @@ struct Settings<'a> {
     cluster_id: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     tuning: Option<&'a Tuning>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cold_backup_url: Option<&'a str>,
     members: u32,
 }
 
@@ -79,6 +83,7 @@ pub fn resolve(parent: &ControlPlane, default_image: &str, is_gate_off: GateOff)
         },
         token_reviewer: spec.token_review.as_ref().map(|review| review.service_account_name.clone()),
         pod_template: spec.pod_template.as_ref().and_then(|template| serde_json::to_value(template).ok()),
+        cold_backup_url: None,
         resources: [
             json(&spec.metadata.resources),
             json(&spec.control.resources),
@@ -102,6 +107,11 @@ pub fn goes_with_the_object(parent: &ControlPlane) -> bool {
 }
 
 impl Desired {
+    /// With what the Secret of its cold backup says.
+    pub fn with_cold_backup(&self, cold_backup_url: Option<String>) -> Self {
+        Self { cold_backup_url, ..self.clone() }
+    }
+
     /// Where roles find one another.
     pub fn place(&self) -> Place<'_> {
         Place {
@@ -120,7 +130,10 @@ impl Desired {
     /// The configuration file of a role.
     pub fn config(&self, role: Role, cluster_id: &str) -> String {
         match role {
-            Role::Meta => config::meta(&self.place(), cluster_id),
+            Role::Meta => {
+                super::cold::settings(self.cold_backup_url.as_deref())
+                    + &config::meta(&self.place(), cluster_id)
+            }
             Role::Control => config::control(&self.place(), &self.tuning),
             _ if self.token_reviewer.is_some() => config::access_with_token_review(&self.place()),
             _ => config::access(&self.place()),
@@ -147,6 +160,7 @@ impl Desired {
             settings: Settings {
                 cluster_id: (role == Role::Meta).then_some(cluster_id),
                 tuning: (role == Role::Control).then_some(&self.tuning),
+                cold_backup_url: self.cold_backup_url.as_deref().filter(|_| role == Role::Meta),
                 members: self.members,
             },
         })

@@ -12,14 +12,19 @@
 //! by a name that stands in the certificate, and Pods of a Deployment have none.
 //!
 //! Where to look: what is wanted -> `desired`; the objects -> `build`; what there is -> `observe`; which member
-//! next -> `roll`; one that lost its disk -> `replace`; doing so -> `act`; the order -> `reconcile`; conditions -> `status`.
+//! next -> `roll`; one that lost its disk -> `replace`; doing so -> `act`; the order -> `reconcile`; conditions -> `status`;
+//! the cold backup -> `cold`; all disks lost -> `recover`, and its words -> `loss`.
 
 mod act;
+mod ask;
 mod build;
 mod classes;
+mod cold;
 mod desired;
+mod loss;
 mod observe;
 mod reconcile;
+mod recover;
 mod replace;
 mod roll;
 mod status;

@@ -1,17 +1,19 @@
 //! One pass over one ControlPlane: read, make what is missing, move one thing on, report.
 
 use super::act::{REPLACING, replace_one, restart_one};
+use super::ask::{Asked, ask};
+use super::cold::{self, Cold};
 use super::desired::{Desired, GateOff, ROTATE_CA, resolve};
 use super::observe::{find_gone_disks, images, members, pods};
+use super::recover::{self, Survey};
 use super::replace::{self, Replace};
-use super::roll::{self, Answers, Member, Step};
+use super::roll::{self, Member, Step};
 use super::status::{self, Pass};
-use super::{ControlPlanes, build, classes};
+use super::{ControlPlanes, build, classes, loss};
 use crate::apply::{self, Object, api, apply_if_changed, keep, owner_reference};
 use crate::certs;
 use crate::conditions;
 use crate::config;
-use crate::control::{ControlApi, MetaMember};
 use crate::ctx::{Ctx, Settings};
 use crate::driver::{Acted, Event, Reconcile, Seen, Subject, Watched};
 use crate::error::{Error, Result};
@@ -30,7 +32,7 @@ use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
 use std::sync::Arc;
 use std::time::Duration;
-use undb_proto::v1::MetaStatusResponse;
+use undb_proto::v1::RecoverMetaRequest;
 use undb_spec::k8s::{ControlPlane, ControlPlaneStatus, Router, StoreCluster};
 
 /// What there is.
@@ -45,17 +47,8 @@ pub struct Observed {
     control: Option<StatefulSet>,
     access: Option<Deployment>,
     asked: Asked,
-}
-
-/// What the control plane says of itself.
-struct Asked {
-    /// For the roll; an error says why nobody can tell.
-    answers: Result<Answers, String>,
-    /// Its ordinal.
-    leader: Option<usize>,
-    /// Empty: nobody can tell.
-    group: Vec<MetaMember>,
-    control: Option<Arc<dyn ControlApi>>,
+    cold: Cold,
+    survey: Survey,
 }
 
 /// What is next, and the parts as they are wanted. Each is changed once the one before is done; one that is
@@ -78,6 +71,8 @@ enum Next {
     /// One of these: their disks do not come back.
     Replace(Vec<Replace>),
     Roll(Step),
+    /// All have lost their disks, and a person has agreed to this.
+    Recover(RecoverMetaRequest),
 }
 
 impl Reconcile for ControlPlanes {
@@ -123,31 +118,31 @@ impl Reconcile for ControlPlanes {
         let pods = pods(ctx, namespace, &subject.object).await?;
         let mut members = members(desired, &pods);
         find_gone_disks(ctx, namespace, &mut members, &pods).await?;
+        let begun = api::<ConfigMap>(ctx, namespace).get_opt(&names::begun(name)).await?;
+        let survey = Box::pin(recover::observe(ctx, subject, desired, &members, begun.as_ref())).await?;
         Ok(Observed {
             identity,
-            begun: api::<ConfigMap>(ctx, namespace).get_opt(&names::begun(name)).await?,
+            begun,
             members,
             pods,
             meta: api::<StatefulSet>(ctx, namespace).get_opt(&of(Role::Meta)).await?,
             control: api::<StatefulSet>(ctx, namespace).get_opt(&of(Role::Control)).await?,
             access: api::<Deployment>(ctx, namespace).get_opt(&of(Role::Access)).await?,
-            asked: ask(ctx, subject, desired).await,
+            asked: match survey.is_lost() {
+                // It would take its whole time to say the same.
+                true => Asked::nobody("metadata is lost".into()),
+                false => ask(ctx, subject, desired).await,
+            },
+            cold: Box::pin(cold::observe(ctx, subject)).await?,
+            survey,
         })
     }
 
     fn plan(seen: &Seen<'_, Self>) -> Result<Plan> {
-        let (parent, desired, observed) = (&seen.subject.object, seen.desired, seen.observed);
+        let (parent, observed) = (&seen.subject.object, seen.observed);
+        let desired = &seen.desired.with_cold_backup(observed.cold.url());
         let cluster_id = cluster_id(parent, observed.identity.as_ref())?;
-        let (members, addresses) = (&observed.members, desired.member_addresses());
-        let candidates = replace::candidates(members, &addresses, &observed.asked.group);
-        // Nobody is restarted while a member is being replaced.
-        let next = match candidates.is_empty() {
-            false => Next::Replace(candidates),
-            true => {
-                let wanted = desired.template_hash(Role::Meta, &cluster_id);
-                Next::Roll(roll::next(members, &wanted, &observed.asked.answers))
-            }
-        };
+        let next = next(parent, desired, observed, &desired.template_hash(Role::Meta, &cluster_id));
         let owner = owner_reference(parent)?;
         let configs = [Role::Meta, Role::Control, Role::Access].map(|role| {
             let text = desired.config(role, &cluster_id);
@@ -156,7 +151,7 @@ impl Reconcile for ControlPlanes {
         let template =
             |role, config: &ConfigMap| build::template(desired, role, &cluster_id, &config.name_any());
         let [of_meta, of_control, of_access] = &configs;
-        let meta = build::metadata(parent, desired, template(Role::Meta, of_meta)?)?;
+        let meta = build::metadata(parent, desired, cold::mounted(template(Role::Meta, of_meta)?, desired))?;
         let control = build::control(parent, desired, template(Role::Control, of_control)?)?;
         let access = build::access(parent, desired, template(Role::Access, of_access)?)?;
         check_members(observed.meta.as_ref(), desired)?;
@@ -180,6 +175,7 @@ impl Reconcile for ControlPlanes {
     }
 
     fn first(seen: &Seen<'_, Self>, status: &mut ControlPlaneStatus) {
+        seen.observed.survey.note_report(status);
         let Ok(cluster_id) = cluster_id(&seen.subject.object, seen.observed.identity.as_ref()) else {
             return;
         };
@@ -198,15 +194,19 @@ impl Reconcile for ControlPlanes {
                     Step::Wait { reason: REPLACING, message: messages.join("; ") }
                 }
                 Next::Roll(step) => step.clone(),
+                Next::Recover(_) => Step::Done,
             }));
         }
         let identity = build::identity(parent, desired, &plan.cluster_id)?;
         beside_data(ctx, identity, observed.identity.as_ref()).await?;
         // A group that has a leader has members that know something.
-        if observed.asked.leader.is_some() || observed.begun.is_some() {
+        let is_led =
+            observed.members.iter().any(|member| member.pod.as_ref().is_some_and(|pod| pod.is_ready));
+        if is_led || observed.asked.leader.is_some() || observed.begun.is_some() {
             beside_data(ctx, build::begun(parent, desired)?, observed.begun.as_ref()).await?;
         }
         Box::pin(secrets(ctx, &seen.subject.namespace, parent, desired)).await?;
+        Box::pin(observed.cold.keep_copy(ctx, parent, desired)).await?;
         Box::pin(around(ctx, parent, desired)).await?;
         Box::pin(apply_parts(ctx, seen, plan)).await?;
         if let Some(control) = &observed.asked.control
@@ -225,11 +225,17 @@ impl Reconcile for ControlPlanes {
                 replace_one(ctx, seen.subject, observed.asked.control.as_deref(), candidates).await?
             }
             Next::Roll(step) => restart_one(ctx, seen.subject, step).await?,
+            Next::Recover(request) => Box::pin(observed.survey.rebuild(ctx, seen, request)).await?,
         }))
     }
 
     fn status(seen: &Seen<'_, Self>, plan: &Plan, acted: &Acted<Step>, status: &mut ControlPlaneStatus) {
+        let (parent, observed) = (&seen.subject.object, seen.observed);
+        status.mode = observed.asked.mode.map(|mode| mode.name().to_owned());
+        observed.cold.report(parent, observed.asked.of_leader.as_ref(), seen.now_ms, status);
+        let lost = observed.survey.condition(seen.desired, &acted.done, status);
         let pass = Pass {
+            lost: recover::stalled(lost.as_ref()),
             generation: seen.subject.object.metadata.generation,
             desired: seen.desired,
             cluster_id: &plan.cluster_id,
@@ -245,6 +251,9 @@ impl Reconcile for ControlPlanes {
             now_ms: seen.now_ms,
         };
         *status = status::status(&pass, status);
+        if let Some(lost) = lost {
+            conditions::set(&mut status.conditions, lost, pass.generation, seen.now_ms);
+        }
     }
 
     fn is_settled(_: &Seen<'_, Self>, plan: &Plan, acted: &Acted<Step>, status: &ControlPlaneStatus) -> bool {
@@ -258,7 +267,27 @@ impl Reconcile for ControlPlanes {
         if conditions::is_true(&status.conditions, "Ready") && !was_ready {
             return vec![Event::normal("ControlPlaneReady", "all members and processes are ready")];
         }
-        Vec::new()
+        let was_lost =
+            parent.status.as_ref().is_some_and(|s| conditions::is_true(&s.conditions, loss::CONDITION));
+        let lost =
+            conditions::find(&status.conditions, loss::CONDITION).filter(|c| c.status == "True" && !was_lost);
+        lost.map(|lost| Event::warning(loss::CONDITION, lost.message.clone())).into_iter().collect()
+    }
+}
+
+/// `wanted`: the hash of the members' template.
+fn next(parent: &ControlPlane, desired: &Desired, observed: &Observed, wanted: &str) -> Next {
+    let (members, survey) = (&observed.members, &observed.survey);
+    if let Some(next) =
+        survey.restart(members, wanted).map(Next::Roll).or_else(|| survey.approved(parent).map(Next::Recover))
+    {
+        return next;
+    }
+    let candidates = replace::candidates(members, &desired.member_addresses(), &observed.asked.group);
+    // Nobody is restarted while a member is being replaced.
+    match candidates.is_empty() {
+        false => Next::Replace(candidates),
+        true => Next::Roll(roll::next(members, wanted, &observed.asked.answers)),
     }
 }
 
@@ -339,43 +368,10 @@ async fn around(ctx: &Ctx, parent: &ControlPlane, desired: &Desired) -> Result<(
     for object in build::budgets(parent, desired)? {
         keep(ctx, object).await?;
     }
-    for object in build::policies(parent, desired)? {
+    for object in build::policies(parent, desired, &ctx.settings.namespace)? {
         keep(ctx, object).await?;
     }
     Ok(())
-}
-
-async fn ask(ctx: &Ctx, subject: &Subject<ControlPlane>, desired: &Desired) -> Asked {
-    let answers = async {
-        let control = ctx.control.connect(&subject.namespace, &subject.name).await?;
-        let status = control.status().await?;
-        // One that has lapsed is of nobody who would ask the gate: a StoreCluster that was deleted while it rolled, a tool
-        // that has ended. It could keep members from a new image for ever.
-        let now_ms = ctx.clock.now_ms();
-        let leases = control.list().await?.iter().filter(|lease| lease.expires_at_ms > now_ms).count();
-        // One that is older does not know the question; then nobody is replaced.
-        let group = control.meta_members().await.unwrap_or_default();
-        Result::<_>::Ok((control, status, leases, group))
-    };
-    match answers.await {
-        Ok((control, status, leases, group)) => {
-            let leader = leader(&status.meta.unwrap_or_default(), &desired.member_addresses());
-            let leases = if desired.tuning.unsafe_gate_off { 0 } else { leases };
-            Asked { answers: Ok(Answers { leader, leases }), leader, group, control: Some(control) }
-        }
-        Err(error) => {
-            Asked { answers: Err(error.to_string()), leader: None, group: Vec::new(), control: None }
-        }
-    }
-}
-
-/// Its ordinal, by its address: ids are given anew with each disk.
-fn leader(meta: &MetaStatusResponse, addresses: &[String]) -> Option<usize> {
-    let address = meta.members.iter().find(|m| m.member_id == meta.leader_member_id).map(|m| &m.address);
-    match address {
-        Some(address) => addresses.iter().position(|known| known == address),
-        None => usize::try_from(meta.leader_member_id).ok()?.checked_sub(1),
-    }
 }
 
 /// Metadata cannot be made larger or smaller yet; a StatefulSet would just do it.

@@ -30,6 +30,8 @@ pub struct Pass<'a> {
     pub access: Progress,
     /// What keeps a Pod of a part from running: its name, a word, a sentence.
     pub trouble: Option<(String, String)>,
+    /// The same of metadata that is lost, which comes first.
+    pub lost: Option<(String, String)>,
     /// Whether the operator may change anything.
     pub is_paused: bool,
     pub now_ms: u64,
@@ -121,6 +123,7 @@ fn degraded(pass: &Pass<'_>, ready_members: usize) -> Condition {
 fn conditions_of(pass: &Pass<'_>, ready_members: usize) -> [Condition; 4] {
     let missing = missing(pass, ready_members);
     let trouble = pass.trouble.as_ref().filter(|(word, _)| KUBELET_STALLING.contains(&word.as_str()));
+    let trouble = pass.lost.as_ref().or(trouble);
     let serves =
         ready_members > pass.desired.members as usize / 2 && pass.control.ready > 0 && pass.access.ready > 0;
     let is_done = missing.is_none() && *pass.step == Step::Done;

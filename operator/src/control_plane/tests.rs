@@ -1,5 +1,7 @@
 //! A ControlPlane against a scripted API server and a fake control plane, pass by pass.
 
+mod cold;
+mod recover;
 mod replace;
 
 use super::ControlPlanes;

@@ -195,9 +195,19 @@ async fn keep(ctx: &Ctx, seen: &Seen<'_, Tables>, control: &dyn ControlApi) -> R
             // Not applied for nothing: that would call off a move that has begun since it was read.
             return Ok(Some(shown));
         }
+    } else if is_from_before_loss(table, seen.subject.control_plane()?) {
+        return Err(Error::TableLost(name.clone()));
     }
     declared::apply(ctx, control, table, seen.desired).await?;
     shown_by(control, name).await
+}
+
+/// It had become a table, and all metadata was lost since it was made.
+fn is_from_before_loss(table: &Table, control_plane: &undb_spec::k8s::ControlPlane) -> bool {
+    let recovery = control_plane.status.as_ref().and_then(|status| status.recovery.as_ref());
+    let lost_at = recovery.and_then(|recovery| recovery.reported_at.as_ref());
+    let was_table = table.status.as_ref().is_some_and(|status| status.table_id.is_some());
+    was_table && lost_at.is_some_and(|at| table.creation_timestamp().is_none_or(|made| made.0 <= at.0))
 }
 
 /// None: there is no such table.

@@ -70,6 +70,23 @@ impl World {
 }
 
 #[tokio::test]
+async fn a_table_that_did_not_come_back_with_metadata_is_not_made_anew() {
+    let world = world(json!({}));
+    world.pass().await.expect("a pass");
+    world.control.with(|state| state.objects.clear());
+    for (lost_at, is_made) in [("2026-02-01T00:00:00Z", false), ("2025-02-01T00:00:00Z", true)] {
+        world.server.change("controlplanes.undb.io", NS, "undb", |object| {
+            object["status"] = json!({"recovery": {"reportedAt": lost_at}});
+        });
+        world.calls();
+        world.pass().await.expect("a pass");
+        assert_eq!(world.calls().iter().any(|call| call.starts_with("apply")), is_made, "{lost_at}");
+        let status = world.table().and_then(|table| table.status).expect("a status");
+        assert_eq!(conditions::is_true(&status.conditions, "Stalled"), !is_made, "{lost_at}");
+    }
+}
+
+#[tokio::test]
 async fn a_table_is_applied_and_its_state_reported() {
     let world = world(json!({"replication": {"factor": 3}}));
     world.pass().await.expect("a pass");

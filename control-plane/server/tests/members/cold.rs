@@ -208,3 +208,24 @@ async fn members_that_have_seen_a_backup_begin_no_empty_group_when_its_database_
     let all_wait = || all_say(&waiting, "has the cold backup").and(all_say(&third, "cannot rule out"));
     eventually("they remember it", || std::future::ready(all_wait())).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovery_that_names_a_report_is_done_once_and_only_for_the_loss_of_that_report() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("cold.sqlite");
+    Writer::new(Database::Sqlite(file.clone())).write(&state("c", 7, (1, 10), 0), 0).await.expect("written");
+    let ask = async |member: &Running, report_id: &str| {
+        let (confirmed, reason, report_id) = (!report_id.is_empty(), "approved".into(), report_id.into());
+        let request = v1::RecoverMetaRequest { confirmed, reason, report_id, ..Default::default() };
+        let mut client = v1::meta_client::MetaClient::new(super::support::channel(member.address));
+        let answer = client.recover(request).await.expect("an answer").into_inner();
+        answer.error.map_or(Ok(answer.report_id), |error| Err(error.message))
+    };
+    let lost = start_empty(&dir.path().join("first"), &[file.as_path()]).await;
+    let lost_again = start_empty(&dir.path().join("second"), &[file.as_path()]).await;
+    let id = ask(&lost[0], "").await.expect("a report");
+    let is_refused = |answer: Result<String, String>| answer.is_err_and(|why| why.contains("read a new one"));
+    assert!(is_refused(ask(&lost_again[0], &id).await), "another loss");
+    assert_eq!(ask(&lost[0], &id).await.as_ref(), Ok(&id));
+    assert!(is_refused(ask(&lost[0], &id).await), "the same call again");
+}

@@ -12,6 +12,7 @@ pub mod machine;
 pub mod manifests;
 pub mod moves;
 pub mod operator;
+pub mod recover;
 pub mod short;
 pub mod tiers;
 

@@ -1,0 +1,170 @@
+//! What members that do not serve say of their disks, and what a person is told of it. Pure.
+
+use super::desired::Desired;
+use crate::conditions::{self, Condition, Status};
+use crate::workload::{FILES_DIR, Role, names};
+use undb_proto::v1;
+use undb_spec::k8s::{ControlPlaneStatus, RecoveryStatus};
+
+/// Annotation of a ControlPlane: the id of the report that a person has read and agrees with.
+pub(super) const APPROVAL: &str = "undb.io/recover";
+pub(super) const CONDITION: &str = "MetadataLost";
+/// Of each kind of finding: an object is small, and so is a person's patience.
+const LINES_MAX: usize = 10;
+const HERE: &str =
+    "On Kubernetes the approval stands for --yes and --reason, and the operator takes in the other members.";
+
+/// How it stands with the disks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Disks {
+    /// Metadata has a leader.
+    Serve,
+    /// No leader is seen, and no loss that the members could not mend among themselves.
+    Unknown,
+    /// Those that answer are empty; these, by ordinal, are silent and may have theirs.
+    Silent(Vec<usize>),
+    /// Most are empty; this one knows most.
+    Kept(usize),
+    /// Every member has said that its directory is empty.
+    Empty,
+}
+
+/// `answers`: by ordinal. IMPORTANT: silence never counts as a loss.
+pub(super) fn judge(answers: &[Option<v1::MetaStatusResponse>]) -> Disks {
+    let known =
+        || answers.iter().enumerate().filter_map(|(ordinal, answer)| Some((ordinal, answer.as_ref()?)));
+    // Without a volume it has metadata from before the group was begun anew.
+    let is_empty = |answer: &v1::MetaStatusResponse| answer.members.is_empty() && answer.volume != 0;
+    let empty = known().filter(|(_, answer)| is_empty(answer)).count();
+    if known().any(|(_, answer)| answer.leader_member_id != 0) {
+        return Disks::Serve;
+    }
+    let keepers = known().filter(|(_, answer)| !is_empty(answer));
+    match keepers.max_by_key(|(_, answer)| (answer.incarnation, answer.last_term, answer.last_index)) {
+        Some((ordinal, _)) if empty > answers.len() / 2 => Disks::Kept(ordinal),
+        None if empty > 0 && empty == answers.len() => Disks::Empty,
+        None if empty > 0 => Disks::Silent((0..answers.len()).filter(|at| answers[*at].is_none()).collect()),
+        Some(_) | None => Disks::Unknown,
+    }
+}
+
+/// A dry run as the status shows it. `declared`: the Tables that had become tables.
+pub(super) fn report(
+    dry_run: Result<v1::RecoverMetaResponse, String>,
+    declared: &[String],
+    now_ms: u64,
+) -> RecoveryStatus {
+    let reported_at = Some(conditions::time(now_ms));
+    let found = match dry_run {
+        Ok(found) => found,
+        Err(why) => return RecoveryStatus { reported_at, report: vec![why], ..RecoveryStatus::default() },
+    };
+    let back: std::collections::BTreeSet<&String> = found.tables.iter().collect();
+    let missing: Vec<String> = (declared.iter().filter(|name| !back.contains(name)))
+        .map(|name| format!("no source knows table {name}; start its stores, or it does not come back"))
+        .collect();
+    let mut doubts = found.doubts;
+    doubts.extend((!missing.is_empty()).then(|| format!("{} Tables do not come back", missing.len())));
+    let mut report = some_of("MissingTable", missing);
+    for kind in found.details.chunk_by(|a, b| a.kind == b.kind) {
+        let line = |finding: &v1::Finding| match finding.range {
+            Some(_) => format!("table {}: {}", finding.table, finding.message),
+            None => finding.message.clone(),
+        };
+        report.extend(some_of(&kind[0].kind, kind.iter().map(line).collect()));
+    }
+    report.extend(found.findings.into_iter().chain([HERE.to_owned()]));
+    let holes = found.details.iter().filter(|finding| finding.kind == "Hole").count();
+    RecoveryStatus {
+        reported_at,
+        // A member that gives none could not be held to it.
+        id: Some(found.report_id).filter(|id| !id.is_empty()),
+        doubts,
+        holes: u32::try_from(holes).unwrap_or(u32::MAX),
+        report,
+    }
+}
+
+fn some_of(kind: &str, mut lines: Vec<String>) -> Vec<String> {
+    if lines.len() > LINES_MAX {
+        let more = lines.split_off(LINES_MAX).len();
+        lines.push(format!("and {more} more"));
+    }
+    lines.into_iter().map(|line| format!("{kind}: {line}")).collect()
+}
+
+/// Of a cluster that has begun; none: there is nothing to say. `status`: with this pass's report and mode.
+pub(super) fn condition(disks: &Disks, desired: &Desired, status: &ControlPlaneStatus) -> Option<Condition> {
+    let before = conditions::find(&status.conditions, CONDITION);
+    let unknown = |message: String| Condition::new(CONDITION, Status::Unknown, "MembersSilent", message);
+    let pod =
+        |ordinal: &usize| format!("{}-{ordinal}", names::service_name(&desired.instance.name, Role::Meta));
+    Some(match disks {
+        Disks::Empty => asking(desired, status.recovery.as_ref()?),
+        Disks::Kept(ordinal) => {
+            let (pod, command) = (pod(ordinal), recover_in(desired, &pod(ordinal)));
+            let message = format!(
+                "most members have lost their disks, and {pod} has its own. Go on with that: {command}"
+            );
+            Condition::new(CONDITION, true, "MajorityLost", message)
+        }
+        Disks::Silent(silent) => unknown(format!(
+            "the members that answer have empty disks. {} may still have metadata: start what is silent, or if its volume \
+             is lost for good, delete its claim and its Pod",
+            silent.iter().map(pod).collect::<Vec<_>>().join(", ")
+        )),
+        Disks::Unknown if before?.status == "False" => return None,
+        Disks::Unknown => {
+            unknown("metadata has no leader, and its members do not say that it is lost".into())
+        }
+        Disks::Serve => {
+            before.map(|_| Condition::new(CONDITION, false, "MetadataServes", afterwards(desired, status)))?
+        }
+    })
+}
+
+fn asking(desired: &Desired, recovery: &RecoveryStatus) -> Condition {
+    const LOST: &str =
+        "all members of metadata have lost their disks; stores serve on, and nothing is changed";
+    let Some(id) = &recovery.id else {
+        let message = format!("{LOST}. It cannot be brought back now: {}", recovery.report.join(" "));
+        return Condition::new(CONDITION, true, "CannotRecover", message);
+    };
+    let (namespace, name) = (&desired.instance.namespace, &desired.instance.name);
+    let doubts: String = recovery.doubts.iter().map(|doubt| format!(" Mind that {doubt}.")).collect();
+    let message = format!(
+        "{LOST}.{doubts} Read status.recovery.report; to bring metadata back as it says: kubectl -n {namespace} annotate \
+         --overwrite controlplane {name} {APPROVAL}={id}"
+    );
+    Condition::new(CONDITION, true, "AwaitsApproval", message)
+}
+
+/// What is left for a person.
+fn afterwards(desired: &Desired, status: &ControlPlaneStatus) -> String {
+    let mut message = "metadata serves".to_owned();
+    let holes = status.recovery.as_ref().map_or(0, |recovery| recovery.holes);
+    if let Some(leader) = status.members.iter().find(|member| member.leader).filter(|_| holes > 0) {
+        message += &format!(
+            ". It came back with {holes} holes, which close when their stores are back. Only this gives their keys up: {} \
+             --accept-data-loss TABLE",
+            recover_in(desired, &leader.name)
+        );
+    }
+    if status.mode.as_deref() == Some(v1::Mode::Frozen.name()) {
+        let access = names::service_name(&desired.instance.name, Role::Access);
+        let ca = if desired.has_tls { format!(" --ca-file {FILES_DIR}/tls/ca.crt") } else { String::new() };
+        message += &format!(
+            ". The cluster is frozen, as after every recovery. When you have looked at it: kubectl -n {} exec \
+             deploy/{access} -- /undb mode lively --endpoint {access}:{}{ca} --token-file {FILES_DIR}/admin-token \
+             --reason WHY",
+            desired.instance.namespace,
+            Role::Access.port()
+        );
+    }
+    message
+}
+
+fn recover_in(desired: &Desired, pod: &str) -> String {
+    let namespace = &desired.instance.namespace;
+    format!("kubectl -n {namespace} exec {pod} -- /undb meta recover --config {FILES_DIR}/config.toml")
+}
