@@ -117,9 +117,8 @@ pub(super) fn condition(disks: &Disks, desired: &Desired, status: &ControlPlaneS
         Disks::Unknown => {
             unknown("metadata has no leader, and its members do not say that it is lost".into())
         }
-        Disks::Serve => {
-            before.map(|_| Condition::new(CONDITION, false, "MetadataServes", afterwards(desired, status)))?
-        }
+        Disks::Serve if before.is_none() && status.recovery.is_none() => return None,
+        Disks::Serve => Condition::new(CONDITION, false, "MetadataServes", afterwards(desired, status)),
     })
 }
 
