@@ -4,6 +4,7 @@
 use clap::{Parser, Subcommand, ValueEnum};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
+use undb_e2e::case::tenants::loud::{self, LoudArgs};
 use undb_e2e::case::{Case, Failure, Run};
 use undb_e2e::load::{self, LoadArgs, StopArgs};
 use undb_e2e::tool::{self, CompareArgs, PlaceArgs, SpreadArgs};
@@ -38,6 +39,8 @@ enum Tool {
     Load(LoadArgs),
     /// Tells a load in the same Pod to end, and prints what it found
     LoadStop(StopArgs),
+    /// The loud tenant of the case `tenants`
+    Loud(LoudArgs),
     /// Moves the replicas of a table onto given stores
     Place(PlaceArgs),
     /// Moves the replicas of a table until its stores keep about as many
@@ -52,6 +55,7 @@ async fn run_tool(tool: Tool) -> ExitCode {
     let result = match tool {
         Tool::Load(args) => load::run(args).await,
         Tool::LoadStop(args) => load::stop(args).await.map(|()| true),
+        Tool::Loud(args) => loud::run(args).await,
         Tool::Place(args) => print_result(tool::place(args).await),
         Tool::Spread(args) => print_result(tool::spread(args).await),
         Tool::RespCompare(args) => print_result(tool::compare(args).await),

@@ -16,6 +16,7 @@ pub mod moving;
 pub mod recover;
 pub mod redis_diff;
 pub mod redis_suite;
+pub mod tenants;
 pub mod upgrade;
 
 use crate::harness::HarnessError;
@@ -77,6 +78,8 @@ pub enum Case {
     RedisSuite,
     /// Thousands of idle, slow and half-open connections and noise at every port, then a greedy client: others are served throughout
     Hostile,
+    /// Router groups: a tenant holds 10,000 connections and loops on one core, and another's p99 on the other rises by less than 10 % (below 60 --seconds 300, and no verdict); a remap fails no request
+    Tenants,
     /// Stores in control groups of 512 MiB, values of 100 B to 16 MiB, 40 MB for each of --seconds: none is killed in load, scan, recovery, GC or snapshot
     Memory,
     /// A table of 2 GB (33 MB for each of --seconds) goes from sled to separated on other stores under load: no request fails, checksums are equal
@@ -144,6 +147,7 @@ impl Case {
             Case::RedisDiff => redis_diff::run(run).await,
             Case::RedisSuite => redis_suite::run(run).await,
             Case::Hostile => hostile::run(run).await,
+            Case::Tenants => tenants::run(run).await,
             Case::Memory => memory::run(run).await,
             Case::Grow => growing::run(run).await,
             Case::SplitFaults => growing::faults::run(run).await,

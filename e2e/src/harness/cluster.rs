@@ -122,6 +122,29 @@ impl Cluster {
         Ok(())
     }
 
+    /// Starts `router-NAME` and `proxy-NAME` of a router group, without TLS; says where the two serve.
+    pub async fn add_group(
+        &mut self,
+        name: &str,
+        tokens: &Tokens,
+        change: impl Fn(&mut Role),
+    ) -> Result<(String, String)> {
+        let (meta, access) = (self.addresses.meta.clone(), self.addresses.access.clone());
+        let to = Addresses { meta, access, ..Addresses::pick(0)? };
+        for mut role in [roles::router(&to, &self.dir.path().join(name))?, roles::proxy(&to)?] {
+            role.name = format!("{}-{name}", role.name);
+            role.config += &format!("group = {name:?}\n");
+            tokens.add_to(&mut role, self.dir.path());
+            change(&mut role);
+            let mut started = process(&binary()?, self.dir.path(), &role)?;
+            started.start()?;
+            started.wait_ready().await?;
+            self.ports.extend(role.ports());
+            self.processes.push(started);
+        }
+        Ok((to.router, to.resp))
+    }
+
     /// Waits until every process is ready; those that were killed are started first.
     pub async fn wait_ready(&mut self) -> Result<()> {
         for process in &mut self.processes {

@@ -133,6 +133,7 @@ impl Subscriber {
     async fn send_group_news(&mut self) -> bool {
         let Some(update) = self.stay.due(tokio::time::Instant::now()) else { return true };
         let stays = !matches!(update, Update::Goaway(_));
+        metrics::counter!("undb_router_goaways_total").increment(u64::from(!stays));
         self.send(String::new(), update).await && stays
     }
 
