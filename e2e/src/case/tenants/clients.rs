@@ -40,30 +40,29 @@ pub(super) async fn discover(access: &str, user: &User) -> Result<v1::DiscoverRe
 pub(super) struct Routes {
     client: RouterClient<rpc::AuthChannel>,
     router: String,
-    identity: String,
+    ticket: String,
     request: v1::ResolveRequest,
 }
 
 impl Routes {
     pub async fn open(access: &str, router: &str, user: &User) -> Result<Self, String> {
-        let identity = undb_access::ticket_text(&discover(access, user).await?.ticket);
         let login = v1::LoginRequest { table: user.name.clone(), ..Default::default() };
         let mut tickets = TicketsClient::new(channel(access, &user.token)?);
         let answer = tickets.login(login).await.map_err(words)?.into_inner();
         checked(answer.error)?;
-        let request =
-            v1::ResolveRequest { table: user.name.clone(), ticket: answer.ticket, ..Default::default() };
+        let ticket = undb_access::ticket_text(&answer.ticket);
+        let request = v1::ResolveRequest { table: user.name.clone(), ..Default::default() };
         Ok(Self {
-            client: RouterClient::new(channel(router, &identity)?),
+            client: RouterClient::new(channel(router, &ticket)?),
             router: router.into(),
-            identity,
+            ticket,
             request,
         })
     }
 
     /// The same over a connection of its own.
     pub fn another(&self) -> Result<Self, String> {
-        Ok(Self { client: RouterClient::new(channel(&self.router, &self.identity)?), ..self.clone() })
+        Ok(Self { client: RouterClient::new(channel(&self.router, &self.ticket)?), ..self.clone() })
     }
 
     pub async fn ask(&mut self) -> Result<(), String> {
