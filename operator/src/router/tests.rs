@@ -101,6 +101,27 @@ async fn a_router_comes_up_with_the_image_of_its_control_plane_and_then_is_still
 }
 
 #[tokio::test]
+async fn routers_and_proxies_keep_their_routes_in_a_volume_and_leave_a_lost_node() {
+    let world = world(Some(json!({})), json!({}));
+    world.pass().await;
+    for (name, setting) in [("edge-routing", "last_good_file"), ("edge-proxy", "cache_dir")] {
+        let object = world.server.get("deployments.apps", NS, name).expect("there");
+        let pod = &object["spec"]["template"]["spec"];
+        let has = |list: &Value, item: Value| list.as_array().is_some_and(|list| list.contains(&item));
+        assert!(has(&pod["volumes"], json!({"name": "data", "emptyDir": {}})), "{pod}");
+        assert!(has(
+            &pod["containers"][0]["volumeMounts"],
+            json!({"name": "data", "mountPath": "/var/lib/undb"})
+        ));
+        assert!(pod["tolerations"].is_null(), "{pod}");
+        let map = pod["volumes"][0]["projected"]["sources"][0]["configMap"]["name"].as_str().expect("a name");
+        let map = world.server.get("configmaps", NS, map).expect("there");
+        let text = map["data"]["config.toml"].as_str().expect("a text");
+        assert!(text.contains(&format!("{setting} = \"/var/lib/undb/")), "{text}");
+    }
+}
+
+#[tokio::test]
 async fn a_new_image_reaches_routing_before_proxies() {
     let world = world(Some(json!({})), json!({}));
     world.pass().await;
