@@ -20,6 +20,8 @@ pub struct Ctx {
     pub clock: Clock,
     /// Tables of which the last pass found nothing to write.
     pub quiet: crate::table::Quiet,
+    /// The fresh Backups of each namespace.
+    pub copies: crate::backup::copies::Copies,
     /// Control planes that have been searched for policies without an object.
     pub swept: crate::access::Swept,
 }
@@ -61,6 +63,7 @@ impl Ctx {
             recorder,
             clock: Clock::real(),
             quiet: Default::default(),
+            copies: Default::default(),
             swept: Default::default(),
         })
     }

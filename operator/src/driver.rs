@@ -223,6 +223,9 @@ macro_rules! reported {
     )*};
 }
 reported!(
+    undb_spec::k8s::BackupScheduleStatus,
+    undb_spec::k8s::BackupStatus,
+    undb_spec::k8s::RestoreStatus,
     undb_spec::k8s::ControlPlaneStatus,
     undb_spec::k8s::DeclaredStatus,
     undb_spec::k8s::RouterStatus,

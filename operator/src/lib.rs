@@ -19,13 +19,14 @@
 //! Known limits: stores of one node share a lease only within a StoreCluster. Labels, annotations and
 //! tolerations of a `podTemplate` reach new Pods only.
 //!
-//! Where to look: what every controller does -> `driver`; stores -> `store_cluster`; moves -> `migration`; who runs controllers ->
+//! Where to look: what every controller does -> `driver`; stores -> `store_cluster`; moves -> `migration`; backups -> `backup`; who runs controllers ->
 //! `elector`; in which order a budget is opened -> `permit`; `kubectl drain` -> `webhook`;
 //! tenants and policies -> `access`; what holds a deleted object -> `finalizer`;
 //! leases of the gate -> `gate`; a store's disruption budget -> `fence`; the tests' API server -> `testing`.
 
 pub mod access;
 pub mod apply;
+pub mod backup;
 pub mod certs;
 pub mod cli;
 mod client;

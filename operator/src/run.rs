@@ -8,6 +8,7 @@
 //! ```
 
 use crate::access::{AccessPolicies, Tenants};
+use crate::backup::{Backups, Restores, Schedules};
 use crate::cli::Run;
 use crate::control::KubeConnector;
 use crate::control_plane::ControlPlanes;
@@ -68,6 +69,9 @@ fn controllers(ctx: &Arc<Ctx>, shutdown: &Shutdown) -> Vec<Controller> {
         ("Tenant", Box::pin(driver::run::<Tenants>(ctx.clone(), shutdown.clone()))),
         ("AccessPolicy", Box::pin(driver::run::<AccessPolicies>(ctx.clone(), shutdown.clone()))),
         ("Table", Box::pin(driver::run::<Tables>(ctx.clone(), shutdown.clone()))),
+        ("Backup", Box::pin(driver::run::<Backups>(ctx.clone(), shutdown.clone()))),
+        ("BackupSchedule", Box::pin(driver::run::<Schedules>(ctx.clone(), shutdown.clone()))),
+        ("Restore", Box::pin(driver::run::<Restores>(ctx.clone(), shutdown.clone()))),
         ("TableMigration", Box::pin(driver::run::<Migrations>(ctx.clone(), shutdown.clone()))),
     ]
 }
@@ -236,6 +240,9 @@ fn wanted_definitions() -> Vec<(String, String)> {
         of::<k8s::AccessPolicy>(),
         of::<k8s::Table>(),
         of::<k8s::TableMigration>(),
+        of::<k8s::Backup>(),
+        of::<k8s::BackupSchedule>(),
+        of::<k8s::Restore>(),
     ]
 }
 

@@ -9,8 +9,19 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-const KINDS: [&str; 8] =
-    ["ControlPlane", "StoreCluster", "Router", "Table", "TableMigration", "Tenant", "AccessPolicy", "Store"];
+const KINDS: [&str; 11] = [
+    "ControlPlane",
+    "StoreCluster",
+    "Router",
+    "Table",
+    "TableMigration",
+    "Tenant",
+    "AccessPolicy",
+    "Backup",
+    "BackupSchedule",
+    "Restore",
+    "Store",
+];
 
 fn range(of: &Value) -> String {
     let bound = |name: &str| of.get(name).and_then(Value::as_f64).map(|n| format!("{n}"));

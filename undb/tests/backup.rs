@@ -3,6 +3,8 @@
 #[path = "backup/faults.rs"]
 mod faults;
 mod harness;
+#[path = "backup/job.rs"]
+mod job;
 #[path = "backup/moments.rs"]
 mod moments;
 #[path = "backup/stepped.rs"]

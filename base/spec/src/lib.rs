@@ -18,6 +18,7 @@ mod advice;
 mod change;
 mod check;
 mod error;
+pub mod job;
 #[cfg(feature = "kube")]
 pub mod k8s;
 mod kubernetes;

@@ -78,6 +78,24 @@ namespaceSelector:
 - apiGroups: [undb.io]     # a policy owns its Secret
   resources: [accesspolicies/finalizers]
   verbs: [update]
+- apiGroups: [undb.io]
+  resources: [backupschedules, restores]
+  verbs: [get, list, watch]
+- apiGroups: [undb.io]     # those of schedules
+  resources: [backups]
+  verbs: [get, list, watch, create, delete]
+- apiGroups: [undb.io]     # for tables that were restored
+  resources: [tables]
+  verbs: [create]
+- apiGroups: [undb.io]
+  resources: [backups/status, backupschedules/status, restores/status]
+  verbs: [get, patch]
+- apiGroups: [undb.io]     # they own their Jobs
+  resources: [backups/finalizers, restores/finalizers]
+  verbs: [update]
+- apiGroups: [batch]
+  resources: [jobs]
+  verbs: [get, list, watch, create, delete]
 - apiGroups: [""]
   resources: [pods]
   verbs: [get, list, watch, create, patch, delete]

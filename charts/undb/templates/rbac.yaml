@@ -104,7 +104,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
   - apiGroups: [undb.io]
-    resources: [controlplanes, storeclusters, stores, routers, tables, tablemigrations]
+    resources: [controlplanes, storeclusters, stores, routers, tables, tablemigrations, backups, backupschedules, restores]
     verbs: [get, list, watch]
   - apiGroups: [undb.io]
     resources: [accesspolicies, tenants]
@@ -120,7 +120,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
 rules:
   - apiGroups: [undb.io]
-    resources: [controlplanes, storeclusters, routers, tables, tablemigrations]
+    resources: [controlplanes, storeclusters, routers, tables, tablemigrations, backups, backupschedules, restores]
     verbs: [create, patch, update, delete]
   - apiGroups: [undb.io]
     resources: [stores]

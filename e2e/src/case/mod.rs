@@ -116,6 +116,8 @@ pub enum Case {
     K8sTiers,
     /// Kubernetes: a table moves under load, by a TableMigration and by an edited Table, with the operator killed and a node drained; 2 GB, or below 120 --seconds a short form
     K8sMove,
+    /// Kubernetes: a Backup and a Restore whose Pods are killed, every key compared; a BackupSchedule with an increment and a prune; ThreeTwoOne
+    K8sBackup,
     /// Kubernetes: a Pod reads its table and no other by its ServiceAccount and by its Secret; a withdrawn policy holds within 10 s; a tenant has its own Router
     K8sAccess,
     /// Kubernetes: upgrade, uninstall, reinstall, delete everything
@@ -167,6 +169,7 @@ impl Case {
             Case::K8sTiers => k8s::tiers::run(run).await,
             Case::K8sAccess => k8s::access::run(run).await,
             Case::K8sMove => k8s::moves::run(run).await,
+            Case::K8sBackup => k8s::backup::run(run).await,
             Case::K8sLifecycle => k8s::lifecycle::run(run).await,
             Case::K8sChanges => k8s::changes::run(run).await,
             Case::K8sShort => k8s::short::run(run).await,

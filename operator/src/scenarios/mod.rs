@@ -117,6 +117,7 @@ impl World {
             control: self.gate.connector(&link),
             clock: self.clock.clone(),
             quiet: Default::default(),
+            copies: Default::default(),
             swept: Default::default(),
         });
         let shutdown = Shutdown::new(SECOND);

@@ -5,6 +5,8 @@
 //! be silent and each Table is read anew twice an hour.
 
 use super::status::Shown;
+use crate::backup::copies::Held;
+use crate::conditions::Condition;
 use crate::control::ControlApi;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -19,6 +21,9 @@ pub(super) const TRUSTED_MS: u64 = 30 * 60 * 1000;
 pub(super) struct Note {
     pub resource_version: String,
     pub shown: Shown,
+    pub held: Option<Held>,
+    /// It changes with Backups and with time, which change neither the object nor the table.
+    pub three_two_one: Option<Condition>,
     pub control: Arc<dyn ControlApi>,
     pub read_at_ms: u64,
     /// Until the next look.

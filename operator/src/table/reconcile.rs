@@ -4,11 +4,12 @@ use super::place;
 use super::quiet::Note;
 use super::status::{self, Shown};
 use super::{FINALIZER, Tables};
-use crate::conditions;
+use crate::backup::copies::{self, Held};
+use crate::conditions::{self, Condition};
 use crate::control::ControlApi;
 use crate::ctx::{Ctx, Settings};
 use crate::declared;
-use crate::driver::{Acted, Reconcile, Seen, Subject, Watched};
+use crate::driver::{Acted, Reconcile, Reported, Seen, Subject, Watched};
 use crate::error::{Error, Result};
 use crate::finalizer::{self, Fate, Finalized, is_held};
 use crate::read::{Named, Newer};
@@ -22,6 +23,16 @@ use undb_sdk::ErrorCode;
 use undb_spec::k8s::{Table, TableSpec, TableStatus};
 use undb_spec::{ControlPlaneRef, DeletionPolicy};
 
+/// What a pass has learnt.
+#[derive(Default)]
+pub struct Kept {
+    /// By the control plane.
+    shown: Option<Shown>,
+    held: Option<Held>,
+    /// None: unknown, and what was said stays.
+    three_two_one: Option<Condition>,
+}
+
 impl Finalized for Table {
     const FINALIZER: &'static str = FINALIZER;
 }
@@ -33,8 +44,7 @@ impl Reconcile for Tables {
     type Desired = String;
     type Observed = Fate;
     type Plan = Fate;
-    /// What the control plane shows of it.
-    type Done = Option<Shown>;
+    type Done = Kept;
 
     /// There may be thousands.
     const CONCURRENCY: u16 = 16;
@@ -58,7 +68,8 @@ impl Reconcile for Tables {
         let uid = named.uid()?;
         let note = ctx.quiet.take(&uid, &named.resource_version()?, ctx.clock.now_ms())?;
         let shown = shown_by(note.control.as_ref(), &named.name_any()).await.ok()??;
-        let pause = (shown == note.shown).then_some(note.pause)?;
+        let said = three_two_one(ctx, &named.namespace()?, note.held.as_ref()).await;
+        let pause = (shown == note.shown && said == note.three_two_one).then_some(note.pause)?;
         ctx.quiet.note(uid, note);
         Some(pause)
     }
@@ -83,7 +94,7 @@ impl Reconcile for Tables {
         }
     }
 
-    async fn act(ctx: &Ctx, seen: &Seen<'_, Self>, fate: &Fate) -> Result<Acted<Option<Shown>>> {
+    async fn act(ctx: &Ctx, seen: &Seen<'_, Self>, fate: &Fate) -> Result<Acted<Kept>> {
         let Subject { object: table, namespace, name, .. } = seen.subject;
         match fate {
             Fate::Keep { hold } => {
@@ -93,8 +104,11 @@ impl Reconcile for Tables {
                 let control =
                     ctx.control.connect(namespace, &seen.subject.control_plane()?.name_any()).await?;
                 let shown = keep(ctx, seen, control.as_ref()).await?;
-                note_if_quiet(ctx, seen, control, shown.as_ref());
-                Ok(Acted::new(shown))
+                let held = shown.as_ref().and_then(|shown| held(seen.subject, shown));
+                let three_two_one = three_two_one(ctx, namespace, held.as_ref()).await;
+                let kept = Kept { shown, held, three_two_one };
+                note_if_quiet(ctx, seen, control, &kept);
+                Ok(Acted::new(kept))
             }
             Fate::Delete => {
                 let now = goes_at_once(table);
@@ -116,23 +130,50 @@ impl Reconcile for Tables {
                     ctx.event(table, EventType::Warning, "TableKept", note).await;
                 }
                 finalizer::let_go(ctx, table).await?;
-                Ok(Acted { is_gone: true, ..Acted::new(None) })
+                Ok(Acted { is_gone: true, ..Acted::new(Kept::default()) })
             }
             Fate::LetGo => {
                 finalizer::let_go(ctx, table).await?;
-                Ok(Acted { is_gone: true, ..Acted::new(None) })
+                Ok(Acted { is_gone: true, ..Acted::new(Kept::default()) })
             }
         }
     }
 
-    fn status(seen: &Seen<'_, Self>, _: &Fate, acted: &Acted<Option<Shown>>, status: &mut TableStatus) {
-        let generation = seen.subject.object.metadata.generation;
-        status::of_table(acted.done.as_ref(), status, generation, seen.now_ms);
+    fn status(seen: &Seen<'_, Self>, _: &Fate, acted: &Acted<Kept>, status: &mut TableStatus) {
+        report(seen, &acted.done, status);
     }
 
-    fn is_settled(_: &Seen<'_, Self>, _: &Fate, _: &Acted<Option<Shown>>, status: &TableStatus) -> bool {
+    fn is_settled(_: &Seen<'_, Self>, _: &Fate, _: &Acted<Kept>, status: &TableStatus) -> bool {
         is_whole(status)
     }
+}
+
+fn report(seen: &Seen<'_, Tables>, kept: &Kept, status: &mut TableStatus) {
+    let generation = seen.subject.object.metadata.generation;
+    status::of_table(kept.shown.as_ref(), status, generation, seen.now_ms);
+    status.set_conditions(kept.three_two_one.clone(), generation, seen.now_ms);
+}
+
+fn held(subject: &Subject<Table>, shown: &Shown) -> Option<Held> {
+    let factor = subject.object.spec.replication.factor;
+    let replicas = match (shown.shards.unavailable, shown.shards.degraded) {
+        (0, 0) => factor,
+        // A shard that serves has a majority; nobody says how many more.
+        (0, _) => factor / 2 + 1,
+        _ => 0,
+    };
+    Some(Held {
+        control_plane: subject.control_plane.as_ref()?.name_any(),
+        name: subject.name.clone(),
+        table_id: shown.table_id?,
+        made_ms: conditions::time_ms(&subject.object.creation_timestamp()?),
+        replicas,
+    })
+}
+
+async fn three_two_one(ctx: &Ctx, namespace: &str, held: Option<&Held>) -> Option<Condition> {
+    let held = held?;
+    Some(copies::index(ctx, namespace).await?.condition(held, ctx.clock.now_ms()))
 }
 
 fn is_whole(status: &TableStatus) -> bool {
@@ -140,18 +181,18 @@ fn is_whole(status: &TableStatus) -> bool {
 }
 
 /// Only where the status says so already: a write that fails must be made again.
-fn note_if_quiet(ctx: &Ctx, seen: &Seen<'_, Tables>, control: Arc<dyn ControlApi>, shown: Option<&Shown>) {
+fn note_if_quiet(ctx: &Ctx, seen: &Seen<'_, Tables>, control: Arc<dyn ControlApi>, kept: &Kept) {
     let table = &seen.subject.object;
-    let (Some(shown), Some(read), Some(uid)) = (shown, &table.status, table.uid()) else { return };
+    let (Some(shown), Some(read), Some(uid)) = (&kept.shown, &table.status, table.uid()) else { return };
     let mut status = read.clone();
-    status::of_table(Some(shown), &mut status, table.metadata.generation, seen.now_ms);
+    report(seen, kept, &mut status);
     if status == *read && is_held(table) {
         let resource_version = table.resource_version().unwrap_or_default();
         let pause = if is_whole(&status) { Tables::IDLE } else { Tables::BUSY };
-        ctx.quiet.note(
-            uid,
-            Note { resource_version, shown: shown.clone(), control, read_at_ms: seen.now_ms, pause },
-        );
+        let (shown, held, three_two_one) = (shown.clone(), kept.held.clone(), kept.three_two_one.clone());
+        let read_at_ms = seen.now_ms;
+        ctx.quiet
+            .note(uid, Note { resource_version, shown, held, three_two_one, control, read_at_ms, pause });
     }
 }
 

@@ -45,7 +45,7 @@ pub use place::Place;
 pub use policy::Policy;
 pub use prune::{Freed, delete, prune, unwanted};
 pub use restore::{Restore, Restored, Tally, restore};
-pub use take::{Wanted, begin, finish};
+pub use take::{Wanted, begin, begin_as, finish};
 pub use verify::verify;
 
 /// What a result of this crate is.

@@ -10,11 +10,11 @@ pub(super) struct Face {
     pub(super) scale: bool,
 }
 
-fn column(name: &str, kind: &str, path: &str) -> Value {
+pub(super) fn column(name: &str, kind: &str, path: &str) -> Value {
     json!({"name": name, "type": kind, "jsonPath": path})
 }
 
-fn wide(name: &str, kind: &str, path: &str) -> Value {
+pub(super) fn wide(name: &str, kind: &str, path: &str) -> Value {
     json!({"name": name, "type": kind, "jsonPath": path, "priority": 1})
 }
 
@@ -25,6 +25,10 @@ fn of_ready(field: &str) -> String {
 pub(super) fn face(kind: &str) -> Face {
     let integer = |name, path| column(name, "integer", path);
     let (mut columns, more, selectable, scale): (Vec<Value>, Vec<Value>, &[&str], bool) = match kind {
+        "Backup" | "BackupSchedule" | "Restore" => {
+            let (columns, more) = super::backup::schema::columns(kind);
+            (columns, more, &[], false)
+        }
         "ControlPlane" => (
             vec![
                 integer("Members", ".spec.metadata.replicas"),
@@ -112,7 +116,10 @@ pub(super) fn face(kind: &str) -> Face {
                 integer("Copies", ".spec.replication.factor"),
                 column("Stores", "string", ".spec.storeCluster"),
             ],
-            vec![wide("Moved-%", "integer", ".status.migration.percent")],
+            vec![
+                wide("Moved-%", "integer", ".status.migration.percent"),
+                wide("3-2-1", "string", ".status.conditions[?(@.type==\"ThreeTwoOne\")].reason"),
+            ],
             &[".spec.storeCluster", ".spec.controlPlaneRef.name"],
             false,
         ),

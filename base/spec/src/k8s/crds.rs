@@ -1,6 +1,7 @@
 //! The resource definitions, as the API server takes them: what the derive makes, made structural, with
 //! the rules of `rules` and the columns of `columns`.
 
+use super::backup::{self, Backup, BackupSchedule, Restore};
 use super::columns::face;
 use super::rules::{RULES, bounds};
 use super::{AccessPolicy, ControlPlane, Router, Store, StoreCluster, Table, TableMigration, Tenant};
@@ -14,7 +15,10 @@ use std::sync::LazyLock;
 /// All definitions.
 pub fn all() -> Vec<CustomResourceDefinition> {
     let derived = [
+        Backup::crd(),
+        BackupSchedule::crd(),
         ControlPlane::crd(),
+        Restore::crd(),
         Router::crd(),
         Store::crd(),
         StoreCluster::crd(),
@@ -62,6 +66,13 @@ pub fn unknown(kind: &str, object: &Value) -> Vec<Unknown> {
 
 fn about(kind: &str) -> &'static str {
     match kind {
+        "Backup" => "One backup of tables, taken by a Job. Deleting the object deletes no data.",
+        "BackupSchedule" => {
+            "Makes Backups at its times, one at a time, and deletes those that its policy does not keep."
+        }
+        "Restore" => {
+            "Brings tables of a backup back, by a Job, and gives each a Table. It overwrites nothing."
+        }
         "ControlPlane" => "Metadata, cluster control and access of one UNDB.",
         "Tenant" => "A team or a business with tables of its own, which bound all its policies.",
         "AccessPolicy" => "Who may do what with the tables of a Tenant, and the Secret of an application.",
@@ -92,13 +103,13 @@ fn finish(derived: &CustomResourceDefinition) -> CustomResourceDefinition {
         conditions["x-kubernetes-list-type"] = json!("map");
         conditions["x-kubernetes-list-map-keys"] = json!(["type"]);
     }
-    for (of, at, patch) in bounds() {
+    for (of, at, patch) in bounds().into_iter().chain(backup::schema::bounds()) {
         let node = if of.is_empty() || of == kind { find(schema, at) } else { None };
         if let (Some(Value::Object(node)), Value::Object(patch)) = (node, patch) {
             bound(node, patch);
         }
     }
-    for rule in RULES.iter().filter(|rule| rule.kind == kind) {
+    for rule in RULES.iter().chain(backup::schema::RULES).filter(|rule| rule.kind == kind) {
         let node = find(schema, rule.at).expect("a rule is about a field that exists");
         let mut validation = json!({"rule": rule.rule, "message": rule.message});
         if !rule.field.is_empty() {

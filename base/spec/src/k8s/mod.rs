@@ -20,6 +20,7 @@
 //! Never: decisions. A status holds what was seen, not what is to be done.
 
 mod access;
+mod backup;
 mod columns;
 mod control_plane;
 mod convert;
@@ -36,6 +37,10 @@ pub use crate::store_cluster::StoreClusterResource as StoreCluster;
 pub use crate::table::TableResource as Table;
 pub use crate::{StoreClusterSpec, TableSpec};
 pub use access::{AccessPolicy, AccessPolicySpec, DeclaredStatus, Tenant, TenantSpec};
+pub use backup::{
+    Backup, BackupSchedule, BackupScheduleSpec, BackupScheduleStatus, BackupSpec, BackupStatus, PlaceSpec,
+    Restore, RestoreSpec, RestoreStatus, RunStatus, SourceSpec,
+};
 pub use control_plane::{
     ColdBackupSpec, ComponentSpec, ControlPlane, ControlPlaneSpec, ControlPlaneStatus,
     ControlPlaneVolumeRetentionSpec, MemberStatus, MetadataSpec, MetadataStorageSpec, RecoveryStatus,

@@ -23,12 +23,17 @@ pub(super) struct Rule {
     pub(super) field: &'static str,
 }
 
-const fn rule(kind: &'static str, at: &'static str, rule: &'static str, message: &'static str) -> Rule {
+pub(super) const fn rule(
+    kind: &'static str,
+    at: &'static str,
+    rule: &'static str,
+    message: &'static str,
+) -> Rule {
     Rule { kind, at, rule, message, field: "" }
 }
 
 impl Rule {
-    const fn field(mut self, field: &'static str) -> Self {
+    pub(super) const fn field(mut self, field: &'static str) -> Self {
         self.field = field;
         self
     }

@@ -37,7 +37,7 @@ pub struct TableStatus {
     /// Its move, while one is under way.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub migration: Option<TableMove>,
-    /// Ready, FullyReplicated, Placed, Reconciling, Stalled.
+    /// Ready, FullyReplicated, Placed, ThreeTwoOne, Reconciling, Stalled.
     pub conditions: Vec<Condition>,
 }
 

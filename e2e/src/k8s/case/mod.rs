@@ -1,6 +1,7 @@
 //! The cases, in the order in which they are run; each can run alone.
 
 pub mod access;
+pub mod backup;
 pub mod changes;
 pub mod control;
 pub mod data;

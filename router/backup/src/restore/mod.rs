@@ -36,6 +36,8 @@ pub struct Restore {
     pub store_cluster: Option<String>,
     /// Of a table that is made; none: as it was.
     pub replication: Option<u32>,
+    /// Of a table that is made, beside those that it had.
+    pub labels: Vec<(String, String)>,
     /// Tables may have records already, if all of them are those of the backup.
     pub resumes: bool,
     /// The backup is not read beforehand. Damage then ends the restore where it is met.

@@ -23,6 +23,7 @@ pub(super) fn adapted(stored: TableObject, wanted: &Restore) -> TableObject {
     let Metadata { name, labels, .. } = stored.metadata;
     let mut object = TableObject::new(TableObject::KIND, wanted.name.as_ref().unwrap_or(&name), stored.spec);
     object.metadata.labels = labels;
+    object.metadata.labels.extend(wanted.labels.iter().cloned());
     // A table without them would be another one, and nobody be told.
     object.newer = stored.newer;
     object.spec.control_plane_ref = None;

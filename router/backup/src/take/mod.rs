@@ -37,6 +37,24 @@ impl Default for Wanted {
 
 /// Writes the head of a new backup and gives its id. [`finish`] does the work.
 pub async fn begin(client: &Client, place: &Place, wanted: &Wanted) -> Result<String> {
+    write_head(client, place, wanted, None).await
+}
+
+/// The same under an id of the caller's, unless that backup has begun: who is cut off calls this again, and need remember nothing.
+pub async fn begin_as(client: &Client, place: &Place, wanted: &Wanted, id: &str) -> Result<()> {
+    if !crate::format::is_id(id) {
+        return Err(Error::Invalid(format!(
+            "{id} is no id of a backup; write one like 20270131-235959-0a1b2c3d"
+        )));
+    }
+    // Not by its folder: a head that was cut off may have left a file there.
+    if !place.has(&head_path(id)).await? {
+        write_head(client, place, wanted, Some(id)).await?;
+    }
+    Ok(())
+}
+
+async fn write_head(client: &Client, place: &Place, wanted: &Wanted, id: Option<&str>) -> Result<String> {
     let mut tables = BTreeMap::new();
     let all = [String::new()];
     for name in if wanted.tables.is_empty() { &all[..] } else { &wanted.tables[..] } {
@@ -57,7 +75,7 @@ pub async fn begin(client: &Client, place: &Place, wanted: &Wanted) -> Result<St
     }
     let begun_ms = Clock::real().now_ms();
     let head = Head {
-        id: new_id(begun_ms, rand::random()),
+        id: id.map_or_else(|| new_id(begun_ms, rand::random()), String::from),
         cluster_id,
         begun_ms,
         is_of_all: wanted.tables.is_empty(),

@@ -3,6 +3,7 @@
 pub mod restore;
 
 mod create;
+mod job;
 mod keep;
 mod look;
 mod pace;
@@ -45,6 +46,8 @@ enum Verb {
     Verify(look::VerifyArgs),
     Prune(keep::PruneArgs),
     Delete(keep::DeleteArgs),
+    #[command(hide = true)]
+    Job(Box<job::Args>),
 }
 
 /// Runs what was typed.
@@ -55,6 +58,7 @@ pub async fn run(args: Args) -> Outcome {
         Verb::Verify(args) => look::verify(args).await,
         Verb::Prune(args) => keep::prune(args).await,
         Verb::Delete(args) => keep::delete(args).await,
+        Verb::Job(args) => job::run(*args).await,
     }
 }
 

@@ -68,6 +68,7 @@ pub async fn run(args: Args) -> Outcome {
         shards: args.shards,
         store_cluster: args.store_cluster,
         replication: args.replication,
+        labels: Vec::new(),
         resumes: args.resume,
         skips_verify: args.no_verify,
         ignores_hash_tags: args.ignore_hash_tags,

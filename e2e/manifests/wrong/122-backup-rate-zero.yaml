@@ -1,0 +1,5 @@
+# refused: 0 would copy nothing; leave it out for no limit
+apiVersion: undb.io/v1alpha1
+kind: Backup
+metadata: {name: wrong}
+spec: {to: {claimName: backups}, bytesPerSecond: 0}

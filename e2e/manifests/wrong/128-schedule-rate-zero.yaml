@@ -1,0 +1,5 @@
+# refused: 0 would copy nothing; leave it out for no limit
+apiVersion: undb.io/v1alpha1
+kind: BackupSchedule
+metadata: {name: wrong}
+spec: {schedule: "@daily", keep: {last: 3}, backup: {to: {claimName: backups}, bytesPerSecond: 0}}

@@ -1,0 +1,5 @@
+# refused: write s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX; credentials belong in the Secret of secretName
+apiVersion: undb.io/v1alpha1
+kind: BackupSchedule
+metadata: {name: wrong}
+spec: {schedule: "@daily", keep: {last: 3}, backup: {to: {url: "https://bucket"}}}

@@ -1,0 +1,10 @@
+# refused: a Restore cannot be changed; apply another one, under another name
+apiVersion: undb.io/v1alpha1
+kind: Restore
+metadata: {name: changed}
+spec: {from: {backup: nightly}}
+---
+apiVersion: undb.io/v1alpha1
+kind: Restore
+metadata: {name: changed}
+spec: {from: {backup: nightly}, shards: 4}

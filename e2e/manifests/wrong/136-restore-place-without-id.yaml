@@ -1,0 +1,5 @@
+# refused: write backup, the name of a Backup; or place and id
+apiVersion: undb.io/v1alpha1
+kind: Restore
+metadata: {name: wrong}
+spec: {from: {place: {claimName: backups}}}

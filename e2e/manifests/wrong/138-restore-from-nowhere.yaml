@@ -1,0 +1,5 @@
+# refused: a place is a volume or an object store; write claimName or url, not both
+apiVersion: undb.io/v1alpha1
+kind: Restore
+metadata: {name: wrong}
+spec: {from: {place: {path: daily}, id: 20270131-235959-0a1b2c3d}}

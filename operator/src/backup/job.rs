@@ -1,0 +1,263 @@
+//! The Job that carries out an order, and how far it is.
+
+use crate::apply::{self, Object, api, owner_reference};
+use crate::conditions::time_ms;
+use crate::ctx::{Ctx, Settings};
+use crate::driver::{Subject, Watched};
+use crate::error::{Error, Result};
+use crate::scope::Scope;
+use crate::store_cluster::desired::image;
+use crate::workload::{
+    CONTAINER, FIELD_MANAGER, FILES_DIR, KUBELET_STALLING, LABEL_COMPONENT, LABEL_MANAGED_BY,
+    kubelet_trouble, merge, names,
+};
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::{ContainerStateTerminated, Pod, PodTemplateSpec, ResourceRequirements};
+use kube::ResourceExt;
+use kube::api::{DeleteParams, ListParams, PostParams};
+use kube::runtime::watcher;
+use serde_json::{Value, json};
+use undb_spec::job::{Order, Report};
+use undb_spec::k8s::{ControlPlane, PlaceSpec};
+use undb_spec::{ByteSize, PodTemplate, ResourcesSpec};
+
+const COMPONENT: &str = "backup";
+const VOLUME_DIR: &str = "/backups";
+const REPORT_FILE: &str = "/dev/termination-log";
+/// Of `undb help exit-codes`: those that another attempt would end with again.
+const FINAL_EXITS: [i32; 5] = [2, 5, 6, 9, 12];
+/// With the pauses of Kubernetes between them, ten minutes of trouble are outlasted.
+const RETRIES: i32 = 6;
+/// A volume may take so long to be made.
+const UNSCHEDULED_MS_MAX: u64 = 60_000;
+
+/// What a Job is made from.
+pub(super) struct Wanted<'a> {
+    pub name: String,
+    pub order: Order,
+    pub place: &'a PlaceSpec,
+    pub is_read_only: bool,
+    pub bytes_per_second: Option<ByteSize>,
+    pub resources: Option<&'a ResourcesSpec>,
+    pub pod_template: Option<&'a PodTemplate>,
+}
+
+/// A Job as it was found.
+#[derive(Debug, Default)]
+pub struct Found {
+    pub progress: Progress,
+    pub attempts: u32,
+}
+
+/// How far it is.
+#[derive(Debug, Default)]
+pub enum Progress {
+    #[default]
+    Absent,
+    /// With what a person may want to know.
+    Going(String),
+    /// Its Pod does not start by waiting: a word, and a sentence.
+    Stuck(String, String),
+    Succeeded(Box<Report>),
+    /// Its Pod went before the report was read. The same order gives it again.
+    Unreported,
+    Failed(String),
+}
+
+/// With the uid: the Job of an earlier object of this name may still be there.
+pub(super) fn name(parent: &impl ResourceExt, step: &str) -> String {
+    format!("{:.45}-{step}-{:.8}", parent.name_any(), apply::hash(&parent.uid()))
+}
+
+/// As the Pod names it.
+pub(super) fn place_name(place: &PlaceSpec) -> String {
+    let top = place.url.as_deref().unwrap_or(VOLUME_DIR).trim_end_matches('/');
+    place.path.as_ref().map_or_else(|| top.into(), |path| format!("{top}/{path}"))
+}
+
+/// Whether both mean the same files.
+pub(super) fn is_same_place(one: &PlaceSpec, other: &PlaceSpec) -> bool {
+    one.claim_name == other.claim_name && place_name(one) == place_name(other)
+}
+
+pub(super) fn watch<K: Object + Send + Sync + 'static>(controller: Watched<K>, scope: &Scope) -> Watched<K> {
+    controller.owns(
+        scope.api::<Job>(),
+        watcher::Config::default().labels(&format!("{LABEL_COMPONENT}={COMPONENT}")),
+    )
+}
+
+/// Pure.
+pub(super) fn build<K: Object>(
+    subject: &Subject<K>,
+    wanted: &Wanted<'_>,
+    settings: &Settings,
+) -> Result<Job> {
+    let control_plane = subject.control_plane()?;
+    let own = pod(wanted, control_plane, &image(None, control_plane, &settings.image)?);
+    let own: PodTemplateSpec = serde_json::from_value(own).map_err(kube::Error::SerdeError)?;
+    let theirs = wanted.pod_template.map(|template| json!(template));
+    let template = merge(own, theirs.as_ref()).map_err(|error| Error::invalid(error.path, error.problem))?;
+    let job = json!({
+        "metadata": {
+            "name": wanted.name, "namespace": subject.namespace, "labels": labels(),
+            "ownerReferences": [owner_reference(&subject.object)?],
+        },
+        "spec": {
+            "template": template,
+            "backoffLimit": RETRIES,
+            // The next begins when the last has ended, not when it is told to.
+            "podReplacementPolicy": "Failed",
+            "podFailurePolicy": {"rules": [
+                {"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]},
+                {"action": "FailJob", "onExitCodes": {"containerName": CONTAINER, "operator": "In", "values": FINAL_EXITS}},
+            ]},
+        },
+    });
+    Ok(serde_json::from_value(job).map_err(kube::Error::SerdeError)?)
+}
+
+/// Not that of the ControlPlane: its Pods are the cluster's own, and this is a client.
+fn labels() -> Value {
+    json!({"app.kubernetes.io/name": "undb", LABEL_COMPONENT: COMPONENT, LABEL_MANAGED_BY: FIELD_MANAGER})
+}
+
+fn pod(wanted: &Wanted<'_>, control_plane: &ControlPlane, image: &str) -> Value {
+    let admin = names::admin_secret(&control_plane.name_any());
+    let mut args = ["backup", "job", "--report", REPORT_FILE, "--timeout", "60"].map(String::from).to_vec();
+    args.extend(wanted.bytes_per_second.map(|rate| format!("--rate={}", rate.bytes())));
+    args.push(json!(wanted.order).to_string());
+    let mut env = vec![
+        json!({"name": "UNDB_ENDPOINT", "valueFrom": {"secretKeyRef": {"name": admin, "key": "endpoint"}}}),
+        json!({"name": "UNDB_TOKEN_FILE", "value": format!("{FILES_DIR}/token")}),
+    ];
+    if control_plane.spec.tls.enabled {
+        env.push(json!({"name": "UNDB_CA_FILE", "value": format!("{FILES_DIR}/ca.crt")}));
+    }
+    let env_from: Vec<Value> =
+        wanted.place.secret_name.iter().map(|name| json!({"secretRef": {"name": name}})).collect();
+    let mut volumes = vec![json!({"name": "files", "secret": {"secretName": admin, "defaultMode": 0o440}})];
+    let mut mounts = vec![json!({"name": "files", "mountPath": FILES_DIR, "readOnly": true})];
+    if let Some(claim) = &wanted.place.claim_name {
+        volumes.push(json!({"name": "data", "persistentVolumeClaim": {"claimName": claim}}));
+        mounts.push(json!({"name": "data", "mountPath": VOLUME_DIR, "readOnly": wanted.is_read_only}));
+    }
+    json!({
+        "metadata": {"labels": labels()},
+        "spec": {
+            "restartPolicy": "Never", "automountServiceAccountToken": false, "enableServiceLinks": false,
+            // It has nothing to finish: what is not written down is done again.
+            "terminationGracePeriodSeconds": 1,
+            "securityContext": {
+                "runAsNonRoot": true, "runAsUser": 65532, "runAsGroup": 65532, "fsGroup": 65532,
+                "fsGroupChangePolicy": "OnRootMismatch", "seccompProfile": {"type": "RuntimeDefault"},
+            },
+            "containers": [{
+                "name": CONTAINER, "image": image, "args": args, "env": env, "envFrom": env_from, "volumeMounts": mounts,
+                "resources": wanted.resources.map(ResourceRequirements::from),
+                // A panic, or an image that is too old to know the command, writes no report.
+                "terminationMessagePolicy": "FallbackToLogsOnError",
+                "securityContext": {
+                    "allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]},
+                },
+            }],
+            "volumes": volumes,
+        },
+    })
+}
+
+pub(super) async fn create(ctx: &Ctx, job: &Job) -> Result<()> {
+    api::<Job>(ctx, &apply::namespace(job)?).create(&PostParams::default(), job).await?;
+    Ok(())
+}
+
+/// With its Pods, which would keep a claim from being deleted.
+pub(super) async fn delete(ctx: &Ctx, namespace: &str, name: &str) -> Result<()> {
+    let jobs = api::<Job>(ctx, namespace);
+    if jobs.get_opt(name).await?.is_some() {
+        jobs.delete(name, &DeleteParams::background()).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn find(ctx: &Ctx, namespace: &str, name: &str) -> Result<Found> {
+    let Some(job) = api::<Job>(ctx, namespace).get_opt(name).await? else { return Ok(Found::default()) };
+    let selector = format!("batch.kubernetes.io/controller-uid={}", job.uid().unwrap_or_default());
+    let mut pods = api::<Pod>(ctx, namespace).list(&ListParams::default().labels(&selector)).await?.items;
+    pods.sort_by_key(|pod| (pod.creation_timestamp(), pod.name_any()));
+    // Pods that were deleted are only counted; those that were evicted are only there.
+    let counts = job.status.iter().flat_map(|status| [status.active, status.failed, status.succeeded]);
+    let counted = u32::try_from(counts.flatten().fold(0, i32::saturating_add)).unwrap_or(0);
+    let attempts = counted.max(u32::try_from(pods.len()).unwrap_or(u32::MAX));
+    Ok(Found { progress: progress(&job, &pods, ctx.clock.now_ms()), attempts })
+}
+
+/// Pure. The Pods are oldest first.
+fn progress(job: &Job, pods: &[Pod], now_ms: u64) -> Progress {
+    let name = job.name_any();
+    let condition = |type_: &str| {
+        let all = job.status.as_ref()?.conditions.as_ref()?;
+        all.iter().find(|found| found.type_ == type_ && found.status == "True")
+    };
+    // By the container, not by the Job: a sidecar may never end.
+    if let Some(end) = pods.iter().filter_map(end_of).find(|end| end.exit_code == 0) {
+        return match report_of(end) {
+            Some(report) => Progress::Succeeded(Box::new(report)),
+            None => Progress::Failed(format!(
+                "its Pod ended well and left no report; see `kubectl logs job/{name}`"
+            )),
+        };
+    }
+    if condition("Complete").is_some() {
+        return Progress::Unreported;
+    }
+    let last_error = pods.iter().rev().find_map(end_of).map(error_of);
+    if let Some(failed) = condition("Failed") {
+        let why = last_error.or_else(|| failed.message.clone()).unwrap_or_default();
+        return Progress::Failed(format!("{why} (`kubectl logs job/{name}` has more)"));
+    }
+    let Some(newest) = pods.last() else {
+        return Progress::Going(format!(
+            "Job {name} has no Pod yet; if that lasts, `kubectl describe job {name}` says why"
+        ));
+    };
+    match (stuck(newest, now_ms), last_error) {
+        (Some((reason, sentence)), _) => Progress::Stuck(reason, sentence),
+        (None, Some(error)) => Progress::Going(format!("Job {name} tries again, after: {error}")),
+        (None, None) => Progress::Going(format!("`kubectl logs -f job/{name}` says how far it is")),
+    }
+}
+
+fn end_of(pod: &Pod) -> Option<&ContainerStateTerminated> {
+    let containers = pod.status.as_ref()?.container_statuses.as_ref()?;
+    containers.iter().find(|container| container.name == CONTAINER)?.state.as_ref()?.terminated.as_ref()
+}
+
+fn report_of(end: &ContainerStateTerminated) -> Option<Report> {
+    serde_json::from_str(end.message.as_ref()?).ok()
+}
+
+fn error_of(end: &ContainerStateTerminated) -> String {
+    report_of(end).and_then(|report| report.error).unwrap_or_else(|| match end.reason.as_deref() {
+        Some("OOMKilled") => "its Pod ran out of memory; raise spec.resources".into(),
+        _ => format!(
+            "its Pod ended with {}: {:.400}",
+            end.exit_code,
+            end.message.as_deref().unwrap_or_default().trim()
+        ),
+    })
+}
+
+fn stuck(pod: &Pod, now_ms: u64) -> Option<(String, String)> {
+    if let Some(trouble) =
+        kubelet_trouble(pod).filter(|(reason, _)| KUBELET_STALLING.contains(&reason.as_str()))
+    {
+        return Some(trouble);
+    }
+    let conditions = pod.status.as_ref()?.conditions.as_ref()?;
+    let waits = conditions.iter().find(|found| found.type_ == "PodScheduled" && found.status == "False")?;
+    let age_ms = now_ms.saturating_sub(time_ms(&pod.creation_timestamp()?));
+    let sentence =
+        format!("Pod {} has no node: {}", pod.name_any(), waits.message.as_deref().unwrap_or_default());
+    (age_ms >= UNSCHEDULED_MS_MAX).then(|| ("Unschedulable".into(), sentence))
+}

@@ -1,0 +1,249 @@
+//! One pass over one Restore.
+//!
+//! It takes two Jobs. A Pod that goes on must accept records in its tables, and cannot tell its own from those of a table in use
+//! that has only lost some since the backup. So a first Job finds the tables empty, and the status remembers that.
+
+use super::job::{self, Found, Progress};
+use super::{Restores, status, take};
+use crate::apply::api;
+use crate::ctx::{Ctx, Settings};
+use crate::driver::{Acted, Event, Reconcile, Reported, Seen, Subject, Watched};
+use crate::error::{Error, Result};
+use crate::scope::Scope;
+use k8s_openapi::api::batch::v1::Job;
+use kube::api::{ApiResource, DynamicObject, PostParams};
+use kube::{Api, ResourceExt};
+use serde_json::{Value, json};
+use std::time::Duration;
+use undb_spec::ControlPlaneRef;
+use undb_spec::job::{Order, RESTORED_BY, Target, Work};
+use undb_spec::k8s::{Backup, PlaceSpec, Restore, RestoreStatus, RunStatus, Table};
+
+const CHECK: &str = "check";
+const FILL: &str = "fill";
+const AFTER_CHECK: &str = "Nothing was changed; when that is mended, apply another Restore";
+const AFTER_FILL: &str = "Tables that it has begun are NOT whole: delete them (`undb delete table NAME` where there is no Table), \
+                          and apply another Restore";
+
+/// What there is.
+#[derive(Default)]
+pub struct Observed {
+    /// That of the step at which it is.
+    job: Found,
+    /// The one that it names; looked for only where a Job is to be made.
+    backup: Option<Backup>,
+}
+
+/// What is next.
+pub enum Step {
+    Wait,
+    /// For its Backup to end.
+    AwaitBackup,
+    Refuse(String),
+    /// With the id of the backup.
+    Create(Box<Job>, String),
+    /// Its Job has left no report.
+    Again,
+    MakeTables,
+    DeleteJobs,
+}
+
+impl Reconcile for Restores {
+    type Kind = Restore;
+    type Status = RestoreStatus;
+    /// The name of the Job of the step at which it is.
+    type Desired = String;
+    type Observed = Observed;
+    type Plan = Step;
+    type Done = ();
+
+    const CONCURRENCY: u16 = 4;
+    const BUSY: Duration = Duration::from_secs(5);
+    const IDLE: Duration = Duration::from_secs(3600);
+
+    fn watch(controller: Watched<Restore>, scope: &Scope) -> Watched<Restore> {
+        job::watch(controller, scope)
+    }
+
+    fn control_plane_ref(restore: &Restore) -> Option<Option<&ControlPlaneRef>> {
+        (!has_ended(restore)).then_some(restore.spec.control_plane_ref.as_ref())
+    }
+
+    fn resolve(subject: &Subject<Restore>, _: &Settings) -> Result<String> {
+        Ok(job::name(&subject.object, if is_checked(&subject.object) { FILL } else { CHECK }))
+    }
+
+    async fn observe(ctx: &Ctx, subject: &Subject<Restore>, job_name: &String) -> Result<Observed> {
+        if has_ended(&subject.object) {
+            return Ok(Observed::default());
+        }
+        let job = job::find(ctx, &subject.namespace, job_name).await?;
+        let backup = match (&job.progress, &subject.object.spec.from.backup) {
+            (Progress::Absent, Some(name)) => api::<Backup>(ctx, &subject.namespace).get_opt(name).await?,
+            _ => None,
+        };
+        Ok(Observed { job, backup })
+    }
+
+    fn plan(seen: &Seen<'_, Self>) -> Result<Step> {
+        let restore = &seen.subject.object;
+        if has_ended(restore) {
+            return Ok(if run(restore).is_some_and(status::has_data) {
+                Step::DeleteJobs
+            } else {
+                Step::Wait
+            });
+        }
+        match seen.observed.job.progress {
+            Progress::Absent => begin(seen),
+            Progress::Unreported => Ok(Step::Again),
+            Progress::Succeeded(_) if is_checked(restore) => Ok(Step::MakeTables),
+            _ => Ok(Step::Wait),
+        }
+    }
+
+    fn first(seen: &Seen<'_, Self>, status: &mut RestoreStatus) {
+        if let Ok(Step::Create(_, id)) = Self::plan(seen) {
+            status.run.backup_id = Some(id);
+        }
+    }
+
+    async fn act(ctx: &Ctx, seen: &Seen<'_, Self>, step: &Step) -> Result<Acted<()>> {
+        let Subject { object: restore, namespace, .. } = seen.subject;
+        match step {
+            Step::Wait | Step::AwaitBackup | Step::Refuse(_) => {}
+            Step::Create(job, _) => job::create(ctx, job).await?,
+            Step::Again => job::delete(ctx, namespace, seen.desired).await?,
+            Step::MakeTables => make_tables(ctx, seen.subject).await?,
+            Step::DeleteJobs => {
+                for step in [CHECK, FILL] {
+                    job::delete(ctx, namespace, &job::name(restore, step)).await?;
+                }
+            }
+        }
+        Ok(Acted::new(()))
+    }
+
+    fn status(seen: &Seen<'_, Self>, step: &Step, _: &Acted<()>, status: &mut RestoreStatus) {
+        let (job, now_ms) = (&seen.observed.job, seen.now_ms);
+        let after_failure = if status.checked { AFTER_FILL } else { AFTER_CHECK };
+        match (step, &job.progress) {
+            _ if status::has_ended(&status.run) => {}
+            (Step::AwaitBackup, _) => {
+                status::say(&mut status.run, status::PENDING, "its Backup has not ended yet")
+            }
+            (Step::Refuse(why), _) => {
+                status::fail(&mut status.run, format!("{why}. {after_failure}"), now_ms)
+            }
+            (_, Progress::Succeeded(_)) if !status.checked => {
+                status.checked = true;
+                status::say(&mut status.run, status::RUNNING, "its tables are absent or empty");
+            }
+            _ => status::follow(&mut status.run, job, after_failure, now_ms),
+        }
+        if !status.checked && status::phase(&status.run) == status::RUNNING {
+            status.run.phase = Some(status::CHECKING.into());
+        }
+        let conditions = status::conditions(&status.run, &job.progress);
+        status.set_conditions(conditions, seen.subject.object.metadata.generation, now_ms);
+    }
+
+    fn is_settled(seen: &Seen<'_, Self>, _: &Step, _: &Acted<()>, _: &RestoreStatus) -> bool {
+        has_ended(&seen.subject.object)
+    }
+
+    fn events(seen: &Seen<'_, Self>, status: &RestoreStatus) -> Vec<Event> {
+        status::events(run(&seen.subject.object), &status.run)
+    }
+}
+
+fn run(restore: &Restore) -> Option<&RunStatus> {
+    restore.status.as_ref().map(|status| &status.run)
+}
+
+fn has_ended(restore: &Restore) -> bool {
+    run(restore).is_some_and(status::has_ended)
+}
+
+fn is_checked(restore: &Restore) -> bool {
+    restore.status.as_ref().is_some_and(|status| status.checked)
+}
+
+/// The step where there is no Job.
+fn begin(seen: &Seen<'_, Restores>) -> Result<Step> {
+    let (restore, from) = (&seen.subject.object, &seen.subject.object.spec.from);
+    let Some(name) = &from.backup else {
+        return match (&from.place, &from.id) {
+            (Some(place), Some(id)) => create(seen, place, id.clone()),
+            _ => Err(Error::invalid("spec.from", "write backup, or place and id")),
+        };
+    };
+    let Some(backup) = &seen.observed.backup else {
+        let remedy =
+            "`kubectl get backups` lists those that are; without the object, restore from its place and id"
+                .into();
+        return Err(Error::Missing { what: "Backup", name: name.clone(), remedy });
+    };
+    let (id, began_with) = (take::id(backup), run(restore).and_then(|run| run.backup_id.as_ref()));
+    if began_with.is_some_and(|began_with| *began_with != id) {
+        return Ok(Step::Refuse(format!("Backup {name} is another one than when this began")));
+    }
+    match take::run(backup) {
+        Some(run) if status::has_data(run) => create(seen, &backup.spec.to, id),
+        Some(run) if status::has_ended(run) => {
+            Ok(Step::Refuse(format!("Backup {name} has failed; name another one")))
+        }
+        _ => Ok(Step::AwaitBackup),
+    }
+}
+
+fn create(seen: &Seen<'_, Restores>, place: &PlaceSpec, id: String) -> Result<Step> {
+    let (restore, spec) = (&seen.subject.object, &seen.subject.object.spec);
+    let target = Target {
+        name: spec.new_name.clone(),
+        shards: spec.shards,
+        store_cluster: spec.store_cluster.clone(),
+        replication: spec.replication_factor,
+        mark: restore.uid().unwrap_or_default(),
+    };
+    let work = if is_checked(restore) { Work::Fill(target) } else { Work::Check(target) };
+    let wanted = job::Wanted {
+        name: seen.desired.clone(),
+        order: Order { place: job::place_name(place), id: id.clone(), tables: spec.tables.clone(), work },
+        place,
+        is_read_only: true,
+        bytes_per_second: spec.bytes_per_second,
+        resources: spec.resources.as_ref(),
+        pod_template: spec.pod_template.as_ref(),
+    };
+    Ok(Step::Create(Box::new(job::build(seen.subject, &wanted, seen.settings)?), id))
+}
+
+/// One for each table that it names or has made, with the spec that the control plane has. They have no owner, and a Table that is
+/// there stays as it is.
+async fn make_tables(ctx: &Ctx, subject: &Subject<Restore>) -> Result<()> {
+    let Subject { object: restore, namespace, .. } = subject;
+    let control = ctx.control.connect(namespace, &subject.control_plane()?.name_any()).await?;
+    let resource = ApiResource::erase::<Table>(&());
+    // Not as a `Table`: what only a newer control plane knows must stay in its spec.
+    let tables: Api<DynamicObject> = Api::namespaced_with(ctx.client.clone(), namespace, &resource);
+    let named = restore.spec.new_name.as_ref().map_or(&restore.spec.tables[..], std::slice::from_ref);
+    let mark = json!(restore.uid().unwrap_or_default());
+    for json in control.get("tables", "", "").await? {
+        let found: Value = serde_json::from_str(&json).map_err(kube::Error::SerdeError)?;
+        let name = found["metadata"]["name"].as_str().unwrap_or_default();
+        if found["metadata"]["labels"][RESTORED_BY] != mark && !named.iter().any(|one| one == name) {
+            continue;
+        }
+        let mut spec = found["spec"].as_object().cloned().unwrap_or_default();
+        spec.extend(
+            restore.spec.control_plane_ref.as_ref().map(|named| ("controlPlaneRef".to_owned(), json!(named))),
+        );
+        let table = DynamicObject::new(name, &resource).within(namespace).data(json!({"spec": spec}));
+        match tables.create(&PostParams::default(), &table).await.map_err(Error::from) {
+            Err(error) if !error.is_conflict() => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,110 @@
+//! BackupSchedules, by a clock of the test's.
+
+use super::*;
+
+const FIRST: &str = "s-20260101-0000";
+
+fn hourly() -> World {
+    let world = World::new();
+    world
+        .put::<Schedules>("s", json!({"schedule": "30 * * * *", "keep": {"last": 2}, "backup": on_volume()}));
+    world
+}
+
+impl World {
+    /// The Backups after a pass over the schedule, so much later.
+    async fn after(&self, time: Duration) -> Vec<String> {
+        self.ctx.clock.advance(time);
+        self.pass::<Schedules>("s").await;
+        self.server.names(BACKUPS, NS)
+    }
+}
+
+#[tokio::test]
+async fn one_runs_at_a_time_and_times_that_were_missed_give_one_backup() {
+    let world = hourly();
+    assert_eq!(world.after(Duration::ZERO).await, [FIRST]);
+    assert_eq!(world.after(10 * HOUR).await, [FIRST], "it has not ended");
+    assert_eq!(world.take(FIRST, world.report()).await.place, "/backups/ns/s");
+    assert_eq!(world.after(Duration::ZERO).await, [FIRST, "s-20260101-0930"]);
+    world.take("s-20260101-0930", world.report()).await;
+    assert_eq!(world.after(HOUR / 4).await.len(), 2);
+    let status = world.get::<Schedules>("s")["status"].clone();
+    assert_eq!((&status["nextScheduleTime"], &status["kept"]), (&json!("2026-01-01T10:30:00Z"), &json!(2)));
+    assert_eq!(condition(&status, "Ready"), "True Reconciled");
+
+    let suspend = |is_on: bool| {
+        world.server.change(&resource::<Schedules>(), NS, "s", |s| s["spec"]["suspend"] = json!(is_on))
+    };
+    suspend(true);
+    assert_eq!(world.after(5 * HOUR).await.len(), 2);
+    suspend(false);
+    assert_eq!(world.after(Duration::ZERO).await[2..], ["s-20260101-1430"]);
+}
+
+#[tokio::test]
+async fn a_pass_that_is_cut_off_makes_no_second_backup_and_one_that_was_deleted_is_not_made_again() {
+    let world = hourly();
+    world.link.fail_once(Fault::AnswerLost, |call| call.is(Verb::Create, "backups.undb.io"));
+    assert_eq!(world.after(Duration::ZERO).await, [FIRST]);
+    assert_eq!(world.after(Duration::ZERO).await, [FIRST]);
+    let backups = crate::apply::api::<undb_spec::k8s::Backup>(&world.ctx, NS);
+    backups.delete(FIRST, &Default::default()).await.expect("deleted");
+    assert!(world.after(HOUR / 4).await.is_empty());
+}
+
+#[tokio::test]
+async fn an_object_goes_when_a_job_says_that_its_data_has_and_no_other_place_is_pruned() {
+    let world = hourly();
+    world.after(Duration::ZERO).await;
+    let first = world.take(FIRST, world.report()).await;
+    let second = world.after(HOUR).await.remove(1);
+    let order =
+        world.take(&second, Report { prune_error: Some("a file is missing".into()), ..world.report() }).await;
+    let Work::Take(how) = order.work else { panic!("{order:?}") };
+    assert_eq!((how.keep.map(|keep| keep.last), how.known), (Some(2), vec![first.id.clone()]));
+    let third = world.after(HOUR).await.remove(2);
+    assert_eq!(condition(&world.get::<Schedules>("s")["status"], "Ready"), "False PruneFailed");
+    world.take(&third, Report { gone: vec![first.id], ..world.report() }).await;
+    assert_eq!(world.after(Duration::ZERO).await, [second, third]);
+
+    let mut copy = object("Backup", "copy", on_volume());
+    copy["metadata"]["labels"] = json!({LABEL_SCHEDULE: "s"});
+    world.server.put(BACKUPS, copy);
+    assert_eq!(world.take("copy", world.report()).await.work, Work::Take(Default::default()));
+}
+
+#[tokio::test]
+async fn failures_do_not_pile_up_and_push_out_no_whole_backup() {
+    let world = hourly();
+    world.after(Duration::ZERO).await;
+    world.take(FIRST, world.report()).await;
+    for _ in 0..6 {
+        let newest = world.after(HOUR).await.pop().expect("made");
+        world.take(&newest, failure("access denied")).await;
+    }
+    assert_eq!(
+        world.after(Duration::ZERO).await,
+        [FIRST, "s-20260101-0330", "s-20260101-0430", "s-20260101-0530"]
+    );
+    let status = world.get::<Schedules>("s")["status"].clone();
+    assert_eq!(
+        (condition(&status, "Ready").as_str(), &status["lastSuccessful"]),
+        ("False BackupFailed", &json!(FIRST))
+    );
+}
+
+#[tokio::test]
+async fn a_time_that_is_none_is_refused() {
+    for schedule in ["61 * * * *", "0 0 30 2 *"] {
+        let world = World::new();
+        world
+            .put::<Schedules>("s", json!({"schedule": schedule, "keep": {"last": 1}, "backup": on_volume()}));
+        assert_eq!(
+            condition(&world.pass::<Schedules>("s").await, "Stalled"),
+            "True InvalidSpec",
+            "{schedule}"
+        );
+        assert!(world.server.names(BACKUPS, NS).is_empty());
+    }
+}

@@ -1,0 +1,188 @@
+//! `undb backup job`: what the Pod of a Backup or a Restore runs. The operator writes the order, and reads the report.
+
+use super::pace;
+use crate::connect::Connect;
+use crate::exit::{Exit, Failure, Outcome};
+use crate::output;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use undb_backup::format::{Done, Head};
+use undb_backup::{Backup, Error, Pace, Place, Policy, Restore, State, Wanted};
+use undb_runtime::Clock;
+use undb_sdk::{Client, ScanOptions};
+use undb_spec::job::{KeepSpec, Order, RESTORED_BY, Report, Take, Target, Work};
+
+/// Ids that are named to somebody who asked for one that is not there.
+const OFFERED_MAX: usize = 5;
+
+/// Carry out an order of the operator; given again, it goes on
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// As JSON
+    order: String,
+    /// Where the result is written, as JSON; also that of a failure
+    #[arg(long, value_name = "FILE")]
+    report: PathBuf,
+    #[command(flatten)]
+    pace: pace::Flags,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+/// Ends with 0 also where a backup lacks tables: another attempt would not change that.
+pub async fn run(args: Args) -> Outcome {
+    let outcome = Box::pin(carry_out(&args)).await;
+    let report = match &outcome {
+        Ok(report) => report.clone(),
+        Err(failure) => Report { error: Some(failure.message.clone()), ..Report::default() },
+    };
+    let json = report.into_json();
+    output::note(&json);
+    let written = std::fs::write(&args.report, json).map_err(|error| Failure::file(&args.report, &error));
+    outcome.and(written).map(|()| Exit::Ok)
+}
+
+async fn carry_out(args: &Args) -> Outcome<Report> {
+    let order: Order = serde_json::from_str(&args.order).map_err(|error| {
+        Failure::usage(format!("this undb cannot read the order ({error}); upgrade the ControlPlane's image"))
+    })?;
+    let (client, pace) = (args.connect.client().await?, args.pace.pace());
+    match &order.work {
+        Work::Take(how) => take(&client, &order, how, &pace).await,
+        Work::Check(target) => check(&client, &order, target).await,
+        Work::Fill(target) => fill(&client, &order, target, &pace).await,
+    }
+}
+
+async fn take(client: &Client, order: &Order, how: &Take, pace: &Pace) -> Outcome<Report> {
+    let place = Place::create(&order.place)?;
+    let wanted = Wanted { tables: order.tables.clone(), is_full: how.full, ..Wanted::default() };
+    undb_backup::begin_as(client, &place, &wanted, &order.id).await?;
+    undb_backup::finish(client, &place, &order.id, pace).await?;
+    let (head, done) = undb_backup::find_whole(&place, &order.id).await?;
+    let size = done.size();
+    let mut report = Report {
+        tables: done.tables.len() as u64,
+        records: size.records,
+        bytes: size.bytes,
+        written_bytes: size.written_bytes,
+        begun_ms: head.begun_ms,
+        ended_ms: done.ended_ms,
+        table_id_max: head.tables.iter().map(|table| table.table_id).max().unwrap_or(0),
+        ..lacking(&done)
+    };
+    if let Some(keep) = how.keep {
+        report.prune_error = prune(&place, &head, keep).await.err().map(|error| error.to_string());
+        // Also after a prune that failed half way: what it has marked cannot be restored.
+        let left = undb_backup::list(&place).await?;
+        let left = left.iter().filter(|backup| !matches!(backup.state, State::Deleted));
+        let left: BTreeSet<&String> = left.map(|backup| &backup.id).collect();
+        report.gone = how.known.iter().filter(|id| !left.contains(id)).cloned().collect();
+    }
+    Ok(report)
+}
+
+fn lacking(done: &Done) -> Report {
+    let lacking: Vec<String> = done.lacking.iter().map(|table| table.name.clone()).collect();
+    Report { lacking_count: lacking.len() as u64, lacking, ..Report::default() }
+}
+
+/// A schedule runs one backup at a time, so an older one of this cluster that is unfinished was given up.
+async fn prune(place: &Place, own: &Head, keep: KeepSpec) -> undb_backup::Result<()> {
+    let is_given_up = |backup: &Backup| match &backup.state {
+        State::Unfinished(head) => head.cluster_id == own.cluster_id && head.begun_ms < own.begun_ms,
+        _ => false,
+    };
+    let all = undb_backup::list(place).await?;
+    let given_up: Vec<String> = all.into_iter().filter(is_given_up).map(|backup| backup.id).collect();
+    if !given_up.is_empty() {
+        undb_backup::delete(place, &given_up).await?;
+    }
+    let [last, hourly, daily, weekly] = [keep.last, keep.hourly, keep.daily, keep.weekly].map(|n| n as usize);
+    undb_backup::prune(place, &Policy { last, hourly, daily, weekly }).await.map(|_| ())
+}
+
+/// A fill adds to a table what the backup has and the table lacks. In one that is in use, that is what was deleted since.
+async fn check(client: &Client, order: &Order, target: &Target) -> Outcome<Report> {
+    let done = find(&Place::open(&order.place)?, &order.id).await?;
+    let mut names = order.tables.clone();
+    if names.is_empty() {
+        names.extend(done.tables.iter().map(|table| table.name.clone()));
+    }
+    if let Some(name) = &target.name {
+        if names.len() != 1 {
+            let (id, count) = (&order.id, names.len());
+            return Err(Failure::invalid(format!(
+                "backup {id} has {count} tables, and spec.newName is for one; say which in spec.tables"
+            )));
+        }
+        names = vec![name.clone()];
+    }
+    let all = client.admin().get("tables", "", "").await?;
+    let name_of = |json: &String| {
+        let object: serde_json::Value = serde_json::from_str(json).ok()?;
+        object["metadata"]["name"].as_str().map(String::from)
+    };
+    let there: Option<BTreeSet<String>> = all.iter().map(name_of).collect();
+    let there = there.ok_or_else(|| Failure::internal("the cluster describes a table without its name"))?;
+    for name in names.iter().filter(|name| there.contains(*name)) {
+        // Whatever the reason: it may only have no route yet.
+        let unknown = |error: undb_sdk::Error| {
+            Failure::new(Exit::Unavailable, format!("it is unknown whether table {name} is empty: {error}"))
+        };
+        if has_records(client, name).await.map_err(unknown)? {
+            return Err(Failure::invalid(format!(
+                "table {name} has records, and a Restore overwrites nothing; write spec.newName, or delete the Table first"
+            )));
+        }
+    }
+    Ok(Report::default())
+}
+
+async fn has_records(client: &Client, name: &str) -> Result<bool, undb_sdk::Error> {
+    let table = client.table(name).await?;
+    let mut scan = table.scan(ScanOptions::all())?;
+    Ok(scan.next().await?.is_some())
+}
+
+/// Who has lost a cluster has no Backup objects, and perhaps no way to the place but this.
+async fn find(place: &Place, id: &str) -> Outcome<Done> {
+    match undb_backup::find_whole(place, id).await {
+        Err(Error::NotFound(_)) => {}
+        found => return Ok(found?.1),
+    }
+    let all = undb_backup::list(place).await?;
+    let whole = all.iter().rev().filter(|backup| matches!(backup.state, State::Whole(..)));
+    let newest: Vec<&str> = whole.take(OFFERED_MAX).map(|backup| backup.id.as_str()).collect();
+    let offer = match newest.is_empty() {
+        true => "it has none; those of a BackupSchedule lie in the folder NAMESPACE/NAME of its place".into(),
+        false => format!("its newest are {}", newest.join(", ")),
+    };
+    Err(Failure::new(Exit::NotFound, format!("{} has no backup {id}: {offer}", place.name())))
+}
+
+async fn fill(client: &Client, order: &Order, target: &Target, pace: &Pace) -> Outcome<Report> {
+    let (place, begun_ms) = (Place::open(&order.place)?, Clock::real().now_ms());
+    let done = find(&place, &order.id).await?;
+    let wanted = Restore {
+        tables: order.tables.clone(),
+        name: target.name.clone(),
+        shards: target.shards,
+        store_cluster: target.store_cluster.clone(),
+        replication: target.replication,
+        labels: vec![(RESTORED_BY.into(), target.mark.clone())],
+        resumes: true,
+        ..Restore::default()
+    };
+    let restored = undb_backup::restore(client, &place, &order.id, &wanted, pace).await?;
+    let is_all = order.tables.is_empty();
+    let chosen = done.tables.iter().filter(|table| is_all || order.tables.contains(&table.name));
+    Ok(Report {
+        tables: restored.len() as u64,
+        records: restored.iter().map(|table| table.tally.written + table.tally.found).sum(),
+        bytes: chosen.map(|table| table.size.bytes).sum(),
+        begun_ms,
+        ended_ms: Clock::real().now_ms(),
+        ..if is_all { lacking(&done) } else { Report::default() }
+    })
+}
