@@ -110,13 +110,19 @@ impl Verifier {
         if ticket.expires_at_ms <= self.now_ms {
             return Err(Refused::Expired);
         }
+        if self.is_withdrawn(pass) { Err(Refused::Withdrawn) } else { Ok(()) }
+    }
+
+    /// Whatever the time: for what began under the ticket, and may outlive it.
+    pub fn is_withdrawn(&self, pass: &Pass) -> bool {
+        let ticket = pass.ticket();
         let floor = |tenant: &str, subject: &str| {
             self.known.floors.get(tenant).and_then(|floors| floors.get(subject)).copied().unwrap_or(0)
         };
         let floor = floor("", "").max(floor(&ticket.tenant, "")).max(floor(&ticket.tenant, &ticket.subject));
         // Metadata that was restored may have forgotten a withdrawal.
         let is_of_before = ticket.incarnation < self.version().unwrap_or_default().incarnation;
-        if is_of_before || ticket.revision < floor { Err(Refused::Withdrawn) } else { Ok(()) }
+        is_of_before || ticket.revision < floor || self.key(pass.key_id).is_err()
     }
 
     fn key(&self, key_id: u64) -> Result<&v1::PublicKey, Refused> {

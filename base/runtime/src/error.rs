@@ -28,7 +28,7 @@ pub enum RuntimeError {
     #[error("`{address}` is not an address: {reason}; write HOST:PORT, for example 127.0.0.1:7380")]
     Address { address: String, reason: String },
     /// A token file that holds no token.
-    #[error("token file {} {problem}; put a line of 8 to 512 visible characters into it, for example the output of `head -c 32 /dev/urandom | base64`", path.display())]
+    #[error("token file {} {problem}; put a line of 8 to 8192 visible characters into it, for example the output of `head -c 32 /dev/urandom | base64`", path.display())]
     Token { path: PathBuf, problem: &'static str },
     /// A certificate, a key or a CA that cannot be used.
     #[error("TLS: {} {problem}", file.display())]

@@ -48,6 +48,6 @@ pub use running::{Role, Running};
 pub use shutdown::Shutdown;
 pub use tasks::{TaskFailure, Tasks};
 pub use tls::{Tls, TlsFiles, TlsOptions, TlsPem};
-pub use token::{Bearer, TokenCheck, Tokens, read_token_file};
+pub use token::{Bearer, TokenCheck, Tokens, read_token_file, sent as bearer_of};
 pub use unlogged::Unlogged;
 pub use waiters::Waiters;

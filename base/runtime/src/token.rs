@@ -21,7 +21,8 @@ use tonic::{Request, Status};
 
 const KEY: &str = "authorization";
 const TOKEN_CHARS_MIN: usize = 8;
-const TOKEN_CHARS_MAX: usize = 512;
+/// That of a ServiceAccount has more than a thousand.
+const TOKEN_CHARS_MAX: usize = 8192;
 
 /// Reads the token that a client shows: the first line of a file that is not empty.
 pub fn read_token_file(path: impl AsRef<Path>) -> Result<String, RuntimeError> {
@@ -197,7 +198,7 @@ impl TokenCheck {
 }
 
 /// The token of a call.
-pub(crate) fn sent(metadata: &MetadataMap) -> Option<&str> {
+pub fn sent(metadata: &MetadataMap) -> Option<&str> {
     metadata.get(KEY)?.to_str().ok()?.strip_prefix("Bearer ")
 }
 

@@ -381,8 +381,8 @@ async fn a_subscriber_gets_a_snapshot_then_what_changes() {
     eventually("the table", || resolve(running.address, "t")).await;
     healthy(&client).await;
     let tables = vec![
-        v1::KnownTable { table: "t".into(), known: None },
-        v1::KnownTable { table: "nope".into(), known: None },
+        v1::KnownTable { table: "t".into(), ..Default::default() },
+        v1::KnownTable { table: "nope".into(), ..Default::default() },
     ];
     let request = v1::SubscribeRequest { tables, ..Default::default() };
     let (requests, outgoing) = tokio::sync::mpsc::channel(4);

@@ -363,13 +363,19 @@ impl Store {
         reporter: &Arc<Mutex<Reporter>>,
     ) -> Result<v1::HeartbeatResponse, String> {
         loop {
-            let (request, changes) = self.gather(control, reporter.clone()).await?;
+            let (mut request, changes) = self.gather(control, reporter.clone()).await?;
             // IMPORTANT: after they are gathered. A store that ends lets go of its replicas, and they would look lost.
             if self.lifecycle.closing.is_cancelled() {
                 return Err("the store ends".into());
             }
             let is_whole = changes.is_none();
-            match control.heartbeat(request, changes).await {
+            let refusals = if control.is_worker { Vec::new() } else { self.guard.take_refusals() };
+            request.refusals = refusals.clone();
+            let answered = control.heartbeat(request, changes).await;
+            if !answered.as_ref().is_ok_and(|answer| answer.error.is_none()) {
+                self.guard.put_back(refusals);
+            }
+            match answered {
                 Ok(answer) if is_whole || answer.error.is_none() => {
                     reporter.lock().answered(&answer);
                     return Ok(answer);
@@ -416,6 +422,7 @@ impl Store {
             replicas_left_out: left_out.replicas,
             left_out_id_max: left_out.id_max,
             to_worker: control.is_worker,
+            trust_version: self.guard.verifier().version(),
             ..Default::default()
         };
         Ok((request, changes))
@@ -438,6 +445,9 @@ impl Store {
         }
         if let Some(error) = answer.error {
             return self.heartbeat_refused(error);
+        }
+        if let Some(trust) = &answer.trust {
+            self.guard.learn(trust);
         }
         self.learn_level(&answer).await;
         // An owner that lost its lease meanwhile is no authority, and no problem of ours either.

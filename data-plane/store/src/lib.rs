@@ -64,6 +64,7 @@ mod replica;
 mod report;
 mod reporter;
 mod retention;
+mod rights;
 mod rotation;
 mod set_aside;
 mod stale;

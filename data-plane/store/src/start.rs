@@ -313,6 +313,7 @@ fn assemble(
     let disk = Arc::new(crate::disk::DiskGate::default());
     Ok(Store {
         meters: Arc::new(Meters::new(&label)),
+        guard: Arc::new(crate::rights::recall(&*directory.fs, &directory.path)),
         names: Names { cluster_id, store_id, uuid, address, label },
         intake: Intake {
             budget: Budget::new(config.request_memory_bytes),
@@ -352,9 +353,10 @@ fn serve(store: &Arc<Store>, listener: TcpListener, tls: Option<Tls>, checks: Ch
     let inventory = InventoryServer::new(crate::stock::InventoryService { store: store.clone() });
     let bulk = BulkServer::new(bulk::BulkService { store: store.clone() })
         .max_decoding_message_size(bulk::PART_BYTES_MAX);
-    let routes = Routes::new(InterceptedService::new(kv, checks.client.clone()))
-        .add_service(InterceptedService::new(ExportServer::new(store.clone()), checks.client.clone()))
-        .add_service(InterceptedService::new(bulk, checks.client))
+    let entrance = undb_guard::Entrance::new(checks.client, store.guard.clone());
+    let routes = Routes::new(InterceptedService::new(kv, entrance.clone()))
+        .add_service(InterceptedService::new(ExportServer::new(store.clone()), entrance.clone()))
+        .add_service(InterceptedService::new(bulk, entrance))
         .add_service(InterceptedService::new(admin, checks.internal.clone()))
         .add_service(InterceptedService::new(inventory, checks.internal.clone()))
         .add_service(InterceptedService::new(quotas, checks.internal.clone()))
@@ -376,6 +378,7 @@ fn look_after(store: &Arc<Store>, control: Arc<Control>, identity: Identity, end
         ("weigh", store.clone().weigh().boxed()),
         ("shares", store.clone().keep_shares().boxed()),
         ("addresses", store.clone().keep_addresses().boxed()),
+        ("trust", store.clone().keep_trust().boxed()),
         ("loads", store.clone().keep_loads().boxed()),
         ("collect", store.clone().collect().boxed()),
         ("compare", store.clone().compare().boxed()),

@@ -37,6 +37,8 @@ pub struct Store {
     pub host: Host,
     /// Of other stores.
     pub addresses: Arc<Addresses>,
+    /// Judges the tickets of users.
+    pub guard: Arc<undb_guard::Guard>,
     /// Of cluster control.
     pub workers: crate::workers::Workers,
     pub clock: Clock,

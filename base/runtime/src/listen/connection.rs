@@ -84,12 +84,12 @@ impl Peer {
     }
 
     /// It has shown a wrong token.
-    pub(crate) fn has_guessed(&self) {
+    pub fn has_guessed(&self) {
         self.held.guesses.fetch_add(1, Ordering::Relaxed);
     }
 
     /// It has shown so many that its tokens are not looked at any more, and its connection ends.
-    pub(crate) fn is_guessing(&self) -> bool {
+    pub fn is_guessing(&self) -> bool {
         self.held.guesses.load(Ordering::Relaxed) >= GUESSES_MAX
     }
 }

@@ -18,6 +18,7 @@ mod held;
 mod last_good;
 mod leaders;
 mod publish;
+mod rights;
 mod service;
 mod stay;
 mod subscriber;
@@ -62,6 +63,7 @@ struct Inner {
     publisher: Publisher,
     encoded: encoded::Encoded,
     door: Arc<Door>,
+    guard: Arc<undb_guard::Guard>,
     tasks: undb_runtime::Tasks,
 }
 
@@ -74,11 +76,13 @@ pub(crate) async fn open(config: Config, shell: &Shell, meta: MetaClient) -> Res
     let publisher = Publisher::new(loaded);
     let door = Door::new(Host::Router(config.group.clone()));
     door.follow(&publisher.now().groups);
+    let guard = rights::open(config.last_good_file.as_deref(), &meta, &shell.tasks).await;
     let routing = Routing(Arc::new(Inner {
         leaders: Leaders::default(),
         publisher,
         encoded: Default::default(),
         door,
+        guard,
         meta,
         config,
         tasks: shell.tasks.clone(),
@@ -104,5 +108,6 @@ pub(crate) fn add_to(routes: Routes, routing: &Routing, shell: &Shell) -> Routes
     let service = RouterServer::new(routing.clone())
         .max_decoding_message_size(QUESTION_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    routes.add_service(InterceptedService::new(Splicing(service), shell.check.clone()))
+    let entrance = undb_guard::Entrance::new(shell.check.clone(), routing.0.guard.clone());
+    routes.add_service(InterceptedService::new(Splicing(service), entrance))
 }

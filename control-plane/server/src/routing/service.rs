@@ -3,11 +3,13 @@
 use super::Routing;
 use super::encoded::IN_RESOLVE;
 use super::stay::{Stay, charge_route, last_update};
+use super::rights::Shown;
 use super::subscriber::Subscriber;
 use futures::stream;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
+use undb_guard::Caller;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
 use undb_runtime::listen::Peer;
@@ -37,6 +39,10 @@ impl v1::router_server::Router for Routing {
             Ok(pass) => pass,
             Err(refused) => return Ok(Response::new(*refused)),
         };
+        let caller = Caller::of(request.extensions())?;
+        if let Some(answer) = self.instead_of_route(&caller, request.get_ref()) {
+            return Ok(Response::new(answer));
+        }
         let request = request.into_inner();
         metrics::counter!("undb_router_resolves_total").increment(1);
         self.0.publisher.hold(&request.table);
@@ -78,6 +84,7 @@ impl v1::router_server::Router for Routing {
                 return Ok(respond(stream::empty(), stream::iter([Ok(last)])));
             }
         };
+        let caller = Caller::of(request.extensions())?;
         let places = request.extensions().get::<Peer>();
         let places = places.and_then(|peer| peer.keep(|| Semaphore::new(SUBSCRIPTIONS_MAX)));
         let place = places.map(Semaphore::try_acquire_owned).transpose().map_err(|_| {
@@ -85,7 +92,8 @@ impl v1::router_server::Router for Routing {
             Status::resource_exhausted(message)
         })?;
         let (updates, receiver) = mpsc::channel(self.0.config.queue_len_max);
-        let subscriber = Subscriber::new(self.clone(), updates).ok_or_else(|| {
+        let shown = Shown::new(self, caller.clone());
+        let subscriber = Subscriber::new(self.clone(), updates, shown).ok_or_else(|| {
             Status::resource_exhausted("this routing process has as many subscribers as it takes")
         })?;
         self.0.tasks.spawn("router-subscriber", async move {

@@ -8,6 +8,7 @@ use super::build::delta;
 use super::encoded::IN_UPDATE;
 use super::publish::{Published, key};
 use super::stay::Stay;
+use super::rights::Shown;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -49,6 +50,7 @@ pub(super) struct Subscriber {
     /// The routes when its tables were last looked at; none: it has named others since.
     looked_at: Option<Published>,
     counted: Counted,
+    shown: Shown,
     stay: Stay,
 }
 
@@ -89,7 +91,7 @@ impl Drop for Counted {
 
 impl Subscriber {
     /// `None`: there are too many.
-    pub fn new(routing: Routing, updates: Updates) -> Option<Self> {
+    pub fn new(routing: Routing, updates: Updates, shown: Shown) -> Option<Self> {
         let count = SUBSCRIBERS.fetch_add(1, Ordering::Relaxed) + 1;
         let counted = Counted::default();
         metrics::gauge!("undb_router_subscribers").set(count as f64);
@@ -100,6 +102,7 @@ impl Subscriber {
             tables: BTreeMap::new(),
             looked_at: None,
             counted,
+            shown,
         })
     }
 
@@ -154,7 +157,8 @@ impl Subscriber {
     /// The tables that it wants from now on.
     async fn take(&mut self, request: v1::SubscribeRequest) -> bool {
         let refused = self.await_turn(&request).await.or(self.routing.wrong_cluster(&request.cluster_id));
-        if let Some(error) = refused.or_else(|| self.counted.refuse(&request.tables)) {
+        let refused = refused.or_else(|| self.counted.refuse(&request.tables));
+        if let Some(error) = refused.or_else(|| self.shown.take(&request.tables).err()) {
             let _gone = self.send(String::new(), Update::Error(error)).await;
             return false;
         }
@@ -184,7 +188,8 @@ impl Subscriber {
     }
 
     async fn send_due(&mut self, mut now: Published) -> bool {
-        let names = self.names_due(&now);
+        let mut names = self.names_due(&now);
+        names.retain(|name| self.shown.opens(name));
         self.looked_at = Some(now.clone());
         for name in names {
             if !now.routes.contains_key(&key(&name)) {
@@ -227,8 +232,9 @@ impl Subscriber {
     }
 
     async fn send_digests(&self) -> bool {
-        self.tables.keys().for_each(|table| self.routing.0.publisher.hold(table));
-        let digests = self.tables.iter().filter_map(|(table, has)| match has {
+        let tables = self.tables.iter().filter(|(table, _)| self.shown.opens(table));
+        tables.clone().for_each(|(table, _)| self.routing.0.publisher.hold(table));
+        let digests = tables.filter_map(|(table, has)| match has {
             Has::Sent(route, _) => {
                 Some(v1::TableDigest { table: table.clone(), version: route.version, digest: route.digest })
             }

@@ -33,6 +33,8 @@ use staged::Name;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
+use undb_access::Verb;
+use undb_guard::Caller;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
 use undb_raft::{GroupStatus, Member};
@@ -56,17 +58,19 @@ pub struct BulkService {
 #[tonic::async_trait]
 impl v1::bulk_server::Bulk for BulkService {
     async fn stage(&self, request: Request<v1::StageRequest>) -> Result<Response<v1::Outcome>, Status> {
-        Ok(Response::new(v1::Outcome { error: self.store.stage(request.into_inner()).await.err() }))
+        let caller = Caller::of(request.extensions())?;
+        Ok(Response::new(v1::Outcome { error: self.store.stage(request.into_inner(), &caller).await.err() }))
     }
 
     async fn commit(&self, request: Request<v1::CommitLoadRequest>) -> Result<Response<v1::Outcome>, Status> {
-        Ok(Response::new(v1::Outcome { error: self.store.commit_load(request.into_inner()).await.err() }))
+        let caller = Caller::of(request.extensions())?;
+        Ok(Response::new(v1::Outcome { error: self.store.commit_load(request.into_inner(), &caller).await.err() }))
     }
 }
 
 impl Store {
-    async fn stage(self: &Arc<Self>, request: v1::StageRequest) -> Outcome {
-        let replica = self.to_load(&request.header.unwrap_or_default())?;
+    async fn stage(self: &Arc<Self>, request: v1::StageRequest, caller: &Caller) -> Outcome {
+        let replica = self.to_load(&request.header.unwrap_or_default(), caller)?;
         let bytes = request.part.len() as u64;
         let held = self
             .intake
@@ -94,9 +98,9 @@ impl Store {
         .await
     }
 
-    async fn commit_load(self: &Arc<Self>, request: v1::CommitLoadRequest) -> Outcome {
+    async fn commit_load(self: &Arc<Self>, request: v1::CommitLoadRequest, caller: &Caller) -> Outcome {
         let header = request.header.unwrap_or_default();
-        let replica = self.to_load(&header)?;
+        let replica = self.to_load(&header, caller)?;
         let (open, name) = (replica.serving()?, Name { shard: header.shard_id, load_id: request.load_id });
         let _no_new_member =
             open.joining.try_lock().map_err(|_| busy("the shard's members are changing", 200))?;
@@ -105,7 +109,7 @@ impl Store {
         let status = open.group.status();
         let applied = status.applied.map(|id| id.index).filter(|index| Some(*index) == status.last_index);
         let index = applied.ok_or_else(|| busy("the shard is being written", 200))? + 1;
-        self.to_load(&header)?;
+        self.to_load(&header, caller)?;
         if open.machine.shard().stats().keys > 0 {
             return Err(wire_error(ErrorCode::AlreadyExists, format!("shard {} has records", name.shard)));
         }
@@ -132,7 +136,7 @@ impl Store {
     }
 
     /// The replica that a call means, if the call fits it.
-    fn to_load(&self, header: &v1::Header) -> Outcome<Arc<Replica>> {
+    fn to_load(&self, header: &v1::Header, caller: &Caller) -> Outcome<Arc<Replica>> {
         check_store(header, &self.names.cluster_id, self.names.store_id)?;
         if !self.home.level.allows(Feature::Motion) {
             let message = "a bulk load needs level 2, and this store has not heard that the cluster has it; see `undb status`";
@@ -142,6 +146,9 @@ impl Store {
             wire_error(ErrorCode::ShardNotFound, format!("shard {} is not on this store", header.shard_id))
         })?;
         let (table_id, shape) = (replica.descriptor.lock().table_id, replica.shape());
+        self.allow_table(caller, table_id)?;
+        // A load is the whole content of its shard.
+        self.allow_range(caller, Verb::Write, &shape.range)?;
         if shape.is_frozen || !epoch_matches(header, table_id, shape.version) {
             return Err(self.epoch_error(table_id, &shape.range));
         }

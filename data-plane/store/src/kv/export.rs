@@ -33,8 +33,10 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::server::NamedService;
+use undb_access::Verb;
 use undb_engine::shard::{ShardError, View};
 use undb_engine::tree::Row;
+use undb_guard::Caller;
 use undb_proto::v1::export_response::Step;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
@@ -93,10 +95,15 @@ impl Service<http::Request<Body>> for ExportServer {
         if request.uri().path() != READ {
             return ready(Ok(Status::unimplemented("Export has one method: Read").into_http()));
         }
+        let caller = match Caller::of(request.extensions()) {
+            Ok(caller) => caller,
+            Err(status) => return ready(Ok(status.into_http())),
+        };
         let (messages, outgoing) = mpsc::unbounded_channel();
         let call = Call {
             store: self.store.clone(),
             peer: request.extensions().get::<Peer>().cloned(),
+            caller,
             messages,
             untaken: Arc::new(Semaphore::new(UNTAKEN_MAX as usize)),
         };
@@ -108,6 +115,7 @@ impl Service<http::Request<Body>> for ExportServer {
 struct Call {
     store: Arc<Store>,
     peer: Option<Peer>,
+    caller: Caller,
     /// Bounded by `untaken`, but for the first and the last, which are small.
     messages: mpsc::UnboundedSender<(v1::ExportResponse, Held)>,
     untaken: Arc<Semaphore>,
@@ -129,7 +137,7 @@ impl Call {
         let late = |_| wire_error(ErrorCode::Unavailable, "the export did not begin in time");
         let request = timeout(BEGINS_WITHIN, read_request(body)).await.map_err(late)??;
         let range = KeyRange::from(request.range.unwrap_or_default());
-        let replica = self.store.to_export(&request.header.unwrap_or_default(), &range)?;
+        let replica = self.store.to_export(&request.header.unwrap_or_default(), &self.caller, &range)?;
         let open = replica.serving()?;
         let _place =
             places.try_acquire().map_err(|_| busy("the store has too many exports under way", 1000))?;
@@ -159,6 +167,7 @@ impl Call {
         let mut records = 0;
         loop {
             let turn = self.await_taken(1).await?;
+            store.allow_still(&self.caller)?;
             if since.elapsed() > VIEW_AGE_MAX {
                 let message = "a shard must be read within an hour; raise the rate, or split the shard";
                 return Err(wire_error(ErrorCode::TooLarge, message));
@@ -218,7 +227,7 @@ impl Call {
 
 impl Store {
     /// The replica that a call means, if the call fits it.
-    fn to_export(&self, header: &v1::Header, range: &KeyRange) -> Outcome<Arc<Replica>> {
+    fn to_export(&self, header: &v1::Header, caller: &Caller, range: &KeyRange) -> Outcome<Arc<Replica>> {
         check_store(header, &self.names.cluster_id, self.names.store_id)?;
         if range.is_empty() {
             return Err(wire_error(
@@ -230,6 +239,8 @@ impl Store {
             wire_error(ErrorCode::ShardNotFound, format!("shard {} is not on this store", header.shard_id))
         })?;
         let (table_id, shape) = (replica.descriptor.lock().table_id, replica.shape());
+        self.allow_table(caller, table_id)?;
+        self.allow_range(caller, Verb::Read, range)?;
         if !epoch_matches(header, table_id, shape.version) || !shape.serves_all(range) {
             return Err(self.epoch_error(table_id, &shape.range));
         }

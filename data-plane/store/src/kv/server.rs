@@ -15,6 +15,7 @@ use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::server::NamedService;
 use undb_engine::tree::TREE_KEY_BYTES_MAX;
+use undb_guard::Caller;
 use undb_proto::v1::{KvRequest, KvRequests, Mutation, kv_server};
 use undb_runtime::listen::Peer;
 use undb_runtime::rpc::framing;
@@ -50,8 +51,12 @@ impl Service<http::Request<Body>> for KvServer {
             return ready(Ok(Status::unimplemented("Kv has one method: Session").into_http()));
         }
         let peer = request.extensions().get::<Peer>().cloned();
+        let caller = match Caller::of(request.extensions()) {
+            Ok(caller) => caller,
+            Err(status) => return ready(Ok(status.into_http())),
+        };
         let messages = framing::messages(request.into_body(), REQUESTS_BYTES_MAX);
-        let answers = session::begin(&self.store, peer, messages.map(|message| decode(message?)).boxed());
+        let answers = session::begin(&self.store, peer, caller, messages.map(|message| decode(message?)).boxed());
         ready(Ok(answers.map_or_else(Status::into_http, framing::response)))
     }
 }
@@ -140,6 +145,7 @@ mod tests {
             consistency: 1,
             no_value: true,
             staleness_ms: 9,
+            is_probe: false,
         });
         let write = Op::Write(WriteRequest { mutations: vec![Mutation::default(); 5] });
         let requests = vec![request(get), KvRequest::default(), request(write)];

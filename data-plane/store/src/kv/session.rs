@@ -12,6 +12,7 @@ use crate::budget::{Budget, Permit};
 use crate::check::{check_op, check_store, epoch_matches, touched};
 use crate::meters::Kind;
 use crate::replica::{Open, Replica};
+use crate::rights::Shown;
 use crate::store::Store;
 use crate::writer::busy;
 use futures::stream::{self, BoxStream};
@@ -22,6 +23,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tonic::Status;
+use undb_guard::Caller;
 use undb_proto::v1::kv_request::Op;
 use undb_proto::v1::{ErrorCode, KvRequest, KvRequests, KvResponses};
 use undb_proto::{v1, wire_error};
@@ -44,6 +46,7 @@ type Messages<T> = BoxStream<'static, Result<T, Status>>;
 pub(super) fn begin(
     store: &Arc<Store>,
     peer: Option<Peer>,
+    caller: Caller,
     requests: Messages<KvRequests>,
 ) -> Result<Messages<(KvResponses, Untaken)>, Status> {
     let new = || Connection::new(&store.intake.budget, store.config.request_memory_bytes);
@@ -57,6 +60,7 @@ pub(super) fn begin(
     let (queue, outgoing) = queue(slots);
     let (slots, answers) = (Arc::new(Semaphore::new(slots)), connection.answers.clone());
     let flow = Arc::new(Flow::default());
+    let shown = Shown::new(store.guard.clone(), caller, peer.clone());
     if let Some(peer) = peer {
         let (stalls, closing) = (stalls(Arc::downgrade(&flow)), store.lifecycle.closing.clone());
         store.lifecycle.tasks.spawn("kv stalled", async move {
@@ -67,7 +71,7 @@ pub(super) fn begin(
         });
     }
     let session = Session { store: store.clone(), queue, slots, answers, flow: Arc::downgrade(&flow) };
-    store.lifecycle.tasks.spawn("kv session", session.run(requests));
+    store.lifecycle.tasks.spawn("kv session", session.run(requests, shown));
     let taking = Taking { outgoing, flow, store: Arc::downgrade(store), _place: place };
     Ok(packed(taking).boxed())
 }
@@ -136,7 +140,7 @@ struct Session {
 }
 
 impl Session {
-    async fn run(self, mut inbound: Messages<KvRequests>) {
+    async fn run(self, mut inbound: Messages<KvRequests>, mut shown: Shown) {
         loop {
             let message = tokio::select! {
                 message = inbound.try_next() => message,
@@ -144,7 +148,7 @@ impl Session {
                 () = self.store.lifecycle.closing.cancelled() => return,
             };
             match message {
-                Ok(Some(requests)) => self.take(requests).await,
+                Ok(Some(requests)) => self.take(requests, &mut shown).await,
                 // The client ended it.
                 Ok(None) => return,
                 // Its connection broke, or it sent what nobody takes: then it learns why.
@@ -158,7 +162,7 @@ impl Session {
         }
     }
 
-    async fn take(&self, requests: KvRequests) {
+    async fn take(&self, requests: KvRequests, shown: &mut Shown) {
         let mut begun = Begun::default();
         for request in requests.requests {
             let slot = match self.slots.clone().try_acquire_owned() {
@@ -215,27 +219,35 @@ impl Session {
                 meters: self.store.meters.clone(),
                 tally: None,
             };
+            // Also of a request that finds no room: its ticket is not sent again.
+            let caller = match shown.caller(request.header.as_ref()) {
+                Ok(caller) => caller,
+                Err(error) => {
+                    reply.send(Err(error));
+                    continue;
+                }
+            };
             if over {
                 let retry_ms = 50 + u32::try_from(cost / RETRY_BYTES_PER_MS).unwrap_or(1000).min(1000);
                 reply.send(Err(busy("the store's memory for requests is in use", retry_ms)));
                 continue;
             }
-            self.dispatch(request, reply, &mut begun);
+            self.dispatch(request, &caller, reply, &mut begun);
         }
         begun.go(&self.store);
     }
 
-    fn dispatch(&self, request: KvRequest, mut reply: Reply, begun: &mut Begun) {
+    fn dispatch(&self, request: KvRequest, caller: &Caller, mut reply: Reply, begun: &mut Begun) {
         let header = request.header.unwrap_or_default();
-        let Some(op) = request.op else {
+        let Some(mut op) = request.op else {
             return reply
                 .send(Err(wire_error(ErrorCode::NotSupported, "this store does not know the operation")));
         };
-        let replica = match self.replica(&header, &op) {
+        let replica = match self.replica(&header, caller, &op) {
             Ok(replica) => replica,
             Err(error) => return reply.send(Err(error)),
         };
-        let open = match replica.serving() {
+        let open = match self.store.allow_op(caller, &mut op).and_then(|()| replica.serving()) {
             Ok(open) => open,
             Err(error) => return reply.send(Err(error)),
         };
@@ -268,7 +280,7 @@ impl Session {
     }
 
     /// The replica that a request means, if the request fits it.
-    fn replica(&self, header: &v1::Header, op: &Op) -> Result<Arc<Replica>, v1::Error> {
+    fn replica(&self, header: &v1::Header, caller: &Caller, op: &Op) -> Result<Arc<Replica>, v1::Error> {
         check_store(header, &self.store.names.cluster_id, self.store.names.store_id)?;
         check_op(op)?;
         // IMPORTANT: read first. Who probes a route takes a refusal without a time to ask again for a denial.
@@ -279,6 +291,7 @@ impl Session {
             v1::Error { retry_after_ms, ..wire_error(ErrorCode::ShardNotFound, message) }
         })?;
         let (table_id, shape) = (replica.descriptor.lock().table_id, replica.shape());
+        self.store.allow_table(caller, table_id)?;
         let is_right = epoch_matches(header, table_id, shape.version);
         // Not NOT_LEADER, after which clients wait as for a failover.
         if is_right && replica.elects_first_leader() {

@@ -1,0 +1,167 @@
+//! What users may do here (docs/access.md). Whoever has a token of the cluster passes none of this.
+//!
+//! A request brings its ticket in the header once; later ones of that session and table bring none. So a request costs
+//! a look into a small map, one atomic load, and a comparison of each key with the prefixes.
+
+use crate::store::Store;
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::Arc;
+use undb_access::{Pass, Refused, Verb};
+use undb_guard::{Caller, Guard};
+use undb_proto::v1::kv_request::Op;
+use undb_proto::v1::{self, ErrorCode};
+use undb_proto::wire_error;
+use undb_runtime::listen::Peer;
+use undb_types::KeyRange;
+use undb_vfs::Fs;
+
+const FILE: &str = "trust";
+/// Of one session. With more it forgets all, and its client shows them again.
+const TABLES_MAX: usize = 1024;
+const OUTSIDE: &str = "a key is outside its prefixes";
+
+/// With the trust record of the last run, if there is one. Blocks.
+pub fn recall(fs: &dyn Fs, dir: &Path) -> Guard {
+    let guard = Guard::new("store");
+    match undb_vfs::read_file(fs, &dir.join(FILE)) {
+        Ok(file) => guard.recall(&file),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+        Err(error) => tracing::warn!(%error, "trust record not read; users wait for cluster control"),
+    }
+    guard
+}
+
+impl Store {
+    /// Writes the trust record down whenever it has changed, until the end.
+    pub(crate) async fn keep_trust(self: Arc<Self>) {
+        let (fs, path) = (self.home.fs.clone(), self.home.dir.join(FILE));
+        let keep = self.guard.keep(move |file| undb_vfs::write_file_atomic(&*fs, &path, file));
+        self.lifecycle.closing.run_until_cancelled(keep).await;
+    }
+
+    /// Refuses a user whose ticket is not for the table that a replica is of. Before anything is said of that table.
+    pub(crate) fn allow_table(&self, caller: &Caller, table_id: u64) -> Result<(), v1::Error> {
+        match &caller.pass {
+            Some(pass) if !pass.is_for(table_id) => Err(other_table(&self.guard, pass, caller.from, table_id)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses a user who may not do that with every key of the range.
+    pub(crate) fn allow_range(&self, caller: &Caller, verb: Verb, range: &KeyRange) -> Result<(), v1::Error> {
+        match &caller.pass {
+            Some(pass) if !pass.allows_range(verb, range) => Err(self.deny(pass, caller.from, verb)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses a user whose request could show or touch a key that is not its own. A probe loses its keys.
+    pub(crate) fn allow_op(&self, caller: &Caller, op: &mut Op) -> Result<(), v1::Error> {
+        let Some(pass) = &caller.pass else { return Ok(()) };
+        let (verb, is_allowed) = match op {
+            Op::Get(get) if get.is_probe => {
+                get.keys.clear();
+                return Ok(());
+            }
+            Op::Get(get) => (Verb::Read, get.keys.iter().all(|key| pass.allows(Verb::Read, key))),
+            Op::Scan(scan) => {
+                let range = KeyRange::from(scan.range.clone().unwrap_or_default());
+                return self.allow_range(caller, Verb::Read, &range);
+            }
+            Op::Write(write) => (Verb::Write, write.mutations.iter().all(|one| may_mutate(pass, one))),
+        };
+        if is_allowed { Ok(()) } else { Err(self.deny(pass, caller.from, verb)) }
+    }
+
+    /// For what runs long. An end of the ticket's time does not end it: a backup of a shard may take longer.
+    pub(crate) fn allow_still(&self, caller: &Caller) -> Result<(), v1::Error> {
+        let Some(pass) = &caller.pass else { return Ok(()) };
+        if self.guard.verifier().is_withdrawn(pass) { Err(Refused::Withdrawn.into()) } else { Ok(()) }
+    }
+
+    fn deny(&self, pass: &Pass, from: Option<IpAddr>, verb: Verb) -> v1::Error {
+        let ticket = pass.ticket();
+        let (verb, why) = match verb {
+            Verb::Read => ("read", OUTSIDE),
+            Verb::Write if ticket.write_prefixes.is_empty() => ("write", "it may only read"),
+            Verb::Write => ("write", OUTSIDE),
+        };
+        self.guard.deny(pass, from, &format!("{verb} table {}", ticket.table), why)
+    }
+}
+
+fn other_table(guard: &Guard, pass: &Pass, from: Option<IpAddr>, table_id: u64) -> v1::Error {
+    guard.deny(pass, from, &format!("open the table with id {table_id}"), "its ticket is for another")
+}
+
+fn may_mutate(pass: &Pass, mutation: &v1::Mutation) -> bool {
+    match &mutation.op {
+        Some(v1::mutation::Op::DeleteRange(delete)) => {
+            pass.allows_range(Verb::Write, &KeyRange { start: mutation.key.clone(), end: delete.end.clone() })
+        }
+        // Also a mere condition: it costs an entry of the log.
+        _ => pass.allows(Verb::Write, &mutation.key),
+    }
+}
+
+/// The tickets that one session has shown.
+pub struct Shown {
+    guard: Arc<Guard>,
+    /// Who began it.
+    first: Caller,
+    peer: Option<Peer>,
+    /// By table, with the guard's generation at the last check.
+    passes: HashMap<u64, (Arc<Pass>, u64)>,
+}
+
+impl Shown {
+    /// The ticket that opened the session counts as shown.
+    pub fn new(guard: Arc<Guard>, first: Caller, peer: Option<Peer>) -> Self {
+        let passes = first.pass.iter().map(|pass| (pass.ticket().table_id, (pass.clone(), 0))).collect();
+        Self { guard, first, peer, passes }
+    }
+
+    /// Who sends the request with this header.
+    pub fn caller(&mut self, header: Option<&v1::Header>) -> Result<Caller, v1::Error> {
+        let from = self.first.from;
+        if self.first.pass.is_none() {
+            return Ok(Caller { pass: None, from });
+        }
+        let (table_id, generation) = (header.map_or(0, |header| header.table_id), self.guard.generation());
+        if let Some(header) = header.filter(|header| !header.ticket.is_empty()) {
+            // Who shows another ticket does not mean the old one any more.
+            self.passes.remove(&table_id);
+            let pass = self.verify(&header.ticket)?;
+            if !pass.is_for(table_id) {
+                return Err(other_table(&self.guard, &pass, from, table_id));
+            }
+            if self.passes.len() >= TABLES_MAX {
+                self.passes.clear();
+            }
+            self.passes.insert(table_id, (pass, generation));
+        }
+        let Some((pass, checked)) = self.passes.get_mut(&table_id) else {
+            let error = wire_error(ErrorCode::Unauthenticated, "show a ticket for this table");
+            return Err(v1::Error { log_in_again: true, ..error });
+        };
+        if *checked != generation {
+            self.guard.check(pass)?;
+            *checked = generation;
+        }
+        Ok(Caller { pass: Some(pass.clone()), from })
+    }
+
+    fn verify(&self, ticket: &[u8]) -> Result<Arc<Pass>, Refused> {
+        // One message may bring thousands, and each would cost a signature.
+        if self.peer.as_ref().is_some_and(Peer::is_guessing) {
+            return Err(Refused::Forged);
+        }
+        self.guard.verify(ticket, self.first.from).inspect_err(|refused| {
+            if let Some(peer) = self.peer.as_ref().filter(|_| !refused.is_stale()) {
+                peer.has_guessed();
+            }
+        })
+    }
+}
