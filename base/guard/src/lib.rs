@@ -130,6 +130,7 @@ impl Guard {
     }
 
     fn count(&self, reason: &'static str) {
-        metrics::counter!("undb_tickets_refused_total", "place" => self.place, "reason" => reason).increment(1);
+        metrics::counter!("undb_tickets_refused_total", "place" => self.place, "reason" => reason)
+            .increment(1);
     }
 }

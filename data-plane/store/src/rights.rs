@@ -44,7 +44,9 @@ impl Store {
     /// Refuses a user whose ticket is not for the table that a replica is of. Before anything is said of that table.
     pub(crate) fn allow_table(&self, caller: &Caller, table_id: u64) -> Result<(), v1::Error> {
         match &caller.pass {
-            Some(pass) if !pass.is_for(table_id) => Err(other_table(&self.guard, pass, caller.from, table_id)),
+            Some(pass) if !pass.is_for(table_id) => {
+                Err(other_table(&self.guard, pass, caller.from, table_id))
+            }
             _ => Ok(()),
         }
     }

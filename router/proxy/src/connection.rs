@@ -461,7 +461,12 @@ impl<S: Stream> Connection<S> {
             drop(unwritten);
             let (protocol, replies) = answers.unwrap_or_else(|found| {
                 self.is_alone = false;
-                let (protocol, reply) = (self.session.protocol, self.session.found(found));
+                // In this order: HELLO is answered in the protocol that it has chosen.
+                let (mut reply, protocol) = (self.session.found(found), self.session.protocol);
+                // A pool's connection may say nothing more for long, and must not wait among the strangers.
+                if !self.is_let_in() {
+                    (reply, self.is_ending) = (Reply::error("ERR max number of clients reached"), true);
+                }
                 // A login that the tenant has no room for is answered so, and nothing stays of it.
                 let is_login = self.seat.tenant() != self.session.tenant();
                 let refused = if is_login { self.follow_tenant().err() } else { None };

@@ -30,6 +30,16 @@ impl Failure {
         Cow::Borrowed("BUSY the key was changed by others at every attempt, try again"),
         ErrorCode::ServerBusy,
     );
+    /// A user's ticket does not open a key for that.
+    pub const NO_PERMISSION: Failure = Failure(
+        Cow::Borrowed("NOPERM this user has no permissions to access one of the keys used as arguments"),
+        ErrorCode::PermissionDenied,
+    );
+    /// A user's token is none, or no more.
+    pub const LOGGED_OUT: Failure = Failure(
+        Cow::Borrowed("NOAUTH the token is wrong, revoked or expired; authenticate with another"),
+        ErrorCode::Unauthenticated,
+    );
     /// RENAME of nothing.
     pub const NO_SUCH_KEY: Failure = Failure(Cow::Borrowed("ERR no such key"), INVALID);
     /// It concerns more than the keys that it names.

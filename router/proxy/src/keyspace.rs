@@ -62,6 +62,11 @@ pub trait Keyspace: Send + Sync + 'static {
         None
     }
 
+    /// The table below its hash tags; none: it has none.
+    fn untagged(&self) -> Option<Arc<dyn Keyspace>> {
+        None
+    }
+
     /// A number for the shard of each key, as they lie now.
     fn shards(&self, keys: &[Key]) -> Vec<usize>;
 

@@ -64,6 +64,10 @@ impl Keyspace for Tagged {
         Some(Arc::new(Tagged(self.0.reading(consistency)?)))
     }
 
+    fn untagged(&self) -> Option<Arc<dyn Keyspace>> {
+        Some(self.0.clone())
+    }
+
     fn shards(&self, keys: &[Key]) -> Vec<usize> {
         self.0.shards(&keys.iter().cloned().map(placed).collect::<Vec<_>>())
     }

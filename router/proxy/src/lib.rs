@@ -14,7 +14,8 @@
 //! ```
 //! **Invariants.** Answers of a connection are in the order of its commands; writes wait for the reads before them,
 //! reads for the writes, and writes of one shard for one another. A hash's meta record and its fields change
-//! together. What a client can make the proxy hold or compute is bounded, before the token much more so.
+//! together. What a client can make the proxy hold or compute is bounded, before the token much more so. A user's
+//! commands reach a table only through `users`.
 //!
 //! **Where to start**: `command/table.rs`, then `command/model.rs`. A new command is a line in the one, a
 //! function beside its likes, and a line in `command/help.rs`, from which docs/redis.md is made.
@@ -43,6 +44,7 @@ mod tables;
 #[cfg(test)]
 mod tests;
 mod turns;
+mod users;
 mod writes;
 
 pub use config::Config;
@@ -102,6 +104,7 @@ pub async fn start(config: Config, readiness: Readiness, shutdown: Shutdown) -> 
     let door = Door::new(Host::Proxy(config.group.clone()));
     options.door = Some(door.clone());
     let client = connect(options, &shutdown).await?;
+    let deputy = client.deputy();
     let tables = tables::Tables::new(&config.tables);
     let room = room::Room::new(undb_runtime::memory_bytes());
     let shared = Arc::new(
@@ -109,6 +112,7 @@ pub async fn start(config: Config, readiness: Readiness, shutdown: Shutdown) -> 
     );
 
     let tasks = Tasks::new(shutdown.clone());
+    shared.users.get_or_init(|| users::Users::start(deputy, &tasks));
     let router = http::router(shared.clone(), admin::router(readiness.clone()));
     let resp = Listener::new(resp, tls.clone(), Speaks::Resp);
     let http = Listener::new(http, tls, Speaks::Http);

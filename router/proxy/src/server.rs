@@ -9,9 +9,11 @@ use crate::room::Room;
 use crate::session::Session;
 use crate::tables::Tables;
 use crate::turns::Turns;
+use crate::users::{Users, Who};
 use futures::future::BoxFuture;
-use std::sync::Arc;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use undb_runtime::listen::{self, Listener};
 use undb_runtime::{Clock, Shutdown, Tasks, TokenCheck};
 use undb_sdk::groups::{DEFAULT_GROUP, Door, Host};
@@ -23,6 +25,8 @@ pub type Opener = Box<dyn Fn(String) -> BoxFuture<'static, Result<Arc<dyn Keyspa
 pub struct Shared {
     /// What clients must know.
     pub token: TokenCheck,
+    /// Who may come in without it; unset: nobody.
+    pub users: OnceLock<Arc<Users>>,
     /// What is served.
     pub tables: Tables,
     /// Wrong tokens.
@@ -54,6 +58,7 @@ impl Shared {
         let clock = Clock::real();
         Self {
             token,
+            users: OnceLock::new(),
             tables,
             logins: Arc::default(),
             cursors: Arc::default(),
@@ -80,9 +85,23 @@ impl Shared {
         self.connections.load(Ordering::Relaxed)
     }
 
-    /// A table.
-    pub async fn open(&self, name: &str) -> Result<Arc<dyn Keyspace>, Failure> {
+    /// A table, as far as it is this client's.
+    pub async fn open_for(&self, who: &Who, name: &str) -> Result<Arc<dyn Keyspace>, Failure> {
+        Ok(who.confine(name, self.open_whole(who, name).await?))
+    }
+
+    /// A table on which the client has some right; no command gets it before [`Who::confine`].
+    pub async fn open_whole(&self, who: &Who, name: &str) -> Result<Arc<dyn Keyspace>, Failure> {
+        // First: whether there is such a table is no business of others.
+        who.may_open(name).await?;
         (self.open)(name.to_owned()).await
+    }
+
+    /// For the audit log.
+    pub fn note_wrong_token(&self, from: Option<IpAddr>) {
+        if let Some(users) = self.users.get() {
+            users.note_stranger(from, "wrong token");
+        }
     }
 }
 
@@ -122,7 +141,8 @@ impl Drop for Counted {
 async fn talk(stream: listen::Connection, shared: Arc<Shared>, shutdown: Shutdown) {
     let id = shared.next_id.fetch_add(1, Ordering::Relaxed);
     let peer = Some(stream.peer().clone());
-    let session = Session::new(shared.clone(), id);
+    let mut session = Session::new(shared.clone(), id);
+    session.who.from = Some(stream.peer().address.ip());
     if let Err(error) = Connection::new(stream, peer, session, shared).run(shutdown).await {
         tracing::debug!(%error, "connection ended");
     }

@@ -3,6 +3,8 @@
 //! Reads that follow one another run side by side, and so do writes of different shards (see `writes`). Answers go out
 //! in the order of the commands. What concerns a whole table, and what changes the connection itself, runs alone.
 
+mod login;
+
 use crate::Failure;
 use crate::command::{Command, Context, Queued, Run, RunTable, command, commands, exec, watch};
 use crate::cursors::Cursors;
@@ -11,6 +13,7 @@ use crate::multi::Multi;
 use crate::resp::{Args, Limits, Protocol, Reply};
 use crate::server::Shared;
 use crate::staged::Watched;
+use crate::users::{User, Who};
 use crate::writes::{Write, write_all};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -31,11 +34,6 @@ const STALENESS: Duration = Duration::from_secs(1);
 const VERSION: &str = "7.0.15"; // the redis-server whose texts and behaviour we follow
 
 const NAME_BYTES_MAX: usize = 1024;
-
-/// Wrong passwords of one connection before it is closed.
-const REFUSED_MAX: u32 = 10;
-/// How long the first wrong password is thought about; each later one twice as long.
-const REFUSED_WAIT: Duration = Duration::from_millis(50);
 
 /// Answers that a connection without the token gets at once. A load balancer asks for no more; a flood would take the
 /// time of others.
@@ -66,6 +64,8 @@ pub enum Found {
     Table(Result<(String, Arc<dyn Keyspace>), Failure>),
     /// Of WATCH.
     Watched(Result<Watched, Failure>),
+    /// Of AUTH or HELLO with the secret of a user: its words, and whose that is.
+    User(Args, Result<Arc<User>, Failure>),
     /// Of RESET.
     Reset,
 }
@@ -77,11 +77,14 @@ pub struct Session {
     /// How answers are written.
     pub protocol: Protocol,
     authenticated: bool,
+    /// Counts only once it is authenticated.
+    pub who: Who,
     /// Wrong passwords.
     refused: u32,
     /// Commands that came before the token.
     strange: u32,
     name: Bytes,
+    /// All of it: what is the user's is seen at each command.
     table: Option<(String, Arc<dyn Keyspace>)>,
     multi: Option<Multi>,
     /// After READONLY.
@@ -102,6 +105,7 @@ impl Session {
             id,
             protocol: Protocol::default(),
             authenticated,
+            who: Who::default(),
             refused: 0,
             strange: 0,
             name: Bytes::new(),
@@ -116,6 +120,11 @@ impl Session {
     /// True once nothing more has to be proven.
     pub fn is_authenticated(&self) -> bool {
         self.authenticated
+    }
+
+    /// None: it is no user.
+    pub fn tenant(&self) -> Option<&str> {
+        self.who.tenant()
     }
 
     /// What it keeps for as long as the client likes.
@@ -213,11 +222,12 @@ impl Session {
         run: impl FnOnce(Context) -> BoxFuture<'static, Result<T, Failure>> + Send + 'static,
     ) -> BoxFuture<'static, Result<T, Failure>> {
         let (shared, cursors) = (self.shared.clone(), self.cursors.clone());
-        let table = self.table.as_ref().map(|(_, keys)| keys.clone());
+        let (table, who) =
+            (self.table.as_ref().map(|(name, keys)| self.who.confine(name, keys.clone())), self.who.clone());
         Box::pin(async move {
             let keys = match table {
                 Some(table) => table,
-                None => shared.open(shared.tables.first()).await?,
+                None => shared.open_for(&who, shared.tables.first()).await?,
             };
             let started = shared.clock.now_ms();
             let answer = run(Context { cursors, ..Context::new(&shared, keys) }).await;
@@ -250,6 +260,7 @@ impl Session {
     pub fn found(&mut self, found: Found) -> Reply {
         match found {
             Found::Answer(reply) => return reply,
+            Found::User(args, user) => return self.looked_up(args, user),
             Found::Table(Ok(table)) => self.table = Some(table),
             Found::Watched(Ok(watched)) => {
                 if let Err(failure) = self.keep_watched(watched) {
@@ -258,7 +269,8 @@ impl Session {
             }
             Found::Reset => {
                 let kept = Session::new(self.shared.clone(), self.id);
-                *self = Session { refused: self.refused, strange: self.strange, ..kept };
+                let who = Who { user: None, from: self.who.from };
+                *self = Session { who, refused: self.refused, strange: self.strange, ..kept };
                 return Reply::Simple("RESET");
             }
             Found::Table(Err(failure)) | Found::Watched(Err(failure)) => return Reply::Error(failure.0),
@@ -310,8 +322,8 @@ impl Session {
                 Reply::OK
             }
             "select" => return self.select(&args[1]),
-            "auth" => return self.login(|session| session.auth(&args[1..])),
-            "hello" => return self.login(|session| session.hello(&args[1..])),
+            "auth" | "hello" => return self.login(args),
+            "acl" => self.acl(&args[1..]),
             "reset" => return Step::Alone(Box::pin(std::future::ready(Found::Reset))),
             "multi" | "exec" | "discard" | "watch" | "unwatch" => return self.transaction(name, args),
             "flushall" => return self.flush_all(),
@@ -383,119 +395,24 @@ impl Session {
             Ok(name) => name,
             Err(failure) => return Step::Answer(Reply::Error(failure.0)),
         };
-        let shared = self.shared.clone();
-        Step::Alone(Box::pin(async move { Found::Table(shared.open(&name).await.map(|keys| (name, keys))) }))
+        let (shared, who) = (self.shared.clone(), self.who.clone());
+        Step::Alone(Box::pin(async move {
+            Found::Table(shared.open_whole(&who, &name).await.map(|keys| (name, keys)))
+        }))
     }
 
     /// FLUSHALL: every table that has a number here.
     fn flush_all(&self) -> Step {
-        let shared = self.shared.clone();
+        let (shared, who) = (self.shared.clone(), self.who.clone());
         Step::Alone(Box::pin(async move {
             for name in shared.tables.numbered() {
-                let cleared = async { shared.open(name).await?.clear().await };
+                let cleared = async { shared.open_for(&who, name).await?.clear().await };
                 if let Err(failure) = cleared.await {
                     return Found::Answer(Reply::Error(failure.0));
                 }
             }
             Found::Answer(Reply::OK)
         }))
-    }
-
-    /// Runs what may hold a password. A wrong one is counted, and answered late.
-    fn login(&mut self, run: impl FnOnce(&mut Self) -> Reply) -> Step {
-        let before = self.refused;
-        let reply = run(self);
-        if self.refused == before {
-            return Step::Answer(reply);
-        }
-        self.shared.logins.refused("redis");
-        if self.refused >= REFUSED_MAX {
-            return Step::Close(reply);
-        }
-        let wait = REFUSED_WAIT * (1 << before);
-        Step::Alone(Box::pin(async move {
-            tokio::time::sleep(wait).await;
-            Found::Answer(reply)
-        }))
-    }
-
-    fn auth(&mut self, words: &[Bytes]) -> Reply {
-        let (user, password) = match words {
-            [password] => (None, password),
-            [user, password] => (Some(user), password),
-            _ => return Reply::error("ERR syntax error"),
-        };
-        if !self.shared.token.is_on() && user.is_none() {
-            return Reply::error(
-                "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?",
-            );
-        }
-        self.authenticate(user, password).unwrap_or(Reply::OK)
-    }
-
-    /// `None`: the password is right.
-    fn authenticate(&mut self, user: Option<&Bytes>, password: &Bytes) -> Option<Reply> {
-        let right = user.is_none_or(|user| &user[..] == b"default")
-            && std::str::from_utf8(password).is_ok_and(|password| self.shared.token.matches(password));
-        if right {
-            self.authenticated = true;
-            return None;
-        }
-        self.refused += 1;
-        Some(Reply::error("WRONGPASS invalid username-password pair or user is disabled."))
-    }
-
-    fn hello(&mut self, words: &[Bytes]) -> Reply {
-        let mut protocol = self.protocol;
-        let mut rest = words;
-        if let [version, after @ ..] = words {
-            protocol = match &version[..] {
-                b"2" => Protocol::Resp2,
-                b"3" => Protocol::Resp3,
-                other if other.iter().all(u8::is_ascii_digit) => {
-                    return Reply::error("NOPROTO unsupported protocol version");
-                }
-                _ => return Reply::error("ERR Protocol version is not an integer or out of range"),
-            };
-            rest = after;
-        }
-        while !rest.is_empty() {
-            match rest {
-                [word, user, password, after @ ..] if word.eq_ignore_ascii_case(b"AUTH") => {
-                    if let Some(refused) = self.authenticate(Some(user), password) {
-                        return refused;
-                    }
-                    rest = after;
-                }
-                [word, name, after @ ..] if word.eq_ignore_ascii_case(b"SETNAME") => {
-                    if let Some(refused) = self.rename(name) {
-                        return refused;
-                    }
-                    rest = after;
-                }
-                [word, ..] => {
-                    let word = String::from_utf8_lossy(word);
-                    return Reply::error(format!("ERR Syntax error in HELLO option '{word}'"));
-                }
-                [] => break,
-            }
-        }
-        if !self.authenticated {
-            return Reply::error(
-                "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time",
-            );
-        }
-        self.protocol = protocol;
-        let pairs = [
-            ("server", Reply::text("redis")),
-            ("version", Reply::text(VERSION)),
-            ("proto", Reply::Int(if protocol == Protocol::Resp3 { 3 } else { 2 })),
-            ("id", Reply::Int(self.id as i64)),
-            ("mode", Reply::text("standalone")),
-            ("role", Reply::text("master")),
-            ("modules", Reply::Array(Vec::new())),
-        ];
-        Reply::Map(pairs.into_iter().map(|(key, value)| (Reply::text(key), value)).collect())
     }
 
     /// `None`: that is its name now.

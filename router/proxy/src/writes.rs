@@ -124,7 +124,11 @@ async fn in_order(cx: &Context, writes: &[&Write]) -> Vec<Reply> {
         match done {
             // A shard that has just been split, too much, somebody came between, or one of them cannot be written:
             // nothing has happened, and fewer may do.
-            Ok(None) | Err(Failure(_, ErrorCode::InvalidArgument | ErrorCode::TooLarge)) => {
+            Ok(None)
+            | Err(Failure(
+                _,
+                ErrorCode::InvalidArgument | ErrorCode::TooLarge | ErrorCode::PermissionDenied,
+            )) => {
                 at_once = next.len() / 2;
                 continue;
             }

@@ -13,6 +13,7 @@ use undb_proto::v1::bulk_client::BulkClient;
 use undb_proto::v1::{self, ErrorCode};
 use undb_runtime::rpc::{self, AuthChannel};
 
+use crate::login::showing;
 use crate::route::ShardRoute;
 use crate::{Error, Result, Scan, ScanOptions, Table};
 
@@ -125,9 +126,20 @@ impl Loader {
         };
         let (mut client, deadline) = (client.clone(), Instant::now() + STAGE_WITHIN);
         loop {
-            let answer = tokio::time::timeout_at(deadline, client.stage(request.clone())).await;
-            let answer = answer.map_err(|_| again(header.store_id, "no answer in time"))?;
-            match answer.map_err(|status| of_status(header.store_id, &status))?.into_inner().error {
+            let issued = self.table.core.ticket(self.table.name()).await?;
+            let sent = client.stage(showing(issued.as_deref(), request.clone()));
+            let answer = tokio::time::timeout_at(deadline, sent).await;
+            let answer = match answer.map_err(|_| again(header.store_id, "no answer in time"))? {
+                Ok(answer) => answer.into_inner(),
+                Err(status) => {
+                    return Err(self
+                        .table
+                        .core
+                        .after_refusal(issued, of_status(header.store_id, &status))
+                        .await);
+                }
+            };
+            match answer.error {
                 None => return Ok(()),
                 Some(error) if error.code() == ErrorCode::ServerBusy => tokio::time::sleep(PAUSE).await,
                 Some(error) => return Err(refused(&error)),
@@ -156,8 +168,14 @@ impl Loader {
                 parts: self.parts,
                 ttl_ms,
             };
+            let issued = self.table.core.ticket(self.table.name()).await?;
+            let request = showing(issued.as_deref(), request);
             let error = match tokio::time::timeout_at(deadline, client.clone().commit(request)).await {
                 Ok(Ok(answer)) => answer.into_inner().error,
+                // It was not let in.
+                Ok(Err(status)) if status.code() == tonic::Code::Unauthenticated => {
+                    return Err(self.table.core.after_refusal(issued, Error::from_status(&status)).await);
+                }
                 Ok(Err(status)) => return Err(Error::Ambiguous { reason: status.message().into() }),
                 Err(_) => return Err(Error::Ambiguous { reason: format!("no answer within {patience:?}") }),
             };

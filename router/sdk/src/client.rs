@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use undb_runtime::{Clock, Credentials, rpc};
 
 use crate::admin::Admin;
+use crate::login::{Access, Deputy, Issued, Login};
 use crate::retry::Budget;
 use crate::route::{Cache, Discovery, LiveRoute, Resolved, RouteTable, discover, resolve, subscribe};
 use crate::session::Session;
@@ -26,7 +27,11 @@ pub struct Client {
 #[derive(Debug)]
 pub(crate) struct Core {
     pub options: Options,
+    /// For routers and stores. Those of a user have no token: each call shows a ticket.
     pub credentials: Credentials,
+    pub access: Arc<Access>,
+    /// None: it is no user.
+    pub login: Option<Arc<Login>>,
     pub time: Arc<ClusterTime>,
     pub cache: Cache,
     pub discovery: ArcSwap<Discovery>,
@@ -36,15 +41,13 @@ pub(crate) struct Core {
     sessions: Mutex<HashMap<u64, Arc<Session>>>,
     tables: Mutex<HashMap<String, Arc<LiveRoute>>>,
     routers: Mutex<HashMap<String, rpc::AuthChannel>>,
-    subscription: Mutex<Option<AbortHandle>>,
+    tasks: Mutex<Vec<AbortHandle>>,
     rediscovering: tokio::sync::Mutex<Option<Instant>>,
 }
 
 impl Drop for Core {
     fn drop(&mut self) {
-        if let Some(task) = self.subscription.lock().take() {
-            task.abort();
-        }
+        self.tasks.lock().iter().for_each(AbortHandle::abort);
     }
 }
 
@@ -74,9 +77,17 @@ impl Client {
         for groups in [cache.groups(), response.groups.clone()] {
             crate::route::take_groups(&options, &cache, groups);
         }
+        let access = Arc::new(Access::new(options.endpoints.clone(), credentials.clone(), cache.clone()));
+        let log_in = |user| Login::new(access.clone(), Default::default(), user);
+        let login = options.user(&response)?.map(log_in);
         let core = Arc::new(Core {
             options,
-            credentials,
+            credentials: match login {
+                Some(_) => Credentials::new(Default::default(), credentials.tls),
+                None => credentials,
+            },
+            access,
+            login,
             time: Arc::new(ClusterTime::new(Clock::real())),
             cache,
             discovery: ArcSwap::from_pointee(Discovery::from(&response)),
@@ -85,13 +96,18 @@ impl Client {
             sessions: Mutex::default(),
             tables: Mutex::default(),
             routers: Mutex::default(),
-            subscription: Mutex::default(),
+            tasks: Mutex::default(),
             rediscovering: tokio::sync::Mutex::default(),
         });
         core.turn_to_own_group();
         // Detached: the core aborts it when the last client is dropped.
         let task = tokio::spawn(subscribe(Arc::downgrade(&core)));
-        *core.subscription.lock() = Some(task.abort_handle());
+        core.tasks.lock().push(task.abort_handle());
+        if let Some(login) = core.login.clone() {
+            // Detached: likewise.
+            let task = tokio::spawn(login.keep_fresh(core.tables_changed.clone()));
+            core.tasks.lock().push(task.abort_handle());
+        }
         Ok(Client { core })
     }
 
@@ -112,11 +128,39 @@ impl Client {
 
     /// The calls that change what exists.
     pub fn admin(&self) -> Admin {
-        Admin::of(&self.core.options, self.core.credentials.clone())
+        Admin::of(&self.core.options, self.core.access.secret.clone())
+    }
+
+    /// For proxies, which log their clients in.
+    #[doc(hidden)]
+    pub fn deputy(&self) -> Deputy {
+        Deputy(self.core.clone())
     }
 }
 
 impl Core {
+    /// The ticket for a table; none: it is no user.
+    pub async fn ticket(&self, table: &str) -> Result<Option<Arc<Issued>>> {
+        match &self.login {
+            Some(login) => login.ticket(table).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// What to make of the error of a call that came in with a ticket. If that was refused, the next call has a new one, and
+    /// the error says to try again; or access says why there is none.
+    pub async fn after_refusal(&self, shown: Option<Arc<Issued>>, error: Error) -> Error {
+        let (Some(login), Some(shown)) = (&self.login, shown) else { return error };
+        if error.code() != crate::ErrorCode::Unauthenticated {
+            return error;
+        }
+        let table = shown.says.table.clone();
+        match login.renew(&table, Some(shown)).await {
+            Ok(_) => Error::Unavailable { code: crate::ErrorCode::Unavailable, message: error.to_string() },
+            Err(error) => error,
+        }
+    }
+
     async fn open(&self, name: &str) -> Result<Arc<LiveRoute>> {
         let deadline = Instant::now() + self.options.timeouts.connect;
         let mut round = 0;
@@ -220,7 +264,7 @@ impl Core {
         if last.is_some_and(|at| at.elapsed() < std::time::Duration::from_secs(1)) {
             return Ok(());
         }
-        let found = discover(&self.options, &self.credentials, deadline).await;
+        let found = discover(&self.options, &self.access.secret, deadline).await;
         *last = Some(Instant::now());
         let response = found?;
         let next = Discovery::from(&response);

@@ -140,6 +140,7 @@ impl Error {
         let message =
             if error.message.is_empty() { code.as_str_name().to_lowercase() } else { error.message.clone() };
         match code.kind() {
+            _ if error.log_in_again => Error::Unavailable { code: ErrorCode::Unavailable, message },
             _ if code == ErrorCode::QuotaExceeded => Error::QuotaExceeded {
                 retry_after: Duration::from_millis(error.retry_after_ms.into()),
                 message,

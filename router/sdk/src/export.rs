@@ -13,6 +13,7 @@ use undb_runtime::rpc;
 use undb_types::{KeyRange, Partitioning, decode_key};
 
 use crate::invoke::{Anchor, Unanswered};
+use crate::login::showing;
 use crate::route::ShardRoute;
 use crate::{BulkRecord, Consistency, Error, Result, Scan, ScanOptions, Table};
 
@@ -81,7 +82,11 @@ impl Table {
             rpc::auth_channel(routes.address(store).unwrap_or_default(), self.core.credentials.clone());
         let client = ExportClient::new(channel.map_err(|error| broke(store, &error.to_string()))?);
         let mut client = client.max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
-        let mut steps = answer(store, client.read(request)).await?.into_inner();
+        let issued = self.core.ticket(self.name()).await?;
+        let mut steps = match answer(store, client.read(showing(issued.as_deref(), request))).await {
+            Ok(steps) => steps.into_inner(),
+            Err(error) => return Err(self.core.after_refusal(issued, error).await),
+        };
         let Step::Begun(begun) = next_step(store, &mut steps).await? else {
             return Err(broke(store, "it has not said its moment"));
         };

@@ -25,6 +25,8 @@
 //!
 //! An id from a clock that is far ahead is refused in the same way. With the refusal comes the time, so the next id is right.
 
+mod user;
+
 use bytes::Bytes;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -33,6 +35,7 @@ use tokio::time::Instant;
 use undb_proto::v1::{self, kv_request, kv_response};
 
 use crate::client::Core;
+use crate::login::Issued;
 use crate::request_id::Ticket;
 use crate::retry::{
     SOON_FOR, SOON_PAUSE_MAX, Step, Trouble, attempt_timeout, backoff, leaderless_pause_max, next_step,
@@ -164,6 +167,13 @@ impl Call<'_> {
             // Read anew for each attempt: the last refusal may have told us of a split or of new members.
             let routes = self.route.current();
             let shard = anchor.locate(&routes).clone();
+            let mut issued = None;
+            if let Some(login) = &self.core.login {
+                issued = self.next_ticket(login, routes.table_id, &mut progress).await?;
+                if issued.is_none() {
+                    continue;
+                }
+            }
             let Some(mut op) = build(&shard) else {
                 // Under a new id a write that may have been applied would happen twice.
                 return Err(if progress.doubt { self.late(&progress).into() } else { Unanswered::Regroup });
@@ -181,26 +191,32 @@ impl Call<'_> {
             let question = if is_leader || is_stale { None } else { question(anchor, &op) };
             let only_asks = question.is_some();
             let op = question.unwrap_or(op);
-            let trouble = match self.attempt(&routes, &shard, store, op, progress.timeouts).await {
-                Ok(result) => {
-                    // Only a leader answers, also to linearizable reads. So the next call asks this store first.
-                    if !is_leader && !is_stale {
-                        self.route.prove_leader(shard.id, store);
+            let trouble =
+                match self.attempt(&routes, &shard, store, op, issued.as_ref(), progress.timeouts).await {
+                    Ok(result) => {
+                        // Only a leader answers, also to linearizable reads. So the next call asks this store first.
+                        if !is_leader && !is_stale {
+                            self.route.prove_leader(shard.id, store);
+                        }
+                        if only_asks {
+                            continue;
+                        }
+                        self.core.budget.lock().success();
+                        return Ok((result, shard));
                     }
-                    if only_asks {
-                        continue;
-                    }
-                    self.core.budget.lock().success();
-                    return Ok((result, shard));
-                }
-                Err(trouble) => trouble,
-            };
+                    Err(trouble) => trouble,
+                };
             metrics::counter!("undb_sdk_retries_total", "reason" => trouble.label()).increment(1);
             // TOO_OLD leaves doubt itself, but only earlier attempts decide whether a new id is safe.
             progress.doubt_before = progress.doubt;
             progress.doubt |= trouble.leaves_doubt() && !self.repeatable && !only_asks;
             progress.timeouts += u32::from(matches!(trouble, Trouble::TimedOut));
             progress.last = Some(trouble.clone());
+            if let Some((login, shown)) = self.core.login.as_ref().zip(issued)
+                && Box::pin(self.mend_ticket(login, shown, &trouble, &mut progress)).await?
+            {
+                continue;
+            }
             self.react(&trouble, &shard, store, began, &mut progress).await?;
         }
     }
@@ -293,6 +309,7 @@ impl Call<'_> {
         shard: &ShardRoute,
         store: u64,
         op: kv_request::Op,
+        issued: Option<&Arc<Issued>>,
         timeouts: u32,
     ) -> Result<kv_response::Result, Trouble> {
         let Some(address) = routes.address(store) else {
@@ -309,11 +326,12 @@ impl Call<'_> {
         // The deadline is set when it goes.
         let header = v1::Header {
             tenant: self.core.options.tenant.clone(),
+            ticket: issued.map(|issued| issued.signed.clone()).unwrap_or_default(),
             request_id: self.ticket.filter(|_| matches!(op, kv_request::Op::Write(_))).map(|t| t.id),
             ..discovery.header(routes.table_id, shard.id, shard.epoch.into(), store)
         };
         let request = v1::KvRequest { id: 0, header: Some(header), op: Some(op) };
-        let result = session.call(request, turn.is_some(), timeout).await;
+        let result = session.call(request, issued, turn.is_some(), timeout).await;
         // A refusal is an answer too: it shows that the store is alive.
         match &result {
             // The caller had no more time: that says nothing about the store.

@@ -68,6 +68,8 @@ mod export;
 #[doc(hidden)] // For routers, access and proxies.
 pub mod groups;
 mod invoke;
+#[doc(hidden)] // For proxies.
+pub mod login;
 mod many;
 mod op;
 mod options;

@@ -11,7 +11,8 @@ use crate::{Error, Result};
 pub struct Options {
     /// Access addresses, `HOST:PORT`; any one that answers is enough.
     pub endpoints: Vec<String>,
-    /// Sent as `authorization: Bearer TOKEN` with every call; none on an open cluster.
+    /// A token of the cluster, sent as `authorization: Bearer TOKEN` with every call; or that of a user or a ServiceAccount,
+    /// with which the client logs in by itself. None on an open cluster, and for a user whose certificate says who it is.
     pub token: Option<String>,
     /// A file with the token, instead of `token`; read again when it changes.
     pub token_file: Option<PathBuf>,
@@ -22,7 +23,7 @@ pub struct Options {
     pub tenant: String,
     /// How long to wait for what.
     pub timeouts: Timeouts,
-    /// Directory for the last good routes, so that a client can start while the control plane is away.
+    /// Directory for the last good routes and a user's tickets, so that a client can start while the control plane is away.
     /// None: memory only. One process at a time.
     pub cache_dir: Option<PathBuf>,
     /// Where this client runs, as stores name their zones: reads that allow staleness go to a replica there. Empty: to any.
@@ -69,6 +70,19 @@ impl Options {
         };
         let tls = self.tls.clone().map(Tls::open).transpose().map_err(refuse)?;
         Ok(Credentials::new(bearer, tls))
+    }
+
+    /// Whose tickets the client has, if it is a user; `found` is what access has said of it, now or before a restart.
+    pub(crate) fn user(&self, found: &undb_proto::v1::DiscoverResponse) -> Result<Option<String>> {
+        let token = match &self.token_file {
+            Some(file) => undb_runtime::read_token_file(file).map_err(|e| Error::invalid(e.to_string()))?,
+            None => self.token.clone().unwrap_or_default(),
+        };
+        // By the token first: one of a user must go to no store, whatever a route cache says.
+        let said =
+            undb_access::read_unverified(&found.ticket).map(|ticket| ticket.subject).unwrap_or_default();
+        let is_user = undb_access::is_user_secret(&token) || (token.is_empty() && !said.is_empty());
+        Ok(is_user.then(|| undb_access::user_of_token(&token).map_or(said, str::to_owned)))
     }
 
     /// With these timeouts.

@@ -16,7 +16,7 @@ use std::time::Duration;
 use undb_proto::v1::{self, ErrorCode, Rule, kv_client::KvClient, kv_response};
 use undb_runtime::{Credentials, rpc};
 
-use crate::table::{ValueWanted, get_op};
+use crate::table::probe_op;
 
 const PERCENT_MAX: usize = 30;
 /// One merge, or one move of a single copy, may be half of a small table.
@@ -190,7 +190,7 @@ async fn ask(claim: &Claim, cluster_id: &str, credentials: &Credentials) -> Said
             deadline_ms: ANSWER_WITHIN.as_millis() as u32,
             ..Default::default()
         };
-        let op = get_op(vec![claim.key.clone()], ValueWanted::No);
+        let op = probe_op(claim.key.clone());
         let request = v1::KvRequest { id: 1, header: Some(header), op: Some(op) };
         asked.push(tokio::time::timeout(ANSWER_WITHIN, read(address, credentials, request)));
     }

@@ -12,8 +12,10 @@
 //! that is small would wait until they are sent, and they would run out of time together.
 
 use arc_swap::ArcSwapOption;
-use futures::Stream;
+use bytes::Bytes;
+use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -22,6 +24,7 @@ use tokio::time::Instant;
 use undb_proto::v1::{self, kv_client::KvClient, kv_response};
 use undb_runtime::{Credentials, Waiters, backoff, rpc};
 
+use crate::login::{Issued, credentials};
 use crate::retry::{Breaker, Trouble};
 use crate::time::ClusterTime;
 
@@ -74,12 +77,28 @@ impl Slot {
 struct Pause {
     failures: u32,
     until: Option<Instant>,
+    /// It is only for calls with this ticket, which the store has refused.
+    of_ticket: Option<Shown>,
 }
+
+/// A ticket that has gone over a connection.
+#[derive(Clone, PartialEq)]
+struct Shown(Bytes);
+
+impl std::fmt::Debug for Shown {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Shown")
+    }
+}
+
+/// By table: what the store has of this connection, and need not be sent again. Leaf lock.
+type Tickets = Mutex<HashMap<u64, Shown>>;
 
 #[derive(Debug)]
 struct Connection {
     queue: mpsc::Sender<v1::KvRequest>,
     waiting: Arc<Waiters<Answer>>,
+    tickets: Arc<Tickets>,
     // Keeps the channel, and so the stream, alive.
     _client: KvClient<rpc::AuthChannel>,
 }
@@ -134,12 +153,13 @@ impl Session {
     pub async fn call(
         self: &Arc<Self>,
         mut request: v1::KvRequest,
+        issued: Option<&Arc<Issued>>,
         is_large: bool,
         timeout: Duration,
     ) -> Result<kv_response::Result, Trouble> {
         let deadline = Instant::now() + timeout;
         let slot = if is_large { &self.large } else { &self.small };
-        let connection = self.connection(slot, deadline).await?;
+        let connection = self.connection(slot, issued, deadline).await?;
         if let Some(header) = &mut request.header {
             // What is left by now: a store should not work for a caller who has given up. 0 would mean its default, 10 s.
             let left = deadline.saturating_duration_since(Instant::now()).as_millis();
@@ -159,7 +179,13 @@ impl Session {
             Err(_) => return Err(lost(false, "too many requests wait for this store")),
         }
         match tokio::time::timeout_at(deadline, answer).await {
-            Ok(Ok(Ok(kv_response::Result::Error(error)))) => Err(Trouble::Wire(error)),
+            Ok(Ok(Ok(kv_response::Result::Error(error)))) => {
+                if let Some(issued) = issued.filter(|_| error.log_in_again) {
+                    // The store has not taken it, or has forgotten it.
+                    connection.tickets.lock().remove(&issued.says.table_id);
+                }
+                Err(Trouble::Wire(error))
+            }
             Ok(Ok(Ok(result))) => Ok(result),
             Ok(Ok(Err(reason))) => Err(lost(true, &reason)),
             Ok(Err(_)) => Err(lost(true, "stream ended")),
@@ -170,64 +196,77 @@ impl Session {
     async fn connection(
         self: &Arc<Self>,
         slot: &Arc<Slot>,
+        issued: Option<&Arc<Issued>>,
         deadline: Instant,
     ) -> Result<Arc<Connection>, Trouble> {
         if let Some(live) = slot.live() {
             return Ok(live);
         }
         let lost = |reason: String| Trouble::Lost { sent: false, reason };
-        let (session, slot) = (self.clone(), slot.clone());
+        let (session, slot, issued) = (self.clone(), slot.clone(), issued.cloned());
         // Detached: a caller in a hurry must not end the attempt for all others, or nobody might ever connect.
-        let connecting = tokio::spawn(async move { session.connected(&slot).await });
+        let connecting = tokio::spawn(async move { session.connected(&slot, issued.as_deref()).await });
         match tokio::time::timeout_at(deadline, connecting).await {
-            Ok(Ok(connected)) => connected.map_err(lost),
+            Ok(Ok(connected)) => connected,
             Ok(Err(_)) => Err(lost("connecting broke off".into())),
             Err(_) => Err(lost(format!("{} does not answer", self.address))),
         }
     }
 
     /// One call connects for all.
-    async fn connected(&self, slot: &Slot) -> Result<Arc<Connection>, String> {
+    async fn connected(&self, slot: &Slot, issued: Option<&Issued>) -> Result<Arc<Connection>, Trouble> {
         let mut pause = slot.connecting.lock().await;
         // Another call may have connected while this one waited for the lock.
         if let Some(live) = slot.live() {
             return Ok(live);
         }
+        let shown = issued.map(|issued| Shown(issued.signed.clone()));
         if pause.until.is_some_and(|until| Instant::now() < until) {
-            return Err(format!("{} was not reachable a moment ago", self.address));
+            if pause.of_ticket.is_none() {
+                return Err(unsent(format!("{} was not reachable a moment ago", self.address)));
+            }
+            if pause.of_ticket == shown {
+                return Err(ticket_refused("the store has refused this ticket a moment ago"));
+            }
         }
-        match self.connect().await {
+        match self.connect(issued).await {
             Ok(connection) => {
                 *pause = Pause::default();
                 let connection = Arc::new(connection);
                 slot.live.store(Some(connection.clone()));
                 Ok(connection)
             }
-            Err(reason) => {
+            Err(trouble) => {
+                pause.of_ticket = shown.filter(|_| matches!(trouble, Trouble::Wire(_)));
                 let wait = backoff::delay(PAUSE_FIRST, PAUSE_MAX, pause.failures, rand::random());
                 pause.failures += 1;
                 pause.until = Some(Instant::now() + wait);
                 metrics::counter!("undb_sdk_connect_failures_total").increment(1);
-                tracing::debug!(store = self.store, reason, "store not reachable");
-                Err(reason)
+                tracing::debug!(store = self.store, %trouble, "store not reachable");
+                Err(trouble)
             }
         }
     }
 
-    async fn connect(&self) -> Result<Connection, String> {
-        let channel =
-            rpc::auth_channel(&self.address, self.credentials.clone()).map_err(|e| e.to_string())?;
+    async fn connect(&self, issued: Option<&Issued>) -> Result<Connection, Trouble> {
+        let channel = rpc::auth_channel(&self.address, credentials(&self.credentials, issued))
+            .map_err(|e| unsent(e.to_string()))?;
         let mut client = KvClient::new(channel)
             .max_decoding_message_size(rpc::MESSAGE_BYTES_MAX)
             .max_encoding_message_size(rpc::MESSAGE_BYTES_MAX);
         let (queue, requests) = mpsc::channel(QUEUE_LEN_MAX);
         let waiting = Arc::new(Waiters::default());
-        let opened =
-            tokio::time::timeout(CONNECT_TIMEOUT, client.session(messages(requests, waiting.clone()))).await;
+        let first = issued.map(|issued| (issued.says.table_id, Shown(issued.signed.clone())));
+        let tickets = Arc::new(Mutex::new(first.into_iter().collect::<HashMap<_, _>>()));
+        let outgoing = with_tickets_once(messages(requests, waiting.clone()), tickets.clone());
+        let opened = tokio::time::timeout(CONNECT_TIMEOUT, client.session(outgoing)).await;
         let mut answers = match opened {
             Ok(Ok(response)) => response.into_inner(),
-            Ok(Err(status)) => return Err(format!("{}: {}", self.address, status.message())),
-            Err(_) => return Err(format!("{} does not answer", self.address)),
+            Ok(Err(status)) if issued.is_some() && status.code() == tonic::Code::Unauthenticated => {
+                return Err(ticket_refused(status.message()));
+            }
+            Ok(Err(status)) => return Err(unsent(format!("{}: {}", self.address, status.message()))),
+            Err(_) => return Err(unsent(format!("{} does not answer", self.address))),
         };
         let (readers, time) = (waiting.clone(), self.time.clone());
         // Detached: it ends with the stream, which ends when the connection is dropped: its queue closes then.
@@ -247,8 +286,40 @@ impl Session {
             };
             readers.end(|| Err(reason.clone()));
         });
-        Ok(Connection { queue, waiting, _client: client })
+        Ok(Connection { queue, waiting, tickets, _client: client })
     }
+}
+
+fn unsent(reason: String) -> Trouble {
+    Trouble::Lost { sent: false, reason }
+}
+
+fn ticket_refused(why: &str) -> Trouble {
+    Trouble::Wire(v1::Error {
+        log_in_again: true,
+        ..undb_proto::wire_error(v1::ErrorCode::Unauthenticated, why)
+    })
+}
+
+/// Takes the ticket out of each request whose store has it. Only here is it known which requests go, and in which order.
+fn with_tickets_once(
+    messages: impl Stream<Item = v1::KvRequests> + Send + 'static,
+    tickets: Arc<Tickets>,
+) -> impl Stream<Item = v1::KvRequests> + Send + 'static {
+    messages.map(move |mut message| {
+        for request in &mut message.requests {
+            let Some(header) = request.header.as_mut().filter(|header| !header.ticket.is_empty()) else {
+                continue;
+            };
+            let mut tickets = tickets.lock();
+            if tickets.get(&header.table_id).is_some_and(|shown| shown.0 == header.ticket) {
+                header.ticket = Bytes::new();
+            } else {
+                tickets.insert(header.table_id, Shown(header.ticket.clone()));
+            }
+        }
+        message
+    })
 }
 
 fn deliver(waiting: &Waiters<Answer>, response: v1::KvResponse) {
@@ -311,7 +382,6 @@ pub(crate) fn op_bytes(op: &v1::kv_request::Op) -> usize {
 mod tests {
     use super::*;
     use crate::table::{ValueWanted, get_op};
-    use futures::StreamExt;
     use prost::Message;
     use undb_runtime::Clock;
 

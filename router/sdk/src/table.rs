@@ -320,6 +320,16 @@ pub(crate) fn get_op(keys: Vec<Bytes>, wanted: ValueWanted) -> kv_request::Op {
     kv_request::Op::Get(v1::GetRequest { keys, no_value, ..Default::default() })
 }
 
+/// Asks only whether a store answers for the key, which need not be one that a user may read.
+pub(crate) fn probe_op(key: Bytes) -> kv_request::Op {
+    kv_request::Op::Get(v1::GetRequest {
+        keys: vec![key],
+        no_value: true,
+        is_probe: true,
+        ..Default::default()
+    })
+}
+
 /// The end that comes first; empty means none.
 pub(crate) fn smaller_end(a: &Bytes, b: &Bytes) -> Bytes {
     if a.is_empty() || (!b.is_empty() && b < a) { b.clone() } else { a.clone() }

@@ -32,7 +32,9 @@ pub(super) async fn open(last_good_file: Option<&Path>, meta: &MetaClient, tasks
             guard.recall(&file);
         }
         let keeping = guard.clone();
-        tasks.spawn_until_end("router-keep-trust", async move { keeping.keep(move |file| write(&path, file)).await });
+        tasks.spawn_until_end("router-keep-trust", async move {
+            keeping.keep(move |file| write(&path, file)).await
+        });
     }
     tasks.spawn_until_end("router-trust", follow(guard.clone(), meta.clone()));
     guard
@@ -62,7 +64,11 @@ async fn follow(guard: Arc<Guard>, meta: MetaClient) {
 
 impl Routing {
     /// The answer to a Resolve that gets no route: a proxy asks for the trust record, or a user for what is not its own.
-    pub(super) fn instead_of_route(&self, caller: &Caller, asked: &v1::ResolveRequest) -> Option<v1::ResolveResponse> {
+    pub(super) fn instead_of_route(
+        &self,
+        caller: &Caller,
+        asked: &v1::ResolveRequest,
+    ) -> Option<v1::ResolveResponse> {
         let guard = &self.0.guard;
         match &caller.pass {
             // Not for users: withdrawals name other tenants.
@@ -70,9 +76,10 @@ impl Routing {
                 let trust = guard.verifier().trust(asked.trust_version);
                 Some(v1::ResolveResponse { trust, ..Default::default() })
             }
-            Some(pass) if !opens(pass, &asked.table) => {
-                Some(v1::ResolveResponse { error: Some(deny(guard, caller, pass, &asked.table)), ..Default::default() })
-            }
+            Some(pass) if !opens(pass, &asked.table) => Some(v1::ResolveResponse {
+                error: Some(deny(guard, caller, pass, &asked.table)),
+                ..Default::default()
+            }),
             _ => None,
         }
     }

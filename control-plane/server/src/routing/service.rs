@@ -2,8 +2,8 @@
 
 use super::Routing;
 use super::encoded::IN_RESOLVE;
-use super::stay::{Stay, charge_route, last_update};
 use super::rights::Shown;
+use super::stay::{Stay, charge_route, last_update};
 use super::subscriber::Subscriber;
 use futures::stream;
 use tokio::sync::{Semaphore, mpsc};
@@ -35,11 +35,11 @@ impl v1::router_server::Router for Routing {
         &self,
         request: Request<v1::ResolveRequest>,
     ) -> Result<Response<v1::ResolveResponse>, Status> {
-        let pass = match self.enter(caller(&request).tenant(), request.extensions().get::<Peer>()).await {
+        let caller = Caller::of(request.extensions())?;
+        let pass = match self.enter(caller.tenant(), request.extensions().get::<Peer>()).await {
             Ok(pass) => pass,
             Err(refused) => return Ok(Response::new(*refused)),
         };
-        let caller = Caller::of(request.extensions())?;
         if let Some(answer) = self.instead_of_route(&caller, request.get_ref()) {
             return Ok(Response::new(answer));
         }
@@ -76,15 +76,14 @@ impl v1::router_server::Router for Routing {
         &self,
         request: Request<Streaming<v1::SubscribeRequest>>,
     ) -> Result<Response<Self::SubscribeStream>, Status> {
-        let (who, peer) = (caller(&request), request.extensions().get::<Peer>().cloned());
-        let stay = match self.enter(who.tenant(), peer.as_ref()).await {
+        let (caller, peer) = (Caller::of(request.extensions())?, request.extensions().get::<Peer>().cloned());
+        let stay = match self.enter(caller.tenant(), peer.as_ref()).await {
             Ok(pass) => Stay::new(self.0.door.clone(), pass),
             Err(refused) => {
                 let last = Spliced::plain(&last_update(*refused));
                 return Ok(respond(stream::empty(), stream::iter([Ok(last)])));
             }
         };
-        let caller = Caller::of(request.extensions())?;
         let places = request.extensions().get::<Peer>();
         let places = places.and_then(|peer| peer.keep(|| Semaphore::new(SUBSCRIPTIONS_MAX)));
         let place = places.map(Semaphore::try_acquire_owned).transpose().map_err(|_| {
@@ -92,7 +91,7 @@ impl v1::router_server::Router for Routing {
             Status::resource_exhausted(message)
         })?;
         let (updates, receiver) = mpsc::channel(self.0.config.queue_len_max);
-        let shown = Shown::new(self, caller.clone());
+        let shown = Shown::new(self, caller);
         let subscriber = Subscriber::new(self.clone(), updates, shown).ok_or_else(|| {
             Status::resource_exhausted("this routing process has as many subscribers as it takes")
         })?;

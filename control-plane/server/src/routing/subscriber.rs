@@ -7,8 +7,8 @@ use super::Routing;
 use super::build::delta;
 use super::encoded::IN_UPDATE;
 use super::publish::{Published, key};
-use super::stay::Stay;
 use super::rights::Shown;
+use super::stay::Stay;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -115,7 +115,7 @@ impl Subscriber {
         let mut digests = tokio::time::interval_at(tokio::time::Instant::now() + every, every);
         loop {
             let now = routes.borrow_and_update().clone();
-            if !self.send_group_news().await || !self.send_due(now).await {
+            if !self.shown.is_current() || !self.send_group_news().await || !self.send_due(now).await {
                 return;
             }
             tokio::select! {
@@ -254,7 +254,7 @@ impl Subscriber {
             Update::Error(_) => "error",
         };
         metrics::counter!("undb_router_updates_total", "kind" => kind).increment(1);
-        let message = Spliced::plain(&v1::RouteUpdate { update: Some(update), table, trust: None });
+        let message = Spliced::plain(&v1::RouteUpdate { update: Some(update), table });
         self.updates.send(Ok(message)).await.is_ok()
     }
 

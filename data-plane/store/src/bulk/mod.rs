@@ -64,7 +64,9 @@ impl v1::bulk_server::Bulk for BulkService {
 
     async fn commit(&self, request: Request<v1::CommitLoadRequest>) -> Result<Response<v1::Outcome>, Status> {
         let caller = Caller::of(request.extensions())?;
-        Ok(Response::new(v1::Outcome { error: self.store.commit_load(request.into_inner(), &caller).await.err() }))
+        Ok(Response::new(v1::Outcome {
+            error: self.store.commit_load(request.into_inner(), &caller).await.err(),
+        }))
     }
 }
 

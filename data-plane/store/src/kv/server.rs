@@ -56,7 +56,8 @@ impl Service<http::Request<Body>> for KvServer {
             Err(status) => return ready(Ok(status.into_http())),
         };
         let messages = framing::messages(request.into_body(), REQUESTS_BYTES_MAX);
-        let answers = session::begin(&self.store, peer, caller, messages.map(|message| decode(message?)).boxed());
+        let answers =
+            session::begin(&self.store, peer, caller, messages.map(|message| decode(message?)).boxed());
         ready(Ok(answers.map_or_else(Status::into_http, framing::response)))
     }
 }

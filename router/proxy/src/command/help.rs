@@ -123,10 +123,11 @@ const GROUPS: &[Group] = &[
         &[
             (
                 "auth",
-                "[default] token",
-                "one token for all; a wrong one is answered late, the tenth ends the connection",
+                "[user] token",
+                "the proxy's token, or that of a user or a ServiceAccount; a wrong one is answered late, and ten end the connection",
             ),
-            ("hello", "[2|3 [AUTH default token] [SETNAME name]]", ""),
+            ("acl", "WHOAMI", "rights are given with `undb access`"),
+            ("hello", "[2|3 [AUTH user token] [SETNAME name]]", ""),
             ("select", "number|table", "a table of the proxy's setting `tables`, by its place or its name"),
             (
                 "readonly",

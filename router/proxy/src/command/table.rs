@@ -93,6 +93,7 @@ pub fn commands() -> &'static [Command] {
             "info" -1 (0,0,0) Reads; "ping" -1 (0,0,0) Reads; "quit" -1 (0,0,0) Reads;
             "reset" 1 (0,0,0) Reads; "select" 2 (0,0,0) Reads;
             "readonly" -1 (0,0,0) Reads; "readwrite" 1 (0,0,0) Reads;
+            "acl" -2 (0,0,0) Reads;
             "time" 1 (0,0,0) Reads keyspace::time;
             "flushall" -1 (0,0,0) Writes;
 

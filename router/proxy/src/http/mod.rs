@@ -23,9 +23,10 @@ use crate::Failure;
 use crate::command::{Context, top};
 use crate::room::Incoming;
 use crate::server::Shared;
+use crate::users::Who;
 use axum::Router;
 use axum::body::{Body, HttpBody};
-use axum::extract::{FromRequestParts, Path, Query, Request, State};
+use axum::extract::{Extension, FromRequestParts, Path, Query, Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
@@ -89,20 +90,37 @@ async fn refuse_other_hosts(State(shared): State<Arc<Shared>>, request: Request,
     problem(StatusCode::MISDIRECTED_REQUEST, "PERMISSION_DENIED", OTHER_HOST)
 }
 
-async fn authorize(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
-    if !shared.token.is_on() {
-        return let_in(request, next).await;
-    }
+async fn authorize(State(shared): State<Arc<Shared>>, mut request: Request, next: Next) -> Response {
+    let from = request.extensions().get::<Peer>().map(|peer| peer.address.ip());
     let sent = request.headers().get(header::AUTHORIZATION).and_then(|v| v.to_str().ok());
-    let sent = sent.and_then(|v| v.strip_prefix("Bearer ")).unwrap_or_default();
-    if shared.token.matches(sent) {
-        return let_in(request, next).await;
+    let sent = sent.and_then(|v| v.strip_prefix("Bearer ")).unwrap_or_default().to_owned();
+    let user = match shared.users.get().filter(|_| undb_access::is_user_secret(&sent)) {
+        Some(users) => users.log_in(&sent, from).await.map(Some),
+        None if shared.token.matches(&sent) => Ok(None),
+        None => {
+            if !sent.is_empty() {
+                shared.note_wrong_token(from);
+            }
+            Err(Failure::LOGGED_OUT)
+        }
+    };
+    match user {
+        Ok(user) => {
+            request.extensions_mut().insert(Who { user, from });
+            let_in(request, next).await
+        }
+        Err(Failure(_, ErrorCode::Unauthenticated)) => unauthorized(&shared, &sent).await,
+        Err(failure) => Refused::from(failure).into_response(),
     }
+}
+
+async fn unauthorized(shared: &Shared, sent: &str) -> Response {
+    let mut message = "send the token as 'authorization: Bearer TOKEN'";
     if !sent.is_empty() {
         shared.logins.refused("http");
         tokio::time::sleep(REFUSED_WAIT).await;
+        message = "the token is wrong, revoked or expired; send another as 'authorization: Bearer TOKEN'";
     }
-    let message = "send the token as 'authorization: Bearer TOKEN'";
     let refused = problem(StatusCode::UNAUTHORIZED, "UNAUTHENTICATED", message);
     ([(header::WWW_AUTHENTICATE, "Bearer")], refused).into_response()
 }
@@ -186,27 +204,29 @@ where
 #[serde(deny_unknown_fields)]
 struct NoQuery {}
 
+type Client = Asked<Extension<Who>>;
 type KeyPath = Asked<Path<(String, String)>>;
 
-async fn open(shared: &Arc<Shared>, table: &str) -> Result<Context, Refused> {
+async fn open(shared: &Arc<Shared>, who: &Who, table: &str) -> Result<Context, Refused> {
     if !shared.tables.serves(table) {
         let message =
             format!("this proxy does not serve the table {table:?}; it is not in its setting `tables`");
         return Err(Refused(Box::new(problem(StatusCode::FORBIDDEN, "PERMISSION_DENIED", &message))));
     }
-    let keys = shared.open(table).await?;
+    let keys = shared.open_for(who, table).await?;
     Ok(Context::new(shared, keys))
 }
 
 /// For a read; `stale_ms` is its parameter.
 async fn open_reading(
     shared: &Arc<Shared>,
+    who: &Who,
     table: &str,
     stale_ms: Option<String>,
 ) -> Result<Context, Refused> {
     let consistency =
         stale_ms.map(|text| text.parse()).transpose().map_err(|why| bad(&format!("stale_ms: {why}")))?;
-    Ok(open(shared, table).await?.reading(consistency))
+    Ok(open(shared, who, table).await?.reading(consistency))
 }
 
 async fn tables(
@@ -231,12 +251,13 @@ struct ReadQuery {
 
 async fn read(
     State(shared): State<Arc<Shared>>,
+    Asked(Extension(who)): Client,
     Asked(Path((table, key))): KeyPath,
     Asked(Query(query)): Asked<Query<ReadQuery>>,
     headers: HeaderMap,
 ) -> Result<Response, Refused> {
     let wanted = Wanted::from(&headers)?;
-    let cx = open_reading(&shared, &table, query.stale_ms).await?;
+    let cx = open_reading(&shared, &who, &table, query.stale_ms).await?;
     let record = cx.item(&key.into()).await?.text()?;
     let version = record.as_ref().map(|record| record.version);
     if !wanted.has_match(version) {
@@ -316,6 +337,7 @@ impl WriteQuery {
 
 async fn write(
     State(shared): State<Arc<Shared>>,
+    Asked(Extension(who)): Client,
     Asked(Path((table, key))): KeyPath,
     Asked(Query(query)): Asked<Query<WriteQuery>>,
     headers: HeaderMap,
@@ -344,7 +366,7 @@ async fn write(
         }
         return Err(too_large());
     }
-    let cx = open(&shared, &table).await?;
+    let cx = open(&shared, &who, &table).await?;
     // It counts until the value is written.
     let mut incoming = Incoming::new(&shared.room);
     let value = received(body, &mut incoming).await?;
@@ -359,12 +381,13 @@ async fn write(
 
 async fn remove(
     State(shared): State<Arc<Shared>>,
+    Asked(Extension(who)): Client,
     Asked(Path((table, key))): KeyPath,
     Asked(Query(NoQuery {})): Asked<Query<NoQuery>>,
     headers: HeaderMap,
 ) -> Result<Response, Refused> {
     let wanted = Wanted::from(&headers)?;
-    let cx = open(&shared, &table).await?;
+    let cx = open(&shared, &who, &table).await?;
     let key = key.into();
     let hash = cx.hash_at(&key).await?;
     let Some(change) = change(&cx, Mutation::delete(top(&key)), &wanted).await? else {

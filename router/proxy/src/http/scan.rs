@@ -1,18 +1,20 @@
 //! Pages of a table's records, in JSON.
 
 use super::body::sent;
-use super::{Asked, Refused, bad, content_type, open_reading};
+use super::{Asked, Client, Refused, bad, content_type, open_reading};
 use crate::keyspace::{Found, Walk};
 use crate::server::Shared;
-use axum::extract::{Path, Query, State};
+use axum::extract::{Extension, Path, Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 
+const NOT_OURS: &str = "the cursor is not one of ours";
 const SCAN_LIMIT: usize = 100;
 const SCAN_LIMIT_MAX: usize = 10_000;
 
@@ -41,12 +43,19 @@ pub struct ScanQuery {
 /// A page of a table's records.
 pub async fn scan(
     State(shared): State<Arc<Shared>>,
+    Asked(Extension(who)): Client,
     Asked(Path(table)): Asked<Path<String>>,
     Asked(Query(query)): Asked<Query<ScanQuery>>,
 ) -> Result<Response, Refused> {
-    let cx = open_reading(&shared, &table, query.stale_ms).await?;
+    let cx = open_reading(&shared, &who, &table, query.stale_ms).await?;
     let cursor = query.cursor.map(|cursor| URL_SAFE_NO_PAD.decode(cursor)).transpose();
-    let from = cursor.map_err(|_| bad("the cursor is not one of ours"))?.map(Into::into);
+    let from: Option<Bytes> = cursor.map_err(|_| bad(NOT_OURS))?.map(Into::into);
+    // A cursor is a key. So a user's scan stays where all keys are its own.
+    who.may_read_all(&table, query.prefix.as_bytes()).await?;
+    let begins = undb_types::key_prefix(query.prefix.as_bytes());
+    if who.user.is_some() && from.as_ref().is_some_and(|from| !from.starts_with(&begins)) {
+        return Err(bad(NOT_OURS));
+    }
     let walk = Walk { from, prefix: query.prefix.into(), values: query.values != Some(false) };
     let limit = query.limit.unwrap_or(SCAN_LIMIT).clamp(1, SCAN_LIMIT_MAX);
     let (page, next) = cx.keys.walk(walk, limit).await?;

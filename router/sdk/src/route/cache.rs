@@ -1,8 +1,12 @@
 //! The last good routes on disk, so that a client can start while the control plane is away. Everything in it
 //! can be fetched again: a cache that cannot be opened or read is as good as an empty one, and it may be
 //! deleted at any time. A sled database with `discovery` and `route/TABLE`; one process each.
+//!
+//! With `ticket/OWNER TABLE` and a proxy's `trust` in it, it opens tables: only its owner can read it.
 
+use bytes::Bytes;
 use prost::Message;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 use undb_proto::v1;
@@ -11,9 +15,11 @@ const DISCOVERY: &[u8] = b"discovery";
 /// Of a proxy.
 const GROUPS: &[u8] = b"groups";
 const ROUTE_PREFIX: &str = "route/";
+const TICKET_PREFIX: &str = "ticket/";
+const TRUST: &[u8] = b"trust";
 
 /// A sled database: `discovery` -> DiscoverResponse, `route/TABLE` -> TableRoute.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Cache(Option<sled::Db>);
 
 /// How often a cache that somebody has open is tried again, and after which time.
@@ -26,7 +32,13 @@ impl Cache {
         let mut tries = 0;
         loop {
             match sled::Config::new().path(dir).cache_capacity(1 << 20).open() {
-                Ok(db) => return Self(Some(db)),
+                Ok(db) => {
+                    undb_runtime::close_directory(&dir.join("blobs"));
+                    // Not the directory itself, which may be somebody else's, as the root of a volume is.
+                    let _theirs =
+                        std::fs::set_permissions(dir.join("db"), std::fs::Permissions::from_mode(0o600));
+                    return Self(Some(db));
+                }
                 // A client of this process that was just dropped has it open until its last call has ended.
                 Err(error) if tries < LOCKED_TRIES && error.to_string().contains("lock") => {
                     tries += 1;
@@ -74,6 +86,42 @@ impl Cache {
         }
     }
 
+    pub fn ticket(&self, owner: &str, table: &str) -> Option<Bytes> {
+        Some(Bytes::copy_from_slice(&self.0.as_ref()?.get(ticket_key(owner, table)).ok()??))
+    }
+
+    pub fn save_ticket(&self, owner: &str, table: &str, ticket: &[u8]) {
+        if let Some(Err(error)) = self.0.as_ref().map(|db| db.insert(ticket_key(owner, table), ticket)) {
+            tracing::warn!(%error, "route cache cannot be written");
+        }
+    }
+
+    pub fn forget_ticket(&self, owner: &str, table: &str) {
+        if let Some(db) = &self.0 {
+            let _ = db.remove(ticket_key(owner, table));
+        }
+    }
+
+    pub fn retain_tickets(&self, keeps: impl Fn(&[u8]) -> bool) {
+        let Some(db) = &self.0 else { return };
+        for (key, ticket) in db.scan_prefix(TICKET_PREFIX).map_while(Result::ok) {
+            if !keeps(&ticket) {
+                // Unless it was renewed meanwhile.
+                let _ = db.compare_and_swap(key, Some(ticket), None::<&[u8]>);
+            }
+        }
+    }
+
+    pub fn trust(&self) -> Option<Vec<u8>> {
+        Some(self.0.as_ref()?.get(TRUST).ok()??.to_vec())
+    }
+
+    /// Blocks until it is durable: a withdrawal must outlive a crash.
+    pub fn save_trust(&self, file: &[u8]) -> std::io::Result<()> {
+        let Some(db) = &self.0 else { return Ok(()) };
+        db.insert(TRUST, file).and_then(|_| db.flush()).map(drop).map_err(std::io::Error::other)
+    }
+
     fn read<M: Message + Default>(&self, key: &[u8]) -> Option<M> {
         let bytes = self.0.as_ref()?.get(key).ok()??;
         M::decode(&bytes[..]).ok()
@@ -85,6 +133,10 @@ impl Cache {
             tracing::warn!(%error, "route cache cannot be written");
         }
     }
+}
+
+fn ticket_key(owner: &str, table: &str) -> String {
+    format!("{TICKET_PREFIX}{owner} {table}")
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use undb_proto::v1::{self, ErrorCode, access_client::AccessClient, router_client
 use undb_runtime::{Credentials, backoff, rpc};
 
 use crate::client::Core;
+use crate::login::showing;
 use crate::{Error, Options, Result};
 
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -139,7 +140,9 @@ async fn resolve_at(
         known: known.map(|(incarnation, version)| v1::RouteVersion { incarnation, version }),
         // It travels in the call's metadata.
         token: String::new(),
+        ..Default::default()
     };
+    let issued = core.ticket(table).await?;
     let mut last = Error::Unreachable { addresses: discovery.routers.clone(), cause: "no router".into() };
     for router in &discovery.routers {
         let channel = match core.router_channel(router) {
@@ -150,7 +153,7 @@ async fn resolve_at(
             }
         };
         let mut client = RouterClient::new(channel).max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
-        match within(patience().max(ASK_TIMEOUT), client.resolve(request.clone()))
+        match within(patience().max(ASK_TIMEOUT), client.resolve(showing(issued.as_deref(), request.clone())))
             .await
             .map(|r| r.into_inner())
         {
@@ -180,7 +183,7 @@ async fn resolve_at(
             Err(error) => last = error,
         }
     }
-    Err(last)
+    Err(core.after_refusal(issued, last).await)
 }
 
 /// An error about a table names the table.

@@ -158,7 +158,9 @@ impl LiveRoute {
         tokio::spawn(async move {
             while let Some((offer, doubt)) = route.next_held() {
                 let cluster_id = core.discovery.load().cluster_id.clone();
-                if doubt.is_cleared(&cluster_id, &core.credentials).await {
+                let issued = core.login.as_ref().and_then(|login| login.held(&route.name));
+                let credentials = crate::login::credentials(&core.credentials, issued.as_deref());
+                if doubt.is_cleared(&cluster_id, &credentials).await {
                     route.take_cleared(offer, &core.cache);
                 } else {
                     count(doubt.rule);

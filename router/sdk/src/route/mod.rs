@@ -10,7 +10,7 @@ mod table;
 mod tests;
 
 pub(crate) use cache::Cache;
-pub(crate) use discover::{Discovery, Resolved, discover, resolve};
+pub(crate) use discover::{Discovery, Resolved, discover, resolve, table_error};
 pub(crate) use group::take_groups;
 pub(crate) use live::LiveRoute;
 pub(crate) use subscribe::subscribe;

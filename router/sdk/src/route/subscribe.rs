@@ -19,11 +19,14 @@ use undb_runtime::{Backoff, rpc};
 
 use super::table::{Refused, version_of};
 use crate::client::Core;
+use crate::login::showing;
 
 const SILENCE_MAX: Duration = Duration::from_secs(35);
 const REDISCOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A router takes no more in one subscription. Of further tables the stores' refusals teach what has changed.
 const TABLES_MAX: usize = 16_384;
+/// Likewise: half of what a router takes in one message.
+const TICKETS_BYTES_MAX: usize = 512 << 10;
 
 /// Runs until the client is dropped.
 pub(crate) async fn subscribe(core: Weak<Core>) {
@@ -59,11 +62,22 @@ async fn listen(strong: Arc<Core>, core: &Weak<Core>, router: &str) -> String {
     let tables_changed = strong.tables_changed.clone();
     let (requests, outgoing) = mpsc::channel(16);
     let _ = requests.try_send(request(&strong, &[]));
+    let login = strong.login.clone();
     // Before the first wait: this task must not keep a client alive that nobody uses any more.
     drop(strong);
+    let mut issued = None;
+    if let Some(login) = login {
+        // A new one: the subscription lasts as long as this counts.
+        issued = login.renew("", login.held("")).await.ok().or_else(|| login.held(""));
+        if issued.is_none() {
+            return "no ticket".into();
+        }
+    }
     let mut client = RouterClient::new(channel).max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
-    let opened =
-        tokio::time::timeout(Duration::from_secs(2), client.subscribe(ReceiverStream::new(outgoing)));
+    let opened = tokio::time::timeout(
+        Duration::from_secs(2),
+        client.subscribe(showing(issued.as_deref(), ReceiverStream::new(outgoing))),
+    );
     let mut updates = match opened.await {
         Ok(Ok(response)) => response.into_inner(),
         Ok(Err(status)) => return status.message().to_owned(),
@@ -99,10 +113,17 @@ async fn listen(strong: Arc<Core>, core: &Weak<Core>, router: &str) -> String {
 
 /// Which tables, and what is known of each; nothing of those in `unfit`, which asks for a snapshot.
 fn request(core: &Core, unfit: &[String]) -> v1::SubscribeRequest {
+    let mut tickets_bytes = 0;
     let known = |route: Arc<super::LiveRoute>| {
         let (incarnation, version) = route.current().version;
         let fits = !unfit.contains(&route.name);
+        let held = core.login.as_ref().and_then(|login| login.held(&route.name));
+        tickets_bytes += held.as_ref().map_or(0, |held| held.signed.len());
         v1::KnownTable {
+            ticket: held
+                .filter(|_| tickets_bytes <= TICKETS_BYTES_MAX)
+                .map(|held| held.signed.clone())
+                .unwrap_or_default(),
             table: route.name.clone(),
             known: fits.then_some(v1::RouteVersion { incarnation, version }),
         }

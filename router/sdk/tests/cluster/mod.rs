@@ -173,7 +173,7 @@ impl Cluster {
     }
 
     pub fn push(&self, update: v1::route_update::Update) {
-        let update = v1::RouteUpdate { update: Some(update), table: "default".into(), trust: None };
+        let update = v1::RouteUpdate { update: Some(update), table: "default".into() };
         self.world.lock().subscribers.retain(|s| s.try_send(Ok(update.clone())).is_ok() || !s.is_closed());
     }
 }

@@ -1,0 +1,113 @@
+//! A table as far as it is one user's: every call is judged by the ticket that counts at that moment.
+
+use super::User;
+use crate::Failure;
+use crate::keyspace::{Answer, Fields, Keyspace, Walk, Walked};
+use bytes::Bytes;
+use std::net::IpAddr;
+use std::sync::Arc;
+use undb_access::{Pass, Verb};
+use undb_sdk::{Batch, Consistency, Key, Mutation, Record, WriteOutcome};
+
+#[derive(Clone)]
+pub struct Guarded {
+    pub keys: Arc<dyn Keyspace>,
+    pub user: Arc<User>,
+    pub table: String,
+    pub from: Option<IpAddr>,
+}
+
+impl Guarded {
+    /// All of them, or nothing is done.
+    async fn allow<T: Sync>(&self, verb: Verb, all: &[T], hash_key: fn(&T) -> &Bytes) -> Result<(), Failure> {
+        let opens = |pass: &Pass| all.iter().all(|one| pass.allows_hash_key(verb, hash_key(one)));
+        self.user.allow(&self.table, self.from, verb, opens).await
+    }
+}
+
+fn of_key(key: &Key) -> &Bytes {
+    &key.hash
+}
+
+fn of_mutation(mutation: &Mutation) -> &Bytes {
+    &mutation.key().hash
+}
+
+fn of_fields(fields: &Fields) -> &Bytes {
+    &fields.hash
+}
+
+impl Keyspace for Guarded {
+    fn now_ms(&self) -> Option<u64> {
+        self.keys.now_ms()
+    }
+
+    fn reading(&self, consistency: Consistency) -> Option<Arc<dyn Keyspace>> {
+        Some(Arc::new(Self { keys: self.keys.reading(consistency)?, ..self.clone() }))
+    }
+
+    fn shards(&self, keys: &[Key]) -> Vec<usize> {
+        self.keys.shards(keys)
+    }
+
+    fn get(&self, keys: Vec<Key>, values: bool) -> Answer<'_, Vec<Option<Record>>> {
+        Box::pin(async move {
+            self.allow(Verb::Read, &keys, of_key).await?;
+            self.keys.get(keys, values).await
+        })
+    }
+
+    fn view(&self, keys: Vec<Key>) -> Answer<'_, (Vec<Option<Record>>, bool)> {
+        Box::pin(async move {
+            self.allow(Verb::Read, &keys, of_key).await?;
+            self.keys.view(keys).await
+        })
+    }
+
+    fn write(&self, batch: Batch) -> Answer<'_, WriteOutcome> {
+        Box::pin(async move {
+            let mutations: Vec<Mutation> = batch.into_iter().collect();
+            self.allow(Verb::Write, &mutations, of_mutation).await?;
+            self.keys.write(mutations.into_iter().collect()).await
+        })
+    }
+
+    fn write_each(&self, mutations: Vec<Mutation>) -> Answer<'_, Vec<WriteOutcome>> {
+        Box::pin(async move {
+            self.allow(Verb::Write, &mutations, of_mutation).await?;
+            self.keys.write_each(mutations).await
+        })
+    }
+
+    fn fields(&self, fields: Fields, limit: usize) -> Answer<'_, Walked> {
+        Box::pin(async move {
+            self.allow(Verb::Read, std::slice::from_ref(&fields), of_fields).await?;
+            self.keys.fields(fields, limit).await
+        })
+    }
+
+    fn drop_fields(&self, hash: Bytes, prefix: Bytes) -> Answer<'_, ()> {
+        Box::pin(async move {
+            self.allow(Verb::Write, &[Key::new(hash.clone(), Bytes::new())], of_key).await?;
+            self.keys.drop_fields(hash, prefix).await
+        })
+    }
+
+    /// IMPORTANT: where it goes on may be the key of somebody else. Who shows that to a client asks `Who::may_read_all` first.
+    fn walk(&self, walk: Walk, limit: usize) -> Answer<'_, Walked> {
+        Box::pin(async move {
+            let pass = self.user.pass(&self.table).await?;
+            let (mut page, next) = self.keys.walk(walk, limit).await?;
+            page.retain(|found| pass.allows_hash_key(Verb::Read, &found.key.hash));
+            Ok((page, next))
+        })
+    }
+
+    fn clear(&self) -> Answer<'_, ()> {
+        Box::pin(async move {
+            let opens = |pass: &Pass| pass.allows_all(Verb::Write);
+            self.user.allow(&self.table, self.from, Verb::Write, opens).await?;
+            self.keys.clear().await
+        })
+    }
+}
