@@ -14,7 +14,7 @@ const NAME_MESSAGE: &str =
     "metadata.name must have 1 to 63 of a-z, 0-9 and -, with a letter or digit at both ends";
 const ONE_PLACE: &str = "has(self.claimName) != has(self.url)";
 const ONE_PLACE_MESSAGE: &str = "a place is a volume or an object store; write claimName or url, not both";
-const URL: &str = "self.matches('^(s3|gs|az)://[-a-z0-9._]+(/[^ ?#]*)?$')";
+const URL: &str = "self.matches('^(s3|gs|az)://[-a-z0-9._]+(/[^ ?#$]*)?$')";
 const URL_MESSAGE: &str = "write s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX; credentials belong in the Secret of secretName";
 const RATE: &str =
     "!has(self.bytesPerSecond) || quantity(string(self.bytesPerSecond)).compareTo(quantity('1')) >= 0";
