@@ -72,6 +72,9 @@ async fn install(stage: &Stage) -> Result<()> {
 async fn apply(stage: &Stage) -> Result<()> {
     let text = std::fs::read_to_string(EXAMPLE).map_err(HarnessError::io("reading the example"))?;
     let text = text.replace("serviceAccount: undb/", &format!("serviceAccount: {}/", stage.kube.namespace));
+    // Its proxies serve all tables, so that only rights keep it from the others.
+    let text =
+        text.replace(&format!("tables: [{OWN}]}}"), &format!("tables: [{OWN}, {}]}}", OTHERS.join(", ")));
     crate::k8s::kube::must("kubectl", &["apply", EXAMPLE], stage.kube.try_apply(&text).await?)?;
     for (kind, name) in [("table", OWN), ("tenant", TENANT), ("accesspolicy", APP), ("router", TENANT)] {
         stage.object_settled(kind, name, WAIT).await?;
