@@ -79,7 +79,7 @@ pub struct AccessRule {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum AccessRole {
-    /// Get, scan, back up.
+    /// Get and scan.
     #[default]
     Read,
     /// Put, delete, load.
@@ -104,6 +104,13 @@ impl Subject {
 /// True when `table` is the name, or has the beginning, that `pattern` gives.
 pub fn matches_table(pattern: &str, table: &str) -> bool {
     pattern.strip_suffix('*').map_or(pattern == table, |beginning| table.starts_with(beginning))
+}
+
+/// The rule of `metadata.name`, for a name that stands in no object.
+pub fn check_name(text: &str) -> Result<(), String> {
+    let mut rules = Rules::default();
+    name(&mut rules, "name", text);
+    rules.0.pop().map_or(Ok(()), |violation| Err(violation.message))
 }
 
 pub(crate) fn tenant(rules: &mut Rules, spec: &TenantSpec) {

@@ -20,7 +20,7 @@ const TTL_SECONDS_MAX: u64 = 3_155_760_000;
 
 /// Collects what does not hold.
 #[derive(Default)]
-pub(crate) struct Rules(Vec<Violation>);
+pub(crate) struct Rules(pub(crate) Vec<Violation>);
 
 impl Rules {
     pub(crate) fn require(&mut self, holds: bool, path: &str, message: impl FnOnce() -> String) {

@@ -34,7 +34,8 @@ mod unavailable;
 pub mod unknown;
 
 pub use access::{
-    AccessPolicy, AccessPolicySpec, AccessRole, AccessRule, Subject, Tenant, TenantSpec, matches_table,
+    AccessPolicy, AccessPolicySpec, AccessRole, AccessRule, Subject, Tenant, TenantSpec, check_name,
+    matches_table,
 };
 pub use change::{Change, changes};
 pub use error::{Problem, SpecError, Violation};

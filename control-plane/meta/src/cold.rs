@@ -13,6 +13,7 @@
 use crate::{IdMap, State};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use undb_proto::v1;
 
 /// Of the rows. A build that adds a kind after a release raises it: older ones would delete those rows.
@@ -51,6 +52,12 @@ pub fn changes(old: &State, new: &State) -> Changes {
     diff.by_id("table", |state| &*state.tables, |image| &mut image.tables);
     diff.by_id("store", |state| &*state.stores, |image| &mut image.stores);
     diff.by_name("store_cluster", |state| &state.store_clusters, |image| &mut image.store_clusters);
+    if !Arc::ptr_eq(&old.rights.declared, &new.rights.declared) {
+        diff.by_name("tenant", State::tenants, |image| &mut rights(image).tenants);
+        diff.by_name("user", State::users, |image| &mut rights(image).users);
+        diff.by_name("access_policy", State::policies, |image| &mut rights(image).policies);
+    }
+    diff.by_id("audit", |state| &state.rights.acts, |image| &mut rights(image).audit);
     if old.cluster != new.cluster {
         let image = v1::MetaImage { cluster: Some(new.cluster.clone()), ..Default::default() };
         diff.note("cluster", String::new(), Some(image));
@@ -179,10 +186,17 @@ impl Diff<'_> {
         let row = image.map(|image| {
             let tables = image.tables.iter().map(|table| &table.spec_json);
             let spec = tables.chain(image.store_clusters.iter().map(|class| &class.spec_json)).next();
+            let rights = image.rights.as_ref();
+            let spec = spec.or_else(|| Some(&rights?.tenants.first()?.spec_json));
+            let spec = spec.or_else(|| Some(&rights?.policies.first()?.spec_json));
             Row { incarnation, spec: spec.cloned().unwrap_or_default(), body: image.encode_to_vec() }
         });
         self.found.insert((kind.into(), name), row);
     }
+}
+
+fn rights(image: &mut v1::MetaImage) -> &mut v1::Rights {
+    image.rights.get_or_insert_default()
 }
 
 fn alone<R: Clone>(record: &R, place: Place<R>) -> v1::MetaImage {

@@ -27,7 +27,7 @@
 //! Where to start: a command -> `apply/`; a file or a wire form -> `image`; a copy -> `mirror`;
 //! what cluster control will do -> `plan/`; whether a store may be stopped -> `gate/`; whose clock counts
 //! -> `clock`; when data may go -> `destruction`; a table that moves -> `migration`; when all of it is lost -> `cold`,
-//! `rebuild/`; what is held back -> `intercept`.
+//! `rebuild/`; what is held back -> `intercept`; who may do what -> `rights/`.
 
 mod apply;
 mod check;
@@ -46,6 +46,7 @@ mod mirror;
 pub mod plan;
 pub mod quota;
 pub mod rebuild;
+mod rights;
 mod roll_group;
 mod room;
 mod state;
@@ -55,6 +56,7 @@ pub use error::{ImageError, Reject};
 pub use id_map::IdMap;
 pub use image::{FORMAT_VERSION, ImageParts, join_parts};
 pub use index::Changed;
+pub use rights::Identity;
 pub use roll_group::{ROLL_GROUPS_MAX, RollGroup, roll_group};
 pub use state::{Applied, State, TABLE_RETENTION_MS};
 pub use undb_types::Feature;

@@ -55,6 +55,9 @@ impl State {
         if let Some(interception) = change.interception {
             self.interception = interception;
         }
+        if let Some(rights) = change.rights {
+            self.rights.absorb(rights);
+        }
         if let Some(cluster) = change.cluster {
             self.cluster = cluster;
         }

@@ -23,6 +23,7 @@ pub struct State {
     pub(crate) control_lease: v1::ControlLease,
     pub(crate) workers: v1::ControlWorkers,
     pub(crate) interception: v1::Interception,
+    pub(crate) rights: crate::rights::Rights,
     pub(crate) purged_shards: IdSet,
     pub(crate) disruption_leases: BTreeMap<u64, v1::DisruptionLease>,
     /// By shard.

@@ -39,6 +39,8 @@ pub struct Peer {
     pub address: SocketAddr,
     /// It has shown a certificate of our CA.
     pub has_certificate: bool,
+    /// The common name in it.
+    pub certificate_name: Option<Arc<str>>,
     speaks: Speaks,
     held: Arc<Held>,
     kept: Arc<Mutex<Vec<Arc<dyn Any + Send + Sync>>>>,
@@ -69,7 +71,14 @@ impl Peer {
         let held = slot.held().clone();
         // It keeps its place, so that it can be let in.
         let slot: Arc<dyn Any + Send + Sync> = Arc::new(slot);
-        Self { address, has_certificate, speaks: Speaks::Rpc, held, kept: Arc::new(Mutex::new(vec![slot])) }
+        Self {
+            address,
+            has_certificate,
+            certificate_name: None,
+            speaks: Speaks::Rpc,
+            held,
+            kept: Arc::new(Mutex::new(vec![slot])),
+        }
     }
 
     /// It has shown that it may call us: from now on its connection does not make room for others. `Full`:
@@ -189,11 +198,20 @@ impl std::fmt::Debug for Connection {
 impl Connection {
     pub(super) fn new(io: Io, address: SocketAddr, speaks: Speaks, slot: Slot) -> Self {
         // The verifier has checked what was shown, else the handshake had failed.
-        let has_certificate = match &io {
-            Io::Plain(_) => false,
-            Io::Tls(tls) => tls.get_ref().1.peer_certificates().is_some_and(|chain| !chain.is_empty()),
+        let certificate = match &io {
+            Io::Plain(_) => None,
+            Io::Tls(tls) => tls.get_ref().1.peer_certificates().and_then(|chain| chain.first()),
         };
-        let peer = Peer { address, has_certificate, speaks, held: slot.held().clone(), kept: Arc::default() };
+        let has_certificate = certificate.is_some();
+        let certificate_name = certificate.and_then(|der| crate::tls::common_name(der)).map(Arc::from);
+        let peer = Peer {
+            address,
+            has_certificate,
+            certificate_name,
+            speaks,
+            held: slot.held().clone(),
+            kept: Arc::default(),
+        };
         Self {
             io,
             peer,

@@ -18,6 +18,7 @@ mod validity;
 
 pub(crate) use dial::Dialer;
 pub use dial::{DialError, connect};
+pub(crate) use validity::common_name;
 
 use crate::RuntimeError;
 use crate::watch::{self, Watch};

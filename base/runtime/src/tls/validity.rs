@@ -1,17 +1,53 @@
-//! When a certificate ends: the one field of X.509 that the TLS library does not tell.
+//! When a certificate ends, and whose it is: the two fields of X.509 that the TLS library does not tell.
 //!
 //! ```text
-//! Certificate ::= SEQ { tbs ::= SEQ { [0] version?, serial, algorithm, issuer, validity ::= SEQ { from, to } ..
+//! Certificate ::= SEQ { tbs ::= SEQ { [0] version?, serial, algorithm, issuer, validity ::= SEQ { from, to },
+//!                     subject ::= SEQ { SET { SEQ { oid, value } } .. } ..
 //! ```
 //! Bytes from outside: anything that is not so gives `None`.
 
 const SEQUENCE: u8 = 0x30;
 const VERSION: u8 = 0xa0;
+const SET: u8 = 0x31;
+const OID: u8 = 0x06;
+/// 2.5.4.3.
+const COMMON_NAME: [u8; 3] = [0x55, 4, 3];
+/// UTF8String, PrintableString, IA5String.
+const TEXTS: [u8; 3] = [0x0c, 0x13, 0x16];
 const UTC_TIME: u8 = 0x17;
 const GENERALIZED_TIME: u8 = 0x18;
 
 /// Unix seconds after which a DER certificate is not valid any more.
 pub fn not_after(der: &[u8]) -> Option<i64> {
+    let (validity, _) = inside(from_validity(der)?, SEQUENCE)?;
+    let (_, _, rest) = element(validity)?;
+    let (tag, time, _) = element(rest)?;
+    unix_seconds(tag, std::str::from_utf8(time).ok()?)
+}
+
+/// The common name of a DER certificate's subject. One that has two has none: it would be unclear who it is.
+pub fn common_name(der: &[u8]) -> Option<&str> {
+    let (_, rest) = inside(from_validity(der)?, SEQUENCE)?;
+    let (mut subject, _) = inside(rest, SEQUENCE)?;
+    let mut found = None;
+    while !subject.is_empty() {
+        let (mut set, rest) = inside(subject, SET)?;
+        subject = rest;
+        while !set.is_empty() {
+            let (pair, rest) = inside(set, SEQUENCE)?;
+            set = rest;
+            let (oid, value) = inside(pair, OID)?;
+            if oid == COMMON_NAME && found.replace(element(value)?).is_some() {
+                return None;
+            }
+        }
+    }
+    let (_, name, _) = found.filter(|(tag, _, _)| TEXTS.contains(tag))?;
+    std::str::from_utf8(name).ok()
+}
+
+/// What the certificate says, from its validity on.
+fn from_validity(der: &[u8]) -> Option<&[u8]> {
     let (certificate, _) = inside(der, SEQUENCE)?;
     let (mut tbs, _) = inside(certificate, SEQUENCE)?;
     if tbs.first() == Some(&VERSION) {
@@ -20,10 +56,7 @@ pub fn not_after(der: &[u8]) -> Option<i64> {
     for _serial_algorithm_issuer in 0..3 {
         tbs = element(tbs)?.2;
     }
-    let (validity, _) = inside(tbs, SEQUENCE)?;
-    let (_, _, rest) = element(validity)?;
-    let (tag, time, _) = element(rest)?;
-    unix_seconds(tag, std::str::from_utf8(time).ok()?)
+    Some(tbs)
 }
 
 fn inside(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
@@ -91,6 +124,20 @@ mod tests {
     }
 
     #[test]
+    fn the_name_is_that_of_the_subject_and_not_of_the_issuer() {
+        let key = rcgen::KeyPair::generate().expect("a key");
+        let named = |name: &str| {
+            let mut params = rcgen::CertificateParams::default();
+            params.distinguished_name.push(rcgen::DnType::OrganizationName, "shop");
+            params.distinguished_name.push(rcgen::DnType::CommonName, name);
+            params
+        };
+        let issuer = rcgen::Issuer::new(named("authority"), &key);
+        let certificate = named("billing").signed_by(&key, &issuer).expect("signed");
+        assert_eq!(common_name(certificate.der()), Some("billing"));
+    }
+
+    #[test]
     fn bytes_that_are_no_certificate_give_nothing() {
         let key = rcgen::KeyPair::generate().expect("a key");
         let params = rcgen::CertificateParams::new(vec!["a.b".into()]).expect("params");
@@ -101,7 +148,7 @@ mod tests {
         for at in 0..der.len().min(200) {
             let mut bad = der.clone();
             bad[at] = bad[at].wrapping_add(0x81);
-            let _no_panic = not_after(&bad);
+            let _no_panic = (not_after(&bad), common_name(&bad));
         }
         assert_eq!(not_after(&[0x30, 0x84, 0xff, 0xff, 0xff, 0xff]), None);
     }

@@ -53,6 +53,8 @@ impl State {
             Op::RaiseLevel(op) => self.raise_level(op),
             Op::Balance(op) => self.balance(op),
             Op::Intercept(op) => self.intercept(op),
+            Op::ChangeRights(op) => self.change_rights(op),
+            Op::NoteAudit(op) => self.note_audit(op),
             Op::RegisterStore(op) => self.register_store(op),
             Op::SetStoreState(op) => self.set_store_state(op),
             Op::NoteSilence(op) => self.note_silence(op),
@@ -88,6 +90,7 @@ impl State {
                 | Op::RaiseIncarnation(_)
                 | Op::KeepWorker(_)
                 | Op::NameHistory(_)
+                | Op::NoteAudit(_)
         ) {
             return Ok(());
         }
