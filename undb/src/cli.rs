@@ -54,6 +54,7 @@ pub enum Command {
     Split(reshape::SplitArgs),
     Merge(reshape::MergeArgs),
     Rollout(crate::command::rollout::Args),
+    Access(crate::command::access::Args),
     Meta(meta::Args),
     Kv(kv::Args),
     Resp(resp::Args),

@@ -74,6 +74,7 @@ pub async fn start(config: Config, shutdown: Shutdown) -> Result<Running, Server
     let routes = member.add_to(Routes::default(), shell);
     let routes = control::add_to(routes, &control, shell);
     let routes = routing::add_to(routes, &routing, shell);
-    let routes = access::add_to(routes, access_config, client, shell);
+    let callers = access::Callers::start("access", client, &shell.tasks);
+    let routes = access::add_to(routes, access_config, &callers, shell);
     Ok(bound.serve(routes))
 }

@@ -15,6 +15,7 @@
 //! -> `routing`, which users know as the role `router`; where they begin -> `access`; a copy of metadata in a process -> `client`.
 
 pub mod access;
+mod audit;
 pub mod client;
 pub mod control;
 pub mod embedded;

@@ -3,7 +3,7 @@
 use futures::future::BoxFuture;
 use std::time::Duration;
 use tokio::time::Instant;
-use undb_proto::v1::{self, admin_client::AdminClient};
+use undb_proto::v1::{self, admin_client::AdminClient, tickets_client::TicketsClient};
 use undb_runtime::{Clock, Credentials, rpc};
 
 use crate::error::has_no_answer;
@@ -32,7 +32,8 @@ macro_rules! call {
     ($self:ident, $method:ident, $request:expr) => {{
         let request = $request;
         $self
-            .on_any(|mut client: AdminClient<rpc::AuthChannel>| {
+            .on_any(|channel: rpc::AuthChannel| {
+                let mut client = AdminClient::new(channel).max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
                 let request = request.clone();
                 Box::pin(async move {
                     let response = client.$method(request).await?.into_inner();
@@ -215,10 +216,33 @@ impl Admin {
         call!(self, change_meta_members, request.clone())
     }
 
+    /// Makes a user, adds or revokes a token, or replaces the signing key. False: it was so already.
+    pub async fn change_access(&self, change: v1::change_access_request::Change) -> Result<bool> {
+        Ok(call!(self, change_access, v1::ChangeAccessRequest { change: Some(change) })?.changed)
+    }
+
+    /// The newest entries of the audit log that are asked for, oldest first.
+    pub async fn read_audit(&self, request: v1::ReadAuditRequest) -> Result<Vec<v1::AuditEntry>> {
+        Ok(call!(self, read_audit, request)?.entries)
+    }
+
+    /// What access says of the caller's rights: on a table, or with an empty name all its rules. Clients log in by
+    /// themselves; this is to show it to a person.
+    pub async fn log_in(&self, table: &str) -> Result<v1::LoginResponse> {
+        self.on_any(|channel| {
+            let request = v1::LoginRequest { table: table.into(), ..Default::default() };
+            Box::pin(async move {
+                let response = TicketsClient::new(channel).login(request).await?.into_inner();
+                Ok((response.error.clone(), response))
+            })
+        })
+        .await
+    }
+
     async fn on_any<T>(
         &self,
         // Boxed, so that the calls can be spawned: the future of an async closure is not known to be Send.
-        call: impl Fn(AdminClient<rpc::AuthChannel>) -> BoxFuture<'static, Answered<T>>,
+        call: impl Fn(rpc::AuthChannel) -> BoxFuture<'static, Answered<T>>,
     ) -> Result<T> {
         let deadline = Instant::now() + self.timeout;
         let mut last = None;
@@ -227,8 +251,7 @@ impl Admin {
             let endpoint = &self.endpoints[attempt % self.endpoints.len()];
             let channel = rpc::auth_channel(endpoint, self.credentials.clone())
                 .map_err(|e| Error::invalid(e.to_string()))?;
-            let client = AdminClient::new(channel).max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
-            let error = match tokio::time::timeout_at(deadline, call(client)).await {
+            let error = match tokio::time::timeout_at(deadline, call(channel)).await {
                 Err(_) => return Err(self.out_of_time(attempt + 1, last.as_ref())),
                 Ok(Ok((None, answer))) => return Ok(answer),
                 Ok(Ok((Some(error), _))) => Error::from_wire(&error),

@@ -11,6 +11,8 @@ Examples:
   undb delete table sessions --now    at once and for ever
   undb delete table sessions --now --kept
                                       what is still kept of deleted ones; a table that exists stays
+  undb delete accesspolicy shop-staff
+                                      its rights end within seconds, also in open sessions
   undb delete storecluster small-values";
 
 /// Delete a table or a storecluster
@@ -34,9 +36,9 @@ pub struct Args {
 /// Deletes one object.
 pub async fn run(args: Args) -> Outcome {
     let kind = Kind::parse(&args.kind)?;
-    if !matches!(kind, Kind::Tables | Kind::StoreClusters | Kind::RouterGroups) {
+    if matches!(kind, Kind::Stores | Kind::Shards | Kind::Leases | Kind::Migrations) {
         return Err(Failure::usage(format!(
-            "{} are not deleted by hand; delete a table, a storecluster or a routergroup",
+            "{} are not deleted by hand; delete a table, storecluster, routergroup, tenant, accesspolicy or user",
             kind.as_str()
         )));
     }

@@ -15,6 +15,7 @@ Examples:
   undb get storeclusters,tables
   undb get routergroups                               who serves which tenants, and who is leaving
   undb get migrations                                 tables that move, and how far they are
+  undb get tenants,accesspolicies,users               who may do what; see `undb help access`
   undb get leases                                     who may have which stores down";
 
 /// List tables, stores, shards, storeclusters, leases or migrations
@@ -44,6 +45,9 @@ pub enum Kind {
     Shards,
     StoreClusters,
     RouterGroups,
+    Tenants,
+    AccessPolicies,
+    Users,
     Leases,
     Migrations,
 }
@@ -57,6 +61,9 @@ impl Kind {
             "shard" | "shards" => Ok(Self::Shards),
             "storecluster" | "storeclusters" | "usc" => Ok(Self::StoreClusters),
             "routergroup" | "routergroups" => Ok(Self::RouterGroups),
+            "tenant" | "tenants" => Ok(Self::Tenants),
+            "accesspolicy" | "accesspolicies" | "policy" | "policies" => Ok(Self::AccessPolicies),
+            "user" | "users" => Ok(Self::Users),
             "lease" | "leases" => Ok(Self::Leases),
             "migration" | "migrations" | "tablemigration" | "tablemigrations" => Ok(Self::Migrations),
             _ => Err(Failure::usage(format!(
@@ -73,6 +80,9 @@ impl Kind {
             Self::Shards => "shards",
             Self::StoreClusters => "storeclusters",
             Self::RouterGroups => "routergroups",
+            Self::Tenants => "tenants",
+            Self::AccessPolicies => "accesspolicies",
+            Self::Users => "users",
             Self::Leases => "leases",
             Self::Migrations => "migrations",
         }
@@ -85,6 +95,9 @@ impl Kind {
             Self::Shards => SHARDS,
             Self::StoreClusters => STORE_CLUSTERS,
             Self::RouterGroups => ROUTER_GROUPS,
+            Self::Tenants => TENANTS,
+            Self::AccessPolicies => POLICIES,
+            Self::Users => USERS,
             Self::Leases => LEASES,
             Self::Migrations => MIGRATIONS,
         }
@@ -258,6 +271,36 @@ const ROUTER_GROUPS: &[Column] = &[
     }),
     column("ROUTERS", |o| some_of(o, "/spec/routers", |address| field(address, ""))),
     wide("PROXIES", |o| some_of(o, "/spec/proxies", |address| field(address, ""))),
+    REASON,
+];
+
+/// The texts of a list, or of the objects in it.
+fn texts(o: &Value, pointer: &str) -> String {
+    let items = o.pointer(pointer).and_then(Value::as_array).into_iter().flatten();
+    let inner = items.filter_map(|item| item.as_object().map_or(Some(item), |fields| fields.values().next()));
+    inner.filter_map(Value::as_str).collect::<Vec<_>>().join(",")
+}
+
+fn count(o: &Value, pointer: &str) -> String {
+    o.pointer(pointer).and_then(Value::as_array).map_or(0, Vec::len).to_string()
+}
+
+const TENANT: Column = column("TENANT", |o| field(o, "/spec/tenant"));
+const TENANTS: &[Column] = &[NAME, column("TABLES", |o| texts(o, "/spec/tables"))];
+
+const POLICIES: &[Column] = &[
+    NAME,
+    TENANT,
+    column("SUBJECTS", |o| texts(o, "/spec/subjects")),
+    column("RULES", |o| count(o, "/spec/rules")),
+    REASON,
+];
+
+const USERS: &[Column] = &[
+    NAME,
+    TENANT,
+    column("SERVICE", |o| field(o, "/spec/service")),
+    column("TOKENS", |o| count(o, "/status/tokens")),
     REASON,
 ];
 

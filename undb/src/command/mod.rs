@@ -1,5 +1,6 @@
 //! One command a file. Each has `Args` (what can be typed) and `run`.
 
+pub mod access;
 pub mod apply;
 pub mod backup;
 pub mod bench;
@@ -59,6 +60,7 @@ pub async fn run(command: Command) -> Outcome {
         Command::Split(args) => reshape::split(args).await,
         Command::Merge(args) => reshape::merge(args).await,
         Command::Rollout(args) => rollout::run(args).await,
+        Command::Access(args) => access::run(args).await,
         Command::Meta(args) => meta::run(args).await,
         Command::Kv(args) => kv::run(args).await,
         Command::Resp(args) => resp::run(args).await,

@@ -27,6 +27,51 @@ pub struct Config {
     pub tls: Option<TlsFiles>,
     /// How long a client may use what it discovered, in seconds.
     pub discover_ttl_seconds: u32,
+    /// How long a ticket lasts, in seconds, 30 to 900. Lower it where a deleted ServiceAccount must end sooner.
+    pub ticket_seconds: u32,
+    /// Who says whose token of a ServiceAccount it is; absent: those tokens are refused.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kubernetes: Option<KubernetesConfig>,
+}
+
+/// The table `[kubernetes]`. The defaults are right in a Pod.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct KubernetesConfig {
+    /// `https://HOST` or `https://HOST:PORT`.
+    pub api_server: String,
+    /// What its certificate is checked against.
+    pub ca_file: PathBuf,
+    /// The own token, which may create TokenReviews; read for each.
+    pub token_file: PathBuf,
+    /// What a token must be made for, so that one given to another service opens nothing here.
+    pub audience: String,
+}
+
+const TICKET_SECONDS_MIN: u32 = 30;
+const TICKET_SECONDS_MAX: u32 = (undb_access::TICKET_MS_MAX / 1000) as u32;
+
+impl Default for KubernetesConfig {
+    fn default() -> Self {
+        let mounted = PathBuf::from("/var/run/secrets/kubernetes.io/serviceaccount");
+        Self {
+            api_server: "https://kubernetes.default.svc".into(),
+            ca_file: mounted.join("ca.crt"),
+            token_file: mounted.join("token"),
+            audience: "undb".into(),
+        }
+    }
+}
+
+impl KubernetesConfig {
+    /// HOST:PORT of the API server.
+    pub(super) fn address(&self) -> Result<String, ServerError> {
+        let problem = "write https://HOST or https://HOST:PORT".into();
+        let refusal = ServerError::Config { field: "kubernetes.api_server", problem };
+        let host = self.api_server.strip_prefix("https://").ok_or(refusal)?.trim_end_matches('/');
+        let has_port = host.contains(':') && !host.ends_with(']');
+        Ok(if has_port { host.into() } else { format!("{host}:443") })
+    }
 }
 
 impl Default for Config {
@@ -40,6 +85,8 @@ impl Default for Config {
             admin_token_file: None,
             tls: None,
             discover_ttl_seconds: 300,
+            ticket_seconds: TICKET_SECONDS_MAX,
+            kubernetes: None,
         }
     }
 }
@@ -53,6 +100,12 @@ impl Config {
         }
         if self.routers.is_empty() {
             return refuse("routers", "list HOST:PORT of at least one routing process");
+        }
+        if !(TICKET_SECONDS_MIN..=TICKET_SECONDS_MAX).contains(&self.ticket_seconds) {
+            return refuse("ticket_seconds", "must be between 30 and 900");
+        }
+        if self.kubernetes.as_ref().is_some_and(|kubernetes| kubernetes.audience.is_empty()) {
+            return refuse("kubernetes.audience", "is empty; write what tokens are made for, such as undb");
         }
         Ok(())
     }

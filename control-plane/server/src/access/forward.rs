@@ -1,9 +1,11 @@
 //! Admin calls, passed on to the holder of the control lease. They are idempotent, so one that met a
 //! change of owner is asked again.
 
+use super::guard::PASSED_ON;
 use crate::client::MetaClient;
 use std::time::Duration;
 use tokio::time::Instant;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 use undb_proto::v1::admin_client::AdminClient;
 use undb_proto::v1::{self, ErrorCode};
@@ -80,7 +82,8 @@ macro_rules! forward {
                 let request = request.into_inner();
                 self.pass(
                     |mut client| {
-                        let request = request.clone();
+                        let mut request = Request::new(request.clone());
+                        request.metadata_mut().insert(PASSED_ON, MetadataValue::from_static("yes"));
                         async move { client.$call(request).await }
                     },
                     |r| r.error.as_ref(),
@@ -92,23 +95,4 @@ macro_rules! forward {
     };
 }
 
-forward! {
-    apply: ApplyRequest -> ApplyResponse;
-    get: GetObjectsRequest -> GetObjectsResponse;
-    delete: DeleteObjectRequest -> DeleteObjectResponse;
-    undelete: UndeleteTableRequest -> DeleteObjectResponse;
-    status: Empty -> StatusResponse;
-    acquire_disruption: AcquireDisruptionRequest -> DisruptionResponse;
-    disruption_status: DisruptionStatusRequest -> DisruptionResponse;
-    release_disruption: ReleaseDisruptionRequest -> DisruptionResponse;
-    list_disruptions: Empty -> ListDisruptionsResponse;
-    plan_rollout: PlanRolloutRequest -> PlanRolloutResponse;
-    set_store: SetStoreRequest -> SetStoreResponse;
-    move_replica: MoveReplicaRequest -> MoveReplicaResponse;
-    reshape_shard: ReshapeShardRequest -> ReshapeShardResponse;
-    explain: ExplainRequest -> ExplainResponse;
-    verify_cold_backup: Empty -> VerifyColdBackupResponse;
-    intercept: InterceptRequest -> InterceptResponse;
-    meta_members: Empty -> MetaMembersResponse;
-    change_meta_members: ChangeMetaMembersRequest -> MetaMembersResponse;
-}
+admin_calls!(forward);

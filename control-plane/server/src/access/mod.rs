@@ -1,23 +1,67 @@
-//! Access: where clients and tools begin. Discover answers who routes; Admin is forwarded to whoever
-//! holds the control lease.
+//! Access: where clients and tools begin. Discover answers who routes; Login gives users their tickets; Admin is forwarded
+//! to whoever holds the control lease.
+//!
+//! ```text
+//! call --> caller (who; `review` asks Kubernetes) --> discover | login | guard (may it? `acts`; audit log) --> forward
+//! ```
 
+/// Hands every admin call, with its request and its answer, to a macro.
+macro_rules! admin_calls {
+    ($each:ident) => {
+        $each! {
+            apply: ApplyRequest -> ApplyResponse;
+            get: GetObjectsRequest -> GetObjectsResponse;
+            delete: DeleteObjectRequest -> DeleteObjectResponse;
+            undelete: UndeleteTableRequest -> DeleteObjectResponse;
+            status: Empty -> StatusResponse;
+            acquire_disruption: AcquireDisruptionRequest -> DisruptionResponse;
+            disruption_status: DisruptionStatusRequest -> DisruptionResponse;
+            release_disruption: ReleaseDisruptionRequest -> DisruptionResponse;
+            list_disruptions: Empty -> ListDisruptionsResponse;
+            plan_rollout: PlanRolloutRequest -> PlanRolloutResponse;
+            set_store: SetStoreRequest -> SetStoreResponse;
+            move_replica: MoveReplicaRequest -> MoveReplicaResponse;
+            reshape_shard: ReshapeShardRequest -> ReshapeShardResponse;
+            explain: ExplainRequest -> ExplainResponse;
+            verify_cold_backup: Empty -> VerifyColdBackupResponse;
+            intercept: InterceptRequest -> InterceptResponse;
+            meta_members: Empty -> MetaMembersResponse;
+            change_meta_members: ChangeMetaMembersRequest -> MetaMembersResponse;
+            change_access: ChangeAccessRequest -> ChangeAccessResponse;
+            read_audit: ReadAuditRequest -> ReadAuditResponse;
+        }
+    };
+}
+
+mod acts;
+mod caller;
 mod config;
 mod discover;
 mod forward;
+mod guard;
 mod identity;
+mod login;
+mod review;
 
-pub use config::Config;
+pub use config::{Config, KubernetesConfig};
+
+pub(crate) use caller::Callers;
+pub(crate) use guard::Guard;
 
 use crate::client::MetaClient;
 use crate::running::{Bound, QUESTION_BYTES_MAX, Shell};
 use crate::{Running, ServerError};
+use caller::Caller;
 use discover::{Discover, Limits};
 use forward::Forward;
-use tonic::service::interceptor::InterceptedService;
+use login::{Login, WithTicket};
+use review::Reviewer;
+use std::sync::Arc;
 use tonic::{Request, Response, Status};
 use undb_proto::v1;
 use undb_proto::v1::access_server::AccessServer;
 use undb_proto::v1::admin_server::AdminServer;
+use undb_proto::v1::tickets_server::TicketsServer;
 use undb_runtime::Shutdown;
 use undb_runtime::listen::Peer;
 use undb_runtime::rpc::{MESSAGE_BYTES_MAX, Routes};
@@ -29,16 +73,19 @@ pub async fn start(config: Config, shutdown: Shutdown) -> Result<Running, Server
     let bound = Bound::open(&config.listen, &None, tokens, &config.tls, shutdown).await?;
     let shell = &bound.shell;
     let meta = MetaClient::start(&config.meta, shell.credentials.clone(), &shell.tasks)?;
-    let admin = AdminServer::new(Forward::new(meta.clone(), shell.credentials.clone()))
+    let reviewer = config.kubernetes.as_ref().map(Reviewer::open).transpose()?.map(Arc::new);
+    let callers = Callers { reviewer, ..Callers::start("access", meta.clone(), &shell.tasks) };
+    let admin = AdminServer::new(Guard::new(&callers, Forward::new(meta, shell.credentials.clone())))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let routes = add_to(Routes::default(), config, meta, shell)
-        .add_service(InterceptedService::new(admin, shell.admin.clone()));
+    let routes =
+        add_to(Routes::default(), config, &callers, shell).add_service(callers.before(admin, &shell.admin));
     Ok(bound.serve(routes))
 }
 
-/// Adds Discover. Admin is added by whoever knows where it is.
-pub(crate) fn add_to(routes: Routes, config: Config, meta: MetaClient, shell: &Shell) -> Routes {
+/// Adds Discover and Login. Admin is added by whoever knows where it is.
+pub(crate) fn add_to(routes: Routes, config: Config, callers: &Callers, shell: &Shell) -> Routes {
+    let meta = callers.meta.clone();
     let borrowed = identity::Borrowed::default();
     let asks =
         identity::borrow(borrowed.clone(), config.routers.clone(), meta.clone(), shell.credentials.clone());
@@ -52,9 +99,14 @@ pub(crate) fn add_to(routes: Routes, config: Config, meta: MetaClient, shell: &S
         }
     });
     let limits = Limits::new(meta.clone());
-    let service = AccessServer::new(Access(Discover { config, meta, borrowed, limits }))
+    let ticket_ms = u64::from(config.ticket_seconds) * 1000;
+    let login = Login { callers: callers.clone(), limits: limits.clone(), ticket_ms };
+    let tickets = TicketsServer::new(login.clone()).max_decoding_message_size(QUESTION_BYTES_MAX);
+    let service = AccessServer::new(WithTicket(login, Access(Discover { config, meta, borrowed, limits })))
         .max_decoding_message_size(QUESTION_BYTES_MAX);
-    routes.add_service(InterceptedService::new(service, shell.check.clone()))
+    routes
+        .add_service(callers.before(service, &shell.check))
+        .add_service(callers.before(tickets, &shell.check))
 }
 
 struct Access(Discover);
@@ -66,6 +118,8 @@ impl v1::access_server::Access for Access {
         request: Request<v1::DiscoverRequest>,
     ) -> Result<Response<v1::DiscoverResponse>, Status> {
         let peer = request.extensions().get::<Peer>().cloned();
-        Ok(Response::new(self.0.answer(None, peer.as_ref(), request.into_inner()).await))
+        let caller = Caller::of(&request)?;
+        let tenant = caller.user().map(|user| user.tenant.as_str());
+        Ok(Response::new(self.0.answer(tenant, peer.as_ref(), request.into_inner()).await))
     }
 }

@@ -52,6 +52,8 @@ impl Control {
                 }
                 Object::RouterGroup(object) => self.apply_router_group(epoch, object, dry_run).await,
                 Object::Table(object) => self.apply_table(epoch, object, dry_run).await.map(Applied::word),
+                Object::Tenant(object) => break self.apply_tenant(object, dry_run).await?,
+                Object::AccessPolicy(object) => break self.apply_policy(object, dry_run).await?,
                 Object::TableMigration(object) => self.apply_migration(epoch, object, dry_run).await,
             };
             let was_overtaken = result.as_ref().is_err_and(|error| error.code() == ErrorCode::Conflict)
@@ -174,6 +176,9 @@ impl Control {
                 Ok(format!("storecluster {name} deleted"))
             }
             Kind::RouterGroups => self.delete_router_group(epoch, &name).await,
+            kind @ (Kind::Tenants | Kind::AccessPolicies | Kind::Users) => {
+                self.delete_of_access(kind, name).await
+            }
             Kind::Stores => {
                 let message =
                     format!("`undb drain store {name}` empties a store, `undb remove store {name}` ends it");
@@ -424,6 +429,27 @@ impl v1::admin_server::Admin for Control {
         Ok(Response::new(match self.decide(request.into_inner()).await {
             Ok(message) => v1::InterceptResponse { message, error: None },
             Err(error) => v1::InterceptResponse { error: Some(error), ..Default::default() },
+        }))
+    }
+
+    async fn change_access(
+        &self,
+        request: Request<v1::ChangeAccessRequest>,
+    ) -> Result<Response<v1::ChangeAccessResponse>, Status> {
+        Ok(Response::new(match self.change_users(request.into_inner()).await {
+            Ok(changed) => v1::ChangeAccessResponse { changed, error: None },
+            Err(error) => v1::ChangeAccessResponse { error: Some(error), changed: false },
+        }))
+    }
+
+    async fn read_audit(
+        &self,
+        request: Request<v1::ReadAuditRequest>,
+    ) -> Result<Response<v1::ReadAuditResponse>, Status> {
+        let error = self.owned().err().map(|(error, _)| error);
+        Ok(Response::new(v1::ReadAuditResponse {
+            error,
+            entries: self.0.meta.state().audit(request.get_ref()),
         }))
     }
 

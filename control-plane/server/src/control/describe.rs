@@ -22,6 +22,9 @@ pub(super) fn objects(view: &View<'_>, kind: Kind, name: &str, table: &str) -> R
             let found = super::groups::objects(view.state.router_groups(), name, view.now.wall_ms);
             named(found, ErrorCode::NotFound, "routergroup", name)
         }
+        Kind::Tenants => super::rights::tenants(view.state, name),
+        Kind::AccessPolicies => super::rights::policies(view.state, name),
+        Kind::Users => super::rights::users(view.state, name),
         Kind::Leases => leases(view, name),
         Kind::Migrations => {
             named(migrations::objects(view, name, table), ErrorCode::NotFound, "migration", name)

@@ -11,6 +11,9 @@ pub(super) enum Kind {
     Shards,
     StoreClusters,
     RouterGroups,
+    Tenants,
+    AccessPolicies,
+    Users,
     Leases,
     Migrations,
 }
@@ -24,11 +27,14 @@ impl Kind {
             "shard" | "shards" => Ok(Self::Shards),
             "storecluster" | "storeclusters" | "usc" => Ok(Self::StoreClusters),
             "routergroup" | "routergroups" => Ok(Self::RouterGroups),
+            "tenant" | "tenants" => Ok(Self::Tenants),
+            "accesspolicy" | "accesspolicies" | "policy" | "policies" => Ok(Self::AccessPolicies),
+            "user" | "users" => Ok(Self::Users),
             "lease" | "leases" | "disruptionlease" | "disruptionleases" => Ok(Self::Leases),
             "migration" | "migrations" | "tablemigration" | "tablemigrations" => Ok(Self::Migrations),
             _ => {
                 let message = format!(
-                    "`{text}` is not a kind; ask for tables, stores, shards, storeclusters, leases or migrations"
+                    "`{text}` is not a kind; ask for tables, stores, shards, storeclusters, leases, migrations, routergroups, tenants, accesspolicies or users"
                 );
                 Err(wire_error(ErrorCode::InvalidArgument, message))
             }

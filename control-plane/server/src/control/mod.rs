@@ -39,6 +39,7 @@ mod reports;
 mod reshape;
 mod restoring;
 mod review;
+mod rights;
 mod rollout;
 mod service;
 mod shared;
@@ -50,6 +51,7 @@ mod usage;
 
 pub use config::{Config, Tuning};
 
+use crate::access::{Callers, Guard};
 use crate::client::MetaClient;
 use crate::running::{Bound, Shell, refuse_wildcard};
 use crate::{Running, ServerError};
@@ -101,6 +103,7 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
             blocked_since: parking_lot::Mutex::default(),
             census: parking_lot::Mutex::default(),
             stopped: parking_lot::Mutex::default(),
+            callers: Callers::start("control", meta.clone(), &shell.tasks),
             settings,
             meta,
             clock,
@@ -117,6 +120,7 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
     shell.tasks.spawn_until_end("control-lease", keep);
     shell.tasks.spawn_until_end("control-driver", driver::drive(control.clone()));
     shell.tasks.spawn_until_end("control-level", level::keep(control.clone()));
+    shell.tasks.spawn_until_end("control-trust", rights::keep(control.clone()));
     shell.tasks.spawn_until_end("control-gate-gauges", gate_gauges::keep(control.clone()));
     // Ready also without the lease, since it names the holder. Else only one process could ever be ready, and
     // a rollout of several would never end.
@@ -140,12 +144,13 @@ pub(crate) fn add_to(routes: Routes, control: &Control, shell: &Shell) -> Routes
     let service = ControlServer::new(control.clone())
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let admin = AdminServer::new(control.clone())
+    let callers = &control.0.callers;
+    let admin = AdminServer::new(Guard::new(callers, control.clone()))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     routes
         .add_service(InterceptedService::new(service, shell.internal.clone()))
-        .add_service(InterceptedService::new(gather::Gathering(control.clone(), admin), shell.admin.clone()))
+        .add_service(callers.before(gather::Gathering(control.clone(), admin), &shell.admin))
 }
 
 fn settings_of(tuning: &Tuning) -> Settings {

@@ -54,7 +54,11 @@ impl Control {
             keeps_pairs: true,
             ..Default::default()
         };
+        if !request.refusals.is_empty() {
+            self.0.callers.audit.tell(&format!("store {}", request.store_id), &request.refusals);
+        }
         if !request.to_worker {
+            answer.trust = state.trust(request.trust_version);
             (answer.stores, answer.stores_revision) = state.stores_since(request.stores_revision);
             answer.other_workers = state.other_workers().cloned().collect();
             answer.partition_epochs = state.workers().partition_epochs.clone();

@@ -29,6 +29,8 @@ pub(super) struct Inner {
     pub stopped: parking_lot::Mutex<super::intercept::Stopped>,
     /// What is true.
     pub meta: MetaClient,
+    /// Who calls, and the audit log.
+    pub callers: crate::access::Callers,
     /// Whether this process decides.
     pub lease: Lease,
     /// What stores said of themselves under this lease.

@@ -1,0 +1,237 @@
+//! Each admin call in the words of the audit log, and what of it a user may ask and see.
+
+use serde_json::Value;
+use undb_meta::{Identity, State};
+use undb_proto::v1::{self, change_access_request::Change};
+use undb_spec::Object;
+
+const OF_CLUSTER: &str = "that is for administrators of the cluster";
+const NOT_ITS_TABLE: &str = "no policy gives it the role admin on that table";
+/// Of an object that is read before it is allowed.
+const OBJECT_BYTES_MAX: usize = 1 << 20;
+
+/// `Err`: why not.
+type Verdict = Result<(), &'static str>;
+
+pub(super) trait Asked {
+    /// What it does; none: it changes nothing.
+    fn act(&self) -> Option<String> {
+        None
+    }
+
+    fn allows(&self, _state: &State, _user: &Identity) -> Verdict {
+        Err(OF_CLUSTER)
+    }
+}
+
+pub(super) trait Answer {
+    /// Of an act that was not refused; none: all was as it asked for, or it has not happened yet.
+    fn result(&self) -> Option<String> {
+        Some("done".into())
+    }
+
+    /// Takes out what the user may not see.
+    fn confine(&mut self, _state: &State, _user: &Identity) {}
+}
+
+fn administers(state: &State, user: &Identity, table: &str) -> Verdict {
+    state.administers(user, table).then_some(()).ok_or(NOT_ITS_TABLE)
+}
+
+fn is_table(kind: &str) -> bool {
+    ["table", "tables", "utb"].contains(&&kind.to_ascii_lowercase()[..])
+}
+
+fn json(text: &str) -> Value {
+    serde_json::from_str(text).unwrap_or_default()
+}
+
+impl Asked for v1::ApplyRequest {
+    fn act(&self) -> Option<String> {
+        let object =
+            if self.object_json.len() <= OBJECT_BYTES_MAX { json(&self.object_json) } else { Value::Null };
+        let kind = object["kind"].as_str().unwrap_or("object").to_ascii_lowercase();
+        let name = object["metadata"]["name"].as_str().unwrap_or("?");
+        (!self.dry_run).then(|| format!("apply {kind:.40} {name:.63}"))
+    }
+
+    fn allows(&self, state: &State, user: &Identity) -> Verdict {
+        if self.object_json.len() > OBJECT_BYTES_MAX {
+            return Err("the object is larger than 1 MiB");
+        }
+        // As cluster control will read it.
+        let Ok(Object::Table(table)) = undb_spec::parse_stored(&self.object_json) else {
+            return Err("a user applies only Tables");
+        };
+        administers(state, user, table.name())?;
+        let Some(known) = state.live_table(table.name()) else { return Ok(()) };
+        match undb_spec::parse_stored(&known.spec_json) {
+            Ok(Object::Table(old))
+                if old.spec.quota == table.spec.quota
+                    && old.spec.store_cluster == table.spec.store_cluster =>
+            {
+                Ok(())
+            }
+            _ => Err("quota and storeCluster of a table are changed by administrators of the cluster"),
+        }
+    }
+}
+
+impl Answer for v1::ApplyResponse {
+    fn result(&self) -> Option<String> {
+        (self.result != "unchanged").then(|| self.result.clone())
+    }
+}
+
+impl Asked for v1::GetObjectsRequest {
+    fn allows(&self, state: &State, user: &Identity) -> Verdict {
+        match (&self.kind[..], &self.name[..]) {
+            (kind, "") if is_table(kind) => Ok(()),
+            (kind, name) if is_table(kind) => administers(state, user, name),
+            ("shards", "") if !self.table.is_empty() => administers(state, user, &self.table),
+            _ => Err(OF_CLUSTER),
+        }
+    }
+}
+
+impl Answer for v1::GetObjectsResponse {
+    fn confine(&mut self, state: &State, user: &Identity) {
+        self.objects_json.retain(|text| {
+            let object = json(text);
+            let table = match object["kind"].as_str() {
+                Some("Table") => object["metadata"]["name"].as_str(),
+                Some("Shard") => object["spec"]["table"].as_str(),
+                _ => None,
+            };
+            table.is_some_and(|table| state.administers(user, table))
+        });
+    }
+}
+
+impl Asked for v1::DeleteObjectRequest {
+    fn act(&self) -> Option<String> {
+        let kind = self.kind.to_ascii_lowercase().replace("policies", "policy");
+        let how = [(self.now, " now"), (self.kept, ", what is kept")];
+        let how: String = how.into_iter().filter_map(|(is_set, word)| is_set.then_some(word)).collect();
+        Some(format!("delete {:.40} {:.63}{how}", kind.trim_end_matches('s'), self.name))
+    }
+
+    fn allows(&self, state: &State, user: &Identity) -> Verdict {
+        if is_table(&self.kind) { administers(state, user, &self.name) } else { Err(OF_CLUSTER) }
+    }
+}
+
+impl Asked for v1::UndeleteTableRequest {
+    fn act(&self) -> Option<String> {
+        Some(format!("undelete table {:.63}", self.name))
+    }
+
+    fn allows(&self, state: &State, user: &Identity) -> Verdict {
+        administers(state, user, &self.name)
+    }
+}
+
+impl Asked for v1::ChangeAccessRequest {
+    fn act(&self) -> Option<String> {
+        Some(match self.change.as_ref()? {
+            Change::PutUser(op) => format!("add user {:.63} to tenant {:.63}", op.name, op.tenant),
+            Change::AddToken(op) => {
+                format!("add token {} of {:.63}", undb_access::token_id(&op.hash), op.user)
+            }
+            Change::RevokeToken(op) => format!("revoke token {:.12} of {:.63}", op.token_id, op.user),
+            Change::RotateKey(op) => {
+                format!("rotate the signing key{}", if op.at_once { " at once" } else { "" })
+            }
+        })
+    }
+}
+
+impl Answer for v1::ChangeAccessResponse {
+    fn result(&self) -> Option<String> {
+        self.changed.then(|| "done".into())
+    }
+}
+
+impl Asked for v1::AcquireDisruptionRequest {
+    fn act(&self) -> Option<String> {
+        (!self.dry_run).then(|| {
+            format!("take a lease ({:?}) on stores {:?} for {}", self.kind(), self.stores, self.holder)
+        })
+    }
+}
+
+impl Asked for v1::ReleaseDisruptionRequest {
+    fn act(&self) -> Option<String> {
+        Some(format!("release lease {}", self.lease_id))
+    }
+}
+
+impl Answer for v1::DisruptionResponse {
+    fn result(&self) -> Option<String> {
+        self.done.then(|| "done".into())
+    }
+}
+
+impl Asked for v1::SetStoreRequest {
+    fn act(&self) -> Option<String> {
+        let action = self.action().as_str_name().trim_start_matches("STORE_").to_ascii_lowercase();
+        Some(format!("{action} store {}{}", self.store_id, if self.lost { " as lost" } else { "" }))
+    }
+}
+
+impl Answer for v1::SetStoreResponse {
+    fn result(&self) -> Option<String> {
+        Some(format!("it is {:?}", self.store.as_ref()?.state()))
+    }
+}
+
+impl Asked for v1::MoveReplicaRequest {
+    fn act(&self) -> Option<String> {
+        let Self { shard_id, from_store_id, to_store_id, .. } = self;
+        Some(match self.cancel {
+            true => format!("cancel the move of shard {shard_id}"),
+            false => format!("move shard {shard_id} from store {from_store_id} to {to_store_id}"),
+        })
+    }
+}
+
+impl Asked for v1::ReshapeShardRequest {
+    fn act(&self) -> Option<String> {
+        Some(format!("{} shard {}", if self.merge { "merge" } else { "split" }, self.shard_id))
+    }
+}
+
+impl Asked for v1::InterceptRequest {
+    fn act(&self) -> Option<String> {
+        let what = match self.rule() {
+            v1::Rule::Unspecified => format!("set the mode {}", self.mode().name()),
+            rule => format!("allow {} for table {:.63}", rule.name(), self.table),
+        };
+        Some(format!("{what}, by {:.40}: {:.200}", self.who, self.reason))
+    }
+}
+
+impl Asked for v1::ChangeMetaMembersRequest {
+    fn act(&self) -> Option<String> {
+        Some(format!("change the members of metadata: remove {}, add `{:.100}`", self.remove, self.add))
+    }
+}
+
+// For administrators, and they only look; the steps of a lease belong to the act that took it.
+impl Asked for v1::Empty {}
+impl Asked for v1::DisruptionStatusRequest {}
+impl Asked for v1::PlanRolloutRequest {}
+impl Asked for v1::ExplainRequest {}
+impl Asked for v1::ReadAuditRequest {}
+
+impl Answer for v1::DeleteObjectResponse {}
+impl Answer for v1::StatusResponse {}
+impl Answer for v1::ListDisruptionsResponse {}
+impl Answer for v1::PlanRolloutResponse {}
+impl Answer for v1::MoveReplicaResponse {}
+impl Answer for v1::ReshapeShardResponse {}
+impl Answer for v1::ExplainResponse {}
+impl Answer for v1::VerifyColdBackupResponse {}
+impl Answer for v1::InterceptResponse {}
+impl Answer for v1::MetaMembersResponse {}
+impl Answer for v1::ReadAuditResponse {}

@@ -1,0 +1,93 @@
+//! What stands before the admin calls: it holds users to the tables that they administer, and writes acts to the audit log.
+//!
+//! Invariant: a call is for administrators only, unless `acts.rs` says what of it a user may ask.
+
+use super::acts::{Answer, Asked};
+use super::caller::{Caller, Callers, from_of};
+use tonic::{Request, Response, Status};
+use undb_access::{ADMINISTRATOR, Refusal};
+use undb_proto::v1::admin_server::Admin;
+use undb_proto::v1::{self, ErrorCode};
+use undb_proto::wire_error;
+
+/// In the metadata of a call that access passes on: it is written down there, with who has asked.
+pub(super) const PASSED_ON: &str = "undb-passed-on";
+
+/// `A`, guarded. Its calls must have passed `Callers::before`.
+pub(crate) struct Guard<A> {
+    callers: Callers,
+    inner: A,
+}
+
+/// What is known of a call before it is answered.
+struct Call {
+    caller: Caller,
+    /// None: it changes nothing.
+    entry: Option<v1::AuditEntry>,
+}
+
+impl<A: Admin> Guard<A> {
+    pub fn new(callers: &Callers, inner: A) -> Self {
+        Self { callers: callers.clone(), inner }
+    }
+
+    fn admit<Q: Asked>(&self, name: &str, request: &Request<Q>, caller: Caller) -> Result<Call, v1::Error> {
+        let (asked, from) = (request.get_ref(), from_of(request));
+        let (tenant, who) =
+            caller.user().map_or(("", ADMINISTRATOR), |user| (&user.tenant[..], &user.subject[..]));
+        let verdict = caller.user().map_or(Ok(()), |user| asked.allows(&self.callers.meta.state(), user));
+        let act = asked.act();
+        if let Err(why) = verdict {
+            let what = act.unwrap_or_else(|| name.replace('_', " "));
+            self.callers.audit.refuse(Refusal { tenant, who, from, what: &what, why });
+            let message = format!("{who} may not {what}: {why}; `undb access whoami` shows its rights");
+            return Err(wire_error(ErrorCode::PermissionDenied, message));
+        }
+        let is_passed_on = caller.user().is_none() && request.metadata().contains_key(PASSED_ON);
+        let entry = act.filter(|_| !is_passed_on).map(|what| v1::AuditEntry {
+            tenant: tenant.into(),
+            who: who.into(),
+            from: from.map(|address| address.to_string()).unwrap_or_default(),
+            what,
+            ..Default::default()
+        });
+        Ok(Call { caller, entry })
+    }
+
+    /// `result`: none where nothing has changed.
+    async fn write_down(&self, entry: v1::AuditEntry, result: Result<Option<String>, v1::Error>) {
+        match result {
+            Ok(Some(result)) => self.callers.audit.act(v1::AuditEntry { result, ..entry }).await,
+            Ok(None) => {}
+            // The caller asks again.
+            Err(error) if error.code() == ErrorCode::NotLeader || error.retry_after_ms > 0 => {}
+            // Counted, since the operator repeats what is refused.
+            Err(error) => self.callers.audit.tell("", &[v1::AuditEntry { result: error.message, ..entry }]),
+        }
+    }
+}
+
+macro_rules! guard {
+    ($($call:ident: $request:ident -> $response:ident;)*) => {
+        #[tonic::async_trait]
+        impl<A: Admin> Admin for Guard<A> {
+            $(async fn $call(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
+                let Call { caller, entry } = match self.admit(stringify!($call), &request, Caller::of(&request)?) {
+                    Ok(call) => call,
+                    Err(error) => return Ok(Response::new(v1::$response { error: Some(error), ..Default::default() })),
+                };
+                let mut response = self.inner.$call(request).await?.into_inner();
+                if let Some(entry) = entry {
+                    let result = response.error.clone().map_or_else(|| Ok(response.result()), Err);
+                    self.write_down(entry, result).await;
+                }
+                if let Some(user) = caller.user() {
+                    response.confine(&self.callers.meta.state(), user);
+                }
+                Ok(Response::new(response))
+            })*
+        }
+    };
+}
+
+admin_calls!(guard);

@@ -1,0 +1,206 @@
+//! Whose token of a ServiceAccount this is, by the word of Kubernetes: TokenReview.
+//!
+//! One HTTP/2 request over the kind of channel that all our calls use. Answers are kept for a while, so that the API server
+//! is asked about once a minute for each token, however many tables it opens.
+
+use super::config::KubernetesConfig;
+use crate::ServerError;
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, Limited};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+use tonic::body::Body;
+use tonic::codegen::{Service, http};
+use undb_runtime::rpc::{self, Channel};
+use undb_runtime::{Tls, TlsFiles, Unlogged};
+
+const PATH: &str = "/apis/authentication.k8s.io/v1/tokenreviews";
+const WITHIN: Duration = Duration::from_secs(4);
+const AT_ONCE_MAX: usize = 8;
+const ANSWER_BYTES_MAX: usize = 256 << 10;
+const KEPT_MAX: usize = 50_000;
+const ASK_AGAIN_AFTER: Duration = Duration::from_secs(60);
+/// While the API server does not answer its last yes holds so long: applications do not depend on it.
+const KEPT_FOR: Duration = Duration::from_secs(6 * 3600);
+/// A no keeps its place among those under way so long: that bounds what strangers can make us ask.
+const NO_TAKES: Duration = Duration::from_millis(200);
+
+pub(crate) struct Reviewer {
+    channel: Channel,
+    token_file: PathBuf,
+    audience: String,
+    under_way: Semaphore,
+    // Leaf lock. By the hash of the token.
+    kept: Mutex<HashMap<Bytes, Yes>>,
+}
+
+#[derive(Clone)]
+struct Yes {
+    subject: String,
+    said: Instant,
+    asked: Instant,
+}
+
+impl Reviewer {
+    pub fn open(config: &KubernetesConfig) -> Result<Self, ServerError> {
+        let tls = Tls::open(TlsFiles { ca_file: config.ca_file.clone(), cert_file: None, key_file: None })?;
+        Ok(Self::over(rpc::channel_over(&config.address()?, Some(&tls))?, config))
+    }
+
+    fn over(channel: Channel, config: &KubernetesConfig) -> Self {
+        let (token_file, audience) = (config.token_file.clone(), config.audience.clone());
+        Self { channel, token_file, audience, under_way: Semaphore::new(AT_ONCE_MAX), kept: Mutex::default() }
+    }
+
+    /// `sa:NAMESPACE/NAME`; none: the token does not count. `Err`: why nobody knows.
+    pub async fn subject(&self, token: &str) -> Result<Option<String>, String> {
+        static UNLOGGED: Unlogged = Unlogged::new();
+        let (hash, now) = (undb_access::token_hash(token), Instant::now());
+        let last = self.kept.lock().get(&hash).filter(|yes| now - yes.said < KEPT_FOR).cloned();
+        if let Some(yes) = last.as_ref().filter(|yes| now - yes.asked < ASK_AGAIN_AFTER) {
+            return Ok(Some(yes.subject.clone()));
+        }
+        let answer = tokio::time::timeout(WITHIN, self.review(token)).await;
+        let answer = answer.unwrap_or_else(|_| Err("no answer in time".into()));
+        let outcome =
+            answer.as_ref().map_or("failed", |yes| if yes.is_some() { "accepted" } else { "refused" });
+        metrics::counter!("undb_access_token_reviews_total", "outcome" => outcome).increment(1);
+        let yes = match answer {
+            Ok(subject) => subject.map(|subject| Yes { subject, said: now, asked: now }),
+            Err(problem) => {
+                if let Some(count) = UNLOGGED.due() {
+                    tracing::warn!(count, problem, "Kubernetes does not review tokens");
+                }
+                let unknown = || format!("Kubernetes does not say whose token this is: {problem}");
+                Some(Yes { asked: now, ..last.ok_or_else(unknown)? })
+            }
+        };
+        self.keep(hash, yes.clone(), now);
+        Ok(yes.map(|yes| yes.subject))
+    }
+
+    fn keep(&self, hash: Bytes, yes: Option<Yes>, now: Instant) {
+        let mut kept = self.kept.lock();
+        kept.remove(&hash);
+        if kept.len() >= KEPT_MAX {
+            kept.retain(|_, yes| now - yes.asked < ASK_AGAIN_AFTER);
+        }
+        if let Some(yes) = yes.filter(|_| kept.len() < KEPT_MAX) {
+            kept.insert(hash, yes);
+        }
+    }
+
+    async fn review(&self, token: &str) -> Result<Option<String>, String> {
+        let _place = self.under_way.acquire().await.map_err(|e| e.to_string())?;
+        let review = json!({
+            "apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview",
+            "spec": {"token": token, "audiences": [self.audience]},
+        });
+        let subject = subject_in(&self.post(review.to_string()).await?, &self.audience);
+        if subject.is_none() {
+            tokio::time::sleep(NO_TAKES).await;
+        }
+        Ok(subject)
+    }
+
+    async fn post(&self, body: String) -> Result<Value, String> {
+        // Each time: the kubelet replaces it.
+        let own = tokio::fs::read_to_string(&self.token_file).await;
+        let own = own.map_err(|error| format!("{}: {error}", self.token_file.display()))?;
+        let mut bearer =
+            http::HeaderValue::try_from(format!("Bearer {}", own.trim())).map_err(|e| e.to_string())?;
+        bearer.set_sensitive(true);
+        let request = http::Request::post(PATH)
+            .header(http::header::AUTHORIZATION, bearer)
+            .header(http::header::CONTENT_TYPE, "application/json")
+            .body(Body::new(Full::new(Bytes::from(body))))
+            .map_err(|e| e.to_string())?;
+        let mut channel = self.channel.clone();
+        std::future::poll_fn(|context| channel.poll_ready(context)).await.map_err(|e| cause(&e))?;
+        let response = channel.call(request).await.map_err(|e| cause(&e))?;
+        let status = response.status();
+        if !status.is_success() {
+            return Err(format!(
+                "it answers {status}; the ServiceAccount of access must be allowed to create tokenreviews"
+            ));
+        }
+        let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX)
+            .collect()
+            .await
+            .map_err(|e| e.to_string())?;
+        serde_json::from_slice(&body.to_bytes()).map_err(|_| "its answer is not JSON".into())
+    }
+}
+
+/// The outermost error of a channel says only "transport error".
+fn cause(error: &(dyn std::error::Error + 'static)) -> String {
+    error.source().map_or_else(|| error.to_string(), cause)
+}
+
+fn subject_in(review: &Value, audience: &str) -> Option<String> {
+    let status = &review["status"];
+    // IMPORTANT: an authenticator that knows no audiences says yes without naming ours.
+    let is_for_us = status["audiences"].as_array()?.iter().any(|named| named.as_str() == Some(audience));
+    let account = status["user"]["username"].as_str()?.strip_prefix("system:serviceaccount:")?;
+    let (namespace, name) = account.split_once(':')?;
+    (is_for_us && status["authenticated"].as_bool()?).then(|| format!("sa:{namespace}/{name}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use axum::Json;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    /// An API server that reads a token as `AUDIENCE USERNAME`, and how often it was asked.
+    async fn api_server() -> (Channel, Arc<AtomicUsize>) {
+        let asked = Arc::new(AtomicUsize::new(0));
+        let counted = asked.clone();
+        let answer = move |headers: http::HeaderMap, Json(review): Json<Value>| async move {
+            counted.fetch_add(1, Ordering::SeqCst);
+            if headers["authorization"] != "Bearer of-access"
+                || review["spec"]["audiences"] != json!(["undb"])
+            {
+                return Err(http::StatusCode::FORBIDDEN);
+            }
+            let said = review["spec"]["token"].as_str().and_then(|token| token.split_once(' '));
+            let yes = |(audience, name): (&str, &str)| json!({"authenticated": true, "audiences": [audience], "user": {"username": name}});
+            Ok(Json(json!({"status": said.map_or(json!({"error": "invalid"}), yes)})))
+        };
+        let listener = rpc::bind("127.0.0.1:0", "listen").await.expect("a port");
+        let channel = rpc::channel(&listener.local_addr().expect("bound").to_string()).expect("an address");
+        let routes = rpc::Routes::from(axum::Router::new().route(PATH, axum::routing::post(answer)));
+        let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
+        tokio::spawn(tonic::transport::Server::builder().add_routes(routes).serve_with_incoming(incoming));
+        (channel, asked)
+    }
+
+    #[tokio::test]
+    async fn only_a_service_account_for_our_audience_counts_and_a_yes_outlasts_the_api_server() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let config = KubernetesConfig { token_file: dir.path().join("token"), ..KubernetesConfig::default() };
+        std::fs::write(&config.token_file, "of-access\n").expect("written");
+        let (channel, asked) = api_server().await;
+        let reviewer = Reviewer::over(channel, &config);
+        let (good, app) = ("undb system:serviceaccount:shop:app", Ok(Some("sa:shop/app".to_owned())));
+        for _ in 0..3 {
+            assert_eq!(reviewer.subject(good).await, app);
+        }
+        assert_eq!(asked.load(Ordering::SeqCst), 1);
+        for bad in ["other system:serviceaccount:shop:app", "undb kubernetes-admin", "nonsense"] {
+            assert_eq!(reviewer.subject(bad).await, Ok(None), "{bad}");
+        }
+        std::fs::write(&config.token_file, "expired").expect("written");
+        reviewer.kept.lock().values_mut().for_each(|yes| yes.asked -= ASK_AGAIN_AFTER);
+        assert_eq!((reviewer.subject(good).await, asked.load(Ordering::SeqCst)), (app, 5));
+        let unknown =
+            reviewer.subject("undb system:serviceaccount:shop:new").await.expect_err("nobody knows");
+        assert!(unknown.contains("403") && unknown.contains("tokenreviews"), "{unknown}");
+    }
+}
