@@ -15,11 +15,11 @@ Examples:
                                       its rights end within seconds, also in open sessions
   undb delete storecluster small-values";
 
-/// Delete a table or a storecluster
+/// Delete a table, or an object of another kind
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// table or storecluster
+    /// table, storecluster, routergroup, tenant, accesspolicy or user
     kind: String,
     /// Its name
     name: String,

@@ -18,11 +18,12 @@ Examples:
   undb get tenants,accesspolicies,users               who may do what; see `undb help access`
   undb get leases                                     who may have which stores down";
 
-/// List tables, stores, shards, storeclusters, leases or migrations
+/// List tables, stores, shards, or objects of another kind
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// tables, stores, shards, storeclusters, leases or migrations; several separated by commas
+    /// tables, stores, shards, storeclusters, leases, migrations, routergroups, tenants, accesspolicies or users;
+    /// several separated by commas
     #[arg(value_name = "KIND")]
     kinds: String,
     /// Only the one of this name or number
@@ -67,7 +68,7 @@ impl Kind {
             "lease" | "leases" => Ok(Self::Leases),
             "migration" | "migrations" | "tablemigration" | "tablemigrations" => Ok(Self::Migrations),
             _ => Err(Failure::usage(format!(
-                "`{text}` is not a kind; write tables, stores, shards, storeclusters, leases or migrations"
+                "`{text}` is not a kind; write tables, stores, shards, or another of `undb help get`"
             ))),
         }
     }

@@ -107,7 +107,8 @@ impl Login {
             })?,
         };
         // The connection of a proxy is of no tenant.
-        let _pass = self.limits.enter(&who.tenant, peer.as_ref().filter(|_| asked.secret.is_empty())).await?;
+        let _pass =
+            self.limits.enter(Some(&who.tenant), peer.as_ref().filter(|_| asked.secret.is_empty())).await?;
         let mut response = self.log_in(&who, &asked.table, from)?;
         if asked.table.is_empty() {
             let state = self.callers.meta.state();
