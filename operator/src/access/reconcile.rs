@@ -2,18 +2,24 @@
 
 use crate::conditions::{self, Condition};
 use crate::control::ControlApi;
+use crate::control_plane::APPROVAL;
 use crate::ctx::{Ctx, Settings};
 use crate::driver::{Acted, Reconcile, Reported, Seen, Subject, Watched};
 use crate::error::Result;
 use crate::finalizer::{self, Fate, Finalized};
+use crate::read::Named;
 use crate::scope::Scope;
 use kube::ResourceExt;
 use kube::core::object::HasStatus;
+use kube::runtime::reflector::ObjectRef;
+use kube::runtime::watcher;
+use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::future::Future;
 use std::marker::PhantomData;
 use std::time::Duration;
 use undb_spec::ControlPlaneRef;
-use undb_spec::k8s::DeclaredStatus;
+use undb_spec::k8s::{ControlPlane, DeclaredStatus};
 
 /// What is a kind's own.
 pub trait Declared: Finalized + HasStatus<Status = DeclaredStatus> {
@@ -33,6 +39,21 @@ pub trait Declared: Finalized + HasStatus<Status = DeclaredStatus> {
 
     /// By its name alone, so that it works without the object too.
     fn withdraw(control: &dyn ControlApi, name: &str) -> impl Future<Output = Result<()>> + Send;
+}
+
+/// The approval of a recovery that each ControlPlane had last, by its uid. The annotation stays; it is news once.
+#[derive(Default)]
+pub(super) struct Approvals(
+    // Leaf lock.
+    Mutex<HashMap<String, String>>,
+);
+
+impl Approvals {
+    pub fn is_new(&self, parent: &Named<ControlPlane>) -> bool {
+        let Some(id) = parent.annotations().get(APPROVAL) else { return false };
+        let before = self.0.lock().insert(parent.uid().unwrap_or_default(), id.clone());
+        before.as_ref() != Some(id)
+    }
 }
 
 /// The controller of such a kind.
@@ -55,6 +76,15 @@ impl<K: Declared> Reconcile for Declarations<K> {
     const KNOWN_BY_CONTROL_PLANE: &'static [&'static str] = &["Ready"];
 
     fn watch(controller: Watched<K>, scope: &Scope) -> Watched<K> {
+        let (known, approvals) = (controller.store(), Approvals::default());
+        // Rebuilt metadata may lack them, or have them as they once were. Woken before it is back, they try until it is.
+        let recovering = move |parent: Named<ControlPlane>| {
+            let all = if approvals.is_new(&parent) { known.state() } else { Vec::new() };
+            let here = all.iter().filter(|object| object.namespace() == parent.namespace());
+            here.map(|object| ObjectRef::from_obj(object.as_ref())).collect::<Vec<_>>()
+        };
+        let controller =
+            controller.watches(scope.named::<ControlPlane>(), watcher::Config::default(), recovering);
         K::watch(finalizer::watch(controller, scope), scope)
     }
 

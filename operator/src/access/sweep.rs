@@ -20,20 +20,23 @@ use undb_spec::k8s::{AccessPolicy, ControlPlane, Router, Tenant};
 /// A sweep lists everything on both sides, and nearly always finds nothing.
 const EVERY_MS: u64 = 5 * 60 * 1000;
 
-/// When each ControlPlane was swept, by its uid. Clones share it.
+/// When each ControlPlane was swept, by its uid and its last recovery. Clones share it.
 #[derive(Clone, Default)]
 pub struct Swept(
     // Leaf lock.
     Arc<Mutex<HashMap<String, u64>>>,
 );
 
-/// At once for a new operator and for a new ControlPlane, then every few minutes.
+/// At once for a new operator, for a new ControlPlane, and after a recovery: a cold backup that was behind brings back
+/// what was withdrawn. Then every few minutes.
 pub async fn sweep(ctx: &Ctx, parent: &ControlPlane, control: &dyn ControlApi) -> Result<()> {
-    let (uid, now_ms) = (parent.uid().unwrap_or_default(), ctx.clock.now_ms());
+    let recovery = parent.status.as_ref().and_then(|status| status.recovery.as_ref()?.id.as_deref());
+    let key = format!("{}/{}", parent.uid().unwrap_or_default(), recovery.unwrap_or_default());
+    let now_ms = ctx.clock.now_ms();
     let is_due = {
         let mut swept = ctx.swept.0.lock();
         swept.retain(|_, at_ms| now_ms.abs_diff(*at_ms) < EVERY_MS);
-        !swept.contains_key(&uid)
+        !swept.contains_key(&key)
     };
     if !is_due {
         return Ok(());
@@ -55,7 +58,7 @@ pub async fn sweep(ctx: &Ctx, parent: &ControlPlane, control: &dyn ControlApi) -
         let outcome = declared::withdraw(control, ROUTER_GROUPS, &name).await;
         tell(ctx, parent, format!("Router {name}"), outcome).await?;
     }
-    ctx.swept.0.lock().insert(uid, now_ms);
+    ctx.swept.0.lock().insert(key, now_ms);
     Ok(())
 }
 

@@ -224,3 +224,29 @@ async fn what_went_without_its_finalizer_is_withdrawn_and_what_people_applied_st
     world.control.with(|state| state.down = true);
     sweep(&world.ctx, &parent, &world.control).await.expect("not asked again so soon");
 }
+
+#[tokio::test]
+async fn a_policy_that_a_recovery_brings_back_is_withdrawn_without_waiting_for_the_next_sweep() {
+    let world = world().await;
+    let mut parent: ControlPlane = world.read("controlplanes.undb.io", "undb");
+    sweep(&world.ctx, &parent, &world.control).await.expect("swept");
+    let mut revived = object("AccessPolicy", "old", json!({}));
+    revived["metadata"]["labels"][crate::workload::LABEL_MANAGED_BY] = json!(crate::workload::FIELD_MANAGER);
+    world.control.with(|state| state.declared.apply(&revived.to_string()));
+    let recovery = undb_spec::k8s::RecoveryStatus { id: Some("1".into()), ..Default::default() };
+    parent.status.get_or_insert_default().recovery = Some(recovery);
+    sweep(&world.ctx, &parent, &world.control).await.expect("swept");
+    assert_eq!(world.shown(POLICIES, "old"), None);
+}
+
+#[tokio::test]
+async fn each_approval_of_a_recovery_wakes_the_policies_once() {
+    let mut parent: ControlPlane = world().await.read("controlplanes.undb.io", "undb");
+    let approvals = super::reconcile::Approvals::default();
+    assert!(!approvals.is_new(&by_name(&parent)));
+    let woken = ["1", "1", "2"].map(|id| {
+        parent.metadata.annotations = Some([(crate::control_plane::APPROVAL.into(), id.into())].into());
+        approvals.is_new(&by_name(&parent))
+    });
+    assert_eq!(woken, [true, false, true]);
+}

@@ -7,7 +7,7 @@ use undb_proto::v1;
 use undb_spec::k8s::{ControlPlaneStatus, RecoveryStatus};
 
 /// Annotation of a ControlPlane: the id of the report that a person has read and agrees with.
-pub(super) const APPROVAL: &str = "undb.io/recover";
+pub const APPROVAL: &str = "undb.io/recover";
 pub(super) const CONDITION: &str = "MetadataLost";
 /// Of each kind of finding: an object is small, and so is a person's patience.
 const LINES_MAX: usize = 10;

@@ -32,6 +32,7 @@ mod status;
 mod tests;
 
 pub use desired::{Desired, resolve};
+pub use loss::APPROVAL;
 
 /// The controller of this kind.
 pub struct ControlPlanes;
