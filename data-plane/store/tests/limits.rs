@@ -1,6 +1,8 @@
-//! Load, quotas and stale reads, on real stores.
+//! Load, quotas, stale reads and tickets, on real stores.
 
 mod support;
+#[path = "limits/tickets.rs"]
+mod tickets;
 
 use bytes::Bytes;
 use support::caller::mutation;

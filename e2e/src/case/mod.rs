@@ -1,5 +1,6 @@
 //! The cases. Each answers with its figure, or with what it found wrong.
 
+pub mod access;
 pub mod backup;
 pub mod clocks;
 pub mod cold_clients;
@@ -70,6 +71,8 @@ pub enum Case {
     Intercept,
     /// A thousand clients (below 60 --seconds, 16 for each) open a table of 10,000 shards at once, also after a restart of router and metadata: none reaches metadata, and the router's memory is bounded
     ColdClients,
+    /// Two tenants and their users by SDK, redis-cli and HTTP; a token is revoked and a policy withdrawn under load; all restarts without the control plane: each gets its own and no more
+    Access,
     /// The clock of each process in turn jumps a year ahead and back: nothing goes early, and nobody is stopped
     Clocks,
     /// Random commands against redis-server and the proxy, the answers compared
@@ -145,6 +148,7 @@ impl Case {
             Case::Recover => recover::run(run).await,
             Case::Intercept => intercept::run(run).await,
             Case::ColdClients => cold_clients::run(run).await,
+            Case::Access => access::run(run).await,
             Case::Clocks => clocks::run(run).await,
             Case::RedisDiff => redis_diff::run(run).await,
             Case::RedisSuite => redis_suite::run(run).await,

@@ -9,6 +9,8 @@ use std::path::Path;
 pub struct Certificates {
     /// What clients trust.
     pub ca: String,
+    /// Certificate and key of a client with the name `till`.
+    pub client: (String, String),
     cert: String,
     key: String,
 }
@@ -22,7 +24,10 @@ impl Certificates {
             ca.distinguished_name.push(DnType::CommonName, "undb e2e");
             let (ca, key) = (CertifiedIssuer::self_signed(ca, KeyPair::generate()?)?, KeyPair::generate()?);
             let cert = CertificateParams::new(["127.0.0.1".to_owned()])?.signed_by(&key, &ca)?;
-            Ok(Self { ca: ca.pem(), cert: cert.pem(), key: key.serialize_pem() })
+            let (mut client, client_key) = (CertificateParams::new(Vec::new())?, KeyPair::generate()?);
+            client.distinguished_name.push(DnType::CommonName, "till");
+            let client = (client.signed_by(&client_key, &ca)?.pem(), client_key.serialize_pem());
+            Ok(Self { ca: ca.pem(), client, cert: cert.pem(), key: key.serialize_pem() })
         };
         issue().map_err(|error: rcgen::Error| HarnessError::Other(format!("making certificates: {error}")))
     }

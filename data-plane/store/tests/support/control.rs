@@ -25,6 +25,10 @@ pub struct State {
     pub lease: u64,
     /// Registrations of copies: the store that they were made of is still heard from elsewhere.
     pub refused: usize,
+    /// What its answers carry.
+    pub trust: Option<v1::Trust>,
+    /// All that heartbeats have told.
+    pub refusals: Vec<v1::AuditEntry>,
 }
 
 impl State {
@@ -101,6 +105,7 @@ struct Service(Arc<FakeControl>);
 impl Service {
     fn take(&self, state: &mut State, whole: v1::HeartbeatRequest) -> v1::HeartbeatResponse {
         let kept_number = if state.is_older { 0 } else { whole.number };
+        state.refusals.extend(whole.refusals.clone());
         state.heartbeats.insert(whole.store_id, whole);
         self.0.changed.send_modify(|n| *n += 1);
         let (control_lease, stores) = (state.lease, state.stores.values().cloned().collect());
@@ -112,6 +117,7 @@ impl Service {
             kept_number,
             level,
             level_coming,
+            trust: state.trust.clone(),
             ..Default::default()
         }
     }

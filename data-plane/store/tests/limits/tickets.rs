@@ -1,0 +1,232 @@
+//! What a ticket opens at a real store, for a client that is not ours and keeps to no rule.
+
+use crate::support::caller::{encoded, mutation, put};
+use crate::support::{Cluster, PATIENCE};
+use bytes::Bytes;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Streaming};
+use undb_access::{Signer, ticket_text};
+use undb_proto::v1::kv_request::Op;
+use undb_proto::v1::kv_response::Result as Answer;
+use undb_proto::v1::{self, ErrorCode};
+use undb_runtime::{Bearer, rpc};
+
+const DENIED: Result<(), ErrorCode> = Err(ErrorCode::PermissionDenied);
+const STALE: Result<(), ErrorCode> = Err(ErrorCode::Unauthenticated);
+
+fn signer(key_id: u64, seed: u8) -> Signer {
+    Signer::new(key_id, &[seed; 32]).expect("32 bytes")
+}
+
+/// Ada reads `price:` and writes `cart:`.
+fn ada(revision: u64) -> v1::Ticket {
+    v1::Ticket {
+        cluster_id: "test".into(),
+        incarnation: 1,
+        tenant: "shop".into(),
+        subject: "ada".into(),
+        table_id: 5,
+        table: "t".into(),
+        partitioning: v1::Partitioning::Range as i32,
+        read_prefixes: vec!["price:".into()],
+        write_prefixes: vec!["cart:".into()],
+        revision,
+        expires_at_ms: 1000,
+        ..Default::default()
+    }
+}
+
+fn signed(ticket: v1::Ticket) -> Bytes {
+    signer(1, 1).sign(&ticket).expect("small")
+}
+
+/// Ada's tickets below `revision` are withdrawn. Returns when the store has heard it.
+async fn tell(cluster: &Cluster, revision: u64, now_ms: u64) {
+    let version = Some(v1::TrustVersion { incarnation: 1, revision });
+    let withdrawal =
+        v1::Withdrawal { tenant: "shop".into(), subject: "ada".into(), revision, until_ms: 5000 };
+    cluster.control.state.lock().trust = Some(v1::Trust {
+        cluster_id: "test".into(),
+        version,
+        now_ms,
+        keys: vec![signer(1, 1).public_key()],
+        withdrawals: vec![withdrawal],
+        ..Default::default()
+    });
+    let heard = |beat: &v1::HeartbeatRequest| beat.trust_version == version;
+    cluster
+        .control
+        .wait("the trust record", |state| state.heartbeats.values().any(heard).then_some(()))
+        .await;
+}
+
+fn channel(cluster: &Cluster, ticket: &[u8]) -> rpc::AuthChannel {
+    let bearer = Bearer::new(Some(&ticket_text(ticket))).expect("visible");
+    rpc::auth_channel(&cluster.nodes[0].address, bearer).expect("an address")
+}
+
+fn header(cluster: &Cluster) -> v1::Header {
+    cluster.caller().header(cluster.nodes[0].store_id)
+}
+
+struct Session {
+    header: v1::Header,
+    requests: mpsc::Sender<v1::KvRequests>,
+    answers: Streaming<v1::KvResponses>,
+}
+
+impl Session {
+    async fn open(cluster: &Cluster, ticket: &[u8]) -> Result<Self, Code> {
+        let (requests, outgoing) = mpsc::channel(1);
+        let mut client = v1::kv_client::KvClient::new(channel(cluster, ticket));
+        let opened = client.session(ReceiverStream::new(outgoing)).await.map_err(|status| status.code())?;
+        Ok(Self { header: header(cluster), requests, answers: opened.into_inner() })
+    }
+
+    async fn answer(&mut self, header: v1::Header, op: Op) -> Answer {
+        let request = v1::KvRequest { id: 1, header: Some(header), op: Some(encoded(op)) };
+        self.requests.send(v1::KvRequests { requests: vec![request] }).await.expect("open");
+        let message = self.answers.message().await.expect("no error").expect("an answer");
+        message.responses.into_iter().next().and_then(|response| response.result).expect("a result")
+    }
+
+    async fn show(&mut self, header: v1::Header, op: Op) -> Result<(), ErrorCode> {
+        match self.answer(header, op).await {
+            Answer::Error(error) => Err(error.code()),
+            _ => Ok(()),
+        }
+    }
+
+    async fn ask(&mut self, op: Op) -> Result<(), ErrorCode> {
+        self.show(self.header.clone(), op).await
+    }
+}
+
+fn get(keys: &[&'static str]) -> Op {
+    Op::Get(v1::GetRequest { keys: keys.iter().map(|key| Bytes::from(*key)).collect(), ..Default::default() })
+}
+
+fn range(start: &'static str, end: &'static str) -> Option<v1::KeyRange> {
+    Some(v1::KeyRange { start: start.into(), end: end.into() })
+}
+
+fn write(mutations: Vec<v1::Mutation>) -> Op {
+    Op::Write(v1::WriteRequest { mutations })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_request_shows_or_touches_a_key_outside_the_prefixes() {
+    let cluster = Cluster::start(1).await;
+    cluster.caller().put("secret", "kept").await.expect("written");
+    tell(&cluster, 1, 0).await;
+    let mut session = Session::open(&cluster, &signed(ada(1))).await.expect("let in");
+    let scan = |start, end| Op::Scan(v1::ScanRequest { range: range(start, end), ..Default::default() });
+    let remove = |start, end: &'static str| {
+        write(vec![mutation(start, v1::mutation::Op::DeleteRange(v1::DeleteRange { end: end.into() }))])
+    };
+    let peek = mutation("secret", v1::mutation::Op::Check(v1::Empty {}));
+    for (op, wanted) in [
+        (write(vec![put("cart:1", "v")]), Ok(())),
+        (get(&["cart:1", "price:1"]), Ok(())),
+        (scan("price:", "price;"), Ok(())),
+        (remove("cart:", "cart;"), Ok(())),
+        (write(vec![put("price:1", "v")]), DENIED),
+        (write(vec![put("cart:2", "v"), v1::Mutation { return_previous: true, ..peek }]), DENIED),
+        (get(&["cart:1", "secret"]), DENIED),
+        (scan("cart:", "price;"), DENIED),
+        (scan("price:", ""), DENIED),
+        (remove("cart:", ""), DENIED),
+    ] {
+        assert_eq!(session.ask(op.clone()).await, wanted, "{op:?}");
+    }
+    let probe = Op::Get(v1::GetRequest { keys: vec!["secret".into()], is_probe: true, ..Default::default() });
+    assert_eq!(session.answer(header(&cluster), probe).await, Answer::Get(Default::default()));
+    assert!(cluster.caller().get("secret").await.is_some() && cluster.caller().get("cart:2").await.is_none());
+
+    let mut export = v1::export_client::ExportClient::new(channel(&cluster, &signed(ada(1))));
+    for (range, is_allowed) in [(range("price:", "price;"), true), (range("", ""), false)] {
+        let steps = export.read(v1::ExportRequest { header: Some(header(&cluster)), range }).await;
+        let first =
+            steps.expect("let in").into_inner().message().await.expect("no error").and_then(|m| m.step);
+        assert_eq!(matches!(first, Some(v1::export_response::Step::Begun(_))), is_allowed, "{first:?}");
+    }
+    let mut bulk = v1::bulk_client::BulkClient::new(channel(&cluster, &signed(ada(1))));
+    let staged = bulk.stage(v1::StageRequest { header: Some(header(&cluster)), ..Default::default() }).await;
+    let committed =
+        bulk.commit(v1::CommitLoadRequest { header: Some(header(&cluster)), ..Default::default() }).await;
+    for outcome in [staged, committed] {
+        assert_eq!(outcome.expect("let in").into_inner().error.map(|e| e.code()), DENIED.err());
+    }
+    let is_told = |state: &crate::support::control::State| {
+        let of_ada = state.refusals.iter().filter(|entry| entry.who == "ada" && entry.tenant == "shop");
+        (of_ada.map(|entry| entry.count).sum::<u64>() >= 9).then_some(())
+    };
+    cluster.control.wait("nine refusals in heartbeats", is_told).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_good_ticket_for_this_table_of_this_cluster_opens_it() {
+    let cluster = Cluster::start(1).await;
+    cluster.caller().put("cart:1", "v").await.expect("written");
+    let good = signed(ada(1));
+    assert_eq!(Session::open(&cluster, &good).await.err(), Some(Code::Unauthenticated), "no trust yet");
+    tell(&cluster, 1, 500).await;
+    let mut session = Session::open(&cluster, &good).await.expect("let in");
+    for bad in [
+        signer(1, 2).sign(&ada(1)).expect("small"),
+        signer(2, 2).sign(&ada(1)).expect("small"),
+        signed(v1::Ticket { cluster_id: "other".into(), ..ada(1) }),
+        signed(v1::Ticket { expires_at_ms: 500, ..ada(1) }),
+        good.slice(..good.len() - 1),
+    ] {
+        assert_eq!(Session::open(&cluster, &bad).await.err(), Some(Code::Unauthenticated));
+        assert_eq!(
+            session.show(v1::Header { ticket: bad, ..header(&cluster) }, get(&["cart:1"])).await,
+            STALE
+        );
+    }
+    // Whatever table the header claims, it is the replica's that counts.
+    let of_other = signed(v1::Ticket { table_id: 6, ..ada(1) });
+    for table_id in [5, 6] {
+        let header = v1::Header { table_id, ticket: of_other.clone(), ..header(&cluster) };
+        assert_eq!(session.show(header, get(&["cart:1"])).await, DENIED);
+    }
+    let identity = signed(v1::Ticket { table_id: 0, table: String::new(), ..ada(1) });
+    let mut session = Session::open(&cluster, &identity).await.expect("let in");
+    assert_eq!(session.ask(get(&["cart:1"])).await, STALE);
+    assert_eq!(session.show(v1::Header { table_id: 0, ..header(&cluster) }, get(&["cart:1"])).await, DENIED);
+    assert_eq!(session.show(v1::Header { ticket: good, ..header(&cluster) }, get(&["cart:1"])).await, Ok(()));
+    assert_eq!(session.ask(get(&["cart:1"])).await, Ok(()), "it is shown once");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_withdrawal_reaches_an_open_session_and_outlives_a_restart_without_control() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.caller().put("cart:1", "v").await.expect("written");
+    tell(&cluster, 1, 0).await;
+    let mut session = Session::open(&cluster, &signed(ada(1))).await.expect("let in");
+    assert_eq!(session.ask(get(&["cart:1"])).await, Ok(()));
+    tell(&cluster, 2, 0).await;
+    assert_eq!(session.ask(get(&["cart:1"])).await, STALE);
+    let renewed = v1::Header { ticket: signed(ada(2)), ..header(&cluster) };
+    assert_eq!(session.show(renewed, get(&["cart:1"])).await, Ok(()));
+    drop(session);
+
+    let told = cluster.control.state.lock().trust.take().expect("told");
+    let (node, told) = (&cluster.nodes[0], prost::Message::encode_to_vec(&told));
+    let written = async {
+        while !undb_vfs::read_file(&node.fs, &node.dir.join("trust")).is_ok_and(|file| file.ends_with(&told))
+        {
+            cluster.control.next_heartbeat().await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, written).await.expect("it is written down");
+    cluster.down(0).await;
+    cluster.up(0).await.expect("it starts");
+    assert_eq!(Session::open(&cluster, &signed(ada(1))).await.err(), Some(Code::Unauthenticated));
+    // The store's own clock is far beyond the ticket's end.
+    let mut session = Session::open(&cluster, &signed(ada(2))).await.expect("let in");
+    tell(&cluster, 3, 0).await;
+    assert_eq!(session.ask(get(&["cart:1"])).await, STALE);
+}
