@@ -9,6 +9,7 @@ use undb_sdk::groups::{Door, Limit, Pass, Place};
 
 /// So many shards of a route, or names in a subscription, cost as much as a question.
 const ITEMS_PER_REQUEST: usize = 500;
+const ITEMS_PER_TICKET: usize = 25;
 /// What a subscriber keeps for a table beside its name.
 const TABLE_BYTES: usize = 128;
 
@@ -64,8 +65,13 @@ impl Stay {
             self.groups_known = self.groups_known.max(request.groups_known);
             return Ok(Duration::ZERO);
         };
-        pass.hold(request.tables.iter().map(|known| (known.table.len() + TABLE_BYTES) as u64).sum())?;
-        Ok(pass.charge(Limit::Requests, 1 + requests(request.tables.len())))
+        // A ticket is kept as it came, and as it was read.
+        let bytes =
+            |known: &v1::KnownTable| (known.table.len() + 2 * known.ticket.len() + TABLE_BYTES) as u64;
+        pass.hold(request.tables.iter().map(bytes).sum())?;
+        // Those that are new cost a check of their signature each.
+        let shown = request.tables.iter().filter(|known| !known.ticket.is_empty()).count();
+        Ok(pass.charge(Limit::Requests, 1 + requests(request.tables.len() + shown * ITEMS_PER_TICKET)))
     }
 
     /// Counts a whole route that it is sent: one request may bring thousands.

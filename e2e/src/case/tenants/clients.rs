@@ -35,6 +35,19 @@ pub(super) async fn discover(access: &str, user: &User) -> Result<v1::DiscoverRe
     checked(answer.error.clone()).map(|()| answer)
 }
 
+/// Of a GET of the user's one key.
+pub(super) async fn http_status(proxy: &str, user: &User) -> Result<String, String> {
+    let User { name, token } = user;
+    let request = format!(
+        "GET /v1/tables/{name}/kv/key HTTP/1.1\r\nhost: {proxy}\r\nauthorization: Bearer {token}\r\n\r\n"
+    );
+    let (mut stream, mut line) =
+        (BufReader::new(TcpStream::connect(proxy).await.map_err(words)?), String::new());
+    stream.get_mut().write_all(request.as_bytes()).await.map_err(words)?;
+    tokio::time::timeout(PATIENCE, stream.read_line(&mut line)).await.map_err(words)?.map_err(words)?;
+    Ok(line.split(' ').nth(1).unwrap_or_default().to_owned())
+}
+
 /// Asks a router for the route of its user's table.
 #[derive(Clone)]
 pub(super) struct Routes {

@@ -8,10 +8,11 @@
 //!
 //! 1. Each group refuses the other's tenant, and says where to go.
 //! 2. The loud tenant takes all connections that it may and loops; the quiet one is measured (`rounds`).
-//! 3. The loud tenant is refused more, and its neighbour is served.
+//! 3. The loud tenant is refused more, and its neighbour is served; likewise with memory and commands (`greedy`).
 //! 4. The quiet tenant moves to the other group under load (`remap`).
 
 mod clients;
+mod greedy;
 pub mod loud;
 mod remap;
 mod rounds;
@@ -97,6 +98,7 @@ async fn steps(cluster: &mut Cluster, cores: &Cores, run: Run) -> Result<String,
     noise.kill();
 
     stage.apply("RouterGroup", "default", json!({"graceSeconds": 0})).await?;
+    greedy::inside_a_group(cluster, &stage, &loud, &neighbour).await?;
     let moved = remap::under_load(cluster, &stage, &quiet).await?;
     let figure =
         format!("beside {} connections and a loop: {}; {moved}", at_proxy + at_router, measured.words);
