@@ -29,7 +29,7 @@ pub struct Config {
     pub tables: Vec<String>,
     /// Most connections of Redis clients at one time.
     pub connections_max: usize,
-    /// Directory for the last good routes; one process each. None: memory only.
+    /// Directory for the last good routes and the tickets of users; one process each. None: memory only.
     pub cache_dir: Option<PathBuf>,
     /// Where it runs, as stores name their zones: reads that allow staleness go to a replica there. Empty: to any.
     pub zone: String,
