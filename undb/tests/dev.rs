@@ -1,6 +1,8 @@
 //! A whole cluster through the command line: what is written is read, listed, imported, kept over a
 //! restart, and found good on disk.
 
+#[path = "dev/access.rs"]
+mod access;
 mod harness;
 
 use harness::{Dev, undb};

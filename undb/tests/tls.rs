@@ -185,6 +185,7 @@ async fn six_roles_with_tls_are_used_and_change_their_certificates() {
     assert!(shards > 0 && voters == 3 * shards, "{}{}", ran.text(), ran.stderr);
     strangers(&cluster).await;
     backed_up_and_restored(&cluster).await;
+    a_certificate_is_a_user(&cluster, &old);
 
     // The CA is replaced: both, then new certificates, then the new one alone.
     cluster.roles.write("ca.crt", &format!("{}{}", old.pem(), new.pem()));
@@ -215,6 +216,29 @@ fn from_the_command_line(cluster: &Cluster) {
     assert_eq!((ran.code, ran.text().as_str()), (0, "hello\n"), "{}", ran.stderr);
     let ran = cluster.undb(&["kv", "get", "greeting"], &["--cert-file", &ca_file]);
     assert!(ran.code == 2 && ran.stderr.contains("give --ca-file FILE too"), "{}", ran.stderr);
+}
+
+/// Without a token, and through an access process of its own.
+fn a_certificate_is_a_user(cluster: &Cluster, issuer: &Ca) {
+    let ca_file = cluster.file("ca.crt");
+    let shop = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/access/shop.yaml");
+    harness::until("a policy", || cluster.undb(&["apply", "-f", shop], &["--ca-file", &ca_file]).code == 0);
+    let ask = |name: &str, args: &[&str]| {
+        let (key, mut params) = (KeyPair::generate().expect("a key"), CertificateParams::default());
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        let cert = cluster.roles.write("user.crt", &params.signed_by(&key, issuer).expect("signed").pem());
+        let key = cluster.roles.write("user.key", &key.serialize_pem());
+        let shown = ["--ca-file", &ca_file, "--cert-file", &cert, "--cert-key-file", &key];
+        undb(&[args, &["--endpoint", &cluster.at(3)], &shown].concat())
+    };
+    let ran = ask("billing", &["kv", "put", "--table", "shop-carts", "ann/1", "soap"]);
+    assert_eq!(ran.code, 0, "{}", ran.stderr);
+    assert_eq!(ask("billing", &["kv", "get", "greeting"]).code, 4);
+    assert_eq!(ask("billing", &["status"]).code, 4);
+    assert_eq!(ask("stranger", &["kv", "get", "--table", "shop-carts", "ann/1"]).code, 4);
+    let acts = cluster.undb(&["access", "audit", "--acts", "--json"], &["--ca-file", &ca_file]).text();
+    let applied: Vec<&str> = acts.lines().filter(|line| line.contains("apply tenant shop")).collect();
+    assert!(applied.len() == 1 && applied[0].contains(r#""place":"access""#), "{acts}");
 }
 
 /// Export and bulk load are services of their own, each with its own connection to a store.

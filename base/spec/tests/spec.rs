@@ -349,3 +349,22 @@ fn what_only_kubernetes_has_is_typed_and_warned_about() {
         assert!(text.contains(want), "{spec} -> {text}");
     }
 }
+
+#[test]
+fn no_slip_in_a_policy_opens_more_than_was_meant() {
+    let policy = |rule: &str| {
+        let spec = format!("{{tenant: shop, subjects: [{{user: ann}}], rules: [{{tables: [a], {rule}}}]}}");
+        format!("apiVersion: undb.io/v1alpha1\nkind: AccessPolicy\nmetadata: {{name: p}}\nspec: {spec}\n")
+    };
+    let good = parse_yaml(&policy("role: write, prefixes: [a]"), "t.yaml").expect("good");
+    for rule in [
+        "role: write, prefix: [a]",
+        "role: write, prefixes: []",
+        "role: write, prefixes: ['']",
+        "role: admin, prefixes: [a]",
+    ] {
+        assert!(refused(&policy(rule)).contains("prefix"), "{rule}");
+    }
+    let of_newer = good[0].object.to_json().replace(r#""tenant""#, r#""onlyFrom":"10.0.0.1","tenant""#);
+    assert!(parse_json(&of_newer).expect_err("it would be ignored").to_string().contains("onlyFrom"));
+}

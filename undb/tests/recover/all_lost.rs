@@ -180,6 +180,11 @@ fn undb_dev_keeps_a_backup_and_comes_back_from_it() {
     let (data, config) = (dir.path().join("data"), dir.path().join("meta.toml"));
     let dev = Dev::start(&data);
     dev.good(&["kv", "put", "ada", "1815"]);
+    let shop = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/access/shop.yaml");
+    until("there is a tenant", || dev.run(&["apply", "-f", shop]).code == 0);
+    dev.good(&["access", "add-user", "ann", "--tenant", "shop"]);
+    let token = dir.path().join("ann").to_string_lossy().into_owned();
+    std::fs::write(&token, dev.good(&["access", "token", "ann"])).expect("written");
     until("the backup is as metadata", || dev.run(&["meta", "verify-backup"]).code == 0);
     let [api, resp, http] = [dev.api.clone(), dev.resp.clone(), dev.http.clone()];
     dev.stop();
@@ -191,4 +196,8 @@ fn undb_dev_keeps_a_backup_and_comes_back_from_it() {
         Dev::start_at(&data, [&api, &resp, &http], &[])
     });
     until("the hole has closed", || dev.run(&["kv", "get", "ada"]).text() == "1815");
+    // The token and the policy are back, and there is a new key for its tickets.
+    let put = ["kv", "put", "--table", "shop-carts", "ann/1", "soap", "--token-file", &token];
+    until("ann writes", || dev.run(&put).code == 0);
+    assert!(dev.good(&["access", "audit"]).contains("add user ann"));
 }

@@ -1,0 +1,25 @@
+# A tenant, a table of it, and who may do what (docs/access.md).
+apiVersion: undb.io/v1alpha1
+kind: Tenant
+metadata: {name: shop}
+spec:
+  tables: ["shop-*"]
+---
+apiVersion: undb.io/v1alpha1
+kind: Table
+metadata: {name: shop-carts}
+spec:
+  partitioning: {type: range}
+---
+apiVersion: undb.io/v1alpha1
+kind: AccessPolicy
+metadata: {name: shop-staff}
+spec:
+  tenant: shop
+  subjects:
+    - user: ann
+    - certificate: billing
+  rules:
+    - {tables: ["*"], role: read}
+    - {tables: [shop-carts], prefixes: [ann/], role: write}
+    - {tables: [shop-test-*], role: admin}

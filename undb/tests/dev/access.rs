@@ -1,0 +1,131 @@
+//! Users through the command line: what they may ask of the control plane, and what the audit log says afterwards.
+//! What stores and proxies let them do is tried by `e2e/run access`.
+
+use crate::harness::{Dev, Ran, until};
+use serde_json::Value;
+use std::path::Path;
+
+const ADMIN: &str = "token-of-admins";
+const SHOP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/access/shop.yaml");
+
+struct Cluster<'a> {
+    dev: Dev,
+    dir: &'a Path,
+}
+
+impl<'a> Cluster<'a> {
+    fn start(dir: &'a Path) -> Self {
+        let (clients, admins) = (put(dir, "clients", "token-of-clients"), put(dir, "admins", ADMIN));
+        let files = ["--token-file", &clients, "--admin-token-file", &admins];
+        Self { dev: Dev::start_at(&dir.join("data"), ["127.0.0.1:0"; 3], &files), dir }
+    }
+
+    fn run(&self, token: &str, args: &[&str]) -> Ran {
+        self.dev.run(&[args, &["--token-file", &put(self.dir, "shown", token)]].concat())
+    }
+
+    fn good(&self, token: &str, args: &[&str]) -> String {
+        let ran = self.run(token, args);
+        assert_eq!(ran.code, 0, "{args:?}: {}", ran.stderr);
+        ran.text()
+    }
+
+    fn denied(&self, token: &str, args: &[&str]) {
+        let ran = self.run(token, args);
+        assert_eq!(ran.code, 4, "{args:?}: {}{}", ran.text(), ran.stderr);
+    }
+
+    fn table(&self, name: &str, spec: &str) -> String {
+        let head = format!("apiVersion: undb.io/v1alpha1\nkind: Table\nmetadata: {{name: {name}}}");
+        put(self.dir, "table.yaml", &format!("{head}\nspec: {{partitioning: {{type: range}}, {spec}}}\n"))
+    }
+
+    /// How often it says so.
+    fn audited(&self, who: &str, what: &str, kind: &str) -> u64 {
+        let log = self.good(ADMIN, &["access", "audit", "--json", "--who", who]);
+        let entries = log.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
+        entries
+            .filter(|entry| entry["what"] == what && entry["kind"] == kind)
+            .filter_map(|e| e["count"].as_u64())
+            .sum()
+    }
+}
+
+fn put(dir: &Path, name: &str, text: &str) -> String {
+    std::fs::write(dir.join(name), text).expect("written");
+    dir.join(name).to_string_lossy().into_owned()
+}
+
+#[test]
+fn a_user_has_its_rights_and_no_others_and_the_audit_log_outlives_a_crash() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let cluster = Cluster::start(dir.path());
+    until("the level allows tenants", || cluster.run(ADMIN, &["apply", "-f", SHOP]).code == 0);
+    assert_eq!(cluster.good(ADMIN, &["apply", "-f", SHOP]).matches("unchanged").count(), 3);
+    cluster.good(ADMIN, &["access", "add-user", "ann", "--tenant", "shop"]);
+    let [ann, spare] = [(); 2].map(|()| cluster.good(ADMIN, &["access", "token", "ann", "--ttl", "1d"]));
+    assert!(cluster.good(ADMIN, &["get", "tenants,accesspolicies,users"]).contains("ann,billing"));
+
+    rights_on_keys(&cluster, &ann);
+    only_its_own_tables(&cluster, &ann);
+    let id = undb_access::token_id(&undb_access::token_hash(spare.trim()));
+    assert!(cluster.good(ADMIN, &["access", "tokens", "ann"]).contains(&id));
+    cluster.good(&spare, &["access", "whoami"]);
+    cluster.good(ADMIN, &["access", "revoke", "ann", &id]);
+    (0..3).for_each(|_| cluster.denied(&spare, &["access", "whoami"]));
+    until("refusals are counted", || cluster.audited("(unknown)", "log in as ann", "refusal") == 3);
+    cluster.good(ADMIN, &["access", "rotate-key", "--at-once"]);
+    cluster.good(&ann, &["kv", "put", "--table", "shop-carts", "ann/2", "signed anew"]);
+
+    drop(cluster);
+    let cluster = Cluster::start(dir.path());
+    assert_eq!(cluster.audited("(administrator)", "apply accesspolicy shop-staff", "act"), 1);
+    assert_eq!(cluster.audited("ann", "delete table shop-test-1 now", "act"), 1);
+    assert_eq!(cluster.audited("ann", "delete table shop-carts", "refusal"), 1);
+    assert_eq!(cluster.audited("(client)", "call undb.v1.Admin", "refusal"), 1);
+    assert!(!cluster.good(ADMIN, &["access", "audit"]).contains(ann.trim()));
+    cluster.good(&ann, &["access", "can-i", "read", "shop-carts"]);
+    cluster.good(ADMIN, &["delete", "accesspolicy", "shop-staff"]);
+    cluster.denied(&ann, &["access", "can-i", "read", "shop-carts"]);
+    assert_ne!(cluster.run(ADMIN, &["delete", "tenant", "shop"]).code, 0, "it has a user");
+    cluster.good(ADMIN, &["delete", "user", "ann"]);
+    cluster.good(ADMIN, &["delete", "tenant", "shop"]);
+    cluster.denied(&ann, &["access", "whoami"]);
+}
+
+fn rights_on_keys(cluster: &Cluster<'_>, ann: &str) {
+    assert!(cluster.good(ann, &["access", "whoami"]).starts_with("ann of tenant shop"));
+    cluster.good(ann, &["access", "can-i", "write", "shop-carts", "ann/1"]);
+    cluster.good(ann, &["kv", "put", "--table", "shop-carts", "ann/1", "soap"]);
+    cluster.denied(ann, &["access", "can-i", "write", "shop-carts", "bob/1"]);
+    cluster.denied(ann, &["kv", "put", "--table", "shop-carts", "bob/1", "soap"]);
+    // Outside the tenant `*` means nothing, and a table that is there looks like one that is not.
+    for table in ["default", "nowhere"] {
+        cluster.denied(ann, &["access", "can-i", "read", table]);
+    }
+}
+
+fn only_its_own_tables(cluster: &Cluster<'_>, ann: &str) {
+    cluster.good(ann, &["apply", "-f", &cluster.table("shop-test-1", "quota: {bytes: 1Gi}")]);
+    cluster.good(ann, &["apply", "-f", &cluster.table("shop-test-1", "quota: {bytes: 1Gi}, ttlSeconds: 9")]);
+    cluster.denied(ann, &["apply", "-f", &cluster.table("shop-test-1", "quota: {bytes: 2Gi}")]);
+    cluster.denied(ann, &["apply", "-f", &cluster.table("bank", "ttlSeconds: 0")]);
+    assert!(cluster.good(ann, &["describe", "table", "shop-test-1"]).contains("shards (1)"));
+    let listed = cluster.good(ann, &["get", "tables"]);
+    assert!(listed.contains("shop-test-1") && listed.lines().count() == 2, "{listed}");
+    for args in [
+        &["apply", "-f", SHOP][..],
+        &["delete", "table", "shop-carts"],
+        &["get", "table", "default"],
+        &["get", "shards"],
+        &["get", "stores"],
+        &["get", "users"],
+        &["status"],
+        &["access", "token", "ann"],
+        &["access", "audit"],
+    ] {
+        cluster.denied(ann, args);
+    }
+    cluster.denied("token-of-clients", &["access", "token", "ann"]);
+    cluster.good(ann, &["delete", "table", "shop-test-1", "--now"]);
+}
