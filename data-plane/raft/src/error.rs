@@ -12,7 +12,7 @@ const BUSY_RETRY_MS: u32 = 20;
 #[non_exhaustive]
 pub enum RaftError {
     /// Ask the leader. Nothing was done.
-    #[error("not the leader of the group; the leader is {leader:?} in term {term}")]
+    #[error("not the leader of the group; in term {term} {}", leading(.leader))]
     NotLeader {
         /// (replica, store) of the leader, if it is known.
         leader: Option<(u64, u64)>,
@@ -73,6 +73,12 @@ impl RaftError {
 /// An error of the log as an I/O error, which is what openraft takes.
 pub(crate) fn log_io(error: undb_log::LogError) -> io::Error {
     error.into()
+}
+
+fn leading(leader: &Option<(u64, u64)>) -> String {
+    leader.map_or("none is known".into(), |(replica, store)| {
+        format!("it is replica {replica} on store {store}")
+    })
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use super::Config;
 use crate::ServerError;
 use std::time::Duration;
+use tonic::Code;
 use undb_proto::v1::meta_client::MetaClient;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
@@ -57,6 +58,14 @@ impl Own {
         };
         let answer = match tokio::time::timeout(RECOVER_WITHIN, rpc.recover(request)).await {
             Ok(Ok(answer)) => answer.into_inner(),
+            Ok(Err(status)) if matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied) => {
+                let message = format!(
+                    "the metadata member at {} refuses this call; --config must name the token files and certificates that it \
+                     runs with",
+                    self.address
+                );
+                return Err(wire_error(ErrorCode::Unauthenticated, message));
+            }
             Ok(Err(status)) => return Err(silent(status.message())),
             Err(_) => return Err(silent("no answer in time")),
         };
