@@ -212,7 +212,7 @@ async fn what_went_without_its_finalizer_is_withdrawn_and_what_people_applied_st
     for other in [
         object("AccessPolicy", "by-hand", json!({})),
         object("RouterGroup", "by-hand", json!({"routers": ["elsewhere:7392"]})),
-        object("RouterGroup", "gone", json!({"routers": ["gone-group-routing.ns.svc:7392"]})),
+        object("RouterGroup", "gone", json!({"routers": ["gone-routing-group.ns.svc:7392"]})),
     ] {
         world.control.with(|state| state.declared.apply(&other.to_string()));
     }

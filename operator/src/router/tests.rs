@@ -158,7 +158,7 @@ async fn serving_a_tenant() -> World {
     let world = world(Some(json!({"tls": {"enabled": false}})), spec);
     world.pass().await;
     assert_eq!(world.group(), None, "nobody is sent where nobody answers");
-    world.runs("edge-group-routing");
+    world.runs("edge-routing-group");
     world.pass().await;
     world
 }
@@ -166,12 +166,12 @@ async fn serving_a_tenant() -> World {
 #[tokio::test]
 async fn tenants_get_routing_that_the_service_of_everybody_leaves_out() {
     let world = serving_a_tenant().await;
-    let group = json!({"routers": ["edge-group-routing.ns.svc:7392"], "proxies": ["edge-proxy.ns.svc:6379"],
+    let group = json!({"routers": ["edge-routing-group.ns.svc:7392"], "proxies": ["edge-proxy.ns.svc:6379"],
         "tenants": ["shop"], "limits": {"connections": 50}});
     assert_eq!((world.group(), world.condition("TenantsServed").0), (Some(group), "True".to_owned()));
-    let pods = world.server.get("deployments.apps", NS, "edge-group-routing").expect("there");
+    let pods = world.server.get("deployments.apps", NS, "edge-routing-group").expect("there");
     let has = |(key, value): (&String, &Value)| pods["spec"]["template"]["metadata"]["labels"][key] == *value;
-    let own = world.server.get("services", NS, "edge-group-routing").expect("there");
+    let own = world.server.get("services", NS, "edge-routing-group").expect("there");
     assert!(own["spec"]["selector"].as_object().expect("labels").iter().all(has));
     let of_all = json!(crate::workload::names::routing_of_control_plane("undb"));
     assert!(!of_all.as_object().expect("labels").iter().all(has));

@@ -49,7 +49,7 @@ impl Role {
             Self::Control => "control",
             Self::Access => "access",
             Self::Routing => "routing",
-            Self::GroupRouting => "group-routing",
+            Self::GroupRouting => "routing-group",
             Self::Proxy => "proxy",
             Self::Store => "store",
         }

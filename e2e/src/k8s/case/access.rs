@@ -273,7 +273,7 @@ async fn delete(stage: &Stage, admin: &Client) -> Result<(), Failure> {
         }
     }
     let is_gone = || async {
-        let left: Vec<String> = stage.pods_of("group-routing").await?.iter().map(state::name).collect();
+        let left: Vec<String> = stage.pods_of("routing-group").await?.iter().map(state::name).collect();
         Ok(if left.is_empty() { Ok(()) } else { Err(left.join(", ")) })
     };
     Ok(stage.kube.until("its Pods are gone", WAIT, is_gone).await?)
