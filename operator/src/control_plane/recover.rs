@@ -87,7 +87,14 @@ fn is_report_due(parent: &ControlPlane, now_ms: u64) -> bool {
     let status = parent.status.as_ref().filter(|status| conditions::is_true(&status.conditions, CONDITION));
     let Some(last) = status.and_then(|status| status.recovery.as_ref()) else { return true };
     let is_young = |at| now_ms.abs_diff(conditions::time_ms(at)) < REPORT_EVERY_MS;
-    is_approved(parent, last) || !last.reported_at.as_ref().is_some_and(is_young)
+    let is_urgent = is_approved(parent, last) && status.and_then(last_failure).is_none();
+    is_urgent || !last.reported_at.as_ref().is_some_and(is_young)
+}
+
+/// An approved call that has failed is made again with the next report, not with every pass.
+fn last_failure(status: &ControlPlaneStatus) -> Option<Condition> {
+    let failed = conditions::find(&status.conditions, CONDITION).filter(|lost| lost.reason == FAILED)?;
+    Some(Condition::new(CONDITION, true, FAILED, failed.message.clone()))
 }
 
 /// Without a cold backup nobody else knows them.
@@ -174,6 +181,9 @@ impl Survey {
         match step {
             Step::Wait { reason, message } if [RECOVERING, FAILED].contains(reason) => {
                 Some(Condition::new(CONDITION, true, *reason, message.clone()))
+            }
+            _ if self.is_lost() && self.report.is_none() && last_failure(status).is_some() => {
+                last_failure(status)
             }
             _ if self.has_begun => loss::condition(&self.disks, desired, status),
             // A person has let it begin anew.

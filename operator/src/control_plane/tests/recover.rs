@@ -163,6 +163,15 @@ impl Loss {
         });
     }
 
+    /// Until the next report is due.
+    fn time_passes(&self) {
+        self.world.server.change(CRD, NS, "undb", |object| {
+            if let Some(at) = object.pointer_mut("/status/recovery/reportedAt") {
+                *at = json!("2020-01-01T00:00:00Z");
+            }
+        });
+    }
+
     fn message(&self) -> String {
         let conditions = self.world.parent().status.expect("a status").conditions;
         conditions.into_iter().find(|c| c.type_ == "MetadataLost").expect("said").message
@@ -240,6 +249,7 @@ async fn an_approval_is_of_one_report_and_holes_need_a_word_of_their_own() {
     loss.world.pass().await;
     assert_eq!(loss.world.condition("MetadataLost").1, "RecoveryFailed");
     loss.declare("unheard-of");
+    loss.time_passes();
     loss.world.pass().await;
     assert_eq!((loss.world.condition("MetadataLost").1, loss.rebuilds()), ("AwaitsApproval".into(), 0));
     assert!(loss.message().contains("Mind that there are holes. Mind that 1 Tables"), "{}", loss.message());
@@ -269,6 +279,7 @@ async fn whenever_the_operator_dies_the_next_one_goes_on_and_metadata_is_rebuilt
                 assert!(loss.recovery().reported_at.is_some(), "call {call}: Tables know of the loss");
             }
             loss.another_operator();
+            loss.time_passes();
             loss.world.pass().await;
             loss.world.pass().await;
             assert_eq!(loss.rebuilds(), 1, "call {call}");
