@@ -49,19 +49,10 @@ impl Audit {
         }
     }
 
-    pub async fn act(&self, entry: v1::AuditEntry) {
-        if !self.0.meta.state().uses_access() {
-            return;
-        }
-        let written = tokio::time::timeout(ACT_WITHIN, self.write(vec![entry.clone()])).await;
-        if written != Ok(true) {
-            // The log of the process has it, should the process end before metadata is back.
-            tracing::warn!(who = %entry.who, what = ?entry.what, "an act waits to be written to the audit log");
-            let mut waiting = self.0.waiting_acts.lock();
-            if waiting.len() < WAITING_ACTS_MAX {
-                waiting.push_back(entry);
-            }
-        }
+    /// Before the act is begun.
+    pub fn begin(&self, entry: v1::AuditEntry) -> Act {
+        let result = "not known: the caller has left before the answer".into();
+        Act { audit: self.clone(), entry: Some(v1::AuditEntry { result, ..entry }) }
     }
 
     async fn keep(self) {
@@ -97,5 +88,49 @@ impl Audit {
             tracing::debug!(%error, "audit log not written");
         }
         written.is_ok()
+    }
+}
+
+/// An act under way. One that is dropped is written too: nobody escapes the log by hanging up.
+pub(crate) struct Act {
+    audit: Audit,
+    entry: Option<v1::AuditEntry>,
+}
+
+impl Act {
+    pub async fn done(mut self, result: String) {
+        let Some(entry) = self.entry.as_mut().filter(|_| self.audit.0.meta.state().uses_access()) else {
+            return;
+        };
+        entry.result = result;
+        if tokio::time::timeout(ACT_WITHIN, self.audit.write(vec![entry.clone()])).await == Ok(true) {
+            self.entry = None;
+        }
+    }
+
+    /// Counted among the refusals, since the operator repeats what fails.
+    pub fn failed(mut self, result: String) {
+        if let Some(entry) = self.entry.take() {
+            self.audit.0.refusals.lock().add(v1::AuditEntry { result, ..entry });
+        }
+    }
+
+    pub fn changed_nothing(mut self) {
+        self.entry = None;
+    }
+}
+
+impl Drop for Act {
+    fn drop(&mut self) {
+        let Some(entry) = self.entry.take().filter(|_| self.audit.0.meta.state().uses_access()) else {
+            return;
+        };
+        let entry = undb_access::cut(entry);
+        // The log of the process has it, should the process end before metadata does.
+        tracing::warn!(who = entry.who, what = entry.what, "an act waits to be written to the audit log");
+        let mut waiting = self.audit.0.waiting_acts.lock();
+        if waiting.len() < WAITING_ACTS_MAX {
+            waiting.push_back(entry);
+        }
     }
 }

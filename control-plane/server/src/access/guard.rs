@@ -4,6 +4,7 @@
 
 use super::acts::{Answer, Asked};
 use super::caller::{Caller, Callers, from_of};
+use crate::audit::Act;
 use tonic::{Request, Response, Status};
 use undb_access::{ADMINISTRATOR, Refusal};
 use undb_proto::v1::admin_server::Admin;
@@ -23,7 +24,7 @@ pub(crate) struct Guard<A> {
 struct Call {
     caller: Caller,
     /// None: it changes nothing.
-    entry: Option<v1::AuditEntry>,
+    act: Option<Act>,
 }
 
 impl<A: Admin> Guard<A> {
@@ -51,19 +52,20 @@ impl<A: Admin> Guard<A> {
             what,
             ..Default::default()
         });
-        Ok(Call { caller, entry })
+        Ok(Call { caller, act: entry.map(|entry| self.callers.audit.begin(entry)) })
     }
+}
 
-    /// `result`: none where nothing has changed.
-    async fn write_down(&self, entry: v1::AuditEntry, result: Result<Option<String>, v1::Error>) {
-        match result {
-            Ok(Some(result)) => self.callers.audit.act(v1::AuditEntry { result, ..entry }).await,
-            Ok(None) => {}
-            // The caller asks again.
-            Err(error) if error.code() == ErrorCode::NotLeader || error.retry_after_ms > 0 => {}
-            // Counted, since the operator repeats what is refused.
-            Err(error) => self.callers.audit.tell("", &[v1::AuditEntry { result: error.message, ..entry }]),
+/// `result`: none where nothing has changed.
+async fn write_down(act: Act, result: Result<Option<String>, v1::Error>) {
+    match result {
+        Ok(Some(result)) => act.done(result).await,
+        Ok(None) => act.changed_nothing(),
+        // The caller asks again.
+        Err(error) if error.code() == ErrorCode::NotLeader || error.retry_after_ms > 0 => {
+            act.changed_nothing()
         }
+        Err(error) => act.failed(error.message),
     }
 }
 
@@ -72,14 +74,14 @@ macro_rules! guard {
         #[tonic::async_trait]
         impl<A: Admin> Admin for Guard<A> {
             $(async fn $call(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
-                let Call { caller, entry } = match self.admit(stringify!($call), &request, Caller::of(&request)?) {
+                let Call { caller, act } = match self.admit(stringify!($call), &request, Caller::of(&request)?) {
                     Ok(call) => call,
                     Err(error) => return Ok(Response::new(v1::$response { error: Some(error), ..Default::default() })),
                 };
                 let mut response = self.inner.$call(request).await?.into_inner();
-                if let Some(entry) = entry {
+                if let Some(act) = act {
                     let result = response.error.clone().map_or_else(|| Ok(response.result()), Err);
-                    self.write_down(entry, result).await;
+                    write_down(act, result).await;
                 }
                 if let Some(user) = caller.user() {
                     response.confine(&self.callers.meta.state(), user);
