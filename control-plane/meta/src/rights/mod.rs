@@ -50,6 +50,8 @@ pub struct Identity {
     pub subject: String,
     /// When the proof ends; no ticket outlives it.
     pub until_ms: u64,
+    /// Of the user's token. It is asked again at each use: a caller may send the rest of its call as late as it likes.
+    token_hash: Option<Bytes>,
 }
 
 impl State {
@@ -83,19 +85,33 @@ impl State {
         // The time of this comparison tells of a hash, which leads to no token.
         let record = user.tokens.iter().find(|record| record.hash == hash)?;
         let until_ms = if record.expires_at_ms == 0 { u64::MAX } else { record.expires_at_ms };
-        let identity = Identity { tenant: user.tenant.clone(), subject: user.name.clone(), until_ms };
-        (self.access_time_ms() < until_ms).then_some(identity)
+        let identity = Identity {
+            tenant: user.tenant.clone(),
+            subject: user.name.clone(),
+            until_ms,
+            token_hash: Some(hash),
+        };
+        self.is_still_proven(&identity).then_some(identity)
+    }
+
+    fn is_still_proven(&self, who: &Identity) -> bool {
+        let Some(hash) = &who.token_hash else { return true };
+        let has_it = |user: &v1::UserRecord| user.tokens.iter().any(|record| record.hash == *hash);
+        self.access_time_ms() < who.until_ms && self.users().get(&who.subject).is_some_and(has_it)
     }
 
     /// Of a certificate or a ServiceAccount that has been checked. None: no policy names it.
     pub fn named_subject(&self, subject: &str) -> Option<Identity> {
         let tenant = self.policies_of(subject).next()?.tenant.clone();
-        Some(Identity { tenant, subject: subject.into(), until_ms: u64::MAX })
+        Some(Identity { tenant, subject: subject.into(), until_ms: u64::MAX, token_hash: None })
     }
 
     /// All its rules, before the tables of its tenant bound them.
     pub fn rules_of<'a>(&'a self, who: &'a Identity) -> impl Iterator<Item = &'a v1::PolicyRule> {
-        self.policies_of(&who.subject).filter(|policy| policy.tenant == who.tenant).flat_map(|p| &p.rules)
+        let is_proven = self.is_still_proven(who);
+        self.policies_of(&who.subject)
+            .filter(move |policy| is_proven && policy.tenant == who.tenant)
+            .flat_map(|p| &p.rules)
     }
 
     /// Those that apply to a table of this name, whether there is one or not.
@@ -116,6 +132,7 @@ impl State {
     /// What is to be signed. Without a table it only says who it is.
     pub fn ticket(&self, who: &Identity, table: Option<&v1::TableRecord>, life_ms: u64) -> v1::Ticket {
         let now_ms = self.access_time_ms();
+        let until_ms = if self.is_still_proven(who) { who.until_ms } else { 0 };
         let mut ticket = v1::Ticket {
             cluster_id: self.cluster.cluster_id.clone(),
             incarnation: self.cluster.incarnation,
@@ -123,7 +140,7 @@ impl State {
             subject: who.subject.clone(),
             revision: self.revision,
             issued_at_ms: now_ms,
-            expires_at_ms: now_ms.saturating_add(life_ms.min(undb_access::TICKET_MS_MAX)).min(who.until_ms),
+            expires_at_ms: now_ms.saturating_add(life_ms.min(undb_access::TICKET_MS_MAX)).min(until_ms),
             ..Default::default()
         };
         let Some(table) = table else { return ticket };

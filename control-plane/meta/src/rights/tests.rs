@@ -135,6 +135,21 @@ fn policies_add_up_and_end_at_the_tables_of_their_tenant() {
 }
 
 #[test]
+fn a_call_that_began_before_its_token_was_revoked_gets_nothing_afterwards() {
+    let mut world = World::new();
+    world.change(policy("own", "shop", &["ann"], "*", AccessRole::Admin, &[]));
+    let token = new_token("ann", [1; 32]);
+    let who = world.mirror.user_by_token(&token).expect("known");
+    assert!(world.mirror.administers(&who, "shop-carts"));
+    let revoke = v1::RevokeToken { user: "ann".into(), token_id: token_id(&token_hash(&token)) };
+    world.try_change(Change::RevokeToken(revoke)).expect("hers");
+    assert!(world.mirror.rules_on(&who, "shop-carts").is_empty());
+    let ticket = world.mirror.ticket(&who, None, TICKET_MS_MAX);
+    let signed = world.mirror.signer().expect("a key").sign(&ticket).expect("small");
+    assert_eq!(world.verdict(&signed), Some(Refused::Expired));
+}
+
+#[test]
 fn a_subject_is_of_one_tenant_and_a_tenant_goes_last() {
     let mut world = World::new();
     let theirs = |who| policy("theirs", "bank", &[who], "*", AccessRole::Admin, &[]);
