@@ -87,7 +87,8 @@ impl Callers {
     /// Whose secret it is. Refusals are written down.
     pub(super) async fn by_secret(&self, secret: &str, from: Option<IpAddr>) -> Result<Identity, Status> {
         let is_begun = self.meta.seen().borrow().begun;
-        if !is_begun {
+        // Metadata that has lost all knows no token, and a client that is told no gives up its tickets.
+        if !is_begun || self.meta.state().cluster().cluster_id.is_empty() {
             return Err(Status::unavailable(STARTING));
         }
         let refuse = |who: &str, what: &str, status: Status| {
