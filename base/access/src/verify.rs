@@ -62,6 +62,16 @@ impl Verifier {
         Learned::Version
     }
 
+    /// True: it had the record of another cluster, and has none now. The empty name says nothing.
+    pub fn forget_unless_of(&mut self, cluster_id: &str) -> bool {
+        let is_foreign =
+            self.version().is_some() && !cluster_id.is_empty() && self.known.trust.cluster_id != cluster_id;
+        if is_foreign {
+            *self = Self::default();
+        }
+        is_foreign
+    }
+
     /// None: it has no record.
     pub fn version(&self) -> Option<v1::TrustVersion> {
         self.known.trust.version
@@ -198,6 +208,16 @@ mod tests {
         let version = Some(v1::TrustVersion { incarnation: 2, revision: 1 });
         let restored = knowing(&v1::Trust { version, ..trust(1, 0, &[]) });
         assert_eq!(restored.check(&pass(5)), Err(Refused::Withdrawn));
+    }
+
+    #[test]
+    fn the_record_of_a_cluster_that_is_gone_makes_room_for_that_of_the_next() {
+        let (mut verifier, pass) = (knowing(&trust(6, 0, &[])), Pass::new(ticket(6), 1));
+        assert!(!verifier.forget_unless_of("") && !verifier.forget_unless_of("c"));
+        assert_eq!(verifier.check(&pass), Ok(()));
+        assert!(verifier.forget_unless_of("next") && verifier.check(&pass).is_err());
+        let next = v1::Trust { cluster_id: "next".into(), ..trust(1, 0, &[]) };
+        assert_eq!(verifier.learn(&next), Learned::Version);
     }
 
     #[test]

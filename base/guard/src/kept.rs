@@ -32,7 +32,8 @@ impl Guard {
             if now.0 == kept.0 && now.1.saturating_sub(kept.1) < TIME_KEPT_EVERY_MS {
                 continue;
             }
-            let Some(trust) = verifier.trust(None) else { continue };
+            // An empty one replaces what was forgotten.
+            let trust = verifier.trust(None).unwrap_or_default();
             let write = write.clone();
             let written = tokio::task::spawn_blocking(move || write(&encode(&trust))).await;
             match written.map_err(io::Error::other).and_then(|written| written) {

@@ -62,6 +62,16 @@ impl Guard {
         }
     }
 
+    /// Forgets a record of another cluster, as a file may be that has outlived its own. Else the old tickets would count for
+    /// ever, and no new one.
+    pub fn belong_to(&self, cluster_id: &str) {
+        let mut verifier = self.verifier.write();
+        if verifier.forget_unless_of(cluster_id) {
+            self.generation.fetch_add(1, Ordering::Release);
+            self.learned.notify_one();
+        }
+    }
+
     /// While this stays the same, so does every answer of [`Guard::check`]. Read it before the check.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)

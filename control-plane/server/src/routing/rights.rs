@@ -52,6 +52,8 @@ async fn follow(guard: Arc<Guard>, meta: MetaClient) {
     let mut seen = meta.seen();
     loop {
         seen.borrow_and_update();
+        let cluster_id = meta.state().cluster().cluster_id.clone();
+        guard.belong_to(&cluster_id);
         if let Some(trust) = meta.state().trust(guard.verifier().version()) {
             guard.learn(&trust);
         }
