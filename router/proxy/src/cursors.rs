@@ -17,22 +17,25 @@ const CURSORS_MAX: usize = 10_000;
 #[derive(Debug, Default)]
 pub struct Cursors {
     connection: u64,
+    /// A position counts only in its table. It may be the key of somebody else, which a user could spell out by comparing
+    /// it with the keys of a table of its own.
+    table: Arc<str>,
     // Leaf lock.
     state: Arc<Mutex<State>>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    at: HashMap<u64, Bytes>,
+    at: HashMap<u64, (Arc<str>, Bytes)>,
     /// By connection, oldest first: when it was given, and the cursor. No entry is empty.
     given: HashMap<u64, VecDeque<(u64, u64)>>,
     next: u64,
 }
 
 impl Cursors {
-    /// The same positions, for what another connection adds.
-    pub fn of(&self, connection: u64) -> Self {
-        Self { connection, state: self.state.clone() }
+    /// The same positions, for what another connection adds in a table.
+    pub fn of(&self, connection: u64, table: &str) -> Self {
+        Self { connection, table: table.into(), state: self.state.clone() }
     }
 
     /// A number for a position.
@@ -46,7 +49,7 @@ impl Cursors {
         let given = (state.next, cursor);
         state.given.entry(self.connection).or_default().push_back(given);
         // A slice would keep all of the page that it came with.
-        state.at.insert(cursor, Bytes::copy_from_slice(&position));
+        state.at.insert(cursor, (self.table.clone(), Bytes::copy_from_slice(&position)));
         cursor
     }
 
@@ -56,7 +59,8 @@ impl Cursors {
             return Ok(None);
         }
         let found = self.state.lock().at.get(&cursor).cloned();
-        found.map(Some).ok_or(Failure::new("ERR invalid cursor"))
+        let found = found.filter(|(table, _)| *table == self.table);
+        found.map(|(_, position)| Some(position)).ok_or(Failure::new("ERR invalid cursor"))
     }
 }
 
@@ -81,9 +85,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_cursor_counts_only_in_its_table() {
+        let all = Cursors::default();
+        let cursor = all.of(1, "shared").put("secret".into());
+        assert!(all.of(2, "shared").take(cursor).is_ok());
+        assert!(all.of(1, "own").take(cursor).is_err());
+    }
+
+    #[test]
     fn who_begins_scans_without_end_ends_only_their_own() {
         let all = Cursors::default();
-        let (busy, patient) = (all.of(1), all.of(2));
+        let (busy, patient) = (all.of(1, "t"), all.of(2, "t"));
         let kept = patient.put("here".into());
         let first = busy.put("a".into());
         for _ in 0..2 * CURSORS_MAX {

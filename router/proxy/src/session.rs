@@ -100,7 +100,7 @@ impl Session {
     pub fn new(shared: Arc<Shared>, id: u64) -> Self {
         let authenticated = !shared.token.is_on();
         Self {
-            cursors: Arc::new(shared.cursors.of(id)),
+            cursors: Arc::new(shared.cursors.of(id, shared.tables.first())),
             shared,
             id,
             protocol: Protocol::default(),
@@ -261,7 +261,10 @@ impl Session {
         match found {
             Found::Answer(reply) => return reply,
             Found::User(args, user) => return self.looked_up(args, user),
-            Found::Table(Ok(table)) => self.table = Some(table),
+            Found::Table(Ok(table)) => {
+                self.cursors = Arc::new(self.cursors.of(self.id, &table.0));
+                self.table = Some(table);
+            }
             Found::Watched(Ok(watched)) => {
                 if let Err(failure) = self.keep_watched(watched) {
                     return Reply::Error(failure.0);
