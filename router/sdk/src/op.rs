@@ -275,6 +275,11 @@ impl Mutation {
         &self.key
     }
 
+    /// True for one of [`Mutation::check`], which changes nothing.
+    pub fn is_check(&self) -> bool {
+        matches!(self.op, v1::mutation::Op::Check(_))
+    }
+
     /// The same for another key: for gateways with a key layout of their own.
     pub fn map_key(mut self, to: impl FnOnce(Key) -> Key) -> Self {
         self.key = to(self.key);

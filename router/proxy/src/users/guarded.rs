@@ -67,7 +67,14 @@ impl Keyspace for Guarded {
     fn write(&self, batch: Batch) -> Answer<'_, WriteOutcome> {
         Box::pin(async move {
             let mutations: Vec<Mutation> = batch.into_iter().collect();
-            self.allow(Verb::Write, &mutations, of_mutation).await?;
+            // MULTI, WATCH and COPY make sure by a condition that what they have read is still so.
+            let opens = |pass: &Pass| {
+                mutations.iter().all(|one| {
+                    let verb = if one.is_check() { Verb::Read } else { Verb::Write };
+                    pass.allows_hash_key(verb, of_mutation(one))
+                })
+            };
+            self.user.allow(&self.table, self.from, Verb::Write, opens).await?;
             self.keys.write(mutations.into_iter().collect()).await
         })
     }
