@@ -221,8 +221,8 @@ async fn a_recovery_that_names_a_report_is_done_once_and_only_for_the_loss_of_th
         let answer = client.recover(request).await.expect("an answer").into_inner();
         answer.error.map_or(Ok(answer.report_id), |error| Err(error.message))
     };
-    let lost = start_empty(&dir.path().join("first"), &[file.as_path()]).await;
-    let lost_again = start_empty(&dir.path().join("second"), &[file.as_path()]).await;
+    let lost = start(&configs(&dir.path().join("first"), &[file.as_path()])).await;
+    let lost_again = start(&configs(&dir.path().join("second"), &[file.as_path()])).await;
     let id = ask(&lost[0], "").await.expect("a report");
     let is_refused = |answer: Result<String, String>| answer.is_err_and(|why| why.contains("read a new one"));
     assert!(is_refused(ask(&lost_again[0], &id).await), "another loss");

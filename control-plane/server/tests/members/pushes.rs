@@ -17,7 +17,7 @@ type Updates = tonic::Streaming<v1::RouteUpdate>;
 /// Behind its first snapshot.
 async fn subscribe(router: &Running) -> Updates {
     eventually("a route", || resolve(router.address, "t")).await;
-    let tables = vec![v1::KnownTable { table: "t".into(), known: None }];
+    let tables = vec![v1::KnownTable { table: "t".into(), ..Default::default() }];
     let requests =
         stream::iter([v1::SubscribeRequest { tables, ..Default::default() }]).chain(stream::pending());
     let subscribed = RouterClient::new(channel(router.address)).subscribe(requests).await;
