@@ -344,7 +344,8 @@ async fn a_client_cannot_make_routing_hold_more_than_it_sends() {
     let running = start(dir.path()).await;
     let mut router = RouterClient::new(channel(running.address));
     let mut first_answer = async |count: usize| {
-        let tables = (0..count).map(|n| v1::KnownTable { table: format!("{n:x}"), known: None }).collect();
+        let tables =
+            (0..count).map(|n| v1::KnownTable { table: format!("{n:x}"), ..Default::default() }).collect();
         let request = v1::SubscribeRequest { tables, ..Default::default() };
         let asked = router.subscribe(tokio_stream::once(request)).await;
         asked.expect("subscribed").into_inner().message().await

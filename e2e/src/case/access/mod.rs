@@ -238,7 +238,7 @@ async fn without_control_plane(
 /// A cluster of its own, with TLS.
 async fn by_certificate() -> Result<(), Failure> {
     let certificates = Certificates::issue()?;
-    let mut cluster = Cluster::start_with_tls(SHAPE, &certificates).await?;
+    let cluster = Cluster::start_with_tls(SHAPE, &certificates).await?;
     let (cert, key) = certificates.client.clone();
     let tls = TlsOptions::Pem(TlsPem {
         ca: certificates.ca.clone().into(),
