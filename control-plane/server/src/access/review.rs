@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -35,6 +36,8 @@ pub(crate) struct Reviewer {
     token_file: PathBuf,
     audience: String,
     under_way: Semaphore,
+    /// For tokens that had a yes. Else strangers could keep the no away, and the yes would hold for hours.
+    under_way_again: Semaphore,
     // Leaf lock. By the hash of the token.
     kept: Mutex<HashMap<Bytes, Yes>>,
 }
@@ -54,18 +57,31 @@ impl Reviewer {
 
     fn over(channel: Channel, config: &KubernetesConfig) -> Self {
         let (token_file, audience) = (config.token_file.clone(), config.audience.clone());
-        Self { channel, token_file, audience, under_way: Semaphore::new(AT_ONCE_MAX), kept: Mutex::default() }
+        let (under_way, under_way_again) = (Semaphore::new(AT_ONCE_MAX), Semaphore::new(AT_ONCE_MAX));
+        Self { channel, token_file, audience, under_way, under_way_again, kept: Mutex::default() }
     }
 
     /// `sa:NAMESPACE/NAME`; none: the token does not count. `Err`: why nobody knows.
-    pub async fn subject(&self, token: &str) -> Result<Option<String>, String> {
-        static UNLOGGED: Unlogged = Unlogged::new();
+    pub async fn subject(self: &Arc<Self>, token: &str) -> Result<Option<String>, String> {
         let (hash, now) = (undb_access::token_hash(token), Instant::now());
-        let last = self.kept.lock().get(&hash).filter(|yes| now - yes.said < KEPT_FOR).cloned();
+        let last = self.last_yes(&hash, now);
         if let Some(yes) = last.as_ref().filter(|yes| now - yes.asked < ASK_AGAIN_AFTER) {
             return Ok(Some(yes.subject.clone()));
         }
-        let answer = tokio::time::timeout(WITHIN, self.review(token)).await;
+        // Detached: it ends within WITHIN. Clients hang up sooner, and their next call finds what came of it.
+        let (reviewer, token, is_again) = (self.clone(), token.to_owned(), last.is_some());
+        let asked = tokio::spawn(async move { reviewer.ask(&token, is_again).await });
+        asked.await.map_err(|error| error.to_string())?
+    }
+
+    fn last_yes(&self, hash: &Bytes, now: Instant) -> Option<Yes> {
+        self.kept.lock().get(hash).filter(|yes| now - yes.said < KEPT_FOR).cloned()
+    }
+
+    async fn ask(&self, token: &str, is_again: bool) -> Result<Option<String>, String> {
+        static UNLOGGED: Unlogged = Unlogged::new();
+        let answer = tokio::time::timeout(WITHIN, self.review(token, is_again)).await;
+        let (hash, now) = (undb_access::token_hash(token), Instant::now());
         let answer = answer.unwrap_or_else(|_| Err("no answer in time".into()));
         let outcome =
             answer.as_ref().map_or("failed", |yes| if yes.is_some() { "accepted" } else { "refused" });
@@ -77,7 +93,8 @@ impl Reviewer {
                     tracing::warn!(count, problem, "Kubernetes does not review tokens");
                 }
                 let unknown = || format!("Kubernetes does not say whose token this is: {problem}");
-                Some(Yes { asked: now, ..last.ok_or_else(unknown)? })
+                // IMPORTANT: as it is now. Another call may have heard a no meanwhile.
+                Some(Yes { asked: now, ..self.last_yes(&hash, now).ok_or_else(unknown)? })
             }
         };
         self.keep(hash, yes.clone(), now);
@@ -95,14 +112,15 @@ impl Reviewer {
         }
     }
 
-    async fn review(&self, token: &str) -> Result<Option<String>, String> {
-        let _place = self.under_way.acquire().await.map_err(|e| e.to_string())?;
+    async fn review(&self, token: &str, is_again: bool) -> Result<Option<String>, String> {
+        let places = if is_again { &self.under_way_again } else { &self.under_way };
+        let _place = places.acquire().await.map_err(|e| e.to_string())?;
         let review = json!({
             "apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview",
             "spec": {"token": token, "audiences": [self.audience]},
         });
         let subject = subject_in(&self.post(review.to_string()).await?, &self.audience);
-        if subject.is_none() {
+        if subject.is_none() && !is_again {
             tokio::time::sleep(NO_TAKES).await;
         }
         Ok(subject)
@@ -155,7 +173,6 @@ fn subject_in(review: &Value, audience: &str) -> Option<String> {
 mod tests {
     use super::*;
     use axum::Json;
-    use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     /// An API server that reads a token as `AUDIENCE USERNAME`, and how often it was asked.
@@ -187,7 +204,7 @@ mod tests {
         let config = KubernetesConfig { token_file: dir.path().join("token"), ..KubernetesConfig::default() };
         std::fs::write(&config.token_file, "of-access\n").expect("written");
         let (channel, asked) = api_server().await;
-        let reviewer = Reviewer::over(channel, &config);
+        let reviewer = Arc::new(Reviewer::over(channel, &config));
         let (good, app) = ("undb system:serviceaccount:shop:app", Ok(Some("sa:shop/app".to_owned())));
         for _ in 0..3 {
             assert_eq!(reviewer.subject(good).await, app);
@@ -202,5 +219,23 @@ mod tests {
         let unknown =
             reviewer.subject("undb system:serviceaccount:shop:new").await.expect_err("nobody knows");
         assert!(unknown.contains("403") && unknown.contains("tokenreviews"), "{unknown}");
+    }
+
+    #[tokio::test]
+    async fn neither_strangers_nor_hanging_up_keep_a_yes_that_has_become_a_no() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let config = KubernetesConfig { token_file: dir.path().join("token"), ..KubernetesConfig::default() };
+        std::fs::write(&config.token_file, "of-access").expect("written");
+        let reviewer = Arc::new(Reviewer::over(api_server().await.0, &config));
+        let then = Instant::now() - ASK_AGAIN_AFTER;
+        let yes = Yes { subject: "sa:shop/app".into(), said: then, asked: then };
+        reviewer.keep(undb_access::token_hash("deleted"), Some(yes), then);
+        let _strangers = reviewer.under_way.acquire_many(AT_ONCE_MAX as u32).await.expect("open");
+        assert!(futures::FutureExt::now_or_never(reviewer.subject("deleted")).is_none());
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while !reviewer.kept.lock().is_empty() {
+            assert!(Instant::now() < deadline, "the yes is still kept");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
     }
 }
