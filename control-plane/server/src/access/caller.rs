@@ -7,6 +7,7 @@
 //! anything else -------------- the tokens of the cluster -----> Cluster, or refused
 //! ```
 
+use super::discover::Limits;
 use super::review::Reviewer;
 use crate::audit::Audit;
 use crate::client::MetaClient;
@@ -30,7 +31,8 @@ use undb_runtime::{CallCheck, Tasks};
 const SECOND_LOOK_AFTER: Duration = Duration::from_millis(200);
 const WRONG: &str =
     "the token is not known, has expired or was revoked; `undb access token USER` makes a new one";
-const STARTING: &str = "metadata was not heard of yet, so nobody can log in; check that its members run";
+const STARTING: &str =
+    "metadata was not heard of yet, so nobody can log in; check that its members and cluster control run";
 const GUESSING: &str = "too many wrong tokens came over this connection; connect again with the right one";
 const NO_REVIEW: &str =
     "tokens of ServiceAccounts are not accepted here; set [kubernetes] in the configuration of access";
@@ -71,12 +73,14 @@ pub(crate) struct Callers {
     pub meta: MetaClient,
     pub audit: Audit,
     pub reviewer: Option<Arc<Reviewer>>,
+    pub(super) limits: Limits,
 }
 
 impl Callers {
     /// Without Kubernetes. `place` is that of the audit log.
     pub fn start(place: &'static str, meta: MetaClient, tasks: &Tasks) -> Self {
-        Self { audit: Audit::start(place, meta.clone(), tasks), meta, reviewer: None }
+        let limits = Limits::new(meta.clone());
+        Self { audit: Audit::start(place, meta.clone(), tasks), meta, reviewer: None, limits }
     }
 
     /// `service`, for users and for whoever passes `check`.
@@ -88,7 +92,9 @@ impl Callers {
     pub(super) async fn by_secret(&self, secret: &str, from: Option<IpAddr>) -> Result<Identity, Status> {
         let is_begun = self.meta.seen().borrow().begun;
         // Metadata that has lost all knows no token, and a client that is told no gives up its tickets.
-        if !is_begun || self.meta.state().cluster().cluster_id.is_empty() {
+        let is_lost = self.meta.state().cluster().cluster_id.is_empty();
+        // Rebuilt, it has no time until cluster control runs, and every token that has expired would count again.
+        if !is_begun || is_lost || self.meta.state().access_time_ms() == 0 {
             return Err(Status::unavailable(STARTING));
         }
         let refuse = |who: &str, what: &str, status: Status| {
@@ -139,7 +145,9 @@ impl Callers {
             }
         };
         if let Some(user) = user {
-            let entered = peer.map_or(Ok(()), |peer| peer.let_in(Standing::Client));
+            // Whatever it calls. Beyond its tenant's limit a connection stays a stranger's, and makes room for others.
+            let seated = peer.filter(|peer| self.limits.seat(&user.tenant, peer));
+            let entered = seated.map_or(Ok(()), |peer| peer.let_in(Standing::Client));
             return entered
                 .map(|()| Caller::User(user))
                 .map_err(|full| Status::unavailable(full.to_string()));

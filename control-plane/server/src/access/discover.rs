@@ -23,6 +23,12 @@ impl Limits {
         Self { door: Door::new(Host::Access), meta }
     }
 
+    /// Counts a connection for its tenant, once. False: it has too many.
+    pub fn seat(&self, tenant: &str, peer: &Peer) -> bool {
+        self.door.follow(self.meta.state().router_groups());
+        self.door.seat(tenant, peer).is_ok()
+    }
+
     /// Waits for the turn of a tenant's call. `peer`: its connection, unless that is a proxy's.
     pub async fn enter(&self, tenant: Option<&str>, peer: Option<&Peer>) -> Result<Option<Pass>, v1::Error> {
         self.door.follow(self.meta.state().router_groups());

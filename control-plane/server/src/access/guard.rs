@@ -10,6 +10,7 @@ use undb_access::{ADMINISTRATOR, Refusal};
 use undb_proto::v1::admin_server::Admin;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
+use undb_runtime::listen::Peer;
 
 /// In the metadata of a call that access passes on: it is written down there, with who has asked.
 pub(super) const PASSED_ON: &str = "undb-passed-on";
@@ -74,7 +75,11 @@ macro_rules! guard {
         #[tonic::async_trait]
         impl<A: Admin> Admin for Guard<A> {
             $(async fn $call(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
-                let Call { caller, act } = match self.admit(stringify!($call), &request, Caller::of(&request)?) {
+                let (caller, peer) = (Caller::of(&request)?, request.extensions().get::<Peer>().cloned());
+                let tenant = caller.user().map(|user| user.tenant.as_str());
+                let turn = self.callers.limits.enter(tenant, peer.as_ref()).await;
+                let admitted = turn.and_then(|pass| Ok((pass, self.admit(stringify!($call), &request, caller)?)));
+                let (_pass, Call { caller, act }) = match admitted {
                     Ok(call) => call,
                     Err(error) => return Ok(Response::new(v1::$response { error: Some(error), ..Default::default() })),
                 };

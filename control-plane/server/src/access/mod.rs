@@ -52,7 +52,7 @@ use crate::client::MetaClient;
 use crate::running::{Bound, QUESTION_BYTES_MAX, Shell};
 use crate::{Running, ServerError};
 use caller::Caller;
-use discover::{Discover, Limits};
+use discover::Discover;
 use forward::Forward;
 use login::{Login, WithTicket};
 use review::Reviewer;
@@ -98,7 +98,7 @@ pub(crate) fn add_to(routes: Routes, config: Config, callers: &Callers, shell: &
             false => Err("metadata was not heard of yet; check that its members run".into()),
         }
     });
-    let limits = Limits::new(meta.clone());
+    let limits = callers.limits.clone();
     let ticket_ms = u64::from(config.ticket_seconds) * 1000;
     let login = Login { callers: callers.clone(), limits: limits.clone(), ticket_ms };
     let tickets = TicketsServer::new(login.clone()).max_decoding_message_size(QUESTION_BYTES_MAX);

@@ -151,6 +151,17 @@ impl Door {
         Ok(pass)
     }
 
+    /// Counts a connection for a tenant until it ends, unless it counts already.
+    pub fn seat(self: &Arc<Self>, tenant: &str, peer: &Peer) -> Result<(), Refusal> {
+        let Some(seats) = peer.keep(Seats::default) else { return Ok(()) };
+        let mut passes = seats.passes.lock();
+        // Several roles may share a port.
+        if !passes.iter().any(|pass| pass.tenant() == tenant && Arc::ptr_eq(&pass.door, self)) {
+            passes.push(self.take(tenant, Limit::Connections)?);
+        }
+        Ok(())
+    }
+
     /// A call or an HTTP request that counts for `rate`, once it is its turn. Its connection counts until it ends.
     pub async fn enter(
         self: &Arc<Self>,
@@ -158,12 +169,8 @@ impl Door {
         peer: Option<&Peer>,
         rate: Limit,
     ) -> Result<Pass, Refusal> {
-        if let Some(seats) = peer.and_then(|peer| peer.keep(Seats::default)) {
-            let mut passes = seats.passes.lock();
-            // Several roles may share a port.
-            if !passes.iter().any(|pass| pass.tenant() == tenant && Arc::ptr_eq(&pass.door, self)) {
-                passes.push(self.take(tenant, Limit::Connections)?);
-            }
+        if let Some(peer) = peer {
+            self.seat(tenant, peer)?;
         }
         let pass = self.take(tenant, Limit::Streams)?;
         let waited = pass.account.debts.lock()[rate as usize].wait(Instant::now().into_std());
