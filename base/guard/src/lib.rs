@@ -82,7 +82,8 @@ impl Guard {
         self.verifier.read().clone()
     }
 
-    /// Costs a signature. A forged ticket is noted for the audit log; a stale one is met by honest clients too.
+    /// Costs a signature. A ticket that is not proven to be ours is noted for the audit log; one that is over is not, since
+    /// its holder logs in again and is judged there.
     pub fn verify(&self, ticket: &[u8], from: Option<IpAddr>) -> Result<Arc<Pass>, Refused> {
         let verifier = self.verifier();
         let is_foreign = || {
@@ -95,8 +96,12 @@ impl Guard {
             Err(refused) => refused,
         };
         self.count(refused.word());
-        if !refused.is_stale() {
-            self.note_stranger(from, "show a ticket", "it is forged, or of another cluster");
+        match refused {
+            Refused::Forged => {
+                self.note_stranger(from, "show a ticket", "it is forged, or of another cluster")
+            }
+            Refused::UnknownKey => self.note_stranger(from, "show a ticket", "its key is not known here"),
+            Refused::Expired | Refused::Withdrawn => {}
         }
         Err(refused)
     }

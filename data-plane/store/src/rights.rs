@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use undb_access::{Pass, Refused, Verb};
 use undb_guard::{Caller, Guard};
 use undb_proto::v1::kv_request::Op;
@@ -20,6 +21,8 @@ use undb_vfs::Fs;
 const FILE: &str = "trust";
 /// Of one session. With more it forgets all, and its client shows them again.
 const TABLES_MAX: usize = 1024;
+/// Of one session in a second. One message may bring thousands, and each would cost a signature.
+const BAD_TICKETS_MAX: u32 = 64;
 const OUTSIDE: &str = "a key is outside its prefixes";
 
 /// With the trust record of the last run, if there is one. Blocks.
@@ -98,6 +101,10 @@ fn other_table(guard: &Guard, pass: &Pass, from: Option<IpAddr>, table_id: u64) 
     guard.deny(pass, from, &format!("open the table with id {table_id}"), "its ticket is for another")
 }
 
+fn show_again(message: &str) -> v1::Error {
+    v1::Error { log_in_again: true, ..wire_error(ErrorCode::Unauthenticated, message) }
+}
+
 fn may_mutate(pass: &Pass, mutation: &v1::Mutation) -> bool {
     match &mutation.op {
         Some(v1::mutation::Op::DeleteRange(delete)) => {
@@ -116,13 +123,15 @@ pub struct Shown {
     peer: Option<Peer>,
     /// By table, with the guard's generation at the last check.
     passes: HashMap<u64, (Arc<Pass>, u64)>,
+    /// Tickets that did not count, and since when.
+    bad: (u32, Instant),
 }
 
 impl Shown {
     /// The ticket that opened the session counts as shown.
     pub fn new(guard: Arc<Guard>, first: Caller, peer: Option<Peer>) -> Self {
         let passes = first.pass.iter().map(|pass| (pass.ticket().table_id, (pass.clone(), 0))).collect();
-        Self { guard, first, peer, passes }
+        Self { guard, first, peer, passes, bad: (0, Instant::now()) }
     }
 
     /// Who sends the request with this header.
@@ -145,8 +154,7 @@ impl Shown {
             self.passes.insert(table_id, (pass, generation));
         }
         let Some((pass, checked)) = self.passes.get_mut(&table_id) else {
-            let error = wire_error(ErrorCode::Unauthenticated, "show a ticket for this table");
-            return Err(v1::Error { log_in_again: true, ..error });
+            return Err(show_again("show a ticket for this table"));
         };
         if *checked != generation {
             self.guard.check(pass)?;
@@ -155,15 +163,21 @@ impl Shown {
         Ok(Caller { pass: Some(pass.clone()), from })
     }
 
-    fn verify(&self, ticket: &[u8]) -> Result<Arc<Pass>, Refused> {
-        // One message may bring thousands, and each would cost a signature.
-        if self.peer.as_ref().is_some_and(Peer::is_guessing) {
-            return Err(Refused::Forged);
+    fn verify(&mut self, ticket: &[u8]) -> Result<Arc<Pass>, v1::Error> {
+        if self.bad.1.elapsed() >= Duration::from_secs(1) {
+            self.bad = (0, Instant::now());
         }
-        self.guard.verify(ticket, self.first.from).inspect_err(|refused| {
+        if self.bad.0 >= BAD_TICKETS_MAX {
+            return Err(show_again(
+                "too many tickets of this session did not count; show it again in a second",
+            ));
+        }
+        self.guard.verify(ticket, self.first.from).map_err(|refused| {
+            self.bad.0 += 1;
             if let Some(peer) = self.peer.as_ref().filter(|_| !refused.is_stale()) {
                 peer.has_guessed();
             }
+            refused.into()
         })
     }
 }

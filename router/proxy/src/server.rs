@@ -97,6 +97,13 @@ impl Shared {
         (self.open)(name.to_owned()).await
     }
 
+    /// Who must be asked about this secret; none: `token` judges it.
+    pub fn users_for(&self, secret: &str) -> Option<&Arc<Users>> {
+        // The proxy's own token may look like that of a ServiceAccount, and so may what is sent where none is asked for.
+        let is_account = undb_access::is_service_account_token(secret) && !self.token.matches(secret);
+        self.users.get().filter(|_| is_account || undb_access::user_of_token(secret).is_some())
+    }
+
     /// For the audit log.
     pub fn note_wrong_token(&self, from: Option<IpAddr>) {
         if let Some(users) = self.users.get() {

@@ -79,10 +79,13 @@ impl Options {
             None => self.token.clone().unwrap_or_default(),
         };
         // By the token first: one of a user must go to no store, whatever a route cache says.
-        let said =
-            undb_access::read_unverified(&found.ticket).map(|ticket| ticket.subject).unwrap_or_default();
-        let is_user = undb_access::is_user_secret(&token) || (token.is_empty() && !said.is_empty());
-        Ok(is_user.then(|| undb_access::user_of_token(&token).map_or(said, str::to_owned)))
+        if let Some(user) = undb_access::user_of_token(&token) {
+            return Ok(Some(user.to_owned()));
+        }
+        // A token of the cluster may look like that of a ServiceAccount too.
+        let may_be_user = token.is_empty() || undb_access::is_service_account_token(&token);
+        let said = undb_access::read_unverified(&found.ticket).map(|ticket| ticket.subject);
+        Ok(said.filter(|subject| may_be_user && !subject.is_empty()))
     }
 
     /// With these timeouts.

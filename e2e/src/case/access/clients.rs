@@ -16,7 +16,7 @@ use undb_sdk::{Client, Options, Table};
 
 const PAUSE: Duration = Duration::from_millis(10);
 /// So many writes on each way show that it goes on.
-const PROGRESS: u64 = 20;
+const PROGRESS: u64 = 10;
 
 pub(super) fn text(error: impl std::fmt::Display) -> String {
     error.to_string()

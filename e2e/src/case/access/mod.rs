@@ -201,6 +201,7 @@ async fn without_control_plane(
         process.wait_ready().await?;
     }
     let restarts = others.len();
+    steady.goes_on("when the stores have leaders again").await?;
     if run.duration >= LONG {
         tokio::time::sleep(run.duration / 2).await;
     }

@@ -9,7 +9,6 @@ use crate::users::User;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
-use undb_access::is_user_secret;
 use undb_sdk::ErrorCode;
 
 /// Wrong passwords of one connection before it is closed.
@@ -61,9 +60,9 @@ impl Session {
     /// None: it holds no secret of a user.
     fn look_up(&self, args: &[Bytes], wait: Duration) -> Option<Step> {
         let (name, password) = given(args)?;
-        let secret = std::str::from_utf8(password).ok().filter(|secret| is_user_secret(secret))?.to_owned();
-        let (users, name, from, args) =
-            (self.shared.users.get()?.clone(), name.cloned(), self.who.from, args.to_vec());
+        let secret = std::str::from_utf8(password).ok()?;
+        let (users, secret) = (self.shared.users_for(secret)?.clone(), secret.to_owned());
+        let (name, from, args) = (name.cloned(), self.who.from, args.to_vec());
         Some(Step::Alone(Box::pin(async move {
             let user = users.log_in(&secret, from).await.and_then(|user| {
                 if is_named(&user.name, name.as_ref()) {

@@ -17,6 +17,16 @@ use crate::{Error, Kind, Result};
 const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
 /// Of one process at a time.
 const CALLS_MAX: usize = 16;
+/// Beside those. Access thinks about a wrong secret for a while.
+const FIRST_CALLS_MAX: usize = 64;
+
+/// Whose login it is. Strangers at a proxy must not keep its users from their tickets.
+#[derive(Clone, Copy)]
+pub(crate) enum Asker {
+    /// It has a ticket.
+    Known,
+    Stranger,
+}
 
 /// The access addresses, and what is shown there.
 #[derive(Debug)]
@@ -30,6 +40,7 @@ pub(crate) struct Access {
     // Leaf lock.
     channels: Mutex<HashMap<String, rpc::AuthChannel>>,
     turns: Semaphore,
+    first_turns: Semaphore,
 }
 
 impl Access {
@@ -42,6 +53,7 @@ impl Access {
             current,
             channels: Mutex::default(),
             turns: Semaphore::new(CALLS_MAX),
+            first_turns: Semaphore::new(FIRST_CALLS_MAX),
         }
     }
 
@@ -51,9 +63,13 @@ impl Access {
     }
 
     /// An error of [`Kind::Reject`] is a no to the user; any other says nothing of it.
-    pub async fn log_in(&self, request: v1::LoginRequest) -> Result<v1::LoginResponse> {
+    pub async fn log_in(&self, request: v1::LoginRequest, asker: Asker) -> Result<v1::LoginResponse> {
+        let turns = match asker {
+            Asker::Known => &self.turns,
+            Asker::Stranger => &self.first_turns,
+        };
         let late = |_| again("too many logins wait for access".into());
-        let _turn = tokio::time::timeout(ANSWERS_WITHIN, self.turns.acquire()).await.map_err(late)?;
+        let _turn = tokio::time::timeout(ANSWERS_WITHIN, turns.acquire()).await.map_err(late)?;
         let mut last = Error::invalid("no endpoint given; give HOST:PORT of an access address");
         for _ in 0..self.endpoints.len() {
             let (at, asked) = (self.current.load(Ordering::Relaxed), request.clone());

@@ -15,6 +15,7 @@ mod deputy;
 pub(crate) use access::Access;
 pub use deputy::Deputy;
 
+use access::Asker;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -149,8 +150,11 @@ impl Login {
 
     async fn log_in(&self, slot: &Slot, table: &str) -> Result<Arc<Issued>> {
         let cache = &self.access.cache;
-        let answer =
-            self.access.log_in(v1::LoginRequest { table: table.to_owned(), ..self.asks.clone() }).await;
+        let asker = if self.held("").is_some() { Asker::Known } else { Asker::Stranger };
+        let answer = self
+            .access
+            .log_in(v1::LoginRequest { table: table.to_owned(), ..self.asks.clone() }, asker)
+            .await;
         let (outcome, after) = match answer {
             Ok(answer) => {
                 cache.save_ticket(&self.owner, table, &answer.ticket);
