@@ -34,6 +34,10 @@ spec:
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
+    - jsonPath: .status.mode
+      name: Mode
+      priority: 1
+      type: string
     - jsonPath: .status.endpoint
       name: Endpoint
       priority: 1
@@ -153,6 +157,25 @@ spec:
                     size: 1Gi
                 description: The members that keep metadata.
                 properties:
+                  coldBackup:
+                    description: "Where what people have declared is kept too, for the day when all volumes are lost; unset: nowhere."
+                    properties:
+                      key:
+                        default: url
+                        description: The entry with the URL.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                      secretName:
+                        description: |-
+                          A Secret of this namespace with `postgres://USER@HOST:PORT/DATABASE`. The password is in the URL, or in the entry
+                          `password`. Another URL restarts the members one by one, another password none.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - secretName
+                    type: object
                   replicas:
                     default: 3
                     description: 1, 3 or 5; it cannot be changed later yet.
@@ -285,6 +308,19 @@ spec:
                     - message: "TLS cannot be switched on or off later: processes of both kinds would not understand each other; create another ControlPlane"
                       rule: self == oldSelf
                 type: object
+              tokenReview:
+                description: "Lets Pods log in with tokens of their ServiceAccounts, for the audience `NAME-access.NAMESPACE.svc`; unset: they cannot."
+                properties:
+                  serviceAccountName:
+                    description: >-
+                      The ServiceAccount of the access Pods; it must be allowed to create
+                      TokenReviews.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                required:
+                - serviceAccountName
+                type: object
               tuning:
                 description: What cluster control decides by.
                 properties:
@@ -330,8 +366,15 @@ spec:
               clusterId:
                 description: Identity of this UNDB; stores of another one are refused.
                 type: string
+              coldBackupLagSeconds:
+                description: "For how long the cold backup has been behind, in steps of ten; unset: there is none, or nobody can tell."
+                format: int64
+                minimum: 0.0
+                type: integer
               conditions:
-                description: Ready, Reconciling, Stalled, Degraded.
+                description: >-
+                  Ready, Reconciling, Stalled, Degraded; ColdBackupCurrent if there is one;
+                  MetadataLost once it was.
                 items:
                   description: One aspect of the state.
                   properties:
@@ -403,6 +446,9 @@ spec:
                   type: object
                 maxItems: 9
                 type: array
+              mode:
+                description: "How much cluster control does by itself: lively, steady or frozen; unset: nobody can tell."
+                type: string
               observedGeneration:
                 description: The generation of the spec that this status is about.
                 format: int64
@@ -412,6 +458,34 @@ spec:
                 format: int64
                 minimum: 0.0
                 type: integer
+              recovery:
+                description: Of the last time that all volumes of metadata were lost.
+                properties:
+                  doubts:
+                    description: What speaks against a recovery now. Who approves it accepts that.
+                    items:
+                      type: string
+                    type: array
+                  holes:
+                    description: Ranges of keys that no store had.
+                    format: int64
+                    minimum: 0.0
+                    type: integer
+                  id:
+                    description: "What the annotation `undb.io/recover` must say. It is of this loss and this report; unset: there is nothing to approve."
+                    type: string
+                  report:
+                    description: What the dry run has found, for a person.
+                    items:
+                      type: string
+                    type: array
+                  reportedAt:
+                    description: >-
+                      When the report was made, the last time that metadata was seen lost. An older
+                      Table is never made anew, empty.
+                    format: date-time
+                    type: string
+                type: object
               version:
                 description: The tag of the image, once every process runs it.
                 type: string

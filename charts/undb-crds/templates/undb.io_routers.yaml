@@ -36,6 +36,10 @@ spec:
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
+    - jsonPath: .spec.tenants
+      name: Tenants
+      priority: 1
+      type: string
     - jsonPath: .status.image
       name: Image
       priority: 1
@@ -69,6 +73,35 @@ spec:
                 minLength: 1
                 pattern: ^[^\s]+$
                 type: string
+              limits:
+                description: What each of these tenants may take of each process.
+                properties:
+                  commandsPerSecond:
+                    description: "Redis commands and HTTP requests in a second; unset: no limit."
+                    format: int64
+                    minimum: 1.0
+                    type: integer
+                  connections:
+                    description: "Connections; unset: 1000."
+                    format: int64
+                    minimum: 1.0
+                    type: integer
+                  memory:
+                    description: "Commands, unread answers and subscribed names that are held for it, at least 1Mi; unset: 128Mi."
+                    maxLength: 32
+                    pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
+                    x-kubernetes-int-or-string: true
+                  requestsPerSecond:
+                    description: "Questions for routes, discoveries and logins in a second; a route counts once more for each 500 shards; unset: 1000."
+                    format: int64
+                    minimum: 1.0
+                    type: integer
+                  streams:
+                    description: "Subscriptions to routes, and calls and HTTP requests under way; unset: 2000."
+                    format: int64
+                    minimum: 1.0
+                    type: integer
+                type: object
               paused:
                 description: "The operator changes nothing while it is true; unset: false."
                 type: boolean
@@ -214,16 +247,38 @@ spec:
                         request
                       rule: "!has(self.requests) || !has(self.limits) || self.requests.all(k, !(k in self.limits) || quantity(string(self.requests[k])).compareTo(quantity(string(self.limits[k]))) <= 0)"
                 type: object
+              tenants:
+                description: |-
+                  The tenants that it serves, and no other Router does; unset: all that no Router names. The list may change, but cannot be
+                  added or left out later.
+                items:
+                  maxLength: 63
+                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                  type: string
+                maxItems: 10000
+                minItems: 1
+                type: array
+                x-kubernetes-list-type: set
             type: object
             x-kubernetes-validations:
             - fieldPath: .controlPlaneRef
               message: a Router cannot go over to another ControlPlane; create another Router
               rule: "!has(oldSelf.controlPlaneRef) || (has(self.controlPlaneRef) && self.controlPlaneRef.name == oldSelf.controlPlaneRef.name)"
+            - fieldPath: .tenants
+              message: >-
+                a Router serves some tenants or everybody else from its start; create another
+                Router
+              rule: has(self.tenants) == has(oldSelf.tenants)
+            - fieldPath: .limits
+              message: >-
+                limits are those of the tenants of this Router; name them in tenants, or leave
+                limits out
+              rule: "!has(self.limits) || has(self.tenants)"
           status:
             description: What is.
             properties:
               conditions:
-                description: Ready, Reconciling, Stalled.
+                description: Ready, Reconciling, Stalled; with tenants also TenantsServed.
                 items:
                   description: One aspect of the state.
                   properties:
@@ -298,6 +353,10 @@ spec:
           rule: >-
             self.metadata.name.size() <= 40 &&
             self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
+        - message: >-
+            default is the group of all tenants that no Router names; give a Router with
+            tenants another name
+          rule: self.metadata.name != 'default' || !has(self.spec.tenants)
     selectableFields:
     - jsonPath: .spec.controlPlaneRef.name
     served: true

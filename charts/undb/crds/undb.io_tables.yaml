@@ -43,6 +43,10 @@ spec:
       name: Moved-%
       priority: 1
       type: integer
+    - jsonPath: .status.conditions[?(@.type=="ThreeTwoOne")].reason
+      name: 3-2-1
+      priority: 1
+      type: string
     - jsonPath: .status.conditions[?(@.type=="Ready")].message
       name: Message
       priority: 1
@@ -211,7 +215,7 @@ spec:
                 format: int64
                 type: integer
               conditions:
-                description: Ready, FullyReplicated, Placed, Reconciling, Stalled.
+                description: Ready, FullyReplicated, Placed, ThreeTwoOne, Reconciling, Stalled.
                 items:
                   description: One aspect of the state.
                   properties:

@@ -1,0 +1,338 @@
+# Made by `undb-operator crds`; change base/spec instead.
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    helm.sh/resource-policy: keep
+  name: backups.undb.io
+spec:
+  group: undb.io
+  names:
+    categories:
+    - undb
+    kind: Backup
+    plural: backups
+    shortNames:
+    - ubk
+    singular: backup
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .status.phase
+      name: Phase
+      type: string
+    - jsonPath: .status.tables
+      name: Tables
+      type: integer
+    - jsonPath: .status.size
+      name: Size
+      type: string
+    - jsonPath: .status.written
+      name: Written
+      type: string
+    - jsonPath: .status.speed
+      name: Speed
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="Ready")].status
+      name: Ready
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="Ready")].reason
+      name: Reason
+      type: string
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    - jsonPath: .status.backupId
+      name: Id
+      priority: 1
+      type: string
+    - jsonPath: .status.records
+      name: Records
+      priority: 1
+      type: integer
+    - jsonPath: .status.attempts
+      name: Attempts
+      priority: 1
+      type: integer
+    - jsonPath: .status.conditions[?(@.type=="Ready")].message
+      name: Message
+      priority: 1
+      type: string
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: One backup of tables, taken by a Job. Deleting the object deletes no data.
+        properties:
+          spec:
+            description: What is backed up, and where to.
+            properties:
+              bytesPerSecond:
+                description: "Of keys and values; unset: as fast as it goes."
+                maxLength: 32
+                pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
+                x-kubernetes-int-or-string: true
+              controlPlaneRef:
+                description: "Which ControlPlane; unset: the oldest of the namespace."
+                properties:
+                  name:
+                    description: Its name.
+                    maxLength: 40
+                    minLength: 1
+                    type: string
+                required:
+                - name
+                type: object
+              freshForSeconds:
+                description: "For so long after it began it counts for the condition ThreeTwoOne of its Tables; unset: two days."
+                format: int64
+                maximum: 315576000.0
+                minimum: 1.0
+                type: integer
+              full:
+                description: "It shares no file with earlier backups of its place; unset: it writes only what has changed."
+                type: boolean
+              podTemplate:
+                description: >-
+                  What else that Pod should have, for example a serviceAccountName that has a
+                  role in the cloud.
+                properties:
+                  metadata:
+                    default: {}
+                    description: Labels and annotations.
+                    properties:
+                      annotations:
+                        additionalProperties:
+                          type: string
+                        description: Those of the operator win.
+                        maxProperties: 64
+                        type: object
+                      labels:
+                        additionalProperties:
+                          type: string
+                        description: Those of the operator win.
+                        maxProperties: 64
+                        type: object
+                    type: object
+                  spec:
+                    default: {}
+                    description: "Parts of a Pod's spec: nodeSelector, tolerations, imagePullSecrets, containers and others."
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                type: object
+              resources:
+                description: CPU and memory of the Job's Pod.
+                properties:
+                  limits:
+                    additionalProperties:
+                      description: An amount, for example 500m or 4Gi.
+                      maxLength: 32
+                      pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
+                      x-kubernetes-int-or-string: true
+                    description: What the container may use at most.
+                    maxProperties: 8
+                    type: object
+                  requests:
+                    additionalProperties:
+                      description: An amount, for example 500m or 4Gi.
+                      maxLength: 32
+                      pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
+                      x-kubernetes-int-or-string: true
+                    description: "What the scheduler sets aside, for example `{cpu: \"1\", memory: 2Gi}`."
+                    maxProperties: 8
+                    type: object
+                type: object
+              tables:
+                description: "By name; unset: all that the ControlPlane has."
+                items:
+                  maxLength: 63
+                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                  type: string
+                maxItems: 256
+                minItems: 1
+                type: array
+                x-kubernetes-list-type: set
+              to:
+                description: Where it is written. It is not encrypted.
+                properties:
+                  claimName:
+                    description: A PersistentVolumeClaim of this namespace.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                  elsewhere:
+                    description: "Your word that it outlives the site of this cluster, for the condition ThreeTwoOne; unset: it does not."
+                    type: boolean
+                  path:
+                    description: "A folder on the volume, or below the URL; unset: the top."
+                    maxLength: 512
+                    pattern: ^[A-Za-z0-9_][-A-Za-z0-9_.]*(/[A-Za-z0-9_][-A-Za-z0-9_.]*)*$
+                    type: string
+                  secretName:
+                    description: |-
+                      A Secret whose keys become the environment of the Job: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION,
+                      AWS_ENDPOINT and their likes.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                  url:
+                    description: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX.
+                    maxLength: 512
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: >-
+                        write s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX;
+                        credentials belong in the Secret of secretName
+                      rule: self.matches('^(s3|gs|az)://[-a-z0-9._]+(/[^ ?#$]*)?$')
+                type: object
+                x-kubernetes-validations:
+                - message: a place is a volume or an object store; write claimName or url, not both
+                  rule: has(self.claimName) != has(self.url)
+            required:
+            - to
+            type: object
+            x-kubernetes-validations:
+            - message: a Backup cannot be changed; apply another one, under another name
+              rule: self == oldSelf
+            - fieldPath: .bytesPerSecond
+              message: 0 would copy nothing; leave it out for no limit
+              rule: "!has(self.bytesPerSecond) || quantity(string(self.bytesPerSecond)).compareTo(quantity('1')) >= 0"
+          status:
+            description: What is.
+            properties:
+              attempts:
+                description: Pods that its Job has begun. Each goes on where the last was cut off.
+                format: int64
+                minimum: 0.0
+                type: integer
+              backupId:
+                description: The id of the backup in its place, as `undb backup list` shows it.
+                type: string
+              bytes:
+                description: Of their keys and values.
+                format: int64
+                minimum: 0.0
+                type: integer
+              completedAt:
+                description: When it ended.
+                format: date-time
+                type: string
+              conditions:
+                description: Ready (it is whole), Reconciling, Stalled.
+                items:
+                  description: One aspect of the state.
+                  properties:
+                    lastTransitionTime:
+                      description: Since when it has this status.
+                      format: date-time
+                      type: string
+                    message:
+                      description: A sentence on why, and what to do.
+                      type: string
+                    observedGeneration:
+                      description: The generation of the spec that it is about.
+                      format: int64
+                      type: integer
+                    reason:
+                      description: One word on why.
+                      type: string
+                    status:
+                      description: True, False or Unknown.
+                      type: string
+                    type:
+                      description: Which aspect.
+                      type: string
+                  required:
+                  - lastTransitionTime
+                  - message
+                  - reason
+                  - status
+                  - type
+                  type: object
+                maxItems: 16
+                type: array
+                x-kubernetes-list-map-keys:
+                - type
+                x-kubernetes-list-type: map
+              controlPlane:
+                description: Whose tables it has.
+                type: string
+              lacking:
+                description: The first ten of them.
+                items:
+                  type: string
+                type: array
+              lackingCount:
+                description: Tables that could not be read, and are not in it.
+                format: int64
+                minimum: 0.0
+                type: integer
+              message:
+                description: How it stands; of a failure also what to do.
+                type: string
+              observedGeneration:
+                description: The generation of the spec that this status is about.
+                format: int64
+                type: integer
+              phase:
+                description: >-
+                  Pending, Checking (a Restore), Running; at its end Completed, Partial (the
+                  backup lacks tables) or Failed.
+                type: string
+              pruneError:
+                description: Why that policy could not be carried out. This backup is good all the same.
+                type: string
+              pruned:
+                description: "Of a schedule's Backup: ids of earlier ones whose data has gone by the policy."
+                items:
+                  type: string
+                type: array
+              records:
+                description: How many records.
+                format: int64
+                minimum: 0.0
+                type: integer
+              size:
+                description: The same, for people.
+                type: string
+              speed:
+                description: Bytes of keys and values a second, for people.
+                type: string
+              startedAt:
+                description: When it began.
+                format: date-time
+                type: string
+              tableIdMax:
+                description: A table with a higher id is younger than it.
+                format: int64
+                minimum: 0.0
+                type: integer
+              tables:
+                description: How many tables.
+                format: int64
+                minimum: 0.0
+                type: integer
+              written:
+                description: The same, for people.
+                type: string
+              writtenBytes:
+                description: What it has added to its place.
+                format: int64
+                minimum: 0.0
+                type: integer
+            type: object
+        required:
+        - spec
+        type: object
+        x-kubernetes-validations:
+        - message: >-
+            metadata.name must have 1 to 63 of a-z, 0-9 and -, with a letter or digit at
+            both ends
+          rule: >-
+            self.metadata.name.size() <= 63 &&
+            self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')
+    selectableFields: []
+    served: true
+    storage: true
+    subresources:
+      status: {}
