@@ -35,12 +35,21 @@ impl Caller {
 pub struct Entrance {
     tokens: CallCheck,
     guard: Arc<Guard>,
+    seat: Option<Arc<Seat>>,
 }
+
+/// Counts a connection for a tenant. False: it is not to stay.
+type Seat = dyn Fn(&str, &Peer) -> bool + Send + Sync;
 
 impl Entrance {
     /// `tokens` judges whoever shows no ticket.
     pub fn new(tokens: CallCheck, guard: Arc<Guard>) -> Self {
-        Self { tokens, guard }
+        Self { tokens, guard, seat: None }
+    }
+
+    /// Whatever it calls, a user's connection for which `seat` has no room stays a stranger's, and makes room for others.
+    pub fn seating(self, seat: impl Fn(&str, &Peer) -> bool + Send + Sync + 'static) -> Self {
+        Self { seat: Some(Arc::new(seat)), ..self }
     }
 
     fn user(&self, text: &str, peer: Option<&Peer>) -> Result<Arc<Pass>, Status> {
@@ -54,7 +63,9 @@ impl Entrance {
             }
             Status::unauthenticated(refused.to_string())
         })?;
-        if let Some(peer) = peer {
+        let is_seated =
+            |peer: &&Peer| self.seat.as_ref().is_none_or(|seat| seat(&pass.ticket().tenant, peer));
+        if let Some(peer) = peer.filter(is_seated) {
             peer.let_in(Standing::Client).map_err(|full| Status::unavailable(full.to_string()))?;
         }
         Ok(pass)

@@ -196,6 +196,11 @@ fn seal(mut image: v1::MetaImage, sources: &Sources, stocks: &[&v1::Stock]) -> R
     image.store_clusters.iter_mut().for_each(|record| record.revision = revision);
     image.tables.iter_mut().for_each(|record| record.revision = revision);
     image.shards.iter_mut().for_each(|record| record.revision = revision);
+    // A router may have later groups than the backup. Proxies take them only under a revision above their own.
+    let mirrors = sources.mirrors.iter().filter(|mirror| mirror.cluster_id == sources.cluster_id);
+    let groups = mirrors.flat_map(|mirror| &mirror.groups).chain(&image.router_groups);
+    let groups = groups.max_by_key(|groups| groups.revision).cloned();
+    image.router_groups = groups.map(|groups| v1::RouterGroups { revision, ..groups });
     let epoch = highest(stocks.iter().map(|stock| stock.seen_control_lease)) + LEASES_UNSEEN;
     image.control_lease = Some(v1::ControlLease { epoch, ..Default::default() });
     (image.format_version, image.revision, image.now_ms) = (crate::FORMAT_VERSION, revision, sources.now_ms);

@@ -134,6 +134,20 @@ fn of_overlapping_ranges_the_later_wins_and_the_loser_is_neither_listed_nor_buri
 }
 
 #[test]
+fn the_latest_router_groups_come_back_under_a_revision_that_proxies_take() {
+    let mirror = |revision: u64| {
+        let groups = vec![v1::RouterGroup { name: format!("g{revision}"), ..Default::default() }];
+        let groups = Some(v1::RouterGroups { revision, groups, homes: Vec::new() });
+        v1::LastGoodRoutes { cluster_id: "c".into(), incarnation: 1, groups, ..Default::default() }
+    };
+    let (mirrors, stocks) = ([3, 9, 5].map(mirror).to_vec(), vec![lone(1, 201, ["", ""], 1)]);
+    let sources = Sources { cluster_id: "c".into(), backup: None, mirrors, stocks, now_ms: 1 };
+    let state = rebuild(&sources).expect("rebuilt").state;
+    let all = state.router_groups();
+    assert!(all.groups[0].name == "g9" && all.revision > 9, "{all:?}");
+}
+
+#[test]
 fn a_stale_mirror_changes_nothing_and_a_newer_one_shows_what_a_stale_store_has_lost() {
     let routes = |stocks: &[v1::Stock]| {
         let shard = |stock: &v1::Stock| stock.replicas[0].report.clone().and_then(|report| report.shard);

@@ -108,6 +108,8 @@ pub(crate) fn add_to(routes: Routes, routing: &Routing, shell: &Shell) -> Routes
     let service = RouterServer::new(routing.clone())
         .max_decoding_message_size(QUESTION_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let entrance = undb_guard::Entrance::new(shell.check.clone(), routing.0.guard.clone());
+    let door = routing.0.door.clone();
+    let entrance = undb_guard::Entrance::new(shell.check.clone(), routing.0.guard.clone())
+        .seating(move |tenant, peer| door.seat(tenant, peer).is_ok());
     routes.add_service(InterceptedService::new(Splicing(service), entrance))
 }

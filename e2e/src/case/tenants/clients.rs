@@ -73,9 +73,17 @@ impl Routes {
         })
     }
 
-    /// The same over a connection of its own.
+    /// The same over a connection of its own. It sends no pings: a core that is full answers them too late.
     pub fn another(&self) -> Result<Self, String> {
-        Ok(Self { client: RouterClient::new(channel(&self.router, &self.ticket)?), ..self.clone() })
+        let channel =
+            rpc::Channel::from_shared(format!("http://{}", self.router)).map_err(words)?.connect_lazy();
+        let client = RouterClient::with_interceptor(channel, Bearer::new(Some(&self.ticket)).map_err(words)?);
+        Ok(Self { client, ..self.clone() })
+    }
+
+    /// A call that costs its tenant nothing but the connection.
+    pub async fn report(&mut self) -> Result<(), String> {
+        self.client.report(v1::RouteReport::default()).await.map(drop).map_err(words)
     }
 
     pub async fn ask(&mut self) -> Result<(), String> {

@@ -1,7 +1,7 @@
-//! Inside one group: a tenant at its memory or its rate of commands, beside its neighbour.
+//! Inside one group: a tenant at its connections, its memory or its rate of commands, beside its neighbour.
 
-use super::clients::{Redis, User, http_status};
-use super::{Stage, expect, named, refusal, until};
+use super::clients::{Redis, Routes, User, http_status};
+use super::{Stage, expect, named, open, refusal, until};
 use crate::case::Failure;
 use crate::harness::{Cluster, Speaks};
 use serde_json::json;
@@ -18,6 +18,21 @@ pub(super) async fn inside_a_group(
 ) -> Result<(), Failure> {
     let put =
         async |limits| stage.put(&stage.b, json!({"tenants": ["loud", "neighbour"], "limits": limits})).await;
+    put(json!({"connections": 3})).await?;
+    until("a router to count three connections, whatever they call", async || {
+        let (routes, mut leaked) = (Routes::open(&stage.access, &stage.b.router, loud).await?, Vec::new());
+        for _ in 0..5 {
+            let mut routes = routes.another()?;
+            routes.report().await?;
+            leaked.push(routes);
+        }
+        let counted = open(cluster, "router-b").await?;
+        expect(counted == 3, format!("it counts {counted}"))?;
+        refusal(routes.another()?.ask().await, "spec.limits.connections")?;
+        Routes::open(&stage.access, &stage.b.router, neighbour).await?.ask().await
+    })
+    .await?;
+
     put(json!({"memory": "1Mi"})).await?;
     until("a tenant's memory to end", async || {
         let _first = transaction(stage, loud).await?;

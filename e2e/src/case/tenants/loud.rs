@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 /// At each of router, proxy and access.
 const LOOPS: usize = 8;
 /// A connection that a saturated core has lost is made again by its next question.
-const ASK_EVERY: Duration = Duration::from_secs(5);
+const ASK_EVERY: Duration = Duration::from_secs(30);
 
 /// What `e2e loud` is told.
 #[derive(Clone, Debug, clap::Args)]

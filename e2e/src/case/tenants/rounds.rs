@@ -4,7 +4,7 @@
 //! loud tenant. The loop shows what two cores of this machine cost each other whatever they run.
 
 use super::clients::{Redis, Routes, User};
-use super::{CASE, Stage, named};
+use super::{CASE, Stage, expect, named, until};
 use crate::case::{Failure, say};
 use crate::harness::{Cluster, HarnessError, Process, Ready};
 use std::path::Path;
@@ -95,10 +95,11 @@ pub(super) async fn measure(
         }
         turns.push(turn);
     }
-    let asked = resolves(cluster).await?.saturating_sub(before);
-    if asked == 0 {
-        return Err(Failure::Found("the loud tenant has asked for no route".into()));
-    }
+    let asked = until("the loud tenant to be given routes", async || {
+        let asked = resolves(cluster).await.map_err(|why| why.to_string())?.saturating_sub(before);
+        expect(asked > 0, "it was given none".into()).map(|()| asked)
+    });
+    let asked = asked.await?;
     say(
         CASE,
         format_args!("{} turns of three rounds; the loud tenant was given {asked} routes", turns.len()),
