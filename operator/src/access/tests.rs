@@ -139,7 +139,8 @@ async fn a_deleted_policy_stays_until_it_is_withdrawn_and_takes_its_secret_along
 
 #[tokio::test(start_paused = true)]
 async fn an_operator_that_dies_at_any_write_leaves_no_policy_unheld_and_no_second_token() {
-    for (write, is_done) in (0..5).flat_map(|write| [(write, false), (write, true)]) {
+    // The finalizer, the Secret, the status.
+    for (write, is_done) in (0..3).flat_map(|write| [(write, false), (write, true)]) {
         let mut world = world().await;
         let (client, link) = world.server.client(NS);
         let dying = Ctx::new(client, Settings::default(), Arc::new(world.control.clone()));
