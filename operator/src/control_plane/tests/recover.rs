@@ -268,11 +268,11 @@ async fn whenever_the_operator_dies_the_next_one_goes_on_and_metadata_is_rebuilt
         for call in 0.. {
             let mut loss = Loss::happened().await;
             loss.annotate("1-0");
-            loss.world.link.die_at_call(call, is_done);
+            loss.world.link.die_at_write(call, is_done);
             let parent = by_name(&loss.world.parent());
             let _cut_off = reconcile::<ControlPlanes>(parent, loss.world.ctx.clone()).await;
             if !loss.world.link.is_dead() {
-                assert!(call > 10 && loss.rebuilds() == 1, "{call}");
+                assert!(call >= 3 && loss.rebuilds() == 1, "the report, the call, the status: {call}");
                 break;
             }
             if loss.rebuilds() > 0 {
