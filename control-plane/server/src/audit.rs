@@ -99,7 +99,11 @@ pub(crate) struct Act {
 
 impl Act {
     pub async fn done(mut self, result: String) {
-        let Some(entry) = self.entry.as_mut().filter(|_| self.audit.0.meta.state().uses_access()) else {
+        // The first tenant begins the log, and this process may not have heard of it yet.
+        let is_on = self.audit.0.meta.state().uses_access();
+        let Some(entry) =
+            self.entry.as_mut().filter(|entry| is_on || entry.what.starts_with("apply tenant "))
+        else {
             return;
         };
         entry.result = result;
