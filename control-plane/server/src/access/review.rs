@@ -68,8 +68,8 @@ impl Reviewer {
         if let Some(yes) = last.as_ref().filter(|yes| now - yes.asked < ASK_AGAIN_AFTER) {
             return Ok(Some(yes.subject.clone()));
         }
-        // Detached: it ends within WITHIN. Clients hang up sooner, and their next call finds what came of it.
         let (reviewer, token, is_again) = (self.clone(), token.to_owned(), last.is_some());
+        // Detached: it ends within WITHIN. Clients hang up sooner, and their next call finds what came of it.
         let asked = tokio::spawn(async move { reviewer.ask(&token, is_again).await });
         asked.await.map_err(|error| error.to_string())?
     }
