@@ -10,7 +10,7 @@ mod confined;
 
 use super::{Failure, Run, say};
 use crate::harness::{Certificates, Cluster, HarnessError, Shape, Speaks, Tokens, apply, wait_for_table};
-use clients::{Load, Tally, enter, http, open, text, ticket};
+use clients::{Load, Tally, enter, http, open, resolve, text, ticket};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -219,11 +219,17 @@ async fn without_control_plane(
         let is_refused = answer.starts_with(&format!("HTTP/1.1 {status}"));
         expect(is_refused, &format!("{path} without the control plane: {answer}"))?;
     }
+    for router in cluster.processes().iter_mut().filter(|process| process.name == "router") {
+        router.start()?;
+        router.wait_ready().await?;
+    }
+    resolve(&stage.router, &before, SHOP).await.map_err(found)?;
+    expect(resolve(&stage.router, withdrawn, SHOP).await.is_err(), "a router has forgotten a withdrawal")?;
     let away = began.elapsed().as_secs();
     say(
         CASE,
         format_args!(
-            "{away} s without the control plane: stores, proxy and a client restarted, and rights hold"
+            "{away} s without the control plane: stores, proxy, a client and the router restarted, and rights hold"
         ),
     );
     cluster.wait_ready().await?;
@@ -233,7 +239,7 @@ async fn without_control_plane(
         stage.until_all_stores(&before, "to hear the time", Result::is_err).await?;
     }
     anew.is_unharmed("when the control plane comes back").await?;
-    Ok(restarts)
+    Ok(restarts + 1)
 }
 
 /// A cluster of its own, with TLS.
