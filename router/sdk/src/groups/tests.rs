@@ -1,3 +1,5 @@
+//! A door, and tenants at their limits.
+
 use super::*;
 
 /// `loud` and `quiet` share the group a, and have left b: for ever, and long ago. `other` is in b.
