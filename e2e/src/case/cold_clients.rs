@@ -10,7 +10,7 @@ use crate::harness::{Cluster, HarnessError, Process, Shape};
 use bytes::Bytes;
 use std::time::{Duration, Instant};
 use undb_proto::v1::meta_client::MetaClient;
-use undb_proto::v1::{self, meta_command::Op};
+use undb_proto::v1::{self, ErrorCode, meta_command::Op};
 use undb_runtime::rpc;
 use undb_sdk::{Client, Options, Table, Timeouts};
 
@@ -172,27 +172,39 @@ impl Meta {
         let mut meta = Meta { address: address("meta-1"), lease: 0 };
         // Who comes at its address is its heir, and need not wait.
         let lease = v1::AcquireControlLease { owner: CASE.into(), address: address("control"), ttl_ms: 1000 };
-        let granted = meta.propose(Op::AcquireControlLease(lease)).await?.result.unwrap_or_default();
+        let granted = meta.propose(Op::AcquireControlLease(lease)).await?;
         meta.lease = granted.control_lease.unwrap_or_default().epoch;
         Ok((meta, status.stores.into_iter().filter_map(|status| status.store).collect()))
     }
 
-    async fn propose(&self, op: Op) -> Result<v1::ProposeResponse, Failure> {
+    /// Asks again while it is too busy with 10,000 shards to answer. A conflict then says that it was done.
+    async fn propose(&self, op: Op) -> Result<v1::MetaResult, Failure> {
         let refused = |why: String| Failure::Found(format!("metadata: {why}"));
         let command = Some(v1::MetaCommand { control_lease: self.lease, op: Some(op), ..Default::default() });
         let request = v1::ProposeRequest { command, level: undb_types::LEVEL, ..Default::default() };
-        let channel = rpc::channel(&self.address).map_err(|error| refused(error.to_string()))?;
-        let answer = MetaClient::new(channel).propose(request).await;
-        let answer = answer.map_err(|status| refused(status.to_string()))?.into_inner();
-        answer.error.clone().map_or(Ok(answer), |error| Err(refused(error.message)))
+        let (began, mut is_again) = (Instant::now(), false);
+        while began.elapsed() < PATIENCE {
+            let channel = rpc::channel(&self.address).map_err(|error| refused(error.to_string()))?;
+            if let Ok(answer) = MetaClient::new(channel).propose(request.clone()).await {
+                let answer = answer.into_inner();
+                let Some(error) = answer.error else { return Ok(answer.result.unwrap_or_default()) };
+                match error.code() {
+                    ErrorCode::Conflict if is_again => return Ok(v1::MetaResult::default()),
+                    ErrorCode::Ambiguous | ErrorCode::ServerBusy | ErrorCode::NotLeader => {}
+                    _ => return Err(refused(error.message)),
+                }
+            }
+            is_again = true;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        Err(refused("no answer".into()))
     }
 
     /// Gives what would set its state once more.
     async fn write_table(&self, stores: &[v1::StoreRecord]) -> Result<v1::SetTableState, Failure> {
         let count = 1 + SHARDS * (1 + stores.len() as u32);
-        let ids = self.propose(Op::AllocateIds(v1::AllocateIds { count })).await?;
-        let table_id = ids.result.unwrap_or_default().first_id;
-        let table = Some(v1::TableRecord {
+        let table_id = self.propose(Op::AllocateIds(v1::AllocateIds { count })).await?.first_id;
+        let table = v1::TableRecord {
             table_id,
             name: TABLE.into(),
             replication: stores.len() as u32,
@@ -200,17 +212,22 @@ impl Meta {
             store_cluster: stores.first().map(|store| store.store_cluster.clone()).unwrap_or_default(),
             options: Some(Default::default()),
             ..Default::default()
-        });
+        };
+        // Its revision; a second time that is all that it does.
+        let create = async |shards| {
+            let made =
+                self.propose(Op::CreateTable(v1::CreateTable { table: Some(table.clone()), shards })).await;
+            made.map(|made| made.table.unwrap_or_default().revision)
+        };
         let mut shards = shards(table_id, stores);
-        let revision =
-            self.propose(Op::CreateTable(v1::CreateTable { table, shards: shards.clone() })).await?.revision;
+        let revision = create(shards.clone()).await?;
         shards.iter_mut().for_each(|record| (record.revision, record.bootstrapping) = (revision, false));
         self.propose(Op::PutShards(v1::PutShards { shards })).await?;
         let state = v1::TableState::TableReady as i32;
         let ready =
             v1::SetTableState { table_id, state, condition: String::new(), expected_revision: revision };
-        let expected_revision = self.propose(Op::SetTableState(ready.clone())).await?.revision;
-        Ok(v1::SetTableState { expected_revision, ..ready })
+        self.propose(Op::SetTableState(ready.clone())).await?;
+        Ok(v1::SetTableState { expected_revision: create(Vec::new()).await?, ..ready })
     }
 }
 
