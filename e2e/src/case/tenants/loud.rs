@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// At each of router, proxy and access.
+/// At each of router and proxy.
 const LOOPS: usize = 8;
 /// A connection that a saturated core has lost is made again by its next question.
 const ASK_EVERY: Duration = Duration::from_secs(30);
@@ -91,14 +91,14 @@ pub async fn run(args: LoudArgs) -> Result<bool, String> {
         });
     }
     for mut redis in leaked.drain(..LOOPS.min(args.at_proxy)) {
-        let (access, user) = (args.access.clone(), user.clone());
         loops.spawn(async move { while redis.ask(&["PING"]).await.is_ok() {} });
-        loops.spawn(async move {
-            loop {
-                let _whatever = discover(&access, &user).await;
-            }
-        });
     }
+    let access = args.access.clone();
+    loops.spawn(async move {
+        loop {
+            let _whatever = discover(&access, &user).await;
+        }
+    });
     let _ready = tokio::net::TcpListener::bind(&args.ready).await.map_err(|e| e.to_string())?;
     loops.join_next().await;
     Err("the proxy has ended a loop".into())

@@ -86,7 +86,7 @@ async fn steps(cluster: &mut Cluster, cores: &Cores, run: Run) -> Result<String,
 
     let mut noise = loud::start(cluster, &stage, &loud, [at_proxy, at_router], &cores.loud).await?;
     stage
-        .apply("RouterGroup", "default", json!({"graceSeconds": 0, "limits": {"requestsPerSecond": 20}}))
+        .apply("RouterGroup", "default", json!({"graceSeconds": 0, "limits": {"requestsPerSecond": 5}}))
         .await?;
     let measured = rounds::measure(cluster, &stage, &quiet, &noise, cores, run.duration).await?;
     let held = until("the loud tenant's connections", async || {
