@@ -8,6 +8,7 @@
 use super::{Failure, Run, say};
 use crate::harness::{Cluster, HarnessError, Process, Shape};
 use bytes::Bytes;
+use futures::StreamExt;
 use std::time::{Duration, Instant};
 use undb_proto::v1::meta_client::MetaClient;
 use undb_proto::v1::{self, ErrorCode, meta_command::Op};
@@ -18,6 +19,9 @@ const CASE: &str = "cold-clients";
 const TABLE: &str = "large";
 const SHARDS: u32 = 10_000;
 const CLIENTS_MAX: u64 = 1000;
+/// All share this process. Without optimization, decoding a thousand routes keeps it from its connections for so long that they
+/// are given up. After the restart the router sends to all at once in either case.
+const AT_ONCE: usize = if cfg!(debug_assertions) { 50 } else { CLIENTS_MAX as usize };
 /// From so many seconds on there are all clients.
 const FULL_SECONDS: u64 = 60;
 /// What the router may grow by: a connection's buffers for each client, far less than a route, and a few routes.
@@ -96,10 +100,11 @@ struct Herd {
 
 async fn herd(cluster: &mut Cluster, options: &Options, clients: u64) -> Result<(Herd, Vec<Table>), Failure> {
     let (before, began) = (counts(cluster).await?, Instant::now());
-    let starts: Vec<_> = (0..clients).map(|_| tokio::spawn(open(options.clone()))).collect();
+    let starts = futures::stream::iter(0..clients).map(|_| tokio::spawn(open(options.clone())));
+    let mut starts = starts.buffer_unordered(AT_ONCE);
     let mut tables = Vec::new();
-    for start in starts {
-        tables.push(start.await.map_err(|error| Failure::Found(error.to_string()))??);
+    while let Some(start) = starts.next().await {
+        tables.push(start.map_err(|error| Failure::Found(error.to_string()))??);
     }
     let (took, after) = (began.elapsed(), counts(cluster).await?);
     Ok((Herd { took, calls: after.0 - before.0, resolves: after.1 - before.1 }, tables))
