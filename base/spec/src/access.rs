@@ -3,7 +3,7 @@
 use crate::Manifest;
 use crate::check::{Rules, name};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// Of every list here.
 const LIST_LEN_MAX: usize = 64;
@@ -69,10 +69,15 @@ pub struct AccessRule {
     /// Names, or beginnings such as `shop-*`; `*`: all of the tenant.
     pub tables: Vec<String>,
     /// Only keys that begin with one of these; unset: all keys.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "null_as_empty")]
     pub prefixes: Option<Vec<String>>,
     /// `read`; `write`, which also reads; `admin`, which also applies and deletes the tables.
     pub role: AccessRole,
+}
+
+/// `prefixes:` with nothing below it is an empty list, which is refused, and not a field left out, which opens every key.
+fn null_as_empty<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>, D::Error> {
+    Ok(Some(Option::<Vec<String>>::deserialize(from)?.unwrap_or_default()))
 }
 
 /// What a rule allows. Each has all of those before it.

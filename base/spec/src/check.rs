@@ -264,6 +264,11 @@ pub(crate) fn warnings(object: &Object) -> Vec<String> {
         Object::AccessPolicy(o) => {
             ignored(&mut out, kubernetes_metadata(&o.metadata).into_iter());
             server_side(&mut out, o.status.is_some());
+            for (i, rule) in o.spec.rules.iter().enumerate() {
+                if rule.prefixes.iter().flatten().any(|prefix| prefix.ends_with('*')) {
+                    out.push(format!("spec.rules[{i}].prefixes: `*` is no wildcard here, keys must have it; write the beginning alone"));
+                }
+            }
         }
     }
     out

@@ -360,6 +360,7 @@ fn no_slip_in_a_policy_opens_more_than_was_meant() {
     for rule in [
         "role: write, prefix: [a]",
         "role: write, prefixes: []",
+        "role: write, prefixes: null",
         "role: write, prefixes: ['']",
         "role: admin, prefixes: [a]",
     ] {

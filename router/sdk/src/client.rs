@@ -116,6 +116,11 @@ impl Client {
         self.core.discovery.load().cluster_id.clone()
     }
 
+    /// True when it is a user, who sees only what its policies allow; false with a token of the cluster.
+    pub fn is_user(&self) -> bool {
+        self.core.login.is_some()
+    }
+
     /// A table by name. Fails with `TableNotFound` when there is none.
     pub async fn table(&self, name: impl AsRef<str>) -> Result<Table> {
         let name = name.as_ref();

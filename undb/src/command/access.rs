@@ -7,7 +7,7 @@ use crate::exit::{Exit, Failure, Outcome};
 use crate::output::{self, field};
 use serde_json::{Value, json};
 use std::time::Duration;
-use undb_access::{Pass, Verb, new_token, read_unverified, token_hash, token_id};
+use undb_access::{Pass, Verb, new_token, read_unverified, token_hash, token_id, user_of_token};
 use undb_proto::v1::{self, change_access_request::Change};
 use undb_sdk::Admin;
 
@@ -71,7 +71,7 @@ enum Command {
     Revoke {
         /// Whose
         user: String,
-        /// As `undb access tokens` lists it
+        /// As `undb access tokens` lists it; or the token itself, where one has leaked
         id: String,
         #[command(flatten)]
         connect: Connect,
@@ -147,6 +147,7 @@ pub async fn run(args: Args) -> Outcome {
         Command::Token { user, ttl, note, connect } => token(&connect.admin()?, user, ttl, note).await?,
         Command::Tokens { user, connect } => tokens(&connect.admin()?, &user).await?,
         Command::Revoke { user, id, connect } => {
+            let id = if user_of_token(&id).is_some() { token_id(&token_hash(&id)) } else { id };
             let op = v1::RevokeToken { user: user.clone(), token_id: id.clone() };
             if !connect.admin()?.change_access(Change::RevokeToken(op)).await? {
                 let message = format!("{user} has no token {id:.12}; `undb access tokens {user}` lists them");

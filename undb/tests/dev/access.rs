@@ -1,7 +1,7 @@
 //! Users through the command line: what they may ask of the control plane, and what the audit log says afterwards.
 //! What stores and proxies let them do is tried by `e2e/run access`.
 
-use crate::harness::{Dev, Ran, until};
+use crate::harness::{Dev, Ran, undb, until};
 use serde_json::Value;
 use std::path::Path;
 
@@ -90,6 +90,33 @@ fn a_user_has_its_rights_and_no_others_and_the_audit_log_outlives_a_crash() {
     assert_ne!(cluster.run(ADMIN, &["delete", "tenant", "shop"]).code, 0, "it has a user");
     cluster.good(ADMIN, &["delete", "user", "ann"]);
     cluster.good(ADMIN, &["delete", "tenant", "shop"]);
+    cluster.denied(&ann, &["access", "whoami"]);
+}
+
+#[test]
+fn a_users_backup_of_all_pushes_out_none_that_has_more_and_slips_are_named() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let cluster = Cluster::start(dir.path());
+    until("the level allows tenants", || cluster.run(ADMIN, &["apply", "-f", SHOP]).code == 0);
+    cluster.good(ADMIN, &["access", "add-user", "ann", "--tenant", "shop"]);
+    let ann = cluster.good(ADMIN, &["access", "token", "ann"]);
+    let place = dir.path().join("backups").to_string_lossy().into_owned();
+    let of_all = ["backup", "create", &place, "--all"];
+    cluster.good(ADMIN, &of_all);
+    assert!(cluster.run(&ann, &of_all).stderr.contains("admin on no table"));
+    cluster.good(&ann, &["apply", "-f", &cluster.table("shop-test-1", "ttlSeconds: 0")]);
+    cluster.good(&ann, &of_all);
+    let pruned = undb(&["backup", "prune", &place, "--keep-last", "1"]);
+    assert_eq!(pruned.code, 0, "{}", pruned.stderr);
+    assert_eq!(undb(&["backup", "list", &place]).text().matches("whole").count(), 2);
+
+    assert!(!cluster.good(ADMIN, &["get", "accesspolicies"]).contains("NotOfTenant"));
+    let slips = std::fs::read_to_string(SHOP).expect("read").replace("[shop-carts]", "[shpo-carts]");
+    let slips = put(dir.path(), "slips.yaml", &slips.replace("[ann/]", "[ann/*]"));
+    assert!(cluster.run(ADMIN, &["apply", "-f", &slips]).stderr.contains("no wildcard"));
+    assert!(cluster.good(ADMIN, &["get", "accesspolicies"]).contains("NotOfTenant: shpo-carts"));
+
+    cluster.good(ADMIN, &["access", "revoke", "ann", ann.trim()]);
     cluster.denied(&ann, &["access", "whoami"]);
 }
 

@@ -178,8 +178,17 @@ pub(super) fn policies(state: &State, name: &str) -> Result<Vec<Value>, v1::Erro
         let is_absent = |subject: &&String| !subject.contains(':') && !state.users().contains_key(*subject);
         let reason =
             policy.subjects.iter().find(is_absent).map(|user| format!("NoUser: there is no user {user} yet"));
-        applied(&policy.spec_json, &reason.unwrap_or_default())
+        applied(&policy.spec_json, &beyond_tenant(state, policy).or(reason).unwrap_or_default())
     })
+}
+
+/// Names the first table of a policy that opens nothing: most likely it is misspelt.
+fn beyond_tenant(state: &State, policy: &v1::PolicyRecord) -> Option<String> {
+    let own = &state.tenants().get(&policy.tenant)?.tables;
+    let covers = |wide: &str, narrow: &str| undb_spec::matches_table(wide, narrow.trim_end_matches('*'));
+    let is_beyond = |table: &&String| !own.iter().any(|own| covers(own, table) || covers(table, own));
+    let table = policy.rules.iter().flat_map(|rule| &rule.tables).find(is_beyond)?;
+    Some(format!("NotOfTenant: {table} is none of the tables of tenant {}, and opens nothing", policy.tenant))
 }
 
 pub(super) fn users(state: &State, name: &str) -> Result<Vec<Value>, v1::Error> {

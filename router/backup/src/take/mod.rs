@@ -69,6 +69,12 @@ async fn write_head(client: &Client, place: &Place, wanted: &Wanted, id: Option<
     if let Some(name) = wanted.tables.iter().find(|name| !tables.contains_key(*name)) {
         return Err(undb_sdk::Error::TableNotFound { table: name.clone() }.into());
     }
+    // IMPORTANT: a user sees only the tables that it administers. As one of all, its backup would push out those that have more.
+    let is_of_all = wanted.tables.is_empty() && !client.is_user();
+    if tables.is_empty() && !is_of_all {
+        let why = "this user has the role admin on no table, so a backup would hold nothing; `undb access whoami` shows its rights";
+        return Err(Error::Invalid(why.into()));
+    }
     let cluster_id = client.cluster_id();
     if !wanted.is_full {
         find_parents(place, &cluster_id, &mut tables).await?;
@@ -78,7 +84,7 @@ async fn write_head(client: &Client, place: &Place, wanted: &Wanted, id: Option<
         id: id.map_or_else(|| new_id(begun_ms, rand::random()), String::from),
         cluster_id,
         begun_ms,
-        is_of_all: wanted.tables.is_empty(),
+        is_of_all,
         tables: tables.into_values().collect(),
         chunk_bytes: wanted.chunk_bytes,
     };

@@ -206,9 +206,9 @@ impl Users {
         }
         let login = self.deputy.login(secret, from.map(|from| from.to_string()).unwrap_or_default());
         let issued = login.ticket("").await.map_err(refusal)?;
-        // The first user of a cluster, or the first ticket of a new key.
+        // The first user of a cluster, or the first ticket of a new key. Not by `judge`: that would be a refusal in the audit log.
         let deadline = Instant::now() + PATIENCE / 2;
-        while judge(&self.guard, &issued, "").is_err_and(|why| why == Refused::UnknownKey)
+        while self.guard.verifier().verify(&issued.signed).is_err_and(|why| why == Refused::UnknownKey)
             && Instant::now() < deadline
         {
             self.ask_for_trust().await;

@@ -71,7 +71,7 @@ pub struct Args {
     /// File with the token that every client must give; needed for addresses beyond this machine
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// File with the token for administrators, which opens everything; without it the clients' does
+    /// File with the token for administrators, for all but Redis and HTTP; without it the clients' does
     #[arg(long, value_name = "FILE", requires = "token_file")]
     pub admin_token_file: Option<PathBuf>,
     /// File with the keys that encrypt the stores, from their first start on; `undb key new` makes it
