@@ -10,10 +10,9 @@
 //! - Only the history that began a backup writes to it, and never an earlier state than it holds.
 //! - A row is deleted only by the incarnation that wrote it. A later one that lacks it may have forgotten it.
 
-use crate::{IdMap, State};
+use crate::{IdMap, NameMap, State};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use undb_proto::v1;
 
 /// Of the rows. A build that adds a kind after a release raises it: older ones would delete those rows.
@@ -52,11 +51,9 @@ pub fn changes(old: &State, new: &State) -> Changes {
     diff.by_id("table", |state| &*state.tables, |image| &mut image.tables);
     diff.by_id("store", |state| &*state.stores, |image| &mut image.stores);
     diff.by_name("store_cluster", |state| &state.store_clusters, |image| &mut image.store_clusters);
-    if !Arc::ptr_eq(&old.rights.declared, &new.rights.declared) {
-        diff.by_name("tenant", State::tenants, |image| &mut rights(image).tenants);
-        diff.by_name("user", State::users, |image| &mut rights(image).users);
-        diff.by_name("access_policy", State::policies, |image| &mut rights(image).policies);
-    }
+    diff.by_shared_name("tenant", State::tenants, |image| &mut rights(image).tenants);
+    diff.by_shared_name("user", State::users, |image| &mut rights(image).users);
+    diff.by_shared_name("access_policy", State::policies, |image| &mut rights(image).policies);
     diff.by_id("audit", |state| &state.rights.acts, |image| &mut rights(image).audit);
     if old.cluster != new.cluster {
         let image = v1::MetaImage { cluster: Some(new.cluster.clone()), ..Default::default() };
@@ -164,6 +161,18 @@ impl Diff<'_> {
         let (old, new) = (of(self.old), of(self.new));
         for id in new.changed_since(old) {
             self.note(kind, id.to_string(), new.get(&id).map(|record| alone(record, place)));
+        }
+    }
+
+    fn by_shared_name<R: Clone + PartialEq>(
+        &mut self,
+        kind: &str,
+        of: fn(&State) -> &NameMap<R>,
+        place: Place<R>,
+    ) {
+        let (old, new) = (of(self.old), of(self.new));
+        for name in new.changed_since(old).into_iter().filter(|name| old.get(name) != new.get(name)) {
+            self.note(kind, name.clone(), new.get(name).map(|record| alone(record, place)));
         }
     }
 

@@ -15,9 +15,9 @@ mod signing;
 #[cfg(test)]
 mod tests;
 
-use crate::{IdMap, State};
+use crate::{IdMap, NameMap, State};
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use undb_proto::v1::{self, AccessRole};
 use undb_spec::matches_table;
@@ -25,7 +25,7 @@ use undb_spec::matches_table;
 /// A copy of the state shares all of it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Rights {
-    pub declared: Arc<Declared>,
+    pub declared: Declared,
     signing: Arc<v1::Signing>,
     pub acts: IdMap<v1::AuditEntry>,
     refusals: IdMap<v1::AuditEntry>,
@@ -36,11 +36,11 @@ pub(crate) struct Rights {
 /// What people have declared, by name.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Declared {
-    pub tenants: BTreeMap<String, v1::TenantRecord>,
-    pub users: BTreeMap<String, v1::UserRecord>,
-    pub policies: BTreeMap<String, v1::PolicyRecord>,
+    pub tenants: NameMap<v1::TenantRecord>,
+    pub users: NameMap<v1::UserRecord>,
+    pub policies: NameMap<v1::PolicyRecord>,
     /// By subject: the policies that name it.
-    naming: BTreeMap<String, BTreeSet<String>>,
+    naming: NameMap<BTreeSet<String>>,
 }
 
 /// Somebody who has proven who it is.
@@ -66,15 +66,15 @@ impl State {
         self.control_lease.expires_at_ms
     }
 
-    pub fn tenants(&self) -> &BTreeMap<String, v1::TenantRecord> {
+    pub fn tenants(&self) -> &NameMap<v1::TenantRecord> {
         &self.rights.declared.tenants
     }
 
-    pub fn users(&self) -> &BTreeMap<String, v1::UserRecord> {
+    pub fn users(&self) -> &NameMap<v1::UserRecord> {
         &self.rights.declared.users
     }
 
-    pub fn policies(&self) -> &BTreeMap<String, v1::PolicyRecord> {
+    pub fn policies(&self) -> &NameMap<v1::PolicyRecord> {
         &self.rights.declared.policies
     }
 
@@ -208,20 +208,20 @@ impl Rights {
             self.acts.remove(&number);
             self.refusals.remove(&number);
         }
-        if change != v1::Rights::default() {
-            Arc::make_mut(&mut self.declared).absorb(change);
-        }
+        self.declared.absorb(change);
     }
 }
 
 impl Declared {
     fn absorb(&mut self, change: v1::Rights) {
-        self.tenants.extend(change.tenants.into_iter().map(|tenant| (tenant.name.clone(), tenant)));
-        self.users.extend(change.users.into_iter().map(|user| (user.name.clone(), user)));
+        change.tenants.into_iter().for_each(|tenant| self.tenants.insert(tenant.name.clone(), tenant));
+        change.users.into_iter().for_each(|user| self.users.insert(user.name.clone(), user));
         for policy in change.policies {
             self.remove_policy(&policy.name);
             for subject in &policy.subjects {
-                self.naming.entry(subject.clone()).or_default().insert(policy.name.clone());
+                let mut names = self.naming.remove(subject).unwrap_or_default();
+                names.insert(policy.name.clone());
+                self.naming.insert(subject.clone(), names);
             }
             self.policies.insert(policy.name.clone(), policy);
         }
@@ -238,10 +238,10 @@ impl Declared {
 
     fn remove_policy(&mut self, name: &str) {
         for subject in self.policies.remove(name).map(|policy| policy.subjects).unwrap_or_default() {
-            let names = self.naming.entry(subject.clone()).or_default();
+            let mut names = self.naming.remove(&subject).unwrap_or_default();
             names.remove(name);
-            if names.is_empty() {
-                self.naming.remove(&subject);
+            if !names.is_empty() {
+                self.naming.insert(subject, names);
             }
         }
     }

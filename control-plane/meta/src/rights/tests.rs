@@ -241,6 +241,31 @@ fn a_new_key_is_known_before_it_signs_and_the_old_one_goes() {
     assert!(!format!("{:?}", world.state).contains("seed"));
 }
 
+#[test]
+fn a_change_of_a_user_or_a_policy_copies_no_other() {
+    let mut world = World::new();
+    let names: Vec<String> = (0..500).map(|n| format!("u{n:03}")).collect();
+    for name in &names {
+        let user = v1::PutUser { name: name.clone(), tenant: "shop".into(), is_service: false };
+        world.try_change(Change::PutUser(user)).expect("new");
+        world.try_change(policy(name, "shop", &[name], "*", AccessRole::Read, &[])).expect("new");
+    }
+    let before = world.mirror.clone();
+    world.change(add_token("ann", 2, 0));
+    world.change(Change::DeletePolicy("all".into()));
+    let after = &world.mirror;
+    for name in &names {
+        assert!(std::ptr::eq(before.users().get(name).expect("put"), after.users().get(name).expect("kept")));
+        let [old, new] = [&before, after].map(|state| state.policies_of(name).next().expect("named"));
+        assert!(std::ptr::eq(old, new));
+    }
+    assert_eq!(Vec::from_iter(after.users().changed_since(before.users())), ["ann"]);
+    let rows = cold::changes(&before, after);
+    let rows: Vec<_> = rows.iter().map(|((_, name), row)| (&name[..], row.is_some())).collect();
+    assert_eq!(rows, [("all", false), ("ann", true)]);
+    assert!(after.policies().values().map(|policy| &policy.name).eq(&names), "listed by name");
+}
+
 fn entry(who: &str, what: &str, is_refusal: bool) -> v1::AuditEntry {
     v1::AuditEntry { who: who.into(), what: what.into(), is_refusal, ..Default::default() }
 }

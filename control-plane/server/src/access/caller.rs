@@ -119,7 +119,7 @@ impl Callers {
         let state = self.meta.state();
         state.user_by_token(secret).ok_or_else(|| {
             // Only a name that exists: nothing else of what a stranger sends is kept.
-            let named = user_of_token(secret).filter(|name| state.users().contains_key(*name));
+            let named = user_of_token(secret).filter(|name| state.users().contains_key(name));
             let what = named.map_or("log in".into(), |name| format!("log in as {name}"));
             refuse(UNKNOWN, &what, Status::unauthenticated(WRONG))
         })

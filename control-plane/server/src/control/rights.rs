@@ -4,9 +4,8 @@ use super::kind::Kind;
 use super::shared::Control;
 use super::table_spec::parse_stored;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 use std::time::Duration;
-use undb_meta::State;
+use undb_meta::{NameMap, State};
 use undb_proto::v1::{self, ErrorCode, change_access_request, change_rights::Change, meta_command::Op};
 use undb_proto::wire_error;
 use undb_spec::{API_VERSION, AccessPolicy, AccessRole, Manifest, Object, Tenant};
@@ -151,8 +150,8 @@ fn missing(what: &str, name: &str) -> v1::Error {
 }
 
 /// All, or the one of a name.
-fn listed<R>(
-    all: &BTreeMap<String, R>,
+fn listed<R: Clone>(
+    all: &NameMap<R>,
     what: &str,
     name: &str,
     show: impl Fn(&R) -> Value,
@@ -175,7 +174,7 @@ pub(super) fn tenants(state: &State, name: &str) -> Result<Vec<Value>, v1::Error
 
 pub(super) fn policies(state: &State, name: &str) -> Result<Vec<Value>, v1::Error> {
     listed(state.policies(), "accesspolicy", name, |policy| {
-        let is_absent = |subject: &&String| !subject.contains(':') && !state.users().contains_key(*subject);
+        let is_absent = |subject: &&String| !subject.contains(':') && !state.users().contains_key(subject);
         let reason =
             policy.subjects.iter().find(is_absent).map(|user| format!("NoUser: there is no user {user} yet"));
         applied(&policy.spec_json, &beyond_tenant(state, policy).or(reason).unwrap_or_default())
