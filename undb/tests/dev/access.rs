@@ -154,5 +154,14 @@ fn only_its_own_tables(cluster: &Cluster<'_>, ann: &str) {
         cluster.denied(ann, args);
     }
     cluster.denied("token-of-clients", &["access", "token", "ann"]);
+    an_admin_does_not_shed_a_quota_by_deleting_the_table(cluster, ann);
+}
+
+fn an_admin_does_not_shed_a_quota_by_deleting_the_table(cluster: &Cluster<'_>, ann: &str) {
+    cluster.denied(ann, &["delete", "table", "shop-test-1"]);
+    cluster.denied(ann, &["delete", "table", "shop-test-1", "--now"]);
+    let without = cluster.table("shop-test-1", "ttlSeconds: 9");
+    cluster.denied(ann, &["apply", "-f", &without]);
+    cluster.good(ADMIN, &["apply", "-f", &without]);
     cluster.good(ann, &["delete", "table", "shop-test-1", "--now"]);
 }

@@ -117,7 +117,16 @@ impl Asked for v1::DeleteObjectRequest {
     }
 
     fn allows(&self, state: &State, user: &Identity) -> Verdict {
-        if is_table(&self.kind) { administers(state, user, &self.name) } else { Err(OF_CLUSTER) }
+        if !is_table(&self.kind) {
+            return Err(OF_CLUSTER);
+        }
+        administers(state, user, &self.name)?;
+        // Else it could apply the table anew, without.
+        match state.live_table(&self.name).map(|known| undb_spec::parse_stored(&known.spec_json)) {
+            None => Ok(()),
+            Some(Ok(Object::Table(table))) if table.spec.quota.is_none() => Ok(()),
+            Some(_) => Err("a table with a quota is deleted by administrators of the cluster"),
+        }
     }
 }
 
