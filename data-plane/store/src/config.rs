@@ -285,6 +285,8 @@ impl Default for CompareConfig {
 pub struct LimitConfig {
     /// Requests of one session that are worked on at once; more wait in the socket.
     pub session_requests: usize,
+    /// Connections of one tenant; never more than an eighth of the limit of open files.
+    pub tenant_connections: usize,
     /// Log entries of one shard that wait for their commit at once.
     pub entries_in_flight: usize,
     /// Commands that share one log entry, at most.
@@ -336,6 +338,7 @@ impl Default for LimitConfig {
     fn default() -> Self {
         Self {
             session_requests: 4096,
+            tenant_connections: 4096,
             entries_in_flight: 8,
             entry_commands: 1024,
             entry_bytes: MIB as usize,
@@ -428,6 +431,7 @@ impl Config {
         let limits = &self.limits;
         let positive = [
             ("limits.session_requests", limits.session_requests),
+            ("limits.tenant_connections", limits.tenant_connections),
             ("limits.entries_in_flight", limits.entries_in_flight),
             ("limits.entry_commands", limits.entry_commands),
             ("limits.entry_bytes", limits.entry_bytes),

@@ -66,6 +66,7 @@ mod reporter;
 mod retention;
 mod rights;
 mod rotation;
+mod seats;
 mod set_aside;
 mod stale;
 mod stats;

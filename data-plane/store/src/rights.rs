@@ -125,13 +125,26 @@ pub struct Shown {
     passes: HashMap<u64, (Arc<Pass>, u64)>,
     /// Tickets that did not count, and since when.
     bad: (u32, Instant),
+    /// No ticket counted at the last look, and none was shown since.
+    was_without: bool,
 }
 
 impl Shown {
     /// The ticket that opened the session counts as shown.
     pub fn new(guard: Arc<Guard>, first: Caller, peer: Option<Peer>) -> Self {
         let passes = first.pass.iter().map(|pass| (pass.ticket().table_id, (pass.clone(), 0))).collect();
-        Self { guard, first, peer, passes, bad: (0, Instant::now()) }
+        Self { guard, first, peer, passes, bad: (0, Instant::now()), was_without: false }
+    }
+
+    pub fn is_of_user(&self) -> bool {
+        self.first.pass.is_some()
+    }
+
+    /// Looks at a user's tickets. True: none counts, as at the last look.
+    pub fn is_over(&mut self) -> bool {
+        let verifier = self.guard.verifier();
+        let is_without = self.passes.values().all(|(pass, _)| verifier.check(pass).is_err());
+        std::mem::replace(&mut self.was_without, is_without) && is_without
     }
 
     /// Who sends the request with this header.
@@ -152,6 +165,7 @@ impl Shown {
                 self.passes.clear();
             }
             self.passes.insert(table_id, (pass, generation));
+            self.was_without = false;
         }
         let Some((pass, checked)) = self.passes.get_mut(&table_id) else {
             return Err(show_again("show a ticket for this table"));

@@ -353,7 +353,7 @@ fn serve(store: &Arc<Store>, listener: TcpListener, tls: Option<Tls>, checks: Ch
     let inventory = InventoryServer::new(crate::stock::InventoryService { store: store.clone() });
     let bulk = BulkServer::new(bulk::BulkService { store: store.clone() })
         .max_decoding_message_size(bulk::PART_BYTES_MAX);
-    let entrance = undb_guard::Entrance::new(checks.client, store.guard.clone());
+    let entrance = crate::seats::entrance(store, checks.client);
     let routes = Routes::new(InterceptedService::new(kv, entrance.clone()))
         .add_service(InterceptedService::new(ExportServer::new(store.clone()), entrance.clone()))
         .add_service(InterceptedService::new(bulk, entrance))

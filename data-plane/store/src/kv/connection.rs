@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tonic::Status;
+use undb_runtime::listen::Peer;
 use undb_types::VALUE_BYTES_MAX;
 
 /// So many connections that do not read can hold all of the store's memory for requests.
@@ -45,6 +46,15 @@ pub struct Flow {
     pub moves: AtomicU64,
     /// Why the requests ended, if that was an error: the last thing that the client is told. Leaf lock.
     pub refusal: Mutex<Option<Status>>,
+    /// Here and not with who watches: a tenant's seat is free only when nobody holds this.
+    pub peer: Option<Peer>,
+}
+
+/// Ends the connection of a session that is still there.
+pub fn give_up(flow: &Weak<Flow>) {
+    if let Some(peer) = flow.upgrade().and_then(|flow| flow.peer.clone()) {
+        peer.give_up();
+    }
 }
 
 /// Returns true when the client takes nothing of what there is for too long, false when the session has ended.

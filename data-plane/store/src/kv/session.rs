@@ -4,7 +4,7 @@
 //! requests and their answers hold (more are answered SERVER_BUSY, with a time after which to ask again), each
 //! connection's part of it, commands that wait for a shard, bytes of an answer.
 
-use super::connection::{Connection, Flow, SESSIONS_MAX, stalls};
+use super::connection::{Connection, Flow, SESSIONS_MAX, give_up, stalls};
 use super::read::{Reads, serve_scan};
 use super::reply::{Answers, Queue, Reply, queue};
 use super::write;
@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::Instant;
+use tokio::time::{Instant, MissedTickBehavior};
 use tonic::Status;
 use undb_guard::Caller;
 use undb_proto::v1::kv_request::Op;
@@ -39,6 +39,8 @@ const WAITS_FOR: Duration = Duration::from_millis(100);
 const RETRY_BYTES_PER_MS: u64 = 64 << 10;
 /// A store that starts may still open the replica that is asked for.
 const OPENS_AGAIN_MS: u32 = 100;
+/// A user's session ends when it has no ticket that counts at two looks in a row: in between its client can show a new one.
+const TICKETS_LOOK_EVERY: Duration = Duration::from_secs(5);
 
 type Messages<T> = BoxStream<'static, Result<T, Status>>;
 
@@ -59,14 +61,14 @@ pub(super) fn begin(
     let slots = store.config.limits.session_requests;
     let (queue, outgoing) = queue(slots);
     let (slots, answers) = (Arc::new(Semaphore::new(slots)), connection.answers.clone());
-    let flow = Arc::new(Flow::default());
-    let shown = Shown::new(store.guard.clone(), caller, peer.clone());
-    if let Some(peer) = peer {
-        let (stalls, closing) = (stalls(Arc::downgrade(&flow)), store.lifecycle.closing.clone());
+    let flow = Arc::new(Flow { peer: peer.clone(), ..Flow::default() });
+    let shown = Shown::new(store.guard.clone(), caller, peer);
+    if flow.peer.is_some() {
+        let (flow, closing) = (Arc::downgrade(&flow), store.lifecycle.closing.clone());
         store.lifecycle.tasks.spawn("kv stalled", async move {
             // Nothing less ends a stream whose client takes none of it: nobody asks it for more.
-            if closing.run_until_cancelled(stalls).await == Some(true) {
-                peer.give_up();
+            if closing.run_until_cancelled(stalls(flow.clone())).await == Some(true) {
+                give_up(&flow);
             }
         });
     }
@@ -141,9 +143,18 @@ struct Session {
 
 impl Session {
     async fn run(self, mut inbound: Messages<KvRequests>, mut shown: Shown) {
+        let mut looks = tokio::time::interval(TICKETS_LOOK_EVERY);
+        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let message = tokio::select! {
                 message = inbound.try_next() => message,
+                _ = looks.tick(), if shown.is_of_user() => {
+                    if shown.is_over() {
+                        // The connection too: it has a seat of its tenant, and a client that was leaked never closes it.
+                        return give_up(&self.flow);
+                    }
+                    continue;
+                }
                 () = self.queue.closed() => return,
                 () = self.store.lifecycle.closing.cancelled() => return,
             };

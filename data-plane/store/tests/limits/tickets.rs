@@ -230,3 +230,50 @@ async fn a_withdrawal_reaches_an_open_session_and_outlives_a_restart_without_con
     tell(&cluster, 3, 0).await;
     assert_eq!(session.ask(get(&["cart:1"])).await, STALE);
 }
+
+/// As soon as the tenant has a seat.
+async fn seated(cluster: &Cluster, ticket: &[u8]) -> Session {
+    let opened = async {
+        loop {
+            match Session::open(cluster, ticket).await {
+                Ok(session) => return session,
+                Err(code) => assert_eq!(code, Code::ResourceExhausted),
+            }
+            cluster.control.next_heartbeat().await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, opened).await.expect("a seat is given back")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_who_leaks_connections_shuts_out_only_itself() {
+    let cluster = Cluster::start_tuned(1, |config| config.limits.tenant_connections = 2).await;
+    cluster.caller().put("cart:1", "v").await.expect("written");
+    tell(&cluster, 1, 0).await;
+    let (shop, bank) = (signed(ada(1)), signed(v1::Ticket { tenant: "bank".into(), ..ada(1) }));
+    let (mut first, second) = (seated(&cluster, &shop).await, seated(&cluster, &shop).await);
+    let colleague = signed(v1::Ticket { subject: "bob".into(), ..ada(1) });
+    assert_eq!(Session::open(&cluster, &colleague).await.err(), Some(Code::ResourceExhausted));
+    let mut export = v1::export_client::ExportClient::new(channel(&cluster, &shop));
+    let refused = export.read(v1::ExportRequest::default()).await.err();
+    assert_eq!(refused.map(|status| status.code()), Some(Code::ResourceExhausted));
+
+    let mut other = Session::open(&cluster, &bank).await.expect("it has seats of its own");
+    assert_eq!((other.ask(get(&["cart:1"])).await, first.ask(get(&["cart:1"])).await), (Ok(()), Ok(())));
+    drop(second);
+    assert_eq!(seated(&cluster, &colleague).await.ask(get(&["cart:1"])).await, Ok(()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_that_has_lost_all_rights_ends_and_frees_its_seat() {
+    let cluster = Cluster::start_tuned(1, |config| config.limits.tenant_connections = 2).await;
+    cluster.caller().put("cart:1", "v").await.expect("written");
+    tell(&cluster, 1, 0).await;
+    let bob = signed(v1::Ticket { subject: "bob".into(), ..ada(1) });
+    let (mut idle, mut leaked) = (seated(&cluster, &bob).await, seated(&cluster, &signed(ada(1))).await);
+    tell(&cluster, 2, 0).await;
+    let end = tokio::time::timeout(PATIENCE * 2, leaked.answers.message()).await.expect("it ends");
+    assert!(!matches!(end, Ok(Some(_))), "{end:?}");
+    seated(&cluster, &bob).await;
+    assert_eq!(idle.ask(get(&["cart:1"])).await, Ok(()), "who has a ticket stays");
+}
