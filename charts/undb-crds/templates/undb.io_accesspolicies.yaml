@@ -77,6 +77,7 @@ spec:
                         type: string
                       maxItems: 64
                       minItems: 1
+                      nullable: true
                       type: array
                     role:
                       description: "`read`; `write`, which also reads; `admin`, which also applies and deletes the tables."

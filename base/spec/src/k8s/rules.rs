@@ -240,6 +240,8 @@ fn bounds_of_access() -> Vec<(&'static str, &'static str, Value)> {
         (AP, "spec.rules[].tables", list.clone()),
         (AP, "spec.rules[].tables[]", tables),
         (AP, "spec.rules[].prefixes", list),
+        // Else the API server drops a `prefixes:` with nothing below it, and the rule opens every key.
+        (AP, "spec.rules[].prefixes", json!({"nullable": true})),
         (AP, "spec.rules[].prefixes[]", json!({"minLength": 1, "maxLength": 128})),
     ]
 }
