@@ -61,6 +61,8 @@ pub trait Reconcile: Sized + Send + Sync + 'static {
     const IDLE: Duration;
     /// What nobody can tell while the control plane does not answer.
     const KNOWN_BY_CONTROL_PLANE: &'static [&'static str] = &[];
+    /// What time alone makes false: it does not stay True while passes fail, which they may for days.
+    const EXPIRING: &'static [&'static str] = &[];
 
     /// What else wakes it, beside a change of the object itself.
     fn watch(controller: Watched<Self::Kind>, scope: &Scope) -> Watched<Self::Kind>;
@@ -376,7 +378,14 @@ async fn report_failure<R: Reconcile>(
 ) {
     let before = read.cloned().unwrap_or_default();
     let mut status = before.clone();
-    let condition = conditions::failure(error, R::KNOWN_BY_CONTROL_PLANE);
+    let mut condition = conditions::failure(error, R::KNOWN_BY_CONTROL_PLANE);
+    let may_last = error.needs_a_person() || error.is_unreachable() || matches!(error, Error::Missing { .. });
+    for &type_ in R::EXPIRING {
+        if may_last && conditions::is_true(before.conditions(), type_) {
+            let unknown = conditions::Status::Unknown;
+            condition.push(Condition::new(type_, unknown, error.reason(), error.to_string()));
+        }
+    }
     status.set_conditions(condition, subject.object.meta().generation, ctx.clock.now_ms());
     let message =
         |status: &R::Status| conditions::find(status.conditions(), "Stalled").map(|c| c.message.clone());

@@ -22,8 +22,9 @@ use undb_spec::k8s::{Backup, PlaceSpec, Restore, RestoreStatus, RunStatus, Table
 const CHECK: &str = "check";
 const FILL: &str = "fill";
 const AFTER_CHECK: &str = "Nothing was changed; when that is mended, apply another Restore";
-const AFTER_FILL: &str = "Tables that it has begun are NOT whole: delete them (`undb delete table NAME` where there is no Table), \
-                          and apply another Restore";
+const AFTER_FILL: &str = "Tables of which `undb get tables` says Restoring are NOT whole; leave all others. Save what anybody \
+                          else has written to these, delete them (`undb delete table NAME` where there is no Table), and \
+                          apply another Restore for what is missing";
 
 /// What there is.
 #[derive(Default)]

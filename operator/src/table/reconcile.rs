@@ -51,6 +51,7 @@ impl Reconcile for Tables {
     const BUSY: Duration = Duration::from_secs(3);
     const IDLE: Duration = Duration::from_secs(30);
     const KNOWN_BY_CONTROL_PLANE: &'static [&'static str] = &["Ready", "FullyReplicated"];
+    const EXPIRING: &'static [&'static str] = &["ThreeTwoOne"];
 
     fn watch(controller: Watched<Table>, scope: &Scope) -> Watched<Table> {
         finalizer::watch(controller, scope)
@@ -158,6 +159,8 @@ fn held(subject: &Subject<Table>, shown: &Shown) -> Option<Held> {
     let factor = subject.object.spec.replication.factor;
     let replicas = match (shown.shards.unavailable, shown.shards.degraded) {
         (0, 0) => factor,
+        // The factor may be one that it is only on its way to.
+        (0, _) if shown.migration.is_some() => 1,
         // A shard that serves has a majority; nobody says how many more.
         (0, _) => factor / 2 + 1,
         _ => 0,

@@ -10,7 +10,7 @@
 //! What an unreadable backup needs is unknown, so then nothing is removed.
 
 use crate::catalog::{self, Backup, READS_MAX, State};
-use crate::format::{Head, Index, Link, List};
+use crate::format::{Done, Head, Index, Link, List};
 use crate::place::{deleted_path, object_path, objects_path};
 use crate::{Error, Place, Policy, Result};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -62,17 +62,41 @@ pub async fn unwanted(place: &Place, policy: &Policy) -> Result<Vec<String>> {
 fn not_kept(backups: &[Backup], policy: &Policy, now_ms: u64) -> BTreeSet<String> {
     // One from a machine with a wrong clock would be the newest for years, and push out each that follows. It stays, uncounted.
     let latest_ms = now_ms.saturating_add(AHEAD_MS_MAX);
-    // By what they lack: those without a table must not push out the last that has it.
-    let mut alike: BTreeMap<Vec<&str>, Vec<&Head>> = BTreeMap::new();
+    // By what they lack: those without a table must not push out the last that has it. Nor those of a cluster that has lost all.
+    let mut alike: BTreeMap<(bool, Vec<&str>), Vec<&Head>> = BTreeMap::new();
+    let mut whole: Vec<(&Head, &Done)> = Vec::new();
     for backup in backups {
         if let State::Whole(head, done) = &backup.state
             && head.begun_ms <= latest_ms
         {
-            let lacking = done.lacking.iter().map(|table| table.name.as_str()).collect();
-            alike.entry(lacking).or_default().push(head);
+            let lacking: Vec<&str> = done.lacking.iter().map(|table| table.name.as_str()).collect();
+            alike.entry((done.tables.is_empty(), lacking)).or_default().push(head);
+            whole.push((head, done));
         }
     }
-    alike.into_values().flat_map(|heads| policy.unwanted(heads)).collect()
+    let awaited = awaited(&whole);
+    alike.into_values().flat_map(|heads| policy.unwanted(heads)).filter(|id| !awaited.contains(id)).collect()
+}
+
+/// IMPORTANT: a table that was deleted and applied again is empty until somebody restores it. So long the last backup with records of
+/// the old one stays. `whole` is oldest first.
+fn awaited(whole: &[(&Head, &Done)]) -> BTreeSet<String> {
+    // By cluster and name: the last backup with records, the table's id in it, and whether another table has followed.
+    let mut last: BTreeMap<(&str, &str), (&str, u64, bool)> = BTreeMap::new();
+    for &(head, done) in whole {
+        let ids: BTreeMap<&str, u64> =
+            head.tables.iter().map(|table| (table.name.as_str(), table.table_id)).collect();
+        for table in &done.tables {
+            let key = (head.cluster_id.as_str(), table.name.as_str());
+            let table_id = ids.get(table.name.as_str()).copied().unwrap_or(0);
+            if table.size.records > 0 {
+                last.insert(key, (head.id.as_str(), table_id, false));
+            } else if let Some((_, old_id, is_replaced)) = last.get_mut(&key) {
+                *is_replaced = *old_id != table_id;
+            }
+        }
+    }
+    last.into_values().filter(|(.., is_replaced)| *is_replaced).map(|(id, ..)| id.to_owned()).collect()
 }
 
 /// Deletes what [`unwanted`] names. One that is not whole stays: it may be running.
@@ -182,5 +206,40 @@ async fn follow<M: Message + Default>(place: &Place, link: Link, named: Named) -
             if is_gone { Ok(M::default()) } else { Err(Error::Damaged(what)) }
         }
         other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::{Size, TableDone, TableHead};
+
+    /// Of backups of all, oldest first and named by their position: id and records of table `t`, if there is one.
+    fn pruned(tables: &[Option<(u64, u64)>]) -> Vec<String> {
+        let mut backups = Vec::new();
+        for (at, table) in tables.iter().enumerate() {
+            let id = at.to_string();
+            let mut head = Head { id: id.clone(), begun_ms: at as u64, is_of_all: true, ..Head::default() };
+            let mut done = Done::default();
+            if let Some((table_id, records)) = *table {
+                let size = Size { records, ..Size::default() };
+                head.tables.push(TableHead { name: "t".into(), table_id, ..TableHead::default() });
+                done.tables.push(TableDone { name: "t".into(), size, ..TableDone::default() });
+            }
+            backups.push(Backup { id, state: State::Whole(head, done) });
+        }
+        not_kept(&backups, &Policy::default(), 1000).into_iter().collect()
+    }
+
+    #[test]
+    fn backups_of_a_cluster_without_tables_push_out_none_that_has_some() {
+        assert_eq!(pruned(&[Some((1, 5)), Some((1, 5)), None, None]), ["0", "2"]);
+    }
+
+    #[test]
+    fn the_last_backup_of_a_table_stays_while_a_new_one_of_its_name_is_empty() {
+        assert_eq!(pruned(&[Some((1, 5)), Some((1, 5)), Some((2, 0)), Some((2, 0))]), ["0", "2"]);
+        assert_eq!(pruned(&[Some((1, 5)), Some((2, 0)), Some((2, 5))]), ["0", "1"], "it was restored");
+        assert_eq!(pruned(&[Some((1, 5)), Some((1, 0))]), ["0"], "its records have expired");
     }
 }

@@ -95,3 +95,24 @@ async fn backups_that_cannot_be_read_fail_no_table() {
     assert_eq!(world.three_two_one(MINUTE).await, "");
     assert_eq!(world.three_two_one(MINUTE).await, "False LacksTwoOne");
 }
+
+#[tokio::test]
+async fn it_does_not_stay_met_while_nobody_can_look() {
+    let world = world(3);
+    world.backed_up("far", far_away(), world.report()).await;
+    assert_eq!(world.three_two_one(MINUTE).await, "True Met");
+    world.control.with(|state| state.down = true);
+    let status = world.pass::<Tables>("orders").await;
+    assert_eq!(condition(&status, "ThreeTwoOne"), "Unknown ControlPlaneUnreachable");
+    world.control.with(|state| state.down = false);
+    assert_eq!(world.three_two_one(MINUTE).await, "True Met");
+}
+
+#[tokio::test]
+async fn replicas_that_are_still_to_be_made_do_not_count() {
+    let world = world(3);
+    let status = json!({"ready": true, "tableId": 9, "shards": 2, "shardsAvailable": 2, "shardsUnderReplicated": 2, "migration": {}});
+    world.control.with(|state| state.objects = vec![json!({"status": status}).to_string()]);
+    world.backed_up("far", far_away(), world.report()).await;
+    assert_eq!(world.three_two_one(MINUTE).await, "False LacksThree");
+}

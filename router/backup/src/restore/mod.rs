@@ -179,7 +179,11 @@ impl Restoring<'_> {
             Some(found) => found,
             None => {
                 let table = self.pacer.patiently(|| target::create(self.client, &object)).await?;
-                self.look_at(table, &object, done).await?
+                let found = self.look_at(table, &object, done).await?;
+                // Its owner may have made it while the backup was read, and so without the mark.
+                let (table_id, id) = (found.table_id, object.metadata.annotations[RESTORING].as_str());
+                self.pacer.patiently(|| target::mark(self.client, object.name(), table_id, id)).await?;
+                found
             }
         };
         let parts = read::parts(self.place, done).await?;

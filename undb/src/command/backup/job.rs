@@ -77,6 +77,13 @@ async fn take(client: &Client, order: &Order, how: &Take, pace: &Pace) -> Outcom
         let left = undb_backup::list(&place).await?;
         let left = left.iter().filter(|backup| !matches!(backup.state, State::Deleted));
         let left: BTreeSet<&String> = left.map(|backup| &backup.id).collect();
+        // Else its object would say that it can be restored.
+        if !left.contains(&order.id) {
+            return Err(Failure::invalid(format!(
+                "backup {} was pruned at once, since others are dated later; see to the clocks of the nodes",
+                order.id
+            )));
+        }
         report.gone = how.known.iter().filter(|id| !left.contains(id)).cloned().collect();
     }
     Ok(report)
