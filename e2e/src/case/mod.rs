@@ -22,7 +22,7 @@ pub mod upgrade;
 
 use crate::harness::HarnessError;
 use crate::k8s::case as k8s;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Without work for so long, every group sleeps.
 const ASLEEP_AFTER: Duration = Duration::from_secs(3);
@@ -177,6 +177,25 @@ impl Case {
             Case::K8sLifecycle => k8s::lifecycle::run(run).await,
             Case::K8sChanges => k8s::changes::run(run).await,
             Case::K8sShort => k8s::short::run(run).await,
+        }
+    }
+}
+
+/// Asks again after each `poll`; a failure has the last reason.
+async fn ask_until<T>(
+    what: &str,
+    patience: Duration,
+    poll: Duration,
+    mut ask: impl AsyncFnMut() -> Result<T, String>,
+) -> Result<T, Failure> {
+    let deadline = Instant::now() + patience;
+    loop {
+        match ask().await {
+            Ok(found) => return Ok(found),
+            Err(why) if Instant::now() >= deadline => {
+                return Err(Failure::Found(format!("waited {patience:?} for {what}: {why}")));
+            }
+            Err(_) => tokio::time::sleep(poll).await,
         }
     }
 }

@@ -422,15 +422,6 @@ fn expect(is_so: bool, otherwise: &str) -> Result<(), Failure> {
     is_so.then_some(()).ok_or_else(|| found(otherwise))
 }
 
-async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<T, String>) -> Result<T, Failure> {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        match ask().await {
-            Ok(found) => return Ok(found),
-            Err(why) if Instant::now() >= deadline => {
-                return Err(found(format!("waited {PATIENCE:?} for {what}: {why}")));
-            }
-            Err(_) => tokio::time::sleep(POLL).await,
-        }
-    }
+async fn until<T>(what: &str, ask: impl AsyncFnMut() -> Result<T, String>) -> Result<T, Failure> {
+    super::ask_until(what, PATIENCE, POLL, ask).await
 }

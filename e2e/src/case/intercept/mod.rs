@@ -12,7 +12,7 @@ use super::{Failure, Run, say};
 use crate::harness::{Cluster, HarnessError, Process, Shape, apply, binary, hash_table, wait_for_table};
 use load::Load;
 use serde_json::json;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use undb_proto::v1::{Mode, StatusResponse};
 use undb_sdk::{Admin, Options};
 
@@ -136,17 +136,8 @@ fn expect(is_so: bool, otherwise: &str) -> Result<(), Failure> {
     is_so.then_some(()).ok_or_else(|| Failure::Found(otherwise.into()))
 }
 
-async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<T, String>) -> Result<T, Failure> {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        match ask().await {
-            Ok(found) => return Ok(found),
-            Err(why) if Instant::now() >= deadline => {
-                return Err(Failure::Found(format!("waited {PATIENCE:?} for {what}: {why}")));
-            }
-            Err(_) => tokio::time::sleep(POLL).await,
-        }
-    }
+async fn until<T>(what: &str, ask: impl AsyncFnMut() -> Result<T, String>) -> Result<T, Failure> {
+    super::ask_until(what, PATIENCE, POLL, ask).await
 }
 
 async fn status_when(

@@ -22,7 +22,7 @@ use crate::harness::{Cluster, HarnessError, Process, Role, Shape, Tokens, apply,
 use clients::{Redis, Routes, User};
 use rounds::Cores;
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use undb_proto::v1::{self, change_access_request::Change};
 use undb_sdk::{Admin, Options};
 
@@ -221,15 +221,6 @@ fn expect(is_so: bool, otherwise: String) -> Result<(), String> {
     if is_so { Ok(()) } else { Err(otherwise) }
 }
 
-async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<T, String>) -> Result<T, Failure> {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        match ask().await {
-            Ok(found) => return Ok(found),
-            Err(why) if Instant::now() >= deadline => {
-                return Err(Failure::Found(format!("waited {PATIENCE:?} for {what}: {why}")));
-            }
-            Err(_) => tokio::time::sleep(POLL).await,
-        }
-    }
+async fn until<T>(what: &str, ask: impl AsyncFnMut() -> Result<T, String>) -> Result<T, Failure> {
+    super::ask_until(what, PATIENCE, POLL, ask).await
 }
