@@ -1,0 +1,1 @@
+//! Runs openCypher on a property graph.

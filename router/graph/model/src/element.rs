@@ -1,0 +1,51 @@
+//! Vertices and edges.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::{Fields, Name};
+
+/// Chosen by who imports a vertex, or given by [`crate::Graph::fresh_id`].
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum VertexId {
+    Int(i64),
+    Text(Arc<str>),
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Vertex {
+    pub id: VertexId,
+    pub labels: BTreeSet<Name>,
+    pub properties: Fields,
+}
+
+/// The rank tells apart edges of one type between the same two vertices.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct EdgeId {
+    pub from: VertexId,
+    pub edge_type: Name,
+    pub rank: i64,
+    pub to: VertexId,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Edge {
+    pub id: EdgeId,
+    pub properties: Fields,
+}
+
+/// Of an edge, seen from one of its ends. `Both` gives a loop once.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Direction {
+    #[default]
+    Out,
+    In,
+    Both,
+}
+
+impl EdgeId {
+    /// The end that is not `end`; of a loop, `end`.
+    pub fn other(&self, end: &VertexId) -> &VertexId {
+        if self.from == *end { &self.to } else { &self.from }
+    }
+}

@@ -1,0 +1,40 @@
+//! Why a read or a write of a graph gave no result. Each text says what, where and what to do.
+
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub enum Error {
+    /// The request is wrong, and would be wrong again.
+    #[error("{0}")]
+    Invalid(String),
+    /// There is no such table.
+    #[error("{0}")]
+    NotFound(String),
+    #[error("{0}")]
+    Denied(String),
+    /// The query has used up one of its budgets. What it has found until then is true, but not all.
+    #[error("the query has used up its budget of {0}; ask for less, or raise the budget")]
+    Spent(Limit),
+    /// Too much at once. Nothing was written; try again, more slowly.
+    #[error("{0}")]
+    Busy(String),
+    /// Nothing was written; try again.
+    #[error("{0}")]
+    Unavailable(String),
+    /// Not known: all of the write will be there, or none of it.
+    #[error("{0}")]
+    Ambiguous(String),
+    /// The table has a record that is not what a graph writes.
+    #[error("{0}")]
+    Damaged(String),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Limit {
+    #[error("edges")]
+    Edges,
+    #[error("bytes")]
+    Bytes,
+    #[error("time")]
+    Time,
+}

@@ -1,0 +1,67 @@
+//! The reads that queries need. Each takes many vertices at once, since each costs a round trip.
+
+use async_trait::async_trait;
+
+use crate::{Direction, Edge, Filter, Name, Result, Value, Vertex, VertexId};
+
+/// Which properties an answer has. Without any, no value is read, which is what separation pays for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Properties {
+    #[default]
+    None,
+    Named(Vec<Name>),
+    All,
+}
+
+/// One hop.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Step {
+    pub direction: Direction,
+    /// Empty: all.
+    pub types: Vec<Name>,
+    /// On the properties of the edge.
+    pub filter: Option<Filter>,
+    pub properties: Properties,
+    /// At most so many edges of each vertex.
+    pub limit: Option<u32>,
+    /// The edges within `limit` are chosen at random, with this seed, instead of the first.
+    pub sample: Option<u64>,
+}
+
+/// The vertices that have all of these labels and values. An index is used where there is one.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Lookup {
+    pub labels: Vec<Name>,
+    pub equal: Vec<(Name, Value)>,
+    pub filter: Option<Filter>,
+    pub properties: Properties,
+}
+
+/// Where a lookup goes on. Only the graph that gave it can read it.
+pub type Cursor = Vec<u8>;
+
+/// A page of a lookup. It may be empty and still have a next one.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Found {
+    pub vertices: Vec<Vertex>,
+    pub next: Option<Cursor>,
+}
+
+/// A graph as one query sees it. An answer is whole, or the call fails with [`crate::Error::Spent`].
+#[async_trait]
+pub trait Graph: Send + Sync {
+    /// In the order of `ids`, always with their labels.
+    async fn vertices(&self, ids: &[VertexId], properties: &Properties) -> Result<Vec<Option<Vertex>>>;
+
+    /// The edges of each of `from`, in its order. An end of an edge may be a vertex that is not there.
+    async fn edges(&self, from: &[VertexId], step: &Step) -> Result<Vec<Vec<Edge>>>;
+
+    async fn find(&self, lookup: &Lookup, from: Option<Cursor>) -> Result<Found>;
+
+    /// A number that this graph has never given, as the id of a vertex or the rank of an edge. From 2^52 on: imports
+    /// keep below, and JavaScript can still count it.
+    async fn fresh_id(&self) -> Result<i64>;
+
+    /// Counts what a query holds or makes by itself against its budgets; fails once one is spent, that of time too.
+    fn charge(&self, bytes: usize) -> Result<()>;
+}

@@ -1,0 +1,1 @@
+//! The graph proxy: openCypher over Bolt, and HTTP/JSON.
