@@ -41,7 +41,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use undb_index::{DamagedTable, LIST_FILE};
+use undb_index::{DamagedTable, LIST_FILE, Outline};
 use undb_log::Log;
 use undb_types::GroupId;
 use undb_vfs::{Fs, copy_path, write_file_twice};
@@ -145,6 +145,8 @@ pub struct EngineStats {
     pub index_written_bytes: u64,
     /// Bytes of data files.
     pub data_bytes: u64,
+    /// Of the index; sled's files are not in it.
+    pub outline: Outline,
 }
 
 impl Engine {
@@ -382,6 +384,7 @@ impl Engine {
             index_bytes: index.disk_bytes() + sled_bytes,
             index_written_bytes: index.written_bytes(),
             data_bytes: self.shared.data_bytes(),
+            outline: index.outline(),
         }
     }
 }

@@ -95,6 +95,12 @@ impl Core {
         Ok(worked)
     }
 
+    /// True when a step is being taken, or the next one would merge.
+    pub(crate) fn is_merging(&self, shape: &Shape) -> bool {
+        let is_due = || plan(&sizes(shape, &shape.runs), shape.last.bytes(), self.options.fan_in).is_some();
+        self.compacting.try_lock().is_none_or(|jobs| !jobs.open.is_empty()) || is_due()
+    }
+
     fn work(&self, jobs: &mut Jobs) -> Result<bool> {
         Ok(self.drop_covered()? || self.go_on(jobs)? || self.clean()?)
     }
@@ -142,12 +148,6 @@ impl Core {
     /// What to merge of the runs that are newer than those of the `youngest` job.
     fn next_job(&self, shape: &Shape, youngest: Option<&Job>) -> Option<Job> {
         let last_bytes = shape.last.bytes();
-        let entry_bytes = last_bytes / shape.last.sum(|properties| properties.entries).max(1);
-        let size = |run: &Run| Size {
-            run: run.id,
-            bytes: run.bytes(),
-            removed_bytes: run.sum(|properties| properties.tombstones) * entry_bytes,
-        };
         let is_newer = |run: &&Run| youngest.is_none_or(|job| !job.has(run) && job.target != Some(run.id));
         let newer: Vec<&Run> = shape.runs.iter().take_while(is_newer).collect();
         let next_run = self.next_run.load(Ordering::Relaxed);
@@ -156,7 +156,7 @@ impl Core {
             // IMPORTANT: past other runs, those of a job or a damaged one, nothing goes into the last level: they are older.
             let reaches_last = youngest.is_none() && parts.peek().is_none() && !shape.last.is_aside(next_run);
             let last_bytes = if reaches_last { last_bytes } else { u64::MAX };
-            let sizes: Vec<Size> = part.iter().map(|run| size(run)).collect();
+            let sizes = sizes(shape, part.iter().copied());
             let Some(plan) = plan(&sizes, last_bytes, self.options.fan_in) else { continue };
             return Some(match plan {
                 Plan::Down(inputs) => Job { inputs, target: None },
@@ -236,6 +236,17 @@ impl Core {
         })?;
         Ok(true)
     }
+}
+
+/// Some runs of a shape as the plan sees them.
+fn sizes<'a>(shape: &Shape, runs: impl IntoIterator<Item = &'a Run>) -> Vec<Size> {
+    let entry_bytes = shape.last.bytes() / shape.last.sum(|properties| properties.entries).max(1);
+    let size = |run: &Run| Size {
+        run: run.id,
+        bytes: run.bytes(),
+        removed_bytes: run.sum(|properties| properties.tombstones) * entry_bytes,
+    };
+    runs.into_iter().map(size).collect()
 }
 
 /// The shape after a step that wrote `tables` with all that the job's runs had below `end`. What was flushed in the meantime

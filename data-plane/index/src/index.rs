@@ -37,6 +37,19 @@ impl DamagedTable {
     }
 }
 
+/// The files of an index at one moment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Outline {
+    /// Tables.
+    pub files: u64,
+    /// Their bytes.
+    pub bytes: u64,
+    /// Those that have tables, the last level among them.
+    pub runs: u64,
+    /// A compaction is under way or due.
+    pub is_merging: bool,
+}
+
 /// An ordered map. What was not flushed is lost with the process.
 pub struct Index {
     core: Arc<Core>,
@@ -145,6 +158,17 @@ impl Index {
     /// Runs above the last level. A read may have to look into each of them.
     pub fn runs(&self) -> usize {
         self.core.current.load().shape.runs.len()
+    }
+
+    /// What its files are like. Never waits.
+    pub fn outline(&self) -> Outline {
+        let shape = Arc::clone(&self.core.current.load().shape);
+        Outline {
+            files: shape.tables().count() as u64,
+            bytes: shape.bytes(),
+            runs: shape.all().filter(|run| !run.tables.is_empty()).count() as u64,
+            is_merging: self.core.is_merging(&shape),
+        }
     }
 
     /// Bytes of the index's files.

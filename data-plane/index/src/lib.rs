@@ -65,7 +65,7 @@ mod view;
 
 pub use batch::{Batch, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 pub use error::{IndexError, Result};
-pub use index::{DamagedTable, Index};
+pub use index::{DamagedTable, Index, Outline};
 pub use list::LIST_FILE;
 pub use options::IndexOptions;
 pub use shared::IndexShared;

@@ -11,7 +11,7 @@ use std::ops::Bound;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
-use undb_index::{Batch, DamagedTable, Index, IndexError, IndexOptions, IndexShared};
+use undb_index::{Batch, DamagedTable, Index, IndexError, IndexOptions, IndexShared, Outline};
 use undb_types::GroupId;
 use undb_vfs::Fs;
 
@@ -221,6 +221,11 @@ impl StoreIndex {
     /// How many runs a read may have to look into.
     pub fn runs(&self) -> usize {
         self.index.runs()
+    }
+
+    /// What its files are like.
+    pub fn outline(&self) -> Outline {
+        self.index.outline()
     }
 
     /// Bytes of the index's files.
