@@ -1,4 +1,4 @@
-//! Router: the processes that hand out routes, and the proxies that speak Redis and HTTP.
+//! Router: the processes that hand out routes, the proxies that speak Redis and HTTP, and those of graphs.
 
 use super::Condition;
 use super::control_plane::default_component_replicas;
@@ -43,6 +43,9 @@ pub struct RouterSpec {
     /// The proxies.
     #[serde(default)]
     pub proxy: ProxySpec,
+    /// The graph proxies, which speak openCypher over Bolt, and HTTP; unset: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub graph: Option<GraphSpec>,
     /// What else the Pods should have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_template: Option<PodTemplate>,
@@ -106,7 +109,31 @@ impl Default for ProxySpec {
     }
 }
 
-/// TLS towards Redis and HTTP clients.
+/// The graph proxies.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct GraphSpec {
+    /// How many.
+    #[serde(default = "default_component_replicas")]
+    pub replicas: u32,
+    /// CPU and memory of each.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resources: Option<ResourcesSpec>,
+    /// The Tables that are served, each a graph; a client that names no database gets the first. Unset: `graph`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tables: Vec<String>,
+    /// TLS towards Bolt and HTTP clients.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub tls: ProxyTlsSpec,
+    /// How the Service of the graph proxies is reached; unset: ClusterIP.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub service_type: ServiceType,
+    /// Annotations of the Service, for example for a load balancer.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub service_annotations: BTreeMap<String, String>,
+}
+
+/// TLS towards the clients of a proxy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ProxyTlsSpec {
@@ -152,12 +179,18 @@ pub struct RouterStatus {
     /// Where Redis clients connect: HOST:PORT inside the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
+    /// Where Bolt clients connect: HOST:PORT inside the cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub graph_endpoint: Option<String>,
     /// Routing and proxy processes that are ready.
     pub ready_replicas: u32,
     /// Of them, routing.
     pub routing_ready_replicas: u32,
     /// Of them, proxies.
     pub proxy_ready_replicas: u32,
+    /// Of them, graph proxies; unset without `spec.graph`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub graph_ready_replicas: Option<u32>,
     /// Labels of the proxies' Pods, as one selector.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub selector: Option<String>,

@@ -87,6 +87,8 @@ pub(super) const RULES: &[Rule] = &[
     rule(RT, "spec.proxy.tables", "self.all(t, t.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'))", "these are names of Tables: a-z, 0-9 and -, with a letter or digit at both ends"),
     rule(RT, "spec.routing.resources", RESOURCES, RESOURCES_MESSAGE),
     rule(RT, "spec.proxy.resources", RESOURCES, RESOURCES_MESSAGE),
+    rule(RT, "spec.graph.tables", "self.all(t, t.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'))", "these are names of Tables: a-z, 0-9 and -, with a letter or digit at both ends"),
+    rule(RT, "spec.graph.resources", RESOURCES, RESOURCES_MESSAGE),
     rule(RT, "spec.podTemplate.metadata.labels", OUR_LABELS, OUR_LABELS_MESSAGE),
     rule(RT, "spec", "has(self.tenants) == has(oldSelf.tenants)", "a Router serves some tenants or everybody else from its start; create another Router").field(".tenants"),
     rule(RT, "spec", "!has(self.limits) || has(self.tenants)", "limits are those of the tenants of this Router; name them in tenants, or leave limits out").field(".limits"),
@@ -184,7 +186,11 @@ pub(super) fn bounds() -> Vec<(&'static str, &'static str, Value)> {
         (RT, "spec.proxy.replicas", json!({"minimum": 0, "maximum": 1000})),
         (RT, "spec.proxy.tables", json!({"maxItems": 64, "x-kubernetes-list-type": "atomic"})),
         (RT, "spec.proxy.tables[]", json!({"minLength": 1, "maxLength": 63})),
-        (RT, "spec.proxy.serviceAnnotations", labels),
+        (RT, "spec.proxy.serviceAnnotations", labels.clone()),
+        (RT, "spec.graph.replicas", json!({"minimum": 0, "maximum": 1000})),
+        (RT, "spec.graph.tables", json!({"maxItems": 64, "x-kubernetes-list-type": "atomic"})),
+        (RT, "spec.graph.tables[]", json!({"minLength": 1, "maxLength": 63})),
+        (RT, "spec.graph.serviceAnnotations", labels),
         (SC, "spec.storage.size", json!({"default": "10Gi"})),
         (SC, "spec.storage", json!({"default": {"size": "10Gi"}})),
         (SC, "spec.storage.log.class", class.clone()),
@@ -213,6 +219,7 @@ pub(super) fn bounds() -> Vec<(&'static str, &'static str, Value)> {
         "spec.access.resources",
         "spec.routing.resources",
         "spec.proxy.resources",
+        "spec.graph.resources",
     ]) {
         all.push(("", place, json!({"maxProperties": 8})));
     }
