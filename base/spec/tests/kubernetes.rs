@@ -69,6 +69,7 @@ fn more() -> Vec<(Option<Value>, Value)> {
         (Some(members(json!({"class": "a"}))), members(json!({"class": "b"}))),
         (None, object("Router", "1undb", json!({}))),
         (None, object("Router", "undb", json!({"proxy": {"resources": greedy}}))),
+        (None, object("Router", "undb", json!({"graph": {"resources": greedy}}))),
         (None, object("Router", "undb", json!({"podTemplate": ours}))),
         (None, object("Table", "packages", json!({"storeCluster": "Small"}))),
         (None, object("TableMigration", "a.b", json!({"table": "t", "to": "fast"}))),

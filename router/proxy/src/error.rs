@@ -1,6 +1,7 @@
 //! Why a command fails, as Redis would say it.
 
 use std::borrow::Cow;
+use undb_front::Refusal;
 use undb_sdk::ErrorCode;
 
 /// The text of an error reply, its code word first; and the code that other protocols go by.
@@ -70,6 +71,17 @@ impl Failure {
     pub fn too_much(what: &str) -> Self {
         let max = crate::command::ANSWER_BYTES_MAX >> 20;
         Self::new(format!("ERR {what} reads at most {max} MiB; ask for less at a time"))
+    }
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::LoggedOut => Self::LOGGED_OUT,
+            Refusal::Denied(_) => Self::NO_PERMISSION,
+            Refusal::NotKnown(_) => Self(format!("UNAVAILABLE {refusal}").into(), ErrorCode::Unavailable),
+            Refusal::Cluster(error) => error.into(),
+        }
     }
 }
 

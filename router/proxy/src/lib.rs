@@ -51,9 +51,9 @@ pub use config::Config;
 use cursors::Cursors;
 use error::Failure;
 pub use tables::ALL as ALL_TABLES;
+pub use undb_front::StartError;
 
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::net::TcpListener;
 use undb_runtime::admin::{self, Readiness};
 use undb_runtime::listen::{self, Listener, Speaks};
@@ -90,11 +90,7 @@ pub async fn start(config: Config, readiness: Readiness, shutdown: Shutdown) -> 
     let (resp_address, http_address) = (address(&resp), address(&http));
     let tls = serving_tls(&config)?;
     let check = TokenCheck::any(tokens);
-    for listener in [&resp, &http] {
-        if !check.is_on() && !listener.local_addr().is_ok_and(|address| address.ip().is_loopback()) {
-            return Err(StartError::Open(address(listener)));
-        }
-    }
+    undb_front::refuse_open(&check, &[&resp, &http])?;
 
     let mut options = Options::new(config.endpoints.clone());
     options.token_file = config.token_file.clone();
@@ -103,7 +99,7 @@ pub async fn start(config: Config, readiness: Readiness, shutdown: Shutdown) -> 
     options.zone = config.zone.clone();
     let door = Door::new(Host::Proxy(config.group.clone()));
     options.door = Some(door.clone());
-    let client = connect(options, &shutdown).await?;
+    let client = undb_front::connect(options, &shutdown).await?;
     let deputy = client.deputy();
     let tables = tables::Tables::new(&config.tables);
     let room = room::Room::new(undb_runtime::memory_bytes());
@@ -126,26 +122,7 @@ fn serving_tls(config: &Config) -> Result<Option<Tls>, StartError> {
     match (&config.tls, config.resp_tls) {
         (_, false) => Ok(None),
         (Some(files), true) => Ok(Some(Tls::open_server(files)?)),
-        (None, true) => Err(StartError::NoCertificate),
-    }
-}
-
-const CONNECT_AGAIN: Duration = Duration::from_millis(500);
-
-/// The cluster may start after its proxies.
-async fn connect(options: Options, shutdown: &Shutdown) -> Result<Client, StartError> {
-    loop {
-        match Client::connect(options.clone()).await {
-            Ok(client) => return Ok(client),
-            Err(error) if error.kind() == undb_sdk::Kind::Retry => {
-                tracing::info!(%error, "cluster not found yet, trying again");
-            }
-            Err(error) => return Err(error.into()),
-        }
-        tokio::select! {
-            () = tokio::time::sleep(CONNECT_AGAIN) => {}
-            () = shutdown.begun() => return Err(StartError::Ended),
-        }
+        (None, true) => Err(StartError::NoCertificate("resp_tls")),
     }
 }
 
@@ -159,24 +136,4 @@ fn opener(client: Client) -> server::Opener {
             Ok(if has_tags { Arc::new(layout::Tagged(table)) } else { table })
         })
     })
-}
-
-/// Why a proxy does not start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// A port, a file or a setting.
-    #[error(transparent)]
-    Runtime(#[from] undb_runtime::RuntimeError),
-    /// The cluster refuses us.
-    #[error(transparent)]
-    Cluster(#[from] undb_sdk::Error),
-    /// Anybody could come in from outside.
-    #[error("refusing to listen on {0} without a token: set token_file, or listen on 127.0.0.1")]
-    Open(String),
-    /// TLS without certificates.
-    #[error("resp_tls needs a certificate: add [tls] with cert_file, key_file and ca_file")]
-    NoCertificate,
-    /// Told to end before the cluster was found.
-    #[error("ended before the cluster was found")]
-    Ended,
 }

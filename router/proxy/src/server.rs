@@ -99,9 +99,7 @@ impl Shared {
 
     /// Who must be asked about this secret; none: `token` judges it.
     pub fn users_for(&self, secret: &str) -> Option<&Arc<Users>> {
-        // The proxy's own token may look like that of a ServiceAccount, and so may what is sent where none is asked for.
-        let is_account = undb_access::is_service_account_token(secret) && !self.token.matches(secret);
-        self.users.get().filter(|_| is_account || undb_access::user_of_token(secret).is_some())
+        self.users.get().filter(|_| undb_front::is_of_user(&self.token, secret))
     }
 
     /// For the audit log.

@@ -149,7 +149,7 @@ struct Waiting {
 /// connection full of them would slow down everybody.
 fn stranger_bytes_max(speaks: Speaks) -> usize {
     match speaks {
-        Speaks::Rpc => 16 << 10,
+        Speaks::Rpc | Speaks::Bolt => 16 << 10,
         Speaks::Http => HEAD_BYTES_MAX,
         // The first whole command lets a client in, and may be a large one.
         Speaks::Resp => usize::MAX,
@@ -236,8 +236,8 @@ impl Connection {
             (false, Speaks::Resp) => Some((FIRST_COMMAND_WITHIN, Reason::Silent)),
             (false, _) => Some((FIRST_BYTE_WITHIN, Reason::Silent)),
             (true, Speaks::Http) => Some((HTTP_IDLE, Reason::Idle)),
-            // gRPC has pings of its own, and Redis clients may be idle; keep-alive finds those that are gone.
-            (true, Speaks::Rpc | Speaks::Resp) => None,
+            // gRPC has pings of its own, and Redis and Bolt clients may be idle; keep-alive finds those that are gone.
+            (true, Speaks::Rpc | Speaks::Resp | Speaks::Bolt) => None,
         }
     }
 

@@ -43,6 +43,8 @@ pub enum Speaks {
     Http,
     /// The Redis protocol.
     Resp,
+    /// Bolt, the protocol of graph drivers.
+    Bolt,
 }
 
 impl Speaks {
@@ -51,6 +53,7 @@ impl Speaks {
             Self::Rpc => "rpc",
             Self::Http => "http",
             Self::Resp => "resp",
+            Self::Bolt => "bolt",
         }
     }
 }

@@ -24,6 +24,10 @@ pub(super) async fn answer(mut stream: TcpStream, speaks: Speaks) {
         let _gone = stream.shutdown().await;
         return;
     }
+    // Its handshake has no room for words. Drivers say by themselves that encryption may be the reason.
+    if speaks == Speaks::Bolt {
+        return;
+    }
     let refusing = Router::new().fallback(move || async move { refusal(speaks) });
     let service = TowerToHyperService::new(refusing);
     let mut builder = auto::Builder::new(TokioExecutor::new());

@@ -95,7 +95,7 @@ async fn authorize(State(shared): State<Arc<Shared>>, mut request: Request, next
     let sent = request.headers().get(header::AUTHORIZATION).and_then(|v| v.to_str().ok());
     let sent = sent.and_then(|v| v.strip_prefix("Bearer ")).unwrap_or_default().to_owned();
     let user = match shared.users_for(&sent) {
-        Some(users) => users.log_in(&sent, from).await.map(Some),
+        Some(users) => users.log_in(&sent, from).await.map(Some).map_err(Failure::from),
         None if shared.token.matches(&sent) => Ok(None),
         None => {
             if !sent.is_empty() {

@@ -64,7 +64,7 @@ impl Session {
         let (users, secret) = (self.shared.users_for(secret)?.clone(), secret.to_owned());
         let (name, from, args) = (name.cloned(), self.who.from, args.to_vec());
         Some(Step::Alone(Box::pin(async move {
-            let user = users.log_in(&secret, from).await.and_then(|user| {
+            let user = users.log_in(&secret, from).await.map_err(Failure::from).and_then(|user| {
                 if is_named(&user.name, name.as_ref()) {
                     return Ok(user);
                 }

@@ -21,7 +21,7 @@ impl Guarded {
     /// All of them, or nothing is done.
     async fn allow<T: Sync>(&self, verb: Verb, all: &[T], hash_key: fn(&T) -> &Bytes) -> Result<(), Failure> {
         let opens = |pass: &Pass| all.iter().all(|one| pass.allows_hash_key(verb, hash_key(one)));
-        self.user.allow(&self.table, self.from, verb, opens).await
+        Ok(self.user.allow(&self.table, self.from, verb, opens).await?)
     }
 }
 

@@ -1,0 +1,35 @@
+//! Why a client is not served, and why a proxy does not start.
+
+/// Each protocol has its own words for these.
+#[derive(Debug, thiserror::Error)]
+pub enum Refusal {
+    #[error("the token is wrong, revoked or expired")]
+    LoggedOut,
+    /// The user has a ticket for the table that does not open this.
+    #[error("{0}")]
+    Denied(&'static str),
+    #[error("the rights of this user are not known now: {0}")]
+    NotKnown(String),
+    #[error(transparent)]
+    Cluster(#[from] undb_sdk::Error),
+}
+
+/// Why a proxy does not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// A port, a file or a setting.
+    #[error(transparent)]
+    Runtime(#[from] undb_runtime::RuntimeError),
+    /// The cluster refuses us.
+    #[error(transparent)]
+    Cluster(#[from] undb_sdk::Error),
+    /// Anybody could come in from outside.
+    #[error("refusing to listen on {0} without a token: set token_file, or listen on 127.0.0.1")]
+    Open(String),
+    /// TLS without certificates, by the setting of this name.
+    #[error("{0} needs a certificate: add [tls] with cert_file, key_file and ca_file")]
+    NoCertificate(&'static str),
+    /// Told to end before the cluster was found.
+    #[error("ended before the cluster was found")]
+    Ended,
+}

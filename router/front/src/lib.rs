@@ -1,0 +1,44 @@
+//! What every proxy has between its clients and the SDK, whichever protocol it speaks.
+//!
+//! **What it does.** Finds the cluster; says whose a secret is, and what that user may do now.
+//! **What it never does.** Speaks a client's protocol; reads or writes a table.
+
+mod error;
+mod users;
+
+pub use error::{Refusal, StartError};
+pub use users::{User, Users, is_of_user};
+
+use std::time::Duration;
+use tokio::net::TcpListener;
+use undb_runtime::{Shutdown, TokenCheck};
+use undb_sdk::{Client, Options};
+
+const CONNECT_AGAIN: Duration = Duration::from_millis(500);
+
+/// The cluster may start after its proxies.
+pub async fn connect(options: Options, shutdown: &Shutdown) -> Result<Client, StartError> {
+    loop {
+        match Client::connect(options.clone()).await {
+            Ok(client) => return Ok(client),
+            Err(error) if error.kind() == undb_sdk::Kind::Retry => {
+                tracing::info!(%error, "cluster not found yet, trying again");
+            }
+            Err(error) => return Err(error.into()),
+        }
+        tokio::select! {
+            () = tokio::time::sleep(CONNECT_AGAIN) => {}
+            () = shutdown.begun() => return Err(StartError::Ended),
+        }
+    }
+}
+
+/// Without a token a proxy listens on this machine only.
+pub fn refuse_open(token: &TokenCheck, listeners: &[&TcpListener]) -> Result<(), StartError> {
+    for address in listeners.iter().map(|listener| listener.local_addr().ok()) {
+        if !token.is_on() && !address.is_some_and(|address| address.ip().is_loopback()) {
+            return Err(StartError::Open(address.map(|address| address.to_string()).unwrap_or_default()));
+        }
+    }
+    Ok(())
+}
