@@ -20,6 +20,6 @@ spec:
     - user: ann
     - certificate: billing
   rules:
-    - {tables: ["*"], role: read}
+    - {tables: ["*"], allKeys: true, role: read}
     - {tables: [shop-carts], prefixes: [ann/], role: write}
     - {tables: [shop-test-*], role: admin}

@@ -20,7 +20,7 @@ spec:
     - serviceAccount: undb/shop-web        # NAMESPACE/NAME: its Pods need no token of ours
   secretName: shop-web-undb                # endpoint, ca.crt, user, token; for Redis clients, too
   rules:
-    - {tables: [shop-orders], role: write} # prefixes: [eu/] confines it to some keys
+    - {tables: [shop-orders], allKeys: true, role: write} # or only some keys: prefixes: [eu/]
 ---
 apiVersion: undb.io/v1alpha1
 kind: Router

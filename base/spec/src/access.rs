@@ -3,7 +3,7 @@
 use crate::Manifest;
 use crate::check::{Rules, name};
 use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 /// Of every list here.
 const LIST_LEN_MAX: usize = 64;
@@ -60,24 +60,24 @@ pub struct Subject {
     pub service_account: Option<String>,
 }
 
+pub(crate) const WHICH_KEYS: &str = "say which keys: write either prefixes, or allKeys: true";
+
 /// A role on tables, or on some of their keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-// `unknown` does not look into lists, and a misspelt `prefixes` would open every key.
+// `unknown` does not look into lists, and a field that is misspelt here must not be ignored.
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(!deny_unknown_fields)]
 pub struct AccessRule {
     /// Names, or beginnings such as `shop-*`; `*`: all of the tenant.
     pub tables: Vec<String>,
-    /// Only keys that begin with one of these; unset: all keys.
-    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "null_as_empty")]
+    /// Only keys that begin with one of these. A rule that reads or writes has either this or `allKeys`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefixes: Option<Vec<String>>,
+    /// Every key of these tables, which the role `admin` always has.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub all_keys: bool,
     /// `read`; `write`, which also reads; `admin`, which also applies and deletes the tables.
     pub role: AccessRole,
-}
-
-/// `prefixes:` with nothing below it is an empty list, which is refused, and not a field left out, which opens every key.
-fn null_as_empty<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>, D::Error> {
-    Ok(Some(Option::<Vec<String>>::deserialize(from)?.unwrap_or_default()))
 }
 
 /// What a rule allows. Each has all of those before it.
@@ -131,13 +131,16 @@ pub(crate) fn policy(rules: &mut Rules, spec: &AccessPolicySpec) {
     list(rules, "spec.rules", spec.rules.len());
     for (i, rule) in spec.rules.iter().enumerate() {
         patterns(rules, &format!("spec.rules[{i}].tables"), &rule.tables);
-        let Some(prefixes) = &rule.prefixes else { continue };
         let path = format!("spec.rules[{i}].prefixes");
+        // What is left out never opens anything: `kubectl apply` drops a `prefixes:` with nothing below it.
+        let says_which = rule.role == AccessRole::Admin || rule.prefixes.is_some() != rule.all_keys;
+        rules.require(says_which, &path, || WHICH_KEYS.into());
+        let Some(prefixes) = &rule.prefixes else { continue };
         // An empty list or prefix is what a template with a missing value gives: it must not open every key.
         list(rules, &path, prefixes.len());
         let fit = prefixes.iter().all(|prefix| (1..=PREFIX_BYTES_MAX).contains(&prefix.len()));
         rules.require(fit, &path, || {
-            format!("a prefix has 1 to {PREFIX_BYTES_MAX} bytes; leave the field out for all keys")
+            format!("a prefix has 1 to {PREFIX_BYTES_MAX} bytes; for all keys write allKeys: true instead")
         });
         rules.require(rule.role != AccessRole::Admin, &path, || {
             "who may delete a table is not confined to keys; write role: write, or leave prefixes out".into()

@@ -359,6 +359,9 @@ fn no_slip_in_a_policy_opens_more_than_was_meant() {
     let good = parse_yaml(&policy("role: write, prefixes: [a]"), "t.yaml").expect("good");
     for rule in [
         "role: write, prefix: [a]",
+        "role: write",
+        "role: read, allKeys: false",
+        "role: write, prefixes: [a], allKeys: true",
         "role: write, prefixes: []",
         "role: write, prefixes: null",
         "role: write, prefixes: ['']",

@@ -2,4 +2,4 @@
 apiVersion: undb.io/v1alpha1
 kind: AccessPolicy
 metadata: {name: shop.web}
-spec: {tenant: shop, secretName: web, rules: [{tables: [orders], role: read}]}
+spec: {tenant: shop, secretName: web, rules: [{tables: [orders], allKeys: true, role: read}]}

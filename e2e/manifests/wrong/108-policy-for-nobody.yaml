@@ -2,4 +2,4 @@
 apiVersion: undb.io/v1alpha1
 kind: AccessPolicy
 metadata: {name: nobody}
-spec: {tenant: shop, rules: [{tables: [orders], role: read}]}
+spec: {tenant: shop, rules: [{tables: [orders], allKeys: true, role: read}]}

@@ -2,9 +2,9 @@
 apiVersion: undb.io/v1alpha1
 kind: AccessPolicy
 metadata: {name: renamed}
-spec: {tenant: shop, secretName: a, rules: [{tables: [orders], role: read}]}
+spec: {tenant: shop, secretName: a, rules: [{tables: [orders], allKeys: true, role: read}]}
 ---
 apiVersion: undb.io/v1alpha1
 kind: AccessPolicy
 metadata: {name: renamed}
-spec: {tenant: shop, secretName: b, rules: [{tables: [orders], role: read}]}
+spec: {tenant: shop, secretName: b, rules: [{tables: [orders], allKeys: true, role: read}]}

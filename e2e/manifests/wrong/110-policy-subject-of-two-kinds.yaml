@@ -2,4 +2,4 @@
 apiVersion: undb.io/v1alpha1
 kind: AccessPolicy
 metadata: {name: two}
-spec: {tenant: shop, subjects: [{user: ann, serviceAccount: shop/web}], rules: [{tables: [orders], role: read}]}
+spec: {tenant: shop, subjects: [{user: ann, serviceAccount: shop/web}], rules: [{tables: [orders], allKeys: true, role: read}]}

@@ -187,14 +187,6 @@ async fn a_secret_of_somebody_else_is_left_alone_and_keeps_no_rule_from_changing
 }
 
 #[tokio::test]
-async fn prefixes_that_are_null_reach_the_control_plane_as_a_list_that_it_refuses() {
-    let world = world().await;
-    world.server.change(POLICY, NS, "web", |policy| policy["spec"]["rules"][0]["prefixes"] = Value::Null);
-    world.pass().await.expect("the fake takes everything");
-    assert_eq!(world.shown(POLICIES, "web").expect("applied")["spec"]["rules"][0]["prefixes"], json!([]));
-}
-
-#[tokio::test]
 async fn a_policy_says_what_it_lacks() {
     let world = world().await;
     let accounts = json!([{"serviceAccount": "shop/web"}]);

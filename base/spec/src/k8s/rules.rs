@@ -103,6 +103,7 @@ pub(super) const RULES: &[Rule] = &[
     rule(AP, "spec", "has(self.subjects) || has(self.secretName)", "nobody gets these rights; write subjects, or a secretName").field(".subjects"),
     rule(AP, "spec", "!has(oldSelf.secretName) || (has(self.secretName) && self.secretName == oldSelf.secretName)", "a Secret stays as long as its policy; create another AccessPolicy, and delete this one").field(".secretName"),
     rule(AP, "spec.subjects[]", "(has(self.user) ? 1 : 0) + (has(self.certificate) ? 1 : 0) + (has(self.serviceAccount) ? 1 : 0) == 1", "write exactly one of user, certificate, serviceAccount"),
+    rule(AP, "spec.rules[]", "self.role == 'admin' || has(self.prefixes) != (has(self.allKeys) && self.allKeys)", crate::access::WHICH_KEYS).field(".prefixes"),
     rule(AP, "spec.rules[]", "self.role != 'admin' || !has(self.prefixes)", "who may delete a table is not confined to keys; write role: write, or leave prefixes out").field(".prefixes"),
     //
     rule(SC, "", SHORT_NAME, SHORT_NAME_MESSAGE),
@@ -247,8 +248,6 @@ fn bounds_of_access() -> Vec<(&'static str, &'static str, Value)> {
         (AP, "spec.rules[].tables", list.clone()),
         (AP, "spec.rules[].tables[]", tables),
         (AP, "spec.rules[].prefixes", list),
-        // Else the API server drops a `prefixes:` with nothing below it, and the rule opens every key.
-        (AP, "spec.rules[].prefixes", json!({"nullable": true})),
         (AP, "spec.rules[].prefixes[]", json!({"minLength": 1, "maxLength": 128})),
     ]
 }

@@ -159,9 +159,9 @@ async fn take_away(stage: &Stage, users: &Users) -> Result<([f64; 2], bytes::Byt
     );
 
     // The last one withdraws Ada's own tickets, and leaves her all that she needs.
-    stage.policy("bank", "bob", json!([{"tables": [BANK], "role": "write"}])).await?;
+    stage.policy("bank", "bob", json!([{"tables": [BANK], "allKeys": true, "role": "write"}])).await?;
     let own = ticket(&stage.access, &users.ada, SHOP).await.map_err(found)?;
-    stage.policy("shop", "ada", json!([{"tables": [SHOP], "role": "write"}])).await?;
+    stage.policy("shop", "ada", json!([{"tables": [SHOP], "allKeys": true, "role": "write"}])).await?;
     stage.until_all_stores(&own, "to hear of the new policy", Result::is_err).await?;
     let written = ada.is_unharmed("while policies change").await?;
     say(CASE, format_args!("policies have changed, her own too: none of a user's {written} writes failed"));
@@ -299,7 +299,7 @@ impl Stage {
         for tenant in ["shop", "bank"] {
             self.apply("Tenant", tenant, json!({"tables": [format!("{tenant}-*")]})).await?;
         }
-        let all = || json!([{"tables": ["*"], "role": "write"}]);
+        let all = || json!([{"tables": ["*"], "allKeys": true, "role": "write"}]);
         let some = json!([
             {"tables": [SHOP], "prefixes": ["cart:"], "role": "write"},
             {"tables": [SHOP], "prefixes": ["price:"], "role": "read"},
