@@ -33,7 +33,7 @@ impl Cores {
         let (quiet, loud) = (all.split([',', '-']).next(), all.rsplit([',', '-']).next());
         let cores =
             Self { quiet: quiet.unwrap_or(all).into(), loud: loud.unwrap_or(all).into(), all: all.into() };
-        if !pin(&cores.quiet) {
+        if !pin(std::process::id(), &cores.quiet) {
             return Err(Failure::Missing("taskset does not work here; install util-linux".into()));
         }
         Ok(cores)
@@ -42,13 +42,12 @@ impl Cores {
 
 impl Drop for Cores {
     fn drop(&mut self) {
-        pin(&self.all);
+        pin(std::process::id(), &self.all);
     }
 }
 
-fn pin(cores: &str) -> bool {
-    let pinned =
-        Command::new("taskset").args(["-a", "-p", "-c", cores, &std::process::id().to_string()]).output();
+pub(super) fn pin(process: u32, cores: &str) -> bool {
+    let pinned = Command::new("taskset").args(["-a", "-p", "-c", cores, &process.to_string()]).output();
     pinned.is_ok_and(|output| output.status.success())
 }
 
