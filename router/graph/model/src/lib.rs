@@ -7,9 +7,14 @@ mod changes;
 mod element;
 mod error;
 mod graph;
+mod meaning;
+mod memory;
+mod transaction;
 
 pub use changes::{Changes, EdgeChange, VertexChange};
 pub use element::{Direction, Edge, EdgeId, Vertex, VertexId};
 pub use error::{Error, Limit, Result};
 pub use graph::{Cursor, Found, Graph, Lookup, Properties, Step};
+pub use memory::MemoryGraph;
+pub use transaction::{Overlay, Transaction};
 pub use undb_rows::{Compare, Fields, Filter, Name, Value};
