@@ -86,6 +86,8 @@ fn a_proxy_reads_what_the_operator_writes() {
         for (client_tls, group) in [(ClientTls::Plain, None), (ClientTls::Required, Some("shop"))] {
             let text = config::proxy(&place, &["a".into(), "b".into()], client_tls, group);
             let _found: undb_proxy::Config = read("proxy", &text);
+            let text = config::graph(&place, &["a".into()], client_tls, group);
+            let _found: undb_graph_proxy::Config = read("graph", &text);
         }
     }
 }

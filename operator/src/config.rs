@@ -163,6 +163,19 @@ pub fn proxy(place: &Place<'_>, tables: &[String], client_tls: ClientTls, group:
     finish(place, Role::Proxy, fields)
 }
 
+/// A graph proxy of a Router.
+pub fn graph(place: &Place<'_>, tables: &[String], client_tls: ClientTls, group: Option<&str>) -> String {
+    let mut fields = json!({
+        "bolt": format!("0.0.0.0:{}", Role::Graph.port()),
+        "http": format!("0.0.0.0:{HTTP_PORT}"),
+        "endpoints": [access_endpoint(place.control_plane, place.namespace)],
+    });
+    set(&mut fields, "tables", (!tables.is_empty()).then(|| tables.to_vec()));
+    set(&mut fields, "client_tls", (client_tls == ClientTls::Required && place.has_tls).then_some(true));
+    set(&mut fields, "group", group);
+    finish(place, Role::Graph, fields)
+}
+
 /// How clients of a proxy connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientTls {
@@ -245,7 +258,7 @@ fn render(place: &Place<'_>, role: Role, mut fields: Value) -> String {
 
 fn finish(place: &Place<'_>, role: Role, mut fields: Value) -> String {
     fields["token_file"] = json!(format!("{FILES_DIR}/token"));
-    if role != Role::Proxy {
+    if !role.is_proxy() {
         fields["admin_token_file"] = json!(format!("{FILES_DIR}/admin-token"));
     }
     set(&mut fields, "tls", tls(place));
@@ -254,7 +267,7 @@ fn finish(place: &Place<'_>, role: Role, mut fields: Value) -> String {
         "last_good_file",
         (role == Role::Routing).then(|| format!("{DATA_DIR}/routes/last-good")),
     );
-    set(&mut fields, "cache_dir", (role == Role::Proxy).then(|| format!("{DATA_DIR}/routes")));
+    set(&mut fields, "cache_dir", role.is_proxy().then(|| format!("{DATA_DIR}/routes")));
     to_toml(&fields)
 }
 

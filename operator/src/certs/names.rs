@@ -14,8 +14,9 @@ pub fn server_names(
     let of_control_plane = [Role::Meta, Role::Control, Role::Access, Role::Routing];
     let mut services: BTreeSet<String> =
         of_control_plane.iter().map(|role| service_name(control_plane, *role)).collect();
-    services.extend(routers.iter().map(|router| service_name(router, Role::Proxy)));
-    services.extend(routers.iter().map(|router| service_name(router, Role::GroupRouting)));
+    for role in [Role::Proxy, Role::Graph, Role::GroupRouting] {
+        services.extend(routers.iter().map(|router| service_name(router, role)));
+    }
     services.extend(store_clusters.iter().map(|stores| service_name(stores, Role::Store)));
     let mut names: BTreeSet<String> = services.iter().flat_map(|s| of_service(s, namespace)).collect();
     // For `kubectl port-forward`.

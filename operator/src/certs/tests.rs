@@ -46,6 +46,7 @@ fn a_certificate_is_accepted_for_services_and_the_pods_behind_them() {
         "fast-17.fast-stores.ns.svc",
         "edge-proxy.ns.svc",
         "edge-proxy",
+        "edge-graph.ns.svc",
         "localhost",
     ] {
         assert!(is_accepted(&leaf, &bundle, host, NOW), "{host}");

@@ -18,27 +18,37 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 use serde::Serialize;
 use serde_json::Value;
+use std::collections::BTreeMap;
 use undb_spec::ResourcesSpec;
-use undb_spec::k8s::{ControlPlane, Router};
+use undb_spec::k8s::{ControlPlane, ProxyTlsSpec, Router, ServiceType};
 
 /// Resolved.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Desired {
     /// Whose.
     pub instance: Instance,
-    /// The image of both roles.
+    /// The image of all roles.
     pub image: String,
     pub has_tls: bool,
     /// Members of metadata.
     pub members: u32,
-    /// Whether Redis and HTTP clients must speak TLS.
-    pub client_tls: ClientTls,
-    /// Tables by their number.
-    pub tables: Vec<String>,
+    proxy: Proxies,
+    graph: Option<Proxies>,
     /// With tenants, one that the Service of everybody else leaves out.
     pub routing: Role,
     pod_template: Option<Value>,
-    resources: [Option<Value>; 2],
+    routing_resources: Option<Value>,
+}
+
+/// Those of one kind: for keys, or for graphs.
+#[derive(Clone, Debug, PartialEq)]
+struct Proxies {
+    replicas: u32,
+    client_tls: ClientTls,
+    tables: Vec<String>,
+    resources: Option<Value>,
+    service_type: ServiceType,
+    service_annotations: BTreeMap<String, String>,
 }
 
 #[derive(Serialize)]
@@ -57,15 +67,36 @@ pub fn resolve(parent: &Router, control_plane: &ControlPlane, default_image: &st
     let spec = &parent.spec;
     let kept = parent.status.as_ref().and_then(|status| status.image.clone());
     let image = image(spec.image.clone().or(kept), control_plane, default_image)?;
-    // Without certificates the proxy would serve in the clear those for whom the user asked for TLS.
-    if spec.proxy.tls.enabled && !control_plane.spec.tls.enabled {
-        return Err(Error::invalid(
-            "spec.proxy.tls.enabled",
+    // Without certificates a proxy would serve in the clear those for whom the user asked for TLS.
+    let client_tls = |field: &str, tls: ProxyTlsSpec| match (tls.enabled, control_plane.spec.tls.enabled) {
+        (false, _) => Ok(ClientTls::Plain),
+        (true, true) => Ok(ClientTls::Required),
+        (true, false) => Err(Error::invalid(
+            field,
             "needs certificates, which the ControlPlane does not have; set its spec.tls.enabled",
-        ));
-    }
+        )),
+    };
     let json = |resources: &Option<ResourcesSpec>| {
         resources.as_ref().and_then(|resources| serde_json::to_value(resources).ok())
+    };
+    let proxy = Proxies {
+        replicas: spec.proxy.replicas,
+        client_tls: client_tls("spec.proxy.tls.enabled", spec.proxy.tls)?,
+        tables: spec.proxy.tables.clone(),
+        resources: json(&spec.proxy.resources),
+        service_type: spec.proxy.service_type,
+        service_annotations: spec.proxy.service_annotations.clone(),
+    };
+    let graph = match &spec.graph {
+        Some(graph) => Some(Proxies {
+            replicas: graph.replicas,
+            client_tls: client_tls("spec.graph.tls.enabled", graph.tls)?,
+            tables: graph.tables.clone(),
+            resources: json(&graph.resources),
+            service_type: graph.service_type,
+            service_annotations: graph.service_annotations.clone(),
+        }),
+        None => None,
     };
     Ok(Desired {
         instance: Instance {
@@ -76,11 +107,11 @@ pub fn resolve(parent: &Router, control_plane: &ControlPlane, default_image: &st
         image,
         has_tls: control_plane.spec.tls.enabled,
         members: control_plane.spec.metadata.replicas,
-        client_tls: if spec.proxy.tls.enabled { ClientTls::Required } else { ClientTls::Plain },
-        tables: spec.proxy.tables.clone(),
+        proxy,
+        graph,
         routing: if spec.tenants.is_empty() { Role::Routing } else { Role::GroupRouting },
         pod_template: spec.pod_template.as_ref().and_then(|template| serde_json::to_value(template).ok()),
-        resources: [json(&spec.routing.resources), json(&spec.proxy.resources)],
+        routing_resources: json(&spec.routing.resources),
     })
 }
 
@@ -94,9 +125,23 @@ impl Desired {
             has_tls: self.has_tls,
         };
         let group = self.has_tenants().then_some(self.instance.name.as_str());
+        match (role, self.proxies(role)) {
+            (Role::Graph, Some(graph)) => config::graph(&place, &graph.tables, graph.client_tls, group),
+            (_, Some(proxy)) => config::proxy(&place, &proxy.tables, proxy.client_tls, group),
+            (_, None) => config::routing(&place, group),
+        }
+    }
+
+    /// Those that it has processes of.
+    pub fn roles(&self) -> Vec<Role> {
+        [self.routing, Role::Proxy].into_iter().chain(self.graph.as_ref().map(|_| Role::Graph)).collect()
+    }
+
+    fn proxies(&self, role: Role) -> Option<&Proxies> {
         match role {
-            Role::Proxy => config::proxy(&place, &self.tables, self.client_tls, group),
-            _ => config::routing(&place, group),
+            Role::Proxy => Some(&self.proxy),
+            Role::Graph => self.graph.as_ref(),
+            _ => None,
         }
     }
 
@@ -105,11 +150,11 @@ impl Desired {
     }
 
     fn resources(&self, role: Role) -> Option<&Value> {
-        self.resources.get(usize::from(role == Role::Proxy))?.as_ref()
+        self.proxies(role).map_or(&self.routing_resources, |proxies| &proxies.resources).as_ref()
     }
 
     fn template_hash(&self, role: Role) -> String {
-        let is_proxy = role == Role::Proxy;
+        let proxies = self.proxies(role);
         restart_hash(&Restart {
             image: &self.image,
             resources: self.resources(role),
@@ -118,8 +163,8 @@ impl Desired {
             settings: Settings {
                 control_plane: &self.instance.control_plane,
                 members: self.members,
-                tables: (is_proxy && !self.tables.is_empty()).then_some(&self.tables),
-                client_tls: is_proxy && self.client_tls == ClientTls::Required,
+                tables: proxies.map(|proxies| &proxies.tables[..]).filter(|tables| !tables.is_empty()),
+                client_tls: proxies.is_some_and(|proxies| proxies.client_tls == ClientTls::Required),
             },
         })
     }
@@ -143,39 +188,47 @@ pub fn pods(parent: &Router, desired: &Desired, role: Role, config_map: &str) ->
         store: None,
     };
     let template = template.template().map_err(|error| Error::invalid(error.path, error.problem))?;
-    let replicas =
-        if role == Role::Proxy { parent.spec.proxy.replicas } else { parent.spec.routing.replicas };
+    let replicas = desired.proxies(role).map_or(parent.spec.routing.replicas, |proxies| proxies.replicas);
     let mut object = deployment(&desired.instance, role, template, Replicas(replicas));
     object.metadata.owner_references = Some(vec![owner_reference(parent)?]);
     Ok(object)
 }
 
-/// Where Redis and HTTP clients connect.
-pub fn service(parent: &Router, desired: &Desired) -> Result<Service> {
+/// Where clients connect: one for each kind of proxy.
+pub fn services(parent: &Router, desired: &Desired) -> Result<Vec<Service>> {
+    let of_role = |role| Some(service(parent, desired, role, desired.proxies(role)?));
+    desired.roles().into_iter().filter_map(of_role).collect()
+}
+
+fn service(parent: &Router, desired: &Desired, role: Role, proxies: &Proxies) -> Result<Service> {
     let port = |name: &str, port: i32| ServicePort {
         name: Some(name.into()),
         port,
         target_port: Some(IntOrString::String(name.into())),
         ..ServicePort::default()
     };
-    let annotations = parent.spec.proxy.service_annotations.clone();
+    let annotations = proxies.service_annotations.clone();
     Ok(Service {
         metadata: ObjectMeta {
-            name: Some(names::service_name(&desired.instance.name, Role::Proxy)),
+            name: Some(names::service_name(&desired.instance.name, role)),
             namespace: Some(desired.instance.namespace.clone()),
-            labels: Some(labels(&desired.instance, Role::Proxy)),
+            labels: Some(labels(&desired.instance, role)),
             annotations: (!annotations.is_empty()).then_some(annotations),
             owner_references: Some(vec![owner_reference(parent)?]),
             ..ObjectMeta::default()
         },
         spec: Some(ServiceSpec {
-            type_: Some(parent.spec.proxy.service_type.as_str().into()),
-            selector: Some(selector(&desired.instance, Role::Proxy)),
-            ports: Some(vec![port("resp", RESP_SERVICE_PORT), port("http", HTTP_SERVICE_PORT)]),
+            type_: Some(proxies.service_type.as_str().into()),
+            selector: Some(selector(&desired.instance, role)),
+            ports: Some(vec![port(role.port_name(), service_port(role)), port("http", HTTP_SERVICE_PORT)]),
             ..ServiceSpec::default()
         }),
         status: None,
     })
+}
+
+fn service_port(role: Role) -> i32 {
+    if role == Role::Proxy { RESP_SERVICE_PORT } else { role.port() }
 }
 
 /// Where its tenants get routes. Everybody else does at the ControlPlane's own Service.
@@ -188,7 +241,7 @@ pub fn group_service(parent: &Router, desired: &Desired) -> Result<Service> {
 
 /// How many of a part may be away on purpose.
 pub fn budgets(parent: &Router, desired: &Desired) -> Result<Vec<PodDisruptionBudget>> {
-    let mut all = [desired.routing, Role::Proxy].map(|role| budget(&desired.instance, role)).to_vec();
+    let mut all: Vec<_> = desired.roles().into_iter().map(|role| budget(&desired.instance, role)).collect();
     for object in &mut all {
         object.metadata.owner_references = Some(vec![owner_reference(parent)?]);
     }
@@ -197,15 +250,16 @@ pub fn budgets(parent: &Router, desired: &Desired) -> Result<Vec<PodDisruptionBu
 
 /// Who may connect.
 pub fn policies(parent: &Router, desired: &Desired) -> Result<Vec<NetworkPolicy>> {
-    let mut all = [desired.routing, Role::Proxy].map(|role| network_policy(&desired.instance, role)).to_vec();
+    let mut all: Vec<_> =
+        desired.roles().into_iter().map(|role| network_policy(&desired.instance, role)).collect();
     for object in &mut all {
         object.metadata.owner_references = Some(vec![owner_reference(parent)?]);
     }
     Ok(all)
 }
 
-/// Where Redis clients connect, inside the cluster.
-pub fn endpoint(desired: &Desired) -> String {
-    let service = names::service_name(&desired.instance.name, Role::Proxy);
-    names::address(&service, &desired.instance.namespace, RESP_SERVICE_PORT)
+/// Where the Redis or Bolt clients of a kind of proxy connect, inside the cluster.
+pub fn endpoint(desired: &Desired, role: Role) -> String {
+    let service = names::service_name(&desired.instance.name, role);
+    names::address(&service, &desired.instance.namespace, service_port(role))
 }

@@ -14,7 +14,7 @@ use crate::declared::{self, ROUTER_GROUPS};
 use crate::driver::{Reported, Subject};
 use crate::error::{Error, Result};
 use crate::finalizer::{self, Fate, Finalized};
-use crate::workload::{Progress, names};
+use crate::workload::{Progress, Role, names};
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use std::time::Duration;
@@ -112,7 +112,10 @@ fn group_json(router: &Router, desired: &Desired) -> String {
     let instance = &desired.instance;
     let spec = RouterGroupSpec {
         routers: vec![names::group_endpoint(&instance.name, &instance.namespace)],
-        proxies: (router.spec.proxy.replicas > 0).then(|| build::endpoint(desired)).into_iter().collect(),
+        proxies: (router.spec.proxy.replicas > 0)
+            .then(|| build::endpoint(desired, Role::Proxy))
+            .into_iter()
+            .collect(),
         tenants: router.spec.tenants.clone(),
         limits: router.spec.limits,
         ..RouterGroupSpec::default()

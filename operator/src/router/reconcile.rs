@@ -15,7 +15,9 @@ use crate::workload::{
     KUBELET_STALLING, LABEL_CONTROL_PLANE, Progress, Role, kubelet_trouble, names, progress, selector,
 };
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::{ConfigMap, Pod};
+use k8s_openapi::api::core::v1::{ConfigMap, Pod, Service};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::ResourceExt;
 use kube::api::{DeleteParams, ListParams};
 use kube::runtime::reflector::ObjectRef;
@@ -29,6 +31,7 @@ use undb_spec::k8s::{ControlPlane, Router, RouterStatus};
 pub struct Observed {
     routing: Option<Deployment>,
     proxy: Option<Deployment>,
+    graph: Option<Deployment>,
     /// What keeps a Pod from running until a person helps: the kubelet's word and a sentence.
     trouble: Option<(String, String)>,
 }
@@ -37,6 +40,17 @@ pub struct Observed {
 pub struct Plan {
     routing: Part,
     proxy: Part,
+    graph: Option<Part>,
+}
+
+impl Plan {
+    fn parts(&self) -> impl Iterator<Item = &Part> {
+        [&self.routing, &self.proxy].into_iter().chain(&self.graph)
+    }
+
+    fn is_done(&self) -> bool {
+        self.parts().all(|part| part.progress.is_done)
+    }
 }
 
 /// The processes of one role.
@@ -102,14 +116,18 @@ impl Reconcile for Routers {
             group::require_certificate(ctx, desired).await?;
         }
         let proxy = deployments.get_opt(&name(Role::Proxy)).await?;
-        Ok(Observed { routing, proxy, trouble: trouble(ctx, &subject.namespace, desired).await? })
+        let graph = deployments.get_opt(&name(Role::Graph)).await?;
+        Ok(Observed { routing, proxy, graph, trouble: trouble(ctx, &subject.namespace, desired).await? })
     }
 
     /// Routing first: a proxy of a newer version asks a routing process of at least its own.
     fn plan(seen: &Seen<'_, Self>) -> Result<Plan> {
         let routing = part(seen, seen.desired.routing, seen.observed.routing.as_ref(), true)?;
         let proxy = part(seen, Role::Proxy, seen.observed.proxy.as_ref(), routing.progress.is_done)?;
-        Ok(Plan { routing, proxy })
+        let graph = seen.subject.object.spec.graph.as_ref();
+        let graph =
+            graph.map(|_| part(seen, Role::Graph, seen.observed.graph.as_ref(), routing.progress.is_done));
+        Ok(Plan { routing, proxy, graph: graph.transpose()? })
     }
 
     fn first(seen: &Seen<'_, Self>, status: &mut RouterStatus) {
@@ -123,15 +141,20 @@ impl Reconcile for Routers {
         if router.spec.paused {
             return Ok(Acted::new(None));
         }
-        keep(ctx, build::service(router, desired)?).await?;
+        for object in build::services(router, desired)? {
+            keep(ctx, object).await?;
+        }
         for object in build::budgets(router, desired)? {
             keep(ctx, object).await?;
         }
         for object in build::policies(router, desired)? {
             keep(ctx, object).await?;
         }
-        for part in [&plan.routing, &plan.proxy] {
+        for part in plan.parts() {
             apply_part(ctx, seen, part).await?;
+        }
+        if plan.graph.is_none() && seen.observed.graph.as_ref().is_some_and(|pods| is_owned(pods, router)) {
+            remove_graph(ctx, seen).await?;
         }
         if !desired.has_tenants() {
             return Ok(Acted::new(None));
@@ -152,8 +175,10 @@ impl Reconcile for Routers {
     ) {
         let (routing, proxy) = (plan.routing.progress, plan.proxy.progress);
         status.image = Some(seen.desired.image.clone());
-        status.endpoint = Some(build::endpoint(seen.desired));
-        status.ready_replicas = routing.ready + proxy.ready;
+        status.endpoint = Some(build::endpoint(seen.desired, Role::Proxy));
+        status.graph_endpoint = plan.graph.as_ref().map(|_| build::endpoint(seen.desired, Role::Graph));
+        status.graph_ready_replicas = plan.graph.as_ref().map(|graph| graph.progress.ready);
+        status.ready_replicas = plan.parts().map(|part| part.progress.ready).sum();
         status.routing_ready_replicas = routing.ready;
         status.proxy_ready_replicas = proxy.ready;
         status.selector = Some(text(&selector(&seen.desired.instance, Role::Proxy)));
@@ -171,7 +196,7 @@ impl Reconcile for Routers {
         _: &RouterStatus,
     ) -> bool {
         let is_served = acted.done.as_ref().is_none_or(|served| served.status == Status::True);
-        plan.routing.progress.is_done && plan.proxy.progress.is_done && is_served
+        plan.is_done() && is_served
     }
 }
 
@@ -201,6 +226,33 @@ async fn apply_part(ctx: &Ctx, seen: &Seen<'_, Routers>, part: &Part) -> Result<
     Ok(())
 }
 
+fn is_owned(pods: &Deployment, router: &Router) -> bool {
+    pods.owner_references().iter().any(|owner| Some(&owner.uid) == router.metadata.uid.as_ref())
+}
+
+/// After `spec.graph` was left out.
+async fn remove_graph(ctx: &Ctx, seen: &Seen<'_, Routers>) -> Result<()> {
+    let (instance, namespace) = (&seen.desired.instance, &seen.subject.namespace);
+    let name = names::service_name(&instance.name, Role::Graph);
+    remove::<Service>(ctx, namespace, &name).await?;
+    remove::<PodDisruptionBudget>(ctx, namespace, &name).await?;
+    remove::<NetworkPolicy>(ctx, namespace, &name).await?;
+    let params = ListParams::default().labels(&text(&selector(instance, Role::Graph)));
+    for map in api::<ConfigMap>(ctx, namespace).list(&params).await?.items {
+        remove::<ConfigMap>(ctx, namespace, &map.name_any()).await?;
+    }
+    // Last: it is by the Deployment that a pass knows that something is left.
+    remove::<Deployment>(ctx, namespace, &name).await
+}
+
+async fn remove<K: apply::Object>(ctx: &Ctx, namespace: &str, name: &str) -> Result<()> {
+    let objects = api::<K>(ctx, namespace);
+    if objects.get_opt(name).await?.is_some() {
+        objects.delete(name, &DeleteParams::background()).await?;
+    }
+    Ok(())
+}
+
 /// Configurations that nobody uses any more.
 async fn forget(ctx: &Ctx, seen: &Seen<'_, Routers>, role: Role, current: &str) -> Result<()> {
     let maps = api::<ConfigMap>(ctx, &seen.subject.namespace);
@@ -222,7 +274,7 @@ fn text(labels: &BTreeMap<String, String>) -> String {
 
 /// Of the first Pod that a person must help.
 async fn trouble(ctx: &Ctx, namespace: &str, desired: &Desired) -> Result<Option<(String, String)>> {
-    for role in [desired.routing, Role::Proxy] {
+    for role in desired.roles() {
         let params = ListParams::default().labels(&text(&selector(&desired.instance, role)));
         let pods = api::<Pod>(ctx, namespace).list(&params).await?.items;
         let mut all = pods.iter().filter_map(kubelet_trouble);
@@ -236,14 +288,18 @@ async fn trouble(ctx: &Ctx, namespace: &str, desired: &Desired) -> Result<Option
 fn conditions_of(seen: &Seen<'_, Routers>, plan: &Plan) -> [Condition; 3] {
     let spec = &seen.subject.object.spec;
     let (routing, proxy) = (plan.routing.progress, plan.proxy.progress);
-    let is_done = routing.is_done && proxy.is_done;
+    let is_done = plan.is_done();
     // Ready stays while Pods are exchanged: tools that see it fall take the change back (tidb-operator#7066).
     let serves = |progress: Progress, replicas: u32| progress.ready > 0 || replicas == 0;
-    let is_serving = serves(routing, spec.routing.replicas) && serves(proxy, spec.proxy.replicas);
-    let message = format!(
+    let mut is_serving = serves(routing, spec.routing.replicas) && serves(proxy, spec.proxy.replicas);
+    let mut message = format!(
         "{} of {} routing processes and {} of {} proxies are ready",
         routing.ready, spec.routing.replicas, proxy.ready, spec.proxy.replicas
     );
+    if let Some((graph, spec)) = plan.graph.as_ref().zip(spec.graph.as_ref()) {
+        is_serving &= serves(graph.progress, spec.replicas);
+        message += &format!(", and {} of {} graph proxies", graph.progress.ready, spec.replicas);
+    }
     let reason = match (spec.paused, is_done) {
         (true, _) => "ReconcilePaused",
         (_, true) => "Reconciled",

@@ -153,6 +153,45 @@ async fn tls_towards_clients_needs_certificates() {
     assert_eq!(world.condition("Stalled"), ("True".into(), "InvalidSpec".into()));
 }
 
+#[tokio::test]
+async fn graph_proxies_come_and_go_with_their_field_and_change_nothing_else() {
+    const KINDS: [&str; 5] = [
+        "deployments.apps",
+        "services",
+        "configmaps",
+        "poddisruptionbudgets.policy",
+        "networkpolicies.networking.k8s.io",
+    ];
+    let world = world(Some(json!({})), json!({}));
+    world.pass().await;
+    world.runs("edge-routing");
+    world.runs("edge-proxy");
+    let objects = |kind| {
+        world.server.names(kind, NS).into_iter().map(|name| world.server.get(kind, NS, &name)).collect()
+    };
+    let before: [Vec<Option<Value>>; 5] = KINDS.map(objects);
+
+    let graph = json!({"replicas": 3, "tables": ["social"], "tls": {"enabled": true}});
+    world.server.change(CRD, NS, "edge", |object| object["spec"]["graph"] = graph);
+    world.pass().await;
+    assert_eq!(world.condition("Ready").0, "False");
+    world.runs("edge-graph");
+    world.pass().await;
+    let status = world.parent().status.expect("a status");
+    assert_eq!((status.ready_replicas, status.graph_ready_replicas), (7, Some(3)));
+    assert_eq!(status.graph_endpoint.as_deref(), Some("edge-graph.ns.svc:7687"));
+    let pods = world.server.get("deployments.apps", NS, "edge-graph").expect("there").to_string();
+    assert!(pods.contains(r#"["run","graph","#) && !pods.contains("admin-token"), "{pods}");
+    for (with, without) in KINDS.map(objects).iter().zip(&before) {
+        assert!(with.len() == without.len() + 1 && without.iter().all(|object| with.contains(object)));
+    }
+
+    world.server.change(CRD, NS, "edge", |object| object["spec"] = json!({}));
+    world.pass().await;
+    assert_eq!(KINDS.map(objects), before);
+    assert_eq!(world.parent().status.expect("a status").graph_endpoint, None);
+}
+
 async fn serving_a_tenant() -> World {
     let spec = json!({"tenants": ["shop"], "limits": {"connections": 50}});
     let world = world(Some(json!({"tls": {"enabled": false}})), spec);

@@ -11,7 +11,7 @@ pub const ADMIN_PORT: i32 = 9090;
 pub const RESP_SERVICE_PORT: i32 = 6379;
 /// HTTP, as clients of the Service see it.
 pub const HTTP_SERVICE_PORT: i32 = 80;
-/// HTTP of the proxy's container.
+/// HTTP of a proxy's container.
 pub const HTTP_PORT: i32 = 7381;
 
 /// A role of the platform: what `undb run` is told.
@@ -27,12 +27,15 @@ pub enum Role {
     GroupRouting,
     /// Redis and HTTP.
     Proxy,
+    /// Bolt and HTTP.
+    Graph,
     /// Keeps data.
     Store,
 }
 
 impl Role {
-    pub const ALL: [Self; 7] = [
+    /// Those that may reach metadata and cluster control.
+    pub const TRUSTED: [Self; 7] = [
         Self::Meta,
         Self::Control,
         Self::Access,
@@ -41,6 +44,11 @@ impl Role {
         Self::Proxy,
         Self::Store,
     ];
+
+    /// It is a client of the cluster, and has an HTTP port beside its main one.
+    pub fn is_proxy(self) -> bool {
+        matches!(self, Self::Proxy | Self::Graph)
+    }
 
     /// The value of `undb.io/component`.
     pub fn component(self) -> &'static str {
@@ -51,6 +59,7 @@ impl Role {
             Self::Routing => "routing",
             Self::GroupRouting => "routing-group",
             Self::Proxy => "proxy",
+            Self::Graph => "graph",
             Self::Store => "store",
         }
     }
@@ -71,6 +80,7 @@ impl Role {
             Self::Access => 7380,
             Self::Routing | Self::GroupRouting => 7392,
             Self::Proxy => 7379,
+            Self::Graph => 7687,
             Self::Store => 7400,
         }
     }
@@ -79,6 +89,7 @@ impl Role {
     pub fn port_name(self) -> &'static str {
         match self {
             Self::Proxy => "resp",
+            Self::Graph => "bolt",
             _ => "grpc",
         }
     }

@@ -186,7 +186,7 @@ impl RolePod<'_> {
 
     fn ports(&self) -> Vec<ContainerPort> {
         let mut ports = vec![port(self.role.port_name(), self.role.port()), port("admin", ADMIN_PORT)];
-        if self.role == Role::Proxy {
+        if self.role.is_proxy() {
             ports.push(port("http", HTTP_PORT));
         }
         ports
@@ -243,7 +243,7 @@ impl RolePod<'_> {
         };
         let mut tokens = vec![item("token", "token")];
         // A proxy is a client, and the first that strangers reach.
-        if self.role != Role::Proxy {
+        if !self.role.is_proxy() {
             tokens.push(item("admin-token", "admin-token"));
         }
         let mut sources = vec![

@@ -84,7 +84,7 @@ pub fn network_policy(instance: &Instance, role: Role) -> NetworkPolicy {
     // Stores are open to everybody too: the SDK reads and writes there, and not through a proxy.
     let main = match role {
         Role::Meta | Role::Control => rule(vec![port(role.port())], Some(vec![roles_of(instance)])),
-        Role::Proxy => rule(vec![port(role.port()), port(super::names::HTTP_PORT)], None),
+        Role::Proxy | Role::Graph => rule(vec![port(role.port()), port(super::names::HTTP_PORT)], None),
         Role::Access | Role::Routing | Role::GroupRouting | Role::Store => {
             rule(vec![port(role.port())], None)
         }
@@ -104,7 +104,7 @@ pub fn network_policy(instance: &Instance, role: Role) -> NetworkPolicy {
 }
 
 fn roles_of(instance: &Instance) -> NetworkPolicyPeer {
-    let roles = Role::ALL.map(|role| role.component().to_string()).to_vec();
+    let roles = Role::TRUSTED.map(|role| role.component().to_string()).to_vec();
     NetworkPolicyPeer {
         pod_selector: Some(LabelSelector {
             match_labels: Some(BTreeMap::from([(
