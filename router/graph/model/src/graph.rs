@@ -58,6 +58,12 @@ pub trait Graph: Send + Sync {
 
     async fn find(&self, lookup: &Lookup, from: Option<Cursor>) -> Result<Found>;
 
+    /// Whether an index serves one of the values of `lookup`. If not, who has many values to look up reads the label
+    /// once instead.
+    async fn is_indexed(&self, _lookup: &Lookup) -> Result<bool> {
+        Ok(false)
+    }
+
     /// A number that this graph has never given, as the id of a vertex or the rank of an edge. From 2^52 on: imports
     /// keep below, and JavaScript can still count it.
     async fn fresh_id(&self) -> Result<i64>;
