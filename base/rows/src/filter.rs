@@ -1,6 +1,7 @@
 //! Which rows are wanted. The logic has three values, as in SQL and Cypher: what involves null is unknown, and a row
 //! passes only if its filter is true.
 
+use std::borrow::Borrow;
 use std::cmp::Ordering;
 
 use crate::{Fields, Name, Value};
@@ -26,17 +27,30 @@ pub enum Compare {
 
 impl Filter {
     pub fn passes(&self, fields: &Fields) -> bool {
-        self.truth(&|name| fields.get(name).cloned().unwrap_or(Value::Null)) == Some(true)
+        self.truth_of(&|name| fields.get(name).unwrap_or(&Value::Null)) == Some(true)
     }
 
     /// `None`: unknown.
     pub fn truth(&self, field: &impl Fn(&str) -> Value) -> Option<bool> {
+        self.truth_of(field)
+    }
+
+    /// The same of values that may be borrowed: a filter may name a large one a thousand times.
+    pub(crate) fn truth_of<V: Borrow<Value>>(&self, field: &impl Fn(&str) -> V) -> Option<bool> {
         match self {
-            Filter::Compare(name, how, right) => how.truth(&field(name), right),
-            Filter::IsNull(name) => Some(field(name) == Value::Null),
-            Filter::Not(inner) => inner.truth(field).map(|truth| !truth),
-            Filter::All(parts) => decided_by(false, parts.iter().map(|part| part.truth(field))),
-            Filter::Any(parts) => decided_by(true, parts.iter().map(|part| part.truth(field))),
+            Filter::Compare(name, how, right) => how.truth(field(name).borrow(), right),
+            Filter::IsNull(name) => Some(matches!(field(name).borrow(), Value::Null)),
+            Filter::Not(inner) => inner.truth_of(field).map(|truth| !truth),
+            Filter::All(parts) => decided_by(false, parts.iter().map(|part| part.truth_of(field))),
+            Filter::Any(parts) => decided_by(true, parts.iter().map(|part| part.truth_of(field))),
+        }
+    }
+
+    pub(crate) fn add_names<'a>(&'a self, names: &mut Vec<&'a str>) {
+        match self {
+            Filter::Compare(name, ..) | Filter::IsNull(name) => names.push(name),
+            Filter::Not(inner) => inner.add_names(names),
+            Filter::All(parts) | Filter::Any(parts) => parts.iter().for_each(|part| part.add_names(names)),
         }
     }
 }

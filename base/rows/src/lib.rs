@@ -1,7 +1,31 @@
-//! Records seen as rows: how a data model lays them out, and what a store filters beside the data.
+//! Records seen as rows: how a data model lays them out, and what a store filters beside the data (docs/pushdown.md).
+//!
+//! **What it does.** Encodes the [`Fields`] of a value and the [`Column`]s of a sort key. A [`Plan`] says how records decode
+//! into rows and which are wanted; an [`Evaluation`] runs plans over whatever gives it [`Records`].
+//!
+//! **What it never does.** I/O, clocks, or any model's own code.
+//!
+//! **Invariants.** No bytes make it panic, or nest deeper than [`DEPTH_MAX`]. A plan that needs no value asks for none. A
+//! record that does not fit its layout is counted. Where a range is cut changes neither its rows nor its sample.
 
+mod coding;
+mod column;
+mod error;
+mod evaluate;
+mod fields;
 mod filter;
+mod packed;
+mod plan;
+mod prepared;
 mod value;
+mod wire;
 
+pub use column::{Column, push_int, push_text};
+pub use error::Error;
+pub use evaluate::{Ask, Bounds, Evaluation, Outcome, Record, Records, Spent};
+pub use fields::{DEPTH_MAX, ITEMS_MAX, decode_fields, encode_fields};
 pub use filter::{Compare, Filter};
+pub use packed::{Picked, pack, unpack};
+pub use plan::{Layout, Plan, Source, Wanted};
 pub use value::{Fields, Name, Value};
+pub use wire::{PARTS_MAX, PLANS_MAX, RANGES_MAX, decode_plans, encode_plans};

@@ -41,6 +41,8 @@ pub fn touched(op: &v1::kv_request::Op) -> KeyRange {
         v1::kv_request::Op::Get(get) => hull(get.keys.iter()),
         v1::kv_request::Op::Scan(scan) => scan.range.clone().unwrap_or_default().into(),
         v1::kv_request::Op::Write(write) => hull(write.mutations.iter().map(|m| &m.key)),
+        // Each of its parts is checked by itself.
+        v1::kv_request::Op::Query(_) => KeyRange::all(),
     }
 }
 
@@ -56,6 +58,7 @@ pub fn check_op(op: &v1::kv_request::Op) -> Result<(), v1::Error> {
     let consistency = match op {
         v1::kv_request::Op::Get(get) => get.consistency,
         v1::kv_request::Op::Scan(scan) => scan.consistency,
+        v1::kv_request::Op::Query(query) => query.consistency,
         v1::kv_request::Op::Write(write) if write.mutations.is_empty() => {
             return Err(wire_error(ErrorCode::InvalidArgument, "a write needs at least one mutation"));
         }

@@ -15,16 +15,19 @@ pub enum Kind {
     Scan,
     /// A batch of mutations.
     Write,
+    /// Plans over many ranges.
+    Query,
 }
 
 impl Kind {
-    const ALL: [Kind; 3] = [Kind::Get, Kind::Scan, Kind::Write];
+    const ALL: [Kind; 4] = [Kind::Get, Kind::Scan, Kind::Write, Kind::Query];
 
     fn name(self) -> &'static str {
         match self {
             Kind::Get => "get",
             Kind::Scan => "scan",
             Kind::Write => "write",
+            Kind::Query => "query",
         }
     }
 }
@@ -38,7 +41,7 @@ pub struct Meters {
     reads: AtomicU64,
     writes: AtomicU64,
     label: String,
-    seconds: [Histogram; 3],
+    seconds: [Histogram; 4],
     /// Commands that share a log entry.
     pub entry_commands: Histogram,
     /// From the proposal of an entry to its outcome.
@@ -83,7 +86,7 @@ impl Meters {
         counter!("undb_store_refused_requests_total", &labels).increment(1);
     }
 
-    /// Gets and scans answered.
+    /// Gets, scans and queries answered.
     pub fn reads(&self) -> u64 {
         self.reads.load(Ordering::Relaxed)
     }

@@ -75,6 +75,10 @@ impl Store {
                 let range = KeyRange::from(scan.range.clone().unwrap_or_default());
                 return self.allow_range(caller, Verb::Read, &range);
             }
+            Op::Query(query) => {
+                let mut ranges = query.parts.iter().flat_map(|part| &part.ranges);
+                (Verb::Read, pass.allows_all(Verb::Read) || ranges.all(|range| may_query(pass, range)))
+            }
             Op::Write(write) => (Verb::Write, write.mutations.iter().all(|one| may_mutate(pass, one))),
         };
         if is_allowed { Ok(()) } else { Err(self.deny(pass, caller.from, verb)) }
@@ -103,6 +107,15 @@ fn other_table(guard: &Guard, pass: &Pass, from: Option<IpAddr>, table_id: u64) 
 
 fn show_again(message: &str) -> v1::Error {
     v1::Error { log_in_again: true, ..wire_error(ErrorCode::Unauthenticated, message) }
+}
+
+fn may_query(pass: &Pass, range: &v1::QueryRange) -> bool {
+    match range.is_point {
+        true => pass.allows(Verb::Read, &range.start),
+        false => {
+            pass.allows_range(Verb::Read, &KeyRange { start: range.start.clone(), end: range.end.clone() })
+        }
+    }
 }
 
 fn may_mutate(pass: &Pass, mutation: &v1::Mutation) -> bool {

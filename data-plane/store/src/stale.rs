@@ -37,6 +37,7 @@ impl Freshness {
         match op {
             Op::Get(get) => Self::of_get(get),
             Op::Scan(scan) => Self::of_scan(scan),
+            Op::Query(query) => Self::of_query(query),
             Op::Write(_) => Self::Now,
         }
     }
@@ -47,6 +48,10 @@ impl Freshness {
 
     pub fn of_scan(scan: &v1::ScanRequest) -> Self {
         Self::new(scan.consistency(), scan.staleness_ms)
+    }
+
+    pub fn of_query(query: &v1::QueryRequest) -> Self {
+        Self::new(query.consistency(), query.staleness_ms)
     }
 
     fn new(consistency: Consistency, staleness_ms: u32) -> Self {

@@ -25,6 +25,7 @@
 //!
 //! An id from a clock that is far ahead is refused in the same way. With the refusal comes the time, so the next id is right.
 
+mod query;
 mod user;
 
 use bytes::Bytes;
@@ -104,6 +105,7 @@ pub(crate) struct Call<'a> {
     pub consistency: Consistency,
 }
 
+#[derive(Default)]
 struct Progress {
     round: u32,
     timeouts: u32,
@@ -146,15 +148,7 @@ impl Call<'_> {
         anchor: &Anchor,
         build: impl Fn(&ShardRoute) -> Option<kv_request::Op>,
     ) -> Result<(kv_response::Result, Arc<ShardRoute>), Unanswered> {
-        let mut progress = Progress {
-            round: 0,
-            timeouts: 0,
-            asked: Vec::new(),
-            doubt: false,
-            doubt_before: false,
-            last: None,
-            consistency: self.consistency,
-        };
+        let mut progress = Progress { consistency: self.consistency, ..Progress::default() };
         loop {
             let began = Instant::now();
             if began >= self.deadline {

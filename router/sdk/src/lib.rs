@@ -75,6 +75,7 @@ mod op;
 mod options;
 #[doc(hidden)] // For the routing service.
 pub mod probe;
+mod query;
 mod request_id;
 mod retry;
 mod route;
@@ -92,6 +93,7 @@ pub use export::Export;
 pub use many::VIEW_KEYS_MAX;
 pub use op::{Batch, Change, Expect, Expiry, Key, Mutation, PutOptions, Record, WriteOutcome};
 pub use options::{Options, Timeouts};
+pub use query::{Answer, Cut, Keys, Query, QueryRange, Row, Rows};
 pub use scan::{Scan, ScanOptions, Span};
 pub use stale::Consistency;
 pub use table::{IncrementOptions, Table, Ttl};

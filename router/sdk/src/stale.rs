@@ -30,6 +30,7 @@ impl Consistency {
         match op {
             kv_request::Op::Get(get) => (get.consistency, get.staleness_ms) = said,
             kv_request::Op::Scan(scan) => (scan.consistency, scan.staleness_ms) = said,
+            kv_request::Op::Query(query) => (query.consistency, query.staleness_ms) = said,
             kv_request::Op::Write(_) => {}
         }
     }

@@ -59,7 +59,7 @@ pub use clients::{CLIENT_IDLE_MS_MAX, CLIENTS_AHEAD_MAX, CLIENTS_MAX, CLOCK_AHEA
 pub use error::ShardError;
 pub use load::Load;
 pub use read::{
-    Page, Reading, SCAN_BYTES_DEFAULT, SCAN_BYTES_MAX, SCAN_LIMIT_DEFAULT, SCAN_LIMIT_MAX, ScanRequest,
+    Page, Reading, SCAN_BYTES_DEFAULT, SCAN_BYTES_MAX, SCAN_LIMIT_DEFAULT, SCAN_LIMIT_MAX, ScanRequest, Sight,
 };
 pub use reshape::{Change, Reshape, check_export};
 pub use shape::Shape;

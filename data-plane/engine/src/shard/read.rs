@@ -6,7 +6,7 @@
 
 use super::expiry::expired;
 use super::{Result, Shape, Shard, expiry};
-use crate::tree::{Expected, RecordMeta, Row};
+use crate::tree::{Expected, RecordMeta, Row, TreeReader};
 use bytes::Bytes;
 use undb_types::KeyRange;
 
@@ -103,6 +103,20 @@ impl Shard {
         self.shape.read(|shape| shape.serves_all(&request.range), || self.page(request, now_ms))
     }
 
+    /// Many small reads as of `now_ms` on the reader's clock, all within a range that `fits`. With what they have found:
+    /// whether to commit a tick and read again before answering linearizably.
+    pub fn read_many<T>(
+        &self,
+        now_ms: u64,
+        fits: impl Fn(&KeyRange) -> bool,
+        read: impl FnOnce(&dyn TreeReader, &mut Sight) -> Result<T>,
+    ) -> Result<(T, bool)> {
+        let mut sight = Sight::new(self, now_ms);
+        let fits = |shape: &Shape| !shape.is_frozen && fits(&shape.range);
+        let found = self.shape.read(fits, || read(&*self.tree.reader()?, &mut sight))?;
+        Ok((found, sight.needs_tick))
+    }
+
     fn page(&self, request: &ScanRequest, now_ms: u64) -> Result<Page> {
         let (limit, bytes_max) = request.bounds();
         let mut page = Page::default();
@@ -187,7 +201,7 @@ fn bound(asked: usize, default: usize, max: usize) -> usize {
 }
 
 /// What a reader may see, and whether its clock alone hid something.
-struct Sight {
+pub struct Sight {
     replicated_ms: u64,
     now_ms: u64,
     needs_tick: bool,
@@ -199,7 +213,8 @@ impl Sight {
         Sight { replicated_ms, now_ms: now_ms.max(replicated_ms), needs_tick: false }
     }
 
-    fn sees(&mut self, meta: &RecordMeta) -> bool {
+    /// False: it has expired.
+    pub fn sees(&mut self, meta: &RecordMeta) -> bool {
         let gone = expired(meta.expire_at_ms, self.now_ms);
         self.needs_tick |= gone && !expired(meta.expire_at_ms, self.replicated_ms);
         !gone

@@ -18,6 +18,7 @@ pub(crate) mod health;
 pub(crate) mod index;
 mod install;
 pub(crate) mod ledger;
+mod reader;
 mod rows;
 pub(crate) mod separated;
 pub(crate) mod shared;
@@ -35,6 +36,7 @@ use std::sync::Arc;
 use undb_log::LogOffset;
 use undb_types::{KeyRange, LogId};
 
+pub use reader::{Caching, Entries, Found, TreeReader};
 pub use split::Split;
 pub(crate) use split::system_records;
 pub use system::SystemChanges;
@@ -289,6 +291,10 @@ pub trait Tree: std::any::Any + Send + Sync {
     /// The same rows with their values, of which no more are read ahead than `expected`.
     fn scan_ahead(&self, range: &KeyRange, reverse: bool, _expected: Expected) -> Result<Rows<'_>> {
         self.scan(range, reverse, false)
+    }
+    /// For many small reads.
+    fn reader(&self) -> Result<Box<dyn TreeReader + '_>> {
+        Ok(Box::new(reader::Plain(self)))
     }
     /// A system record.
     fn system(&self, key: &[u8]) -> Result<Option<Bytes>>;

@@ -13,6 +13,7 @@ use super::entry::{Entry, Place, Pointer, system_key};
 use super::health::Health;
 use super::index::{Content, Live};
 use super::ledger::{KeyChange, Ledger, check_key, fold};
+use super::reader::{IndexReader, TreeReader};
 use super::rows::{IndexSnapshot, RowIter, RowOrder, system_bounds, system_rows, user_bounds};
 use super::shared::Shared;
 use super::{
@@ -395,6 +396,14 @@ impl Tree for IndexTree {
 
     fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Result<Rows<'static>> {
         Ok(Box::new(self.scan_rows(range, RowOrder { reverse, keys_only, expected: None })?))
+    }
+
+    fn reader(&self) -> Result<Box<dyn TreeReader + '_>> {
+        may_wait()?;
+        self.check_readable()?;
+        // IMPORTANT: the pin first, or a file that the view points into may be gone.
+        let _pin = self.shared.pins.pin();
+        Ok(Box::new(IndexReader { view: self.content().view(), values: &self.shared.values, _pin }))
     }
 
     fn scan_ahead(&self, range: &KeyRange, reverse: bool, expected: Expected) -> Result<Rows<'_>> {

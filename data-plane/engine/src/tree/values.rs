@@ -122,6 +122,19 @@ impl Values {
         values
     }
 
+    /// The same for values that are likely to be asked for again: they go through the cache, as those of `read` do.
+    pub fn read_all_cached(&self, rows: &[(Bytes, Entry)]) -> Vec<Result<Bytes>> {
+        let misses = |(_, entry): &(Bytes, Entry)| entry.pointer().filter(|at| self.cache.get(at).is_none());
+        let missed: Vec<_> = rows.iter().map(misses).collect();
+        let values = self.read_all(rows);
+        for (pointer, value) in missed.into_iter().zip(&values) {
+            if let (Some(pointer), Ok(value)) = (pointer, value) {
+                self.keep(pointer, value);
+            }
+        }
+        values
+    }
+
     /// As `read`, past the cache: for checks.
     pub fn read_uncached(&self, key: &[u8], pointer: Pointer, value_len: u32) -> Result<Bytes> {
         self.unpack(&self.read_bytes(pointer)?, key, pointer, value_len)

@@ -2,6 +2,7 @@
 
 mod connection;
 mod export;
+mod query;
 mod read;
 mod reply;
 mod server;

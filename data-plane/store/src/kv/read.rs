@@ -336,7 +336,7 @@ fn is_passed(open: &Open, freshness: Freshness) -> bool {
         || open.barrier.is_passed()
 }
 
-async fn pass(open: &Open, freshness: Freshness, deadline: Instant) -> Result<(), v1::Error> {
+pub(super) async fn pass(open: &Open, freshness: Freshness, deadline: Instant) -> Result<(), v1::Error> {
     if freshness != Freshness::Now {
         let passed = open.stale.pass(&open.group, freshness).await;
         // A leader that is slow has nobody to name, and goes on as for any read.
@@ -351,7 +351,7 @@ async fn pass(open: &Open, freshness: Freshness, deadline: Instant) -> Result<()
 }
 
 /// Commits the leader's time, so that what a reader saw expire never shows again.
-async fn tick(open: &Open, deadline: Instant) -> Result<(), v1::Error> {
+pub(super) async fn tick(open: &Open, deadline: Instant) -> Result<(), v1::Error> {
     open.writer.write(Command::tick(), deadline).await.map(|_| ())
 }
 

@@ -8,6 +8,7 @@ use super::connection::Flow;
 use crate::budget::{Budget, Permit};
 use crate::load::Tally;
 use crate::meters::{Kind, Meters};
+use prost::Message;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
@@ -113,6 +114,9 @@ pub fn size_of_answer(response: &v1::KvResponse) -> usize {
             get.records.iter().map(|r| 48 + r.record.as_ref().map_or(0, |r| r.value.len())).sum()
         }
         Some(Answer::Scan(scan)) => records(&scan.records),
+        Some(Answer::Query(query)) => {
+            query.encoded_len() + query.parts.iter().map(|part| size_of_val(&part.ranges[..])).sum::<usize>()
+        }
         Some(Answer::Write(write)) => {
             write.results.iter().map(|r| 48 + r.previous.as_ref().map_or(0, |p| p.value.len())).sum()
         }
@@ -125,6 +129,8 @@ pub fn size_of_answer(response: &v1::KvResponse) -> usize {
 fn is_by_leader(response: &v1::KvResponse) -> bool {
     match &response.result {
         Some(Answer::Error(error)) => error.code() == v1::ErrorCode::TooOld,
+        // It may lead none of its shards.
+        Some(Answer::Query(_)) => false,
         _ => true,
     }
 }

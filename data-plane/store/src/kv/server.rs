@@ -16,7 +16,7 @@ use tonic::codegen::{Service, http};
 use tonic::server::NamedService;
 use undb_engine::tree::TREE_KEY_BYTES_MAX;
 use undb_guard::Caller;
-use undb_proto::v1::{KvRequest, KvRequests, Mutation, kv_server};
+use undb_proto::v1::{KvRequest, KvRequests, Mutation, QueryPart, QueryRange, kv_server};
 use undb_runtime::listen::Peer;
 use undb_runtime::rpc::framing;
 use undb_types::VALUE_BYTES_MAX;
@@ -77,7 +77,10 @@ fn decode(message: Bytes) -> Result<KvRequests, Status> {
 fn parts_bytes(message: &[u8]) -> usize {
     const GET: u64 = 3;
     const WRITE: u64 = 5;
+    const QUERY: u64 = 170;
+    let part = |(_, part)| size_of::<QueryPart>() + Fields(part).count() * size_of::<QueryRange>();
     let inside = |(tag, op)| match tag {
+        QUERY => Fields(op).filter(|(tag, _)| *tag == 2).map(part).sum(),
         GET => Fields(op).count() * size_of::<Bytes>(),
         WRITE => Fields(op).count() * size_of::<Mutation>(),
         _ => 0,

@@ -5,6 +5,7 @@
 //! connection's part of it, commands that wait for a shard, bytes of an answer.
 
 use super::connection::{Connection, Flow, SESSIONS_MAX, give_up, stalls};
+use super::query::{query_cost, serve_query};
 use super::read::{Reads, serve_scan};
 use super::reply::{Answers, Queue, Reply, queue};
 use super::write;
@@ -28,7 +29,7 @@ use undb_proto::v1::kv_request::Op;
 use undb_proto::v1::{ErrorCode, KvRequest, KvRequests, KvResponses};
 use undb_proto::{v1, wire_error};
 use undb_runtime::listen::Peer;
-use undb_types::BATCH_LEN_MAX;
+use undb_types::{BATCH_LEN_MAX, KeyRange};
 
 /// What a get is counted as before its answer is known, a key. Larger values are counted before they are read.
 pub(super) const GET_COST_BYTES: u64 = 4096;
@@ -216,6 +217,7 @@ impl Session {
             let kind = match &request.op {
                 Some(Op::Write(_)) => Kind::Write,
                 Some(Op::Scan(_)) => Kind::Scan,
+                Some(Op::Query(_)) => Kind::Query,
                 _ => Kind::Get,
             };
             let reply = Reply {
@@ -254,7 +256,24 @@ impl Session {
             return reply
                 .send(Err(wire_error(ErrorCode::NotSupported, "this store does not know the operation")));
         };
-        let replica = match self.replica(&header, caller, &op) {
+        // A length of time, since the caller's clock is another one.
+        let wait_ms = match header.deadline_ms {
+            0 => self.store.config.limits.default_deadline_ms,
+            ms => u64::from(ms),
+        };
+        let deadline = Instant::now() + Duration::from_millis(wait_ms);
+        let names = &self.store.names;
+        if let Err(error) =
+            check_store(&header, &names.cluster_id, names.store_id).and_then(|()| check_op(&op))
+        {
+            return reply.send(Err(error));
+        }
+        if let Op::Query(query) = op {
+            let serve = serve_query(self.store.clone(), header, caller.clone(), query, deadline, reply);
+            self.store.lifecycle.tasks.spawn("kv query", serve);
+            return;
+        }
+        let replica = match self.store.replica_for(&header, caller, |range| range.covers(&touched(&op))) {
             Ok(replica) => replica,
             Err(error) => return reply.send(Err(error)),
         };
@@ -265,12 +284,6 @@ impl Session {
         if let Err(error) = reply.tally.insert(self.store.tally(&replica, &open, &op)).admit(&open, &op) {
             return reply.send(Err(error));
         }
-        // A length of time, since the caller's clock is another one.
-        let wait_ms = match header.deadline_ms {
-            0 => self.store.config.limits.default_deadline_ms,
-            ms => u64::from(ms),
-        };
-        let deadline = Instant::now() + Duration::from_millis(wait_ms);
         match op {
             Op::Get(get) => begun.reads.add(&self.store, replica, open, get, deadline, reply),
             Op::Scan(scan) => {
@@ -280,6 +293,7 @@ impl Session {
                     .tasks
                     .spawn("kv scan", serve_scan(store, replica, open, scan, deadline, reply));
             }
+            Op::Query(_) => unreachable!("a query has no one replica, and is served above"),
             Op::Write(write) => {
                 write::submit(&self.store, &replica, &open, write, header.request_id, deadline, reply);
                 // To pump a writer twice costs less than to look for it among a thousand.
@@ -289,30 +303,35 @@ impl Session {
             }
         }
     }
+}
 
+impl Store {
     /// The replica that a request means, if the request fits it.
-    fn replica(&self, header: &v1::Header, caller: &Caller, op: &Op) -> Result<Arc<Replica>, v1::Error> {
-        check_store(header, &self.store.names.cluster_id, self.store.names.store_id)?;
-        check_op(op)?;
+    pub(super) fn replica_for(
+        &self,
+        header: &v1::Header,
+        caller: &Caller,
+        fits: impl FnOnce(&KeyRange) -> bool,
+    ) -> Result<Arc<Replica>, v1::Error> {
         // IMPORTANT: read first. Who probes a route takes a refusal without a time to ask again for a denial.
-        let has_opened = self.store.lifecycle.has_opened.load(Ordering::Acquire);
-        let replica = self.store.replica(header.shard_id).ok_or_else(|| {
+        let has_opened = self.lifecycle.has_opened.load(Ordering::Acquire);
+        let replica = self.replica(header.shard_id).ok_or_else(|| {
             let message = format!("shard {} is not on this store", header.shard_id);
             let retry_after_ms = if has_opened { 0 } else { OPENS_AGAIN_MS };
             v1::Error { retry_after_ms, ..wire_error(ErrorCode::ShardNotFound, message) }
         })?;
         let (table_id, shape) = (replica.descriptor.lock().table_id, replica.shape());
-        self.store.allow_table(caller, table_id)?;
+        self.allow_table(caller, table_id)?;
         let is_right = epoch_matches(header, table_id, shape.version);
         // Not NOT_LEADER, after which clients wait as for a failover.
         if is_right && replica.elects_first_leader() {
             return Err(crate::wire::reshaping());
         }
         if is_right && shape.is_frozen {
-            return Err(self.store.frozen_error(&replica));
+            return Err(self.frozen_error(&replica));
         }
-        if !is_right || !shape.range.covers(&touched(op)) {
-            return Err(self.store.epoch_error(table_id, &shape.range));
+        if !is_right || !fits(&shape.range) {
+            return Err(self.epoch_error(table_id, &shape.range));
         }
         Ok(replica)
     }
@@ -325,6 +344,7 @@ fn cost(request: &KvRequest) -> u64 {
         Some(Op::Scan(scan)) if scan.max_bytes == 0 => 1 << 20,
         Some(Op::Scan(scan)) => u64::from(scan.max_bytes.min(8 << 20)),
         Some(Op::Write(write)) => write.mutations.iter().map(mutation_bytes).sum(),
+        Some(Op::Query(query)) => query_cost(query),
         None => 0,
     };
     256 + bytes

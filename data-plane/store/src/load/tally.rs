@@ -64,8 +64,25 @@ impl Tally {
         self.ask.role == Role::Follower
     }
 
+    /// Counts a shard's part of a query: the ranges that were begun, and the bytes that were looked at, whatever is sent.
+    pub fn examined(mut self, ranges: u64, bytes: u64) {
+        // The others are asked for again.
+        let unused = self.ask.keys.saturating_sub(ranges);
+        let unused_bytes = self.ask.bytes * unused / self.ask.keys.max(1);
+        if unused > 0 && self.load.has_limits.load(Relaxed) {
+            let ask = Ask { keys: unused, bytes: unused_bytes, ..self.ask };
+            self.load.limits.lock().iter_mut().for_each(|limits| limits.give_back(ask));
+        }
+        self.ask = Ask { keys: ranges, bytes: self.ask.bytes - unused_bytes, ..self.ask };
+        self.count(&Answer::Query(v1::QueryResponse::default()), bytes);
+    }
+
     /// Counts the request by what became of it. One that is sent elsewhere, or is wrong, is neither load nor demand.
     pub fn answered(self, answer: &Answer) {
+        self.count(answer, bytes_read(answer));
+    }
+
+    fn count(self, answer: &Answer, found: u64) {
         let (load, Ask { keys, bytes, role, is_hot, .. }) = (&self.load, self.ask);
         let add = |count: &AtomicU64, more: u64| _ = count.fetch_add(more, Relaxed);
         match answer {
@@ -88,7 +105,6 @@ impl Tally {
                 add(&load.read_bytes, bytes);
             }
         }
-        let found = bytes_read(answer);
         if found > 0 {
             add(&load.read_bytes, found);
             if load.has_limits.load(Relaxed) {
@@ -121,7 +137,7 @@ fn bytes_read(answer: &Answer) -> u64 {
     }
 }
 
-/// The keys of a request, each with the bytes that it writes beside it. A scan counts as its first key.
+/// The keys of a request, each with the bytes that it writes beside it. A range counts as its first key.
 fn each_key(op: &Op, mut visit: impl FnMut(&[u8], usize)) {
     let value_len = |mutation: &v1::Mutation| match &mutation.op {
         Some(v1::mutation::Op::Put(put)) => put.value.len(),
@@ -130,6 +146,9 @@ fn each_key(op: &Op, mut visit: impl FnMut(&[u8], usize)) {
     match op {
         Op::Get(get) => get.keys.iter().for_each(|key| visit(key, 0)),
         Op::Scan(scan) => scan.range.iter().for_each(|range| visit(&range.start, 0)),
+        Op::Query(query) => {
+            query.parts.iter().flat_map(|part| &part.ranges).for_each(|range| visit(&range.start, 0));
+        }
         Op::Write(write) => write.mutations.iter().for_each(|m| visit(&m.key, value_len(m))),
     }
 }

@@ -117,6 +117,14 @@ impl Limits {
         Ok(())
     }
 
+    /// Of a request that has passed, and did not get so far.
+    pub fn give_back(&mut self, ask: Ask) {
+        let buckets = &mut self.buckets[ask.role as usize];
+        let hot = self.hot.as_mut().filter(|_| ask.is_hot);
+        hot.into_iter().chain(&mut buckets.requests).for_each(|bucket| bucket.take(-(ask.keys as f64)));
+        buckets.bytes.iter_mut().for_each(|bucket| bucket.take(-(ask.bytes as f64)));
+    }
+
     /// For what a read has found.
     pub fn pay_bytes(&mut self, role: Role, bytes: u64) {
         if let Some(bucket) = &mut self.buckets[role as usize].bytes {

@@ -1,0 +1,198 @@
+//! Plans on their way to a store. Both directions have the same bounds, so what a store would refuse is not sent.
+//!
+//! ```text
+//! plans    01, plan*
+//! plan     kind, names of columns, has_head, 00 | 01 filter, wanted, 00 | 01 seed, count, source*
+//! filter   00 name how value | 01 name | 02 filter | 03 count filter* | 04 count filter*
+//! ```
+
+use bytes::Bytes;
+
+use crate::coding::{put_bytes, put_number, take_byte, take_bytes, take_number, take_text};
+use crate::error::{Error, Result};
+use crate::fields::{Room, put_value, take_value};
+use crate::{Compare, Filter, Layout, Name, Plan, Source, Wanted};
+
+/// Of one query.
+pub const PLANS_MAX: usize = 16;
+/// Of one request to a store.
+pub const RANGES_MAX: usize = 16_384;
+/// The shards of one request.
+pub const PARTS_MAX: usize = 4096;
+const BYTES_MAX: usize = 1 << 20;
+const DISTINCT_MAX: usize = 16;
+
+const FORMAT: u8 = 1;
+const UNKNOWN: Error = Error::Malformed("a plan has a part that this build does not know");
+/// By their numbers on the wire.
+const COMPARES: [Compare; 6] = [
+    Compare::Equal,
+    Compare::Less,
+    Compare::LessOrEqual,
+    Compare::Greater,
+    Compare::GreaterOrEqual,
+    Compare::StartsWith,
+];
+
+pub fn encode_plans(plans: &[Plan]) -> Result<Bytes> {
+    let (mut out, mut room) = (vec![FORMAT], room());
+    plans.iter().try_for_each(|plan| put_plan(&mut out, plan, &mut room))?;
+    check(plans, out.len())?;
+    Ok(out.into())
+}
+
+pub fn decode_plans(mut rest: &[u8]) -> Result<Vec<Plan>> {
+    let (mut plans, mut room, bytes) = (Vec::new(), room(), rest.len());
+    check(&plans, bytes)?;
+    match take_byte(&mut rest)? {
+        FORMAT => {}
+        other => return Err(Error::Unknown(other)),
+    }
+    while !rest.is_empty() && plans.len() <= PLANS_MAX {
+        plans.push(take_plan(&mut rest, &mut room)?);
+    }
+    check(&plans, bytes)?;
+    Ok(plans)
+}
+
+/// It bounds what one record can cost.
+fn room() -> Room {
+    Room {
+        items: 8192,
+        too_many: "the plans of a query have more than 8,192 names, conditions and constants",
+    }
+}
+
+fn check(plans: &[Plan], bytes: usize) -> Result<()> {
+    if bytes > BYTES_MAX || plans.len() > PLANS_MAX {
+        return Err(Error::TooLarge("a query has more than 16 plans, or they have more than 1 MiB"));
+    }
+    for Plan { layout, distinct, .. } in plans {
+        if distinct.len() > DISTINCT_MAX {
+            return Err(Error::TooLarge("a plan tells rows apart by more than 16 columns and fields"));
+        }
+        if distinct.iter().any(|source| matches!(source, Source::Column(nth) if *nth >= layout.columns.len()))
+        {
+            return Err(Error::Malformed(
+                "a plan tells rows apart by a column that its layout does not have",
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn put_plan(out: &mut Vec<u8>, plan: &Plan, room: &mut Room) -> Result<()> {
+    put_bytes(out, &plan.layout.kind);
+    put_names(out, &plan.layout.columns, room)?;
+    out.extend([u8::from(plan.layout.has_head), u8::from(plan.filter.is_some())]);
+    plan.filter.iter().try_for_each(|filter| put_filter(out, filter, room, 0))?;
+    match &plan.wanted {
+        Wanted::Keys => out.push(0),
+        Wanted::Value => out.push(1),
+        Wanted::Fields(names) => {
+            out.push(2);
+            put_names(out, names, room)?;
+        }
+    }
+    out.push(plan.sample.is_some().into());
+    plan.sample.iter().for_each(|seed| put_number(out, *seed));
+    put_number(out, plan.distinct.len() as u64);
+    for source in &plan.distinct {
+        room.enter(0)?;
+        out.push(matches!(source, Source::Field(_)).into());
+        match source {
+            Source::Column(nth) => put_number(out, *nth as u64),
+            Source::Field(name) => put_bytes(out, name.as_bytes()),
+        }
+    }
+    Ok(())
+}
+
+fn take_plan(rest: &mut &[u8], room: &mut Room) -> Result<Plan> {
+    let kind = Bytes::copy_from_slice(take_bytes(rest)?);
+    let layout = Layout { kind, columns: take_names(rest, room)?, has_head: take_flag(rest)? };
+    let filter = take_flag(rest)?.then(|| take_filter(rest, room, 0)).transpose()?;
+    let wanted = match take_byte(rest)? {
+        0 => Wanted::Keys,
+        1 => Wanted::Value,
+        2 => Wanted::Fields(take_names(rest, room)?),
+        _ => return Err(UNKNOWN),
+    };
+    let sample = take_flag(rest)?.then(|| take_number(rest)).transpose()?;
+    let distinct = take_many(rest, |rest| {
+        room.enter(0)?;
+        Ok(match take_flag(rest)? {
+            true => Source::Field(take_text(rest)?.into()),
+            false => Source::Column(usize::try_from(take_number(rest)?).unwrap_or(usize::MAX)),
+        })
+    })?;
+    Ok(Plan { layout, filter, wanted, sample, distinct })
+}
+
+fn put_filter(out: &mut Vec<u8>, filter: &Filter, room: &mut Room, depth: usize) -> Result<()> {
+    room.enter(depth)?;
+    match filter {
+        Filter::Compare(name, how, value) => {
+            out.push(0);
+            put_bytes(out, name.as_bytes());
+            out.push(COMPARES.iter().position(|known| known == how).ok_or(UNKNOWN)? as u8);
+            put_value(out, value, room, 0)
+        }
+        Filter::IsNull(name) => {
+            out.push(1);
+            put_bytes(out, name.as_bytes());
+            Ok(())
+        }
+        Filter::Not(inner) => {
+            out.push(2);
+            put_filter(out, inner, room, depth + 1)
+        }
+        Filter::All(parts) | Filter::Any(parts) => {
+            out.push(if matches!(filter, Filter::All(_)) { 3 } else { 4 });
+            put_number(out, parts.len() as u64);
+            parts.iter().try_for_each(|part| put_filter(out, part, room, depth + 1))
+        }
+    }
+}
+
+fn take_filter(rest: &mut &[u8], room: &mut Room, depth: usize) -> Result<Filter> {
+    room.enter(depth)?;
+    Ok(match take_byte(rest)? {
+        0 => {
+            let name = take_text(rest)?.into();
+            let how = *COMPARES.get(usize::from(take_byte(rest)?)).ok_or(UNKNOWN)?;
+            Filter::Compare(name, how, take_value(rest, room, 0)?)
+        }
+        1 => Filter::IsNull(take_text(rest)?.into()),
+        2 => Filter::Not(Box::new(take_filter(rest, room, depth + 1)?)),
+        3 => Filter::All(take_many(rest, |rest| take_filter(rest, room, depth + 1))?),
+        4 => Filter::Any(take_many(rest, |rest| take_filter(rest, room, depth + 1))?),
+        _ => return Err(UNKNOWN),
+    })
+}
+
+fn put_names(out: &mut Vec<u8>, names: &[Name], room: &mut Room) -> Result<()> {
+    put_number(out, names.len() as u64);
+    names.iter().try_for_each(|name| room.enter(0).map(|()| put_bytes(out, name.as_bytes())))
+}
+
+fn take_names(rest: &mut &[u8], room: &mut Room) -> Result<Vec<Name>> {
+    take_many(rest, |rest| room.enter(0).and_then(|()| take_text(rest)).map(Name::from))
+}
+
+/// It grows with what comes, not by the count that is announced.
+fn take_many<T>(rest: &mut &[u8], mut take: impl FnMut(&mut &[u8]) -> Result<T>) -> Result<Vec<T>> {
+    let mut many = Vec::new();
+    for _ in 0..take_number(rest)? {
+        many.push(take(rest)?);
+    }
+    Ok(many)
+}
+
+fn take_flag(rest: &mut &[u8]) -> Result<bool> {
+    match take_byte(rest)? {
+        0 => Ok(false),
+        1 => Ok(true),
+        _ => Err(UNKNOWN),
+    }
+}

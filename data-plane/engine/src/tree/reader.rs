@@ -1,0 +1,98 @@
+//! Many small reads of one tree: keys first, and then the values of those that are wanted, together.
+//!
+//! A scan pins files, opens a view and reads ahead by itself. A reader does the first two once for thousands of ranges, and
+//! leaves the third to its caller.
+
+use super::entry::{Entry, Place, USER_PREFIX};
+use super::index::{Pair, View};
+use super::rows::{user_bounds, user_part};
+use super::values::Values;
+use super::{Row, Tree};
+use crate::error::Result;
+use crate::gc::pins::Pin;
+use bytes::Bytes;
+use undb_types::KeyRange;
+
+/// A key, and where its value is.
+pub type Found = (Bytes, Entry);
+
+/// In key order.
+pub type Entries = Box<dyn Iterator<Item = Result<Found>>>;
+
+/// Whether values that are read stay in the cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Caching {
+    /// As those of gets.
+    Keep,
+    /// As those of scans.
+    Pass,
+}
+
+/// Of a tree in the index it reads one moment, and keeps files from being deleted: its holder bounds its age.
+pub trait TreeReader {
+    /// Reads no separated value.
+    fn find(&self, key: &Bytes) -> Result<Option<Found>>;
+    /// Reads no separated value.
+    fn range(&self, range: &KeyRange) -> Result<Entries>;
+    /// One for each.
+    fn values(&self, found: &[Found], caching: Caching) -> Result<Vec<Bytes>>;
+}
+
+pub(super) struct IndexReader<'a> {
+    pub view: View,
+    pub values: &'a Values,
+    // Dropped last: the view's pointers are readable as long as it is.
+    pub _pin: Pin,
+}
+
+impl TreeReader for IndexReader<'_> {
+    fn find(&self, key: &Bytes) -> Result<Option<Found>> {
+        self.view.get_user(key)?.map(|bytes| Ok((key.clone(), Entry::decode(&bytes)?))).transpose()
+    }
+
+    fn range(&self, range: &KeyRange) -> Result<Entries> {
+        if range.is_empty() {
+            return Ok(Box::new(std::iter::empty()));
+        }
+        let found = |pair: Result<Pair>| -> Result<Found> {
+            let (mut key, value) = pair?;
+            user_part(&key)?;
+            Ok((key.split_off(USER_PREFIX.len()), Entry::decode(&value)?))
+        };
+        let (low, high) = user_bounds(range);
+        Ok(Box::new(self.view.range(low, high).map(found)))
+    }
+
+    fn values(&self, found: &[Found], caching: Caching) -> Result<Vec<Bytes>> {
+        let values = match caching {
+            Caching::Keep => self.values.read_all_cached(found),
+            Caching::Pass => self.values.read_all(found),
+        };
+        values.into_iter().collect()
+    }
+}
+
+/// Of a tree that has its values with its keys. Each range is of a moment of its own.
+pub(super) struct Plain<'a, T: ?Sized>(pub &'a T);
+
+impl<T: Tree + ?Sized> TreeReader for Plain<'_, T> {
+    fn find(&self, key: &Bytes) -> Result<Option<Found>> {
+        Ok(self.0.get(key)?.map(inline))
+    }
+
+    fn range(&self, range: &KeyRange) -> Result<Entries> {
+        Ok(Box::new(self.0.scan(range, false, false)?.map(|row| row.map(inline))))
+    }
+
+    fn values(&self, found: &[Found], _: Caching) -> Result<Vec<Bytes>> {
+        let value = |(_, entry): &Found| match &entry.place {
+            Place::Inline(value) => Ok(value.clone()),
+            Place::At(_) => unreachable!("this reader finds no pointers"),
+        };
+        found.iter().map(value).collect()
+    }
+}
+
+fn inline(row: Row) -> Found {
+    (row.key, Entry { meta: row.meta, place: Place::Inline(row.value.unwrap_or_default()) })
+}
