@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::{Fields, Name};
+use crate::{Fields, Name, Value};
 
 /// Chosen by who imports a vertex, or given by [`crate::Graph::fresh_id`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -48,4 +48,19 @@ impl EdgeId {
     pub fn other(&self, end: &VertexId) -> &VertexId {
         if self.from == *end { &self.to } else { &self.from }
     }
+}
+
+/// About the memory that properties take, for budgets.
+pub fn fields_bytes(fields: &Fields) -> usize {
+    fn value_bytes(value: &Value) -> usize {
+        match value {
+            Value::Text(text) => 16 + text.len(),
+            Value::Bytes(bytes) => bytes.len(),
+            Value::List(items) => size_of_val(&items[..]) + items.iter().map(value_bytes).sum::<usize>(),
+            _ => 0,
+        }
+    }
+    // A map takes room for 11 entries at once, and may leave half of it empty.
+    let nodes = fields.len().div_ceil(8) * 11 * size_of::<(Name, Value)>();
+    nodes + fields.iter().map(|(name, value)| 16 + name.len() + value_bytes(value)).sum::<usize>()
 }

@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 
-use crate::{Direction, Edge, Filter, Name, Result, Value, Vertex, VertexId};
+use crate::{Direction, Edge, Error, Filter, Limit, Name, Result, Value, Vertex, VertexId};
 
 /// Which properties an answer has. Without any, no value is read, which is what separation pays for.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -47,6 +47,26 @@ pub struct Found {
     pub next: Option<Cursor>,
 }
 
+/// What was found. If a budget is spent it is true, but not all.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Answer<T> {
+    pub found: T,
+    pub spent: Option<Limit>,
+}
+
+impl<T> Answer<T> {
+    pub fn whole(self) -> Result<T> {
+        self.spent.map_or(Ok(self.found), |limit| Err(Error::Spent(limit)))
+    }
+
+    fn of(whole: Result<T>, nothing: impl FnOnce() -> T) -> Result<Self> {
+        match whole {
+            Err(Error::Spent(limit)) => Ok(Self { found: nothing(), spent: Some(limit) }),
+            other => other.map(|found| Self { found, spent: None }),
+        }
+    }
+}
+
 /// A graph as one query sees it. An answer is whole, or the call fails with [`crate::Error::Spent`].
 #[async_trait]
 pub trait Graph: Send + Sync {
@@ -68,6 +88,26 @@ pub trait Graph: Send + Sync {
     /// keep below, and JavaScript can still count it.
     async fn fresh_id(&self) -> Result<i64>;
 
-    /// Counts what a query holds or makes by itself against its budgets; fails once one is spent, that of time too.
+    /// Counts what a query holds or makes by itself against its budgets; fails once that of bytes or time is spent.
     fn charge(&self, bytes: usize) -> Result<()>;
+
+    /// As [`Graph::vertices`], as far as the budgets go; one that was not read is `None`.
+    async fn some_vertices(
+        &self,
+        ids: &[VertexId],
+        properties: &Properties,
+    ) -> Result<Answer<Vec<Option<Vertex>>>> {
+        Answer::of(self.vertices(ids, properties).await, || vec![None; ids.len()])
+    }
+
+    /// As [`Graph::edges`], as far as the budgets go.
+    async fn some_edges(&self, from: &[VertexId], step: &Step) -> Result<Answer<Vec<Vec<Edge>>>> {
+        Answer::of(self.edges(from, step).await, || vec![Vec::new(); from.len()])
+    }
+
+    /// Where the edges of `from` lead, as far as the budgets go; sorted, each once.
+    async fn far_ends(&self, from: &[VertexId], step: &Step) -> Result<Answer<Vec<VertexId>>> {
+        let Answer { found, spent } = self.some_edges(from, step).await?;
+        Ok(Answer { found: crate::traverse::far_ends(from, &found), spent })
+    }
 }

@@ -10,11 +10,16 @@ mod graph;
 mod meaning;
 mod memory;
 mod transaction;
+mod traverse;
 
 pub use changes::{Changes, EdgeChange, VertexChange};
-pub use element::{Direction, Edge, EdgeId, Vertex, VertexId};
+pub use element::{Direction, Edge, EdgeId, Vertex, VertexId, fields_bytes};
 pub use error::{Error, Limit, Result};
-pub use graph::{Cursor, Found, Graph, Lookup, Properties, Step};
+pub use graph::{Answer, Cursor, Found, Graph, Lookup, Properties, Step};
 pub use memory::MemoryGraph;
 pub use transaction::{Overlay, Transaction};
+pub use traverse::{
+    Hops, Path, Search, Subgraph, Wanted, hop_edges, hop_ids, hop_paths, hop_vertices, neighbours,
+    shortest_paths, subgraph,
+};
 pub use undb_rows::{Compare, Fields, Filter, Name, Value};
