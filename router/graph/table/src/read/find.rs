@@ -1,0 +1,163 @@
+//! Lookups: a page of entries, of an index if there is one and else of a label or of all vertices, and then their
+//! vertices. An entry proves nothing; the stores judge the vertex's properties, and its labels are judged here.
+
+use bytes::Bytes;
+use undb_graph_model::{
+    Compare, Cursor, Error, Fields, Filter, Found, Limit, Lookup, Name, Result, Value, Vertex, VertexId,
+};
+use undb_sdk::{Keys, Query, QueryRange, Span};
+
+use super::Reader;
+use super::vertices::plan_of;
+use crate::{Index, IndexState, layout};
+
+/// About 1,400 entries, as a query may want only a few; then about 11,000.
+const PAGE_BYTES_FIRST: u64 = 512 << 10;
+const PAGE_BYTES_LATER: u64 = 4 << 20;
+
+/// Where a lookup is.
+struct Place {
+    /// A lookup stays with the entries that it began with.
+    index: Option<u32>,
+    /// The spans that are not read to their end, by their number. `None`: none is begun.
+    left: Option<Vec<(usize, Bytes)>>,
+}
+
+impl Reader {
+    pub(super) async fn find_page(&self, lookup: &Lookup, from: Option<Cursor>) -> Result<Found> {
+        let dropped =
+            || Error::Unavailable("an index was dropped while the query used it; run it again".into());
+        if let Some(cursor) = from {
+            let place = Place::decode(&cursor).ok_or_else(not_ours)?;
+            return self.page_at(lookup, place).await?.ok_or_else(dropped);
+        }
+        let begin = |index| Place { index, left: None };
+        if self.has_index(lookup).await?
+            && let Some(found) = self.page_at(lookup, begin(self.index_for(lookup))).await?
+        {
+            return Ok(found);
+        }
+        self.page_at(lookup, begin(self.index_for(lookup))).await?.ok_or_else(dropped)
+    }
+
+    /// Only a no is worth a request: a wrong yes shows when the index is used.
+    pub(super) async fn has_index(&self, lookup: &Lookup) -> Result<bool> {
+        if !lookup.labels.is_empty() && !lookup.equal.is_empty() && self.index_for(lookup).is_none() {
+            self.learn_indexes().await?;
+        }
+        Ok(self.index_for(lookup).is_some())
+    }
+
+    /// `None`: its index is ready no more.
+    async fn page_at(&self, lookup: &Lookup, place: Place) -> Result<Option<Found>> {
+        let Some(spans) = self.spans(lookup, place.index) else { return Ok(None) };
+        let (ids, left) = self.read_entries(spans, place.left).await?;
+        // A drop removes entries, so the index must be ready *after* they were read.
+        let check = async {
+            let Some(id) = place.index else { return Ok::<_, Error>(true) };
+            Ok(self
+                .learn_indexes()
+                .await?
+                .iter()
+                .any(|index| index.id == id && index.state == IndexState::Ready))
+        };
+        let read = self.read_vertices(&ids, &lookup.properties, filter_of(lookup));
+        let (is_ready, vertices) = futures::future::try_join(check, read).await?;
+        let has_labels = |vertex: &Vertex| lookup.labels.iter().all(|label| vertex.labels.contains(label));
+        let vertices = vertices.whole()?.into_iter().flatten().filter(has_labels).collect();
+        let next = if left.is_empty() {
+            None
+        } else {
+            Some(Place { index: place.index, left: Some(left) }.encode())
+        };
+        Ok(is_ready.then_some(Found { vertices, next }))
+    }
+
+    async fn read_entries(
+        &self,
+        spans: Vec<Span>,
+        left: Option<Vec<(usize, Bytes)>>,
+    ) -> Result<(Vec<VertexId>, Vec<(usize, Bytes)>)> {
+        let page = self.meter.page(if left.is_none() { PAGE_BYTES_FIRST } else { PAGE_BYTES_LATER })?;
+        let asked: Vec<(usize, Option<Bytes>)> = match left {
+            Some(left) => left.into_iter().map(|(span, next)| (span, Some(next))).collect(),
+            None => (0..spans.len()).map(|span| (span, None)).collect(),
+        };
+        let mut query = Query { plans: vec![plan_of(layout::ENTRY)], ..Query::default() };
+        for (span, resume) in &asked {
+            let keys = Keys::Span(spans.get(*span).ok_or_else(not_ours)?.clone());
+            query.ranges.push(QueryRange { resume: resume.clone(), ..QueryRange::new(0, keys) });
+        }
+        let answer = self.ask(&mut query, &page).await?;
+        let (mut ids, mut left) = (Vec::new(), Vec::new());
+        for ((span, _), rows) in asked.into_iter().zip(answer.ranges) {
+            for row in &rows.rows {
+                ids.push(layout::entry_vertex(&row.key)?);
+            }
+            left.extend(rows.next.map(|next| (span, next)));
+        }
+        Ok((ids, left))
+    }
+
+    fn spans(&self, lookup: &Lookup, index: Option<u32>) -> Option<Vec<Span>> {
+        let Some(id) = index else {
+            return Some(layout::label_spans(lookup.labels.first().map(|label| &**label)));
+        };
+        let indexes = self.graph.shared.indexes.lock();
+        let index = indexes.iter().find(|index| index.id == id)?;
+        Some(layout::value_spans(index, value_for(lookup, index)?))
+    }
+
+    fn index_for(&self, lookup: &Lookup) -> Option<u32> {
+        let indexes = self.graph.shared.indexes.lock();
+        indexes.iter().find(|index| value_for(lookup, index).is_some()).map(|index| index.id)
+    }
+
+    async fn learn_indexes(&self) -> Result<Vec<Index>> {
+        self.meter.count(|statistics| statistics.requests += 1);
+        let asked = tokio::time::timeout_at(self.meter.until.into(), self.graph.indexes()).await;
+        let indexes = asked.map_err(|_| self.meter.spent(Limit::Time))??;
+        self.graph.shared.indexes.lock().clone_from(&indexes);
+        Ok(indexes)
+    }
+}
+
+/// The value by which `index` serves `lookup`, if it does.
+fn value_for<'a>(lookup: &'a Lookup, index: &Index) -> Option<&'a Value> {
+    let serves = index.state == IndexState::Ready && lookup.labels.contains(&index.label);
+    lookup.equal.iter().find(|(name, _)| serves && *name == index.property).map(|(_, value)| value)
+}
+
+fn filter_of(lookup: &Lookup) -> Option<Filter> {
+    let equal =
+        lookup.equal.iter().map(|(name, value)| Filter::Compare(name.clone(), Compare::Equal, value.clone()));
+    let mut parts: Vec<Filter> = equal.chain(lookup.filter.clone()).collect();
+    if parts.len() > 1 { Some(Filter::All(parts)) } else { parts.pop() }
+}
+
+fn not_ours() -> Error {
+    Error::Invalid("this cursor is not of this lookup; begin again without one".into())
+}
+
+impl Place {
+    /// As fields: one for the index, and one for each span, named by its number.
+    fn encode(self) -> Cursor {
+        let index = self.index.map(|id| (Name::from("index"), Value::Int(id.into())));
+        let left =
+            self.left.into_iter().flatten().map(|(span, next)| (span.to_string().into(), Value::Bytes(next)));
+        let fields: Fields = left.chain(index).collect();
+        undb_rows::encode_fields(&fields).expect("some dozens of keys, and no lists").to_vec()
+    }
+
+    fn decode(cursor: &[u8]) -> Option<Self> {
+        let (mut index, mut left) = (None, Vec::new());
+        for (name, value) in undb_rows::decode_fields(cursor).ok()? {
+            match value {
+                Value::Int(id) => index = Some(u32::try_from(id).ok()?),
+                Value::Bytes(next) => left.push((name.parse().ok()?, next)),
+                _ => return None,
+            }
+        }
+        Some(Self { index, left: Some(left) })
+    }
+}

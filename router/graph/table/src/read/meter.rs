@@ -1,0 +1,140 @@
+//! What one query may use, and has used.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use undb_graph_model::{Error, Limit, Result};
+
+use super::shared::{Memory, Page};
+
+#[derive(Clone, Copy, Debug)]
+pub struct Budget {
+    /// Looked at, also those that a filter, a sample or deduplication leaves out. Vertices can be read beyond it.
+    pub edges: u64,
+    /// The memory of all that the query reads and makes, added up: nothing is taken off before it ends.
+    pub bytes: u64,
+    pub time: Duration,
+    /// How old edges from the cache may be. Zero: the cache is neither asked nor filled.
+    pub cache_age: Duration,
+}
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self { edges: 10_000_000, bytes: 256 << 20, time: Duration::from_secs(30), cache_age: Duration::ZERO }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
+pub struct Statistics {
+    /// Sent to stores.
+    pub requests: u64,
+    /// Records that stores have looked at.
+    pub rows_read: u64,
+    /// Rows that they have sent.
+    pub rows_sent: u64,
+    /// As the budget counts them.
+    pub edges: u64,
+    /// As the budget counts them.
+    pub bytes: u64,
+    /// Vertices whose edges came from the cache.
+    pub cache_hits: u64,
+}
+
+/// Memory of the process is taken in steps, since all queries meet at its counter.
+const STEP_BYTES: u64 = 32 << 10;
+/// No clock overflows by it.
+const TIME_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+
+pub(super) struct Meter {
+    pub budget: Budget,
+    pub until: Instant,
+    memory: Arc<Memory>,
+    used: Mutex<Used>,
+}
+
+#[derive(Default)]
+struct Used {
+    statistics: Statistics,
+    held_bytes: u64,
+    is_out_of_bytes: bool,
+    first_spent: Option<Limit>,
+}
+
+impl Meter {
+    pub fn new(budget: Budget, memory: Arc<Memory>) -> Self {
+        Self { budget, until: Instant::now() + budget.time.min(TIME_MAX), memory, used: Mutex::default() }
+    }
+
+    pub fn statistics(&self) -> Statistics {
+        self.used.lock().statistics
+    }
+
+    pub fn count(&self, change: impl FnOnce(&mut Statistics)) {
+        change(&mut self.used.lock().statistics);
+    }
+
+    pub fn spent(&self, limit: Limit) -> Error {
+        self.used.lock().first_spent.get_or_insert(limit);
+        Error::Spent(limit)
+    }
+
+    pub fn check_time(&self) -> Result<()> {
+        if Instant::now() < self.until { Ok(()) } else { Err(self.spent(Limit::Time)) }
+    }
+
+    /// Before `bytes` are kept for the rest of the query.
+    pub fn keep(&self, bytes: usize) -> Result<()> {
+        let mut used = self.used.lock();
+        let sum = used.statistics.bytes.saturating_add(bytes as u64);
+        if used.is_out_of_bytes || sum > self.budget.bytes {
+            used.is_out_of_bytes = true;
+            drop(used);
+            return Err(self.spent(Limit::Bytes));
+        }
+        if sum > used.held_bytes {
+            let more = (sum - used.held_bytes).max(STEP_BYTES);
+            self.memory.take(more)?;
+            used.held_bytes += more;
+        }
+        used.statistics.bytes = sum;
+        Ok(())
+    }
+
+    pub fn edges_left(&self) -> u64 {
+        self.budget.edges - self.statistics().edges
+    }
+
+    pub fn has_room(&self, edges: u64, bytes: u64) -> bool {
+        let used = self.statistics();
+        edges <= self.budget.edges - used.edges && bytes <= self.budget.bytes - used.bytes
+    }
+
+    pub fn look_at(&self, edges: u64) -> Result<()> {
+        let mut used = self.used.lock();
+        let sum = used.statistics.edges.saturating_add(edges);
+        used.statistics.edges = sum.min(self.budget.edges);
+        drop(used);
+        if sum <= self.budget.edges { Ok(()) } else { Err(self.spent(Limit::Edges)) }
+    }
+
+    /// No larger than what is left of the budget.
+    pub fn page(&self, wanted_bytes: u64) -> Result<Page<'_>> {
+        self.check_time()?;
+        self.keep(0)?;
+        let left = self.budget.bytes - self.statistics().bytes;
+        self.memory.page(wanted_bytes.min(left))
+    }
+}
+
+impl Drop for Meter {
+    fn drop(&mut self) {
+        let used = self.used.get_mut();
+        self.memory.give_back(used.held_bytes);
+        metrics::counter!("undb_graph_read_requests_total").increment(used.statistics.requests);
+        metrics::counter!("undb_graph_read_edges_total").increment(used.statistics.edges);
+        if let Some(limit) = used.first_spent {
+            metrics::counter!("undb_graph_budgets_spent_total", "budget" => limit.to_string()).increment(1);
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! One query's reads of a graph in a table.
+//!
+//! ```text
+//! edges.rs, vertices.rs, find.rs ── ranges ──> pages.rs ── Table::query ──> one request a store
+//!    └ cache.rs                                   └ meter.rs (this query) ── shared.rs (all of the process)
+//! ```
+//!
+//! **Invariants.** Room for an answer of the stores is taken before they are asked, and they are told to keep within
+//! it. What is kept of an answer is charged row by row. No task is started: a query that is dropped has ended, and its
+//! memory is free once its [`Reader`] is dropped too.
+
+mod cache;
+mod edges;
+mod find;
+mod meter;
+mod pages;
+mod shared;
+mod vertices;
+
+use async_trait::async_trait;
+use undb_graph_model::{
+    Answer, Cursor, Edge, Found, Graph, Lookup, Properties, Result, Step, Vertex, VertexId,
+};
+
+use crate::GraphTable;
+use meter::Meter;
+
+pub use meter::{Budget, Statistics};
+pub use shared::{Shared, SharedOptions};
+
+/// A graph as one query sees it: each read shows the table as it is then, not as of one moment.
+pub struct Reader {
+    graph: GraphTable,
+    meter: Meter,
+}
+
+impl GraphTable {
+    /// Its queries take their memory and their cache from `shared`. It sees nothing that others have cached.
+    pub fn sharing(mut self, shared: &Shared) -> Self {
+        self.shared = shared.apart();
+        self
+    }
+
+    /// For one query, whose time begins now.
+    pub fn reader(&self, budget: Budget) -> Reader {
+        Reader { graph: self.clone(), meter: Meter::new(budget, self.shared.memory()) }
+    }
+}
+
+impl Reader {
+    pub fn statistics(&self) -> Statistics {
+        self.meter.statistics()
+    }
+}
+
+#[async_trait]
+impl Graph for Reader {
+    async fn vertices(&self, ids: &[VertexId], properties: &Properties) -> Result<Vec<Option<Vertex>>> {
+        self.some_vertices(ids, properties).await?.whole()
+    }
+
+    async fn edges(&self, from: &[VertexId], step: &Step) -> Result<Vec<Vec<Edge>>> {
+        self.some_edges(from, step).await?.whole()
+    }
+
+    async fn find(&self, lookup: &Lookup, from: Option<Cursor>) -> Result<Found> {
+        self.find_page(lookup, from).await
+    }
+
+    async fn is_indexed(&self, lookup: &Lookup) -> Result<bool> {
+        self.has_index(lookup).await
+    }
+
+    async fn fresh_id(&self) -> Result<i64> {
+        self.graph.fresh_id().await
+    }
+
+    fn charge(&self, bytes: usize) -> Result<()> {
+        self.meter.check_time()?;
+        self.meter.keep(bytes)
+    }
+
+    async fn some_vertices(
+        &self,
+        ids: &[VertexId],
+        properties: &Properties,
+    ) -> Result<Answer<Vec<Option<Vertex>>>> {
+        self.read_vertices(ids, properties, None).await
+    }
+
+    async fn some_edges(&self, from: &[VertexId], step: &Step) -> Result<Answer<Vec<Vec<Edge>>>> {
+        match self.meter.budget.cache_age.is_zero() {
+            true => self.read_edges(from, step).await,
+            false => self.cached_edges(from, step).await,
+        }
+    }
+
+    async fn far_ends(&self, from: &[VertexId], step: &Step) -> Result<Answer<Vec<VertexId>>> {
+        // A limit and the cache are for each vertex, so they need to know whose an edge is.
+        let mut answer = if step.limit.is_none() && self.meter.budget.cache_age.is_zero() {
+            self.read_far_ends(from, step).await?
+        } else {
+            let Answer { found, spent } = self.some_edges(from, step).await?;
+            let mut ends = Vec::new();
+            for (from, edges) in from.iter().zip(found) {
+                ends.extend(edges.iter().map(|edge| edge.id.other(from).clone()));
+            }
+            Answer { found: ends, spent }
+        };
+        answer.found.sort_unstable();
+        answer.found.dedup();
+        Ok(answer)
+    }
+}

@@ -1,0 +1,139 @@
+//! What the queries of a process share: their memory, and the cache.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use parking_lot::Mutex;
+use undb_graph_model::{Error, Result, VertexId};
+
+use super::cache::Neighbourhoods;
+use crate::Index;
+
+#[derive(Clone, Copy, Debug)]
+pub struct SharedOptions {
+    /// Of all queries together; beyond it they fail with [`Error::Busy`].
+    pub memory_bytes: u64,
+    /// Beside that.
+    pub cache_bytes: u64,
+}
+
+impl Default for SharedOptions {
+    fn default() -> Self {
+        Self { memory_bytes: 1 << 30, cache_bytes: 64 << 20 }
+    }
+}
+
+/// One for a process. Cheap to clone.
+#[derive(Clone)]
+pub struct Shared {
+    memory: Arc<Memory>,
+    pub(super) cache: Arc<Neighbourhoods>,
+    /// Part of each key of the cache: what one client has read of one table is shown to no other.
+    pub(super) opening: u64,
+    /// As last seen; a guess, which each lookup checks.
+    pub(super) indexes: Arc<Mutex<Vec<Index>>>,
+}
+
+impl Default for Shared {
+    fn default() -> Self {
+        Self::new(SharedOptions::default())
+    }
+}
+
+impl Shared {
+    pub fn new(options: SharedOptions) -> Self {
+        let memory = Memory { bytes_max: options.memory_bytes, bytes: 0.into(), pages: 0.into() };
+        let cache = Arc::new(Neighbourhoods::new(options.cache_bytes));
+        Self { memory: Arc::new(memory), opening: cache.open(), cache, indexes: Arc::default() }
+    }
+
+    /// What the queries hold now.
+    pub fn memory_bytes(&self) -> u64 {
+        self.memory.bytes.load(Relaxed)
+    }
+
+    pub fn cache_bytes(&self) -> u64 {
+        self.cache.bytes()
+    }
+
+    /// For another table, or another client of one.
+    pub(crate) fn apart(&self) -> Self {
+        Self { opening: self.cache.open(), indexes: Arc::default(), ..self.clone() }
+    }
+
+    /// To be called after edges of these vertices were written, or may have been.
+    pub(crate) fn forget<'a>(&self, ends: impl IntoIterator<Item = &'a VertexId>) {
+        ends.into_iter().for_each(|end| self.cache.forget(end));
+    }
+
+    pub(super) fn memory(&self) -> Arc<Memory> {
+        self.memory.clone()
+    }
+}
+
+/// Below it, requests would be too many.
+const PAGE_BYTES_MIN: u64 = 64 << 10;
+
+pub(super) struct Memory {
+    bytes_max: u64,
+    bytes: AtomicU64,
+    pages: AtomicU64,
+}
+
+/// Room for one round of requests and their answers.
+pub(super) struct Page<'a> {
+    memory: &'a Memory,
+    pub bytes: u64,
+}
+
+impl Memory {
+    pub fn take(&self, bytes: u64) -> Result<()> {
+        let fits = |held: u64| held.checked_add(bytes).filter(|&sum| sum <= self.bytes_max);
+        if self.bytes.fetch_update(Relaxed, Relaxed, fits).is_err() {
+            metrics::counter!("undb_graph_memory_refusals_total").increment(1);
+            return Err(Error::Busy(format!(
+                "the queries of this process need more than their {} bytes of memory; try again, ask for less, or give \
+                 it more",
+                self.bytes_max
+            )));
+        }
+        metrics::gauge!("undb_graph_query_memory_bytes").increment(bytes as f64);
+        Ok(())
+    }
+
+    pub fn give_back(&self, bytes: u64) {
+        self.bytes.fetch_sub(bytes, Relaxed);
+        metrics::gauge!("undb_graph_query_memory_bytes").decrement(bytes as f64);
+    }
+
+    /// Pages shrink as more are out, so many queries make more requests long before one is refused.
+    pub fn page(&self, wanted_bytes: u64) -> Result<Page<'_>> {
+        let free = self.bytes_max.saturating_sub(self.bytes.load(Relaxed));
+        let bytes = wanted_bytes.min(free / (8 + self.pages.load(Relaxed))).max(PAGE_BYTES_MIN);
+        self.take(bytes)?;
+        self.pages.fetch_add(1, Relaxed);
+        Ok(Page { memory: self, bytes })
+    }
+}
+
+impl Drop for Page<'_> {
+    fn drop(&mut self) {
+        self.memory.pages.fetch_sub(1, Relaxed);
+        self.memory.give_back(self.bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hundreds_of_greedy_queries_get_a_page_before_one_is_refused() {
+        let shared = Shared::default();
+        let pages: Vec<_> = std::iter::from_fn(|| shared.memory.page(u64::MAX).ok()).collect();
+        assert!(pages.len() > 500, "{}", pages.len());
+        assert!(shared.memory_bytes() <= SharedOptions::default().memory_bytes);
+        drop(pages);
+        assert_eq!(shared.memory_bytes(), 0);
+    }
+}

@@ -1,0 +1,72 @@
+//! Vertices by their ids: two point reads each, or only that of the labels.
+
+use bytes::Bytes;
+use undb_graph_model::{Answer, Fields, Filter, Properties, Result, Vertex, VertexId, fields_bytes};
+use undb_rows::{Layout, Plan, Wanted};
+use undb_sdk::{Keys, QueryRange, Row};
+
+use super::Reader;
+use super::pages::{Ranges, Records, answer};
+use crate::layout;
+
+/// A set takes room for 11 names at once.
+const LABELS_BYTES: usize = 192;
+
+impl Reader {
+    /// One whose properties do not pass `filter` is `None`.
+    pub(super) async fn read_vertices(
+        &self,
+        ids: &[VertexId],
+        properties: &Properties,
+        filter: Option<Filter>,
+    ) -> Result<Answer<Vec<Option<Vertex>>>> {
+        let records = if wanted(properties) == Wanted::Keys && filter.is_none() { 1 } else { 2 };
+        let plans = [
+            Plan { wanted: Wanted::Value, ..plan_of(layout::LABELS) },
+            Plan { wanted: wanted(properties), filter, ..plan_of(layout::PROPERTIES) },
+        ];
+        let make = |range: usize| match range % records {
+            0 => QueryRange::new(0, Keys::One(layout::labels_key(&ids[range / records]))),
+            _ => QueryRange::new(1, Keys::One(layout::properties_key(&ids[range / records]))),
+        };
+        let mut found = vec![None; ids.len()];
+        // The record that came first, while the other has not.
+        let mut halves: Vec<Option<Bytes>> = vec![None; ids.len() * (records - 1)];
+        let mut take = |range: usize, row: Row| -> Result<()> {
+            let at = range / records;
+            let (labels, properties) = match halves.get_mut(at).map(Option::take) {
+                None => (row.value, Bytes::new()),
+                Some(Some(properties)) if range == at * records => (row.value, properties),
+                Some(Some(labels)) => (labels, row.value),
+                Some(None) => {
+                    halves[at] = Some(row.value);
+                    return Ok(());
+                }
+            };
+            let properties =
+                if properties.is_empty() { Fields::new() } else { layout::decode_properties(&properties)? };
+            self.meter
+                .keep(size_of::<Vertex>() + LABELS_BYTES + 4 * labels.len() + fields_bytes(&properties))?;
+            found[at] =
+                Some(Vertex { id: ids[at].clone(), labels: layout::decode_labels(&labels)?, properties });
+            Ok(())
+        };
+        let ranges =
+            Ranges { plans: &plans[..records], len: ids.len() * records, make: &make, of: Records::Vertices };
+        let ended = self.read(ranges, &mut take).await;
+        answer(found, ended)
+    }
+}
+
+/// The keys of all records of one kind.
+pub(super) fn plan_of(kind: u8) -> Plan {
+    Plan { layout: Layout { kind: Bytes::from(vec![kind]), ..Layout::default() }, ..Plan::default() }
+}
+
+pub(super) fn wanted(properties: &Properties) -> Wanted {
+    match properties {
+        Properties::Named(names) if !names.is_empty() => Wanted::Fields(names.clone()),
+        Properties::Named(_) | Properties::None => Wanted::Keys,
+        Properties::All => Wanted::Value,
+    }
+}
