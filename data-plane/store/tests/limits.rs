@@ -1,5 +1,7 @@
 //! Load, quotas, stale reads and tickets, on real stores.
 
+#[path = "limits/queries.rs"]
+mod queries;
 mod support;
 #[path = "limits/tickets.rs"]
 mod tickets;

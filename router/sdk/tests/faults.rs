@@ -447,3 +447,13 @@ async fn nobody_at_the_endpoints_is_unreachable() {
     let error = Client::connect(options).await.expect_err("nobody");
     assert!(matches!(error, Error::Unreachable { .. }), "{error}");
 }
+
+#[tokio::test]
+async fn a_query_at_a_store_of_an_older_build_says_so() {
+    let cluster = one_shard().await;
+    let table = cluster.client().await.table("default").await.expect("exists");
+    let ranges = vec![undb_sdk::QueryRange::new(0, undb_sdk::Keys::One("k".into()))];
+    let query = undb_sdk::Query { plans: vec![Default::default()], ranges, ..Default::default() };
+    let error = table.query(&query).await.expect_err("it knows none");
+    assert!(error.code() == ErrorCode::NotSupported && error.to_string().contains("upgrade"), "{error}");
+}

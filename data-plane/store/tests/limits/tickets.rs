@@ -125,6 +125,15 @@ async fn no_request_shows_or_touches_a_key_outside_the_prefixes() {
     let remove = |start, end: &'static str| {
         write(vec![mutation(start, v1::mutation::Op::DeleteRange(v1::DeleteRange { end: end.into() }))])
     };
+    let query = |ranges: &[(&'static str, &'static str, bool)]| {
+        let range = |&(start, end, is_point): &(&'static str, &'static str, bool)| v1::QueryRange {
+            start: start.into(),
+            end: end.into(),
+            is_point,
+            ..Default::default()
+        };
+        Op::Query(crate::queries::query(&cluster, Default::default(), ranges.iter().map(range).collect()))
+    };
     let peek = mutation("secret", v1::mutation::Op::Check(v1::Empty {}));
     for (op, wanted) in [
         (write(vec![put("cart:1", "v")]), Ok(())),
@@ -137,6 +146,9 @@ async fn no_request_shows_or_touches_a_key_outside_the_prefixes() {
         (scan("cart:", "price;"), DENIED),
         (scan("price:", ""), DENIED),
         (remove("cart:", ""), DENIED),
+        (query(&[("price:", "price;", false), ("cart:1", "", true)]), Ok(())),
+        (query(&[("price:", "price;", false), ("secret", "", true)]), DENIED),
+        (query(&[("cart:1", "", false)]), DENIED),
     ] {
         assert_eq!(session.ask(op.clone()).await, wanted, "{op:?}");
     }

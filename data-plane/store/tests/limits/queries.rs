@@ -1,0 +1,91 @@
+//! Queries at a real store, from a client that keeps to no rule.
+
+use crate::share;
+use crate::support::caller::mutation;
+use crate::support::{Cluster, START_MS};
+use undb_proto::v1::kv_request::Op;
+use undb_proto::v1::kv_response::Result as Answer;
+use undb_proto::v1::{self, ErrorCode};
+use undb_rows::{Filter, Plan, RANGES_MAX, encode_plans, unpack};
+
+pub fn query(cluster: &Cluster, plan: Plan, ranges: Vec<v1::QueryRange>) -> v1::QueryRequest {
+    let part = v1::QueryPart { shard_id: cluster.shard.shard_id, epoch: cluster.shard.epoch, ranges };
+    v1::QueryRequest { plans: encode_plans(&[plan]).expect("small"), parts: vec![part], ..Default::default() }
+}
+
+fn all(cluster: &Cluster, plan: Plan) -> v1::QueryRequest {
+    query(cluster, plan, vec![v1::QueryRange::default()])
+}
+
+/// For each part, how many rows it has.
+async fn ask(cluster: &Cluster, query: v1::QueryRequest) -> Result<Vec<Result<usize, ErrorCode>>, ErrorCode> {
+    let (caller, store) = (cluster.caller(), cluster.nodes[0].store_id);
+    let answer = caller.attempt(store, caller.header(store), Op::Query(query)).await.expect("an answer");
+    let Answer::Query(answer) = answer.map_err(|error| error.code())? else { panic!("another answer") };
+    let rows = |part: v1::QueryPartAnswer| match part.error {
+        Some(error) => Err(error.code()),
+        None => Ok(part.ranges.iter().map(|range| unpack(&range.rows).expect("rows").len()).sum()),
+    };
+    Ok(answer.parts.into_iter().map(rows).collect())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wrong_query_is_refused_and_a_wrong_part_costs_no_other() {
+    let cluster = Cluster::start(1).await;
+    cluster.caller().put("k", "v").await.expect("written");
+    let good = all(&cluster, Plan::default());
+    let with = |plans: Vec<u8>| v1::QueryRequest { plans: plans.into(), ..good.clone() };
+    let over = |ranges| query(&cluster, Plan::default(), ranges);
+    for (wrong, code) in [
+        (with(Vec::new()), ErrorCode::InvalidArgument),
+        (with(vec![9]), ErrorCode::NotSupported),
+        (with([&[1, 0, 0, 0, 1][..], &[2; 100_000]].concat()), ErrorCode::TooLarge),
+        (over(vec![v1::QueryRange { plan: 1, ..Default::default() }]), ErrorCode::InvalidArgument),
+        (over(vec![v1::QueryRange::default(); RANGES_MAX + 1]), ErrorCode::TooLarge),
+        (
+            over(vec![v1::QueryRange { start: vec![1; 70_000].into(), ..Default::default() }]),
+            ErrorCode::TooLarge,
+        ),
+        (v1::QueryRequest { consistency: 9, ..good.clone() }, ErrorCode::NotSupported),
+    ] {
+        assert_eq!(ask(&cluster, wrong).await, Err(code));
+    }
+    let part = good.parts[0].clone();
+    let backwards = v1::QueryRange { start: "z".into(), end: "a".into(), ..Default::default() };
+    let no_key = v1::QueryRange { is_point: true, ..Default::default() };
+    let parts = vec![
+        v1::QueryPart { shard_id: 999, ..part.clone() },
+        v1::QueryPart { epoch: None, ..part.clone() },
+        v1::QueryPart { ranges: vec![backwards, no_key], ..part.clone() },
+        part,
+    ];
+    let wanted = vec![Err(ErrorCode::ShardNotFound), Err(ErrorCode::EpochNotMatch), Ok(0), Ok(1)];
+    assert_eq!(ask(&cluster, v1::QueryRequest { parts, ..good }).await, Ok(wanted));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_query_pays_for_what_it_examines_however_little_it_gives() {
+    let cluster = Cluster::start(1).await;
+    cluster.caller().put_once("k", vec![0; 50_000], 1).await.expect("no quota yet");
+    let quota = Some(v1::Quota { bytes_per_s: 100, ..Default::default() });
+    let leader = Some(v1::Rates { milli_requests_per_s: 0, bytes_per_s: 100 });
+    share(&cluster, v1::ShardShare { quota, leader, ..Default::default() }).await;
+    let keys = all(&cluster, Plan::default());
+    let values = all(&cluster, Plan { filter: Some(Filter::IsNull("field".into())), ..Plan::default() });
+    assert_eq!(ask(&cluster, keys.clone()).await, Ok(vec![Ok(1)]));
+    assert_eq!(ask(&cluster, values).await, Ok(vec![Ok(0)]), "the key alone has cost little");
+    assert_eq!(ask(&cluster, keys).await, Ok(vec![Err(ErrorCode::QuotaExceeded)]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_a_query_saw_expire_never_shows_again() {
+    let cluster = Cluster::start(1).await;
+    let timed = v1::mutation::Op::Put(v1::Put { value: "v".into(), ttl_ms: 1000, ..Default::default() });
+    cluster.caller().write(vec![mutation("k", timed)], None).await.expect("written");
+    let rows = async || ask(&cluster, all(&cluster, Plan::default())).await;
+    assert_eq!(rows().await, Ok(vec![Ok(1)]));
+    cluster.clock.advance(std::time::Duration::from_millis(1500));
+    assert_eq!(rows().await, Ok(vec![Ok(0)]));
+    cluster.clock.set_wall_ms(START_MS);
+    assert_eq!(rows().await, Ok(vec![Ok(0)]));
+}
