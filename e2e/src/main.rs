@@ -15,7 +15,7 @@ use undb_e2e::tool::{self, CompareArgs, PlaceArgs, SpreadArgs};
 struct Args {
     #[command(subcommand)]
     tool: Option<Tool>,
-    /// What to run; nothing: everything that needs no Kubernetes
+    /// What to run; nothing: everything that needs no Kubernetes and no Java
     #[arg(value_enum)]
     cases: Vec<Case>,
     /// How long each case works
@@ -93,7 +93,7 @@ async fn main() -> ExitCode {
     }
     let seed = args.seed.unwrap_or_else(rand::random);
     let run = Run { duration: Duration::from_secs(args.seconds.max(1)), seed, shards: args.shards };
-    let local = || Case::value_variants().iter().copied().filter(|case| !case.is_kubernetes()).collect();
+    let local = || Case::value_variants().iter().copied().filter(|case| case.runs_unnamed()).collect();
     let cases: Vec<Case> = if args.cases.is_empty() { local() } else { args.cases };
     let mut ended = Vec::new();
     for case in cases {

@@ -5,6 +5,8 @@ pub mod backup;
 pub mod clocks;
 pub mod cold_clients;
 pub mod frozen;
+pub mod graph_import;
+pub mod graph_neo4j;
 pub mod growing;
 pub mod hostile;
 mod hurt;
@@ -61,6 +63,10 @@ pub enum Case {
     Frozen,
     /// The Debian package index, imported with an interruption, every value compared with the source
     Import,
+    /// Source 001's curve: rows a second of `undb import graph` over concurrency, batch size and shards, in 6 minutes (below 60 --seconds, its extreme only): nothing crashes, the automatic mode is within 10 % of the best
+    GraphImport,
+    /// Only when it is named: the same graph and queries in UNDB and in Neo4j Community (Maven, Java 17), over Bolt, in 5 minutes (below 60 --seconds, a small one): the answers are equal
+    GraphNeo4j,
     /// 2 GB (34 MB for each of --seconds; below 10, 4 MB) are backed up under load to a directory and to S3, with increments, and restored into an empty cluster with other shards: every key is equal
     Backup,
     /// Every store loses its disk in turn and comes back empty: nothing acknowledged is lost, and nobody helps
@@ -137,12 +143,19 @@ impl Case {
         clap::ValueEnum::to_possible_value(&self).is_some_and(|case| case.get_name().starts_with("k8s-"))
     }
 
+    /// Is among those that run when none is named.
+    pub fn runs_unnamed(self) -> bool {
+        !self.is_kubernetes() && self != Case::GraphNeo4j
+    }
+
     /// Runs it; the answer is its last line.
     pub async fn run(self, run: Run) -> Result<String, Failure> {
         match self {
             Case::Kill9 => kill9::run(run).await,
             Case::Frozen => frozen::run(run).await,
             Case::Import => import::run(run).await,
+            Case::GraphImport => graph_import::run(run).await,
+            Case::GraphNeo4j => graph_neo4j::run(run).await,
             Case::Backup => backup::run(run).await,
             Case::LostDisk => lost_disk::run(run).await,
             Case::Recover => recover::run(run).await,

@@ -18,6 +18,7 @@
 
 mod bulk;
 mod checkpoint;
+mod graph;
 mod ledger;
 mod load;
 mod progress;
@@ -53,6 +54,7 @@ Examples:
   zcat big.jsonl.gz | undb import --key id --format jsonl -
   undb import --bulk --table empty --key id big.jsonl              sorted, past the log
   undb kv scan --json > table.jsonl; undb import --table copy table.jsonl      a table as it was
+  undb import graph --mapping social.yaml                          vertices and edges
 
 --key and --sort-key take a column, or a template with {column}s. Of a CSV file the whole row
 becomes a JSON object.
@@ -64,12 +66,16 @@ Versions are new. In a table with ttlSeconds, records without an expiry get that
 When it is interrupted, the same command goes on where it stopped. Rows that cannot be written go to
 FILE.rejected.jsonl with the reason, and the exit code is 10.";
 
-/// Load a CSV or JSONL file into a table
+/// Load a CSV or JSONL file into a table, or CSV files into a graph
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = EXAMPLES, args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+#[command(disable_help_subcommand = true)]
 pub struct Args {
+    #[command(subcommand)]
+    model: Option<Model>,
     /// The file, or - for stdin
-    file: PathBuf,
+    #[arg(required = true)]
+    file: Option<PathBuf>,
     /// Column of the key, or a template: '{package}/{version}'; leave it out for what `undb kv scan --json` wrote
     #[arg(long, value_name = "COLUMN|TEMPLATE")]
     key: Option<Template>,
@@ -116,6 +122,12 @@ pub struct Args {
     on: OnTable,
 }
 
+/// What is more than records.
+#[derive(Debug, clap::Subcommand)]
+enum Model {
+    Graph(graph::Args),
+}
+
 /// What a file holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
@@ -127,7 +139,11 @@ pub enum Format {
 
 /// Loads, or goes on loading.
 pub async fn run(args: Args) -> Outcome {
-    let stdin = args.file.as_os_str() == "-";
+    if let Some(Model::Graph(args)) = args.model {
+        return graph::run(args).await;
+    }
+    let file = args.file.clone().ok_or_else(|| Failure::usage("which file? give FILE, or - for stdin"))?;
+    let stdin = file.as_os_str() == "-";
     let rows = rows_of(&args)?;
     // Connect first: a wrong table is found out before a large file is looked at.
     let client = args.on.connect.client().await?;
@@ -135,28 +151,28 @@ pub async fn run(args: Args) -> Outcome {
     let print =
         Print { cluster: client.cluster_id(), table: args.on.table.clone(), mapping: rows.describe() };
     let at = |named: &Option<PathBuf>, suffix: &str| {
-        named.clone().or_else(|| (!stdin).then(|| beside(&args.file, suffix)))
+        named.clone().or_else(|| (!stdin).then(|| beside(&file, suffix)))
     };
     let checkpoint_path = at(&args.checkpoint, ".undb-checkpoint").filter(|_| !stdin && !args.bulk);
     let rejected_path =
         at(&args.rejected, ".rejected.jsonl").unwrap_or_else(|| "stdin.rejected.jsonl".into());
 
     let start = match (&checkpoint_path, args.restart) {
-        (Some(path), false) => Checkpoint::load(path, &args.file, &print)?.unwrap_or_default(),
+        (Some(path), false) => Checkpoint::load(path, &file, &print)?.unwrap_or_default(),
         _ => Checkpoint::default(),
     };
     if start.offset > 0 {
         let (done, bytes) = (start.rows, size(start.offset));
         output::note(format_args!("going on after row {done} ({bytes}); --restart begins anew"));
     }
-    let source = Source::open(&args.file, rows, start.offset, start.lines)?;
+    let source = Source::open(&file, rows, start.offset, start.lines)?;
     let progress = Progress::new(source.total_bytes(), start.offset, start.rows, args.quiet);
     let imported_before = start.rows - start.rejected;
-    let mut ledger = Ledger::new(start, &args.file, checkpoint_path, rejected_path, print)?;
+    let mut ledger = Ledger::new(start, &file, checkpoint_path, rejected_path, print)?;
     let writing = Writing { concurrency: args.concurrency, retry_for: Duration::from_secs(args.retry_for) };
     if args.bulk {
         let dir =
-            args.sort_dir.unwrap_or_else(|| Path::new(".").join(args.file.parent().unwrap_or(Path::new(""))));
+            args.sort_dir.unwrap_or_else(|| Path::new(".").join(file.parent().unwrap_or(Path::new(""))));
         let shown =
             super::get::fetch(&args.on.connect.admin()?, super::get::Kind::Tables, table.name(), "").await;
         let spec = shown.ok().and_then(|mut all| serde_json::from_value(all.pop()?["spec"].take()).ok());
@@ -239,7 +255,8 @@ fn rows_of(args: &Args) -> Outcome<Rows> {
 }
 
 fn format_of(args: &Args) -> Option<Format> {
-    let extension = args.file.extension().and_then(|e| e.to_str()).map(str::to_ascii_lowercase);
+    let extension =
+        args.file.as_deref().and_then(Path::extension).and_then(|e| e.to_str()).map(str::to_ascii_lowercase);
     args.format.or(match extension.as_deref() {
         Some("csv" | "tsv") => Some(Format::Csv),
         Some("jsonl" | "ndjson" | "json") => Some(Format::Jsonl),

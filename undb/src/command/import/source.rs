@@ -167,7 +167,7 @@ impl Source {
     }
 }
 
-fn csv_reader<R: Read>(reader: R, delimiter: u8) -> csv::Reader<R> {
+pub fn csv_reader<R: Read>(reader: R, delimiter: u8) -> csv::Reader<R> {
     csv::ReaderBuilder::new().has_headers(false).flexible(true).delimiter(delimiter).from_reader(reader)
 }
 

@@ -1,0 +1,272 @@
+//! `undb import graph`: vertices and edges from CSV files, as a mapping describes them.
+//!
+//! ```text
+//! mapping -> for each file: sheet -> cells -> feed (a thread) --rows, bounded--> load --> ledger
+//!                                                        search -> pace (back-pressure) --^
+//! ```
+//! Each entry of the mapping has a checkpoint and a file of rejected rows, with the invariant of `undb import`. All
+//! checkpoints stay until the last file is in. An element is named by its row alone, so one written twice is there once.
+
+mod cells;
+mod feed;
+mod load;
+mod mapping;
+mod pace;
+mod search;
+mod sheet;
+
+use super::checkpoint::{Checkpoint, Print};
+use super::ledger::Ledger;
+use super::load::{Ended, stop_on_signal};
+use super::progress::Progress;
+use crate::connect::Connect;
+use crate::exit::{Exit, Failure, Outcome};
+use crate::output;
+use clap::builder::RangedU64ValueParser;
+use feed::Feed;
+use load::{Attempts, Loader, Patience};
+use mapping::{Mapping, Part};
+use pace::Pace;
+use search::Given;
+use sheet::{Place, Sheet};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use undb_graph::{GraphTable, Settings};
+use undb_sdk::{ErrorCode, Table};
+
+const EXAMPLES: &str = "\
+Examples:
+  undb import graph --mapping examples/graph/mapping.yaml --create-table
+  undb import graph --mapping social.yaml --table social --rate-limit 20000     beside other work
+
+A mapping; its files are found from where it is (all fields: docs/import.md):
+  indexes: [{label: Person, property: name}]
+  vertices:
+    - file: people.csv
+      labels: [Person]
+      id: {column: id}
+      properties: [{name: name}, {name: born, type: int}]
+  edges:
+    - {file: knows.csv, type: KNOWS, from: {column: from}, to: {column: to}}
+
+Concurrency and batch size are found by measuring, unless they are given. Given ones are upper
+bounds: no more is under way than the cluster bears.
+
+When it is interrupted, the same command goes on where it stopped. Rows that cannot be written go to
+a file with line and reason, and the exit code is 10.";
+
+/// Load vertices and edges from CSV files into a graph
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+#[group(id = "graph")]
+pub struct Args {
+    /// YAML that says which files hold which vertices and edges
+    #[arg(long, value_name = "FILE")]
+    mapping: PathBuf,
+    /// The table of the graph
+    #[arg(long, default_value = "graph", value_name = "NAME")]
+    table: String,
+    /// Create the table if it is not there
+    #[arg(long)]
+    create_table: bool,
+    /// Shards of a table that is created
+    #[arg(long, default_value_t = 6, value_name = "N", requires = "create_table")]
+    shards: u32,
+    /// Batches under way at once [default: found by measuring]
+    #[arg(long, value_name = "N", value_parser = count(10_000))]
+    concurrency: Option<usize>,
+    /// Rows of a batch [default: found by measuring]
+    #[arg(long, value_name = "ROWS", value_parser = count(1_000_000))]
+    batch_size: Option<usize>,
+    /// Rows that are read and parsed ahead
+    #[arg(long, default_value_t = 20_000, value_name = "ROWS", value_parser = count(10_000_000))]
+    channel_buffer: usize,
+    /// How often in a row a write is repeated after a failure; a busy cluster is waited for
+    #[arg(long, default_value_t = 20, value_name = "N")]
+    retry: u32,
+    /// Give up when no write went through for this long; the same command then goes on there
+    #[arg(long, default_value_t = 300, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    retry_for: u64,
+    /// Most rows a second
+    #[arg(long, value_name = "ROWS", value_parser = count(1_000_000_000))]
+    rate_limit: Option<usize>,
+    /// Where to put rejected rows, and to note how far it came [default: beside the mapping]
+    #[arg(long, value_name = "DIR")]
+    fail_data_path: Option<PathBuf>,
+    /// Begin at the first row of the first file, whatever the checkpoints say
+    #[arg(long)]
+    restart: bool,
+    /// No progress
+    #[arg(long, short)]
+    quiet: bool,
+    /// Print the figures of the run as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+fn count(max: u64) -> RangedU64ValueParser<usize> {
+    RangedU64ValueParser::new().range(1..=max)
+}
+
+/// Rows of all files.
+#[derive(Debug, Default)]
+struct Totals {
+    vertices: u64,
+    edges: u64,
+    rejected: u64,
+    /// Vertices and edges of this run, and the bytes that it has read.
+    now: u64,
+    bytes: u64,
+}
+
+/// Loads, or goes on loading.
+pub async fn run(args: Args) -> Outcome {
+    let mapping = mapping::load(&args.mapping)?;
+    let client = args.connect.client().await?;
+    let found = match client.table(&args.table).await {
+        Err(error) if error.code() == ErrorCode::TableNotFound && args.create_table => None,
+        Err(error) if error.code() == ErrorCode::TableNotFound => {
+            return Err(Failure::new(Exit::NotFound, format!("{error}; --create-table creates it")));
+        }
+        found => Some(found?),
+    };
+    // What was noted for an earlier table of this name is not true of a new one.
+    let begin = if args.restart || found.is_none() { Begin::Anew } else { Begin::AtCheckpoint };
+    let ledgers = mapping.parts.iter().map(|part| ledger(&args, part, client.cluster_id(), begin));
+    let mut ledgers = ledgers.collect::<Outcome<Vec<_>>>()?;
+    let table = match found {
+        Some(table) => table,
+        None => {
+            undb_bench::make_table(&client.admin(), &args.table, args.shards).await?;
+            client.table(&args.table).await?
+        }
+    };
+    let patience = Patience { retry: args.retry, retry_for: Duration::from_secs(args.retry_for) };
+    let mut attempts = Attempts::new(patience);
+    let graph = loop {
+        match prepare(&table, &mapping).await {
+            Ok(graph) => break graph,
+            Err(error) => attempts.failed(error).await?,
+        }
+    };
+    let (started, mut totals) = (Instant::now(), Totals::default());
+    let given = Given { concurrency: args.concurrency, batch_size: args.batch_size };
+    let pace = Pace::new(given, args.rate_limit, started);
+    let mut loader = Loader { graph, patience, pace, stop: stop_on_signal() };
+    for (part, ledger) in mapping.parts.iter().zip(&mut ledgers) {
+        load_part(&args, &mut loader, part, ledger, &mut totals).await?;
+    }
+    report(&args, &totals, &loader.pace, started.elapsed())?;
+    finish(&ledgers, &totals)
+}
+
+#[derive(Clone, Copy)]
+enum Begin {
+    Anew,
+    AtCheckpoint,
+}
+
+fn ledger(args: &Args, part: &Part, cluster: String, begin: Begin) -> Outcome<Ledger> {
+    let beside = args.mapping.parent().unwrap_or(Path::new(""));
+    let dir = args.fail_data_path.as_deref().unwrap_or(beside);
+    std::fs::create_dir_all(dir).map_err(|e| Failure::file(dir, &e))?;
+    let at = |suffix: &str| dir.join(format!("{}.{suffix}", part.name));
+    let print = Print { cluster, table: args.table.clone(), mapping: format!("{:?}", part.rows) };
+    let path = at("undb-checkpoint");
+    let hint = |failure: Failure| Failure {
+        message: failure.message.replace("--checkpoint with another file", "another --fail-data-path"),
+        ..failure
+    };
+    let start = match begin {
+        Begin::AtCheckpoint => Checkpoint::load(&path, &part.path, &print).map_err(hint)?.unwrap_or_default(),
+        Begin::Anew => Checkpoint::default(),
+    };
+    let mut ledger = Ledger::new(start, &part.path, Some(path), at("rejected.jsonl"), print)?;
+    // At once: an old checkpoint of a later file must not outlive a run that began anew and was killed.
+    ledger.save(true)?;
+    Ok(ledger)
+}
+
+/// Indexes come before the rows, which then write their own entries.
+async fn prepare(table: &Table, mapping: &Mapping) -> undb_graph_model::Result<GraphTable> {
+    let graph = GraphTable::open(table.clone(), Settings::default()).await?;
+    graph.sweep().await?;
+    for (label, property) in &mapping.indexes {
+        graph.create_index(None, label.clone(), property.clone()).await?;
+    }
+    Ok(graph)
+}
+
+async fn load_part(
+    args: &Args,
+    loader: &mut Loader,
+    part: &Part,
+    ledger: &mut Ledger,
+    totals: &mut Totals,
+) -> Outcome<()> {
+    let (before, file) = (ledger.state().clone(), part.path.display());
+    let progress = Progress::new(Some(part.total_bytes), before.offset, before.rows, args.quiet);
+    let mut start = part.start;
+    if before.offset > 0 {
+        output::note(format_args!("{file}: going on after row {}; --restart begins anew", before.rows));
+        start = Place { offset: before.offset, lines: before.lines };
+    }
+    let sheet = Sheet::at(&part.path, part.rows.delimiter, start)?;
+    let ended =
+        loader.load(Feed::start(sheet, part.rows.clone(), args.channel_buffer), ledger, &progress).await;
+    ledger.save(true)?;
+    progress.finish();
+    let state = ledger.state();
+    let at = format!("after row {} of {file}; the same command goes on there", state.rows);
+    match ended {
+        Ok(Ended::Complete) => {}
+        Ok(Ended::Stopped) => return Err(Failure::new(Exit::Interrupted, format!("stopped {at}"))),
+        Err(failure) => return Err(Failure::new(failure.exit, format!("{} ({at})", failure.message))),
+    }
+    let imported = state.rows - state.rejected;
+    let (total, what) = match part.rows.shape {
+        cells::Shape::Vertex { .. } => (&mut totals.vertices, "vertices"),
+        cells::Shape::Edge { .. } => (&mut totals.edges, "edges"),
+    };
+    *total += imported;
+    totals.rejected += state.rejected;
+    totals.now += imported - (before.rows - before.rejected);
+    totals.bytes += progress.since_start().1;
+    if !args.quiet {
+        output::note(format_args!("{file}: {imported} {what}"));
+    }
+    Ok(())
+}
+
+fn report(args: &Args, totals: &Totals, pace: &Pace, elapsed: Duration) -> Outcome<()> {
+    let (rows, best, cuts) = (totals.vertices + totals.edges, pace.best(), pace.cuts());
+    let summary = super::summary(rows, totals.now, totals.bytes, elapsed);
+    let backed_off = if cuts == 0 { String::new() } else { format!(", backed off {cuts} times") };
+    let knobs = format!("--concurrency {} --batch-size {}", best.concurrency, best.batch_size);
+    output::note(format_args!("{summary} with {knobs}{backed_off}"));
+    if !args.json {
+        return Ok(());
+    }
+    let seconds = elapsed.as_secs_f64().max(0.001);
+    let figures = serde_json::json!({
+        "rows": rows, "vertices": totals.vertices, "edges": totals.edges, "rejected": totals.rejected,
+        "seconds": seconds, "rows_per_second": totals.now as f64 / seconds,
+        "concurrency": best.concurrency, "batch_size": best.batch_size, "busy": cuts,
+    });
+    output::line(figures.to_string())
+}
+
+fn finish(ledgers: &[Ledger], totals: &Totals) -> Outcome {
+    if totals.rejected > 0 {
+        let with_rejected = ledgers.iter().filter(|ledger| ledger.state().rejected > 0);
+        let files: Vec<_> =
+            with_rejected.map(|ledger| ledger.rejected_path().display().to_string()).collect();
+        let message = format!("{} rows were rejected; see {}", totals.rejected, files.join(", "));
+        return Err(Failure::new(Exit::Partial, message));
+    }
+    // The last first: were an earlier file written again alone, it would replace what a later one has written.
+    ledgers.iter().rev().try_for_each(Ledger::done)?;
+    Ok(Exit::Ok)
+}
