@@ -59,7 +59,7 @@ impl<T> Answer<T> {
         self.spent.map_or(Ok(self.found), |limit| Err(Error::Spent(limit)))
     }
 
-    fn of(whole: Result<T>, nothing: impl FnOnce() -> T) -> Result<Self> {
+    pub(crate) fn of(whole: Result<T>, nothing: impl FnOnce() -> T) -> Result<Self> {
         match whole {
             Err(Error::Spent(limit)) => Ok(Self { found: nothing(), spent: Some(limit) }),
             other => other.map(|found| Self { found, spent: None }),

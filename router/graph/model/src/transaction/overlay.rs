@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use super::Transaction;
 use super::pending::{Pending, concerns};
 use crate::meaning::{changed_edge, changed_vertex, cut, is_found, is_on_step, keep, passes};
-use crate::{Cursor, Edge, EdgeChange, Found, Graph, Lookup, Properties, Result, Step};
+use crate::{Answer, Cursor, Edge, EdgeChange, Found, Graph, Lookup, Properties, Result, Step};
 use crate::{Vertex, VertexChange, VertexId};
 
 #[derive(Clone, Copy)]
@@ -120,12 +120,43 @@ impl Graph for Overlay<'_> {
         Ok(Found { vertices, next })
     }
 
+    async fn is_indexed(&self, lookup: &Lookup) -> Result<bool> {
+        self.below.is_indexed(lookup).await
+    }
+
     async fn fresh_id(&self) -> Result<i64> {
         self.below.fresh_id().await
     }
 
     fn charge(&self, bytes: usize) -> Result<()> {
         self.below.charge(bytes)
+    }
+
+    /// With changes, an answer is all or nothing: they cannot be laid over a part of one.
+    async fn some_vertices(
+        &self,
+        ids: &[VertexId],
+        properties: &Properties,
+    ) -> Result<Answer<Vec<Option<Vertex>>>> {
+        if self.transaction.is_empty() {
+            return self.below.some_vertices(ids, properties).await;
+        }
+        Answer::of(self.vertices(ids, properties).await, || vec![None; ids.len()])
+    }
+
+    async fn some_edges(&self, from: &[VertexId], step: &Step) -> Result<Answer<Vec<Vec<Edge>>>> {
+        if self.transaction.is_empty() {
+            return self.below.some_edges(from, step).await;
+        }
+        Answer::of(self.edges(from, step).await, || vec![Vec::new(); from.len()])
+    }
+
+    async fn far_ends(&self, from: &[VertexId], step: &Step) -> Result<Answer<Vec<VertexId>>> {
+        if self.transaction.is_empty() {
+            return self.below.far_ends(from, step).await;
+        }
+        let Answer { found, spent } = self.some_edges(from, step).await?;
+        Ok(Answer { found: crate::traverse::far_ends(from, &found), spent })
     }
 }
 
