@@ -4,7 +4,7 @@
 //! Throughput comes from a closed loop (as many workers as asked for, each with one request under way);
 //! latency from an open loop: requests are due at fixed times whatever the answers, and a late start
 //! counts as latency, so that a stall is seen by every request that it would have hit (no coordinated
-//! omission).
+//! omission). [`graph`] has a social network, and queries on it.
 //!
 //! **What it never does.** It judges nothing: no figure here passes or fails a test.
 //!
@@ -13,6 +13,7 @@
 //! **Where to start**: [`run()`], then `plan.rs`.
 
 pub mod control_group;
+pub mod graph;
 mod keys;
 mod measure;
 mod plan;

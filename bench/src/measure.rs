@@ -54,7 +54,7 @@ impl Tally {
         }
     }
 
-    fn fail(&mut self, error: String) {
+    pub(crate) fn fail(&mut self, error: String) {
         self.errors += 1;
         self.error = Some(error);
     }

@@ -40,6 +40,7 @@ fn every_command_has_help_with_an_example() {
         "import",
         "bench",
         "bench kv",
+        "bench graph",
         "inspect",
         "inspect verify",
         "meta",
@@ -77,6 +78,7 @@ fn a_wrong_command_line_exits_2() {
         &["import", "--value", "v", "no-key.jsonl"],
         &["run", "nonsense", "--config", "x"],
         &["bench", "kv", "--rate", "0"],
+        &["bench", "graph"],
     ] {
         let ran = undb(args);
         assert_eq!(ran.code, 2, "{args:?}: {}", ran.stderr);

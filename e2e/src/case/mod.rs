@@ -7,6 +7,7 @@ pub mod cold_clients;
 pub mod frozen;
 pub mod graph_import;
 pub mod graph_neo4j;
+pub mod graph_tables;
 pub mod growing;
 pub mod hostile;
 mod hurt;
@@ -101,6 +102,8 @@ pub enum Case {
     SplitFaults,
     /// A shard with as many records as one ever has (17,000 for each of --seconds) is split, then its leader is killed: the split stops writes for less long
     SplitPause,
+    /// The tables of source 000: graph queries with values separated at 100 B, at 4 KB and not, through page cache, block cache and direct reads; --seconds is the time of it all, and a run that was stopped goes on
+    GraphTables,
     /// This version beside the one before (UNDB_BEFORE_BIN, or built from UNDB_BEFORE_REVISION): mixed, taken back, upgraded, and then the new features work
     Upgrade,
     /// Kubernetes: an empty cluster, one `helm install`, ready, `helm test`
@@ -173,6 +176,7 @@ impl Case {
             Case::SplitPause => growing::pause::run(run).await,
             Case::Move => moving::run(run).await,
             Case::MoveFaults => moving::faults::run(run).await,
+            Case::GraphTables => graph_tables::run(run).await,
             Case::Upgrade => upgrade::run(run).await,
             Case::K8sInstall => k8s::install::run(run).await,
             Case::K8sManifests => k8s::manifests::run(run).await,

@@ -134,6 +134,20 @@ impl Process {
         }
     }
 
+    /// SIGTERM, and waits until it has ended in order.
+    pub async fn stop(&mut self) -> Result<()> {
+        self.signal("TERM")?;
+        let deadline = Instant::now() + READY_WAIT;
+        while self.is_running() {
+            if Instant::now() >= deadline {
+                return Err(self.failed("does not end"));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        self.child = None;
+        Ok(())
+    }
+
     /// SIGSTOP, and waits until it stands. Its clocks go on, and the kernel takes what is sent to it.
     pub async fn freeze(&self) -> Result<()> {
         let id = self.signal("STOP")?;

@@ -155,5 +155,9 @@ pub fn stats_json(s: &v1::StoreStats) -> Value {
         "diskBytes": s.disk_bytes, "capacityBytes": s.capacity_bytes, "freeBytes": s.free_bytes,
         "reads": s.reads, "writes": s.writes, "memoryBytes": s.memory_bytes, "segments": s.segments,
         "diskFull": s.disk_full,
+        "index": s.index.map(|index| json!({
+            "memtableBytes": index.memtable_bytes, "bytes": index.bytes, "files": index.files, "runs": index.runs,
+            "isMerging": index.is_merging,
+        })),
     })
 }

@@ -1,4 +1,6 @@
-//! `undb bench`: YCSB against a running cluster. The loops and the figures are `undb-bench`'s.
+//! `undb bench`: YCSB against a running cluster, and queries on a graph. The loops and the figures are `undb-bench`'s.
+
+mod graph;
 
 use crate::connect::OnTable;
 use crate::exit::{Exit, Failure, Outcome};
@@ -27,7 +29,10 @@ of keys and values, per replica, from the stores' own counters.";
 
 /// Measure throughput and latencies
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = "\
+Examples:
+  undb bench kv --workload a --value-size 4096 --keys 100000 --threads 32 --duration 60
+  undb bench graph --load --persons 10000 --query go3")]
 pub struct Args {
     #[command(subcommand)]
     command: Command,
@@ -36,6 +41,7 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     Kv(KvArgs),
+    Graph(graph::Args),
 }
 
 /// Key-value workloads
@@ -93,7 +99,13 @@ impl FromStr for PerSecond {
 
 /// Runs a workload and prints its figures.
 pub async fn run(args: Args) -> Outcome {
-    let Command::Kv(args) = args.command;
+    match args.command {
+        Command::Kv(args) => kv(args).await,
+        Command::Graph(args) => graph::run(args).await,
+    }
+}
+
+async fn kv(args: KvArgs) -> Outcome {
     let client = args.on.connect.client().await?;
     let name = table_name(&args.on.table, args.shards);
     if let Some(shards) = args.shards {

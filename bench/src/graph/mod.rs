@@ -1,0 +1,24 @@
+//! `undb bench graph`: a social network, the queries of sources 000 and 001, and the loop that times them.
+//!
+//! ```text
+//! Social ──▶ CSV and a mapping, or a table          Question + Draw ──▶ Asked: Direct | Bolt ──▶ Answer
+//! ```
+//! Everything follows from a seed and a number: the n-th vertex and the n-th query are the same on every machine. An
+//! answer has a digest that does not depend on who gave it, so that two servers or two engines can be shown to agree.
+
+mod bolt;
+mod check;
+mod csv;
+mod dice;
+mod direct;
+mod measure;
+mod question;
+mod social;
+
+pub use bolt::{Bolt, BoltOptions};
+pub use check::{Doubt, check};
+pub use csv::Written;
+pub use direct::Direct;
+pub use measure::{Measured, Plan, Report, measure};
+pub use question::{Answer, Asked, Draw, Over, Query, Question, Returns};
+pub use social::{INDEXED, Mix, Social};
