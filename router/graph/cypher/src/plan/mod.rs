@@ -1,0 +1,103 @@
+//! From clauses to operators, with all checks that need no graph.
+//!
+//! A row is a vector of values. Every variable, and every value in between, has a slot of its own that nothing else in
+//! the statement uses; so operators only ever add to a row, and a slot that was not filled is null.
+
+mod clauses;
+mod explain;
+mod operator;
+mod order;
+mod pattern;
+mod projection;
+mod push;
+mod scope;
+mod update;
+mod uses;
+
+use std::collections::BTreeSet;
+
+use open_cypher::ast;
+use undb_graph_model::Name;
+
+use crate::expr::Slot;
+use crate::{Error, Procedures, Result, syntax};
+pub use operator::*;
+use scope::Planner;
+pub use uses::{Use, widen};
+
+#[derive(Debug, Default)]
+pub struct Plan {
+    pub columns: Vec<Name>,
+    /// The sides of UNION.
+    pub branches: Vec<Branch>,
+    pub is_distinct: bool,
+    pub subqueries: Vec<Subquery>,
+    pub parameters: BTreeSet<Name>,
+    /// By slot: what the statement reads of the element in it.
+    pub uses: Vec<Use>,
+    /// By slot, for EXPLAIN.
+    names: Vec<Option<Name>>,
+}
+
+#[derive(Debug, Default)]
+pub struct Branch {
+    pub operators: Vec<Operator>,
+    /// Empty if it returns nothing.
+    pub columns: Vec<Slot>,
+}
+
+/// A pattern or query within an expression.
+#[derive(Debug)]
+pub struct Subquery {
+    pub operators: Vec<Operator>,
+    /// The slots that it takes from the row around it.
+    pub reads: Vec<Slot>,
+    /// Holds the number of the outer row, so that many can run as one batch.
+    pub tag: Slot,
+    pub gives: Gives,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Gives {
+    Exists,
+    Count,
+    List(Slot),
+}
+
+pub fn plan(branches: &[syntax::Branch<'_>], procedures: &Procedures) -> Result<Plan> {
+    let mut plan = Plan::default();
+    for (number, branch) in branches.iter().enumerate() {
+        let (operators, columns) = Planner::branch(&mut plan, procedures, branch)?;
+        if number == 0 {
+            plan.columns = columns.iter().map(|(name, _)| name.clone()).collect();
+        } else if branch.union != branches[1].union {
+            let text = "UNION and UNION ALL are mixed: use one of them throughout";
+            return Err(Error::syntax("InvalidClauseComposition", text));
+        }
+        let slot_of = |name| columns.iter().find(|(other, _)| other == name).map(|(_, slot)| *slot);
+        let slots: Option<Vec<Slot>> = plan.columns.iter().map(slot_of).collect();
+        let Some(columns) = slots.filter(|slots| slots.len() == columns.len()) else {
+            let text = "the sides of UNION return different columns: give them the same names with AS";
+            return Err(Error::syntax("DifferentColumnsInUnion", text));
+        };
+        plan.is_distinct = branch.union == Some(ast::UnionOperator::Distinct);
+        plan.branches.push(Branch { operators, columns });
+    }
+    plan.uses = uses::of(&plan);
+    Ok(plan)
+}
+
+impl Plan {
+    pub fn writes(&self) -> bool {
+        self.operators().any(|operator| matches!(operator, Operator::Write(_)))
+    }
+
+    /// Whether some rows can come only after all is read.
+    pub fn blocks(&self) -> bool {
+        self.operators().any(Operator::blocks)
+    }
+
+    fn operators(&self) -> impl Iterator<Item = &Operator> {
+        self.branches.iter().flat_map(|branch| &branch.operators)
+    }
+}

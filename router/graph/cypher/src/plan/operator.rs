@@ -1,0 +1,226 @@
+//! The steps of a plan. Each takes rows and gives rows; those that match a pattern keep the order of their input.
+
+use undb_graph_model::{Compare, Direction, Filter, Name};
+
+use crate::Procedure;
+use crate::expr::{Aggregate, Expr, Slot};
+
+#[derive(Debug)]
+pub enum Operator {
+    Seek(Seek),
+    Scan(Scan),
+    Expand(Hop),
+    Walk(Hop, Length),
+    Shortest(Shortest),
+    Path(PathOf),
+    Filter(Expr),
+    /// A row for which the operators give nothing goes on as it is.
+    Optional(Tagged),
+    Project(Vec<(Slot, Expr)>),
+    Unwind(Slot, Expr),
+    Call(Call),
+    Distinct(Vec<Slot>),
+    Group(Group),
+    Sort(Vec<SortKey>),
+    Slice(Window),
+    /// Starts only when all before it is done, and is done before anything after it starts.
+    Write(Write),
+}
+
+/// Vertices by their ids.
+#[derive(Debug)]
+pub struct Seek {
+    pub slot: Slot,
+    pub by: By,
+    pub value: Expr,
+    /// `value` is a list of ids.
+    pub is_many: bool,
+    /// False if a hop follows: what is not there has no edges.
+    pub is_checked: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum By {
+    Id,
+    ElementId,
+    /// Both ends of a relationship.
+    Ends,
+}
+
+/// Vertices by labels and values.
+#[derive(Debug)]
+pub struct Scan {
+    pub slot: Slot,
+    pub labels: Vec<Name>,
+    pub equal: Vec<(Name, Expr)>,
+    pub pushed: Pushed,
+}
+
+/// Conditions on properties, for the store. They are the same for all rows.
+#[derive(Clone, Debug, Default)]
+pub struct Pushed {
+    pub filters: Vec<Filter>,
+    /// With values that are known only when the query runs.
+    pub compares: Vec<(Name, Compare, Expr)>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Hop {
+    pub from: Slot,
+    /// Of a relationship, or of a list of them in the order of the pattern.
+    pub edge: Slot,
+    pub to: Slot,
+    /// `to` is filled already.
+    pub is_into: bool,
+    /// It runs from the right of the pattern to the left.
+    pub is_reversed: bool,
+    /// Something reads `edge`.
+    pub is_kept: bool,
+    pub direction: Direction,
+    pub types: Vec<Name>,
+    pub pushed: Pushed,
+    /// Of variable length: what each relationship must have, as far as it differs from row to row.
+    pub equal: Vec<(Name, Expr)>,
+    /// Relationships of the same pattern, which this one must not repeat.
+    pub others: Vec<Slot>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Length {
+    pub min: usize,
+    pub max: usize,
+}
+
+#[derive(Debug)]
+pub struct Shortest {
+    pub hop: Hop,
+    pub length: Length,
+    pub wants_all: bool,
+    pub path: Option<PathOf>,
+    /// The shortest of the paths for which this holds are wanted.
+    pub condition: Option<Expr>,
+}
+
+#[derive(Clone, Debug)]
+pub struct PathOf {
+    pub slot: Slot,
+    pub start: Slot,
+    pub edges: Vec<Slot>,
+}
+
+/// Operators that run for many rows at once. `tag` tells from which row a result came.
+#[derive(Debug)]
+pub struct Tagged {
+    pub tag: Slot,
+    pub operators: Vec<Operator>,
+}
+
+#[derive(Debug)]
+pub struct Call {
+    pub procedure: Procedure,
+    pub arguments: Vec<Expr>,
+    /// The number of an output, and where it goes.
+    pub yields: Vec<(usize, Slot)>,
+}
+
+/// Gives the first row of each group, with the aggregates added.
+#[derive(Debug)]
+pub struct Group {
+    pub keys: Vec<Slot>,
+    pub aggregates: Vec<Gathered>,
+}
+
+#[derive(Debug)]
+pub struct Gathered {
+    pub slot: Slot,
+    pub aggregate: Aggregate,
+    pub is_count: bool,
+}
+
+#[derive(Debug)]
+pub struct SortKey {
+    pub slot: Slot,
+    pub is_descending: bool,
+}
+
+#[derive(Debug)]
+pub struct Window {
+    pub skip: Option<Expr>,
+    pub limit: Option<Expr>,
+}
+
+#[derive(Debug)]
+pub enum Write {
+    Create(Vec<Make>),
+    Merge(Merge),
+    Set(Vec<Assignment>),
+    Delete { targets: Vec<Expr>, detaches: bool },
+}
+
+#[derive(Debug)]
+pub enum Make {
+    Vertex { slot: Slot, labels: Vec<Name>, properties: Option<Expr> },
+    Edge { slot: Slot, from: Slot, to: Slot, edge_type: Name, properties: Option<Expr> },
+    Path(PathOf),
+}
+
+#[derive(Debug)]
+pub struct Merge {
+    pub find: Tagged,
+    pub makes: Vec<Make>,
+    /// The vertices of the pattern that come with the row.
+    pub given: Vec<Slot>,
+    pub is_undirected: bool,
+    /// What one row makes, another finds exactly if both have the same `given` and the same properties.
+    pub is_keyed: bool,
+    /// The labels and properties that the pattern looks at.
+    pub watched: Vec<Name>,
+    pub on_create: Vec<Assignment>,
+    pub on_match: Vec<Assignment>,
+}
+
+/// An item of SET or REMOVE.
+#[derive(Debug)]
+pub struct Assignment {
+    pub target: Expr,
+    pub change: Change,
+}
+
+#[derive(Debug)]
+pub enum Change {
+    Property(Name, Expr),
+    Replace(Expr),
+    Add(Expr),
+    /// `false` removes.
+    Labels(Vec<Name>, bool),
+}
+
+impl Operator {
+    /// It gives nothing until it has seen all rows.
+    pub fn blocks(&self) -> bool {
+        matches!(self, Operator::Group(_) | Operator::Sort(_))
+    }
+
+    /// What it makes of a row does not depend on the other rows.
+    pub fn is_row_wise(&self) -> bool {
+        !self.blocks() && !matches!(self, Operator::Distinct(_) | Operator::Slice(_))
+    }
+}
+
+impl Make {
+    pub fn properties(&self) -> Option<&Expr> {
+        match self {
+            Make::Vertex { properties, .. } | Make::Edge { properties, .. } => properties.as_ref(),
+            Make::Path(_) => None,
+        }
+    }
+}
+
+impl Change {
+    pub fn value(&self) -> Option<&Expr> {
+        match self {
+            Change::Property(_, value) | Change::Replace(value) | Change::Add(value) => Some(value),
+            Change::Labels(..) => None,
+        }
+    }
+}

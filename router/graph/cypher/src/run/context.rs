@@ -1,0 +1,231 @@
+//! What all stages of one run share, and the evaluation of expressions for many rows: evaluate all, fetch at once what
+//! any of them lacked, evaluate those again.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use undb_graph_model::{Edge, Graph, Overlay, Properties, Vertex};
+
+use super::elements::{Elements, Wanted};
+use super::row::{self, ELEMENT_BYTES, Row};
+use super::subquery::{self, Key};
+use crate::expr::{Expr, Flow, Halt, Host, Need, Op};
+use crate::plan::{Plan, Pushed};
+use crate::{Parameters, Result, Value};
+
+/// After so many steps, each about as dear as to copy a row, the clock is looked at and other tasks run.
+const STEPS_MAX: usize = 2048;
+
+pub struct Context<'r> {
+    pub plan: &'r Plan,
+    pub graph: Overlay<'r>,
+    pub elements: Elements,
+    /// Of subqueries, by their number. They hold until the next clause that writes is done.
+    pub answers: HashMap<usize, HashMap<Key, Value>>,
+    parameters: &'r Parameters,
+    /// By the address of a part of the plan: the most that it has held at once.
+    peaks: HashMap<usize, usize>,
+    steps: usize,
+    now_ms: i64,
+}
+
+#[derive(Default)]
+pub struct Wants {
+    pub vertices: Wanted<Vertex>,
+    pub edges: Wanted<Edge>,
+    subqueries: BTreeMap<usize, HashSet<Key>>,
+}
+
+/// The host of one evaluation.
+pub struct Asking<'a> {
+    cx: &'a Context<'a>,
+    wants: RefCell<&'a mut Wants>,
+    seed: u64,
+    steps: Cell<usize>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Purpose {
+    Values,
+    /// Only to fetch: rows may still change before they count, so neither values nor errors do.
+    Warmth,
+}
+
+impl<'r> Context<'r> {
+    pub fn new(plan: &'r Plan, graph: Overlay<'r>, parameters: &'r Parameters) -> Self {
+        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as i64);
+        let (elements, answers, peaks) = Default::default();
+        Context { plan, graph, elements, answers, parameters, peaks, steps: 0, now_ms }
+    }
+
+    /// For what is kept until the end.
+    pub fn charge(&self, bytes: usize) -> Result<()> {
+        Ok(self.graph.charge(bytes)?)
+    }
+
+    /// For what `holder`, a part of the plan, lets go again. Budgets get nothing back, so only a new peak is charged.
+    pub fn hold<T>(&mut self, holder: &T, bytes: usize) -> Result<()> {
+        let peak = self.peaks.entry(std::ptr::from_ref(holder).addr() ^ size_of::<T>().reverse_bits()).or_default();
+        let more = bytes.saturating_sub(*peak);
+        *peak += more;
+        if more > 0 { self.charge(more) } else { Ok(()) }
+    }
+
+    pub async fn tick(&mut self, steps: usize) -> Result<()> {
+        self.steps = self.steps.saturating_add(steps);
+        if self.steps < STEPS_MAX {
+            return Ok(());
+        }
+        self.steps = 0;
+        let mut has_yielded = false;
+        std::future::poll_fn(|task| {
+            if std::mem::replace(&mut has_yielded, true) {
+                return Poll::Ready(());
+            }
+            task.waker().wake_by_ref();
+            Poll::Pending
+        })
+        .await;
+        self.charge(0)
+    }
+
+    /// Row after row, a value for each expression.
+    pub async fn evaluate(&mut self, exprs: &[&Expr], rows: &[Row]) -> Result<Vec<Value>> {
+        self.rounds(exprs, rows, Purpose::Values).await
+    }
+
+    pub async fn value(&mut self, expr: &Expr, row: &Row) -> Result<Value> {
+        Ok(self.evaluate(&[expr], std::slice::from_ref(row)).await?.pop().unwrap_or_default())
+    }
+
+    /// Fetches what the expressions need, for who must then evaluate them one row at a time.
+    pub async fn warm(&mut self, exprs: &[&Expr], rows: &[Row]) -> Result<()> {
+        for rows in rows.chunks(row::BATCH_ROWS).filter(|_| rows.len() > 1) {
+            self.rounds(exprs, rows, Purpose::Warmth).await?;
+        }
+        Ok(())
+    }
+
+    /// `None`: nothing can pass.
+    pub async fn filter(&mut self, pushed: &Pushed) -> Result<Option<Option<undb_graph_model::Filter>>> {
+        let exprs: Vec<&Expr> = pushed.compares.iter().map(|(_, _, value)| value).collect();
+        Ok(pushed.filter(&self.evaluate(&exprs, &[Row::new()]).await?))
+    }
+
+    async fn rounds(&mut self, exprs: &[&Expr], rows: &[Row], purpose: Purpose) -> Result<Vec<Value>> {
+        let Some(&holder) = exprs.first() else { return Ok(Vec::new()) };
+        let count = exprs.len() * rows.len();
+        let mut bytes = count * size_of::<(Value, usize)>();
+        self.hold(holder, bytes)?;
+        let (mut values, mut open) = (vec![Value::Null; count], (0..count).collect::<Vec<_>>());
+        let seed: u64 = rand::random();
+        while !open.is_empty() {
+            let (mut wants, mut waiting) = (Wants::default(), Vec::new());
+            for at in open {
+                let (expr, row) = (exprs[at % exprs.len()], &rows[at / exprs.len()]);
+                let (flow, steps) = self.ask(&mut wants, seed.wrapping_add(at as u64), |host| expr.eval(row, host));
+                match flow {
+                    Err(Halt::Waiting) => waiting.push(at),
+                    _ if purpose == Purpose::Warmth => {}
+                    Err(Halt::Failed(error)) => return Err(error),
+                    Ok(value) => {
+                        if !matches!(expr.op, Op::Slot(_) | Op::Parameter(_) | Op::Constant(_)) {
+                            bytes += value.weight() - size_of::<Value>();
+                        }
+                        values[at] = value;
+                    }
+                }
+                if self.steps + steps >= STEPS_MAX {
+                    self.hold(holder, bytes + wants.bytes())?;
+                }
+                self.tick(steps).await?;
+            }
+            self.hold(holder, bytes + wants.bytes())?;
+            if !waiting.is_empty() {
+                self.look_ahead(exprs, rows, &mut wants);
+                self.fetch(wants).await?;
+            }
+            open = waiting;
+        }
+        Ok(values)
+    }
+
+    /// Also gives the steps that it took.
+    pub fn ask<T>(&self, wants: &mut Wants, seed: u64, asker: impl FnOnce(&Asking<'_>) -> T) -> (T, usize) {
+        let host = Asking { cx: self, wants: RefCell::new(wants), seed, steps: Cell::new(1) };
+        (asker(&host), host.steps.get())
+    }
+
+    /// A vertex that is read anyway is read with all that the statement will use of it.
+    fn look_ahead(&self, exprs: &[&Expr], rows: &[Row], wants: &mut Wants) {
+        for slot in exprs.iter().flat_map(|expr| expr.slots()).collect::<HashSet<_>>() {
+            let Some(properties @ (Properties::Named(_) | Properties::All)) = &self.plan.uses[slot] else { continue };
+            for row in rows {
+                if let Value::Vertex(vertex) = row::get(row, slot)
+                    && wants.vertices.some.contains(&vertex.id)
+                {
+                    wants.vertices.add(&vertex.id, properties);
+                }
+            }
+        }
+    }
+
+    pub async fn fetch(&mut self, wants: Wants) -> Result<()> {
+        self.elements.load_vertices(wants.vertices, &self.graph).await?;
+        self.elements.load_edges(wants.edges, &self.graph).await?;
+        for (number, keys) in wants.subqueries {
+            subquery::answer(number, keys.into_iter().collect(), self).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Wants {
+    /// Those of subqueries are charged as they come.
+    fn bytes(&self) -> usize {
+        (self.vertices.len() + self.edges.len()) * ELEMENT_BYTES
+    }
+}
+
+impl Host for Asking<'_> {
+    fn charge(&self, bytes: usize) -> Result<()> {
+        // An evaluation calls only once it has done much.
+        self.steps.set(self.steps.get() + STEPS_MAX / 8);
+        self.cx.charge(bytes)
+    }
+
+    fn vertex(&self, vertex: &Arc<Vertex>, need: Need) -> Flow<Arc<Vertex>> {
+        self.cx.elements.vertices.need(&vertex.id, need, &mut self.wants.borrow_mut().vertices)
+    }
+
+    fn edge(&self, edge: &Arc<Edge>, need: Need) -> Flow<Arc<Edge>> {
+        self.cx.elements.edges.need(&edge.id, need, &mut self.wants.borrow_mut().edges)
+    }
+
+    fn subquery(&self, number: usize, reads: &[Value]) -> Flow<Value> {
+        let (key, bytes) = (Key::new(reads), row::weight(reads));
+        self.steps.set(self.steps.get() + bytes / 256);
+        if let Some(answer) = self.cx.answers.get(&number).and_then(|answers| answers.get(&key)) {
+            return Ok(answer.clone());
+        }
+        if self.wants.borrow_mut().subqueries.entry(number).or_default().insert(key) {
+            self.cx.charge(bytes + ELEMENT_BYTES)?;
+        }
+        Err(Halt::Waiting)
+    }
+
+    fn parameter(&self, name: &str) -> Option<Value> {
+        self.cx.parameters.get(name).cloned()
+    }
+
+    fn now_ms(&self) -> i64 {
+        self.cx.now_ms
+    }
+
+    fn seed(&self) -> u64 {
+        self.seed
+    }
+}

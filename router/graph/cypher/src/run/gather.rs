@@ -1,0 +1,231 @@
+//! The stages that read nothing by themselves: those that pass rows on at once, and those that first gather all.
+
+use std::cmp::Ordering;
+use std::collections::{HashMap, HashSet};
+use std::mem;
+
+use async_trait::async_trait;
+
+use super::context::{Context, Wants};
+use super::pipeline::Stage;
+use super::row::{self, BATCH_ROWS, Row};
+use crate::expr::{Accumulator, Expr, Slot};
+use crate::plan::{Group, Operator, SortKey};
+use crate::{Result, Value};
+
+/// Filter, Project, Path, Distinct, Slice.
+pub struct Streaming<'r> {
+    operator: &'r Operator,
+    rows: std::vec::IntoIter<Row>,
+    seen: HashSet<Vec<Value>>,
+    skip: usize,
+    limit: Option<usize>,
+}
+
+impl<'r> Streaming<'r> {
+    pub fn new(operator: &'r Operator, skip: usize, limit: Option<usize>) -> Self {
+        Streaming { operator, rows: Default::default(), seen: HashSet::new(), skip, limit }
+    }
+
+    async fn distinct(&mut self, slots: &[Slot], rows: Vec<Row>, cx: &mut Context<'r>) -> Result<Vec<Row>> {
+        let mut kept = Vec::new();
+        for row in rows {
+            let key = row::values(&row, slots);
+            let bytes = row::weight(&key);
+            if self.seen.insert(key) {
+                cx.charge(bytes)?;
+                kept.push(row);
+            }
+            cx.tick(bytes / 256).await?;
+        }
+        Ok(kept)
+    }
+}
+
+pub async fn filter(condition: &Expr, rows: Vec<Row>, cx: &mut Context<'_>) -> Result<Vec<Row>> {
+    let mut kept = Vec::new();
+    for (truth, row) in cx.evaluate(&[condition], &rows).await?.into_iter().zip(rows) {
+        kept.extend((truth.truth()? == Some(true)).then_some(row));
+    }
+    Ok(kept)
+}
+
+#[async_trait]
+impl<'r> Stage<'r> for Streaming<'r> {
+    async fn feed(&mut self, mut rows: Vec<Row>, cx: &mut Context<'r>) -> Result<()> {
+        match self.operator {
+            Operator::Filter(condition) => rows = filter(condition, rows, cx).await?,
+            Operator::Distinct(slots) => rows = self.distinct(slots, rows, cx).await?,
+            Operator::Project(items) => {
+                let exprs: Vec<&Expr> = items.iter().map(|(_, expr)| expr).collect();
+                let width = items.last().map_or(0, |(slot, _)| slot + 1);
+                cx.hold(self.operator, rows.len() * width * size_of::<Value>())?;
+                let mut values = cx.evaluate(&exprs, &rows).await?.into_iter();
+                for row in &mut rows {
+                    row.reserve_exact(width.saturating_sub(row.len()));
+                    items.iter().zip(&mut values).for_each(|((slot, _), value)| row::set(row, *slot, value));
+                }
+            }
+            Operator::Path(path) => {
+                let mut bytes = 0;
+                for row in &mut rows {
+                    bytes += row::add_path(row, path);
+                    cx.hold(path, bytes)?;
+                }
+            }
+            _ => {
+                self.skip -= rows.drain(..self.skip.min(rows.len())).len();
+                if let Some(left) = &mut self.limit {
+                    rows.truncate(*left);
+                    *left -= rows.len();
+                }
+            }
+        }
+        self.rows = rows.into_iter();
+        Ok(())
+    }
+
+    async fn take(&mut self, size: usize, _: &mut Context<'r>) -> Result<Vec<Row>> {
+        Ok(self.rows.by_ref().take(size).collect())
+    }
+
+    fn is_full(&self) -> bool {
+        self.limit == Some(0)
+    }
+}
+
+pub struct Sorting<'r> {
+    keys: &'r Vec<SortKey>,
+    /// Only so many of the first rows are wanted.
+    top: usize,
+    rows: Vec<Row>,
+    bytes: usize,
+    is_closed: bool,
+    sorted: std::vec::IntoIter<Row>,
+}
+
+impl<'r> Sorting<'r> {
+    pub fn new(keys: &'r Vec<SortKey>, top: Option<usize>) -> Self {
+        let top = top.unwrap_or(usize::MAX);
+        Sorting { keys, top, rows: Vec::new(), bytes: 0, is_closed: false, sorted: Default::default() }
+    }
+
+    /// Keys count in full, shared or not: that bounds the time of a sort, which cannot be interrupted.
+    fn weigh(&self, from: usize) -> usize {
+        let weigh = |at: usize| {
+            let keys = self.keys.iter().map(|key| row::get(&self.rows[at], key.slot).weight()).sum();
+            row::added_bytes(&self.rows[at], at.checked_sub(1).map(|before| &self.rows[before])).max(keys)
+        };
+        (from..self.rows.len()).map(weigh).sum()
+    }
+
+    fn sort(&mut self) {
+        self.rows.sort_by(|left, right| {
+            let order = |key: &SortKey| {
+                let order = row::get(left, key.slot).cmp(row::get(right, key.slot));
+                if key.is_descending { order.reverse() } else { order }
+            };
+            self.keys.iter().map(order).find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
+        });
+        self.rows.truncate(self.top);
+    }
+}
+
+#[async_trait]
+impl<'r> Stage<'r> for Sorting<'r> {
+    async fn feed(&mut self, rows: Vec<Row>, cx: &mut Context<'r>) -> Result<()> {
+        let from = self.rows.len();
+        self.rows.extend(rows);
+        self.bytes += self.weigh(from);
+        cx.hold(self.keys, self.bytes)?;
+        if self.rows.len() >= self.top.saturating_mul(2).max(BATCH_ROWS) {
+            cx.tick(self.bytes / 256).await?;
+            self.sort();
+            self.bytes = self.weigh(0);
+        }
+        Ok(())
+    }
+
+    async fn take(&mut self, size: usize, _: &mut Context<'r>) -> Result<Vec<Row>> {
+        if self.is_closed && !self.rows.is_empty() {
+            self.sort();
+            self.sorted = mem::take(&mut self.rows).into_iter();
+        }
+        Ok(self.sorted.by_ref().take(size).collect())
+    }
+
+    fn close(&mut self) {
+        self.is_closed = true;
+    }
+}
+
+pub struct Grouping<'r> {
+    group: &'r Group,
+    /// The row for aggregates of no rows. In a subquery it has the variables around it.
+    base: Row,
+    numbers: HashMap<Vec<Value>, usize>,
+    groups: Vec<(Row, Vec<Accumulator>)>,
+    done: std::vec::IntoIter<(Row, Vec<Accumulator>)>,
+}
+
+impl<'r> Grouping<'r> {
+    pub fn new(group: &'r Group, base: Option<&Row>) -> Self {
+        let base = base.cloned().unwrap_or_default();
+        Grouping { group, base, numbers: HashMap::new(), groups: Vec::new(), done: Default::default() }
+    }
+
+    fn open(&mut self, row: Row) {
+        self.groups.push((row, self.group.aggregates.iter().map(|it| it.aggregate.start()).collect()));
+    }
+
+    /// Gives the steps that it took.
+    fn add(&mut self, row: Row, mut arguments: &[Value], cx: &Context<'r>) -> Result<usize> {
+        let key = row::values(&row, &self.group.keys);
+        let (key_bytes, count) = (row::weight(&key), self.groups.len());
+        let number = *self.numbers.entry(key).or_insert(count);
+        if number == count {
+            let accumulators = self.group.aggregates.len() * size_of::<Accumulator>();
+            cx.charge(key_bytes + accumulators + row::added_bytes(&row, self.groups.last().map(|it| &it.0)))?;
+            self.open(row);
+        }
+        let steps = (key_bytes + row::weight(arguments)) / 256;
+        for (accumulator, it) in self.groups[number].1.iter_mut().zip(&self.group.aggregates) {
+            let own;
+            (own, arguments) = arguments.split_at(it.aggregate.arguments.len());
+            cx.ask(&mut Wants::default(), 0, |host| accumulator.add(own, host)).0?;
+        }
+        Ok(steps)
+    }
+}
+
+#[async_trait]
+impl<'r> Stage<'r> for Grouping<'r> {
+    async fn feed(&mut self, rows: Vec<Row>, cx: &mut Context<'r>) -> Result<()> {
+        let exprs: Vec<&Expr> = self.group.aggregates.iter().flat_map(|it| &it.aggregate.arguments).collect();
+        let values = cx.evaluate(&exprs, &rows).await?;
+        for (at, row) in rows.into_iter().enumerate() {
+            let steps = self.add(row, &values[at * exprs.len()..][..exprs.len()], cx)?;
+            cx.tick(steps).await?;
+        }
+        Ok(())
+    }
+
+    async fn take(&mut self, size: usize, _: &mut Context<'r>) -> Result<Vec<Row>> {
+        let finish = |(mut row, accumulators): (Row, Vec<Accumulator>)| {
+            for (accumulator, it) in accumulators.into_iter().zip(&self.group.aggregates) {
+                row::set(&mut row, it.slot, accumulator.finish()?);
+            }
+            Ok(row)
+        };
+        self.done.by_ref().take(size).map(finish).collect()
+    }
+
+    fn close(&mut self) {
+        if self.groups.is_empty() && self.group.keys.is_empty() {
+            let base = mem::take(&mut self.base);
+            self.open(base);
+        }
+        self.numbers = HashMap::new();
+        self.done = mem::take(&mut self.groups).into_iter();
+    }
+}

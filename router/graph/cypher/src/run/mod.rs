@@ -1,0 +1,105 @@
+//! Runs a plan.
+//!
+//! ```text
+//!  rows ─ pipeline (reads, pulled in batches) ─ all rows ─ write ─ pipeline ─ ... ─ fill in elements ─ answer
+//! ```
+//! A write takes all rows before it and is done before any read after it starts. So no read meets the writes of a later
+//! clause, and LIMIT never cuts a write short.
+
+mod context;
+mod elements;
+mod fan;
+mod fill;
+mod gather;
+mod merge;
+mod pipeline;
+mod row;
+mod scan;
+mod shortest;
+mod subquery;
+mod walk;
+mod write;
+
+use std::collections::HashSet;
+
+use undb_graph_model::{self as model, Overlay};
+
+use crate::plan::{Branch, Operator, Plan};
+use crate::{Answer, Error, Kind, Parameters, Result, Value};
+use context::Context;
+use pipeline::Pipeline;
+use row::Row;
+use write::Writer;
+
+pub async fn run(plan: &Plan, graph: &Overlay<'_>, parameters: &Parameters) -> Result<Answer> {
+    if let Some(name) = plan.parameters.iter().find(|name| !parameters.contains_key(*name)) {
+        let text = format!("the parameter ${name} has no value: send one with the query");
+        return Err(Error::new(Kind::ParameterMissing, "MissingParameter", text));
+    }
+    let cx = Context::new(plan, *graph, parameters);
+    let mut run = Run { cx, writer: Writer::default(), rows: Vec::new(), seen: HashSet::new() };
+    let partial = match run.branches().await {
+        Ok(()) => None,
+        // What has come out is true. But no rows from a count or a sort would be taken for its result.
+        Err(Error { kind: Kind::Graph(model::Error::Spent(limit)), .. })
+            if !plan.writes() && !(plan.blocks() && run.rows.is_empty()) =>
+        {
+            Some(limit)
+        }
+        Err(error) => return Err(error),
+    };
+    Ok(Answer { columns: plan.columns.clone(), rows: run.rows, counters: run.writer.counters, partial })
+}
+
+struct Run<'r> {
+    cx: Context<'r>,
+    writer: Writer,
+    rows: Vec<Vec<Value>>,
+    /// For UNION.
+    seen: HashSet<Vec<Value>>,
+}
+
+impl<'r> Run<'r> {
+    async fn branches(&mut self) -> Result<()> {
+        for branch in &self.cx.plan.branches {
+            self.branch(branch).await?;
+        }
+        self.writer.finish(&mut self.cx).await
+    }
+
+    async fn branch(&mut self, branch: &'r Branch) -> Result<()> {
+        let (mut rows, mut start) = (vec![Row::new()], 0);
+        for (at, operator) in branch.operators.iter().enumerate() {
+            let Operator::Write(write) = operator else { continue };
+            if start < at {
+                rows = Pipeline::new(&branch.operators[start..at], rows, &mut self.cx).await?.all(&mut self.cx).await?;
+            }
+            rows = self.writer.write(write, rows, &mut self.cx).await?;
+            start = at + 1;
+        }
+        let mut pipeline = Pipeline::new(&branch.operators[start..], rows, &mut self.cx).await?;
+        pipeline.allow_partial_reads();
+        while let Some(rows) = pipeline.next(&mut self.cx).await? {
+            if !branch.columns.is_empty() {
+                self.answer(rows.iter().map(|row| row::values(row, &branch.columns)).collect()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn answer(&mut self, mut rows: Vec<Vec<Value>>) -> Result<()> {
+        if self.cx.plan.is_distinct {
+            self.cx.charge(rows.iter().map(|row| row::weight(row)).sum())?;
+            rows.retain(|row| self.seen.insert(row.clone()));
+        }
+        fill::load(&rows, &mut self.cx).await?;
+        for row in rows {
+            let row = row.into_iter().map(|value| fill::filled(value, &self.cx.elements)).collect::<Result<Vec<_>>>()?;
+            let bytes = row::weight(&row);
+            self.cx.charge(bytes)?;
+            self.rows.push(row);
+            self.cx.tick(bytes / 256).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,193 @@
+//! From a text to clauses.
+//!
+//! `open-cypher` takes time that grows with the square of what it is given, and faster still with failing UNIONs and
+//! nested patterns; and its trees drop by recursion. So the text is cut into pieces, about a clause each, and a piece is
+//! parsed only once [`cost`] has found it bearable.
+
+mod cost;
+mod schema;
+
+use open_cypher::{Keyword, Span, Token, TokenKind, ast};
+
+use crate::{Error, Result};
+pub use schema::Schema;
+
+const TEXT_BYTES_MAX: usize = 1 << 20;
+
+pub enum Parsed<'t> {
+    Schema(Schema),
+    Query { branches: Vec<Branch<'t>>, is_explained: bool },
+}
+
+/// What stands between two UNIONs.
+pub struct Branch<'t> {
+    /// Of the UNION before it.
+    pub union: Option<ast::UnionOperator>,
+    pub pieces: Vec<Piece<'t>>,
+}
+
+/// One or more clauses. Their spans count from the start of the piece.
+pub struct Piece<'t> {
+    pub clauses: Vec<ast::Clause>,
+    text: &'t str,
+    offset: usize,
+    tokens: Vec<Token>,
+}
+
+pub fn parse(text: &str) -> Result<Parsed<'_>> {
+    if text.len() > TEXT_BYTES_MAX {
+        return Err(cost::too_much(format!("is longer than {TEXT_BYTES_MAX} bytes")));
+    }
+    let mut tokens = open_cypher::lex(text).tokens;
+    tokens.retain(|token| !token.is_trivia());
+    tokens.pop_if(|token| token.kind == TokenKind::Semicolon);
+    if let Some(schema) = schema::parse(text, &tokens) {
+        return schema.map(Parsed::Schema);
+    }
+    let starts_with =
+        |word| tokens.first().and_then(|token| token.text(text)).is_some_and(|it| it.eq_ignore_ascii_case(word));
+    if starts_with("PROFILE") {
+        return Err(Error::unsupported("PROFILE (EXPLAIN is)"));
+    }
+    let is_explained = starts_with("EXPLAIN");
+    let mut allowance = cost::Allowance::default();
+    let mut branches = Vec::new();
+    for tokens in cut(&tokens[usize::from(is_explained)..], is_union) {
+        let (union, tokens) = after_union(tokens, branches.len());
+        if tokens.is_empty() {
+            return Err(unexpected("a query is missing: write one, such as RETURN 1"));
+        }
+        let pieces = cut(tokens, starts_clause).into_iter().map(|it| Piece::parse(text, it, &mut allowance));
+        branches.push(Branch { union, pieces: pieces.collect::<Result<_>>()? });
+    }
+    Ok(Parsed::Query { branches, is_explained })
+}
+
+/// Cuts outside of all brackets, before each token for which `starts(previous, token)`.
+fn cut(tokens: &[Token], starts: fn(TokenKind, TokenKind) -> bool) -> Vec<&[Token]> {
+    let (mut parts, mut start, mut depth) = (Vec::new(), 0, 0usize);
+    for (at, token) in tokens.iter().enumerate() {
+        if depth == 0 && at > 0 && starts(tokens[at - 1].kind, token.kind) {
+            parts.push(&tokens[start..at]);
+            start = at;
+        }
+        depth = (depth + usize::from(opens(token.kind))).saturating_sub(usize::from(closes(token.kind)));
+    }
+    parts.push(&tokens[start..]);
+    parts
+}
+
+fn opens(kind: TokenKind) -> bool {
+    matches!(kind, TokenKind::LeftParen | TokenKind::LeftBracket | TokenKind::LeftBrace)
+}
+
+fn closes(kind: TokenKind) -> bool {
+    matches!(kind, TokenKind::RightParen | TokenKind::RightBracket | TokenKind::RightBrace)
+}
+
+fn is_operand(kind: TokenKind) -> bool {
+    use TokenKind::{EscapedIdentifier, Float, HexInteger, Identifier, Integer, OctalInteger, Parameter};
+    matches!(kind, Identifier | EscapedIdentifier | Parameter | TokenKind::String)
+        || matches!(kind, Integer | HexInteger | OctalInteger | Float)
+}
+
+fn is_union(previous: TokenKind, token: TokenKind) -> bool {
+    token == TokenKind::Keyword(Keyword::Union)
+        && !matches!(previous, TokenKind::Dot | TokenKind::Colon | TokenKind::Keyword(Keyword::As))
+}
+
+/// Keywords may be names, but not right after an operand. A cut that is missed does no harm.
+fn starts_clause(previous: TokenKind, token: TokenKind) -> bool {
+    use Keyword::{Call, Create, Delete, Detach, Match, Merge, Optional, Remove, Return, Set, Unwind, With};
+    let TokenKind::Keyword(word) = token else { return false };
+    (closes(previous) || is_operand(previous))
+        && [Call, Create, Delete, Detach, Match, Merge, Optional, Remove, Return, Set, Unwind, With].contains(&word)
+}
+
+fn after_union(tokens: &[Token], number: usize) -> (Option<ast::UnionOperator>, &[Token]) {
+    match tokens.get(1).map(|token| token.kind) {
+        _ if number == 0 => (None, tokens),
+        Some(TokenKind::Keyword(Keyword::All)) => (Some(ast::UnionOperator::All), &tokens[2..]),
+        Some(TokenKind::Keyword(Keyword::Distinct)) => (Some(ast::UnionOperator::Distinct), &tokens[2..]),
+        _ => (Some(ast::UnionOperator::Distinct), &tokens[1..]),
+    }
+}
+
+pub fn unexpected(text: impl Into<String>) -> Error {
+    Error::syntax("UnexpectedSyntax", text)
+}
+
+impl<'t> Piece<'t> {
+    fn parse(whole: &'t str, tokens: &[Token], allowance: &mut cost::Allowance) -> Result<Self> {
+        let span = tokens[0].span.cover(tokens[tokens.len() - 1].span);
+        allowance.spend(tokens).map_err(|error| error.at(span))?;
+        if let Some(token) = tokens.iter().find(|token| token.kind == TokenKind::Semicolon) {
+            return Err(unexpected("a second statement follows: send one at a time").at(token.span));
+        }
+        let within = |it: &Token| Token::new(it.kind, Span::new(it.span.start - span.start, it.span.end - span.start));
+        let (text, tokens) = (&whole[span.range()], tokens.iter().map(within).collect());
+        let mut piece = Piece { clauses: Vec::new(), text, offset: span.start, tokens };
+        piece.clauses = piece.clauses().map_err(|error| piece.place(error))?;
+        Ok(piece)
+    }
+
+    fn clauses(&self) -> Result<Vec<ast::Clause>> {
+        // Nebula writes `==` for `=`.
+        let mut text = self.text.to_owned();
+        for pair in self.tokens.windows(2) {
+            if pair.iter().all(|it| it.kind == TokenKind::Equal) && pair[0].span.end == pair[1].span.start {
+                text.replace_range(pair[1].span.range(), " ");
+            }
+        }
+        let parsed = open_cypher::parse(&text).map_err(|errors| self.refusal(errors.diagnostics()))?;
+        if let Some(ast::StatementKind::Query(it)) = parsed.program.statements.into_iter().next().map(|it| it.kind)
+            && let ast::QueryKind::Regular(query) = it.query.kind
+            && query.unions.is_empty()
+        {
+            return Ok(query.head.kind.clauses);
+        }
+        Err(unexpected("this is no query").at(Span::empty(0)))
+    }
+
+    fn refusal(&self, diagnostics: &[open_cypher::Diagnostic]) -> Error {
+        let Some(first) = diagnostics.first() else { return unexpected("this is no query") };
+        let at = self.tokens.partition_point(|token| token.span.end <= first.primary_span.start);
+        let is_in_relationship = self.tokens[..at]
+            .iter()
+            .rposition(|token| opens(token.kind) || closes(token.kind))
+            .is_some_and(|open| cost::is_relationship(&self.tokens, open));
+        let detail = if is_in_relationship { "InvalidRelationshipPattern" } else { "UnexpectedSyntax" };
+        Error::syntax(detail, first.message.chars().take(400).collect::<String>()).at(first.primary_span)
+    }
+
+    /// Makes the position of an error count from the start of the whole text.
+    pub fn place(&self, mut error: Error) -> Error {
+        error.offset = error.offset.map(|offset| offset + self.offset);
+        error
+    }
+
+    pub fn text(&self, span: Span) -> &'t str {
+        span.text(self.text).unwrap_or_default()
+    }
+
+    /// Whether two spans say the same, but for blanks, comments, and the case of keywords and functions.
+    pub fn is_same(&self, left: Span, right: Span) -> bool {
+        let (left, right) = (self.tokens(left), self.tokens(right));
+        left.len() == right.len()
+            && left.iter().zip(right).enumerate().all(|(at, (one, other))| {
+                let is_call = left.get(at + 1).is_some_and(|next| next.kind == TokenKind::LeftParen);
+                let is_word = matches!(one.kind, TokenKind::Keyword(_)) && at > 0 && left[at - 1].kind != TokenKind::Dot;
+                let (one, other) = (self.text(one.span), self.text(other.span));
+                one == other || (is_call || is_word) && one.eq_ignore_ascii_case(other)
+            })
+    }
+
+    pub fn mentions(&self, span: Span, name: &str) -> bool {
+        self.tokens(span).iter().any(|token| self.text(token.span).trim_matches('`') == name)
+    }
+
+    fn tokens(&self, span: Span) -> &[Token] {
+        let before = |offset| self.tokens.partition_point(|token| token.span.start < offset);
+        &self.tokens[before(span.start)..before(span.end)]
+    }
+}
