@@ -1,0 +1,71 @@
+//! From one type to another. A string that cannot be read gives null.
+
+use super::{ANY, Flow, Function, LIST, Run, Type};
+use crate::expr::Item;
+use crate::value::Value;
+
+const PLAIN: &[Type] = &[Type::Bool, Type::Number, Type::Text];
+
+pub static ALL: &[Function] = &[
+    Function::new("toboolean", &[&[Type::Bool, Type::Int, Type::Text]], Type::Bool, |_, of| {
+        Ok(boolean(&of[0]))
+    }),
+    Function::new("tointeger", &[PLAIN], Type::Int, |_, of| Ok(integer(&of[0]))),
+    Function::new("tofloat", &[&[Type::Number, Type::Text]], Type::Float, |_, of| Ok(float(&of[0]))),
+    Function::new("tostring", &[PLAIN], Type::Text, |_, of| Ok(text(&of[0]))),
+    Function::new("tobooleanornull", &[ANY], Type::Bool, |_, of| Ok(boolean(&of[0]))),
+    Function::new("tointegerornull", &[ANY], Type::Int, |_, of| Ok(integer(&of[0]))),
+    Function::new("tofloatornull", &[ANY], Type::Float, |_, of| Ok(float(&of[0]))),
+    Function::new("tostringornull", &[ANY], Type::Text, |_, of| Ok(text(&of[0]))),
+    Function::new("tobooleanlist", &[LIST], Type::List(Item::Bool), |run, of| each(run, &of[0], boolean)),
+    Function::new("tointegerlist", &[LIST], Type::List(Item::Int), |run, of| each(run, &of[0], integer)),
+    Function::new("tofloatlist", &[LIST], Type::List(Item::Float), |run, of| each(run, &of[0], float)),
+    Function::new("tostringlist", &[LIST], Type::List(Item::Text), |run, of| each(run, &of[0], text)),
+    Function::new("nullif", &[ANY, ANY], Type::Any, |_, of| {
+        Ok(if of[0].equals(&of[1]) == Some(true) { Value::Null } else { of[0].clone() })
+    })
+    .on_null(),
+];
+
+fn boolean(value: &Value) -> Value {
+    match value {
+        Value::Bool(_) => value.clone(),
+        Value::Int(number) => (*number != 0).into(),
+        Value::Text(text) if text.trim().eq_ignore_ascii_case("true") => true.into(),
+        Value::Text(text) if text.trim().eq_ignore_ascii_case("false") => false.into(),
+        _ => Value::Null,
+    }
+}
+
+/// Null also for what does not fit.
+fn integer(value: &Value) -> Value {
+    match value {
+        Value::Bool(truth) => i64::from(*truth).into(),
+        Value::Int(_) => value.clone(),
+        Value::Float(number) => i64::try_from(*number as i128).ok().filter(|_| !number.is_nan()).into(),
+        Value::Text(text) => text.trim().parse().map_or_else(|_| integer(&float(value)), Value::Int),
+        _ => Value::Null,
+    }
+}
+
+fn float(value: &Value) -> Value {
+    match value {
+        // Rust also reads "inf" and "nan", in any case; in a column of names these are no numbers.
+        Value::Text(text) => {
+            let text = text.trim();
+            let is_number =
+                !text.ends_with(char::is_alphabetic) || matches!(text, "NaN" | "Infinity" | "-Infinity");
+            text.parse::<f64>().ok().filter(|_| is_number).into()
+        }
+        other => other.number().into(),
+    }
+}
+
+fn text(value: &Value) -> Value {
+    value.as_text().map_or(Value::Null, Value::Text)
+}
+
+fn each(run: &mut Run, list: &Value, convert: fn(&Value) -> Value) -> Flow<Value> {
+    run.meter.make(list.weight())?;
+    Ok(Value::list(list.items().iter().map(convert).collect())?)
+}
