@@ -1,4 +1,4 @@
-//! The three addresses: free, distinct, and on loopback unless there is a token.
+//! The addresses: free, distinct, and on loopback unless there is a token.
 
 use super::Args;
 use crate::exit::{Failure, Outcome};
@@ -11,6 +11,8 @@ pub struct Addresses {
     pub api: String,
     pub resp: String,
     pub http: String,
+    pub bolt: String,
+    pub graph_http: String,
     /// What others on this machine dial when --api is on all interfaces.
     pub api_advertise: Option<String>,
 }
@@ -19,7 +21,20 @@ impl Addresses {
     /// Refuses what cannot work before anything is started. A port may still be taken in between;
     /// then the part that wanted it says so.
     pub async fn check(args: &Args) -> Outcome<Self> {
-        let named = [("--api", &args.api), ("--resp", &args.resp), ("--http", &args.http)];
+        // Who moves the API runs several of these side by side, and may not know of graphs.
+        let is_usual = args.api.ends_with(":7380");
+        let choose = |given: &Option<String>, usual: String| {
+            given.clone().unwrap_or(if is_usual { usual } else { "127.0.0.1:0".into() })
+        };
+        let usual = undb_graph_proxy::Config::default();
+        let (bolt, graph_http) = (choose(&args.bolt, usual.bolt), choose(&args.graph_http, usual.http));
+        let named = [
+            ("--api", &args.api),
+            ("--resp", &args.resp),
+            ("--http", &args.http),
+            ("--bolt", &bolt),
+            ("--graph-http", &graph_http),
+        ];
         let mut bound = Vec::new();
         for (flag, address) in named {
             let resolved = resolve(flag, address).await?;
@@ -28,7 +43,7 @@ impl Addresses {
                     "{flag} {address} can be reached from other machines, and without a token everybody there could read and write; give --token-file FILE, or listen on 127.0.0.1"
                 )));
             }
-            // Held until all three are bound, so that two of them on one port are found out too.
+            // Held until all are bound, so that two of them on one port are found out too.
             bound.push(rpc::bind(address, flag).await?);
         }
         let api = resolve("--api", &args.api).await?;
@@ -42,7 +57,14 @@ impl Addresses {
             SocketAddr::V6(_) => format!("[::1]:{}", a.port()),
         });
         drop(bound);
-        Ok(Self { api: args.api.clone(), resp: args.resp.clone(), http: args.http.clone(), api_advertise })
+        Ok(Self {
+            api: args.api.clone(),
+            resp: args.resp.clone(),
+            http: args.http.clone(),
+            bolt,
+            graph_http,
+            api_advertise,
+        })
     }
 }
 

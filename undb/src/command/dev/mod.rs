@@ -7,11 +7,12 @@
 //!      control/    metadata member, last good routes
 //!      store-N/    one store each
 //!      proxy/      last good routes
-//! start: control plane on --api -> stores on free ports -> default table ready -> proxy -> `ready`
-//! end:   proxy -> stores -> control plane
+//!      graph/      the same, of the graph proxy
+//! start: control plane on --api -> stores on free ports -> default table ready -> proxies -> `ready`
+//! end:   proxies -> stores -> control plane
 //! ```
 //!
-//! `proxy/` and `control/routes` can be made again; everything else goes only with DIR.
+//! `proxy/`, `graph/` and `control/routes` can be made again; everything else goes only with DIR.
 
 mod addresses;
 mod directory;
@@ -41,6 +42,7 @@ Then, in another terminal:
   undb kv put hello world
   redis-cli -p 7379 get hello
   curl http://127.0.0.1:7381/readyz
+  curl --json '{\"query\": \"CREATE (n:Hello) RETURN n\"}' http://127.0.0.1:7382/v1/graphs/graph/cypher
   undb status
 
 Data is kept across restarts; Ctrl-C ends it in order, twice at once. UNDB_LOG=info shows what it
@@ -62,6 +64,12 @@ pub struct Args {
     /// Address of HTTP: keys, /metrics, /healthz, /readyz
     #[arg(long, default_value = "127.0.0.1:7381", value_name = "HOST:PORT")]
     pub http: String,
+    /// Address of Bolt, for Neo4j's drivers [default: 127.0.0.1:7687; a free port if that of --api is not 7380]
+    #[arg(long, value_name = "HOST:PORT")]
+    pub bolt: Option<String>,
+    /// Address of HTTP for graphs [default: 127.0.0.1:7382; a free port if that of --api is not 7380]
+    #[arg(long, value_name = "HOST:PORT")]
+    pub graph_http: Option<String>,
     /// Number of stores; may grow later, not shrink [default: 3, or as before]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=16))]
     pub stores: Option<u32>,
@@ -149,6 +157,10 @@ fn announce(cluster: &Cluster, args: &Args) -> Outcome<()> {
         "{} stores, data in {}; try in another terminal:\n  {program} kv put hello world{client}\n  {program} kv get hello{client}\n  {program} status{admin}\n  redis-cli -p {port} get hello\n  {program} apply -f examples/{admin}",
         cluster.stores(),
         args.dir.display(),
+    ))?;
+    output::line(format!(
+        "graphs: neo4j://{}, http://{}/v1/graphs/graph/cypher",
+        cluster.bolt, cluster.graph_http
     ))?;
     output::line(format!(
         "ready: api {}, redis {}, http http://{}; next: `{program} kv put hello world{client}`, `redis-cli -p {port} get hello`, `{program} status{admin}`",

@@ -26,7 +26,10 @@ pub struct Cluster {
     pub api: String,
     pub resp: String,
     pub http: String,
+    pub bolt: String,
+    pub graph_http: String,
     proxy: Part,
+    graph: Part,
     stores: Vec<Part>,
     control: Part,
 }
@@ -74,7 +77,11 @@ pub async fn start(args: &Args, addresses: &Addresses, directory: &Directory) ->
     let readiness = Readiness::default();
     let (control, api) = start_control(args, addresses, directory, &readiness).await?;
     let stores = start_stores(args, directory, &api, &readiness).await?;
-    wait_for_tables(args, &api, &stores).await?;
+    let admin = admin(args, &api)?;
+    wait_for_tables(args, &admin, &stores).await?;
+    // Before the proxy, whose /readyz says that everything is there.
+    let (graph, [bolt, graph_http]) =
+        start_graph(args, addresses, directory, &api, admin, &readiness).await?;
     let shutdown = Shutdown::new(GRACE);
     let config = undb_proxy::Config {
         resp: addresses.resp.clone(),
@@ -90,7 +97,41 @@ pub async fn start(args: &Args, addresses: &Addresses, directory: &Directory) ->
     let (resp, http) = (proxy.resp.clone(), proxy.http.clone());
     let proxy =
         Part::new("proxy".into(), shutdown, async move { proxy.join().await.map_err(Failure::local) });
-    Ok(Cluster { api, resp, http, proxy, stores, control })
+    Ok(Cluster { api, resp, http, bolt, graph_http, proxy, graph, stores, control })
+}
+
+/// Its table is made when a client first asks for it: who uses no graph sees none.
+async fn start_graph(
+    args: &Args,
+    addresses: &Addresses,
+    directory: &Directory,
+    api: &str,
+    admin: Admin,
+    readiness: &Readiness,
+) -> Outcome<(Part, [String; 2])> {
+    let mut config = undb_graph_proxy::Config {
+        bolt: addresses.bolt.clone(),
+        http: addresses.graph_http.clone(),
+        endpoints: vec![api.to_owned()],
+        token_file: args.token_file.clone(),
+        cache_dir: Some(directory.path.join("graph")),
+        ..undb_graph_proxy::Config::default()
+    };
+    config.tables.push(undb_proxy::ALL_TABLES.to_owned());
+    let maker: undb_graph_proxy::Maker = Box::new(move |name| {
+        let admin = admin.clone();
+        Box::pin(async move {
+            make_table(&admin, &name).await.map_err(|failure| failure.message)?;
+            wait_for_table(&admin, &name, &[]).await.map_err(|failure| failure.message)
+        })
+    });
+    let shutdown = Shutdown::new(GRACE);
+    let running = undb_graph_proxy::start(config, Some(maker), readiness.clone(), shutdown.clone())
+        .await
+        .map_err(proxy_failed)?;
+    let ports = [running.bolt.clone(), running.http.clone()];
+    let join = async move { running.join().await.map_err(Failure::local) };
+    Ok((Part::new("graph proxy".into(), shutdown, join), ports))
 }
 
 async fn start_control(
@@ -205,30 +246,36 @@ fn set_aside(dir: &std::path::Path, name: &str) {
     });
 }
 
-/// Waits until the table that is there from the start can be used, then makes the others.
-async fn wait_for_tables(args: &Args, api: &str, stores: &[Part]) -> Outcome<()> {
+fn admin(args: &Args, api: &str) -> Outcome<Admin> {
     let mut options = Options::new([api]);
     options.token_file = args.admin_token_file.clone().or_else(|| args.token_file.clone());
     options.timeouts.admin = Duration::from_secs(2);
-    let admin = Admin::new(&options)?;
-    wait_for_table(&admin, "default", stores).await?;
+    Ok(Admin::new(&options)?)
+}
+
+/// Waits until the table that is there from the start can be used, then makes the others.
+async fn wait_for_tables(args: &Args, admin: &Admin, stores: &[Part]) -> Outcome<()> {
+    wait_for_table(admin, "default", stores).await?;
     for name in args.tables.iter().filter(|name| *name != "default") {
-        make_table(&admin, name).await?;
-        wait_for_table(&admin, name, stores).await?;
+        make_table(admin, name).await?;
+        wait_for_table(admin, name, stores).await?;
     }
     Ok(())
 }
 
+async fn find_table(admin: &Admin, name: &str) -> Outcome<Option<String>> {
+    match admin.get("tables", name, "").await {
+        Err(error) if error.code() == undb_sdk::ErrorCode::TableNotFound => Ok(None),
+        found => Ok(found?.into_iter().next()),
+    }
+}
+
 /// Makes a table like the default one, unless there is one.
 async fn make_table(admin: &Admin, name: &str) -> Outcome<()> {
-    let find = async |name: &str| match admin.get("tables", name, "").await {
-        Err(error) if error.code() == undb_sdk::ErrorCode::TableNotFound => Ok(None),
-        found => found.map(|objects| objects.into_iter().next()),
-    };
-    if find(name).await?.is_some() {
+    if find_table(admin, name).await?.is_some() {
         return Ok(());
     }
-    let model = find("default").await?.unwrap_or_default();
+    let model = find_table(admin, "default").await?.unwrap_or_default();
     let model: serde_json::Value = serde_json::from_str(&model).map_err(Failure::internal)?;
     let object = serde_json::json!({
         "apiVersion": model["apiVersion"], "kind": "Table", "metadata": {"name": name},
@@ -303,7 +350,7 @@ impl Cluster {
 
     /// Completes when a part ends that nobody ended.
     pub async fn failed(&self) -> Failure {
-        let parts = self.stores.iter().chain([&self.proxy, &self.control]);
+        let parts = self.stores.iter().chain([&self.proxy, &self.graph, &self.control]);
         let ends = parts.map(|part| Box::pin(async move { (part.name.clone(), part.ended().await) }));
         let ((name, result), _, _) = select_all(ends).await;
         let reason = result.err().unwrap_or_else(|| "without a reason".into());
@@ -312,7 +359,7 @@ impl Cluster {
 
     /// Ends what clients use first and what stores need last.
     pub async fn stop(self) -> Outcome<()> {
-        let mut failures = vec![self.proxy.stop().await];
+        let mut failures = join_all([self.proxy.stop(), self.graph.stop()]).await;
         failures.extend(join_all(self.stores.iter().map(Part::stop)).await);
         failures.push(self.control.stop().await);
         let failures: Vec<String> = failures.into_iter().filter_map(Result::err).collect();

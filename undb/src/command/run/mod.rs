@@ -17,7 +17,7 @@ Examples:
   UNDB_LOG=info,undb_store=debug undb run store --config store.toml --log-format json
 
 Roles: meta (what exists), control (decides and repairs), router (tells clients where shards are),
-access (where clients begin), store (keeps data), proxy (Redis and HTTP).
+access (where clients begin), store (keeps data), proxy (Redis and HTTP), graph (openCypher).
 Values of the file may name environment variables: \"${NAME}\" is replaced by NAME, ${NAME+1} by a
 number and one more, $${ stands for ${ itself; keys and comments stay. A variable that is not set
 is an error with its line. The table [tls] of every role names PEM files; they are read again when
@@ -26,7 +26,7 @@ they change, within 10 seconds and without a restart.
 SIGTERM ends a role in order: a store moves its leaders away and flushes first. A second one ends
 it at once.";
 
-/// Run one role: meta, control, router, access, store or proxy
+/// Run one role: meta, control, router, access, store, proxy or graph
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -50,7 +50,7 @@ pub struct Args {
 #[derive(clap::Args, Clone, Debug)]
 #[command(next_help_heading = "Process")]
 pub struct Process {
-    /// HOST:PORT of /metrics, /healthz and /readyz, for a store also /replicas (the proxy has them at its HTTP address)
+    /// HOST:PORT of /metrics, /healthz and /readyz, for a store also /replicas (proxy and graph have them at their HTTP address)
     #[arg(long, env = "UNDB_ADMIN", value_name = "HOST:PORT")]
     pub admin: Option<String>,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! The six roles: their configurations and how each is started and waited for.
+//! The roles: their configurations and how each is started and waited for.
 
 use crate::exit::{Exit, Failure, Outcome};
 use std::path::Path;
@@ -22,6 +22,8 @@ pub enum Role {
     Store,
     /// Redis and HTTP in front of the cluster
     Proxy,
+    /// Graphs: openCypher over Bolt, and HTTP
+    Graph,
 }
 
 impl Role {
@@ -34,6 +36,7 @@ impl Role {
             Self::Access => include_str!("config/access.toml"),
             Self::Store => include_str!("config/store.toml"),
             Self::Proxy => include_str!("config/proxy.toml"),
+            Self::Graph => include_str!("config/graph.toml"),
         }
     }
 
@@ -56,6 +59,7 @@ impl Role {
             Self::Access => undb_server::access::start(config::load(path)?, shutdown.clone()).await,
             Self::Store => return store(config::load(path)?, readiness, pages, shutdown).await,
             Self::Proxy => return proxy(config::load(path)?, readiness, shutdown).await,
+            Self::Graph => return graph(config::load(path)?, readiness, shutdown).await,
         };
         let running = server.map_err(server_failed)?;
         tracing::info!(role = self.name(), address = %running.address, "role serves");
@@ -79,6 +83,7 @@ impl Role {
             Self::Access => "access",
             Self::Store => "store",
             Self::Proxy => "proxy",
+            Self::Graph => "graph",
         }
     }
 }
@@ -115,6 +120,15 @@ async fn proxy(config: undb_proxy::Config, readiness: &Readiness, shutdown: &Shu
     let running =
         undb_proxy::start(config, readiness.clone(), shutdown.clone()).await.map_err(proxy_failed)?;
     tracing::info!(role = "proxy", resp = running.resp, http = running.http, "role serves");
+    started(readiness);
+    running.join().await.map_err(Failure::local)
+}
+
+async fn graph(config: undb_graph_proxy::Config, readiness: &Readiness, shutdown: &Shutdown) -> Outcome<()> {
+    let running = undb_graph_proxy::start(config, None, readiness.clone(), shutdown.clone())
+        .await
+        .map_err(proxy_failed)?;
+    tracing::info!(role = "graph", bolt = running.bolt, http = running.http, "role serves");
     started(readiness);
     running.join().await.map_err(Failure::local)
 }
@@ -177,7 +191,8 @@ mod tests {
     /// The commented-out table is one that is read, with every field of it.
     #[test]
     fn the_table_tls_of_every_role_is_documented() {
-        let roles = [Role::Meta, Role::Control, Role::Router, Role::Access, Role::Store, Role::Proxy];
+        let roles =
+            [Role::Meta, Role::Control, Role::Router, Role::Access, Role::Store, Role::Proxy, Role::Graph];
         for role in roles {
             let text = role.documented_config();
             let (_, table) = text.split_once("# [tls]\n").expect("a table tls");
@@ -191,15 +206,16 @@ mod tests {
     /// So the printed files work beside one another as they are.
     #[test]
     fn no_two_roles_listen_on_one_address_by_default() {
-        let roles = [Role::Meta, Role::Control, Role::Router, Role::Access, Role::Store, Role::Proxy];
+        let roles =
+            [Role::Meta, Role::Control, Role::Router, Role::Access, Role::Store, Role::Proxy, Role::Graph];
         let lines = roles.iter().flat_map(|role| role.documented_config().lines());
         let address = |line: &str| {
             let (field, address) = line.split_once(" = ")?;
-            ["listen", "resp", "http"].contains(&field).then(|| address.to_owned())
+            ["listen", "resp", "bolt", "http"].contains(&field).then(|| address.to_owned())
         };
         let all: Vec<String> = lines.filter_map(address).collect();
         let different: std::collections::BTreeSet<&String> = all.iter().collect();
-        assert_eq!((all.len(), different.len()), (7, 7), "{all:?}");
+        assert_eq!((all.len(), different.len()), (9, 9), "{all:?}");
     }
 
     fn fields(value: &serde_json::Value) -> Vec<String> {
@@ -241,6 +257,11 @@ mod tests {
         );
         documents(Role::Access, &access::Config::default(), &["token_file", "admin_token_file"]);
         documents(Role::Proxy, &undb_proxy::Config::default(), &["token_file", "cache_dir"]);
+        documents(
+            Role::Graph,
+            &undb_graph_proxy::Config::default(),
+            &["token_file", "cache_dir", "memory_bytes"],
+        );
         let store = undb_store::Config::new("undb-store", vec!["127.0.0.1:7391".into()]);
         documents(Role::Store, &store, &[]);
     }

@@ -1,0 +1,81 @@
+//! Vertices and edges by their ids, put and deleted in one commit.
+
+use super::asked::{Asked, Object, id, wrong};
+use crate::error::Result;
+use crate::service::{Caller, Opened, Service};
+use bytes::Bytes;
+use serde_json::{Value as Json, json};
+use std::time::Duration;
+use undb_access::Verb;
+use undb_graph::{Budget, Reader};
+use undb_graph_model::{Changes, Direction, EdgeChange, EdgeId, Graph, Step, VertexChange, VertexId};
+
+/// The numbers from here on are those that CREATE gives.
+const FRESH_IDS: i64 = 1 << 52;
+/// About what an edge that is deleted needs until its commit is over.
+const EDGE_BYTES: usize = 256;
+
+pub async fn write(
+    service: &Service,
+    caller: &Caller,
+    opened: &Opened,
+    asked: Asked,
+    budget: Budget,
+) -> Result<Bytes> {
+    service.allow(caller, &opened.name, Verb::Write).await?;
+    let (mut changes, mut held) = (parse(asked)?, service.share(caller));
+    let deleted = changes.vertices.iter().filter(|(_, change)| **change == VertexChange::Delete);
+    let deleted: Vec<VertexId> = deleted.map(|(id, _)| id.clone()).collect();
+    if !deleted.is_empty() {
+        let step = Step { direction: Direction::Both, ..Step::default() };
+        let find = async move |reader: &Reader| -> Result<_> { Ok(reader.edges(&deleted, &step).await?) };
+        let edges = service.read(opened, Budget { cache_age: Duration::ZERO, ..budget }, find).await?;
+        changes.edges.extend(edges.into_iter().flatten().map(|edge| (edge.id, EdgeChange::Delete)));
+    }
+    held.set(changes.edges.len() * EDGE_BYTES)?;
+    let answer = json!({"vertices": changes.vertices.len(), "edges": changes.edges.len()});
+    service.commit(caller, opened, changes, held).await?;
+    Ok(format!("{answer}\n").into())
+}
+
+fn parse(mut asked: Asked) -> Result<Changes> {
+    let mut changes = Changes::default();
+    let mut each =
+        |name| asked.take::<Vec<Object>>(name).map(|all| all.unwrap_or_default().into_iter().map(Asked::new));
+    for mut vertex in each("vertices")? {
+        let (id, labels) = (vertex.id("id")?, vertex.take("labels")?.unwrap_or_default());
+        changes
+            .vertices
+            .insert(id, VertexChange::Put { labels, properties: vertex.properties()?, is_new: false });
+        vertex.finish()?;
+    }
+    for mut edge in each("edges")? {
+        changes
+            .edges
+            .insert(edge_id(&mut edge)?, EdgeChange::Put { properties: edge.properties()?, is_new: false });
+        edge.finish()?;
+    }
+    for mut edge in each("delete_edges")? {
+        changes.edges.insert(edge_id(&mut edge)?, EdgeChange::Delete);
+        edge.finish()?;
+    }
+    for vertex in asked.take::<Vec<Json>>("delete_vertices")?.unwrap_or_default() {
+        changes.vertices.insert(id("delete_vertices", &vertex)?, VertexChange::Delete);
+    }
+    asked.finish()?;
+    let is_fresh = |id: &VertexId| matches!(id, VertexId::Int(FRESH_IDS..));
+    let vertex = changes.vertices.iter().any(|(id, change)| is_fresh(id) && *change != VertexChange::Delete);
+    if vertex
+        || changes.edges.iter().any(|(id, change)| id.rank >= FRESH_IDS && *change != EdgeChange::Delete)
+    {
+        return Err(wrong(
+            "ids and ranks from 2^52 on are given by CREATE; choose a smaller one, or change it with SET",
+        ));
+    }
+    Ok(changes)
+}
+
+fn edge_id(edge: &mut Asked) -> Result<EdgeId> {
+    let (from, edge_type) = (edge.id("from")?, edge.need("type")?);
+    Ok(EdgeId { from, edge_type, rank: edge.take("rank")?.unwrap_or_default(), to: edge.id("to")? })
+}

@@ -1,0 +1,294 @@
+//! What both protocols share: who may do what, the open graphs and their sweeper, the threads of queries.
+
+use crate::Config;
+use crate::error::{Code, Failure, Result};
+use crate::room::{Held, Room, Seat};
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::{Instant, sleep, timeout};
+use undb_access::Verb;
+use undb_cypher::Statement;
+use undb_front::{Refusal, User, Users};
+use undb_graph::{Budget, GraphTable, Reader, Settings, Shared, SharedOptions};
+use undb_graph_model::Changes;
+use undb_runtime::{Tasks, TokenCheck, Unlogged};
+use undb_sdk::Client;
+use undb_sdk::groups::Door;
+
+/// Queries that run at one time, a thread each; others wait.
+const THREADS_MAX: usize = 128;
+/// How long a wrong token is thought about.
+const REFUSED_WAIT: Duration = Duration::from_millis(100);
+/// Of the texts of all prepared statements; their plans are some tens of times as large.
+const STATEMENTS_BYTES: u64 = 512 << 10;
+const STATEMENT_BYTES_MAX: usize = 8 << 10;
+const SWEEPS_MAX: usize = 4;
+/// For routers to hear of a table that was just made.
+const MADE_WITHIN: Duration = Duration::from_secs(10);
+
+/// Makes the first table when a client finds that it is not there. Only `undb dev` has the right to.
+pub type Maker = Box<dyn Fn(String) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+
+/// Who asks.
+#[derive(Clone)]
+pub struct Caller {
+    /// None: it has the proxy's token, or none is asked for.
+    pub user: Option<Arc<User>>,
+    pub from: Option<IpAddr>,
+    pub seat: Option<Arc<Seat>>,
+}
+
+/// A graph that a caller may read.
+#[derive(Clone)]
+pub struct Opened {
+    pub name: String,
+    pub graph: GraphTable,
+}
+
+#[derive(Clone)]
+struct TextLen;
+
+impl quick_cache::Weighter<String, Statement> for TextLen {
+    fn weight(&self, text: &String, _: &Statement) -> u64 {
+        text.len() as u64 + 64
+    }
+}
+
+pub struct Service {
+    pub config: Config,
+    pub token: TokenCheck,
+    pub door: Arc<Door>,
+    pub room: Arc<Room>,
+    pub tasks: Tasks,
+    users: Arc<Users>,
+    client: Client,
+    maker: Option<tokio::sync::Mutex<Maker>>,
+    shared: Shared,
+    /// Opened by the proxy's own token, for all callers: each of them may read all of a graph or nothing. Leaf lock.
+    graphs: Mutex<HashMap<String, GraphTable>>,
+    statements: quick_cache::sync::Cache<String, Statement, TextLen>,
+    threads: Arc<Semaphore>,
+    wrong_tokens: Unlogged,
+}
+
+impl Service {
+    pub fn start(
+        config: Config,
+        client: Client,
+        token: TokenCheck,
+        door: Arc<Door>,
+        maker: Option<Maker>,
+        tasks: &Tasks,
+    ) -> Arc<Self> {
+        let memory = config.memory_bytes.unwrap_or_else(|| (undb_runtime::memory_bytes() / 2).min(4 << 30));
+        let service = Arc::new(Self {
+            token,
+            door,
+            room: Room::new(usize::try_from(memory / 2).unwrap_or(usize::MAX)),
+            tasks: tasks.clone(),
+            users: Users::start(client.deputy(), tasks),
+            client,
+            maker: maker.map(tokio::sync::Mutex::new),
+            shared: Shared::new(SharedOptions { memory_bytes: memory / 2, cache_bytes: config.cache_bytes }),
+            graphs: Mutex::default(),
+            statements: quick_cache::sync::Cache::with_weighter(2000, STATEMENTS_BYTES, TextLen),
+            threads: Arc::new(Semaphore::new(THREADS_MAX)),
+            wrong_tokens: Unlogged::default(),
+            config,
+        });
+        tasks.spawn_until_end("graph sweeper", service.clone().sweep());
+        service
+    }
+
+    /// Whose secret it is. A wrong one is counted, and answered late.
+    pub async fn identify(
+        &self,
+        secret: &str,
+        from: Option<IpAddr>,
+        protocol: &'static str,
+    ) -> Result<Caller> {
+        let found = self.users.identify(&self.token, secret, from).await;
+        if matches!(found, Err(Refusal::LoggedOut)) && !secret.is_empty() {
+            metrics::counter!("undb_proxy_logins_refused_total", "protocol" => protocol).increment(1);
+            if let Some(count) = self.wrong_tokens.due() {
+                tracing::warn!(count, protocol, "logins with a wrong token refused");
+            }
+            sleep(REFUSED_WAIT).await;
+        }
+        Ok(Caller { user: found?, from, seat: None })
+    }
+
+    pub fn share(&self, caller: &Caller) -> Held {
+        self.room.share(caller.seat.clone())
+    }
+
+    /// Refuses unless the caller's ticket opens the whole table now. Prefixes mean nothing in a graph.
+    pub async fn allow(&self, caller: &Caller, table: &str, verb: Verb) -> Result<()> {
+        let Some(user) = &caller.user else { return Ok(()) };
+        match user.allow(table, caller.from, verb, |pass| pass.allows_all(verb)).await {
+            Err(Refusal::Denied(why)) => Err(Code::DENIED.says(format!(
+                "user {} is refused at the graph {table:?}: {why}; its AccessPolicy needs a rule for this, without prefixes",
+                user.name
+            ))),
+            other => Ok(other?),
+        }
+    }
+
+    pub async fn open(&self, caller: &Caller, database: &str) -> Result<Opened> {
+        let name = self.config.table_of(database).ok_or_else(|| {
+            Code::NO_TABLE.says(format!(
+                "this proxy does not serve the table {database:?}; it is not in its setting `tables`"
+            ))
+        })?;
+        // First: whether there is such a table is no business of others.
+        self.allow(caller, name, Verb::Read).await?;
+        let graph = match (self.graph(name).await, &self.maker) {
+            (Err(failure), Some(maker))
+                if failure.code == Code::NO_TABLE && name == self.config.first_table() =>
+            {
+                let make = maker.lock().await;
+                make(name.to_owned()).await.map_err(|why| Code::UNAVAILABLE.says(why))?;
+                self.graph_once_known(name).await?
+            }
+            (found, _) => found?,
+        };
+        Ok(Opened { name: name.to_owned(), graph })
+    }
+
+    async fn graph(&self, name: &str) -> Result<GraphTable> {
+        let known = self.graphs.lock().get(name).cloned();
+        if let Some(graph) = known {
+            return Ok(graph);
+        }
+        let table = self.client.table(name).await?;
+        let graph = GraphTable::open(table, Settings::default()).await?.sharing(&self.shared);
+        Ok(self.graphs.lock().entry(name.to_owned()).or_insert(graph).clone())
+    }
+
+    async fn graph_once_known(&self, name: &str) -> Result<GraphTable> {
+        let deadline = Instant::now() + MADE_WITHIN;
+        loop {
+            match self.graph(name).await {
+                Err(failure) if failure.code == Code::NO_TABLE && Instant::now() < deadline => {}
+                found => return found,
+            }
+            sleep(Duration::from_millis(50)).await;
+        }
+    }
+
+    /// A table that was deleted is forgotten: another may come under its name.
+    fn noting<T>(&self, name: &str, result: Result<T>) -> Result<T> {
+        if result.as_ref().is_err_and(|failure| failure.code == Code::NO_TABLE) {
+            self.graphs.lock().remove(name);
+        }
+        result
+    }
+
+    pub async fn prepare(&self, text: String) -> Result<Statement> {
+        if let Some(statement) = self.statements.get(&text) {
+            return Ok(statement);
+        }
+        let (statement, text) = self.apart(async move || Ok((undb_cypher::prepare(&text)?, text))).await?;
+        if text.len() <= STATEMENT_BYTES_MAX {
+            self.statements.insert(text, statement.clone());
+        }
+        Ok(statement)
+    }
+
+    /// Runs a query. Dropping this ends it, also where it only computes.
+    pub async fn read<T: Send + 'static>(
+        &self,
+        opened: &Opened,
+        budget: Budget,
+        query: impl AsyncFnOnce(&Reader) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        struct Stopping(Arc<Reader>);
+        impl Drop for Stopping {
+            fn drop(&mut self) {
+                self.0.stop();
+            }
+        }
+        let reader = Arc::new(opened.graph.reader(budget));
+        let _stopping = Stopping(reader.clone());
+        self.noting(&opened.name, self.apart(async move || query(&reader).await).await)
+    }
+
+    /// On a thread of its own: a query may compute for all of its time, and connections, health and the answers of stores must
+    /// not wait for it.
+    pub async fn apart<T: Send + 'static>(
+        &self,
+        work: impl AsyncFnOnce() -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let patience = Duration::from_millis(self.config.budget.time_ms);
+        let Ok(Ok(permit)) = timeout(patience, self.threads.clone().acquire_owned()).await else {
+            return Err(Code::BUSY
+                .says(format!("this proxy has been running {THREADS_MAX} queries all the time; try again")));
+        };
+        let (mut answer, answered) = oneshot::channel();
+        let runtime = tokio::runtime::Handle::current();
+        // Ends with `answered`.
+        tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            runtime.block_on(async {
+                tokio::select! {
+                    result = work() => drop(answer.send(result)),
+                    () = answer.closed() => {}
+                }
+            });
+        });
+        let panicked = "the query met a fault in the proxy, whose log has more; nothing was written";
+        answered.await.unwrap_or_else(|_| Err(Code::INTERNAL.says(panicked)))
+    }
+
+    /// Goes on when its client goes away: a commit that is left half done holds up others until it is swept.
+    pub async fn commit(&self, caller: &Caller, opened: &Opened, changes: Changes, held: Held) -> Result<()> {
+        self.allow(caller, &opened.name, Verb::Write).await?;
+        let ((answer, answered), graph) = (oneshot::channel(), opened.graph.clone());
+        self.tasks.spawn("graph commit", async move {
+            let _gone = answer.send(graph.commit(&changes).await);
+            drop(held);
+        });
+        let cut = |_| {
+            Code::AMBIGUOUS
+                .says("the commit was cut off: all of it will be there, or none; read before you repeat it")
+        };
+        self.noting(&opened.name, answered.await.map_err(cut)?.map_err(Failure::from))
+    }
+
+    /// Finishes the commits of proxies that died, in the tables of the setting and in those that clients have used.
+    async fn sweep(self: Arc<Self>) {
+        loop {
+            let mut names: Vec<String> = self.graphs.lock().keys().cloned().collect();
+            names.extend(self.config.listed().map(String::from));
+            names.sort();
+            names.dedup();
+            let sweeps: Vec<_> = names.into_iter().map(|name| self.clone().sweep_one(name)).collect();
+            futures::stream::iter(sweeps).buffer_unordered(SWEEPS_MAX).count().await;
+            sleep(Settings::default().replay_after / 2).await;
+        }
+    }
+
+    async fn sweep_one(self: Arc<Self>, name: String) {
+        // Clients are told why a table does not open.
+        let Ok(graph) = self.graph(&name).await else { return };
+        match self.noting(&name, graph.sweep().await.map_err(Failure::from)) {
+            Ok(0) => {}
+            Ok(count) => tracing::info!(table = name, count, "commits of others finished"),
+            Err(failure) if failure.code == Code::NO_TABLE => {}
+            Err(error) => tracing::warn!(table = name, %error, "sweep failed, trying again"),
+        }
+    }
+}
+
+/// For the metrics: a statement, a commit or an HTTP request has ended.
+pub fn count<T>(protocol: &'static str, began: Instant, result: &Result<T>) {
+    let code = result.as_ref().map_or_else(|failure| failure.code.name, |_| "OK");
+    metrics::counter!("undb_graph_requests_total", "protocol" => protocol, "code" => code).increment(1);
+    metrics::histogram!("undb_graph_request_seconds", "protocol" => protocol).record(began.elapsed());
+}
