@@ -5,6 +5,8 @@ pub mod backup;
 pub mod clocks;
 pub mod cold_clients;
 pub mod frozen;
+pub mod graph_crash;
+pub mod graph_drivers;
 pub mod graph_import;
 pub mod graph_neo4j;
 pub mod graph_tables;
@@ -86,6 +88,10 @@ pub enum Case {
     RedisDiff,
     /// Redis's own tests, from Debian's source package, against the proxy: passed, failed and not supported
     RedisSuite,
+    /// Neo4j's drivers for Python, JavaScript and Go run the first examples of their READMEs, unchanged, against `undb dev`
+    GraphDrivers,
+    /// Graph proxies are killed with -9 under writers: every acknowledged transaction is whole, every other whole or absent after the sweep
+    GraphCrash,
     /// Thousands of idle, slow and half-open connections and noise at every port, then a greedy client: others are served throughout
     Hostile,
     /// Router groups: a tenant holds 10,000 connections and loops on one core, and another's p99 on the other rises by less than 10 % (below 60 --seconds 300, and no verdict); a remap fails no request
@@ -132,6 +138,8 @@ pub enum Case {
     K8sBackup,
     /// Kubernetes: a Pod reads its table and no other by its ServiceAccount and by its Secret; a withdrawn policy holds within 10 s; a tenant has its own Router
     K8sAccess,
+    /// Kubernetes: graph proxies come and go with `spec.graph` of a Router, and serve Bolt to who has the token
+    K8sGraph,
     /// Kubernetes: upgrade, uninstall, reinstall, delete everything
     K8sLifecycle,
     /// Kubernetes: a user's everyday changes under load: pause, resources, labels, Router, cordon and drain, certificates, tables; only what must restart does
@@ -168,6 +176,8 @@ impl Case {
             Case::Clocks => clocks::run(run).await,
             Case::RedisDiff => redis_diff::run(run).await,
             Case::RedisSuite => redis_suite::run(run).await,
+            Case::GraphDrivers => graph_drivers::run(run).await,
+            Case::GraphCrash => graph_crash::run(run).await,
             Case::Hostile => hostile::run(run).await,
             Case::Tenants => tenants::run(run).await,
             Case::Memory => memory::run(run).await,
@@ -189,6 +199,7 @@ impl Case {
             Case::K8sRecover => k8s::recover::run(run).await,
             Case::K8sTiers => k8s::tiers::run(run).await,
             Case::K8sAccess => k8s::access::run(run).await,
+            Case::K8sGraph => k8s::graph::run(run).await,
             Case::K8sMove => k8s::moves::run(run).await,
             Case::K8sBackup => k8s::backup::run(run).await,
             Case::K8sLifecycle => k8s::lifecycle::run(run).await,

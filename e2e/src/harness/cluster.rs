@@ -19,12 +19,20 @@ pub struct Shape {
     pub descriptors: Option<u32>,
 }
 
+/// Where a graph proxy serves.
+#[derive(Clone, Debug)]
+pub struct GraphProxy {
+    pub bolt: String,
+    pub http: String,
+}
+
 /// A running cluster in a directory of its own.
 pub struct Cluster {
     /// Killed first when the cluster is dropped.
     processes: Vec<Process>,
     addresses: Addresses,
     ports: Vec<Port>,
+    tokens: Option<Tokens>,
     dir: TempDir,
 }
 
@@ -99,7 +107,7 @@ impl Cluster {
         };
         let processes = all.iter_mut().map(prepared).collect::<Result<Vec<_>>>()?;
         let ports = all.iter().flat_map(Role::ports).collect();
-        let mut cluster = Cluster { processes, addresses: to, ports, dir };
+        let mut cluster = Cluster { processes, addresses: to, ports, tokens: shape.tokens, dir };
         let waits = |process: &Process| !store_clusters.is_empty() && process.name.starts_with("store");
         for process in cluster.processes.iter_mut().filter(|process| !waits(process)) {
             process.start()?;
@@ -143,6 +151,19 @@ impl Cluster {
             self.processes.push(started);
         }
         Ok((to.router, to.resp))
+    }
+
+    /// Starts a graph proxy that serves all tables, `graph` first; without TLS.
+    pub async fn add_graph(&mut self, name: &str, change: impl Fn(&mut Role)) -> Result<GraphProxy> {
+        let mut role = roles::graph(&self.addresses, name)?;
+        self.tokens.iter().for_each(|tokens| tokens.add_to(&mut role, self.dir.path()));
+        change(&mut role);
+        let mut started = process(&binary()?, self.dir.path(), &role)?;
+        started.start()?;
+        started.wait_ready().await?;
+        self.ports.extend(role.ports());
+        self.processes.push(started);
+        Ok(GraphProxy { bolt: role.listen, http: role.admin })
     }
 
     /// Waits until every process is ready; those that were killed are started first.

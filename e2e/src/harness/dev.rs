@@ -17,12 +17,17 @@ pub struct Dev {
 impl Dev {
     /// Starts it and waits until it is ready.
     pub async fn start() -> Result<Dev> {
+        Self::start_with(&[]).await
+    }
+
+    /// The same with more flags.
+    pub async fn start_with(flags: &[&str]) -> Result<Dev> {
         let dir = tempfile::Builder::new().prefix("undb-e2e-dev-").tempdir();
         let dir = dir.map_err(HarnessError::io("making a directory"))?;
         let (endpoint, resp, http) = (unused_address()?, unused_address()?, unused_address()?);
         let data = dir.path().join("data").display().to_string();
         let args = ["dev", "--dir", &data, "--api", &endpoint, "--resp", &resp, "--http", &http];
-        let args = args.into_iter().map(String::from).collect();
+        let args = args.iter().chain(flags).map(|arg| arg.to_string()).collect();
         let mut process = Process::new("dev", &binary()?, args, dir.path(), Ready::Http(http));
         process.start()?;
         process.wait_ready().await?;

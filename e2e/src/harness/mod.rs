@@ -11,7 +11,7 @@ mod roles;
 mod table;
 
 pub use certificates::Certificates;
-pub use cluster::{Cluster, Shape};
+pub use cluster::{Cluster, GraphProxy, Shape};
 pub use dev::Dev;
 pub use network::Network;
 pub use postgres::{PASSWORD, Postgres};

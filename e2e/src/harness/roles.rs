@@ -76,7 +76,7 @@ impl Tokens {
     pub fn add_to(&self, role: &mut Role, dir: &Path) {
         let file = |name: &str| dir.join(name).display().to_string();
         let mut fields = format!("token_file = {:?}\n", file("token"));
-        if role.role != "proxy" {
+        if !["proxy", "graph"].contains(&role.role) {
             // Writing to a string cannot fail.
             let _ = writeln!(fields, "admin_token_file = {:?}", file("admin-token"));
         }
@@ -188,6 +188,15 @@ pub fn proxy(to: &Addresses) -> Result<Role> {
         limits: Vec::new(),
         program: None,
     })
+}
+
+pub fn graph(to: &Addresses, name: &str) -> Result<Role> {
+    let (bolt, http) = (unused_address()?, unused_address()?);
+    let own = format!(
+        "bolt = {bolt:?}\nhttp = {http:?}\nendpoints = [{:?}]\ntables = [\"graph\", \"*\"]\n",
+        to.access
+    );
+    Ok(Role { admin: http, flags: Vec::new(), ..role("graph", name.into(), &bolt, own)? })
 }
 
 /// Both of its ports speak TLS, so it is asked whether it is ready at a third.

@@ -6,6 +6,7 @@ pub mod changes;
 pub mod control;
 pub mod data;
 pub mod gate;
+pub mod graph;
 pub mod install;
 pub mod lifecycle;
 pub mod load;

@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use undb_access::Verb;
 use undb_cypher::Statement;
@@ -230,11 +230,12 @@ impl Service {
             return Err(Code::BUSY
                 .says(format!("this proxy has been running {THREADS_MAX} queries all the time; try again")));
         };
+        let thread = Thread::new(permit);
         let (mut answer, answered) = oneshot::channel();
         let runtime = tokio::runtime::Handle::current();
         // Ends with `answered`.
         tokio::task::spawn_blocking(move || {
-            let _permit = permit;
+            let _thread = thread;
             runtime.block_on(async {
                 tokio::select! {
                     result = work() => drop(answer.send(result)),
@@ -283,6 +284,24 @@ impl Service {
             Err(failure) if failure.code == Code::NO_TABLE => {}
             Err(error) => tracing::warn!(table = name, %error, "sweep failed, trying again"),
         }
+    }
+}
+
+/// One of those that queries run on, however its query ends.
+struct Thread {
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Thread {
+    fn new(_permit: OwnedSemaphorePermit) -> Self {
+        metrics::gauge!("undb_graph_queries_running").increment(1.0);
+        Self { _permit }
+    }
+}
+
+impl Drop for Thread {
+    fn drop(&mut self) {
+        metrics::gauge!("undb_graph_queries_running").decrement(1.0);
     }
 }
 

@@ -98,6 +98,7 @@ pub fn of_summary(summary: &Summary, database: &str) -> BoltDict {
             ("severity", "WARNING".into()),
             ("category", "GENERIC".into()),
         ]);
+        fields.insert("partial".into(), limit.to_string().into());
         fields.insert("notifications".into(), vec![BoltValue::from(notification)].into());
     }
     fields

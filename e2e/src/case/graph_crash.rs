@@ -1,0 +1,128 @@
+//! Graph proxies are killed with -9 while clients commit rings of vertices through them.
+//!
+//! A ring is seen in three ways that different records stand for: its vertices, its edges outwards, and inwards. Through another
+//! proxy, every ring that was acknowledged is whole at once, and every other one is whole or absent once that proxy has swept.
+//! A run counts only if a kill has torn a ring.
+
+use super::{Failure, Run, ask_until, say};
+use crate::harness::{Cluster, HarnessError, Shape, hash_table};
+use rand::{Rng, SeedableRng};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::{Duration, Instant};
+use undb_bench::graph::{Bolt, BoltOptions};
+
+const CASE: &str = "graph-crash";
+const SHAPE: Shape = Shape { members: 1, stores: 3, tokens: None, descriptors: None };
+const RING_LEN: i64 = 6;
+const WRITERS: usize = 12;
+const KILLS_MIN: usize = 2;
+/// Without a torn ring by then, the case is wrong.
+const KILLS_IN_VAIN_MAX: usize = 40;
+const PATIENCE: Duration = Duration::from_secs(120);
+const WRITE: &str = "CREATE (a:Ring {n: $n})-[:NEXT]->(:Ring {n: $n})-[:NEXT]->(:Ring {n: $n})-[:NEXT]->(:Ring {n: $n})\
+    -[:NEXT]->(:Ring {n: $n})-[:NEXT]->(:Ring {n: $n})-[:NEXT]->(a)";
+const LOOKS: [&str; 3] = [
+    "MATCH (v:Ring) RETURN v.n, count(*)",
+    "MATCH (v:Ring)-[:NEXT]->() RETURN v.n, count(*)",
+    "MATCH (v:Ring)<-[:NEXT]-() RETURN v.n, count(*)",
+];
+
+/// Runs the case.
+pub async fn run(run: Run) -> Result<String, Failure> {
+    let mut cluster = Cluster::start(SHAPE).await?;
+    let found = play(&mut cluster, run).await;
+    cluster.end(CASE, found)
+}
+
+fn client(address: &str) -> Bolt {
+    Bolt::new(BoltOptions { address: address.into(), database: None, user: None })
+}
+
+async fn play(cluster: &mut Cluster, run: Run) -> Result<String, Failure> {
+    hash_table(&undb_sdk::Options::new([cluster.endpoint()]), "graph", 8).await?;
+    let victim = cluster.add_graph("graph-1", |_| {}).await?.bolt;
+    let witness = client(&cluster.add_graph("graph-2", |_| {}).await?.bolt);
+    let (began, mut random) = (Instant::now(), rand::rngs::StdRng::seed_from_u64(run.seed));
+    let (next, mut acknowledged, mut ever_torn, mut kills) =
+        (AtomicI64::new(0), BTreeSet::new(), BTreeSet::new(), 0);
+    while kills < KILLS_MIN || began.elapsed() < run.duration || ever_torn.is_empty() {
+        let after = Duration::from_millis(random.random_range(0..700));
+        acknowledged.extend(write_until_killed(cluster, &victim, &next, after).await?);
+        kills += 1;
+        let (whole, torn) = look(&witness).await.map_err(Failure::Found)?;
+        if let Some(lost) = acknowledged.difference(&whole).next() {
+            return Err(Failure::Found(format!("ring {lost} was acknowledged, and is not whole")));
+        }
+        say(CASE, format_args!("kill {kills}: {} rings whole, {} torn", whole.len(), torn.len()));
+        ever_torn.extend(torn);
+        if ever_torn.is_empty() && kills >= KILLS_IN_VAIN_MAX {
+            return Err(Failure::Found(format!("{kills} kills have torn no ring, so nothing was shown")));
+        }
+    }
+    let swept = Instant::now();
+    let whole = ask_until("the sweep", PATIENCE, Duration::from_secs(1), async || {
+        let (whole, torn) = look(&witness).await?;
+        if torn.is_empty() { Ok(whole) } else { Err(format!("the rings {torn:?} are torn")) }
+    })
+    .await?;
+    if let Some(lost) = acknowledged.difference(&whole).next() {
+        return Err(Failure::Found(format!("ring {lost} was acknowledged, and is gone after the sweep")));
+    }
+    Ok(format!(
+        "{kills} kills; {} transactions acknowledged, all whole; {} were seen torn, and {} of them whole {:.0} s after the last kill, \
+         the others absent",
+        acknowledged.len(),
+        ever_torn.len(),
+        ever_torn.intersection(&whole).count(),
+        swept.elapsed().as_secs_f64(),
+    ))
+}
+
+/// Kills the proxy `after` its first commit; the answer is what it has acknowledged.
+async fn write_until_killed(
+    cluster: &mut Cluster,
+    address: &str,
+    next: &AtomicI64,
+    after: Duration,
+) -> Result<Vec<i64>, Failure> {
+    let process =
+        cluster.process_at(address).ok_or_else(|| HarnessError::Other(format!("nobody is at {address}")))?;
+    if !process.is_running() {
+        process.start()?;
+        process.wait_ready().await?;
+    }
+    let bolt = client(address);
+    let write = async || {
+        let n = next.fetch_add(1, Ordering::Relaxed);
+        bolt.run(WRITE, HashMap::from([("n".into(), n.into())])).await.map(|_| n).map_err(|error| error.0)
+    };
+    let first = ask_until("a commit", PATIENCE, Duration::from_millis(200), async || write().await).await?;
+    let writer = async |_| {
+        let mut done = Vec::new();
+        while let Ok(n) = write().await {
+            done.push(n);
+        }
+        done
+    };
+    let kill = async {
+        tokio::time::sleep(after).await;
+        process.kill();
+    };
+    let (done, ()) = tokio::join!(futures::future::join_all((0..WRITERS).map(&writer)), kill);
+    Ok(done.into_iter().flatten().chain([first]).collect())
+}
+
+/// The rings that are whole, and those of which only a part is there.
+async fn look(bolt: &Bolt) -> Result<(BTreeSet<i64>, BTreeSet<i64>), String> {
+    let mut rings = BTreeMap::<i64, [i64; 3]>::new();
+    for (way, query) in LOOKS.iter().enumerate() {
+        for row in bolt.run(query, HashMap::new()).await.map_err(|error| format!("{query}: {}", error.0))? {
+            let int = |at: usize| {
+                row.get(at).and_then(|value| value.as_int()).ok_or_else(|| format!("{query} gave {row:?}"))
+            };
+            rings.entry(int(0)?).or_default()[way] = int(1)?;
+        }
+    }
+    Ok(rings.keys().copied().partition(|n| rings[n] == [RING_LEN; 3]))
+}

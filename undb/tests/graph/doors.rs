@@ -1,0 +1,289 @@
+//! The graph proxy by its two protocols. What real drivers make of it is tried by `e2e/run graph-drivers`.
+
+mod client;
+
+use super::world;
+use crate::harness::roles::Roles;
+use crate::harness::{Dev, until};
+use boltr::message::ClientMessage;
+use client::{Bolt, dict, encoded, post};
+use rand::{Rng, SeedableRng};
+use serde_json::{Value, json};
+
+const JSON: &str = "content-type: application/json\r\n";
+/// Computes for days, and holds little.
+const ENDLESS: &str = "WITH range(1, 3000) AS r UNWIND r AS a UNWIND r AS b UNWIND r AS c UNWIND r AS d WITH d WHERE a + b + c + d < 0 RETURN d";
+
+fn make_table(name: &str) {
+    tokio::runtime::Runtime::new().expect("a runtime").block_on(world::table(name, 2));
+}
+
+fn open(table: &str) -> Bolt {
+    Bolt::log_in(&world::dev().bolt, "anybody", "anything", table).expect("it is open")
+}
+
+#[test]
+fn a_transaction_is_seen_by_others_only_after_its_commit() {
+    // That of `undb dev`, which it makes now.
+    let (mut bolt, mut other) = (open("neo4j"), open(""));
+    const COUNT: &str = "MATCH (n:Door) RETURN count(n)";
+    let ends = [ClientMessage::Rollback, ClientMessage::Reset, ClientMessage::Commit];
+    for (end, left) in ends.into_iter().zip([0, 0, 2]) {
+        bolt.begin();
+        bolt.run("CREATE (:Door)-[:TO]->(:Door)").expect("written");
+        assert_eq!((bolt.int(COUNT), other.int(COUNT)), (2, 0));
+        bolt.ask(end).expect("ended");
+        assert_eq!(other.int(COUNT), left);
+    }
+    bolt.begin();
+    bolt.run("CREATE (:Door)").expect("written");
+    bolt.refused("CREATE (:Door) WITH 0 AS zero RETURN 1 / zero", "ArithmeticError");
+
+    bolt.extra.insert("tx_timeout".into(), 1.into());
+    bolt.begin();
+    until("the timeout passes", || {
+        bolt.run("CREATE (:Door)").is_err_and(|why| why.contains("TransactionTimedOut"))
+    });
+    assert_eq!(bolt.ask(ClientMessage::Commit).err().as_deref(), Some("IGNORED"));
+    assert_eq!(other.int(COUNT), 2);
+}
+
+#[test]
+fn huge_queries_end_by_budget_reset_or_hanging_up_and_the_proxy_goes_on() {
+    make_table("doors-huge");
+    // Time for a day, so that only a RESET ends a query; and little memory.
+    let mut roles = Roles::new();
+    let [bolt_at, http] =
+        [(); 2].map(|()| undb_runtime::listen::unused_address().expect("a port").to_string());
+    let head = format!("bolt = {bolt_at:?}\nhttp = {http:?}\nendpoints = [{:?}]\n", world::dev().api);
+    roles.write(
+        "graph.toml",
+        &(head + "tables = [\"doors-huge\"]\nmemory_bytes = 33554432\n[budget]\ntime_ms = 86400000\n"),
+    );
+    roles.start("graph");
+    until("it listens", || std::net::TcpStream::connect(&bolt_at).is_ok());
+    let connect = || Bolt::log_in(&bolt_at, "", "", "").expect("it is open");
+    let mut bolt = connect();
+    bolt.run("UNWIND range(1, 12) AS i CREATE (n) WITH collect(n) AS all UNWIND all AS a UNWIND all AS b CREATE (a)-[:TO]->(b)").expect("a clique");
+    const PATHS: &str = "MATCH p = ()-[*]->() RETURN count(p)";
+    let cases = [
+        ("edges", 50, PATHS, "edges"),
+        ("bytes", 1 << 20, "UNWIND range(1, 1000) AS a UNWIND range(1, 1000) AS b RETURN a, b", "bytes"),
+        ("time_ms", 200, ENDLESS, "time"),
+    ];
+    for (name, most, query, limit) in cases {
+        bolt.extra = dict([("tx_metadata", dict([(&format!("undb.{name}"), most.into())]).into())]);
+        bolt.refused(query, &format!("budget of {limit}"));
+        let (status, answer) = post(
+            &http,
+            "doors-huge/cypher",
+            JSON,
+            &json!({"query": query, "budget": {name: most}}).to_string(),
+        );
+        assert!(status == 200 && answer["partial"] == limit || answer["code"] == "BUDGET_SPENT", "{answer}");
+    }
+    bolt.extra =
+        dict([("tx_metadata", dict([("undb.edges", 50.into()), ("undb.partial", true.into())]).into())]);
+    bolt.refused("MATCH ()-[e]->() DELETE e", "budget of edges");
+
+    bolt.extra.clear();
+    let mut gone = connect();
+    for client in [&mut bolt, &mut gone] {
+        client.send(client.statement(ENDLESS));
+        client.send(ClientMessage::pull_all());
+    }
+    let running = |count| format!("undb_graph_queries_running {count}\n");
+    until("both run", || client::metrics(&http).contains(&running(2)));
+    drop(gone);
+    bolt.send(ClientMessage::Reset);
+    assert_eq!([(); 3].map(|()| bolt.answer().err()), [Some("IGNORED".into()), Some("IGNORED".into()), None]);
+    until("both have ended", || client::metrics(&http).contains(&running(0)));
+
+    // Results that nobody fetches fill the room, and no more.
+    bolt.begin();
+    let large = ClientMessage::Run {
+        query: "RETURN $x".into(),
+        parameters: dict([("x", "x".repeat(1 << 20).into())]),
+        extra: dict([]),
+    };
+    let failure = (0..20).find_map(|_| bolt.ask(large.clone()).err()).expect("20 MiB do not fit");
+    assert!(failure.contains("TransientError"), "{failure}");
+    assert_eq!(connect().int("MATCH ()-[e]->() RETURN count(e)"), 144);
+}
+
+#[test]
+fn hostile_bytes_get_a_failure_or_the_door() {
+    make_table("doors-hostile");
+    let run = |parameter: &[u8]| [&[0xB3, 0x10, 0x81, b'x', 0xA1, 0x81, b'p'], parameter, &[0xA0]].concat();
+    let hostile = [
+        (run(&[0x91; 100_000]), "Request.Invalid"),
+        (run(&[[0x91; 100].as_slice(), &[0]].concat()), "ClientError"),
+        (run(&[0xD6, 0xFF, 0xFF, 0xFF, 0xFF]), "values"),
+        (run(&[[0xD6, 0, 0x20, 0, 0].as_slice(), &vec![0; 1 << 21]].concat()), "values"),
+        (run(&[0xD2, 0xFF, 0xFF, 0xFF, 0xFF]), "Request.Invalid"),
+        (run(&[0xB1, 0x44, 1]), "not supported"),
+        (vec![0; 17 << 20], "16 MiB"),
+        (encoded(&ClientMessage::pull_n(-7)), "n must be"),
+        (encoded(&ClientMessage::Commit), "no transaction"),
+    ];
+    for (bytes, words) in &hostile {
+        let mut bolt = open("doors-hostile");
+        bolt.send_bytes(bytes);
+        assert!(bolt.answer().is_err_and(|why| why.contains(words)), "{words}");
+    }
+    let mut stranger = Bolt::stranger(&world::dev().bolt);
+    assert!(stranger.run("RETURN 1").is_err_and(|why| why.contains("HELLO")));
+    assert_eq!(stranger.ask(ClientMessage::Reset).err().as_deref(), Some("CLOSED"));
+
+    let (mut bolt, mut random) = (open("doors-hostile"), rand::rngs::StdRng::seed_from_u64(14));
+    let parameters = dict([("p", vec![1.5.into(), dict([("k", "text".into())]).into()].into())]);
+    let good =
+        encoded(&ClientMessage::Run { query: "RETURN $p".into(), parameters, extra: bolt.extra.clone() });
+    for _ in 0..300 {
+        let mut bytes = good.clone();
+        for _ in 0..random.random_range(1..4) {
+            bytes[random.random_range(2..good.len())] = random.random();
+        }
+        bolt.send_bytes(&bytes);
+        assert!(
+            !bolt.answer().is_err_and(|why| why == "CLOSED" || why.contains("DatabaseError")),
+            "{bytes:?}"
+        );
+        bolt.ask(ClientMessage::Reset).expect("reset");
+    }
+    assert_eq!(bolt.int("RETURN 1"), 1);
+}
+
+#[test]
+fn http_writes_and_answers_each_kind_of_question() {
+    make_table("doors-http");
+    let ask = |what: &str, body: Value| {
+        post(&world::dev().graph_http, &format!("doors-http/{what}"), JSON, &body.to_string())
+    };
+    let good = |what: &str, body: Value| {
+        let (status, answer) = ask(what, body);
+        assert_eq!(status, 200, "{answer}");
+        answer
+    };
+    let ada =
+        json!({"id": "ada", "labels": ["Person"], "properties": {"born": 1815, "raw": {"$base64": "AP8="}}});
+    let edge = |from: Value, to: i64, km: i64| json!({"from": from, "type": "TO", "rank": 0, "to": to, "properties": {"km": km}});
+    let edges =
+        [edge(json!("ada"), 1, 5), edge(json!("ada"), 2, 50), edge(json!(1), 3, 5), edge(json!(2), 4, 5)];
+    good(
+        "write",
+        json!({"vertices": [ada, {"id": 1}, {"id": 2}, {"id": 3, "labels": ["End"]}, {"id": 4}], "edges": edges}),
+    );
+
+    assert_eq!(good("vertices", json!({"ids": ["ada", 9]}))["vertices"], json!([ada, null]));
+    let near = json!({"from": "ada", "where": {"km": {"<": 10}}, "edge_properties": true});
+    assert_eq!(good("neighbours", near)["edges"], json!([[edges[0]]]));
+    let two = good("hops", json!({"from": "ada", "max": 2}));
+    assert_eq!((&two["ids"], &two["partial"]), (&json!([3, 4]), &Value::Null));
+    assert_eq!(
+        good("hops", json!({"from": "ada", "max": 2, "ends": {"labels": ["End"]}}))["ids"],
+        json!([3])
+    );
+    assert_eq!(good("hops", json!({"from": "ada", "max": 2, "budget": {"edges": 1}}))["partial"], "edges");
+    let path = good("path", json!({"from": 3, "to": 4, "direction": "both"}));
+    assert_eq!(path["paths"][0]["vertices"], json!([3, 1, "ada", 2, 4]));
+    assert_eq!(good("subgraph", json!({"from": 1, "max": 1}))["edges"].as_array().map(Vec::len), Some(1));
+    let cypher = good(
+        "cypher",
+        json!({"query": "MATCH (p:Person) WHERE p.born = $year RETURN p", "parameters": {"year": 1815}}),
+    );
+    assert_eq!((&cypher["columns"], &cypher["rows"]), (&json!(["p"]), &json!([[ada]])));
+
+    good("write", json!({"delete_vertices": [1]}));
+    assert_eq!(good("hops", json!({"from": "ada", "min": 1, "max": 2}))["ids"], json!([2, 4]));
+    let wrong = [
+        ("hops", json!({"from": 1, "max": 1, "type": "TO"}), 400, "only budget, from"),
+        ("hops", json!({"from": 1.5, "max": 1}), 400, "whole number"),
+        ("hops", json!({"from": 1, "max": 1, "budget": {"edges": u64::MAX}}), 400, "at most"),
+        ("cypher", json!({"query": "CREATE ()", "read_only": true}), 400, "for reading"),
+        ("walk", json!({}), 404, "served are"),
+    ];
+    for (what, body, status, words) in wrong {
+        let answer = ask(what, body);
+        assert!(answer.0 == status && answer.1.to_string().contains(words), "{answer:?}");
+    }
+    let form = post(
+        &world::dev().graph_http,
+        "doors-http/cypher",
+        "content-type: text/plain\r\n",
+        r#"{"query": "CREATE ()"}"#,
+    );
+    assert_eq!(form.0, 400, "the form of a web page writes nothing");
+}
+
+fn policy(user: &str, rule: &str) -> String {
+    let head = format!("apiVersion: undb.io/v1alpha1\nkind: AccessPolicy\nmetadata: {{name: {user}}}");
+    format!(
+        "---\n{head}\nspec: {{tenant: shop, subjects: [{{user: {user}}}], rules: [{{tables: [shop-graph], {rule}}}]}}\n"
+    )
+}
+
+#[test]
+fn a_user_has_its_rights_on_the_whole_graph_or_none_and_loses_them_within_a_transaction() {
+    let files = Roles::new();
+    let (clients, admins) =
+        (files.write("clients", "token-of-clients"), files.write("admins", "token-of-admins"));
+    let flags = ["--token-file", &clients, "--admin-token-file", &admins];
+    let dev = Dev::start_at(files.file("data").as_ref(), ["127.0.0.1:0"; 3], &flags);
+    let admin = |args: &[&str]| dev.run(&[args, &["--token-file", &admins]].concat());
+    let objects = "apiVersion: undb.io/v1alpha1\nkind: Tenant\nmetadata: {name: shop}\nspec: {tables: [shop-*]}\n---\n\
+        apiVersion: undb.io/v1alpha1\nkind: Table\nmetadata: {name: shop-graph}\nspec: {partitioning: {type: hash, shards: 1}}\n";
+    let rules = [
+        ("writer", "allKeys: true, role: write"),
+        ("reader", "allKeys: true, role: read"),
+        ("narrow", "prefixes: [a], role: write"),
+    ];
+    let objects = files.write(
+        "shop.yaml",
+        &rules.iter().fold(objects.to_owned(), |text, (user, rule)| text + &policy(user, rule)),
+    );
+    until("the level allows tenants", || admin(&["apply", "-f", &objects]).code == 0);
+    let tokens = rules.map(|(user, _)| {
+        assert_eq!(admin(&["access", "add-user", user, "--tenant", "shop"]).code, 0);
+        admin(&["access", "token", user, "--ttl", "1d"]).text().trim().to_owned()
+    });
+    let log_in = |name: &str, token: &str| Bolt::log_in(&dev.bolt, name, token, "shop-graph");
+    for (name, token) in [("neo4j", ""), ("neo4j", "guessed"), ("writer", &tokens[1])] {
+        assert!(log_in(name, token).is_err_and(|why| why.contains("Security.Unauthorized")), "{name}");
+    }
+    let [mut writer, mut reader, mut narrow] =
+        tokens.each_ref().map(|token| log_in("neo4j", token).expect("a user"));
+    const COUNT: &str = "MATCH (n) RETURN count(n)";
+    until("the table is there", || {
+        log_in("", "token-of-clients").and_then(|mut bolt| bolt.run(COUNT)).is_ok()
+    });
+    writer.run("CREATE ()").expect("it may");
+    assert_eq!(reader.int(COUNT), 1);
+    reader.refused("CREATE ()", "Security.Forbidden");
+    reader.refused("CREATE INDEX FOR (n:A) ON (n.b)", "Security.Forbidden");
+    narrow.refused(COUNT, "Security.Forbidden");
+    reader.extra = dict([("db", "default".into())]);
+    reader.refused(COUNT, "Security.Forbidden");
+    let status = |token: &str, what: &str, body: &str| {
+        post(
+            &dev.graph_http,
+            &format!("shop-graph/{what}"),
+            &format!("{JSON}authorization: Bearer {token}\r\n"),
+            body,
+        )
+        .0
+    };
+    let (read, write) = (r#"{"ids": [1]}"#, r#"{"vertices": [{"id": 1}]}"#);
+    assert_eq!(
+        ["guessed", &tokens[1], &tokens[2]].map(|token| status(token, "vertices", read)),
+        [401, 200, 403]
+    );
+    assert_eq!(status(&tokens[1], "write", write), 403);
+
+    writer.begin();
+    writer.run("CREATE ()").expect("it still may");
+    assert_eq!(admin(&["delete", "accesspolicy", "writer"]).code, 0);
+    until("the proxy hears of it", || status(&tokens[0], "vertices", read) == 403);
+    assert!(writer.ask(ClientMessage::Commit).is_err_and(|why| why.contains("Security.Forbidden")));
+    assert_eq!(log_in("", "token-of-clients").expect("the cluster's").int(COUNT), 1);
+}
