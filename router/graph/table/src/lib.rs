@@ -1,1 +1,84 @@
 //! A property graph in a table: keys, writes that are all or nothing, indexes, traversals.
+//!
+//! **What it does.** A [`GraphTable`] commits changes, keeps indexes and spreads supernodes (`write/`), and gives a
+//! [`Reader`] for each query (`read/`). [`layout`] says which records a graph is made of.
+//!
+//! **What it never does.** Keeps anything outside the table that matters after a crash; starts a task; relies on a
+//! clock, or on a process coming back, to be right; isolates a reader from a commit.
+//!
+//! **Invariants** (why they hold: `write/mod.rs`).
+//! - A commit is applied wholly or not at all, and wholly before it is acknowledged.
+//! - Each record takes the commits that touch it once each, in one order, which is the same for all records.
+//! - An index may name a vertex that does not fit, but a ready one lacks none that does.
+//! - A half of an edge lies in one place, and never moves.
+
+pub mod layout;
+
+mod error;
+mod read;
+mod write;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use undb_graph_model::Result;
+use undb_sdk::{Consistency, Table};
+
+pub use layout::{Index, IndexState};
+pub use read::{Budget, Reader, Shared, SharedOptions, Statistics};
+pub use write::{CHANGES_LEN_MAX, Transport, check_edge, check_vertex};
+
+/// How a process writes. Processes on one table need not agree.
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    /// A vertex with more edges is spread over several hash keys. Default 100,000; lower it if edges are large.
+    pub spread_edges: u64,
+    /// After so long a commit is taken for that of a dead process. Default 10 s. Too short costs work, never data.
+    pub replay_after: Duration,
+    /// A commit that others keep from its elements for so long ends as `Busy`. Default 60 s.
+    pub commit_within: Duration,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            spread_edges: 100_000,
+            replay_after: Duration::from_secs(10),
+            commit_within: Duration::from_secs(60),
+        }
+    }
+}
+
+/// The graph in one table. Cheap to clone.
+#[derive(Clone)]
+pub struct GraphTable {
+    pub(crate) table: Table,
+    pub(crate) shared: Shared,
+    settings: Settings,
+    known: Arc<write::Known>,
+    transport: Option<Arc<dyn Transport>>,
+}
+
+impl GraphTable {
+    /// Only reads. An empty table is an empty graph; one that holds something else is refused.
+    pub async fn open(table: Table, settings: Settings) -> Result<Self> {
+        let table = table.reading(Consistency::Linearizable);
+        let graph = Self { table, shared: Shared::default(), settings, known: Arc::default(), transport: None };
+        graph.check_table().await?;
+        Ok(graph)
+    }
+
+    /// The same graph by another client of the same table, such as a user's.
+    pub fn on(&self, table: Table) -> Self {
+        Self { table: table.reading(Consistency::Linearizable), ..self.clone() }
+    }
+
+    /// The same graph, whose writes go this way: where tests stop a process.
+    pub fn through(self, transport: Arc<dyn Transport>) -> Self {
+        Self { transport: Some(transport), ..self }
+    }
+
+    pub fn table(&self) -> &Table {
+        &self.table
+    }
+}

@@ -1,0 +1,86 @@
+//! What a graph knows of itself. It all has one hash key, so it changes in atomic batches.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use undb_graph_model::{Error, Name, Result};
+use undb_sdk::{Key, Span};
+
+use crate::error::damaged;
+
+const HASH: &[u8] = b"g";
+const MAGIC: &[u8] = b"undb-graph";
+const FORMAT: u8 = 1;
+
+/// Its record is what makes a table a graph.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Catalog {
+    /// Random: tells this graph from an earlier one in a table of the same name.
+    pub graph: u64,
+    pub last_index: u32,
+    pub indexes: Vec<Index>,
+    /// So many records of [`spread_key`] there are, each with the home of a spread vertex.
+    pub spread_len: u64,
+}
+
+/// Of a property of the vertices with a label.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Index {
+    /// Never used again.
+    pub id: u32,
+    pub name: Name,
+    pub label: Name,
+    pub property: Name,
+    pub state: IndexState,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum IndexState {
+    /// Writers keep it, but older vertices may be missing.
+    Building,
+    Ready,
+    /// Its entries are being removed.
+    Dropping,
+}
+
+impl Catalog {
+    pub fn encode(&self) -> Bytes {
+        postcard::to_extend(self, [MAGIC, &[FORMAT][..]].concat()).expect("a vector takes any length").into()
+    }
+
+    pub fn decode(value: &[u8]) -> Result<Self> {
+        match value.strip_prefix(MAGIC) {
+            Some([FORMAT, body @ ..]) => postcard::from_bytes(body).map_err(|_| damaged("a catalog")),
+            Some([format, ..]) => Err(Error::Invalid(format!(
+                "the graph has format {format}, and this build knows format {FORMAT}; use a newer build"
+            ))),
+            _ => Err(Error::Invalid("the table holds something else than a graph; name an empty table".into())),
+        }
+    }
+}
+
+pub(crate) fn catalog_key() -> Key {
+    Key::new(HASH, vec![0])
+}
+
+pub(crate) fn spread_key(number: u64) -> Key {
+    Key::new(HASH, [&[1][..], &number.to_be_bytes()[..]].concat())
+}
+
+pub(crate) fn spread_span(numbers: std::ops::Range<u64>) -> Span {
+    Span::SortBetween(Bytes::from_static(HASH), spread_key(numbers.start).sort, Some(spread_key(numbers.end).sort))
+}
+
+/// A decimal number: the ids below it have been given out.
+pub(crate) fn ids_key() -> Key {
+    Key::new(HASH, vec![2])
+}
+
+/// How far an index is built: the number of a span of its label, then the cursor of a scan in that.
+pub(crate) fn backfill_key(index: &Index) -> Key {
+    Key::new(HASH, [&[3][..], &index.id.to_be_bytes()[..]].concat())
+}
+
+/// Is written and deleted in one batch, to see whether the table lets records expire.
+pub(crate) fn probe_key() -> Key {
+    Key::new(HASH, vec![4])
+}

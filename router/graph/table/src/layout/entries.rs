@@ -1,0 +1,105 @@
+//! The entries of indexes: keys without values. A label lies in 64 hash keys, by the ids of its vertices; an index of a
+//! property in 256, of which each value has 16. Every vertex has an entry under no label, so that listing vertices
+//! reads no edges.
+
+use bytes::Bytes;
+use undb_graph_model::{Result, Value, VertexId};
+use undb_rows::push_text;
+use undb_sdk::{Key, Span};
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
+
+use super::{ENTRY, Index, home, whole_id, with_id};
+use crate::error::damaged;
+
+const OF_LABEL: u8 = b'l';
+const OF_VALUE: u8 = b'x';
+const LABEL_BUCKETS: u64 = 64;
+const VALUE_BUCKETS: u64 = 16;
+
+/// Where the entries of a label lie; of `None`, those of all vertices.
+pub fn label_spans(label: Option<&str>) -> Vec<Span> {
+    (0..LABEL_BUCKETS).map(|bucket| Span::Within(label_hash(label, bucket), Bytes::from_static(&[ENTRY]))).collect()
+}
+
+/// Where the entries of a value lie, and of any other with the same digest.
+pub fn value_spans(index: &Index, value: &Value) -> Vec<Span> {
+    let digest = digest(value);
+    let span = |bucket| Span::Within(value_hash(index, slot(digest, bucket)), value_prefix(digest).into());
+    (0..VALUE_BUCKETS).map(span).collect()
+}
+
+pub(crate) fn index_spans(index: &Index) -> Vec<Span> {
+    (0..=u8::MAX).map(|slot| Span::Within(value_hash(index, slot), Bytes::new())).collect()
+}
+
+pub(crate) fn label_entry(label: Option<&str>, id: &VertexId) -> Key {
+    Key::new(label_hash(label, xxh3_64(&home(id)) % LABEL_BUCKETS), with_id(vec![ENTRY], id))
+}
+
+pub(crate) fn value_entry(index: &Index, value: &Value, id: &VertexId) -> Key {
+    let digest = digest(value);
+    let slot = slot(digest, xxh3_64(&home(id)) % VALUE_BUCKETS);
+    Key::new(value_hash(index, slot), with_id(value_prefix(digest), id))
+}
+
+/// The vertex that an entry names.
+pub fn entry_vertex(key: &Key) -> Result<VertexId> {
+    match (key.hash.first(), &key.sort[..]) {
+        (Some(&OF_LABEL), [ENTRY, id @ ..]) | (Some(&OF_VALUE), [ENTRY, _, _, _, _, _, _, _, _, id @ ..]) => {
+            whole_id(id)
+        }
+        _ => Err(damaged("an entry of an index")),
+    }
+}
+
+fn label_hash(label: Option<&str>, bucket: u64) -> Bytes {
+    let mut hash = vec![OF_LABEL, bucket as u8];
+    if let Some(label) = label {
+        push_text(&mut hash, label);
+    }
+    hash.into()
+}
+
+fn slot(digest: u64, bucket: u64) -> u8 {
+    digest.wrapping_add(bucket) as u8
+}
+
+fn value_hash(index: &Index, slot: u8) -> Bytes {
+    [&[OF_VALUE, slot][..], &index.id.to_be_bytes()[..]].concat().into()
+}
+
+fn value_prefix(digest: u64) -> Vec<u8> {
+    [&[ENTRY][..], &digest.to_be_bytes()[..]].concat()
+}
+
+/// The same for values that a filter calls equal.
+fn digest(value: &Value) -> u64 {
+    let mut hasher = Xxh3::new();
+    let mut add = |tag: u8, word: u64, bytes: &[u8]| {
+        hasher.update(&[tag]);
+        hasher.update(&word.to_be_bytes());
+        hasher.update(bytes);
+    };
+    let mut left = vec![value];
+    while let Some(value) = left.pop() {
+        match value {
+            Value::Null => add(0, 0, &[]),
+            Value::Bool(truth) => add(1, u64::from(*truth), &[]),
+            Value::Int(int) => add(2, *int as u64, &[]),
+            Value::Float(float) if is_int(*float) => add(2, *float as i64 as u64, &[]),
+            Value::Float(float) => add(3, float.to_bits(), &[]),
+            Value::Text(text) => add(4, text.len() as u64, text.as_bytes()),
+            Value::Bytes(bytes) => add(5, bytes.len() as u64, &bytes[..]),
+            Value::List(items) => {
+                add(6, items.len() as u64, &[]);
+                left.extend(items);
+            }
+        }
+    }
+    hasher.digest()
+}
+
+fn is_int(float: f64) -> bool {
+    let end = -(i64::MIN as f64);
+    float.fract() == 0.0 && (-end..end).contains(&float)
+}

@@ -1,0 +1,179 @@
+//! The catalog as a process knows it, how an empty table becomes a graph, and fresh ids.
+
+use std::collections::HashSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use undb_graph_model::{Error, Result};
+use undb_sdk::{Batch, Expect, Mutation, Partitioning, ScanOptions, WriteOutcome};
+
+use super::requests::put;
+use crate::GraphTable;
+use crate::error::{damaged, from_sdk};
+use crate::layout::catalog::{Catalog, catalog_key, ids_key, probe_key, spread_span};
+
+const FIRST_ID: i64 = 1 << 52;
+const ID_BLOCK_LEN: i64 = 4096;
+/// A hash table that has nothing in so many shards is taken for empty.
+const EMPTY_PAGES_MAX: usize = 256;
+
+/// What all handles of a table in one process share.
+#[derive(Default)]
+pub(crate) struct Known {
+    view: Mutex<Option<Arc<View>>>,
+    /// Of which graph, and those that are left.
+    ids: Mutex<(u64, Range<i64>)>,
+}
+
+/// The catalog of one moment.
+pub(super) struct View {
+    pub catalog: Catalog,
+    pub version: u64,
+    /// The homes of spread vertices.
+    pub spread: HashSet<Bytes>,
+    value: Bytes,
+}
+
+impl GraphTable {
+    /// A number from 2^52 on that this graph has never given.
+    pub async fn fresh_id(&self) -> Result<i64> {
+        let graph = self.view_to_write().await?.catalog.graph;
+        if let Some(id) = self.known.next_id(graph) {
+            return Ok(id);
+        }
+        let increment = Mutation::increment(ids_key(), ID_BLOCK_LEN).when(Expect::Present);
+        let outcome = self.write_batch(Batch::new().and(increment)).await.map_err(|error| match error {
+            Error::Ambiguous(text) => Error::Unavailable(format!("no fresh id was to be had; try again ({text})")),
+            other => other,
+        })?;
+        let Some(change) = outcome.change() else {
+            *self.known.view.lock() = None;
+            return Err(Error::Unavailable("the graph's table has been made anew; try again".into()));
+        };
+        let first = change.number.saturating_sub(ID_BLOCK_LEN);
+        *self.known.ids.lock() = (graph, first + 1..change.number);
+        Ok(first)
+    }
+
+    /// Refuses a table that is neither a graph nor empty.
+    pub(crate) async fn check_table(&self) -> Result<()> {
+        let name = self.table.name();
+        if self.table.partitioning() != Partitioning::Hash {
+            return Err(Error::Invalid(format!(
+                "table {name:?} is a range table; a graph needs one with `partitioning: {{type: hash}}`"
+            )));
+        }
+        // Once more at the end: what is found may be of a graph that another process has begun meanwhile.
+        if self.view_now().await?.is_some() || self.is_empty().await? || self.view_now().await?.is_some() {
+            return Ok(());
+        }
+        Err(Error::Invalid(format!("table {name:?} holds something else than a graph; name an empty table")))
+    }
+
+    async fn is_empty(&self) -> Result<bool> {
+        let mut scan = self.table.scan(ScanOptions::all().keys_only().page_len(1)).map_err(from_sdk)?;
+        for _ in 0..EMPTY_PAGES_MAX {
+            match scan.next_page().await.map_err(from_sdk)? {
+                Some(page) if page.is_empty() => {}
+                Some(_) => return Ok(false),
+                None => break,
+            }
+        }
+        Ok(true)
+    }
+
+    /// The last one that this process has seen; an empty table is made a graph.
+    pub(super) async fn view_to_write(&self) -> Result<Arc<View>> {
+        let known = self.known.view.lock().clone();
+        match known {
+            Some(view) => Ok(view),
+            None => self.view_or_found().await,
+        }
+    }
+
+    /// The one of now; an empty table is made a graph.
+    pub(super) async fn view_or_found(&self) -> Result<Arc<View>> {
+        loop {
+            if let Some(view) = self.view_now().await? {
+                return Ok(view);
+            }
+            self.check_table().await?;
+            self.check_no_ttl().await?;
+            let catalog = Catalog { graph: rand::random(), ..Catalog::default() };
+            let founding = Batch::new()
+                .and(put(catalog_key(), catalog.encode()).when(Expect::Absent))
+                .and(put(ids_key(), FIRST_ID.to_string().into()));
+            self.write_batch(founding).await?;
+        }
+    }
+
+    async fn check_no_ttl(&self) -> Result<()> {
+        let probe = Batch::new()
+            .and(Mutation::put(probe_key(), Bytes::new()))
+            .and(Mutation::delete(probe_key()).return_previous());
+        if let WriteOutcome::Applied(changes) = self.write_batch(probe).await?
+            && changes.iter().filter_map(|change| change.previous.as_ref()).any(|put| put.expire_at_ms != 0)
+        {
+            return Err(Error::Invalid(format!(
+                "table {:?} lets records expire, and those of a graph must not; set its `ttlSeconds` to 0",
+                self.table.name()
+            )));
+        }
+        Ok(())
+    }
+
+    /// One read, unless the catalog has changed. `None`: nothing has been written yet.
+    pub(super) async fn view_now(&self) -> Result<Option<Arc<View>>> {
+        let known = self.known.view.lock().clone();
+        let view = match (self.table.get(catalog_key()).await.map_err(from_sdk)?, known) {
+            (None, _) => None,
+            (Some(record), Some(known)) if record.version == known.version && record.value == known.value => {
+                return Ok(Some(known));
+            }
+            (Some(record), known) => {
+                let catalog = Catalog::decode(&record.value)?;
+                let spread = self.spread_of(&catalog, known).await?;
+                Some(Arc::new(View { catalog, version: record.version, spread, value: record.value }))
+            }
+        };
+        // This may replace a newer one. No harm: nothing is committed by a view that was not read under its claims.
+        self.known.view.lock().clone_from(&view);
+        Ok(view)
+    }
+
+    /// Reads only those that `known` lacks.
+    async fn spread_of(&self, catalog: &Catalog, known: Option<Arc<View>>) -> Result<HashSet<Bytes>> {
+        let mut spread = match known {
+            Some(known) if known.catalog.graph == catalog.graph && known.catalog.spread_len <= catalog.spread_len => {
+                known.spread.clone()
+            }
+            _ => HashSet::new(),
+        };
+        let lacking = spread.len() as u64..catalog.spread_len;
+        if !lacking.is_empty() {
+            let mut scan = self.table.scan(ScanOptions::over(spread_span(lacking))).map_err(from_sdk)?;
+            while let Some((_, record)) = scan.next().await.map_err(from_sdk)? {
+                spread.insert(Bytes::copy_from_slice(&record.value));
+            }
+        }
+        if spread.len() as u64 != catalog.spread_len {
+            return Err(damaged("a list of spread vertices"));
+        }
+        Ok(spread)
+    }
+
+    /// Replaces the catalog of `view`, in one batch with `beside`. False: it has changed since.
+    pub(super) async fn replace_catalog(&self, view: &View, catalog: &Catalog, beside: Batch) -> Result<bool> {
+        let batch = beside.and(put(catalog_key(), catalog.encode()).when(Expect::Version(view.version)));
+        Ok(self.write_batch(batch).await?.is_applied())
+    }
+}
+
+impl Known {
+    fn next_id(&self, graph: u64) -> Option<i64> {
+        let mut ids = self.ids.lock();
+        if ids.0 == graph { ids.1.next() } else { None }
+    }
+}

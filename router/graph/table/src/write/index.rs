@@ -1,0 +1,204 @@
+//! Making and dropping indexes of properties, while others write.
+//!
+//! Once the catalog names an index, writers keep it. Those who have read the catalog before are of two kinds. One with an
+//! intent had it before it read, so settling all intents ends it. One that updates a vertex in place has read that
+//! vertex before the catalog, and the vertex has its label already: the backfill touches each before it reads it, and
+//! such a write has either happened by then or fails. So each value is seen by the backfill, or written by somebody who
+//! knows the index.
+
+use bytes::Bytes;
+use undb_graph_model::{Error, Name, Result, VertexId};
+use undb_sdk::{Batch, Key, Mutation, Record, ScanOptions, Span};
+
+use super::check;
+use super::requests::{put, side_by_side, touch};
+use crate::GraphTable;
+use crate::error::from_sdk;
+use crate::layout::catalog::{Catalog, backfill_key};
+use crate::layout::{self, Index, IndexState};
+
+/// Each commit reads the catalog.
+const INDEXES_LEN_MAX: usize = 256;
+const PAGE_LEN: usize = 2000;
+const SPANS_AT_ONCE: usize = 16;
+
+impl GraphTable {
+    pub async fn indexes(&self) -> Result<Vec<Index>> {
+        Ok(self.view_now().await?.map(|view| view.catalog.indexes.clone()).unwrap_or_default())
+    }
+
+    /// Returns when the index is ready. False: it was before. If it ends early, the same call goes on from there.
+    pub async fn create_index(&self, name: Option<Name>, label: Name, property: Name) -> Result<bool> {
+        check::name("a label", &label)?;
+        check::name("the name of a property", &property)?;
+        let name = name.unwrap_or_else(|| format!("{label}_{property}").into());
+        check::name("the name of an index", &name)?;
+        let index = self.declare(Index { id: 0, name, label, property, state: IndexState::Building }).await?;
+        if index.state == IndexState::Ready {
+            return Ok(false);
+        }
+        self.settle_all().await?;
+        self.backfill(&index).await?;
+        if self.advance(&index, Some(IndexState::Ready)).await? {
+            Ok(true)
+        } else {
+            Err(dropped(&index))
+        }
+    }
+
+    /// False: there is none of this name. If it ends early, the same call goes on from there.
+    pub async fn drop_index(&self, name: &str) -> Result<bool> {
+        let Some(index) = self.indexes().await?.into_iter().find(|index| &*index.name == name) else {
+            return Ok(false);
+        };
+        self.advance(&index, Some(IndexState::Dropping)).await?;
+        self.settle_all().await?;
+        let mut removals = Vec::new();
+        for span in layout::index_spans(&index) {
+            removals.push(self.remove_span(span));
+        }
+        side_by_side(removals, SPANS_AT_ONCE).await?;
+        self.advance(&index, None).await?;
+        Ok(true)
+    }
+
+    /// Some vertices that have the label; with `None`, any. For tools that need somewhere to begin.
+    pub async fn ids(&self, label: Option<&str>, len_max: usize) -> Result<Vec<VertexId>> {
+        let mut ids = Vec::new();
+        for span in layout::label_spans(label) {
+            let options = ScanOptions::over(span).keys_only().page_len(len_max.min(PAGE_LEN) as u32);
+            let mut scan = self.table.scan(options).map_err(from_sdk)?;
+            while ids.len() < len_max
+                && let Some(page) = scan.next_page().await.map_err(from_sdk)?
+            {
+                let keys: Vec<Key> = named_by(&page)?.iter().map(layout::labels_key).collect();
+                for (key, labels) in self.values_of(keys).await? {
+                    let labels = layout::decode_labels(&labels)?;
+                    if label.is_none_or(|label| labels.contains(label)) {
+                        ids.push(layout::vertex_of(&key.hash)?);
+                    }
+                }
+            }
+        }
+        ids.truncate(len_max);
+        Ok(ids)
+    }
+
+    /// The index of this label and property as the catalog has it, now or already.
+    async fn declare(&self, wanted: Index) -> Result<Index> {
+        loop {
+            let view = self.view_or_found().await?;
+            if let Some(index) = declared(&view.catalog, &wanted)? {
+                return Ok(index);
+            }
+            let mut catalog = view.catalog.clone();
+            catalog.last_index += 1;
+            let index = Index { id: catalog.last_index, ..wanted.clone() };
+            catalog.indexes.push(index.clone());
+            if self.replace_catalog(&view, &catalog, Batch::new()).await? {
+                return Ok(index);
+            }
+        }
+    }
+
+    /// To a later state, or with `None` out of the catalog. False: it is beyond that.
+    async fn advance(&self, index: &Index, to: Option<IndexState>) -> Result<bool> {
+        loop {
+            let view = self.view_or_found().await?;
+            let mut catalog = view.catalog.clone();
+            let Some(at) = catalog.indexes.iter().position(|other| other.id == index.id) else { return Ok(false) };
+            match to {
+                Some(IndexState::Ready) if catalog.indexes[at].state == IndexState::Dropping => return Ok(false),
+                Some(state) => catalog.indexes[at].state = state,
+                None => catalog.indexes.retain(|other| other.id != index.id),
+            }
+            let beside = Batch::new().and(Mutation::delete(backfill_key(index)));
+            if self.replace_catalog(&view, &catalog, beside).await? {
+                return Ok(true);
+            }
+        }
+    }
+
+    /// Several may do this at once: whatever place one of them notes, all before it is done.
+    async fn backfill(&self, index: &Index) -> Result<()> {
+        let noted = self.table.get(backfill_key(index)).await.map_err(from_sdk)?.unwrap_or_default().value;
+        let first = usize::from(noted.first().copied().unwrap_or(0));
+        for (number, span) in layout::label_spans(Some(&*index.label)).into_iter().enumerate().skip(first) {
+            let mut options = ScanOptions::over(span).keys_only().page_len(PAGE_LEN as u32);
+            if number == first && noted.len() > 1 {
+                options = options.resume(noted.slice(1..));
+            }
+            let mut scan = self.table.scan(options).map_err(from_sdk)?;
+            while let Some(page) = scan.next_page().await.map_err(from_sdk)? {
+                if page.is_empty() {
+                    continue;
+                }
+                self.fill(index, &named_by(&page)?).await?;
+                let place: Bytes = match scan.cursor() {
+                    Some(cursor) => [&[number as u8][..], &cursor[..]].concat().into(),
+                    None => vec![number as u8 + 1].into(),
+                };
+                if !self.note_backfill(index, place).await? {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// False: the index is no longer being built.
+    async fn note_backfill(&self, index: &Index, place: Bytes) -> Result<bool> {
+        if !self.indexes().await?.contains(index) {
+            return Ok(false);
+        }
+        self.write_batch(Batch::new().and(put(backfill_key(index), place))).await?;
+        Ok(true)
+    }
+
+    async fn fill(&self, index: &Index, ids: &[VertexId]) -> Result<()> {
+        let touches: Vec<Mutation> = ids.iter().map(layout::labels_key).map(touch).collect();
+        self.write_all(touches).await?;
+        let (keys, mut entries): (Vec<Key>, _) = (ids.iter().map(layout::properties_key).collect(), Vec::new());
+        for portion in self.portions(keys).await? {
+            for (key, properties) in self.values_of(portion).await? {
+                if let Some(value) = layout::decode_properties(&properties)?.get(&index.property) {
+                    entries.push(layout::value_entry(index, value, &layout::vertex_of(&key.hash)?));
+                }
+            }
+        }
+        self.write_entries(entries).await
+    }
+
+    async fn remove_span(&self, span: Span) -> Result<()> {
+        // Reading is cheaper than an entry of a log, and most spans of a small index are empty.
+        if !self.first_of(span.clone(), 1).await?.is_empty() {
+            self.table.delete_range(span).await.map_err(from_sdk)?;
+        }
+        Ok(())
+    }
+}
+
+/// `None`: there is none like it, and room for it.
+fn declared(catalog: &Catalog, wanted: &Index) -> Result<Option<Index>> {
+    let is_like = |index: &&Index| index.label == wanted.label && index.property == wanted.property;
+    let like = catalog.indexes.iter().find(is_like);
+    match like.or_else(|| catalog.indexes.iter().find(|index| index.name == wanted.name)) {
+        Some(index) if index.state == IndexState::Dropping => Err(dropped(index)),
+        Some(index) if like.is_some() => Ok(Some(index.clone())),
+        Some(Index { name, label, property, .. }) => Err(Error::Invalid(format!(
+            "there is an index {name:?} already, of :{label}({property}); choose another name"
+        ))),
+        None if catalog.indexes.len() >= INDEXES_LEN_MAX => {
+            Err(Error::Invalid(format!("the graph has {INDEXES_LEN_MAX} indexes, and no more fit; drop one")))
+        }
+        None => Ok(None),
+    }
+}
+
+fn dropped(index: &Index) -> Error {
+    Error::Invalid(format!("the index {:?} is being dropped; drop it to the end, then create it again", index.name))
+}
+
+fn named_by(entries: &[(Key, Record)]) -> Result<Vec<VertexId>> {
+    entries.iter().map(|(key, _)| layout::entry_vertex(key)).collect()
+}

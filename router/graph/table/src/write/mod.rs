@@ -1,0 +1,120 @@
+//! Commits: all or nothing over many shards, of stores that offer only a conditional batch within one.
+//!
+//! ```text
+//! 1 open     write the intent: which records it will claim
+//! 2 claim    beside each of them a claim with the intent's id, if there is none
+//! 3 resolve  read the catalog and what is updated; compute the records; write the index entries that they need
+//! 4 COMMIT   replace the intent by one with these records, if it still has the version of step 1
+//! 5 apply    each record in one batch with the removal of its claim, if that claim is still there
+//! 6 tidy     remove the index entries that are stale now, then the intent
+//! ```
+//! Anybody may do 5 and 6 for a committed intent, and may abort an open one by giving it a new version (`settle.rs`).
+//!
+//! **All or nothing.** Nothing that a reader believes is written before 4, and whatever can be refused is refused before
+//! it. Step 4 and an abort are conditional on one version, so only one of them happens. The claims of an intent are
+//! removed without their effect only if it can no longer commit, and it is deleted only after its claims.
+//!
+//! **No replay, and no process that wakes up, undoes a later write.** A claim is written once, by its owner, before 4;
+//! another attempt has another id. Applying uses it up, so a record takes an intent's effect once, however many try and
+//! however late. A later commit needs the same claim, so it applies or aborts the earlier one there first. An owner that
+//! writes claims after it was aborted fails at 4. No clock has a part in this: time only says when to stop waiting.
+//!
+//! **One order.** At 4 a commit holds all its claims, and has held them since before it read. So commits that share a
+//! record are ordered by their step 4, everywhere alike: the halves of an edge end equal, and an update builds on the
+//! one before. Of two that wait for each other, the older aborts the younger.
+//!
+//! **No entry is missing.** Entries are written under the vertex's claim and before the vertex. A stale one is removed
+//! only in the version that it had under that claim; whoever needs it again writes it again. For backfills: `index.rs`.
+//!
+//! **Nothing piles up.** Claims and intent go with their commit, or with the sweep that finds the intent. Only a process
+//! that stalls until it is swept, wakes up, writes claims and then dies leaves some; the next writer there removes them.
+//!
+//! An update of one vertex that changes no entry is a single batch, conditional on the version that it read and on
+//! there being no claim.
+
+mod catalog;
+mod check;
+mod commit;
+mod index;
+mod requests;
+mod resolve;
+mod settle;
+mod spread;
+
+use undb_graph_model::{Changes, Edge, EdgeChange, Error, Result, Vertex, VertexChange};
+
+use crate::GraphTable;
+
+pub(crate) use catalog::Known;
+pub use check::{CHANGES_LEN_MAX, check_edge, check_vertex};
+pub use requests::Transport;
+
+/// Of one commit of [`GraphTable::put_all`]: enough to fill requests, and far from the limits.
+const PUTS_LEN_MAX: usize = 10_000;
+const PUTS_BYTES_MAX: usize = 4 << 20;
+
+impl GraphTable {
+    /// After `Ok` all of the changes can be read; after [`Error::Ambiguous`] all or none will be; after any other error,
+    /// none. If the future is dropped, writers of the same elements may wait for [`crate::Settings::replay_after`].
+    pub async fn commit(&self, changes: &Changes) -> Result<()> {
+        check::changes(changes)?;
+        self.commit_checked(changes).await
+    }
+
+    /// Makes or replaces all of these, in as few commits as their size allows. Repeating it changes nothing more.
+    pub async fn put_all(&self, vertices: &[Vertex], edges: &[Edge]) -> Result<()> {
+        let mut puts = Puts::default();
+        for vertex in vertices {
+            let (labels, properties) = (vertex.labels.iter().cloned().collect(), vertex.properties.clone());
+            let change = VertexChange::Put { labels, properties, is_new: false };
+            puts.with_room(check::vertex(&vertex.id, &change)?).vertices.insert(vertex.id.clone(), change);
+        }
+        for edge in edges {
+            let change = EdgeChange::Put { properties: edge.properties.clone(), is_new: false };
+            puts.with_room(check::edge(&edge.id, &change)?).edges.insert(edge.id.clone(), change);
+        }
+        for changes in &puts.full {
+            self.commit_checked(changes).await?;
+        }
+        self.commit_checked(&puts.last).await
+    }
+
+    async fn commit_checked(&self, changes: &Changes) -> Result<()> {
+        if changes.vertices.is_empty() && changes.edges.is_empty() {
+            return Ok(());
+        }
+        let outcome = self.attempts(changes).await;
+        let result = match &outcome {
+            Ok(()) => "ok",
+            Err(Error::Ambiguous(_)) => "ambiguous",
+            Err(Error::Busy(_)) => "busy",
+            Err(_) => "failed",
+        };
+        metrics::counter!("undb_graph_commits_total", "result" => result).increment(1);
+        outcome?;
+        if let Err(error) = self.spread_crowded(changes).await {
+            tracing::warn!(%error, "a vertex was not spread; a later edge of it tries again");
+        }
+        Ok(())
+    }
+}
+
+/// Puts, cut into commits.
+#[derive(Default)]
+struct Puts {
+    full: Vec<Changes>,
+    last: Changes,
+    last_bytes: usize,
+}
+
+impl Puts {
+    fn with_room(&mut self, bytes: usize) -> &mut Changes {
+        let len = self.last.vertices.len() + self.last.edges.len();
+        if len == PUTS_LEN_MAX || self.last_bytes + bytes > PUTS_BYTES_MAX {
+            self.full.push(std::mem::take(&mut self.last));
+            self.last_bytes = 0;
+        }
+        self.last_bytes += bytes;
+        &mut self.last
+    }
+}

@@ -1,0 +1,205 @@
+//! Many small writes and reads as few requests.
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use undb_graph_model::Result;
+use undb_sdk::{
+    Batch, Expect, Expiry, Key, Mutation, PutOptions, Record, ScanOptions, Span, Table, WriteOutcome,
+};
+use undb_types::BATCH_LEN_MAX;
+
+use crate::GraphTable;
+use crate::error::from_sdk;
+use crate::layout::PROPERTIES;
+use crate::layout::intent::{Effect, Unit};
+
+/// Keeps the entries of a log small.
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+const REQUESTS_AT_ONCE: usize = 256;
+/// Well below what a store answers at once.
+const PORTION_BYTES_MAX: usize = 8 << 20;
+/// So many of the largest values fit an answer.
+const UNWEIGHED_LEN_MAX: usize = 4;
+
+/// The way of a graph's batches to the stores.
+#[async_trait]
+pub trait Transport: Send + Sync {
+    async fn write(&self, table: &Table, batch: Batch) -> undb_sdk::Result<WriteOutcome>;
+}
+
+/// Mutations of one hash key that go into the same batch.
+pub(super) struct Piece {
+    mutations: Vec<Mutation>,
+    value_bytes: usize,
+}
+
+/// A put that outlives a default TTL which the table may be given later.
+pub(super) fn put(key: Key, value: Bytes) -> Mutation {
+    Mutation::put_with(key, value, PutOptions::new().expiry(Expiry::Forever))
+}
+
+/// Gives a record, if it is there, a new version: who has read it before can no longer write on that condition.
+pub(super) fn touch(key: Key) -> Mutation {
+    Mutation::set_expiry(key, Expiry::Forever)
+}
+
+impl Piece {
+    /// Of a mutation with a small value.
+    pub fn of(mutation: Mutation) -> Self {
+        Self { mutations: vec![mutation], value_bytes: 0 }
+    }
+
+    /// The effect of a unit, behind the mutation whose condition allows it.
+    pub fn guarded(guard: Mutation, unit: &Unit) -> Self {
+        let properties_key = || Key::new(unit.hash.clone(), &[PROPERTIES][..]);
+        let (mutations, value_bytes) = match &unit.effect {
+            Effect::Nothing => (vec![guard], 0),
+            Effect::PutHalf(value) => (vec![guard, put(unit.key(), value.clone())], value.len()),
+            Effect::DeleteHalf => (vec![guard, Mutation::delete(unit.key())], 0),
+            Effect::PutVertex { labels, properties } => (
+                vec![guard, put(unit.key(), labels.clone()), put(properties_key(), properties.clone())],
+                labels.len() + properties.len(),
+            ),
+            Effect::DeleteVertex => (vec![guard, Mutation::delete(unit.key()), Mutation::delete(properties_key())], 0),
+        };
+        Self { mutations, value_bytes }
+    }
+
+    pub fn when(mut self, key: Key, expect: Expect) -> Self {
+        self.mutations.push(Mutation::check(key, expect));
+        self
+    }
+
+    fn key(&self) -> &Key {
+        self.mutations[0].key()
+    }
+
+    fn bytes(&self) -> usize {
+        let key_bytes = |mutation: &Mutation| mutation.key().hash.len() + mutation.key().sort.len();
+        self.value_bytes + self.mutations.iter().map(key_bytes).sum::<usize>()
+    }
+}
+
+impl GraphTable {
+    pub(super) async fn write_batch(&self, batch: Batch) -> Result<WriteOutcome> {
+        self.send(batch).await.map_err(from_sdk)
+    }
+
+    async fn send(&self, batch: Batch) -> undb_sdk::Result<WriteOutcome> {
+        match &self.transport {
+            Some(transport) => transport.write(&self.table, batch).await,
+            None => self.table.write(batch).await,
+        }
+    }
+
+    /// The pieces of a shard share batches. Gives the numbers of those that are not written, because of a condition in
+    /// their batch or because their shard was split. Even with an error, it returns only when no request is under way.
+    pub(super) async fn write_pieces(&self, pieces: Vec<Piece>) -> Result<Vec<usize>> {
+        let mut requests = Vec::new();
+        for group in groups(&self.table, pieces) {
+            requests.push(self.write_group(group));
+        }
+        Ok(side_by_side(requests, REQUESTS_AT_ONCE).await?.concat())
+    }
+
+    async fn write_group(&self, group: Vec<(usize, Piece)>) -> Result<Vec<usize>> {
+        let (first, last) = (group[0].1.key().clone(), group[group.len() - 1].1.key().clone());
+        let (numbers, pieces): (Vec<usize>, Vec<Piece>) = group.into_iter().unzip();
+        let batch: Batch = pieces.into_iter().flat_map(|piece| piece.mutations).collect();
+        match self.send(batch).await {
+            Ok(WriteOutcome::Applied(_)) => Ok(Vec::new()),
+            Ok(WriteOutcome::ConditionFailed { .. }) => Ok(numbers),
+            Err(undb_sdk::Error::InvalidArgument { .. }) if !self.table.same_shard(&first, &last) => Ok(numbers),
+            Err(error) => Err(from_sdk(error)),
+        }
+    }
+
+    /// Mutations without conditions, and with small values.
+    pub(super) async fn write_all(&self, mut left: Vec<Mutation>) -> Result<()> {
+        while !left.is_empty() {
+            let pieces: Vec<Piece> = left.iter().cloned().map(Piece::of).collect();
+            let unwritten = self.write_pieces(pieces).await?;
+            left = pick(&left, &unwritten);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn write_entries(&self, entries: Vec<Key>) -> Result<()> {
+        let puts: Vec<Mutation> = entries.into_iter().map(|key| put(key, Bytes::new())).collect();
+        self.write_all(puts).await
+    }
+
+    /// The records among `keys` that are there, without their values.
+    pub(super) async fn metas_of(&self, keys: Vec<Key>) -> Result<Vec<(Key, Record)>> {
+        let records = self.table.meta_many(keys.clone()).await.map_err(from_sdk)?;
+        Ok(keys.into_iter().zip(records).filter_map(|(key, record)| Some((key, record?))).collect())
+    }
+
+    /// The values that are there. They must be small, or one of [`GraphTable::portions`].
+    pub(super) async fn values_of(&self, keys: Vec<Key>) -> Result<Vec<(Key, Bytes)>> {
+        let records = self.table.get_many(keys.clone()).await.map_err(from_sdk)?;
+        Ok(keys.into_iter().zip(records).filter_map(|(key, record)| Some((key, record?.value))).collect())
+    }
+
+    /// Cuts keys into portions whose values fit an answer.
+    pub(super) async fn portions(&self, keys: Vec<Key>) -> Result<Vec<Vec<Key>>> {
+        if keys.len() <= UNWEIGHED_LEN_MAX {
+            return Ok(vec![keys]);
+        }
+        let (mut portions, mut last, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for (key, record) in self.metas_of(keys).await? {
+            if bytes > PORTION_BYTES_MAX {
+                portions.push(std::mem::take(&mut last));
+                bytes = 0;
+            }
+            bytes += record.value_len as usize;
+            last.push(key);
+        }
+        portions.push(last);
+        Ok(portions)
+    }
+
+    /// The first records of a span, without their values.
+    pub(super) async fn first_of(&self, span: Span, len_max: usize) -> Result<Vec<(Key, Record)>> {
+        let options = ScanOptions::over(span).keys_only().page_len(len_max.min(10_000) as u32);
+        let (mut scan, mut records) = (self.table.scan(options).map_err(from_sdk)?, Vec::new());
+        while records.len() < len_max
+            && let Some(page) = scan.next_page().await.map_err(from_sdk)?
+        {
+            records.extend(page);
+        }
+        records.truncate(len_max);
+        Ok(records)
+    }
+}
+
+/// Runs all to their ends, so many at once; one that fails keeps no other from it. In no particular order.
+pub(super) async fn side_by_side<T, F: Future<Output = Result<T>>>(all: Vec<F>, at_once: usize) -> Result<Vec<T>> {
+    let results: Vec<Result<T>> = stream::iter(all).buffer_unordered(at_once).collect().await;
+    results.into_iter().collect()
+}
+
+pub(super) fn pick<T: Clone>(all: &[T], numbers: &[usize]) -> Vec<T> {
+    numbers.iter().map(|number| all[*number].clone()).collect()
+}
+
+/// The pieces with their numbers, in groups that fit a batch of one shard; none is empty.
+fn groups(table: &Table, pieces: Vec<Piece>) -> Vec<Vec<(usize, Piece)>> {
+    let partitioning = table.partitioning();
+    let mut left: Vec<(usize, Piece)> = pieces.into_iter().enumerate().collect();
+    left.sort_by_cached_key(|(_, piece)| piece.key().encode(partitioning).ok());
+    let mut groups = Vec::new();
+    while let Some((_, last)) = left.last() {
+        let others = left.partition_point(|(_, piece)| !table.same_shard(piece.key(), last.key()));
+        let (mut len, mut bytes) = (0, 0);
+        let fitting = left[others..].iter().rev().take_while(|(_, piece)| {
+            len += piece.mutations.len();
+            bytes += piece.bytes();
+            len <= BATCH_LEN_MAX && bytes <= REQUEST_BYTES_MAX
+        });
+        let start = left.len() - fitting.count().max(1);
+        groups.push(left.split_off(start));
+    }
+    groups
+}

@@ -1,0 +1,165 @@
+//! What anybody may do with an intent, at any time and any number of times: abort it while it is open, and finish it once
+//! it is committed or aborted. An aborted one is finished like any other: its units have no effects.
+
+use std::collections::{BTreeMap, HashSet};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use undb_graph_model::{Result, VertexId};
+use undb_sdk::{Batch, Expect, Key, Mutation, Record};
+
+use super::requests::{Piece, pick, side_by_side, touch};
+use crate::GraphTable;
+use crate::error::from_sdk;
+use crate::layout;
+use crate::layout::intent::{COMMITTED, Effect, Intent, IntentId, Stale, Unit, intent_spans};
+
+/// Each may take 15 MiB.
+const INTENTS_AT_ONCE: usize = 8;
+/// An open intent shows nobody anything, and its owner may be waiting for a dead one: the sweeper is more patient with it.
+const OPEN_PATIENCE: u32 = 3;
+
+impl GraphTable {
+    /// Finishes or undoes the commits that are older than [`crate::Settings::replay_after`], and says how many. One that
+    /// cannot be finished now keeps no other from it, and gives the error.
+    pub async fn sweep(&self) -> Result<usize> {
+        let intents = self.intents().await?;
+        let (now_ms, mut due) = (self.now_ms(), Vec::new());
+        for (key, record) in intents {
+            let patience = if record.kind == COMMITTED { 1 } else { OPEN_PATIENCE };
+            let after_ms = self.settings.replay_after.saturating_mul(patience).as_millis();
+            // A time in the future is that of a wrong clock.
+            if !IntentId::decode(&key.sort).is_ok_and(|id| u128::from(now_ms.abs_diff(id.began_ms)) < after_ms) {
+                due.push(self.settle(key));
+            }
+        }
+        let swept = side_by_side(due, INTENTS_AT_ONCE).await?.len();
+        metrics::counter!("undb_graph_intents_swept_total").increment(swept as u64);
+        Ok(swept)
+    }
+
+    /// When this returns, each commit that had an intent at the call is wholly applied, or never will be.
+    pub(super) async fn settle_all(&self) -> Result<()> {
+        let mut all = Vec::new();
+        for (key, _) in self.intents().await? {
+            all.push(self.settle(key));
+        }
+        side_by_side(all, INTENTS_AT_ONCE).await.map(drop)
+    }
+
+    async fn intents(&self) -> Result<Vec<(Key, Record)>> {
+        let mut scans = Vec::new();
+        for span in intent_spans() {
+            scans.push(self.first_of(span, usize::MAX));
+        }
+        let at_once = scans.len();
+        Ok(side_by_side(scans, at_once).await?.concat())
+    }
+
+    async fn settle(&self, key: Key) -> Result<()> {
+        let id = IntentId::decode(&key.sort)?;
+        self.abort(id).await?;
+        match self.table.get(key).await.map_err(from_sdk)? {
+            Some(record) => self.finish(id, &Intent::decode(&record.value)?).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Afterwards the intent is committed, or never will be.
+    pub(super) async fn abort(&self, id: IntentId) -> Result<()> {
+        // If the condition fails, it has been committed, or aborted by another: its owner's version is gone either way.
+        if let Some(version) = self.open_version(id).await? {
+            self.write_batch(Batch::new().and(touch(id.key()).when(Expect::Version(version)))).await?;
+        }
+        Ok(())
+    }
+
+    /// True also for one that is aborted and not yet finished.
+    pub(super) async fn is_open(&self, id: IntentId) -> Result<bool> {
+        Ok(self.open_version(id).await?.is_some())
+    }
+
+    async fn open_version(&self, id: IntentId) -> Result<Option<u64>> {
+        let record = self.table.meta(id.key()).await.map_err(from_sdk)?;
+        Ok(record.filter(|record| record.kind != COMMITTED).map(|record| record.version))
+    }
+
+    /// Who has claims on which of these.
+    pub(super) async fn holders(&self, units: &[Unit]) -> Result<BTreeMap<IntentId, Vec<Unit>>> {
+        let keys: Vec<Key> = units.iter().map(Unit::claim_key).collect();
+        let claims = self.table.get_many(keys).await.map_err(from_sdk)?;
+        let mut holders: BTreeMap<IntentId, Vec<Unit>> = BTreeMap::new();
+        for (unit, claim) in units.iter().zip(claims) {
+            if let Some(claim) = claim {
+                holders.entry(IntentId::decode(&claim.value)?).or_default().push(unit.clone());
+            }
+        }
+        Ok(holders)
+    }
+
+    /// Gets an intent that is committed, aborted or gone off these records, and only these: others of its shards may be down.
+    pub(super) async fn take_over(&self, holder: IntentId, mut held: Vec<Unit>) -> Result<()> {
+        let record = self.table.get(holder.key()).await.map_err(from_sdk)?;
+        if let Some(record) = record.filter(|record| record.kind == COMMITTED) {
+            let keys: HashSet<Key> = held.iter().map(Unit::key).collect();
+            held = Intent::decode(&record.value)?.units;
+            held.retain(|unit| keys.contains(&unit.key()));
+        }
+        self.apply(holder, &held).await
+    }
+
+    pub(super) async fn finish(&self, id: IntentId, intent: &Intent) -> Result<()> {
+        self.apply(id, &intent.units).await?;
+        self.tidy(id, intent).await
+    }
+
+    /// Uses up the claims that the intent still has on these.
+    pub(super) async fn apply(&self, id: IntentId, units: &[Unit]) -> Result<()> {
+        let outcome = self.use_claims(id, units).await;
+        let changed = units.iter().filter(|unit| unit.effect != Effect::Nothing);
+        let ends: Vec<VertexId> = changed.filter_map(|unit| layout::vertex_of(&unit.hash).ok()).collect();
+        self.shared.forget(&ends);
+        outcome
+    }
+
+    async fn use_claims(&self, id: IntentId, units: &[Unit]) -> Result<()> {
+        let (mut left, owner) = (units.to_vec(), id.encode());
+        while !left.is_empty() {
+            let mut pieces = Vec::with_capacity(left.len());
+            for unit in &left {
+                let guard = Mutation::delete(unit.claim_key()).when(Expect::Value(owner.clone()));
+                pieces.push(Piece::guarded(guard, unit));
+            }
+            let unwritten = self.write_pieces(pieces).await?;
+            left = self.holders(&pick(&left, &unwritten)).await?.remove(&id).unwrap_or_default();
+        }
+        Ok(())
+    }
+
+    /// For an intent that has no claims left.
+    pub(super) async fn tidy(&self, id: IntentId, intent: &Intent) -> Result<()> {
+        let mut left = intent.stale.clone();
+        while !left.is_empty() {
+            let mut pieces = Vec::with_capacity(left.len());
+            for stale in &left {
+                pieces.push(Piece::of(Mutation::delete(stale.key()).when(Expect::Version(stale.version))));
+            }
+            let unwritten = self.write_pieces(pieces).await?;
+            let doubtful = pick(&left, &unwritten);
+            let keys: Vec<Key> = doubtful.iter().map(Stale::key).collect();
+            let records = self.table.meta_many(keys).await.map_err(from_sdk)?;
+            left.clear();
+            for (stale, record) in doubtful.into_iter().zip(records) {
+                if record.is_some_and(|record| record.version == stale.version) {
+                    left.push(stale);
+                }
+            }
+        }
+        self.write_batch(Batch::new().and(Mutation::delete(id.key()))).await.map(drop)
+    }
+
+    /// The stores' time where it is known: all processes have about the same.
+    pub(super) fn now_ms(&self) -> u64 {
+        let here = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        self.table.now_ms().unwrap_or_else(here)
+    }
+}
