@@ -155,6 +155,25 @@ impl Dev {
         assert!(!stderr.lines().any(is_error), "{stderr}");
     }
 
+    /// For one in a static, which is never dropped: it ends with this process, and its directory goes. The result must be
+    /// kept as long.
+    pub fn tie_to_process(&mut self, dir: &Path) -> Child {
+        let mut log = self.child.stderr.take().expect("piped");
+        std::thread::spawn(move || std::io::copy(&mut log, &mut std::io::sink()));
+        Command::new("sh")
+            .args([
+                "-c",
+                r#"read -r end; kill -KILL "$0"; sleep 1; rm -rf "$1""#,
+                &self.child.id().to_string(),
+            ])
+            .arg(dir)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .expect("a shell")
+    }
+
     /// A client command against it.
     pub fn run(&self, args: &[&str]) -> Ran {
         undb(&[args, &["--endpoint", &self.api]].concat())

@@ -10,7 +10,9 @@ pub(crate) fn from_sdk(error: undb_sdk::Error) -> Error {
         (ErrorCode::TableNotFound, _) => Error::NotFound(text),
         (ErrorCode::Unauthenticated | ErrorCode::PermissionDenied, _) => Error::Denied(text),
         // The SDK asks a busy store again until its time is over.
-        (ErrorCode::ServerBusy | ErrorCode::QuotaExceeded | ErrorCode::DeadlineExceeded, _) => Error::Busy(text),
+        (ErrorCode::ServerBusy | ErrorCode::QuotaExceeded | ErrorCode::DeadlineExceeded, _) => {
+            Error::Busy(text)
+        }
         (ErrorCode::Corruption, _) => Error::Damaged(text),
         (ErrorCode::DiskFull | ErrorCode::TooOld, _) => Error::Unavailable(text),
         (_, Kind::Reject) => Error::Invalid(text),

@@ -63,14 +63,15 @@ impl GraphTable {
     /// Only reads. An empty table is an empty graph; one that holds something else is refused.
     pub async fn open(table: Table, settings: Settings) -> Result<Self> {
         let table = table.reading(Consistency::Linearizable);
-        let graph = Self { table, shared: Shared::default(), settings, known: Arc::default(), transport: None };
+        let graph =
+            Self { table, shared: Shared::default(), settings, known: Arc::default(), transport: None };
         graph.check_table().await?;
         Ok(graph)
     }
 
     /// The same graph by another client of the same table, such as a user's.
     pub fn on(&self, table: Table) -> Self {
-        Self { table: table.reading(Consistency::Linearizable), ..self.clone() }
+        Self { table: table.reading(Consistency::Linearizable), shared: self.shared.apart(), ..self.clone() }
     }
 
     /// The same graph, whose writes go this way: where tests stop a process.

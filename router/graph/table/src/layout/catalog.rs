@@ -53,7 +53,9 @@ impl Catalog {
             Some([format, ..]) => Err(Error::Invalid(format!(
                 "the graph has format {format}, and this build knows format {FORMAT}; use a newer build"
             ))),
-            _ => Err(Error::Invalid("the table holds something else than a graph; name an empty table".into())),
+            _ => {
+                Err(Error::Invalid("the table holds something else than a graph; name an empty table".into()))
+            }
         }
     }
 }
@@ -67,7 +69,11 @@ pub(crate) fn spread_key(number: u64) -> Key {
 }
 
 pub(crate) fn spread_span(numbers: std::ops::Range<u64>) -> Span {
-    Span::SortBetween(Bytes::from_static(HASH), spread_key(numbers.start).sort, Some(spread_key(numbers.end).sort))
+    Span::SortBetween(
+        Bytes::from_static(HASH),
+        spread_key(numbers.start).sort,
+        Some(spread_key(numbers.end).sort),
+    )
 }
 
 /// A decimal number: the ids below it have been given out.

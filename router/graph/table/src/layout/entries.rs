@@ -18,7 +18,9 @@ const VALUE_BUCKETS: u64 = 16;
 
 /// Where the entries of a label lie; of `None`, those of all vertices.
 pub fn label_spans(label: Option<&str>) -> Vec<Span> {
-    (0..LABEL_BUCKETS).map(|bucket| Span::Within(label_hash(label, bucket), Bytes::from_static(&[ENTRY]))).collect()
+    (0..LABEL_BUCKETS)
+        .map(|bucket| Span::Within(label_hash(label, bucket), Bytes::from_static(&[ENTRY])))
+        .collect()
 }
 
 /// Where the entries of a value lie, and of any other with the same digest.

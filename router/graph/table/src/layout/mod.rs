@@ -133,7 +133,8 @@ pub(crate) fn in_part(half: &Key) -> Key {
 pub fn edge_of(end: &VertexId, sort: &[u8]) -> Result<EdgeId> {
     let unfit = || damaged("the key of an edge");
     let (&kind, mut rest) = sort.split_first().ok_or_else(unfit)?;
-    let (Ok(Column::Text(edge_type)), Ok(Column::Int(rank))) = (Column::take(&mut rest), Column::take(&mut rest))
+    let (Ok(Column::Text(edge_type)), Ok(Column::Int(rank))) =
+        (Column::take(&mut rest), Column::take(&mut rest))
     else {
         return Err(unfit());
     };

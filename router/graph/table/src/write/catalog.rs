@@ -45,7 +45,9 @@ impl GraphTable {
         }
         let increment = Mutation::increment(ids_key(), ID_BLOCK_LEN).when(Expect::Present);
         let outcome = self.write_batch(Batch::new().and(increment)).await.map_err(|error| match error {
-            Error::Ambiguous(text) => Error::Unavailable(format!("no fresh id was to be had; try again ({text})")),
+            Error::Ambiguous(text) => {
+                Error::Unavailable(format!("no fresh id was to be had; try again ({text})"))
+            }
             other => other,
         })?;
         let Some(change) = outcome.change() else {
@@ -146,7 +148,9 @@ impl GraphTable {
     /// Reads only those that `known` lacks.
     async fn spread_of(&self, catalog: &Catalog, known: Option<Arc<View>>) -> Result<HashSet<Bytes>> {
         let mut spread = match known {
-            Some(known) if known.catalog.graph == catalog.graph && known.catalog.spread_len <= catalog.spread_len => {
+            Some(known)
+                if known.catalog.graph == catalog.graph && known.catalog.spread_len <= catalog.spread_len =>
+            {
                 known.spread.clone()
             }
             _ => HashSet::new(),
@@ -165,7 +169,12 @@ impl GraphTable {
     }
 
     /// Replaces the catalog of `view`, in one batch with `beside`. False: it has changed since.
-    pub(super) async fn replace_catalog(&self, view: &View, catalog: &Catalog, beside: Batch) -> Result<bool> {
+    pub(super) async fn replace_catalog(
+        &self,
+        view: &View,
+        catalog: &Catalog,
+        beside: Batch,
+    ) -> Result<bool> {
         let batch = beside.and(put(catalog_key(), catalog.encode()).when(Expect::Version(view.version)));
         Ok(self.write_batch(batch).await?.is_applied())
     }

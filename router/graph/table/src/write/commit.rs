@@ -59,7 +59,9 @@ impl GraphTable {
 
     /// True: it was an update of one vertex that changes no entry, and is done.
     async fn update_in_place(&self, changes: &Changes) -> Result<bool> {
-        let Some((id, VertexChange::Update { .. })) = changes.vertices.first_key_value() else { return Ok(false) };
+        let Some((id, VertexChange::Update { .. })) = changes.vertices.first_key_value() else {
+            return Ok(false);
+        };
         if changes.vertices.len() > 1 || !changes.edges.is_empty() {
             return Ok(false);
         }
@@ -102,9 +104,16 @@ impl GraphTable {
     }
 
     /// Its new version; `None`: the condition does not hold.
-    async fn write_intent(&self, id: IntentId, value: Bytes, kind: u32, expect: Expect) -> Result<Option<u64>> {
+    async fn write_intent(
+        &self,
+        id: IntentId,
+        value: Bytes,
+        kind: u32,
+        expect: Expect,
+    ) -> Result<Option<u64>> {
         let options = PutOptions::new().expiry(Expiry::Forever).kind(kind).when(expect);
-        let outcome = self.write_batch(Batch::new().and(Mutation::put_with(id.key(), value, options))).await?;
+        let outcome =
+            self.write_batch(Batch::new().and(Mutation::put_with(id.key(), value, options))).await?;
         Ok(outcome.change().map(|change| change.version))
     }
 
@@ -162,7 +171,8 @@ impl GraphTable {
         let Some(view) = view.filter(|view| view.catalog.graph == attempt.view.catalog.graph) else {
             return Err(Error::Unavailable("the graph's table has been made anew; try again".into()));
         };
-        if view.spread.len() != attempt.view.spread.len() && resolve::claims(changes, &view) != attempt.claims {
+        if view.spread.len() != attempt.view.spread.len() && resolve::claims(changes, &view) != attempt.claims
+        {
             return Ok(None);
         }
         let found = self.read_claimed(changes, &view, labels).await?;
@@ -222,9 +232,9 @@ impl GraphTable {
 /// Before step 4 it does not matter to the graph whether a write has happened.
 fn unwritten(error: Error) -> Error {
     match error {
-        Error::Ambiguous(text) => {
-            Error::Unavailable(format!("a store did not answer, and the graph is unchanged; try again ({text})"))
-        }
+        Error::Ambiguous(text) => Error::Unavailable(format!(
+            "a store did not answer, and the graph is unchanged; try again ({text})"
+        )),
         other => other,
     }
 }

@@ -39,11 +39,7 @@ impl GraphTable {
         }
         self.settle_all().await?;
         self.backfill(&index).await?;
-        if self.advance(&index, Some(IndexState::Ready)).await? {
-            Ok(true)
-        } else {
-            Err(dropped(&index))
-        }
+        if self.advance(&index, Some(IndexState::Ready)).await? { Ok(true) } else { Err(dropped(&index)) }
     }
 
     /// False: there is none of this name. If it ends early, the same call goes on from there.
@@ -106,9 +102,13 @@ impl GraphTable {
         loop {
             let view = self.view_or_found().await?;
             let mut catalog = view.catalog.clone();
-            let Some(at) = catalog.indexes.iter().position(|other| other.id == index.id) else { return Ok(false) };
+            let Some(at) = catalog.indexes.iter().position(|other| other.id == index.id) else {
+                return Ok(false);
+            };
             match to {
-                Some(IndexState::Ready) if catalog.indexes[at].state == IndexState::Dropping => return Ok(false),
+                Some(IndexState::Ready) if catalog.indexes[at].state == IndexState::Dropping => {
+                    return Ok(false);
+                }
                 Some(state) => catalog.indexes[at].state = state,
                 None => catalog.indexes.retain(|other| other.id != index.id),
             }
@@ -158,7 +158,8 @@ impl GraphTable {
     async fn fill(&self, index: &Index, ids: &[VertexId]) -> Result<()> {
         let touches: Vec<Mutation> = ids.iter().map(layout::labels_key).map(touch).collect();
         self.write_all(touches).await?;
-        let (keys, mut entries): (Vec<Key>, _) = (ids.iter().map(layout::properties_key).collect(), Vec::new());
+        let (keys, mut entries): (Vec<Key>, _) =
+            (ids.iter().map(layout::properties_key).collect(), Vec::new());
         for portion in self.portions(keys).await? {
             for (key, properties) in self.values_of(portion).await? {
                 if let Some(value) = layout::decode_properties(&properties)?.get(&index.property) {
@@ -196,7 +197,10 @@ fn declared(catalog: &Catalog, wanted: &Index) -> Result<Option<Index>> {
 }
 
 fn dropped(index: &Index) -> Error {
-    Error::Invalid(format!("the index {:?} is being dropped; drop it to the end, then create it again", index.name))
+    Error::Invalid(format!(
+        "the index {:?} is being dropped; drop it to the end, then create it again",
+        index.name
+    ))
 }
 
 fn named_by(entries: &[(Key, Record)]) -> Result<Vec<VertexId>> {

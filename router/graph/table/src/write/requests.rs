@@ -61,7 +61,9 @@ impl Piece {
                 vec![guard, put(unit.key(), labels.clone()), put(properties_key(), properties.clone())],
                 labels.len() + properties.len(),
             ),
-            Effect::DeleteVertex => (vec![guard, Mutation::delete(unit.key()), Mutation::delete(properties_key())], 0),
+            Effect::DeleteVertex => {
+                (vec![guard, Mutation::delete(unit.key()), Mutation::delete(properties_key())], 0)
+            }
         };
         Self { mutations, value_bytes }
     }
@@ -110,7 +112,9 @@ impl GraphTable {
         match self.send(batch).await {
             Ok(WriteOutcome::Applied(_)) => Ok(Vec::new()),
             Ok(WriteOutcome::ConditionFailed { .. }) => Ok(numbers),
-            Err(undb_sdk::Error::InvalidArgument { .. }) if !self.table.same_shard(&first, &last) => Ok(numbers),
+            Err(undb_sdk::Error::InvalidArgument { .. }) if !self.table.same_shard(&first, &last) => {
+                Ok(numbers)
+            }
             Err(error) => Err(from_sdk(error)),
         }
     }
@@ -175,7 +179,10 @@ impl GraphTable {
 }
 
 /// Runs all to their ends, so many at once; one that fails keeps no other from it. In no particular order.
-pub(super) async fn side_by_side<T, F: Future<Output = Result<T>>>(all: Vec<F>, at_once: usize) -> Result<Vec<T>> {
+pub(super) async fn side_by_side<T, F: Future<Output = Result<T>>>(
+    all: Vec<F>,
+    at_once: usize,
+) -> Result<Vec<T>> {
     let results: Vec<Result<T>> = stream::iter(all).buffer_unordered(at_once).collect().await;
     results.into_iter().collect()
 }

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use bytes::Bytes;
-use undb_graph_model::{Changes, EdgeChange, EdgeId, Fields, Name, Result, Value, Vertex, VertexChange, VertexId};
+use undb_graph_model::{
+    Changes, EdgeChange, EdgeId, Fields, Name, Result, Value, Vertex, VertexChange, VertexId,
+};
 use undb_sdk::Key;
 
 use super::catalog::View;
@@ -38,7 +40,10 @@ pub(super) fn claims(changes: &Changes, view: &View) -> Vec<Unit> {
 
 /// The labels of the vertices that may be there.
 pub(super) fn labels_wanted(changes: &Changes) -> Vec<Key> {
-    let old = changes.vertices.iter().filter(|(_, change)| !matches!(change, VertexChange::Put { is_new: true, .. }));
+    let old = changes
+        .vertices
+        .iter()
+        .filter(|(_, change)| !matches!(change, VertexChange::Put { is_new: true, .. }));
     old.map(|(id, _)| layout::labels_key(id)).collect()
 }
 
@@ -48,7 +53,9 @@ pub(super) fn values_wanted(changes: &Changes, view: &View, found: &Found) -> Re
     for (id, change) in &changes.vertices {
         let Some(labels) = found.values.get(&layout::labels_key(id)) else { continue };
         let labels = layout::decode_labels(labels)?;
-        if matches!(change, VertexChange::Update { .. }) || kept(view).any(|index| labels.contains(&index.label)) {
+        if matches!(change, VertexChange::Update { .. })
+            || kept(view).any(|index| labels.contains(&index.label))
+        {
             keys.push(layout::properties_key(id));
         }
     }
@@ -121,9 +128,11 @@ fn vertex_before(id: &VertexId, found: &Found) -> Result<Option<Vertex>> {
 
 fn vertex_after(id: &VertexId, change: &VertexChange, before: Option<Vertex>) -> Option<Vertex> {
     match change {
-        VertexChange::Put { labels, properties, .. } => {
-            Some(Vertex { id: id.clone(), labels: labels.iter().cloned().collect(), properties: properties.clone() })
-        }
+        VertexChange::Put { labels, properties, .. } => Some(Vertex {
+            id: id.clone(),
+            labels: labels.iter().cloned().collect(),
+            properties: properties.clone(),
+        }),
         VertexChange::Update { labels, properties } => {
             let mut vertex = before?;
             for (label, is_added) in labels {
@@ -144,7 +153,8 @@ fn edge_after(id: &EdgeId, change: &EdgeChange, view: &View, found: &Found) -> R
     match change {
         EdgeChange::Put { properties, .. } => check::properties(properties).map(Some),
         EdgeChange::Update { properties } => {
-            let Some(before) = places(id, Side::Out, view).iter().find_map(|key| found.values.get(key)) else {
+            let Some(before) = places(id, Side::Out, view).iter().find_map(|key| found.values.get(key))
+            else {
                 return Ok(None);
             };
             let mut fields = layout::decode_properties(before)?;

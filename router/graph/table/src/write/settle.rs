@@ -28,7 +28,9 @@ impl GraphTable {
             let patience = if record.kind == COMMITTED { 1 } else { OPEN_PATIENCE };
             let after_ms = self.settings.replay_after.saturating_mul(patience).as_millis();
             // A time in the future is that of a wrong clock.
-            if !IntentId::decode(&key.sort).is_ok_and(|id| u128::from(now_ms.abs_diff(id.began_ms)) < after_ms) {
+            if !IntentId::decode(&key.sort)
+                .is_ok_and(|id| u128::from(now_ms.abs_diff(id.began_ms)) < after_ms)
+            {
                 due.push(self.settle(key));
             }
         }

@@ -37,7 +37,8 @@ impl GraphTable {
                 break;
             }
             // Two may be the markers.
-            for (key, _) in self.first_of(layout::edges_span(hash), len_max - changes.edges.len() + 2).await? {
+            for (key, _) in self.first_of(layout::edges_span(hash), len_max - changes.edges.len() + 2).await?
+            {
                 if key.sort.len() > 1 && changes.edges.len() < len_max {
                     changes.edges.insert(layout::edge_of(id, &key.sort)?, EdgeChange::Delete);
                 }

@@ -1,0 +1,13 @@
+//! Graphs and push-down against real stores. The tests share one `undb dev`; each has tables of its own.
+
+mod harness;
+
+mod graph {
+    pub mod world;
+
+    mod doors;
+    mod import;
+    mod pushdown;
+    mod reads;
+    mod writes;
+}
