@@ -21,3 +21,60 @@ fn a_load_on_a_table_of_so_many_shards_ends_by_its_duration() {
     assert_eq!(shards.lines().filter(|line| line.contains("bench-3")).count(), 3, "{shards}");
     dev.stop();
 }
+
+/// The generator's two ways in, and the two ways of asking, share no code that decides an answer.
+#[test]
+fn a_loaded_network_read_directly_and_an_imported_one_asked_in_cypher_give_the_same_answers() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let dev = Dev::start(&dir.path().join("data"));
+    let bench = |more: &str| {
+        let line = format!("bench graph --data data2 --warm-up 0 --count 3 --json {more}");
+        dev.run(&line.split(' ').collect::<Vec<_>>())
+    };
+    let reports = |more: &str| {
+        let ran = bench(&format!("--persons 30 {more}"));
+        assert_eq!(ran.code, 0, "{more}: {}", ran.stderr);
+        ran.text().lines().map(|line| serde_json::from_str(line).expect("JSON")).collect::<Vec<Value>>()
+    };
+    let csv = dir.path().join("csv").display().to_string();
+    reports(&format!("--csv {csv}"));
+    let mapping = format!("{csv}/mapping.yaml");
+    dev.good(&[
+        "import",
+        "graph",
+        "--mapping",
+        &mapping,
+        "--table",
+        "imported",
+        "--create-table",
+        "--shards",
+        "2",
+    ]);
+    reports("--load --shards 2");
+    let bolt = format!("--bolt {} --table imported", dev.bolt);
+    let reads = [
+        "go1,go2,go3,go5,path,match",
+        "go2,path --returns small",
+        "go1,path --returns large",
+        "go2,path --returns edge",
+    ];
+    for queries in reads {
+        let (direct, cypher) =
+            (reports(&format!("--query {queries}")), reports(&format!("--query {queries} {bolt}")));
+        assert!(direct.len() >= 2 && direct.len() == cypher.len());
+        for (direct, cypher) in direct.iter().zip(&cypher) {
+            assert!(direct["rows_mean"].as_f64() > Some(0.0) && direct["count"] == 3, "{direct}");
+            assert_eq!(
+                (&direct["digest"], &direct["rows_mean"]),
+                (&cypher["digest"], &cypher["rows_mean"]),
+                "{direct}"
+            );
+        }
+    }
+    for more in ["--returns large", &bolt] {
+        assert_eq!(reports(&format!("--query insert {more}"))[0]["count"], 3);
+    }
+    let other = bench("--persons 31 --query go1");
+    assert!(other.code == 6 && other.stderr.contains("no network of 31 persons"), "{}", other.stderr);
+    dev.stop();
+}
