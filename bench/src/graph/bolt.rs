@@ -81,7 +81,10 @@ impl Bolt {
                 Some(connection) => connection,
                 None => Connection::open(&self.options).await?,
             };
-            let extra = self.options.database.iter().map(|name| entry("db", name)).collect();
+            // Or UNDB fails a query that has spent its budget. To other servers it means nothing.
+            let terms = BoltDict::from([("undb.partial".into(), BoltValue::Boolean(true))]);
+            let mut extra = BoltDict::from([("tx_metadata".into(), BoltValue::Dict(terms))]);
+            extra.extend(self.options.database.iter().map(|name| entry("db", name)));
             let run = ClientMessage::Run { query: text.into(), parameters, extra };
             let summary = connection.exchange(&[run, ClientMessage::pull_all()], each).await?;
             self.idle.lock().push(connection);
