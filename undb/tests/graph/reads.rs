@@ -191,6 +191,8 @@ async fn all_queries_share_one_memory_and_give_it_back() {
     let (reader, endless) = (graph.reader(budget()), Hops::exactly(u32::MAX, all));
     let mut query = Box::pin(hop_ids(&reader, &HUB, &endless));
     assert!(futures::poll!(&mut query).is_pending() && shared.memory_bytes() > 0);
+    reader.stop();
+    assert_eq!(reader.charge(0), Err(Error::Spent(Limit::Time)));
     drop(query);
     drop(reader);
     assert_eq!(shared.memory_bytes(), 0);

@@ -1,6 +1,7 @@
 //! What one query may use, and has used.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -49,6 +50,7 @@ const TIME_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 pub(super) struct Meter {
     pub budget: Budget,
     pub until: Instant,
+    is_stopped: AtomicBool,
     memory: Arc<Memory>,
     used: Mutex<Used>,
 }
@@ -63,7 +65,8 @@ struct Used {
 
 impl Meter {
     pub fn new(budget: Budget, memory: Arc<Memory>) -> Self {
-        Self { budget, until: Instant::now() + budget.time.min(TIME_MAX), memory, used: Mutex::default() }
+        let until = Instant::now() + budget.time.min(TIME_MAX);
+        Self { budget, until, is_stopped: false.into(), memory, used: Mutex::default() }
     }
 
     pub fn statistics(&self) -> Statistics {
@@ -79,7 +82,14 @@ impl Meter {
         Error::Spent(limit)
     }
 
+    pub fn stop(&self) {
+        self.is_stopped.store(true, Relaxed);
+    }
+
     pub fn check_time(&self) -> Result<()> {
+        if self.is_stopped.load(Relaxed) {
+            return Err(Error::Spent(Limit::Time));
+        }
         if Instant::now() < self.until { Ok(()) } else { Err(self.spent(Limit::Time)) }
     }
 

@@ -51,6 +51,11 @@ impl Reader {
     pub fn statistics(&self) -> Statistics {
         self.meter.statistics()
     }
+
+    /// Its time is over now. That ends also a query that only computes, and so cannot be dropped.
+    pub fn stop(&self) {
+        self.meter.stop();
+    }
 }
 
 #[async_trait]
