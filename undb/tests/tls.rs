@@ -1,4 +1,4 @@
-//! A cluster of processes, all six roles and three stores, with TLS and a token: it is used through the SDK, the command
+//! A cluster of processes, all roles and three stores, with TLS and a token: it is used through the SDK, the command
 //! line and Redis over TLS; strangers learn what is missing; its certificates change while it runs.
 
 mod harness;
@@ -18,7 +18,7 @@ use undb_sdk::{Client, Options, TlsFiles};
 
 const TOKEN: &str = "correct-horse-battery";
 /// What runs, and at which of the ports.
-const PROCESSES: [(&str, usize); 8] = [
+const PROCESSES: [(&str, usize); 9] = [
     ("meta", 0),
     ("control", 1),
     ("router", 2),
@@ -27,6 +27,7 @@ const PROCESSES: [(&str, usize); 8] = [
     ("store-2", 7),
     ("store-3", 8),
     ("proxy", 5),
+    ("graph", 9),
 ];
 
 type Ca = CertifiedIssuer<'static, KeyPair>;
@@ -57,7 +58,7 @@ impl Cluster {
         identify(&roles, ca);
         roles.write("token", TOKEN);
         let address = |_| undb_runtime::listen::unused_address().expect("a free port");
-        let ports = (0..9).map(address).map(|a| a.port()).collect();
+        let ports = (0..10).map(address).map(|a| a.port()).collect();
         let mut cluster = Self { roles, ports };
         for (name, port) in PROCESSES {
             let role = name.split('-').next().unwrap_or(name);
@@ -94,6 +95,10 @@ impl Cluster {
             "store" => format!(
                 "listen = {listen:?}\nadvertise = {advertise:?}\ncontrol = [{control_at:?}]\ndir = {own:?}\ntoken = {TOKEN:?}\n"
             ),
+            "graph" => with_token(format!(
+                "bolt = {listen:?}\nhttp = \"127.0.0.1:0\"\nendpoints = [{:?}]\nclient_tls = true",
+                self.at(3)
+            )),
             _ => with_token(format!(
                 "resp = {listen:?}\nhttp = {http:?}\nendpoints = [{:?}]\nresp_tls = true",
                 self.at(3)
@@ -133,6 +138,17 @@ impl Cluster {
     }
 
     async fn redis(&self, commands: &str) -> std::io::Result<String> {
+        self.say(5, format!("AUTH {TOKEN}\r\n{commands}QUIT\r\n").as_bytes()).await
+    }
+
+    /// The handshake, HELLO, and a LOGON without a token.
+    async fn bolt(&self) -> std::io::Result<String> {
+        let handshake = [0x60, 0x60, 0xB0, 0x17, 0, 0, 4, 5, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+        let messages = [0, 3, 0xB1, 0x01, 0xA0, 0, 0, 0, 3, 0xB1, 0x6A, 0xA0, 0, 0];
+        self.say(9, &[&handshake[..], &messages].concat()).await
+    }
+
+    async fn say(&self, port: usize, bytes: &[u8]) -> std::io::Result<String> {
         let mut roots = rustls::RootCertStore::empty();
         let bundle = std::fs::read(self.file("ca.crt"))?;
         for certificate in CertificateDer::pem_slice_iter(&bundle) {
@@ -144,11 +160,11 @@ impl Cluster {
             .expect("versions")
             .with_root_certificates(roots)
             .with_no_client_auth();
-        let stream = tokio::net::TcpStream::connect(("127.0.0.1", self.ports[5])).await?;
+        let stream = tokio::net::TcpStream::connect(("127.0.0.1", self.ports[port])).await?;
         let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
         let name = ServerName::try_from("localhost").expect("a name");
         let mut stream = connector.connect(name, stream).await?;
-        stream.write_all(format!("AUTH {TOKEN}\r\n{commands}QUIT\r\n").as_bytes()).await?;
+        stream.write_all(bytes).await?;
         let mut answers = Vec::new();
         // A peer may close without the last word of TLS; what it said before counts.
         let _cut = stream.read_to_end(&mut answers).await;
@@ -176,6 +192,9 @@ async fn six_roles_with_tls_are_used_and_change_their_certificates() {
     cluster.until("the proxy", proxy_answers).await;
     let more = table.get("more").await.expect("read").expect("written by the proxy");
     assert_eq!(&more.value[..], b"words");
+
+    let answers = cluster.until("the graph proxy", async |c| c.bolt().await).await;
+    assert!(answers.contains("UNDB") && answers.contains("Security.Unauthorized"), "{answers}");
 
     from_the_command_line(&cluster);
     // Three replicas a shard: what was written has gone from store to store.
