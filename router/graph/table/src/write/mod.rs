@@ -26,8 +26,9 @@
 //! **No entry is missing.** Entries are written under the vertex's claim and before the vertex. A stale one is removed
 //! only in the version that it had under that claim; whoever needs it again writes it again. For backfills: `index.rs`.
 //!
-//! **Nothing piles up.** Claims and intent go with their commit, or with the sweep that finds the intent. Only a process
-//! that stalls until it is swept, wakes up, writes claims and then dies leaves some; the next writer there removes them.
+//! **Nothing piles up.** Claims and intent go with their commit, or with the sweep that finds the intent. Claims are left
+//! only by a request that arrives after its intent is gone, and whose sender has died or given it up; the next writer there
+//! removes them.
 //!
 //! An update of one vertex that changes no entry is a single batch, conditional on the version that it read and on
 //! there being no claim.
