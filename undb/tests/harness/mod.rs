@@ -76,6 +76,8 @@ pub struct Dev {
     pub api: String,
     pub resp: String,
     pub http: String,
+    pub bolt: String,
+    pub graph_http: String,
     pub ready: String,
 }
 
@@ -113,15 +115,21 @@ impl Dev {
             .spawn()
             .expect("the binary runs");
         let stdout = BufReader::new(child.stdout.take().expect("piped"));
+        let (mut bolt, mut graph_http) = (String::new(), String::new());
         for line in stdout.lines() {
             let line = line.expect("text");
+            if let Some((first, url)) =
+                line.strip_prefix("graphs: neo4j://").and_then(|rest| rest.split_once(", http://"))
+            {
+                (bolt, graph_http) = (first.into(), url.split('/').next().unwrap_or_default().into());
+            }
             if let Some(rest) = line.strip_prefix("ready: ") {
                 let after = |name: &str| {
                     let tail = rest.split_once(name).expect("named in the ready line").1;
                     tail.split([',', ';', ' ']).next().expect("an address").to_owned()
                 };
                 let (api, resp, http) = (after("api "), after("redis "), after("http http://"));
-                return Self { child, api, resp, http, ready: line };
+                return Self { child, api, resp, http, bolt, graph_http, ready: line };
             }
         }
         let mut stderr = String::new();
@@ -145,6 +153,25 @@ impl Dev {
         let is_asked_for = |line: &str| line.contains("disk full") || line.contains("was removed from");
         let is_error = |line: &str| line.contains("ERROR") && !is_asked_for(line);
         assert!(!stderr.lines().any(is_error), "{stderr}");
+    }
+
+    /// For one in a static, which is never dropped: it ends with this process, and its directory goes. The result must be
+    /// kept as long.
+    pub fn tie_to_process(&mut self, dir: &Path) -> Child {
+        let mut log = self.child.stderr.take().expect("piped");
+        std::thread::spawn(move || std::io::copy(&mut log, &mut std::io::sink()));
+        Command::new("sh")
+            .args([
+                "-c",
+                r#"read -r end; kill -KILL "$0"; sleep 1; rm -rf "$1""#,
+                &self.child.id().to_string(),
+            ])
+            .arg(dir)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .expect("a shell")
     }
 
     /// A client command against it.
