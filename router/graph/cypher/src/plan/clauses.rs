@@ -26,10 +26,14 @@ impl<'p> Planner<'p> {
         procedures: &'p Procedures,
         branch: &'p syntax::Branch<'p>,
     ) -> Result<(Vec<Operator>, Columns)> {
-        let clauses: Vec<_> =
-            branch.pieces.iter().flat_map(|piece| piece.clauses.iter().map(move |clause| (piece, clause))).collect();
+        let clauses: Vec<_> = branch
+            .pieces
+            .iter()
+            .flat_map(|piece| piece.clauses.iter().map(move |clause| (piece, clause)))
+            .collect();
         let Some(&(piece, _)) = clauses.first() else { return Err(unexpected("a query is missing")) };
-        let mut planner = Planner { plan, procedures, piece, scope: Scope::default(), resolved: Vec::new(), depth: 0 };
+        let mut planner =
+            Planner { plan, procedures, piece, scope: Scope::default(), resolved: Vec::new(), depth: 0 };
         let (mut operators, mut columns) = (Vec::new(), Vec::new());
         for (number, &(piece, clause)) in clauses.iter().enumerate() {
             planner.piece = piece;
@@ -40,7 +44,8 @@ impl<'p> Planner<'p> {
                 _ => planner.clause(clause, &mut operators),
             };
             columns = planned.map_err(|error| piece.place(error.at(clause.span)))?;
-            let is_silent_call = matches!(&clause.kind, ClauseKind::Call(call) if call.yield_clause.is_none());
+            let is_silent_call =
+                matches!(&clause.kind, ClauseKind::Call(call) if call.yield_clause.is_none());
             if is_last && columns.is_empty() && !writes(clause) && !is_silent_call {
                 return Err(piece.place(misplaced("a query ends with RETURN or a write: add one", clause)));
             }
@@ -68,13 +73,17 @@ impl<'p> Planner<'p> {
     fn clause(&mut self, clause: &ast::Clause, operators: &mut Vec<Operator>) -> Result<Columns> {
         self.check_width()?;
         match &clause.kind {
-            ClauseKind::Match(it) if it.mode.as_ref().is_some_and(|mode| mode.kind != ast::PathMode::Trail) => {
+            ClauseKind::Match(it)
+                if it.mode.as_ref().is_some_and(|mode| mode.kind != ast::PathMode::Trail) =>
+            {
                 return Err(Error::unsupported("a path mode other than TRAIL"));
             }
             ClauseKind::Match(it) => {
                 let matching = self.matching(&it.pattern.parts, it.where_clause.as_ref())?;
                 match it.optional {
-                    true => operators.push(Operator::Optional(Tagged { tag: self.slot(), operators: matching })),
+                    true => {
+                        operators.push(Operator::Optional(Tagged { tag: self.slot(), operators: matching }))
+                    }
                     false => operators.extend(matching),
                 }
             }
@@ -113,7 +122,8 @@ impl<'p> Planner<'p> {
         if call.yield_clause.as_ref().is_some_and(|it| !it.all) {
             return self.yielding(call, procedure, arguments, operators);
         }
-        let columns: Columns = procedure.outputs.iter().map(|(name, _)| (name.clone(), self.slot())).collect();
+        let columns: Columns =
+            procedure.outputs.iter().map(|(name, _)| (name.clone(), self.slot())).collect();
         let yields = columns.iter().map(|(_, slot)| *slot).enumerate().collect();
         operators.push(Operator::Call(Call { procedure, arguments, yields }));
         Ok(columns)
@@ -125,7 +135,8 @@ impl<'p> Planner<'p> {
         };
         let name = name.parts.iter().map(|part| part.kind.text.as_str()).collect::<Vec<_>>().join(".");
         let Some(procedure) = self.procedures.get(&name).cloned() else {
-            let text = format!("there is no procedure {name}; there are {}", self.procedures.names().join(", "));
+            let text =
+                format!("there is no procedure {name}; there are {}", self.procedures.names().join(", "));
             return Err(Error::new(Kind::Procedure, "ProcedureNotFound", text));
         };
         let Some(arguments) = arguments else { return Ok((procedure, None)) };
@@ -156,7 +167,8 @@ impl<'p> Planner<'p> {
             let ast::ExprKind::Variable(output) = &expression.kind else {
                 return Err(unexpected("YIELD takes names of columns").at(item.span));
             };
-            let Some(number) = procedure.outputs.iter().position(|(name, _)| **name == output.kind.text) else {
+            let Some(number) = procedure.outputs.iter().position(|(name, _)| **name == output.kind.text)
+            else {
                 let text = format!("{} has no column `{}`", procedure.name, output.kind.text);
                 return Err(Error::syntax("UndefinedVariable", text).at(item.span));
             };

@@ -27,7 +27,9 @@ impl Plan {
     fn lines(&self, operators: &[Operator], indent: &str, lines: &mut Vec<String>) {
         for operator in operators {
             lines.push(format!("{indent}{}", self.line(operator)));
-            if let Operator::Optional(inner) | Operator::Write(Write::Merge(super::Merge { find: inner, .. })) = operator {
+            if let Operator::Optional(inner)
+            | Operator::Write(Write::Merge(super::Merge { find: inner, .. })) = operator
+            {
                 self.lines(&inner.operators, &format!("{indent}  "), lines);
             }
         }
@@ -48,7 +50,9 @@ impl Plan {
             Operator::Path(path) => format!("Path {}", self.name(path.slot)),
             Operator::Filter(condition) => format!("Filter on {}", self.list(condition.slots())),
             Operator::Optional(_) => "Optional".to_owned(),
-            Operator::Project(values) => format!("Project {}", self.list(values.iter().map(|(slot, _)| *slot))),
+            Operator::Project(values) => {
+                format!("Project {}", self.list(values.iter().map(|(slot, _)| *slot)))
+            }
             Operator::Unwind(slot, _) => format!("Unwind {}", self.name(*slot)),
             Operator::Call(call) => format!("Call {}", call.procedure.name),
             Operator::Distinct(slots) => format!("Distinct {}", self.list(slots.iter().copied())),

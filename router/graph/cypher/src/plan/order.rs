@@ -71,7 +71,8 @@ impl Puzzle {
 
     /// Makes the paths that are whole, and tests what can be tested: first what needs no subquery.
     fn settle(&mut self, operators: &mut Vec<Operator>) {
-        let is_whole = |path: &mut PathOf| !path.edges.iter().chain([&path.start]).any(|it| self.open.contains(it));
+        let is_whole =
+            |path: &mut PathOf| !path.edges.iter().chain([&path.start]).any(|it| self.open.contains(it));
         for path in self.paths.extract_if(.., is_whole).collect::<Vec<_>>() {
             self.open.remove(&path.slot);
             operators.push(Operator::Path(path));
@@ -83,14 +84,16 @@ impl Puzzle {
     }
 
     fn take(&mut self, wanted: impl Fn(&Condition) -> bool) -> Option<Expr> {
-        let mut taken: Vec<Expr> = self.conditions.extract_if(.., |it| wanted(it)).map(|it| it.expr).collect();
+        let mut taken: Vec<Expr> =
+            self.conditions.extract_if(.., |it| wanted(it)).map(|it| it.expr).collect();
         if taken.len() > 1 { Some(Expr::new(Op::And(taken), Type::Bool)) } else { taken.pop() }
     }
 
     /// Shortest paths come last: they need both ends, and all that their conditions speak of.
     fn next_link(&self) -> Option<usize> {
         let open_ends = |link: &Link| link.ends.iter().filter(|end| self.open.contains(end)).count();
-        let reachable = self.links.iter().enumerate().filter(|(_, it)| it.shortest.is_none() && open_ends(it) < 2);
+        let reachable =
+            self.links.iter().enumerate().filter(|(_, it)| it.shortest.is_none() && open_ends(it) < 2);
         reachable.min_by_key(|(_, link)| (open_ends(link), link.length.is_some())).map(|(at, _)| at)
     }
 
@@ -126,7 +129,8 @@ impl Puzzle {
     fn seek(&mut self, slot: Slot) -> Option<Seek> {
         let needs_edge = |link: &Link| link.ends.contains(&slot) && link.length.is_none_or(|it| it.min > 0);
         let is_checked = !self.links.iter().any(needs_edge);
-        let by_id = self.conditions.iter().enumerate().find_map(|(at, it)| Some((at, it.id(slot, &self.open)?)));
+        let by_id =
+            self.conditions.iter().enumerate().find_map(|(at, it)| Some((at, it.id(slot, &self.open)?)));
         if let Some((at, (by, is_many, value))) = by_id {
             let seek = Seek { slot, by, value: value.clone(), is_many, is_checked };
             self.conditions.remove(at);
@@ -164,11 +168,17 @@ impl Puzzle {
             (direction, _) => direction,
         };
         let may_meet = |types: &[Name]| {
-            types.is_empty() || link.types.is_empty() || types.iter().any(|it| link.types.binary_search(it).is_ok())
+            types.is_empty()
+                || link.types.is_empty()
+                || types.iter().any(|it| link.types.binary_search(it).is_ok())
         };
         let others = self.placed.iter().filter(|(_, types)| may_meet(types)).map(|(slot, _)| *slot).collect();
         let is_kept = link.is_named || self.links.iter().any(|other| may_meet(&other.types));
-        let mut pushed = if link.length.is_none() { push::take(&mut self.conditions, link.slot) } else { Pushed::default() };
+        let mut pushed = if link.length.is_none() {
+            push::take(&mut self.conditions, link.slot)
+        } else {
+            Pushed::default()
+        };
         let mut equal = Vec::new();
         for (name, value) in link.each {
             match push::is_fixed(&value) && pushed.compares.len() < push::CONDITIONS_MAX {
@@ -180,7 +190,8 @@ impl Puzzle {
         self.open.remove(&link.slot);
         self.placed.push((link.slot, link.types.clone()));
         let (edge, types) = (link.slot, link.types);
-        let hop = Hop { from, edge, to, is_into, is_reversed, is_kept, direction, types, pushed, equal, others };
+        let hop =
+            Hop { from, edge, to, is_into, is_reversed, is_kept, direction, types, pushed, equal, others };
         match (link.length, link.shortest) {
             (None, _) => Operator::Expand(hop),
             (Some(length), None) => Operator::Walk(hop, length),

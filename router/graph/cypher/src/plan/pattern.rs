@@ -74,7 +74,9 @@ fn length(syntax: &ast::RelationshipPattern) -> Result<Option<Length>> {
         (Some(_), Some(second)) => return Err(unexpected("a relationship has one length").at(second.span)),
     };
     let number = |text: &String| {
-        text.replace('_', "").parse().map_err(|_| unexpected(format!("{text} is no length")).at(quantifier.span))
+        text.replace('_', "")
+            .parse()
+            .map_err(|_| unexpected(format!("{text} is no length")).at(quantifier.span))
     };
     let (min, max) = match &quantifier.kind {
         QuantifierKind::ZeroOrMore => (least, usize::MAX),
@@ -94,7 +96,9 @@ fn factors(mut path: &ast::PathPattern) -> (&[ast::PathFactor], Option<bool>) {
     let mut shortest = None;
     loop {
         match path.kind.factors.first().map(|factor| &factor.kind).filter(|_| path.kind.factors.len() == 1) {
-            Some(PathFactorKind::Parenthesized { pattern, where_clause: None, quantifier: None }) => path = pattern,
+            Some(PathFactorKind::Parenthesized { pattern, where_clause: None, quantifier: None }) => {
+                path = pattern
+            }
             Some(PathFactorKind::LegacyShortest { all, pattern }) => (path, shortest) = (pattern, Some(*all)),
             _ => return (&path.kind.factors, shortest),
         }
@@ -103,7 +107,11 @@ fn factors(mut path: &ast::PathPattern) -> (&[ast::PathFactor], Option<bool>) {
 
 impl Planner<'_> {
     /// The operators that add every match of a pattern to a row.
-    pub fn matching(&mut self, parts: &[ast::PatternPart], condition: Option<&ast::Expr>) -> Result<Vec<Operator>> {
+    pub fn matching(
+        &mut self,
+        parts: &[ast::PatternPart],
+        condition: Option<&ast::Expr>,
+    ) -> Result<Vec<Operator>> {
         let first = self.slot();
         let parts = parts.iter().map(|part| self.part(part, first)).collect::<Result<Vec<_>>>()?;
         self.solve(&parts, first, condition)
@@ -113,7 +121,8 @@ impl Planner<'_> {
     pub fn require_declared(&mut self, pattern: &ast::Pattern) -> Result<()> {
         for factor in pattern.parts.iter().flat_map(|part| factors(&part.kind.path).0) {
             if let PathFactorKind::Node(ast::NodePattern { variable: Some(name), .. })
-            | PathFactorKind::Relationship(ast::RelationshipPattern { variable: Some(name), .. }) = &factor.kind
+            | PathFactorKind::Relationship(ast::RelationshipPattern { variable: Some(name), .. }) =
+                &factor.kind
             {
                 self.variable(name)?;
             }
@@ -143,11 +152,13 @@ impl Planner<'_> {
         }
         if let Some(name) = &syntax.kind.binding {
             let edges = part.relationships.iter().map(|it| it.slot).collect();
-            part.path = Some(PathOf { slot: self.declare(name, Type::Path)?, start: part.nodes[0].slot, edges });
+            part.path =
+                Some(PathOf { slot: self.declare(name, Type::Path)?, start: part.nodes[0].slot, edges });
         }
         let is_searchable = matches!(&part.relationships[..], [it] if it.length.is_none_or(|it| it.min <= 1));
         if shortest.is_some() && !is_searchable {
-            let text = "a shortest path has one relationship whose length starts at 0 or 1, as in (a)-[*..5]-(b)";
+            let text =
+                "a shortest path has one relationship whose length starts at 0 or 1, as in (a)-[*..5]-(b)";
             return Err(unexpected(text).at(syntax.span));
         }
         Ok(part)
@@ -163,7 +174,11 @@ impl Planner<'_> {
         Ok(Node { syntax, slot, is_new: given.is_none() })
     }
 
-    fn relationship<'q>(&mut self, syntax: &'q ast::RelationshipPattern, first: Slot) -> Result<Relationship<'q>> {
+    fn relationship<'q>(
+        &mut self,
+        syntax: &'q ast::RelationshipPattern,
+        first: Slot,
+    ) -> Result<Relationship<'q>> {
         let length = length(syntax)?;
         let of = if length.is_some() { Type::List(Item::Edge) } else { Type::Edge };
         let given = self.given(syntax.variable.as_ref(), of)?;
@@ -194,8 +209,14 @@ impl Planner<'_> {
         }
     }
 
-    pub fn solve(&mut self, parts: &[Part<'_>], first: Slot, condition: Option<&ast::Expr>) -> Result<Vec<Operator>> {
-        if parts.iter().map(|part| part.nodes.len() + part.relationships.len()).sum::<usize>() > ELEMENTS_MAX {
+    pub fn solve(
+        &mut self,
+        parts: &[Part<'_>],
+        first: Slot,
+        condition: Option<&ast::Expr>,
+    ) -> Result<Vec<Operator>> {
+        if parts.iter().map(|part| part.nodes.len() + part.relationships.len()).sum::<usize>() > ELEMENTS_MAX
+        {
             let text = format!("a pattern has more than {ELEMENTS_MAX} elements: split it");
             return Err(Error::syntax("QueryTooLarge", text));
         }
@@ -247,7 +268,8 @@ impl Planner<'_> {
         if length.is_none() {
             each.drain(..).for_each(|entry| puzzle.require(has(&edge, entry)));
         }
-        let looks_within = each.iter().any(|(_, value)| value.slots().last().is_some_and(|slot| *slot >= first));
+        let looks_within =
+            each.iter().any(|(_, value)| value.slots().last().is_some_and(|slot| *slot >= first));
         if looks_within || length.is_some() && syntax.where_clause.is_some() {
             let what = "within a relationship of variable length, WHERE or a variable of the same pattern";
             return Err(Error::unsupported(what).at(syntax.direction.span));

@@ -66,7 +66,11 @@ impl Planner<'_> {
         Ok(())
     }
 
-    pub fn returning(&mut self, clause: &ast::ProjectionClause, operators: &mut Vec<Operator>) -> Result<Columns> {
+    pub fn returning(
+        &mut self,
+        clause: &ast::ProjectionClause,
+        operators: &mut Vec<Operator>,
+    ) -> Result<Columns> {
         let columns = self.projection(clause, None, operators)?;
         if columns.is_empty() && self.depth == 0 {
             return Err(Error::syntax("NoVariablesInScope", "RETURN * has no variable to return: name one"));
@@ -82,7 +86,8 @@ impl Planner<'_> {
     ) -> Result<Columns> {
         let mut items = self.items(clause)?;
         let is_grouped = items.iter().any(|item| item.has_aggregate);
-        let is_distinct = clause.quantifier.as_ref().is_some_and(|it| it.kind == ast::SetQuantifier::Distinct);
+        let is_distinct =
+            clause.quantifier.as_ref().is_some_and(|it| it.kind == ast::SetQuantifier::Distinct);
         self.compute(items.iter_mut().filter(|item| !item.has_aggregate), operators)?;
         if is_grouped {
             self.group(&mut items, operators)?;
@@ -131,7 +136,12 @@ impl Planner<'_> {
         }
         if clause.items.iter().any(|item| matches!(item.kind, ast::ProjectionItemKind::Wildcard)) {
             let rest = self.scope.variables.iter().filter(|(name, _)| !names.contains(*name));
-            let rest = rest.map(|(name, value)| Item { name: name.clone(), expr: None, has_aggregate: false, value: *value });
+            let rest = rest.map(|(name, value)| Item {
+                name: name.clone(),
+                expr: None,
+                has_aggregate: false,
+                value: *value,
+            });
             items.splice(0..0, rest);
         }
         Ok(items)
@@ -169,8 +179,11 @@ impl Planner<'_> {
         let before = mem::take(&mut self.scope.variables);
         let key_slots: Vec<Slot> = keys().map(|item| item.value.0).collect();
         let is_kept = |name: &Name, slot| key_slots.contains(slot) || self.scope.imported.contains_key(name);
-        let kept: Variables =
-            before.iter().filter(|(name, (slot, _))| is_kept(name, slot)).map(|(name, it)| (name.clone(), *it)).collect();
+        let kept: Variables = before
+            .iter()
+            .filter(|(name, (slot, _))| is_kept(name, slot))
+            .map(|(name, it)| (name.clone(), *it))
+            .collect();
         self.scope.variables = kept;
         self.scope.projected = keys().filter_map(Item::projected).collect();
         self.scope.place = Place::Group { before, aggregates: Vec::new() };
@@ -194,7 +207,8 @@ impl Planner<'_> {
             }
             let (slot, _) = self.in_slot(&item.expression, &mut values)?;
             self.scope.place = Place::Row;
-            let is_descending = item.direction.as_ref().is_some_and(|it| it.kind == ast::SortDirection::Descending);
+            let is_descending =
+                item.direction.as_ref().is_some_and(|it| it.kind == ast::SortDirection::Descending);
             keys.push(SortKey { slot, is_descending });
         }
         project(values, operators);

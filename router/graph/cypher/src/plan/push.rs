@@ -69,7 +69,8 @@ pub fn is_fixed(value: &Expr) -> bool {
 pub fn take(conditions: &mut Vec<Condition>, slot: Slot) -> Pushed {
     let mut pushed = Pushed::default();
     conditions.retain(|condition| {
-        if pushed.filters.len() + pushed.compares.len() == CONDITIONS_MAX || !condition.slots.contains(&slot) {
+        if pushed.filters.len() + pushed.compares.len() == CONDITIONS_MAX || !condition.slots.contains(&slot)
+        {
             return true;
         }
         if let Some(filter) = filter(&condition.expr, slot, DEPTH_MAX).filter(|it| size(it) <= PARTS_MAX) {
@@ -125,7 +126,11 @@ fn filter(expr: &Expr, slot: Slot, depth: usize) -> Option<Filter> {
         }
         Op::Binary(Binary::In, left, right) => {
             let (name, Value::List(items)) = (property(left, slot)?, constant(right)?) else { return None };
-            items.iter().map(|item| compare(name, Compare::Equal, item)).collect::<Option<_>>().map(Filter::Any)
+            items
+                .iter()
+                .map(|item| compare(name, Compare::Equal, item))
+                .collect::<Option<_>>()
+                .map(Filter::Any)
         }
         _ => comparison(expr, slot).and_then(|(name, how, value)| compare(name, how, constant(value)?)),
     }
@@ -166,7 +171,9 @@ impl Pushed {
     /// `None`: no property equals it.
     pub fn comparable(value: &Value) -> Option<model::Value> {
         match value {
-            Value::List(items) => items.iter().map(Self::comparable).collect::<Option<_>>().map(model::Value::List),
+            Value::List(items) => {
+                items.iter().map(Self::comparable).collect::<Option<_>>().map(model::Value::List)
+            }
             _ if value.equals(value) == Some(true) => value.to_property().ok(),
             _ => None,
         }

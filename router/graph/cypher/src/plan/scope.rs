@@ -70,7 +70,8 @@ pub fn already_bound(name: &ast::Name) -> Error {
 }
 
 fn ambiguous(what: &str, span: Span) -> Error {
-    let text = format!("`{what}` stands beside an aggregate but is no grouping key: name it in a WITH before");
+    let text =
+        format!("`{what}` stands beside an aggregate but is no grouping key: name it in a WITH before");
     Error::syntax("AmbiguousAggregationExpression", text).at(span)
 }
 
@@ -84,7 +85,9 @@ impl Planner<'_> {
         if self.plan.names.len() <= SLOTS_MAX {
             return Ok(());
         }
-        let text = format!("the query has more than {SLOTS_MAX} variables, elements and columns: split it, or use UNWIND");
+        let text = format!(
+            "the query has more than {SLOTS_MAX} variables, elements and columns: split it, or use UNWIND"
+        );
         Err(Error::syntax("QueryTooLarge", text))
     }
 
@@ -103,7 +106,8 @@ impl Planner<'_> {
 
     pub fn find(&mut self, name: &str) -> Option<(Slot, Type)> {
         let local = self.scope.locals.iter().rev().find(|(local, ..)| &**local == name);
-        let found = local.map(|(_, slot, of)| (*slot, *of)).or_else(|| self.scope.variables.get(name).copied())?;
+        let found =
+            local.map(|(_, slot, of)| (*slot, *of)).or_else(|| self.scope.variables.get(name).copied())?;
         self.resolved.push(found.0);
         Some(found)
     }
@@ -232,12 +236,14 @@ impl expr::Scope for Planner<'_> {
         let (operators, gives, of) = self.inner_query(query).map_err(|error| error.at(query.span))?;
         self.depth -= 1;
         self.scope = outer;
-        let mut reads: Vec<Slot> = self.resolved[resolved..].iter().copied().filter(|slot| *slot < tag).collect();
+        let mut reads: Vec<Slot> =
+            self.resolved[resolved..].iter().copied().filter(|slot| *slot < tag).collect();
         reads.sort_unstable();
         reads.dedup();
         // A name that is no grouping key would silently be a new variable of the subquery.
         if let Place::Group { before, .. } = &self.scope.place
-            && let Some(name) = self.plan.names[tag..].iter().flatten().find(|name| before.contains_key(*name))
+            && let Some(name) =
+                self.plan.names[tag..].iter().flatten().find(|name| before.contains_key(*name))
         {
             return Err(ambiguous(name, query.span));
         }

@@ -17,7 +17,11 @@ fn labels(syntax: &ast::LabelExpression) -> Result<Vec<Name>> {
         match next {
             Labels::Name(name) => labels.push(name),
             Labels::All(more) => left.extend(more),
-            _ => return Err(unexpected("labels that are written are named one by one, as in :A:B").at(syntax.span)),
+            _ => {
+                return Err(
+                    unexpected("labels that are written are named one by one, as in :A:B").at(syntax.span)
+                );
+            }
         }
     }
     labels.sort();
@@ -33,7 +37,9 @@ fn edge_type(relationship: &Relationship<'_>) -> Result<Name> {
     match &pattern::types(relationship.syntax)?[..] {
         _ if relationship.length.is_some() => refuse("CreatingVarLength", "a new relationship has no length"),
         [only] => Ok(only.clone()),
-        _ => refuse("NoSingleRelationshipType", "a new relationship needs exactly one type, as in -[:KNOWS]->"),
+        _ => {
+            refuse("NoSingleRelationshipType", "a new relationship needs exactly one type, as in -[:KNOWS]->")
+        }
     }
 }
 
@@ -42,8 +48,12 @@ impl Planner<'_> {
         Ok(match clause {
             ClauseKind::Create(it) => Write::Create(self.create(&it.pattern)?),
             ClauseKind::Merge(it) => Write::Merge(self.merge(it)?),
-            ClauseKind::Set(it) => Write::Set(it.items.iter().map(|item| self.set(item)).collect::<Result<_>>()?),
-            ClauseKind::Remove(it) => Write::Set(it.items.iter().map(|it| self.remove(it)).collect::<Result<_>>()?),
+            ClauseKind::Set(it) => {
+                Write::Set(it.items.iter().map(|item| self.set(item)).collect::<Result<_>>()?)
+            }
+            ClauseKind::Remove(it) => {
+                Write::Set(it.items.iter().map(|it| self.remove(it)).collect::<Result<_>>()?)
+            }
             ClauseKind::Delete(it) => Write::Delete {
                 targets: it.expressions.iter().map(|target| self.doomed(target)).collect::<Result<_>>()?,
                 detaches: it.mode.kind == ast::DeleteMode::Detach,
@@ -104,7 +114,10 @@ impl Planner<'_> {
         let is_undirected = relationships.iter().any(|it| it.direction == Direction::Both);
         let is_keyed = relationships.len() <= 1 && !(is_undirected && given.is_empty());
         let mut watched = Vec::new();
-        let maps = nodes.iter().map(|it| &it.syntax.properties).chain(relationships.iter().map(|it| &it.syntax.properties));
+        let maps = nodes
+            .iter()
+            .map(|it| &it.syntax.properties)
+            .chain(relationships.iter().map(|it| &it.syntax.properties));
         for map in maps.flatten() {
             if let ExprKind::Map(entries) = &map.kind {
                 watched.extend(entries.iter().map(|entry| name_of(&entry.key)));
@@ -115,7 +128,8 @@ impl Planner<'_> {
         }
         let (mut on_create, mut on_match) = (Vec::new(), Vec::new());
         for action in &merge.actions {
-            let list = if action.trigger.kind == ast::MergeTrigger::Create { &mut on_create } else { &mut on_match };
+            let list =
+                if action.trigger.kind == ast::MergeTrigger::Create { &mut on_create } else { &mut on_match };
             for item in &action.set.items {
                 list.push(self.set(item)?);
             }

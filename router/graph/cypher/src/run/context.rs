@@ -68,7 +68,8 @@ impl<'r> Context<'r> {
 
     /// For what `holder`, a part of the plan, lets go again. Budgets get nothing back, so only a new peak is charged.
     pub fn hold<T>(&mut self, holder: &T, bytes: usize) -> Result<()> {
-        let peak = self.peaks.entry(std::ptr::from_ref(holder).addr() ^ size_of::<T>().reverse_bits()).or_default();
+        let peak =
+            self.peaks.entry(std::ptr::from_ref(holder).addr() ^ size_of::<T>().reverse_bits()).or_default();
         let more = bytes.saturating_sub(*peak);
         *peak += more;
         if more > 0 { self.charge(more) } else { Ok(()) }
@@ -126,7 +127,8 @@ impl<'r> Context<'r> {
             let (mut wants, mut waiting) = (Wants::default(), Vec::new());
             for at in open {
                 let (expr, row) = (exprs[at % exprs.len()], &rows[at / exprs.len()]);
-                let (flow, steps) = self.ask(&mut wants, seed.wrapping_add(at as u64), |host| expr.eval(row, host));
+                let (flow, steps) =
+                    self.ask(&mut wants, seed.wrapping_add(at as u64), |host| expr.eval(row, host));
                 match flow {
                     Err(Halt::Waiting) => waiting.push(at),
                     _ if purpose == Purpose::Warmth => {}
@@ -162,7 +164,9 @@ impl<'r> Context<'r> {
     /// A vertex that is read anyway is read with all that the statement will use of it.
     fn look_ahead(&self, exprs: &[&Expr], rows: &[Row], wants: &mut Wants) {
         for slot in exprs.iter().flat_map(|expr| expr.slots()).collect::<HashSet<_>>() {
-            let Some(properties @ (Properties::Named(_) | Properties::All)) = &self.plan.uses[slot] else { continue };
+            let Some(properties @ (Properties::Named(_) | Properties::All)) = &self.plan.uses[slot] else {
+                continue;
+            };
             for row in rows {
                 if let Value::Vertex(vertex) = row::get(row, slot)
                     && wants.vertices.some.contains(&vertex.id)

@@ -141,7 +141,8 @@ impl<T: Element> Table<T> {
     pub fn learn(&mut self, element: &Arc<T>, properties: &Properties) -> usize {
         let names = if let Properties::Named(names) = properties { size_of_val(&names[..]) } else { 0 };
         let Some(known) = self.0.get_mut(element.id()) else {
-            let known = Known { element: element.clone(), properties: properties.clone(), state: State::There };
+            let known =
+                Known { element: element.clone(), properties: properties.clone(), state: State::There };
             self.0.insert(element.id().clone(), known);
             return ELEMENT_BYTES + names;
         };
@@ -207,11 +208,14 @@ impl Elements {
         for (ids, properties) in wanted.calls() {
             let mut from: Vec<VertexId> = ids.iter().map(|id| id.from.clone()).collect();
             from.dedup();
-            let types = ids.iter().map(|id| id.edge_type.clone()).collect::<BTreeSet<_>>().into_iter().collect();
+            let types =
+                ids.iter().map(|id| id.edge_type.clone()).collect::<BTreeSet<_>>().into_iter().collect();
             let step = Step { direction: Direction::Out, types, properties, ..Step::default() };
             let read = graph.edges(&from, &step).await?.into_iter().flatten();
-            let mut found: BTreeMap<EdgeId, Fields> =
-                read.filter(|edge| ids.binary_search(&edge.id).is_ok()).map(|it| (it.id, it.properties)).collect();
+            let mut found: BTreeMap<EdgeId, Fields> = read
+                .filter(|edge| ids.binary_search(&edge.id).is_ok())
+                .map(|it| (it.id, it.properties))
+                .collect();
             graph.charge(ids.len() * 2 * ELEMENT_BYTES)?;
             for id in ids {
                 let properties = found.remove(&id).unwrap_or_default();

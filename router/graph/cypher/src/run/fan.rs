@@ -40,7 +40,9 @@ impl<'r> Fan<'r> {
         let slots = match operator {
             Operator::Seek(Seek { slot, .. }) | Operator::Unwind(slot, _) => vec![*slot],
             Operator::Expand(hop) => vec![hop.edge, hop.to],
-            Operator::Shortest(it) => [it.hop.edge].into_iter().chain(it.path.as_ref().map(|it| it.slot)).collect(),
+            Operator::Shortest(it) => {
+                [it.hop.edge].into_iter().chain(it.path.as_ref().map(|it| it.slot)).collect()
+            }
             Operator::Call(call) => call.yields.iter().map(|(_, slot)| *slot).collect(),
             other => unreachable!("{other:?} is no stage"),
         };
@@ -67,7 +69,10 @@ impl<'r> Fan<'r> {
             for edge in edges {
                 let to = edge.id.other(from).clone();
                 let Some(list) = lists.get_mut(&hop.is_into.then(|| to.clone())) else { continue };
-                list.extend([Value::Edge(keep_edge(edge, hop, cx, &mut learnt)), Value::Vertex(row::vertex(to))]);
+                list.extend([
+                    Value::Edge(keep_edge(edge, hop, cx, &mut learnt)),
+                    Value::Vertex(row::vertex(to)),
+                ]);
                 held += 2 * ELEMENT_BYTES;
             }
             cx.charge(learnt)?;
@@ -98,7 +103,13 @@ impl<'r> Fan<'r> {
 /// `None`: no edge can pass.
 pub async fn step(hop: &Hop, cx: &mut Context<'_>) -> Result<Option<Step>> {
     let properties = cx.plan.uses[hop.edge].clone().unwrap_or_default();
-    let step = |filter| Step { direction: hop.direction, types: hop.types.clone(), filter, properties, ..Step::default() };
+    let step = |filter| Step {
+        direction: hop.direction,
+        types: hop.types.clone(),
+        filter,
+        properties,
+        ..Step::default()
+    };
     Ok(cx.filter(&hop.pushed).await?.map(step))
 }
 
@@ -114,7 +125,9 @@ pub fn keep_edge(edge: Edge, hop: &Hop, cx: &mut Context<'_>, bytes: &mut usize)
 fn ids(seek: &Seek, value: &Value) -> Result<Vec<VertexId>> {
     let items = match value {
         Value::List(items) if seek.is_many => &items[..],
-        Value::Edge(edge) if seek.by == By::Ends => &[Value::from_id(&edge.id.from), Value::from_id(&edge.id.to)],
+        Value::Edge(edge) if seek.by == By::Ends => {
+            &[Value::from_id(&edge.id.from), Value::from_id(&edge.id.to)]
+        }
         Value::Null => &[],
         other if seek.is_many || seek.by == By::Ends => {
             let wanted = if seek.is_many { "IN needs a list" } else { "a pattern needs a relationship" };
@@ -147,7 +160,9 @@ async fn seek(seek: &Seek, rows: &[Row], cx: &mut Context<'_>) -> Result<Vec<Ite
     }
     cx.fetch(wants).await?;
     let is_there = |id: &VertexId| !seek.is_checked || cx.elements.vertices.is(id, State::There);
-    let items = |ids: Vec<VertexId>| ids.into_iter().filter(is_there).map(|id| Value::Vertex(row::vertex(id))).collect();
+    let items = |ids: Vec<VertexId>| {
+        ids.into_iter().filter(is_there).map(|id| Value::Vertex(row::vertex(id))).collect()
+    };
     let lists: Vec<Items> = lists.into_iter().map(|ids| Items::Shared(items(ids))).collect();
     Ok(lists.iter().cycle().take(rows.len()).cloned().collect())
 }
@@ -170,7 +185,12 @@ async fn call(call: &Call, rows: &[Row], cx: &mut Context<'_>) -> Result<Vec<Ite
             (Type::Float, Value::Int(number)) => Ok(Value::Float(number as f64)),
             (_, value) if Type::of(&value).may_be(*of) => Ok(value),
             (_, value) => {
-                let text = format!("`{name}` of {} must be {}, not {}", procedure.name, of.name(), value.type_name());
+                let text = format!(
+                    "`{name}` of {} must be {}, not {}",
+                    procedure.name,
+                    of.name(),
+                    value.type_name()
+                );
                 Err(Error::new(Kind::Type, "InvalidArgumentType", text))
             }
         };
@@ -180,7 +200,9 @@ async fn call(call: &Call, rows: &[Row], cx: &mut Context<'_>) -> Result<Vec<Ite
         let items: Arc<[Value]> = match (&procedure.outputs[..], &call.yields[..]) {
             ([], _) => [Value::Null].into(),
             (_, []) => vec![Value::Null; results.len()].into(),
-            (_, yields) => results.iter().flat_map(|it| yields.iter().map(|(at, _)| row::get(it, *at).clone())).collect(),
+            (_, yields) => {
+                results.iter().flat_map(|it| yields.iter().map(|(at, _)| row::get(it, *at).clone())).collect()
+            }
         };
         bytes += row::weight(&items);
         cx.hold(call, bytes)?;
@@ -195,7 +217,9 @@ impl<'r> Stage<'r> for Fan<'r> {
         let items = match self.operator {
             Operator::Seek(it) => seek(it, &rows, cx).await?,
             Operator::Expand(hop) => self.expand(hop, &rows, cx).await?,
-            Operator::Shortest(it) => shortest::find(it, &rows, cx).await?.into_iter().map(Items::Shared).collect(),
+            Operator::Shortest(it) => {
+                shortest::find(it, &rows, cx).await?.into_iter().map(Items::Shared).collect()
+            }
             Operator::Unwind(_, list) => unwind(list, &rows, cx).await?,
             Operator::Call(it) => call(it, &rows, cx).await?,
             other => unreachable!("{other:?} is no stage"),
@@ -207,7 +231,9 @@ impl<'r> Stage<'r> for Fan<'r> {
     async fn take(&mut self, size: usize, cx: &mut Context<'r>) -> Result<Vec<Row>> {
         let others = if let Operator::Expand(hop) = self.operator { &hop.others[..] } else { &[] };
         let (mut rows, width) = (Vec::new(), self.slots.len().max(1));
-        while rows.len() < size && let Some((row, items)) = self.queue.front() {
+        while rows.len() < size
+            && let Some((row, items)) = self.queue.front()
+        {
             let items = match items {
                 Items::List(items) => &items[..],
                 Items::Shared(items) => items,

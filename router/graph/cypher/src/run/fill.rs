@@ -45,7 +45,9 @@ pub fn filled(value: Value, known: &Elements) -> Result<Value> {
             vertices: path.vertices.iter().map(|vertex| now(vertex, &known.vertices)).collect(),
             edges: path.edges.iter().map(|edge| now(edge, &known.edges)).collect(),
         })),
-        Value::List(items) => Value::list(items.iter().map(|it| filled(it.clone(), known)).collect::<Result<_>>()?)?,
+        Value::List(items) => {
+            Value::list(items.iter().map(|it| filled(it.clone(), known)).collect::<Result<_>>()?)?
+        }
         Value::Map(entries) => {
             let entries = entries.iter().map(|(key, item)| Ok((key.clone(), filled(item.clone(), known)?)));
             Value::map(entries.collect::<Result<_>>()?)?

@@ -45,7 +45,9 @@ async fn keys(merge: &Merge, rows: &[Row], cx: &mut Context<'_>) -> Result<Vec<K
 fn adopt(merge: &Merge, mut row: Row, maker: &Row) -> Row {
     for make in &merge.makes {
         match make {
-            Make::Vertex { slot, .. } | Make::Edge { slot, .. } => row::set(&mut row, *slot, maker[*slot].clone()),
+            Make::Vertex { slot, .. } | Make::Edge { slot, .. } => {
+                row::set(&mut row, *slot, maker[*slot].clone())
+            }
             Make::Path(path) => drop(row::add_path(&mut row, path)),
         }
     }
@@ -53,7 +55,12 @@ fn adopt(merge: &Merge, mut row: Row, maker: &Row) -> Row {
 }
 
 impl Writer {
-    pub async fn merge<'r>(&mut self, merge: &'r Merge, rows: Vec<Row>, cx: &mut Context<'r>) -> Result<Vec<Row>> {
+    pub async fn merge<'r>(
+        &mut self,
+        merge: &'r Merge,
+        rows: Vec<Row>,
+        cx: &mut Context<'r>,
+    ) -> Result<Vec<Row>> {
         self.watched = merge.watched.clone();
         let (mut merged, mut rows) = (Vec::new(), rows.into_iter());
         while rows.len() > 0 {
@@ -105,8 +112,10 @@ impl Writer {
 
 /// What is made with a null would never be found again.
 fn refuse_null(key: &Key) -> Result<()> {
-    let mut entries = key.iter().filter_map(|it| if let Value::Map(map) = it { Some(map.iter()) } else { None }).flatten();
+    let mut entries =
+        key.iter().filter_map(|it| if let Value::Map(map) = it { Some(map.iter()) } else { None }).flatten();
     let Some((name, _)) = entries.find(|(_, value)| value.is_null()) else { return Ok(()) };
-    let text = format!("MERGE cannot match or make a null for `{name}`: set that property with ON CREATE SET");
+    let text =
+        format!("MERGE cannot match or make a null for `{name}`: set that property with ON CREATE SET");
     Err(Error::new(Kind::Semantic, "MergeReadOwnWrites", text))
 }

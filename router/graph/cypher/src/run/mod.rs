@@ -72,7 +72,10 @@ impl<'r> Run<'r> {
         for (at, operator) in branch.operators.iter().enumerate() {
             let Operator::Write(write) = operator else { continue };
             if start < at {
-                rows = Pipeline::new(&branch.operators[start..at], rows, &mut self.cx).await?.all(&mut self.cx).await?;
+                rows = Pipeline::new(&branch.operators[start..at], rows, &mut self.cx)
+                    .await?
+                    .all(&mut self.cx)
+                    .await?;
             }
             rows = self.writer.write(write, rows, &mut self.cx).await?;
             start = at + 1;
@@ -94,7 +97,10 @@ impl<'r> Run<'r> {
         }
         fill::load(&rows, &mut self.cx).await?;
         for row in rows {
-            let row = row.into_iter().map(|value| fill::filled(value, &self.cx.elements)).collect::<Result<Vec<_>>>()?;
+            let row = row
+                .into_iter()
+                .map(|value| fill::filled(value, &self.cx.elements))
+                .collect::<Result<Vec<_>>>()?;
             let bytes = row::weight(&row);
             self.cx.charge(bytes)?;
             self.rows.push(row);

@@ -96,7 +96,9 @@ impl<'r> Pipeline<'r> {
                 Operator::Scan(scan) => Box::new(Scanning::new(scan)),
                 Operator::Walk(hop, length) => Box::new(Walking::new(hop, *length)),
                 Operator::Optional(inner) => Box::new(Optional::new(inner)),
-                Operator::Group(group) => Box::new(Grouping::new(group, rows.first().filter(|_| rows.len() == 1))),
+                Operator::Group(group) => {
+                    Box::new(Grouping::new(group, rows.first().filter(|_| rows.len() == 1)))
+                }
                 Operator::Sort(keys) => Box::new(Sorting::new(keys, demand.most())),
                 Operator::Slice(window) => {
                     let skip = count(window.skip.as_ref(), cx).await?.unwrap_or(0);

@@ -56,7 +56,12 @@ impl<'r> Scanning<'r> {
 
     /// `None`: nothing can have these values.
     fn with_key(&self, lookup: &Lookup, key: &Key) -> Option<Lookup> {
-        let equal = self.scan.equal.iter().zip(key).map(|((name, _), value)| Some((name.clone(), Pushed::comparable(value)?)));
+        let equal = self
+            .scan
+            .equal
+            .iter()
+            .zip(key)
+            .map(|((name, _), value)| Some((name.clone(), Pushed::comparable(value)?)));
         Some(Lookup { equal: equal.collect::<Option<_>>()?, ..lookup.clone() })
     }
 
@@ -78,8 +83,10 @@ impl<'r> Scanning<'r> {
         let Some(filter) = cx.filter(&self.scan.pushed).await? else { return Ok(()) };
         let properties = cx.plan.uses[self.scan.slot].clone().unwrap_or_default();
         let lookup = Lookup { labels: self.scan.labels.clone(), equal: Vec::new(), filter, properties };
-        let (keys, mut lookups): (Vec<Key>, Vec<Lookup>) =
-            keys.into_iter().filter_map(|key| self.with_key(&lookup, &key).map(|lookup| (key, lookup))).unzip();
+        let (keys, mut lookups): (Vec<Key>, Vec<Lookup>) = keys
+            .into_iter()
+            .filter_map(|key| self.with_key(&lookup, &key).map(|lookup| (key, lookup)))
+            .unzip();
         if lookups.len() <= 1 {
             self.found.extend(keys.into_iter().map(|key| (key, Vec::new())));
             self.paging = lookups.pop().map(|lookup| (lookup, None));
@@ -152,7 +159,9 @@ impl<'r> Stage<'r> for Scanning<'r> {
 
     async fn take(&mut self, size: usize, cx: &mut Context<'r>) -> Result<Vec<Row>> {
         let mut rows = Vec::new();
-        while rows.len() < size && let Some((row, key)) = self.queue.front() {
+        while rows.len() < size
+            && let Some((row, key)) = self.queue.front()
+        {
             let found = self.found.get(key);
             let left = found.map_or(&[][..], |all| &all[self.at..]);
             let taken = left.len().min(size - rows.len());

@@ -45,7 +45,9 @@ impl Side {
     async fn ways(&self, middle: &VertexId, most: usize, cx: &mut Context<'_>) -> Result<Vec<Trail>> {
         let (mut ways, mut trail) = (Vec::new(), Trail::new());
         let mut stack = vec![(middle, 0)];
-        while ways.len() < most && let Some((vertex, next)) = stack.pop() {
+        while ways.len() < most
+            && let Some((vertex, next)) = stack.pop()
+        {
             let (distance, edges) = &self.reached[vertex];
             if let Some(edge) = edges.get(next) {
                 trail.push(edge.clone());
@@ -79,7 +81,8 @@ impl Search {
     /// The one with the smaller frontier. `None`: the search is over.
     fn next_side(&self, length: Length) -> Option<usize> {
         let side = usize::from(self.sides[1].frontier.len() < self.sides[0].frontier.len());
-        let is_over = !self.middles.is_empty() || self.length() >= length.max || self.sides[side].frontier.is_empty();
+        let is_over =
+            !self.middles.is_empty() || self.length() >= length.max || self.sides[side].frontier.is_empty();
         (!is_over).then_some(side)
     }
 
@@ -114,7 +117,8 @@ impl Search {
             let seconds = self.sides[1].ways(middle, most, cx).await?;
             for first in self.sides[0].ways(middle, most, cx).await? {
                 for second in &seconds {
-                    let edges = Value::list(first.iter().rev().chain(second).cloned().map(Value::Edge).collect())?;
+                    let edges =
+                        Value::list(first.iter().rev().chain(second).cloned().map(Value::Edge).collect())?;
                     cx.charge(edges.weight() + size_of_val(&self.start.row[..]))?;
                     rows.push(row::with(&self.start.row, &[hop.edge], &[edges]));
                     cx.tick(1).await?;
@@ -126,7 +130,11 @@ impl Search {
 }
 
 /// For each row, path after path: its relationships and, if it is named, itself.
-pub async fn find<'r>(shortest: &'r Shortest, rows: &[Row], cx: &mut Context<'r>) -> Result<Vec<Arc<[Value]>>> {
+pub async fn find<'r>(
+    shortest: &'r Shortest,
+    rows: &[Row],
+    cx: &mut Context<'r>,
+) -> Result<Vec<Arc<[Value]>>> {
     let hop = &shortest.hop;
     let direction = match hop.direction {
         Direction::Out => Direction::In,
@@ -137,11 +145,15 @@ pub async fn find<'r>(shortest: &'r Shortest, rows: &[Row], cx: &mut Context<'r>
     let mut found = Vec::new();
     for rows in rows.chunks(SEARCHES_AT_ONCE) {
         // A vertex has no path to itself, but that of length 0.
-        let search = |start: Option<Start>| Search::new(start?).filter(|it| it.middles.is_empty() || shortest.length.min == 0);
-        let mut searches: Vec<_> = Start::all(hop, rows.to_vec(), cx).await?.into_iter().map(search).collect();
+        let search = |start: Option<Start>| {
+            Search::new(start?).filter(|it| it.middles.is_empty() || shortest.length.min == 0)
+        };
+        let mut searches: Vec<_> =
+            Start::all(hop, rows.to_vec(), cx).await?.into_iter().map(search).collect();
         meet(shortest, &mut searches, &mut neighbours, cx).await?;
         for rows in choose(shortest, &searches, cx).await? {
-            let slots: Vec<_> = [hop.edge].into_iter().chain(shortest.path.as_ref().map(|it| it.slot)).collect();
+            let slots: Vec<_> =
+                [hop.edge].into_iter().chain(shortest.path.as_ref().map(|it| it.slot)).collect();
             found.push(rows.iter().flat_map(|row| row::values(row, &slots)).collect());
         }
     }
@@ -179,7 +191,11 @@ async fn meet(
 }
 
 /// The rows of each search.
-async fn choose<'r>(shortest: &'r Shortest, searches: &[Option<Search>], cx: &mut Context<'r>) -> Result<Vec<Vec<Row>>> {
+async fn choose<'r>(
+    shortest: &'r Shortest,
+    searches: &[Option<Search>],
+    cx: &mut Context<'r>,
+) -> Result<Vec<Vec<Row>>> {
     let mut chosen = Vec::new();
     for search in searches {
         let most = if shortest.wants_all { usize::MAX } else { 1 };

@@ -45,7 +45,10 @@ impl Neighbours {
         for (id, edges) in from.into_iter().zip(read) {
             cx.tick(edges.len()).await?;
             let mut bytes = ELEMENT_BYTES + edges.len() * size_of::<Value>();
-            self.edges.insert(id, edges.into_iter().map(|it| fan::keep_edge(it, &self.hop, cx, &mut bytes)).collect());
+            self.edges.insert(
+                id,
+                edges.into_iter().map(|it| fan::keep_edge(it, &self.hop, cx, &mut bytes)).collect(),
+            );
             cx.charge(bytes)?;
         }
         Ok(())
@@ -68,7 +71,8 @@ impl Start {
         let mut values = cx.evaluate(&exprs, &rows).await?.into_iter();
         let start = |row: Row| {
             let equal = values.by_ref().take(exprs.len()).collect();
-            let (from, to) = (row::vertex_id(&row, hop.from)?.cloned(), row::vertex_id(&row, hop.to)?.cloned());
+            let (from, to) =
+                (row::vertex_id(&row, hop.from)?.cloned(), row::vertex_id(&row, hop.to)?.cloned());
             Ok(from.filter(|_| to.is_some() == hop.is_into).map(|from| Start { row, from, to, equal }))
         };
         rows.into_iter().map(start).collect()
@@ -101,7 +105,17 @@ pub struct Walking<'r> {
 impl<'r> Walking<'r> {
     pub fn new(hop: &'r Hop, length: Length) -> Self {
         let (unread, noted, starts, stack, trail) = Default::default();
-        Walking { hop, length, neighbours: Neighbours::new(hop.clone()), unread, noted, starts, stack, trail, longest: 0 }
+        Walking {
+            hop,
+            length,
+            neighbours: Neighbours::new(hop.clone()),
+            unread,
+            noted,
+            starts,
+            stack,
+            trail,
+            longest: 0,
+        }
     }
 
     fn note(&mut self, vertex: &VertexId, distance: usize) {
@@ -191,7 +205,9 @@ impl<'r> Stage<'r> for Walking<'r> {
                 }
                 self.read(vertex.clone(), size, cx).await?;
             }
-            if self.advance() && let Some(row) = self.row()? {
+            if self.advance()
+                && let Some(row) = self.row()?
+            {
                 rows.push(row);
                 bytes += usize::from(self.hop.is_kept) * self.trail.len() * size_of::<Value>();
             }

@@ -28,7 +28,12 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub async fn write<'r>(&mut self, write: &'r Write, mut rows: Vec<Row>, cx: &mut Context<'r>) -> Result<Vec<Row>> {
+    pub async fn write<'r>(
+        &mut self,
+        write: &'r Write,
+        mut rows: Vec<Row>,
+        cx: &mut Context<'r>,
+    ) -> Result<Vec<Row>> {
         match write {
             Write::Create(makes) => {
                 cx.warm(&makes.iter().filter_map(Make::properties).collect::<Vec<_>>(), &rows).await?;
@@ -58,7 +63,8 @@ impl Writer {
         for ids in self.doomed.chunks(BATCH_ROWS) {
             let edges = cx.graph.edges(ids, &step).await?;
             if let Some((id, _)) = ids.iter().zip(edges).find(|(_, edges)| !edges.is_empty()) {
-                let text = format!("the node {} still has relationships: use DETACH DELETE", Value::from_id(id));
+                let text =
+                    format!("the node {} still has relationships: use DETACH DELETE", Value::from_id(id));
                 return Err(Error::new(Kind::ConstraintVerification, "DeleteConnectedNode", text));
             }
         }
@@ -83,7 +89,8 @@ impl Writer {
                 }
                 Make::Edge { slot, from, to, edge_type, .. } => {
                     let (from, to) = (end(row, *from, cx)?, end(row, *to, cx)?);
-                    let id = EdgeId { from, edge_type: edge_type.clone(), rank: cx.graph.fresh_id().await?, to };
+                    let id =
+                        EdgeId { from, edge_type: edge_type.clone(), rank: cx.graph.fresh_id().await?, to };
                     self.put_edge(Arc::new(Edge { id, properties }), *slot, row, cx)?
                 }
                 Make::Path(path) => row::add_path(row, path),
@@ -94,16 +101,30 @@ impl Writer {
         cx.charge((row.len() - width) * size_of::<Value>())
     }
 
-    fn put_vertex(&mut self, vertex: Arc<Vertex>, slot: Slot, row: &mut Row, cx: &mut Context<'_>) -> Result<usize> {
+    fn put_vertex(
+        &mut self,
+        vertex: Arc<Vertex>,
+        slot: Slot,
+        row: &mut Row,
+        cx: &mut Context<'_>,
+    ) -> Result<usize> {
         let (labels, properties) = (vertex.labels.iter().cloned().collect(), vertex.properties.clone());
-        cx.graph.transaction().change_vertex(vertex.id.clone(), VertexChange::Put { labels, properties, is_new: true })?;
+        cx.graph
+            .transaction()
+            .change_vertex(vertex.id.clone(), VertexChange::Put { labels, properties, is_new: true })?;
         self.counters.nodes_created += 1;
         self.counters.labels_added += vertex.labels.len() as u64;
         row::set(row, slot, Value::Vertex(vertex.clone()));
         Ok(cx.elements.vertices.learn(&vertex, &Properties::All))
     }
 
-    fn put_edge(&mut self, edge: Arc<Edge>, slot: Slot, row: &mut Row, cx: &mut Context<'_>) -> Result<usize> {
+    fn put_edge(
+        &mut self,
+        edge: Arc<Edge>,
+        slot: Slot,
+        row: &mut Row,
+        cx: &mut Context<'_>,
+    ) -> Result<usize> {
         let change = EdgeChange::Put { properties: edge.properties.clone(), is_new: true };
         cx.graph.transaction().change_edge(edge.id.clone(), change)?;
         self.counters.relationships_created += 1;
@@ -134,7 +155,12 @@ impl Writer {
         }
     }
 
-    pub async fn assign(&mut self, assignments: &[Assignment], row: &Row, cx: &mut Context<'_>) -> Result<()> {
+    pub async fn assign(
+        &mut self,
+        assignments: &[Assignment],
+        row: &Row,
+        cx: &mut Context<'_>,
+    ) -> Result<()> {
         for Assignment { target, change } in assignments {
             let target = cx.value(target, row).await?;
             if target.is_null() {
@@ -150,7 +176,9 @@ impl Writer {
                     self.label(&target, labels.iter().map(|label| (label.clone(), *is_added)).collect(), cx)?;
                     continue;
                 }
-                Change::Property(name, value) => [(name.clone(), cx.value(value, row).await?.to_property()?)].into(),
+                Change::Property(name, value) => {
+                    [(name.clone(), cx.value(value, row).await?.to_property()?)].into()
+                }
                 Change::Replace(map) | Change::Add(map) => entries(&cx.value(map, row).await?, cx).await?,
             };
             if matches!(change, Change::Replace(_)) {
@@ -172,7 +200,8 @@ impl Writer {
         let has = &mut Arc::make_mut(&mut known.ok_or_else(elements::deleted)?.element).labels;
         for (label, is_added) in &labels {
             let is_changed = if *is_added { has.insert(label.clone()) } else { has.remove(label) };
-            let counter = if *is_added { &mut self.counters.labels_added } else { &mut self.counters.labels_removed };
+            let counter =
+                if *is_added { &mut self.counters.labels_added } else { &mut self.counters.labels_removed };
             *counter += u64::from(is_changed);
             self.is_disturbed |= is_changed && self.watched.contains(label);
         }
@@ -191,7 +220,10 @@ impl Writer {
                 self.note(&mut cx.elements.edges, &edge.id, &properties)?;
                 Ok(cx.graph.transaction().change_edge(edge.id.clone(), EdgeChange::Update { properties })?)
             }
-            other => Err(Error::wrong_type(format!("SET needs a node or a relationship, not {}", other.type_name()))),
+            other => Err(Error::wrong_type(format!(
+                "SET needs a node or a relationship, not {}",
+                other.type_name()
+            ))),
         }
     }
 
@@ -218,7 +250,12 @@ impl Writer {
     }
 
     /// Gives the vertices. All targets are evaluated first, since a deleted element cannot be looked at.
-    async fn delete(&mut self, targets: &[&Expr], rows: &[Row], cx: &mut Context<'_>) -> Result<Vec<VertexId>> {
+    async fn delete(
+        &mut self,
+        targets: &[&Expr],
+        rows: &[Row],
+        cx: &mut Context<'_>,
+    ) -> Result<Vec<VertexId>> {
         let (mut vertices, mut edges) = (BTreeMap::new(), BTreeMap::new());
         for rows in rows.chunks(BATCH_ROWS) {
             for target in cx.evaluate(targets, rows).await? {
@@ -228,7 +265,10 @@ impl Writer {
                     Value::Edge(edge) => (&[][..], std::slice::from_ref(edge)),
                     Value::Path(path) => (&path.vertices[..], &path.edges[..]),
                     other => {
-                        let text = format!("DELETE takes a node, a relationship or a path, not {}", other.type_name());
+                        let text = format!(
+                            "DELETE takes a node, a relationship or a path, not {}",
+                            other.type_name()
+                        );
                         return Err(Error::wrong_type(text));
                     }
                 };
@@ -291,8 +331,18 @@ fn want(element: &Value, properties: &Properties, wants: &mut Wants, cx: &Contex
 
 fn known_fields<'a>(element: &Value, cx: &'a Context<'_>) -> Option<&'a Fields> {
     match element {
-        Value::Vertex(it) => cx.elements.vertices.get(&it.id).filter(|it| it.state != State::Deleted).map(|it| &it.element.properties),
-        Value::Edge(it) => cx.elements.edges.get(&it.id).filter(|it| it.state != State::Deleted).map(|it| &it.element.properties),
+        Value::Vertex(it) => cx
+            .elements
+            .vertices
+            .get(&it.id)
+            .filter(|it| it.state != State::Deleted)
+            .map(|it| &it.element.properties),
+        Value::Edge(it) => cx
+            .elements
+            .edges
+            .get(&it.id)
+            .filter(|it| it.state != State::Deleted)
+            .map(|it| &it.element.properties),
         _ => None,
     }
 }

@@ -43,7 +43,9 @@ impl Allowance {
     pub fn spend(&mut self, tokens: &[Token]) -> Result<()> {
         let (mut group, mut outer) = (Group::default(), Vec::new());
         for (at, token) in tokens.iter().enumerate() {
-            if closes(token.kind) && let Some(parent) = outer.pop() {
+            if closes(token.kind)
+                && let Some(parent) = outer.pop()
+            {
                 group = group.close(parent, tokens, at);
                 continue;
             }
@@ -64,7 +66,8 @@ impl Allowance {
         // At each of these the parser looks back over the whole piece, which is cheaper than to parse it.
         let looks = tokens.iter().filter(|it| opens(it.kind) || it.kind == TokenKind::Colon).count();
         let work = group.retried_work().saturating_add(looks as u64 * tokens.len() as u64 / 64);
-        self.0 = self.0.checked_sub(work).ok_or_else(|| too_much("is too large or too intricate to parse"))?;
+        self.0 =
+            self.0.checked_sub(work).ok_or_else(|| too_much("is too large or too intricate to parse"))?;
         Ok(())
     }
 }
@@ -91,9 +94,11 @@ impl Group {
     /// Patterns in expressions, and their comprehensions, are parsed apart, with retries of their own within each
     /// retry of what is around them; a comprehension once for each of its `|`.
     fn close(mut self, mut parent: Group, tokens: &[Token], end: usize) -> Group {
-        let is_dash = |kind| matches!(kind, Some(TokenKind::Minus | TokenKind::LeftArrow | TokenKind::RightArrow));
+        let is_dash =
+            |kind| matches!(kind, Some(TokenKind::Minus | TokenKind::LeftArrow | TokenKind::RightArrow));
         let is_in_pattern = is_dash(before(tokens, self.start))
-            || before(tokens, self.start) == Some(TokenKind::Greater) && is_dash(before(tokens, self.start - 1))
+            || before(tokens, self.start) == Some(TokenKind::Greater)
+                && is_dash(before(tokens, self.start - 1))
             || is_dash(tokens.get(end + 1).map(|it| it.kind))
             || tokens.get(end + 1).is_some_and(|it| it.kind == TokenKind::Less);
         let is_comprehension = self.pipes > 0 && tokens[self.start].kind == TokenKind::LeftBracket;

@@ -44,8 +44,9 @@ pub fn parse(text: &str) -> Result<Parsed<'_>> {
     if let Some(schema) = schema::parse(text, &tokens) {
         return schema.map(Parsed::Schema);
     }
-    let starts_with =
-        |word| tokens.first().and_then(|token| token.text(text)).is_some_and(|it| it.eq_ignore_ascii_case(word));
+    let starts_with = |word| {
+        tokens.first().and_then(|token| token.text(text)).is_some_and(|it| it.eq_ignore_ascii_case(word))
+    };
     if starts_with("PROFILE") {
         return Err(Error::unsupported("PROFILE (EXPLAIN is)"));
     }
@@ -101,7 +102,8 @@ fn starts_clause(previous: TokenKind, token: TokenKind) -> bool {
     use Keyword::{Call, Create, Delete, Detach, Match, Merge, Optional, Remove, Return, Set, Unwind, With};
     let TokenKind::Keyword(word) = token else { return false };
     (closes(previous) || is_operand(previous))
-        && [Call, Create, Delete, Detach, Match, Merge, Optional, Remove, Return, Set, Unwind, With].contains(&word)
+        && [Call, Create, Delete, Detach, Match, Merge, Optional, Remove, Return, Set, Unwind, With]
+            .contains(&word)
 }
 
 fn after_union(tokens: &[Token], number: usize) -> (Option<ast::UnionOperator>, &[Token]) {
@@ -124,7 +126,8 @@ impl<'t> Piece<'t> {
         if let Some(token) = tokens.iter().find(|token| token.kind == TokenKind::Semicolon) {
             return Err(unexpected("a second statement follows: send one at a time").at(token.span));
         }
-        let within = |it: &Token| Token::new(it.kind, Span::new(it.span.start - span.start, it.span.end - span.start));
+        let within =
+            |it: &Token| Token::new(it.kind, Span::new(it.span.start - span.start, it.span.end - span.start));
         let (text, tokens) = (&whole[span.range()], tokens.iter().map(within).collect());
         let mut piece = Piece { clauses: Vec::new(), text, offset: span.start, tokens };
         piece.clauses = piece.clauses().map_err(|error| piece.place(error))?;
@@ -140,7 +143,8 @@ impl<'t> Piece<'t> {
             }
         }
         let parsed = open_cypher::parse(&text).map_err(|errors| self.refusal(errors.diagnostics()))?;
-        if let Some(ast::StatementKind::Query(it)) = parsed.program.statements.into_iter().next().map(|it| it.kind)
+        if let Some(ast::StatementKind::Query(it)) =
+            parsed.program.statements.into_iter().next().map(|it| it.kind)
             && let ast::QueryKind::Regular(query) = it.query.kind
             && query.unions.is_empty()
         {
@@ -176,7 +180,9 @@ impl<'t> Piece<'t> {
         left.len() == right.len()
             && left.iter().zip(right).enumerate().all(|(at, (one, other))| {
                 let is_call = left.get(at + 1).is_some_and(|next| next.kind == TokenKind::LeftParen);
-                let is_word = matches!(one.kind, TokenKind::Keyword(_)) && at > 0 && left[at - 1].kind != TokenKind::Dot;
+                let is_word = matches!(one.kind, TokenKind::Keyword(_))
+                    && at > 0
+                    && left[at - 1].kind != TokenKind::Dot;
                 let (one, other) = (self.text(one.span), self.text(other.span));
                 one == other || (is_call || is_word) && one.eq_ignore_ascii_case(other)
             })

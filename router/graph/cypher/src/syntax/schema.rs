@@ -9,9 +9,17 @@ use crate::{Error, Result};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Schema {
     /// `CREATE INDEX [name] [IF NOT EXISTS] FOR (n:Label) ON (n.property)`
-    CreateIndex { name: Option<Name>, label: Name, property: Name, if_not_exists: bool },
+    CreateIndex {
+        name: Option<Name>,
+        label: Name,
+        property: Name,
+        if_not_exists: bool,
+    },
     /// `DROP INDEX name [IF EXISTS]`
-    DropIndex { name: Name, if_exists: bool },
+    DropIndex {
+        name: Name,
+        if_exists: bool,
+    },
     ShowIndexes,
 }
 
@@ -30,13 +38,18 @@ pub fn parse(text: &str, tokens: &[Token]) -> Option<Result<Schema>> {
         (drop, "DROP INDEX name [IF EXISTS]")
     } else if words.eat("SHOW INDEXES") || words.eat("SHOW INDEX") || words.eat("SHOW ALL INDEXES") {
         (Some(Schema::ShowIndexes), "SHOW INDEXES, and nothing after it")
-    } else if words.eat("CREATE CONSTRAINT") || words.eat("DROP CONSTRAINT") || words.eat("SHOW CONSTRAINTS") {
+    } else if words.eat("CREATE CONSTRAINT") || words.eat("DROP CONSTRAINT") || words.eat("SHOW CONSTRAINTS")
+    {
         return Some(Err(Error::unsupported("a constraint")));
     } else {
         return None;
     };
     let span = words.tokens.first().or(tokens.last())?.span;
-    Some(schema.filter(|_| words.tokens.is_empty()).ok_or_else(|| unexpected(format!("write {form}")).at(span)))
+    Some(
+        schema
+            .filter(|_| words.tokens.is_empty())
+            .ok_or_else(|| unexpected(format!("write {form}")).at(span)),
+    )
 }
 
 struct Words<'t> {
@@ -53,12 +66,20 @@ impl Words<'_> {
         let label = self.name_after(":")?;
         let owner = self.name_after(") ON (")?;
         let property = self.name_after(".")?;
-        (owner == variable && self.eat(")")).then_some(Schema::CreateIndex { name, label, property, if_not_exists })
+        (owner == variable && self.eat(")")).then_some(Schema::CreateIndex {
+            name,
+            label,
+            property,
+            if_not_exists,
+        })
     }
 
     fn sees(&self, words: &str) -> bool {
         let text = |at: usize| self.tokens.get(at).and_then(|token| token.text(self.text));
-        words.split(' ').enumerate().all(|(at, word)| text(at).is_some_and(|it| it.eq_ignore_ascii_case(word)))
+        words
+            .split(' ')
+            .enumerate()
+            .all(|(at, word)| text(at).is_some_and(|it| it.eq_ignore_ascii_case(word)))
     }
 
     fn eat(&mut self, words: &str) -> bool {
@@ -78,7 +99,9 @@ impl Words<'_> {
         let text = token.text(self.text)?;
         let name = match token.kind {
             TokenKind::Identifier | TokenKind::Keyword(_) => text.into(),
-            TokenKind::EscapedIdentifier => text.strip_prefix('`')?.strip_suffix('`')?.replace("``", "`").into(),
+            TokenKind::EscapedIdentifier => {
+                text.strip_prefix('`')?.strip_suffix('`')?.replace("``", "`").into()
+            }
             _ => return None,
         };
         self.tokens = rest;
