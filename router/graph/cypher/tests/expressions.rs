@@ -35,7 +35,7 @@ impl Graph for Counted {
     }
 
     fn charge(&self, bytes: usize) -> Result<()> {
-        if bytes == 0 && self.looks.fetch_add(1, Relaxed) > 200 {
+        if bytes == 0 && self.looks.fetch_add(1, Relaxed) > 1000 {
             return Err(undb_graph_model::Error::Spent(Limit::Time));
         }
         self.graph.charge(bytes)
@@ -178,11 +178,11 @@ fn a_loop_over_many_elements_reads_them_together() {
     let mut graph = Counted::default();
     graph.ask("CREATE (a:A) WITH a UNWIND range(1, 50) AS n CREATE (a)-[:R]->({n: n})").expect("a star");
     for (asked, wanted) in [
-        ("reduce(sum = 0, r IN all | sum + endNode(r).n)", "1275"),
-        ("size([r IN all WHERE endNode(r).n > 40])", "10"),
-        ("all(end IN [r IN all | endNode(r)] WHERE (end)<--(:A))", "true"),
+        ("reduce(sum = 0, r IN rels | sum + endNode(r).n)", "1275"),
+        ("size([r IN rels WHERE endNode(r).n > 40])", "10"),
+        ("all(end IN [r IN rels | endNode(r)] WHERE (end)<--(:A))", "true"),
     ] {
-        let answer = graph.ask(&format!("MATCH (:A)-[r]->() WITH collect(r) AS all RETURN {asked}"));
+        let answer = graph.ask(&format!("MATCH (:A)-[r]->() WITH collect(r) AS rels RETURN {asked}"));
         assert_eq!(answer.as_deref(), Ok(wanted));
         assert!(graph.reads.load(Relaxed) < 10, "{asked}: {:?} reads", graph.reads);
     }

@@ -7,7 +7,7 @@
 mod cost;
 mod schema;
 
-use open_cypher::{Keyword, Span, Token, TokenKind, ast};
+use open_cypher::{Diagnostic, DiagnosticCode, Keyword, Span, Token, TokenKind, ast};
 
 use crate::{Error, Result};
 pub use schema::Schema;
@@ -153,15 +153,40 @@ impl<'t> Piece<'t> {
         Err(unexpected("this is no query").at(Span::empty(0)))
     }
 
-    fn refusal(&self, diagnostics: &[open_cypher::Diagnostic]) -> Error {
+    fn refusal(&self, diagnostics: &[Diagnostic]) -> Error {
         let Some(first) = diagnostics.first() else { return unexpected("this is no query") };
         let at = self.tokens.partition_point(|token| token.span.end <= first.primary_span.start);
         let is_in_relationship = self.tokens[..at]
             .iter()
             .rposition(|token| opens(token.kind) || closes(token.kind))
             .is_some_and(|open| cost::is_relationship(&self.tokens, open));
-        let detail = if is_in_relationship { "InvalidRelationshipPattern" } else { "UnexpectedSyntax" };
-        Error::syntax(detail, first.message.chars().take(400).collect::<String>()).at(first.primary_span)
+        let general = if is_in_relationship { "InvalidRelationshipPattern" } else { "UnexpectedSyntax" };
+        let (detail, text) = self.misspelling(first, at).unwrap_or((general, &first.message));
+        Error::syntax(detail, text.chars().take(400).collect::<String>()).at(first.primary_span)
+    }
+
+    /// The detail and the text, if the token at `at` is wrong in itself.
+    fn misspelling(&self, diagnostic: &Diagnostic, at: usize) -> Option<(&'static str, &str)> {
+        use TokenKind::{Float, HexInteger, Identifier, Integer, OctalInteger};
+        let token = self.tokens.get(at)?;
+        let touches_number = self.tokens[..at].last().is_some_and(|before| {
+            before.span.end == token.span.start
+                && matches!(before.kind, Integer | HexInteger | OctalInteger | Float)
+        });
+        match (diagnostic.code, self.text(token.span)) {
+            (DiagnosticCode::InvalidEscape, text) if text.contains("\\u") => Some((
+                "InvalidUnicodeLiteral",
+                r"an escape is wrong: \u takes four hexadecimal digits, and \ is written \\",
+            )),
+            (DiagnosticCode::InvalidToken, text) if !text.is_ascii() => Some((
+                "InvalidUnicodeCharacter",
+                "this character is no part of Cypher: use the dashes and quotes of ASCII",
+            )),
+            _ if touches_number && token.kind == Identifier => {
+                Some(("InvalidNumberLiteral", "a number has a letter that is no digit of it: remove it"))
+            }
+            _ => None,
+        }
     }
 
     /// Makes the position of an error count from the start of the whole text.
