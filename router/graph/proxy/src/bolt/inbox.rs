@@ -3,6 +3,7 @@
 
 use crate::error::{Code, Result};
 use crate::room::{Held, Room};
+use crate::service::Caller;
 use boltr::message::ClientMessage;
 use boltr::message::decode::decode_client_message;
 use std::sync::Arc;
@@ -79,7 +80,7 @@ pub struct Inbox {
     /// How many have come, and how many of them were taken.
     resets: watch::Receiver<u64>,
     resets_taken: u64,
-    is_trusted: watch::Sender<bool>,
+    caller: watch::Sender<Option<Caller>>,
 }
 
 impl Inbox {
@@ -87,8 +88,9 @@ impl Inbox {
         self.queue.is_empty()
     }
 
-    pub fn set_trusted(&self, is_trusted: bool) {
-        self.is_trusted.send_replace(is_trusted);
+    /// Whose messages come now; none: a stranger's.
+    pub fn set_caller(&self, caller: Option<Caller>) {
+        self.caller.send_replace(caller);
     }
 
     /// After an error nothing more comes.
@@ -114,11 +116,11 @@ impl Inbox {
 pub fn open(mut from: impl AsyncRead + Unpin, room: Arc<Room>) -> (Inbox, impl Future<Output = ()>) {
     let (sender, queue) = mpsc::channel(QUEUE_LEN_MAX);
     let (count_reset, resets) = watch::channel(0);
-    let (is_trusted, trust) = watch::channel(false);
+    let (caller, known) = watch::channel(None);
     let filling = async move {
-        let mut stranger = Stranger { trust, bytes: 0 };
+        let mut speaker = Speaker { known, stranger_bytes: 0 };
         loop {
-            let Ok(message) = read(&mut from, room.share(None), &mut stranger).await else { return };
+            let Ok(message) = read(&mut from, &room, &mut speaker).await else { return };
             if message.as_ref().is_ok_and(Message::is_reset) {
                 count_reset.send_modify(|count| *count += 1);
             }
@@ -129,37 +131,38 @@ pub fn open(mut from: impl AsyncRead + Unpin, room: Arc<Room>) -> (Inbox, impl F
         }
         let _ended = tokio::io::copy(&mut from, &mut tokio::io::sink()).await;
     };
-    (Inbox { queue, resets, resets_taken: 0, is_trusted }, filling)
+    (Inbox { queue, resets, resets_taken: 0, caller }, filling)
 }
 
-struct Stranger {
-    trust: watch::Receiver<bool>,
-    bytes: usize,
+struct Speaker {
+    known: watch::Receiver<Option<Caller>>,
+    stranger_bytes: usize,
 }
 
-impl Stranger {
+impl Speaker {
     /// Drivers send their first query behind the login, without waiting. If that fails, the session ends.
     async fn may_say(&mut self, len: usize) -> bool {
-        self.bytes = if *self.trust.borrow() { 0 } else { self.bytes + len };
-        self.bytes <= STRANGER_BYTES_MAX || self.trust.wait_for(|is_trusted| *is_trusted).await.is_ok()
+        self.stranger_bytes = if self.known.borrow().is_some() { 0 } else { self.stranger_bytes + len };
+        self.stranger_bytes <= STRANGER_BYTES_MAX || self.known.wait_for(Option::is_some).await.is_ok()
     }
 }
 
 /// The outer error ends the connection; the inner one is told to the client first.
 async fn read(
     from: &mut (impl AsyncRead + Unpin),
-    mut held: Held,
-    stranger: &mut Stranger,
+    room: &Arc<Room>,
+    speaker: &mut Speaker,
 ) -> std::io::Result<Result<Message>> {
     let mut len = 0;
     // Empty chunks between messages keep a connection alive.
     while len == 0 {
         len = usize::from(from.read_u16().await?);
     }
+    let mut held = room.share(speaker.known.borrow().as_ref().and_then(|caller| caller.seat.clone()));
     let (mut bytes, deadline) = (Vec::new(), Instant::now() + MESSAGE_WITHIN);
     while len > 0 {
         let at = bytes.len();
-        if at + len > MESSAGE_BYTES_MAX || !stranger.may_say(len).await {
+        if at + len > MESSAGE_BYTES_MAX || !speaker.may_say(len).await {
             return Ok(Err(Code::TOO_LARGE.says("a message has at most 16 MiB; send it in parts")));
         }
         bytes.resize(at + len, 0);

@@ -94,7 +94,7 @@ async fn answer(
     service: &Service,
 ) -> std::io::Result<()> {
     while !session.is_over() {
-        inbox.set_trusted(session.is_logged_in());
+        inbox.set_caller(session.caller());
         if inbox.is_empty() {
             to.flush().await?;
         }

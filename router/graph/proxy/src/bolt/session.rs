@@ -98,7 +98,11 @@ impl Session {
         self.state == State::Over
     }
 
-    pub fn is_logged_in(&self) -> bool {
+    pub fn caller(&self) -> Option<Caller> {
+        self.caller.clone()
+    }
+
+    fn is_logged_in(&self) -> bool {
         self.caller.is_some()
     }
 
