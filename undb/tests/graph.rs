@@ -9,5 +9,6 @@ mod graph {
     mod import;
     mod pushdown;
     mod reads;
+    mod tck;
     mod writes;
 }

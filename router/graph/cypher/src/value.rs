@@ -24,6 +24,9 @@ const WEIGHT_MAX: usize = 512 << 20;
 
 /// What a value takes as an item of a list, beside what it points to.
 pub const VALUE_BYTES: usize = size_of::<Value>();
+const LIST_BYTES: usize = 2 * VALUE_BYTES;
+/// The smallest tree has room for eleven entries.
+pub const MAP_BYTES: usize = 12 * VALUE_BYTES;
 
 /// `==`, `Ord` and `Hash` are those of `DISTINCT` and `ORDER BY`; the operator `=` is [`Value::equals`].
 #[derive(Clone, Debug, Default)]
@@ -64,12 +67,13 @@ struct Measures {
 
 impl Value {
     pub fn list(items: Vec<Value>) -> Result<Value> {
-        let measures = Measures::around(items.iter().map(|item| (0, item)))?;
+        let measures = Measures::around(LIST_BYTES, items.iter().map(|item| (0, item)))?;
         Ok(Value::List(List(Arc::new((items, measures)))))
     }
 
     pub fn map(entries: BTreeMap<Name, Value>) -> Result<Value> {
-        let measures = Measures::around(entries.iter().map(|(key, value)| (VALUE_BYTES + key.len(), value)))?;
+        let measures =
+            Measures::around(MAP_BYTES, entries.iter().map(|(key, value)| (VALUE_BYTES + key.len(), value)))?;
         Ok(Value::Map(Map(Arc::new((entries, measures)))))
     }
 
@@ -205,8 +209,8 @@ impl Value {
 
 impl Measures {
     /// Each value comes with the weight of its key.
-    fn around<'a>(values: impl Iterator<Item = (usize, &'a Value)>) -> Result<Measures> {
-        let mut whole = Measures { weight: VALUE_BYTES, depth: 1, has_elements: false };
+    fn around<'a>(empty: usize, values: impl Iterator<Item = (usize, &'a Value)>) -> Result<Measures> {
+        let mut whole = Measures { weight: empty, depth: 1, has_elements: false };
         for (key, value) in values {
             whole.weight += key + value.weight();
             whole.depth = whole.depth.max(value.measures().map_or(0, |measures| measures.depth) + 1);

@@ -13,7 +13,7 @@ use undb_graph_model::{Edge, Fields, Name, Vertex};
 use super::meter::Meter;
 use super::{Binary, Expr, Labels, Op, Slot};
 use crate::error::{Error, Kind, Result};
-use crate::value::{VALUE_BYTES, Value};
+use crate::value::{MAP_BYTES, VALUE_BYTES, Value};
 
 /// What an evaluation needs of its query.
 pub trait Host {
@@ -144,8 +144,7 @@ impl Run<'_> {
     }
 
     fn map_of(&mut self, entries: BTreeMap<Name, Value>) -> Flow<Value> {
-        // The smallest tree has room for eleven entries.
-        self.meter.make(entries.len().max(8) * 2 * VALUE_BYTES)?;
+        self.meter.make(MAP_BYTES + entries.len() * 2 * VALUE_BYTES)?;
         Ok(Value::map(entries)?)
     }
 
@@ -206,7 +205,7 @@ impl Run<'_> {
             Value::Edge(edge) => all(&host.edge(edge, Need::All)?.properties)?,
             other => return Err(no_properties(other)),
         };
-        self.meter.make(entries.len().max(8) * 2 * VALUE_BYTES)?;
+        self.meter.make(MAP_BYTES + entries.len() * 2 * VALUE_BYTES)?;
         Ok(entries)
     }
 

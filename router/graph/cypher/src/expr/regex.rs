@@ -9,7 +9,8 @@ use regex::{Regex, RegexBuilder};
 use super::meter::Meter;
 use crate::error::{Error, Kind, Result};
 
-const PATTERN_LEN_MAX: usize = 4096;
+/// Compiling cannot be interrupted either, and a few bytes can ask to fold the case of all of Unicode.
+const PATTERN_LEN_MAX: usize = 1024;
 const COMPILED_BYTES_MAX: usize = 1 << 20;
 const PRODUCT_MAX: usize = 1 << 33;
 const RECENT_LEN: usize = 8;

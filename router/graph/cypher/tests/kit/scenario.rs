@@ -40,7 +40,7 @@ pub async fn run(backend: &mut impl Backend, scenario: &Scenario) -> Check {
                 answered = Some(execute(backend, text, &parameters, &procedures).await?)
             }
             "no side effects" | "the side effects should be:" => check_effects(&effects, table)?,
-            _ if phrase.starts_with("there exists a procedure") => _ = procedures.add(procedure(step)),
+            _ if phrase.starts_with("there exists a procedure") => procedures.add(procedure(step)),
             _ if phrase.starts_with("the result should be") => check_rows(answered.take(), step)?,
             _ if phrase.contains("should be raised") => check_error(answered.take(), phrase)?,
             _ => panic!("the step {phrase:?} is not known"),

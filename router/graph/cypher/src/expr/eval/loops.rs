@@ -17,7 +17,7 @@ impl Run<'_> {
             run.meter.keep_only(mark, 0);
             if passes {
                 let value = run.value(&each.body)?;
-                run.meter.keep_only(mark, held_by(&value));
+                run.meter.keep_only(mark, value.weight());
                 run.meter.make(VALUE_BYTES)?;
                 kept.push(value);
             }
@@ -55,7 +55,7 @@ impl Run<'_> {
         self.own.push((sum, initial));
         let outcome = self.each(each.slot, &items, &mut |run| {
             let value = run.value(&each.body)?;
-            run.meter.keep_only(mark, held_by(&value));
+            run.meter.keep_only(mark, value.weight());
             run.own[place].1 = value;
             Ok(Continue(()))
         });
@@ -96,14 +96,5 @@ impl Run<'_> {
             }
         }
         if waits { Err(Halt::Waiting) } else { Ok(()) }
-    }
-}
-
-/// At most. A small map takes several times its weight.
-fn held_by(value: &Value) -> usize {
-    match value {
-        Value::List(_) | Value::Map(_) => value.weight().saturating_mul(8),
-        Value::Text(text) => text.len(),
-        _ => 0,
     }
 }

@@ -30,10 +30,8 @@ pub static ALL: &[Function] = &[
     Function::new("type", &[EDGE], Type::Text, |_, of| {
         Ok(edge(&of[0]).map(|id| Value::Text(id.edge_type.clone())).into())
     }),
-    Function::new("startnode", &[EDGE], Type::Vertex, |_, of| {
-        Ok(edge(&of[0]).map(|id| end(&id.from)).into())
-    }),
-    Function::new("endnode", &[EDGE], Type::Vertex, |_, of| Ok(edge(&of[0]).map(|id| end(&id.to)).into())),
+    Function::new("startnode", &[EDGE], Type::Vertex, |run, of| end(run, edge(&of[0]).map(|id| &id.from))),
+    Function::new("endnode", &[EDGE], Type::Vertex, |run, of| end(run, edge(&of[0]).map(|id| &id.to))),
     Function::new("properties", &[WITH_PROPERTIES], Type::Map, |run, of| {
         Ok(Value::map(run.entries(&of[0])?)?)
     }),
@@ -65,10 +63,8 @@ fn edge(value: &Value) -> Option<&EdgeId> {
 }
 
 /// Its labels and properties are asked of the host when they are needed.
-fn end(id: &VertexId) -> Value {
-    Value::Vertex(Arc::new(Vertex {
-        id: id.clone(),
-        labels: Default::default(),
-        properties: Default::default(),
-    }))
+fn end(run: &mut Run, id: Option<&VertexId>) -> Flow<Value> {
+    run.meter.make(size_of::<Vertex>())?;
+    let bare = |id| Vertex { id, labels: Default::default(), properties: Default::default() };
+    Ok(id.cloned().map(bare).map(Arc::new).map(Value::Vertex).into())
 }

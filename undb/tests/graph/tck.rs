@@ -1,0 +1,46 @@
+//! The scenarios of openCypher's TCK on clauses, on real stores: the same must fail as on the graph in memory.
+
+#[path = "../../../router/graph/cypher/tests/kit/mod.rs"]
+mod kit;
+
+use std::ops::Deref;
+
+use undb_graph::{Budget, GraphTable, Settings};
+use undb_graph_model::{Changes, Graph, Result};
+
+use crate::graph::world;
+
+/// Scenarios spend their time waiting for commits, so several graphs go side by side.
+const GRAPHS: usize = 4;
+
+impl kit::Backend for GraphTable {
+    fn graph(&self) -> impl Deref<Target: Graph + Sized> {
+        Box::new(self.reader(Budget { time: world::PATIENCE, ..Budget::default() }))
+    }
+
+    async fn commit(&mut self, changes: Changes) -> Result<()> {
+        GraphTable::commit(self, &changes).await
+    }
+}
+
+async fn run_one_in(name: &str, stride: usize) {
+    let Some(scenarios) = kit::scenarios() else { return };
+    let chosen: Vec<_> =
+        scenarios.iter().filter(|scenario| scenario.is_of_clauses()).step_by(stride).collect();
+    let share = async |number: usize| {
+        let mut graph = world::graph(&format!("{name}-{number}"), Settings::default()).await;
+        kit::run(&mut graph, chosen.iter().copied().skip(number).step_by(GRAPHS)).await
+    };
+    kit::judge(&futures::future::join_all((0..GRAPHS).map(share)).await.concat());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sample_of_the_tck_passes_on_stores() {
+    run_one_in("tck-sample", 23).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes minutes"]
+async fn the_tck_passes_on_stores() {
+    run_one_in("tck", 1).await;
+}
