@@ -136,7 +136,7 @@ fn hostile_bytes_get_a_failure_or_the_door() {
     assert_eq!(stranger.ask(ClientMessage::Reset).err().as_deref(), Some("CLOSED"));
 
     let (mut bolt, mut random) = (open("doors-hostile"), rand::rngs::StdRng::seed_from_u64(14));
-    let parameters = dict([("p", vec![1.5.into(), dict([("k", "text".into())]).into()].into())]);
+    let parameters = dict([("p", vec![BoltValue::from(1.5), dict([("k", "text".into())]).into()].into())]);
     let good =
         encoded(&ClientMessage::Run { query: "RETURN $p".into(), parameters, extra: bolt.extra.clone() });
     for _ in 0..300 {
