@@ -1,0 +1,98 @@
+//! What is ours and not openCypher's.
+
+use super::Watched;
+use crate::{Counters, Schema, Statement, prepare};
+
+#[test]
+fn statements_about_indexes_are_handed_to_the_caller() {
+    let schema = |text| match prepare(text) {
+        Ok(Statement::Schema(schema)) => Some(schema),
+        _ => None,
+    };
+    let create = |name: Option<&str>, if_not_exists| {
+        Some(Schema::CreateIndex {
+            name: name.map(Into::into),
+            label: "A b".into(),
+            property: "end".into(),
+            if_not_exists,
+        })
+    };
+    assert_eq!(schema("create index for (n:`A b`) on (n.end);"), create(None, false));
+    assert_eq!(schema("CREATE INDEX IF NOT EXISTS FOR (n:`A b`) ON (n.end)"), create(None, true));
+    assert_eq!(
+        schema("CREATE RANGE INDEX for IF NOT EXISTS FOR (n:`A b`) ON (n.end)"),
+        create(Some("for"), true)
+    );
+    assert_eq!(
+        schema("DROP INDEX x IF EXISTS"),
+        Some(Schema::DropIndex { name: "x".into(), if_exists: true })
+    );
+    assert_eq!(schema("SHOW INDEXES"), Some(Schema::ShowIndexes));
+    for text in [
+        "CREATE INDEX FOR (n:A) ON (n.a, n.b)",
+        "CREATE INDEX FOR (n:A) ON (m.a)",
+        "DROP INDEX",
+        "SHOW INDEXES x",
+    ] {
+        assert!(prepare(text).expect_err(text).text.starts_with("write "), "{text}");
+    }
+    assert!(matches!(prepare("CREATE index = (a)-[:T]->(b)"), Ok(Statement::Query(_))));
+}
+
+#[test]
+fn explain_shows_the_plan_and_runs_nothing() {
+    let mut graph = Watched::default();
+    let rows =
+        graph.rows("EXPLAIN MATCH (a)-[r:T]->(b:B {k: $k}) WHERE r.w > 1 SET a.x = b.y RETURN r.z LIMIT 1");
+    let plan = [
+        "'Find (b:B) by k; reads y'",
+        "'Expand (b)<-[r:T]-(a); reads z; conditions in the store: 1'",
+        "'Set'",
+        "'Project r.z'",
+        "'Skip and limit'",
+        "'Return r.z'",
+    ];
+    assert_eq!((rows, graph.calls()), (plan.map(String::from).to_vec(), Vec::new()));
+}
+
+#[test]
+fn an_error_says_where_in_the_whole_text() {
+    let error = prepare("MATCH (a)\nWITH a\nRETURN a, b").expect_err("b is not defined");
+    assert!(error.text.ends_with("(line 3, column 11)"), "{error}");
+}
+
+#[test]
+fn keywords_are_names_too() {
+    let query = "CREATE (call:Set {match: 1})-[:Return]->(:Union) WITH call MATCH (call)-->(end:Union)
+                 WHERE 'a' STARTS WITH 'a' RETURN call.match AS union, labels(end)";
+    assert_eq!(Watched::default().rows(query), ["1 ['Union']"]);
+}
+
+#[test]
+fn counters_count_what_changed() {
+    let mut graph = Watched::default();
+    let mut counters = |text| graph.run(text).expect(text).counters;
+    let none = Counters::default();
+    assert_eq!(
+        counters("CREATE (:A:B {x: 1, y: null})-[:T {z: 1}]->()"),
+        Counters { nodes_created: 2, relationships_created: 1, properties_set: 2, labels_added: 2, ..none }
+    );
+    assert_eq!(
+        counters("MATCH (n:A) SET n:A:C REMOVE n:B:D, n.x, n.y"),
+        Counters { properties_set: 1, labels_added: 1, labels_removed: 1, ..none }
+    );
+    assert_eq!(
+        counters("MATCH (n), (m) DETACH DELETE n, m"),
+        Counters { nodes_deleted: 2, relationships_deleted: 1, ..none }
+    );
+}
+
+#[test]
+fn a_subquery_is_answered_for_each_row() {
+    let mut graph = Watched::default();
+    graph.rows("CREATE (a {k: 1})-[:T]->(b {k: 2}), (a)-[:T]->(c {k: 3}), (b)-[:T]->(c)");
+    let query = "MATCH (n) RETURN n.k, COUNT { (n)-->() }, COLLECT { MATCH (n)-->(m) RETURN m.k ORDER BY m.k DESC LIMIT 1 },
+                 EXISTS { MATCH (n)<--(m) WITH count(m) AS c WHERE c = n.k - 1 RETURN c } ORDER BY n.k";
+    assert_eq!(graph.rows(query), ["1 2 [3] true", "2 1 [3] true", "3 0 [] true"]);
+    assert_eq!(graph.rows("MATCH (n {k: 2}) UNWIND [1, 1.0] AS x RETURN [(n)-->() | x]"), ["[1]", "[1.0]"]);
+}
