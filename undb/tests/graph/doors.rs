@@ -64,7 +64,7 @@ fn huge_queries_end_by_budget_reset_or_hanging_up_and_the_proxy_goes_on() {
     until("it listens", || std::net::TcpStream::connect(&bolt_at).is_ok());
     let connect = || Bolt::log_in(&bolt_at, "", "", "").expect("it is open");
     let mut bolt = connect();
-    bolt.run("UNWIND range(1, 12) AS i CREATE (n) WITH collect(n) AS all UNWIND all AS a UNWIND all AS b CREATE (a)-[:TO]->(b)").expect("a clique");
+    bolt.run("UNWIND range(1, 12) AS i CREATE (n) WITH collect(n) AS ns UNWIND ns AS a UNWIND ns AS b CREATE (a)-[:TO]->(b)").expect("a clique");
     const PATHS: &str = "MATCH p = ()-[*]->() RETURN count(p)";
     let cases = [
         ("edges", 50, PATHS, "edges"),
@@ -129,14 +129,15 @@ fn hostile_bytes_get_a_failure_or_the_door() {
     for (bytes, words) in &hostile {
         let mut bolt = open("doors-hostile");
         bolt.send_bytes(bytes);
-        assert!(bolt.answer().is_err_and(|why| why.contains(words)), "{words}");
+        let why = bolt.answer().expect_err(words);
+        assert!(why.contains(words), "{words}: {why}");
     }
     let mut stranger = Bolt::stranger(&world::dev().bolt);
     assert!(stranger.run("RETURN 1").is_err_and(|why| why.contains("HELLO")));
     assert_eq!(stranger.ask(ClientMessage::Reset).err().as_deref(), Some("CLOSED"));
 
     let (mut bolt, mut random) = (open("doors-hostile"), rand::rngs::StdRng::seed_from_u64(14));
-    let parameters = dict([("p", vec![BoltValue::from(1.5), dict([("k", "text".into())]).into()].into())]);
+    let parameters = dict([("p", vec![boltr::types::BoltValue::from(1.5), dict([("k", "text".into())]).into()].into())]);
     let good =
         encoded(&ClientMessage::Run { query: "RETURN $p".into(), parameters, extra: bolt.extra.clone() });
     for _ in 0..300 {

@@ -7,6 +7,7 @@ use crate::command::run::role::{proxy_failed, server_failed, store_failed};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use futures::future::{join_all, select_all};
+use serde_json::json;
 use std::time::Duration;
 use tokio::time::Instant;
 use undb_runtime::Shutdown;
@@ -20,6 +21,7 @@ const PATIENCE_NOTE: Duration = Duration::from_secs(5);
 const GRACE: Duration = Duration::from_secs(20);
 /// Nobody is left to take leaders over when all stores end together.
 const STORE_STOP_MS: u64 = 4_000;
+const GRAPH_SHARDS: u32 = 2;
 
 /// What runs.
 pub struct Cluster {
@@ -121,7 +123,9 @@ async fn start_graph(
     let maker: undb_graph_proxy::Maker = Box::new(move |name| {
         let admin = admin.clone();
         Box::pin(async move {
-            make_table(&admin, &name).await.map_err(|failure| failure.message)?;
+            make_table(&admin, &name, json!({"partitioning": {"type": "hash", "shards": GRAPH_SHARDS}}))
+                .await
+                .map_err(|failure| failure.message)?;
             wait_for_table(&admin, &name, &[]).await.map_err(|failure| failure.message)
         })
     });
@@ -257,7 +261,7 @@ fn admin(args: &Args, api: &str) -> Outcome<Admin> {
 async fn wait_for_tables(args: &Args, admin: &Admin, stores: &[Part]) -> Outcome<()> {
     wait_for_table(admin, "default", stores).await?;
     for name in args.tables.iter().filter(|name| *name != "default") {
-        make_table(admin, name).await?;
+        make_table(admin, name, json!({})).await?;
         wait_for_table(admin, name, stores).await?;
     }
     Ok(())
@@ -270,16 +274,17 @@ async fn find_table(admin: &Admin, name: &str) -> Outcome<Option<String>> {
     }
 }
 
-/// Makes a table like the default one, unless there is one.
-async fn make_table(admin: &Admin, name: &str) -> Outcome<()> {
+/// Makes a table with as many copies as the default one, unless there is one.
+async fn make_table(admin: &Admin, name: &str, mut spec: serde_json::Value) -> Outcome<()> {
     if find_table(admin, name).await?.is_some() {
         return Ok(());
     }
     let model = find_table(admin, "default").await?.unwrap_or_default();
     let model: serde_json::Value = serde_json::from_str(&model).map_err(Failure::internal)?;
-    let object = serde_json::json!({
+    spec["replication"] = model["spec"]["replication"].clone();
+    let object = json!({
         "apiVersion": model["apiVersion"], "kind": "Table", "metadata": {"name": name},
-        "spec": {"replication": model["spec"]["replication"]},
+        "spec": spec,
     });
     admin.apply(object.to_string(), false).await?;
     Ok(())
