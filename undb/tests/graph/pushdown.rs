@@ -150,6 +150,21 @@ async fn many_ranges_of_many_shards_are_one_request_a_store_and_bounds_cut_them(
     assert!(values.len() == 80 && values[..2].iter().all(|row| row.value == huge), "larger than an answer");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_other_engines_give_the_same() {
+    for engine in ["lsm", "sled"] {
+        let name = format!("pushdown-{engine}");
+        let class = json!({"apiVersion": "undb.io/v1alpha1", "kind": "StoreCluster", "metadata": {"name": name},
+            "spec": {"engine": {"type": engine}}});
+        world::client().await.admin().apply(class.to_string(), false).await.expect("applied");
+        let table = world::table_with(&name, json!({"storeCluster": name})).await;
+        fill(&table).await;
+        let mut query = of_owners(every_third(), Some(2));
+        query.ranges.extend([1, 9, ROWS + 1].map(|n| QueryRange::new(0, Keys::One(key(0, n)))));
+        assert_eq!(keys(&table, &query).await, [each_owner(&[0, 3]), vec![key(0, 9)]].concat(), "{engine}");
+    }
+}
+
 async fn shards(admin: &Admin) -> Vec<u64> {
     let id =
         |json: &String| json.parse::<serde_json::Value>().ok()?["metadata"]["name"].as_str()?.parse().ok();
@@ -157,20 +172,16 @@ async fn shards(admin: &Admin) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn limits_and_samples_are_the_same_while_shards_split_and_a_leader_ends_and_on_every_engine() {
+async fn limits_and_samples_are_the_same_while_shards_split_and_a_leader_ends() {
     let dir = tempfile::tempdir().expect("a directory");
     let (control, admin, mut stores) = start_cluster(dir.path(), 500, 3).await;
     healthy(&admin).await;
     let timeouts = Timeouts { read: world::PATIENCE, write: world::PATIENCE, ..Timeouts::default() };
     let options = Options::new([control.address.to_string()]).timeouts(timeouts);
     let client = Client::connect(options).await.expect("connected");
-    let filled = async |name: &str| {
-        let table =
-            eventually("the table", async || client.table(name).await.map_err(|e| e.to_string())).await;
-        fill(&table).await;
-        table
-    };
-    let table = filled("default").await;
+    let open = async || client.table("default").await.map_err(|e| e.to_string());
+    let table = eventually("the table", open).await;
+    fill(&table).await;
     let sampled = |seed| Plan { sample: Some(seed), ..every_third() };
     let sample = keys(&table, &of_all(sampled(1), Some(30))).await;
     assert!(
@@ -185,17 +196,6 @@ async fn limits_and_samples_are_the_same_while_shards_split_and_a_leader_ends_an
             each_owner(&[0, 3, 6, 9, 12, 15, 18])[..200]
         );
     };
-    for engine in ["lsm", "sled"] {
-        let object = |kind, spec| {
-            json!({"apiVersion": "undb.io/v1alpha1", "kind": kind, "metadata": {"name": engine}, "spec": spec}).to_string()
-        };
-        admin
-            .apply(object("StoreCluster", json!({"engine": {"type": engine}})), false)
-            .await
-            .expect("applied");
-        admin.apply(object("Table", json!({"storeCluster": engine})), false).await.expect("applied");
-        check(&filled(engine).await).await;
-    }
 
     let is_over = AtomicBool::new(false);
     let asking = async {
