@@ -21,8 +21,9 @@ use undb_bench::graph::{Mix, Over, Query, Question, Returns};
 
 const CASE: &str = "graph-tables";
 const PERSONS_PER_SECOND: u64 = 5;
-const PERSONS_MIN: u64 = 40;
+const PERSONS_MIN: u64 = 20;
 const PERSONS_MAX: u64 = 20_000;
+const ONE_HOP_MIN: Duration = Duration::from_millis(100);
 
 /// Runs the case.
 pub async fn run(run: Run) -> Result<String, Failure> {
@@ -56,6 +57,8 @@ async fn fill(stage: &mut Stage, book: &mut Book, deadline: Instant) -> Result<(
         // What a row or a restart takes too much, all later rows share.
         let share = weight(topic) / left.iter().map(|topic| weight(*topic)).sum::<f64>();
         let time = deadline.saturating_duration_since(Instant::now()).mul_f64(share);
+        // The short form has no time left by now, and yet is to warm up and repeat somewhere.
+        let time = if topic.question.query == Query::Go1 { time.max(ONE_HOP_MIN) } else { time };
         match measure(stage, book, topic, time).await {
             Ok(()) => {}
             // The other rows are worth having.

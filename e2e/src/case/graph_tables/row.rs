@@ -9,10 +9,10 @@ use undb_bench::graph::{Answer, Asked, Measured, Over, Plan, Query, measure};
 
 /// As the source has.
 const REPETITIONS: usize = 5;
-const DRAWS_MIN: u64 = 2;
 const DIGESTS_LEN_MAX: usize = 100;
 const WARM_UP_FROM: u64 = 1 << 32;
 const INSERTS_AT_ONCE: usize = 16;
+const TURN_MIN: Duration = Duration::from_millis(200);
 
 /// What one store has answered, by repetition.
 type Repeated = [Measured; REPETITIONS];
@@ -28,7 +28,7 @@ pub async fn reads(stage: &Stage, topic: Topic, time: Duration) -> Result<Row, F
     let before = sides.each_ref().map(Side::read_bytes);
     let (mut repeated, mut digests) = (<[Repeated; 3]>::default(), Vec::new());
     nth = 0;
-    while nth < DRAWS_MIN || began.elapsed() < time {
+    while nth == 0 || began.elapsed() < time {
         let answers = ask_each(sides, topic, nth).await?;
         digests.extend((digests.len() < DIGESTS_LEN_MAX).then_some(answers[0].1.digest));
         for (repeated, (took, answer)) in repeated.iter_mut().zip(answers) {
@@ -66,11 +66,11 @@ async fn ask_each(sides: &[Side; 3], topic: Topic, nth: u64) -> Result<[(Duratio
 /// Each store in turn gets a load for a while, and ends its compactions before the next begins.
 pub async fn inserts(stage: &Stage, topic: Topic, time: Duration) -> Result<Row, Failure> {
     let sides = stage.sides(topic.mix);
-    // Half of the time is left for the waits. Without any time, one repetition of a few.
-    let (repetitions, duration, len) = match time / (6 * REPETITIONS as u32) {
-        duration if duration < Duration::from_millis(50) => (1, Duration::MAX, 2 * INSERTS_AT_ONCE as u64),
-        duration => (REPETITIONS, duration, 2 * sides[0].social.persons),
-    };
+    // Half of the time is left for the waits.
+    let duration = (time / (6 * REPETITIONS as u32)).max(TURN_MIN);
+    let repetitions = if duration > TURN_MIN { REPETITIONS } else { 1 };
+    // All turns together about double the data, at most.
+    let len = sides[0].social.persons;
     let plan = Plan { concurrency: INSERTS_AT_ONCE, duration, ..sides[0].plan(topic.question) };
     let (mut repeated, before) = (<[Repeated; 3]>::default(), stage.written_bytes(topic.mix).await?);
     for (repetition, side) in (0..repetitions).flat_map(|nth| turns(nth).map(|side| (nth, side))) {

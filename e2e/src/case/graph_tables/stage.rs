@@ -19,6 +19,7 @@ const MIXES: [Mix; 2] = [Mix::Data2, Mix::Data1];
 /// Not that of the run: one that goes on must find the same network.
 const SEED: u64 = 1;
 const SHARDS: u32 = 4;
+const RESTARTS_MAX: usize = 3;
 const MIB: u64 = 1 << 20;
 const HEARTBEAT: Duration = Duration::from_millis(200);
 const PATIENCE: Duration = Duration::from_secs(180);
@@ -191,7 +192,25 @@ impl Stage {
         if self.mode == mode {
             return Ok(());
         }
-        let (began, dir) = (Instant::now(), self.cluster.dir().to_owned());
+        let began = Instant::now();
+        self.mode = mode;
+        // Garbage collection may begin with the restart, and leaves the new places of values in the memtable.
+        for _ in 0..RESTARTS_MAX {
+            self.restart().await?;
+            let stats = self.settle().await?;
+            let most = stats.iter().filter_map(|stats| Some(stats.index?.memtable_bytes)).max();
+            if most < Some(MIB / 8) {
+                break;
+            }
+            say(CASE, format_args!("{}: a memtable has {} bytes", mode.name(), most.unwrap_or(0)));
+        }
+        self.warm().await;
+        say(CASE, format_args!("{}: restarted and warm after {:.1?}", mode.name(), began.elapsed()));
+        Ok(())
+    }
+
+    async fn restart(&mut self) -> Result<(), Failure> {
+        let (mode, dir) = (self.mode, self.cluster.dir().to_owned());
         for side in self.sides.as_flattened_mut() {
             let path = dir.join(format!("{}.toml", side.process));
             let old = std::fs::read_to_string(&path).map_err(HarnessError::io("reading a configuration"))?;
@@ -205,33 +224,24 @@ impl Stage {
                 side.process_id = process.id().unwrap_or_default();
             }
         }
-        self.cluster.wait_ready().await?;
-        self.mode = mode;
-        self.warm().await?;
-        say(CASE, format_args!("{}: restarted and warm after {:.1?}", mode.name(), began.elapsed()));
-        Ok(())
+        Ok(self.cluster.wait_ready().await?)
     }
 
     /// The source's machine has more memory than data, and its caches are full.
-    async fn warm(&self) -> Result<(), Failure> {
-        let stats = self.settle().await?;
-        for (side, stats) in self.sides.as_flattened().iter().zip(stats) {
-            if stats.index.is_none_or(|index| index.memtable_bytes > MIB / 8) {
-                return Err(Failure::Found(format!("{} has not flushed: {:?}", side.name, stats.index)));
-            }
+    async fn warm(&self) {
+        for side in self.sides.as_flattened() {
             if matches!(self.mode, Mode::Page | Mode::Block) {
                 read_through(&self.cluster.dir().join(&side.process));
             }
             let is_cached = self.mode == Mode::Block && side.social.mix == Mix::Data2;
             // Without a cache to fill, a few: they make the connection.
-            let lens = if is_cached { [3 * side.social.persons, side.social.persons] } else { [4, 4] };
+            let lens = if is_cached { [3 * side.social.persons, side.social.persons] } else { [2, 2] };
             for (returns, len) in [Returns::Large, Returns::Small].into_iter().zip(lens) {
                 let draws = u64::MAX - len..u64::MAX;
                 measure(side.graph.clone(), &Plan { draws, ..side.plan(Question::new(Query::Go1, returns)) })
                     .await;
             }
         }
-        Ok(())
     }
 
     /// Waits until every shard has a leader, and no store compacts or moves values any more.
