@@ -50,6 +50,7 @@ impl<'p> Planner<'p> {
                 return Err(piece.place(misplaced("a query ends with RETURN or a write: add one", clause)));
             }
         }
+        planner.spend(0)?;
         Ok((operators, columns))
     }
 
@@ -71,7 +72,7 @@ impl<'p> Planner<'p> {
 
     /// Only RETURN has columns.
     fn clause(&mut self, clause: &ast::Clause, operators: &mut Vec<Operator>) -> Result<Columns> {
-        self.check_width()?;
+        self.spend(1)?;
         match &clause.kind {
             ClauseKind::Match(it)
                 if it.mode.as_ref().is_some_and(|mode| mode.kind != ast::PathMode::Trail) =>

@@ -45,6 +45,7 @@ impl Plan {
                 format!("Find ({}{labels}){by}{}", self.name(scan.slot), self.read(scan.slot, &scan.pushed))
             }
             Operator::Expand(hop) => format!("Expand {}", self.hop(hop, None)),
+            Operator::Walk(hop, length) if hop.is_pruned => format!("Reach {}", self.hop(hop, Some(*length))),
             Operator::Walk(hop, length) => format!("Walk {}", self.hop(hop, Some(*length))),
             Operator::Shortest(it) => format!("Shortest {}", self.hop(&it.hop, Some(it.length))),
             Operator::Path(path) => format!("Path {}", self.name(path.slot)),

@@ -10,6 +10,7 @@ mod order;
 mod pattern;
 mod projection;
 mod push;
+mod repeats;
 mod scope;
 mod update;
 mod uses;
@@ -37,6 +38,8 @@ pub struct Plan {
     pub uses: Vec<Use>,
     /// By slot, for EXPLAIN.
     names: Vec<Option<Name>>,
+    /// That planning has taken.
+    steps: usize,
 }
 
 #[derive(Debug, Default)]
@@ -67,7 +70,8 @@ pub enum Gives {
 pub fn plan(branches: &[syntax::Branch<'_>], procedures: &Procedures) -> Result<Plan> {
     let mut plan = Plan::default();
     for (number, branch) in branches.iter().enumerate() {
-        let (operators, columns) = Planner::branch(&mut plan, procedures, branch)?;
+        let (mut operators, columns) = Planner::branch(&mut plan, procedures, branch)?;
+        repeats::prune(&mut operators, false);
         if number == 0 {
             plan.columns = columns.iter().map(|(name, _)| name.clone()).collect();
         } else if branch.union != branches[1].union {

@@ -76,6 +76,8 @@ pub struct Hop {
     pub is_reversed: bool,
     /// Something reads `edge`.
     pub is_kept: bool,
+    /// Of variable length: one path to each vertex is enough.
+    pub is_pruned: bool,
     pub direction: Direction,
     pub types: Vec<Name>,
     pub pushed: Pushed,
@@ -135,6 +137,7 @@ pub struct Gathered {
     pub slot: Slot,
     pub aggregate: Aggregate,
     pub is_count: bool,
+    pub ignores_repeats: bool,
 }
 
 #[derive(Debug)]

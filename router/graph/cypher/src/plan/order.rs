@@ -57,6 +57,12 @@ pub fn solve(mut puzzle: Puzzle) -> Vec<Operator> {
 }
 
 impl Puzzle {
+    /// About what it takes to solve it.
+    pub fn steps(&self) -> usize {
+        let size: usize = self.conditions.iter().map(|it| it.size).sum();
+        (self.nodes.len() + self.links.len()) * (size + self.nodes.len() * (1 + self.conditions.len())) / 16
+    }
+
     pub fn require(&mut self, condition: Expr) {
         match condition.op {
             Op::And(parts) => parts.into_iter().for_each(|part| self.require(part)),
@@ -190,8 +196,20 @@ impl Puzzle {
         self.open.remove(&link.slot);
         self.placed.push((link.slot, link.types.clone()));
         let (edge, types) = (link.slot, link.types);
-        let hop =
-            Hop { from, edge, to, is_into, is_reversed, is_kept, direction, types, pushed, equal, others };
+        let hop = Hop {
+            from,
+            edge,
+            to,
+            is_into,
+            is_reversed,
+            is_kept,
+            is_pruned: false,
+            direction,
+            types,
+            pushed,
+            equal,
+            others,
+        };
         match (link.length, link.shortest) {
             (None, _) => Operator::Expand(hop),
             (Some(length), None) => Operator::Walk(hop, length),

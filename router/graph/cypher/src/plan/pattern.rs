@@ -132,7 +132,7 @@ impl Planner<'_> {
 
     /// The slots from `first` on are of this clause.
     pub fn part<'q>(&mut self, syntax: &'q ast::PatternPart, first: Slot) -> Result<Part<'q>> {
-        self.check_width()?;
+        self.spend(1)?;
         if syntax.kind.selector.is_some() {
             return Err(Error::unsupported("a path selector (shortestPath() is)").at(syntax.span));
         }
@@ -240,6 +240,7 @@ impl Planner<'_> {
         if let Some(condition) = condition {
             puzzle.require(expr::lower_predicate(condition, self)?);
         }
+        self.spend(puzzle.steps())?;
         Ok(order::solve(puzzle))
     }
 

@@ -10,6 +10,7 @@ use super::clauses::Columns;
 use super::scope::{Place, Planner, Projected, Variables, name_of};
 use super::{Group, Operator, SortKey, Window};
 use crate::expr::{self, Expr, Op, Slot};
+use crate::syntax::Piece;
 use crate::{Error, Result, Type, Value};
 
 struct Item<'q> {
@@ -84,6 +85,7 @@ impl Planner<'_> {
         condition: Option<&ast::Expr>,
         operators: &mut Vec<Operator>,
     ) -> Result<Columns> {
+        self.spend(self.scope.variables.len())?;
         let mut items = self.items(clause)?;
         let is_grouped = items.iter().any(|item| item.has_aggregate);
         let is_distinct =
@@ -99,11 +101,11 @@ impl Planner<'_> {
         // ORDER BY and WHERE still see the old variables, unless rows were joined: then only what was projected.
         if is_grouped || is_distinct {
             self.scope.variables.clear();
-            self.scope.projected = items.iter().filter_map(Item::projected).collect();
+            self.scope.projected = items.iter().filter_map(|item| item.projected(self.piece)).collect();
         }
         self.scope.variables.extend(after.clone());
         if let Some(order) = &clause.order_by {
-            self.sort(order, items.iter().any(|item| item.has_aggregate), operators)?;
+            self.sort(order, is_grouped, operators)?;
         }
         let condition = condition.map(|condition| expr::lower_predicate(condition, self)).transpose()?;
         self.scope.projected.clear();
@@ -164,7 +166,7 @@ impl Planner<'_> {
 
     /// A variable stays in its slot under any name.
     fn in_slot(&mut self, expr: &ast::Expr, values: &mut Vec<(Slot, Expr)>) -> Result<(Slot, Type)> {
-        self.check_width()?;
+        self.spend(1)?;
         let value = self.lower(expr)?;
         if let Op::Slot(slot) = value.op {
             return Ok((slot, value.of));
@@ -178,6 +180,7 @@ impl Planner<'_> {
         let keys = || items.iter().filter(|item| !item.has_aggregate);
         let before = mem::take(&mut self.scope.variables);
         let key_slots: Vec<Slot> = keys().map(|item| item.value.0).collect();
+        self.spend(before.len() * key_slots.len() / 64)?;
         let is_kept = |name: &Name, slot| key_slots.contains(slot) || self.scope.imported.contains_key(name);
         let kept: Variables = before
             .iter()
@@ -185,7 +188,7 @@ impl Planner<'_> {
             .map(|(name, it)| (name.clone(), *it))
             .collect();
         self.scope.variables = kept;
-        self.scope.projected = keys().filter_map(Item::projected).collect();
+        self.scope.projected = keys().filter_map(|item| item.projected(self.piece)).collect();
         self.scope.place = Place::Group { before, aggregates: Vec::new() };
         let mut after = Vec::new();
         self.compute(items.iter_mut().filter(|item| item.has_aggregate), &mut after)?;
@@ -229,9 +232,12 @@ impl Planner<'_> {
 }
 
 impl Item<'_> {
-    fn projected(&self) -> Option<Projected> {
+    fn projected(&self, piece: &Piece<'_>) -> Option<(String, Projected)> {
         let expr = bare(self.expr?);
         let is_plain = self.has_aggregate || is_plain(expr) || matches!(expr.kind, ExprKind::Literal(_));
-        Some(Projected { span: expr.span, value: Expr::slot(self.value.0, self.value.1), is_plain })
+        Some((
+            piece.spelling(expr.span),
+            Projected { value: Expr::slot(self.value.0, self.value.1), is_plain },
+        ))
     }
 }

@@ -19,13 +19,17 @@ pub struct Condition {
     pub slots: BTreeSet<Slot>,
     pub is_random: bool,
     pub has_subquery: bool,
+    pub size: usize,
 }
 
 impl Condition {
     pub fn new(expr: Expr) -> Self {
-        let mut has_subquery = false;
-        expr.walk(&mut |part| has_subquery |= matches!(part.op, Op::Subquery { .. }));
-        Condition { slots: expr.slots(), is_random: expr.is_random(), has_subquery, expr }
+        let (mut has_subquery, mut size) = (false, 0);
+        expr.walk(&mut |part| {
+            has_subquery |= matches!(part.op, Op::Subquery { .. });
+            size += 1;
+        });
+        Condition { slots: expr.slots(), is_random: expr.is_random(), has_subquery, size, expr }
     }
 
     /// `n:Label`

@@ -1,20 +1,21 @@
 //! Which names mean what, and the parts of expressions that need more than a row: aggregates and subqueries.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::mem;
 
 use open_cypher::{Span, ast};
 use undb_graph_model::Name;
 
-use super::{Gathered, Gives, Operator, Plan, Subquery};
+use super::{Gathered, Gives, Operator, Plan, Subquery, repeats};
 use crate::expr::{self, Aggregate, Expr, Op, Slot};
-use crate::syntax::Piece;
+use crate::syntax::{self, Piece};
 use crate::{Error, Procedures, Result, Type};
 
 /// Each level costs stack, when it is planned and when it runs.
 const SUBQUERIES_DEEP_MAX: usize = 6;
-/// A row is as wide as there are slots, and planning takes time with their square.
+/// A row is as wide as there are slots.
 const SLOTS_MAX: usize = 4096;
+const STEPS_MAX: usize = 200_000;
 
 pub type Variables = BTreeMap<Name, (Slot, Type)>;
 
@@ -35,13 +36,13 @@ pub struct Scope {
     pub imported: Variables,
     /// Of comprehensions, the innermost last.
     pub locals: Vec<(Name, Slot, Type)>,
-    pub projected: Vec<Projected>,
+    /// By their spelling.
+    pub projected: HashMap<String, Projected>,
     pub place: Place,
 }
 
 /// An expression whose value is in a slot, while its variables are gone.
 pub struct Projected {
-    pub span: Span,
     pub value: Expr,
     /// It is a variable, a property of one, or has an aggregate: only such can stand beside an aggregate.
     pub is_plain: bool,
@@ -81,14 +82,15 @@ impl Planner<'_> {
         self.plan.names.len() - 1
     }
 
-    pub fn check_width(&self) -> Result<()> {
-        if self.plan.names.len() <= SLOTS_MAX {
-            return Ok(());
-        }
-        let text = format!(
-            "the query has more than {SLOTS_MAX} variables, elements and columns: split it, or use UNWIND"
-        );
-        Err(Error::syntax("QueryTooLarge", text))
+    /// Counts work that grows faster than the text does.
+    pub fn spend(&mut self, steps: usize) -> Result<()> {
+        self.plan.steps += steps;
+        let what = match self.plan.names.len() {
+            ..=SLOTS_MAX if self.plan.steps <= STEPS_MAX => return Ok(()),
+            ..=SLOTS_MAX => "is too intricate to plan".to_owned(),
+            _ => format!("has more than {SLOTS_MAX} variables, elements and columns"),
+        };
+        Err(syntax::too_much(what))
     }
 
     pub fn declare(&mut self, name: &ast::Name, of: Type) -> Result<Slot> {
@@ -141,7 +143,7 @@ impl Planner<'_> {
                     (ast::SubqueryExpressionKind::Exists, _) => (Gives::Exists, Type::Bool),
                     (ast::SubqueryExpressionKind::Count, _) => (Gives::Count, Type::Int),
                     (_, [(_, slot)]) => (Gives::List(*slot), Type::Any.list()),
-                    _ => return Err(crate::syntax::unexpected("COLLECT { } must return exactly one column")),
+                    _ => return Err(syntax::unexpected("COLLECT { } must return exactly one column")),
                 }
             }
             _ => return Err(Error::unsupported("this subquery")),
@@ -186,9 +188,11 @@ impl expr::Scope for Planner<'_> {
         {
             return Ok(None);
         }
-        let Some(same) = self.scope.projected.iter().find(|it| self.piece.is_same(it.span, expr.span)) else {
+        if self.scope.projected.is_empty() {
             return Ok(None);
-        };
+        }
+        self.spend(expr.span.len() / 16)?;
+        let Some(same) = self.scope.projected.get(&self.piece.spelling(expr.span)) else { return Ok(None) };
         if self.scope.locals.iter().any(|(local, ..)| self.piece.mentions(expr.span, local)) {
             return Ok(None);
         }
@@ -213,16 +217,21 @@ impl expr::Scope for Planner<'_> {
         let outer = mem::replace(&mut self.scope, inner);
         let aggregate = Aggregate::lower(call, self)?;
         let before = mem::replace(&mut self.scope, outer).variables;
-        let is_count = matches!(&call.kind, ast::ExprKind::Function(it)
-            if it.name.parts.iter().all(|part| part.kind.text.eq_ignore_ascii_case("count")));
+        let ast::ExprKind::Function(function) = &call.kind else {
+            return Err(Error::unsupported("this aggregate"));
+        };
+        let is = |name| function.name.parts.iter().all(|part| part.kind.text.eq_ignore_ascii_case(name));
+        let is_distinct =
+            function.quantifier.as_ref().is_some_and(|it| it.kind == ast::SetQuantifier::Distinct);
+        let (is_count, ignores_repeats) = (is("count"), is_distinct || is("min") || is("max"));
         let (slot, of) = (self.slot(), aggregate.of);
-        aggregates.push(Gathered { slot, aggregate, is_count });
+        aggregates.push(Gathered { slot, aggregate, is_count, ignores_repeats });
         self.scope.place = Place::Group { before, aggregates };
         Ok(Expr::slot(slot, of))
     }
 
     fn subquery(&mut self, query: &ast::Expr) -> Result<Expr> {
-        self.check_width()?;
+        self.spend(self.scope.variables.len())?;
         if self.depth == SUBQUERIES_DEEP_MAX {
             let text = format!("patterns and subqueries nest more than {SUBQUERIES_DEEP_MAX} deep: use WITH");
             return Err(Error::syntax("QueryTooLarge", text).at(query.span));
@@ -233,8 +242,9 @@ impl expr::Scope for Planner<'_> {
         let outer = mem::replace(&mut self.scope, inner);
         let (tag, resolved) = (self.slot(), self.resolved.len());
         self.depth += 1;
-        let (operators, gives, of) = self.inner_query(query).map_err(|error| error.at(query.span))?;
+        let (mut operators, gives, of) = self.inner_query(query).map_err(|error| error.at(query.span))?;
         self.depth -= 1;
+        repeats::prune(&mut operators, gives == Gives::Exists);
         self.scope = outer;
         let mut reads: Vec<Slot> =
             self.resolved[resolved..].iter().copied().filter(|slot| *slot < tag).collect();

@@ -18,6 +18,7 @@ use crate::{Parameters, Result, Value};
 
 /// After so many steps, each about as dear as to copy a row, the clock is looked at and other tasks run.
 const STEPS_MAX: usize = 2048;
+const BATCH_VALUES_MAX: usize = 128 * row::BATCH_ROWS;
 
 pub struct Context<'r> {
     pub plan: &'r Plan,
@@ -28,6 +29,8 @@ pub struct Context<'r> {
     parameters: &'r Parameters,
     /// By the address of a part of the plan: the most that it has held at once.
     peaks: HashMap<usize, usize>,
+    /// The bytes of the transaction that are charged, or were there before.
+    written: usize,
     steps: usize,
     now_ms: i64,
 }
@@ -58,7 +61,29 @@ impl<'r> Context<'r> {
     pub fn new(plan: &'r Plan, graph: Overlay<'r>, parameters: &'r Parameters) -> Self {
         let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as i64);
         let (elements, answers, peaks) = Default::default();
-        Context { plan, graph, elements, answers, parameters, peaks, steps: 0, now_ms }
+        Context {
+            plan,
+            graph,
+            elements,
+            answers,
+            parameters,
+            peaks,
+            written: graph.transaction().bytes(),
+            steps: 0,
+            now_ms,
+        }
+    }
+
+    /// Fewer if rows are very wide: a batch is charged only once it is made.
+    pub fn batch_rows(&self) -> usize {
+        (BATCH_VALUES_MAX / self.plan.uses.len().max(1)).min(row::BATCH_ROWS)
+    }
+
+    /// For what the transaction has grown by.
+    pub fn charge_writes(&mut self) -> Result<()> {
+        let more = self.graph.transaction().bytes().saturating_sub(self.written);
+        self.written += more;
+        self.charge(more)
     }
 
     /// For what is kept until the end.
@@ -161,17 +186,21 @@ impl<'r> Context<'r> {
         (asker(&host), host.steps.get())
     }
 
-    /// A vertex that is read anyway is read with all that the statement will use of it.
+    /// A vertex that is read anyway, or was before, is read with all that the statement will use of it.
     fn look_ahead(&self, exprs: &[&Expr], rows: &[Row], wants: &mut Wants) {
+        if wants.vertices.some.is_empty() {
+            return;
+        }
         for slot in exprs.iter().flat_map(|expr| expr.slots()).collect::<HashSet<_>>() {
             let Some(properties @ (Properties::Named(_) | Properties::All)) = &self.plan.uses[slot] else {
                 continue;
             };
             for row in rows {
                 if let Value::Vertex(vertex) = row::get(row, slot)
-                    && wants.vertices.some.contains(&vertex.id)
+                    && (wants.vertices.some.contains(&vertex.id)
+                        || self.elements.vertices.get(&vertex.id).is_some())
                 {
-                    wants.vertices.add(&vertex.id, properties);
+                    self.elements.vertices.want(&vertex.id, properties, &mut wants.vertices);
                 }
             }
         }

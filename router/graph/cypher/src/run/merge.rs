@@ -8,7 +8,7 @@ use std::collections::HashMap;
 
 use super::context::Context;
 use super::pipeline::Pipeline;
-use super::row::{self, BATCH_ROWS, Row};
+use super::row::{self, Row};
 use super::write::Writer;
 use crate::expr::Expr;
 use crate::plan::{Make, Merge};
@@ -64,7 +64,7 @@ impl Writer {
         self.watched = merge.watched.clone();
         let (mut merged, mut rows) = (Vec::new(), rows.into_iter());
         while rows.len() > 0 {
-            self.merge_batch(merge, rows.by_ref().take(BATCH_ROWS).collect(), &mut merged, cx).await?;
+            self.merge_batch(merge, rows.by_ref().take(cx.batch_rows()).collect(), &mut merged, cx).await?;
         }
         self.watched.clear();
         Ok(merged)

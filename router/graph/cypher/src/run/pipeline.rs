@@ -131,7 +131,7 @@ impl<'r> Pipeline<'r> {
             let mut at = self.stations.len();
             loop {
                 let rows = match at.checked_sub(1).map(|before| &mut self.stations[before]) {
-                    None => self.input.by_ref().take(BATCH_ROWS).collect(),
+                    None => self.input.by_ref().take(cx.batch_rows()).collect(),
                     Some(station) => {
                         let rows = station.take(cx).await?;
                         if rows.is_empty() && !station.is_closed && !station.stage.is_full() {
@@ -172,7 +172,7 @@ impl<'r> Pipeline<'r> {
 
 impl<'r> Station<'r> {
     async fn take(&mut self, cx: &mut Context<'r>) -> Result<Vec<Row>> {
-        let rows = self.stage.take(self.size, cx).await?;
+        let rows = self.stage.take(self.size.min(cx.batch_rows()), cx).await?;
         if !rows.is_empty() {
             self.size = (self.size * 4).min(BATCH_ROWS);
         }

@@ -48,7 +48,7 @@ struct Sum {
 pub fn answer<'a, 'r>(number: usize, keys: Vec<Key>, cx: &'a mut Context<'r>) -> BoxFuture<'a, Result<()>> {
     Box::pin(async move {
         let subquery = &cx.plan.subqueries[number];
-        let at_once = if subquery.operators.iter().all(Operator::is_row_wise) { row::BATCH_ROWS } else { 1 };
+        let at_once = if subquery.operators.iter().all(Operator::is_row_wise) { cx.batch_rows() } else { 1 };
         for keys in keys.chunks(at_once) {
             let rows = keys.iter().map(|key| row::with(&[], &subquery.reads, &key.values)).collect();
             let sums = sums(subquery, row::tagged(rows, subquery.tag), cx).await?;

@@ -98,6 +98,8 @@ pub struct Walking<'r> {
     /// The path at hand: each vertex, with the number of its next edge.
     stack: Vec<(VertexId, usize)>,
     trail: Vec<Arc<Edge>>,
+    /// If pruned: the shortest length so far at which the start at hand has reached each vertex.
+    reached: HashMap<VertexId, usize>,
     /// Of all paths that were tried, wherever they end.
     pub longest: usize,
 }
@@ -114,6 +116,7 @@ impl<'r> Walking<'r> {
             starts,
             stack,
             trail,
+            reached: HashMap::new(),
             longest: 0,
         }
     }
@@ -142,6 +145,7 @@ impl<'r> Walking<'r> {
         let Some(start) = self.starts.front() else { return false };
         let Some((vertex, next)) = self.stack.last_mut() else {
             self.stack.push((start.from.clone(), 0));
+            self.reached = HashMap::new();
             return true;
         };
         let edges = self.neighbours.of(vertex).filter(|_| self.trail.len() < self.length.max);
@@ -153,11 +157,22 @@ impl<'r> Walking<'r> {
             return false;
         };
         *next += 1;
-        if self.trail.iter().any(|taken| taken.id == edge.id) || !start.allows(self.hop, edge) {
+        // A pruned walk could repeat only its first edge, on its way back to the start: all else is reached already.
+        let taken = if self.hop.is_pruned { &self.trail[..self.trail.len().min(1)] } else { &self.trail };
+        if taken.iter().any(|taken| taken.id == edge.id) || !start.allows(self.hop, edge) {
             return false;
         }
         let far = edge.id.other(vertex).clone();
-        self.stack.push((far, 0));
+        if self.hop.is_pruned {
+            // Without a bound on the length, a shorter way leads no further.
+            let length = if self.length.max == usize::MAX { 0 } else { self.trail.len() };
+            if self.reached.get(&far).is_some_and(|shortest| *shortest <= length) {
+                return false;
+            }
+            self.reached.insert(far.clone(), length);
+        }
+        let is_end = self.hop.is_pruned && far == start.from;
+        self.stack.push((far, if is_end { usize::MAX } else { 0 }));
         self.trail.push(edge.clone());
         self.longest = self.longest.max(self.trail.len());
         true
@@ -211,12 +226,12 @@ impl<'r> Stage<'r> for Walking<'r> {
                 rows.push(row);
                 bytes += usize::from(self.hop.is_kept) * self.trail.len() * size_of::<Value>();
             }
-            if self.trail.len() >= 64 {
+            if self.hop.is_kept && self.trail.len() >= 64 {
                 cx.hold(self.hop, bytes)?;
             }
-            cx.tick(1 + self.trail.len() / 16).await?;
+            cx.tick(if self.hop.is_pruned { 1 } else { 1 + self.trail.len() / 16 }).await?;
         }
-        cx.hold(self.hop, bytes)?;
+        cx.hold(self.hop, bytes + self.reached.len() * ELEMENT_BYTES)?;
         Ok(rows)
     }
 }

@@ -53,6 +53,7 @@ impl Writer {
                 if *detaches { self.detach(&vertices, cx).await? } else { self.doomed.extend(vertices) }
             }
         }
+        cx.charge_writes()?;
         cx.answers.clear();
         Ok(rows)
     }
@@ -96,6 +97,7 @@ impl Writer {
                 Make::Path(path) => row::add_path(row, path),
             };
             cx.charge(bytes + more)?;
+            cx.charge_writes()?;
             cx.tick(4).await?;
         }
         cx.charge((row.len() - width) * size_of::<Value>())
@@ -149,8 +151,11 @@ impl Writer {
 
     fn reads(&self, change: &Change) -> Option<Properties> {
         match change {
-            // To see that a map which has the key of MERGE leaves it as it is.
+            // To see that a change which names the key of MERGE leaves it as it is.
             Change::Add(_) if !self.watched.is_empty() => Some(Properties::Named(self.watched.clone())),
+            Change::Property(name, _) if self.watched.contains(name) => {
+                Some(Properties::Named(vec![name.clone()]))
+            }
             _ => change.reads(),
         }
     }
@@ -188,6 +193,7 @@ impl Writer {
             }
             cx.tick(model::fields_bytes(&changes) / 256).await?;
             self.update(&target, changes, cx)?;
+            cx.charge_writes()?;
         }
         Ok(())
     }

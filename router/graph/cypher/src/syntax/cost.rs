@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use open_cypher::{Keyword, Token, TokenKind};
 
-use super::{closes, is_operand, opens};
+use super::{closes, cut, is_operand, opens, starts_clause};
 use crate::{Error, Result};
 
 const BRACKETS_MAX: usize = 48;
@@ -12,6 +12,8 @@ const BRACKETS_MAX: usize = 48;
 const DEPTH_MAX: usize = 1000;
 /// In tokens that the parser reads.
 const WORK_MAX: u64 = 1_000_000;
+/// To start the parser.
+const PIECE_WORK: u64 = 100;
 
 /// The work that a statement has left.
 pub struct Allowance(u64);
@@ -65,7 +67,11 @@ impl Allowance {
         }
         // At each of these the parser looks back over the whole piece, which is cheaper than to parse it.
         let looks = tokens.iter().filter(|it| opens(it.kind) || it.kind == TokenKind::Colon).count();
-        let work = group.retried_work().saturating_add(looks as u64 * tokens.len() as u64 / 64);
+        // A word that may start a clause is tried as the end of the one before it.
+        let tries =
+            cut(tokens, |_, word| starts_clause(TokenKind::RightParen, word)).len().div_ceil(2) as u64;
+        let work = group.retried_work().saturating_mul(tries);
+        let work = work.saturating_add(PIECE_WORK + looks as u64 * tokens.len() as u64 / 64);
         self.0 =
             self.0.checked_sub(work).ok_or_else(|| too_much("is too large or too intricate to parse"))?;
         Ok(())

@@ -10,6 +10,7 @@ mod schema;
 use open_cypher::{Diagnostic, DiagnosticCode, Keyword, Span, Token, TokenKind, ast};
 
 use crate::{Error, Result};
+pub use cost::too_much;
 pub use schema::Schema;
 
 const TEXT_BYTES_MAX: usize = 1 << 20;
@@ -199,18 +200,19 @@ impl<'t> Piece<'t> {
         span.text(self.text).unwrap_or_default()
     }
 
-    /// Whether two spans say the same, but for blanks, comments, and the case of keywords and functions.
-    pub fn is_same(&self, left: Span, right: Span) -> bool {
-        let (left, right) = (self.tokens(left), self.tokens(right));
-        left.len() == right.len()
-            && left.iter().zip(right).enumerate().all(|(at, (one, other))| {
-                let is_call = left.get(at + 1).is_some_and(|next| next.kind == TokenKind::LeftParen);
-                let is_word = matches!(one.kind, TokenKind::Keyword(_))
-                    && at > 0
-                    && left[at - 1].kind != TokenKind::Dot;
-                let (one, other) = (self.text(one.span), self.text(other.span));
-                one == other || (is_call || is_word) && one.eq_ignore_ascii_case(other)
-            })
+    /// The same for spans that differ only in blanks, comments, and the case of keywords and functions.
+    pub fn spelling(&self, span: Span) -> String {
+        let (tokens, mut spelling) = (self.tokens(span), String::new());
+        for (at, token) in tokens.iter().enumerate() {
+            let is_call = tokens.get(at + 1).is_some_and(|next| next.kind == TokenKind::LeftParen);
+            let is_between = |kind| matches!(kind, TokenKind::Keyword(_)) && at > 0 && at + 1 < tokens.len();
+            let start = spelling.len();
+            spelling.extend([self.text(token.span), " "]);
+            if is_call || is_between(token.kind) && tokens[at - 1].kind != TokenKind::Dot {
+                spelling[start..].make_ascii_lowercase();
+            }
+        }
+        spelling
     }
 
     pub fn mentions(&self, span: Span, name: &str) -> bool {

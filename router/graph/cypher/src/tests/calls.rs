@@ -51,7 +51,7 @@ fn a_hop_is_one_call_for_all_rows() {
         (format!("{all} SET a.age = a.age + 1 RETURN max(a.age)"), "50", "v"),
         (format!("{all} MATCH (b) WHERE id(b) = i + 5 MERGE (a)-[r:LIKES]->(b) RETURN count(r)"), "100", "vve"),
         (format!("{all} DETACH DELETE a RETURN count(*)"), "100", "ve"),
-        ("UNWIND range(200, 599) AS i MERGE (a:Person {number: i / 2 + 100}) ON MATCH SET a += {number: a.number} RETURN count(DISTINCT a)".into(), "200", "f"),
+        ("UNWIND range(200, 599) AS i MERGE (a:Person {number: i / 2 + 100}) ON MATCH SET a += {number: a.number} RETURN count(DISTINCT a)".into(), "200", "fv"),
         ("UNWIND range(0, 99) AS i MATCH (a:Person {number: i}) RETURN count(a)".into(), "100", "f"),
     ] {
         let mut graph = people();
@@ -129,6 +129,15 @@ fn a_limit_stops_the_reading() {
     assert_eq!(step.limit, Some(3));
     assert_eq!(graph.rows("MATCH (a)-[*]-(b) RETURN id(b) LIMIT 3").len(), 3);
     assert_eq!(graph.rows("MATCH (a) WHERE id(a) < 9 AND (a)-[*]-() RETURN count(*)"), ["9"]);
+}
+
+/// There are more paths than could ever be listed.
+#[test]
+fn to_reach_a_vertex_one_path_is_enough() {
+    let mut graph = people();
+    assert_eq!(graph.rows("MATCH (a)-[*]-(b) WHERE id(a) = 0 RETURN count(DISTINCT b)"), ["300"]);
+    assert_eq!(graph.rows("MATCH (a)-[*..20]->(b) WHERE id(a) = 0 WITH DISTINCT b RETURN count(*)"), ["100"]);
+    assert_eq!(graph.rows("MATCH (a) WHERE id(a) = 0 RETURN EXISTS { (a)-[*]->(:Robot) }"), ["false"]);
 }
 
 #[test]

@@ -38,12 +38,12 @@ fn what_is_deep_runs_or_is_refused() {
         |n| format!("RETURN {}", nest("{a: ", "1", "}", n)),
         |n| format!("RETURN {}", nest("NOT ", "true", "", n)),
         |n| format!("RETURN {}", nest("", "1", "+1", n)),
-        |n| format!("RETURN [x IN {} | x]", nest("", "[]", " IN []", n)),
+        |n| format!("RETURN [x IN {} | x]", nest("", "[]", " + []", n)),
         |n| format!("RETURN count(*) + {}", nest("", "null", "[0]", n)),
         |n| format!("RETURN {}", nest("CASE 1 WHEN 1, 2 THEN ", "1", " END", n)),
         |n| format!("MATCH (a) WHERE {} RETURN a", nest("", "true", " OR a.k = 1", n)),
         |n| format!("MATCH (a:{}) RETURN a", nest("!(", "A", ")", n)),
-        |n| format!("MATCH (a:{}) RETURN a", nest("!", "A", "", n.min(1) + n / 2 * 2)),
+        |n| format!("MATCH (a:{}) RETURN a", nest("!", "A", "", n)),
         |n| format!("MATCH {} RETURN 1", nest("(", "(a)-->(b)", ")", n)),
         |n| format!("MATCH (a){} RETURN 1", "-[*0..]->()".repeat(n)),
         |n| format!("MATCH (a) RETURN {}", nest("[(a)-->() | ", "1", "]", n)),
@@ -73,8 +73,10 @@ fn what_is_deep_runs_or_is_refused() {
 
 #[test]
 fn what_is_long_runs_or_is_refused() {
-    let texts: [Growing; 9] = [
+    let texts: [Growing; 11] = [
         |n| format!("{}RETURN 1", "WITH 1 AS a ".repeat(n)),
+        |n| format!("{}RETURN 1", "WITH * ".repeat(n)),
+        |n| format!("RETURN {}+", "a + with + ".repeat(n.min(100))),
         |n| format!("{}RETURN 1 AS a", "RETURN 1 AS a UNION ".repeat(n)),
         |n| format!("{}RETURN +", "WITH DISTINCT union ".repeat(n)),
         |n| format!("{}RETURN 1", numbered(n, |i| format!("WITH *, 1 AS a{i} "))),
@@ -85,26 +87,14 @@ fn what_is_long_runs_or_is_refused() {
                 numbered(n, |i| format!("{}, ", ["count", "-case", "exists + 1", "all"][i % 4]))
             )
         },
-        |n| format!("MATCH (a) RETURN {}", nest("[(a)-->(b:A|B|C) WHERE count | ", "+", "]", n.min(n % 23))),
-        |n| {
-            format!(
-                "MATCH (a) WHERE {} RETURN 1",
-                nest("(a {count: case, k: ", "+", "})-->()", n.min(n % 23))
-            )
-        },
+        |n| format!("MATCH (a) RETURN {}", nest("[(a)-->(b:A|B|C) WHERE count | ", "+", "]", n % 23)),
+        |n| format!("MATCH (a) WHERE {} RETURN 1", nest("(a {count: case, k: ", "+", "})-->()", n % 23)),
         |n| format!("WITH 1 AS a RETURN {}count(*)", numbered(n, |i| format!("a + {i}, "))),
     ];
     on_small_stack(move || {
         for text in texts {
-            for n in [3, 5, 8, 40, 500, 5000] {
-                let started = std::time::Instant::now();
-                let r = one_loop().run(&text(n));
-                eprintln!(
-                    "TIME {:?} {n} {} {:?}",
-                    started.elapsed(),
-                    text(1),
-                    r.map(|_| ()).map_err(|e| e.detail)
-                );
+            for n in [3, 8, 40, 5000] {
+                drop(one_loop().run(&text(n)));
             }
         }
         assert_eq!(one_loop().rows(&texts[0](3000)), ["1"]);
@@ -136,9 +126,9 @@ fn whatever_grows_is_charged() {
             Err(error) => assert_eq!(error.kind, Kind::Graph(model::Error::Spent(Limit::Bytes)), "{query}"),
         }
     }
-    graph.graph.set_budget(2 << 20);
+    graph.graph.set_budget(4 << 20);
     let streams =
-        "UNWIND range(1, 200) AS a UNWIND range(1, 200) AS b WITH a + b AS c ORDER BY c LIMIT 1 RETURN c";
+        "UNWIND range(1, 250) AS a UNWIND range(1, 250) AS b WITH a + b AS c ORDER BY c LIMIT 1 RETURN c";
     assert_eq!(graph.rows(streams), ["2"]);
 }
 

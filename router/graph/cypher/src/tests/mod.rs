@@ -80,6 +80,9 @@ impl Watched {
     }
 
     fn note(&self, call: Call) -> model::Result<()> {
+        if matches!(call, Call::Vertices(0, _)) {
+            return Ok(());
+        }
         let mut calls = self.calls.lock().expect("no test panics under it");
         calls.push(call);
         if self.budget.is_some_and(|most| calls.len() > most) {

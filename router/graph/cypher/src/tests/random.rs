@@ -175,6 +175,21 @@ fn patterns_match_what_brute_force_finds() {
 }
 
 #[test]
+fn a_pruned_walk_reaches_what_all_trails_do() {
+    for seed in 0..200 {
+        let rng = &mut StdRng::seed_from_u64(seed);
+        let (world, mut graph) = world(rng);
+        let (min, max) = (rng.random_range(0..3), *[1, 2, 3, 4, 9].choose(rng).expect("there are some"));
+        let link = Link { nodes: [0, 1], length: Some((min, max)), ..Link::random(rng) };
+        let pairs = (0..VERTICES * VERTICES).map(|pair| [pair / VERTICES, pair % VERTICES]);
+        let reached = pairs.filter(|ends| !link.trails(&world, *ends, &[]).is_empty());
+        let expected: Vec<String> = reached.map(|[from, to]| format!("{from} {to}")).collect();
+        let query = format!("MATCH {} RETURN DISTINCT id(n0), id(n1)", link.text().replace("..9", ".."));
+        assert_eq!(sorted(graph.rows(&query)), expected, "seed {seed}: {query}");
+    }
+}
+
+#[test]
 fn shortest_paths_are_the_shortest_that_meet_their_conditions() {
     for seed in 0..100 {
         let rng = &mut StdRng::seed_from_u64(seed);
