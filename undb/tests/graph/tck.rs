@@ -29,7 +29,13 @@ async fn run_one_in(name: &str, stride: usize) {
         scenarios.iter().filter(|scenario| scenario.is_of_clauses()).step_by(stride).collect();
     let share = async |number: usize| {
         let mut graph = world::graph(&format!("{name}-{number}"), Settings::default()).await;
-        kit::run(&mut graph, chosen.iter().copied().skip(number).step_by(GRAPHS)).await
+        let own = chosen.iter().enumerate().skip(number).step_by(GRAPHS).map(|(place, scenario)| {
+            if place % 100 == 99 {
+                eprintln!("scenario {} of {}", place + 1, chosen.len());
+            }
+            *scenario
+        });
+        kit::run(&mut graph, own).await
     };
     kit::judge(&futures::future::join_all((0..GRAPHS).map(share)).await.concat());
 }

@@ -88,14 +88,14 @@ fn fetched() -> Option<PathBuf> {
     None
 }
 
-/// One after the other; the graph is emptied before each.
+/// One after the other, on a graph that is empty at first; what one leaves is deleted before the next.
 pub async fn run<'a>(
     backend: &mut impl Backend,
     scenarios: impl Iterator<Item = &'a Scenario>,
 ) -> Vec<Outcome<'a>> {
-    let mut outcomes = Vec::new();
+    let (mut outcomes, mut contents) = (Vec::new(), scenario::Contents::default());
     for scenario in scenarios {
-        let outcome = AssertUnwindSafe(scenario::run(backend, scenario)).catch_unwind().await;
+        let outcome = AssertUnwindSafe(scenario::run(backend, &mut contents, scenario)).catch_unwind().await;
         // No entry in the list excuses a panic.
         outcomes.push((scenario, outcome.unwrap_or_else(|_| panic!("{} has panicked", scenario.id))));
     }

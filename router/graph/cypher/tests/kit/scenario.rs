@@ -17,10 +17,11 @@ use super::shape::{Shape, entries};
 type Check<T = ()> = Result<T, String>;
 type Answered = Result<Answer, (&'static str, Error)>;
 
-pub async fn run(backend: &mut impl Backend, scenario: &Scenario) -> Check {
+/// `now`: what the graph has. It is read again after each commit.
+pub async fn run(backend: &mut impl Backend, now: &mut Contents, scenario: &Scenario) -> Check {
     let (mut parameters, mut procedures) = (Parameters::new(), Procedures::default());
     let (mut answered, mut effects) = (None, BTreeMap::new());
-    empty(backend).await?;
+    empty(backend, now).await?;
     for step @ Step { phrase, text, table } in &scenario.steps {
         match phrase.as_str() {
             "an empty graph" | "any graph" => {}
@@ -28,16 +29,16 @@ pub async fn run(backend: &mut impl Backend, scenario: &Scenario) -> Check {
                 parameters = table.iter().map(|row| (row[0].as_str().into(), value(&row[1]))).collect();
             }
             "having executed:" => {
-                let answer = execute(backend, text, &parameters, &procedures).await?;
+                let answer = execute(backend, now, text, &parameters, &procedures).await?;
                 answer.map_err(|(_, error)| format!("its graph was not made: {error}"))?;
             }
             "executing query:" => {
-                let before = Contents::read(backend, &Contents::default()).await?;
-                answered = Some(execute(backend, text, &parameters, &procedures).await?);
-                effects = Contents::read(backend, &before).await?.since(&before);
+                let before = now.clone();
+                answered = Some(execute(backend, now, text, &parameters, &procedures).await?);
+                effects = now.since(&before);
             }
             "executing control query:" => {
-                answered = Some(execute(backend, text, &parameters, &procedures).await?)
+                answered = Some(execute(backend, now, text, &parameters, &procedures).await?)
             }
             "no side effects" | "the side effects should be:" => check_effects(&effects, table)?,
             _ if phrase.starts_with("there exists a procedure") => procedures.add(procedure(step)),
@@ -57,6 +58,7 @@ fn value(text: &str) -> Value {
 /// In a transaction of its own.
 async fn execute(
     backend: &mut impl Backend,
+    now: &mut Contents,
     text: &str,
     parameters: &Parameters,
     procedures: &Procedures,
@@ -70,6 +72,7 @@ async fn execute(
     let answer = query.run(&transaction.over(&*backend.graph()), parameters).await;
     if answer.is_ok() && !transaction.is_empty() {
         backend.commit(transaction.into_changes()).await.map_err(|error| format!("no commit: {error}"))?;
+        *now = Contents::read(backend, now).await?;
     }
     // A query is prepared once for all parameters; a missing one is found before it begins.
     Ok(answer.map_err(|it| (if it.kind == Kind::ParameterMissing { "compile time" } else { "runtime" }, it)))
@@ -146,8 +149,8 @@ fn procedure(step: &Step) -> Procedure {
     Procedure { name, inputs: fields(parts[1]), outputs: fields(parts[3]), call: Arc::new(call) }
 }
 
-async fn empty(backend: &mut impl Backend) -> Check {
-    let Contents { vertices, edges } = Contents::read(backend, &Contents::default()).await?;
+async fn empty(backend: &mut impl Backend, now: &mut Contents) -> Check {
+    let Contents { vertices, edges } = std::mem::take(now);
     if vertices.is_empty() {
         return Ok(());
     }
@@ -156,8 +159,8 @@ async fn empty(backend: &mut impl Backend) -> Check {
     backend.commit(Changes { vertices, edges }).await.map_err(|error| format!("not emptied: {error}"))
 }
 
-#[derive(Default)]
-struct Contents {
+#[derive(Clone, Default)]
+pub struct Contents {
     vertices: BTreeMap<VertexId, Vertex>,
     edges: BTreeMap<EdgeId, Edge>,
 }
