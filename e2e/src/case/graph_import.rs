@@ -22,7 +22,7 @@ pub(super) const TABLE: &str = "graph";
 pub(super) const SHARDS: u32 = 6;
 pub(super) const LONG_FROM: Duration = Duration::from_secs(60);
 /// The network is made so large that the automatic mode takes about so long.
-const RUN_SECONDS: f64 = 4.0;
+const RUN_SECONDS: f64 = 6.0;
 const IMPORT_PATIENCE: Duration = Duration::from_secs(180);
 /// No setting of the curve begins later, and no round of the comparison ends later.
 const CURVE_UNTIL: Duration = Duration::from_secs(190);
@@ -85,15 +85,14 @@ pub async fn run(run: Run) -> Result<String, Failure> {
         let written = Social { persons, mix: Mix::Data1, seed: run.seed }.write_csv(&dir.path().join(name));
         written.map_err(HarnessError::io("writing the network"))
     };
-    let persons = if is_long { 1000 } else { 50 };
-    let small = files("small", persons)?;
-    let large = if is_long {
-        let first = once(AUTOMATIC, &small).await?;
-        let times = (RUN_SECONDS * first.rows_per_second / first.rows as f64).max(1.0);
-        files("large", (persons as f64 * times) as u64)?
-    } else {
-        small.clone()
-    };
+    let mut persons = if is_long { 300 } else { 20 };
+    if is_long {
+        let first = once(AUTOMATIC, &files("first", persons)?).await?;
+        persons =
+            (persons as f64 * RUN_SECONDS * first.rows_per_second / first.rows as f64).max(100.0) as u64;
+    }
+    // The small one is for settings that would take too long.
+    let (large, small) = (files("large", persons)?, files("small", persons / 3)?);
     let mut curve = Vec::new();
     for setting in CURVE.into_iter().take(if is_long { CURVE.len() } else { 1 }) {
         if started.elapsed() > CURVE_UNTIL {

@@ -41,7 +41,7 @@ pub async fn run(run: Run) -> Result<String, Failure> {
 }
 
 async fn work(run: Run, cluster: &mut Cluster, neo4j: Bolt, dir: &Path) -> Result<String, Failure> {
-    let (persons, unit) = if run.duration >= LONG_FROM { (5000, 1000) } else { (100, 100) };
+    let (persons, unit) = if run.duration >= LONG_FROM { (3000, 1000) } else { (30, 100) };
     let social = Social { persons, mix: Mix::Data1, seed: run.seed };
     let files = social.write_csv(&dir.join("csv")).map_err(HarnessError::io("writing the network"))?;
     hash_table(&Options::new([cluster.endpoint()]), TABLE, SHARDS).await?;

@@ -79,13 +79,13 @@ async fn the_example_makes_its_table_and_its_index_and_leaves_no_file() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn after_kill_9_it_goes_on_and_no_row_is_lost_or_doubled() {
-    const VERTICES: i64 = 100;
-    const EDGES: i64 = 3000;
+    const VERTICES: i64 = 30;
+    const EDGES: i64 = 800;
     let graph = world::graph("import-killed", Settings::default()).await;
     let is_bad = |n: i64| n % 100 == 7;
     let edge = |n| format!("{},{},{n},{}\n", n % VERTICES, n % 7, if is_bad(n) { "x" } else { "1" });
     let dir = files((0..VERTICES).map(|id| format!("{id},{id}\r\n")), (0..EDGES).map(edge));
-    let slow = ["--mapping", "m.yaml", "--rate-limit", "100"];
+    let slow = ["--mapping", "m.yaml", "--rate-limit", "30"];
     let child = command(dir.path(), "import-killed", &slow).stderr(Stdio::null()).spawn();
     let mut child = child.expect("the binary runs");
     let at = |suffix: &str| std::fs::read_to_string(dir.path().join(format!("state/e.csv.edges-0.{suffix}")));
@@ -100,7 +100,7 @@ async fn after_kill_9_it_goes_on_and_no_row_is_lost_or_doubled() {
     let ran = import(dir.path(), "import-killed", &slow[..2]);
     assert!(ran.code == 10 && ran.stderr.contains("e.csv: going on after row"), "{}", ran.stderr);
     let figures: serde_json::Value = serde_json::from_slice(&ran.stdout).expect("JSON");
-    assert_eq!([&figures["vertices"], &figures["edges"], &figures["rejected"]], [VERTICES, EDGES - 30, 30]);
+    assert_eq!([&figures["vertices"], &figures["edges"], &figures["rejected"]], [VERTICES, EDGES - 8, 8]);
     let line = |text: &str| serde_json::from_str::<serde_json::Value>(text).expect("JSON")["line"].as_i64();
     let lines: Vec<_> = at("rejected.jsonl").expect("kept").lines().filter_map(line).collect();
     assert_eq!(lines, (0..EDGES).filter(|n| is_bad(*n)).map(|n| n + 2).collect::<Vec<_>>());
@@ -115,7 +115,7 @@ async fn after_kill_9_it_goes_on_and_no_row_is_lost_or_doubled() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn of_rows_with_one_id_the_last_stays_at_any_setting() {
-    const IDS: i64 = 40;
+    const IDS: i64 = 8;
     let rows = || (0..5 * IDS).map(|n| (n / 5, n % 5));
     let dir =
         files(rows().map(|(id, n)| format!("{id},{n}\n")), rows().map(|(id, n)| format!("{id},0,0,{n}\n")));

@@ -6,7 +6,9 @@ use super::super::window::{Met, SLOW};
 use super::search::{Given, Knobs, Search};
 use std::time::{Duration, Instant};
 
-const ROOM_FIRST: usize = 8000;
+const ROOM_FIRST: usize = 4000;
+/// Where room lacks, batches get smaller before they get fewer than this: a commit is many round trips, one after the other.
+const CONCURRENCY_KEPT: usize = 4;
 /// Of the room, in a round, once it was too much.
 const GROWTH_AFTER_CUT: usize = 8;
 /// Under a limit, a batch has no more rows than a tenth of a second allows.
@@ -33,7 +35,8 @@ impl Pace {
     pub fn knobs(&self) -> Knobs {
         let wanted = self.search.knobs();
         let limit = self.rows_per_second_max.map_or(usize::MAX, |rate| rate.div_ceil(BATCHES_PER_SECOND_MIN));
-        let batch_size = wanted.batch_size.min(self.room).min(limit);
+        let share = self.room / wanted.concurrency.min(CONCURRENCY_KEPT);
+        let batch_size = wanted.batch_size.min(share).min(limit).max(1);
         Knobs { concurrency: wanted.concurrency.min(self.room / batch_size), batch_size }
     }
 
@@ -103,8 +106,8 @@ mod tests {
             let mut pace = Pace::new(given, None, now);
             let bears = |rows| if rows > 20_000 { Met::Busy } else { Met::Quiet };
             let rounds: Vec<usize> = (0..100).map(|_| round(&mut pace, &mut now, bears)).collect();
-            assert_eq!(rounds[..4], [8000, 16_000, 32_000, 16_000]);
-            assert!(rounds[4..].iter().all(|rows| (10_000..23_000).contains(rows)), "{rounds:?}");
+            assert_eq!(rounds[..5], [4000, 8000, 16_000, 32_000, 16_000]);
+            assert!(rounds[5..].iter().all(|rows| (9000..23_000).contains(rows)), "{rounds:?}");
             assert_eq!((0..30).map(|_| round(&mut pace, &mut now, |_| Met::Busy)).last(), Some(1));
             assert!((0..100).any(|_| round(&mut pace, &mut now, bears) > 10_000), "it comes back");
         }

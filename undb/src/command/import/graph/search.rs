@@ -9,7 +9,7 @@
 
 use std::time::{Duration, Instant};
 
-const FIRST: Knobs = Knobs { concurrency: 8, batch_size: 1000 };
+const FIRST: Knobs = Knobs { concurrency: 4, batch_size: 1000 };
 const LEAST: Knobs = Knobs { concurrency: 1, batch_size: 16 };
 const MOST: Knobs = Knobs { concurrency: 256, batch_size: 16_000 };
 const TRIAL: Duration = Duration::from_millis(250);
