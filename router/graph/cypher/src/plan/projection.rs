@@ -126,7 +126,7 @@ impl Planner<'_> {
             let ast::ProjectionItemKind::Expression { expression, alias } = &item.kind else { continue };
             let name = match (alias, &expression.kind) {
                 (Some(name), _) | (None, ExprKind::Variable(name)) => name_of(name),
-                (None, _) => self.piece.text(expression.span).into(),
+                (None, _) => self.piece.written(expression.span).into(),
             };
             let has_aggregate = expr::has_aggregate(expression);
             items.push(Item { name, expr: Some(expression), has_aggregate, value: (0, Type::Any) });

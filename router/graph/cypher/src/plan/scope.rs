@@ -199,7 +199,7 @@ impl expr::Scope for Planner<'_> {
         match self.scope.place {
             _ if same.is_plain => Ok(Some(same.value.clone())),
             Place::Group { .. } => Ok(None),
-            Place::SortedGroup => Err(ambiguous(self.piece.text(expr.span), expr.span)),
+            Place::SortedGroup => Err(ambiguous(self.piece.written(expr.span), expr.span)),
             Place::Row | Place::Constant => Ok(Some(same.value.clone())),
         }
     }

@@ -14,6 +14,8 @@ pub use cost::too_much;
 pub use schema::Schema;
 
 const TEXT_BYTES_MAX: usize = 1 << 20;
+/// Without it, the parser takes the labels in `EXISTS { (a)-->(b:B) }` for conditions.
+const MATCH: &str = "MATCH ";
 
 pub enum Parsed<'t> {
     Schema(Schema),
@@ -30,8 +32,11 @@ pub struct Branch<'t> {
 /// One or more clauses. Their spans count from the start of the piece.
 pub struct Piece<'t> {
     pub clauses: Vec<ast::Clause>,
-    text: &'t str,
+    written: &'t str,
     offset: usize,
+    /// What the parser gets: `written`, with [`MATCH`] put in at each of `insertions`.
+    text: String,
+    insertions: Vec<usize>,
     tokens: Vec<Token>,
 }
 
@@ -107,6 +112,18 @@ fn starts_clause(previous: TokenKind, token: TokenKind) -> bool {
             .contains(&word)
 }
 
+/// `EXISTS { (` or `COUNT { p = (`; not the projection `count {`, which goes on otherwise.
+fn starts_bare_pattern(tokens: &[Token], at: usize) -> bool {
+    let kind = |at: usize| tokens.get(at).map(|token| token.kind);
+    at >= 2
+        && matches!(
+            kind(at - 2),
+            Some(TokenKind::Keyword(Keyword::Exists | Keyword::Count | Keyword::Collect))
+        )
+        && kind(at - 1) == Some(TokenKind::LeftBrace)
+        && (kind(at) == Some(TokenKind::LeftParen) || kind(at + 1) == Some(TokenKind::Equal))
+}
+
 fn after_union(tokens: &[Token], number: usize) -> (Option<ast::UnionOperator>, &[Token]) {
     match tokens.get(1).map(|token| token.kind) {
         _ if number == 0 => (None, tokens),
@@ -127,23 +144,38 @@ impl<'t> Piece<'t> {
         if let Some(token) = tokens.iter().find(|token| token.kind == TokenKind::Semicolon) {
             return Err(unexpected("a second statement follows: send one at a time").at(token.span));
         }
-        let within =
-            |it: &Token| Token::new(it.kind, Span::new(it.span.start - span.start, it.span.end - span.start));
-        let (text, tokens) = (&whole[span.range()], tokens.iter().map(within).collect());
-        let mut piece = Piece { clauses: Vec::new(), text, offset: span.start, tokens };
+        let (written, offset) = (&whole[span.range()], span.start);
+        let (clauses, text, insertions) = Default::default();
+        let mut piece = Piece { clauses, written, offset, text, insertions, tokens: Vec::new() };
+        piece.copy(whole, tokens);
         piece.clauses = piece.clauses().map_err(|error| piece.place(error))?;
         Ok(piece)
     }
 
-    fn clauses(&self) -> Result<Vec<ast::Clause>> {
-        // Nebula writes `==` for `=`.
-        let mut text = self.text.to_owned();
-        for pair in self.tokens.windows(2) {
-            if pair.iter().all(|it| it.kind == TokenKind::Equal) && pair[0].span.end == pair[1].span.start {
-                text.replace_range(pair[1].span.range(), " ");
+    fn copy(&mut self, whole: &str, tokens: &[Token]) {
+        let mut copied = self.offset;
+        for (at, token) in tokens.iter().enumerate() {
+            // Nebula writes `==` for `=`.
+            let is_doubled = token.kind == TokenKind::Equal
+                && copied == token.span.start
+                && self.text.ends_with('=')
+                && at > 0
+                && tokens[at - 1].kind == TokenKind::Equal;
+            self.text.push_str(&whole[copied..token.span.start]);
+            copied = token.span.end;
+            if starts_bare_pattern(tokens, at) {
+                self.insertions.push(self.text.len());
+                self.text.push_str(MATCH);
             }
+            let start = self.text.len();
+            self.text.push_str(if is_doubled { " " } else { &whole[token.span.range()] });
+            self.tokens
+                .extend((!is_doubled).then(|| Token::new(token.kind, Span::new(start, self.text.len()))));
         }
-        let parsed = open_cypher::parse(&text).map_err(|errors| self.refusal(errors.diagnostics()))?;
+    }
+
+    fn clauses(&self) -> Result<Vec<ast::Clause>> {
+        let parsed = open_cypher::parse(&self.text).map_err(|errors| self.refusal(errors.diagnostics()))?;
         if let Some(ast::StatementKind::Query(it)) =
             parsed.program.statements.into_iter().next().map(|it| it.kind)
             && let ast::QueryKind::Regular(query) = it.query.kind
@@ -192,12 +224,20 @@ impl<'t> Piece<'t> {
 
     /// Makes the position of an error count from the start of the whole text.
     pub fn place(&self, mut error: Error) -> Error {
-        error.offset = error.offset.map(|offset| offset + self.offset);
+        error.offset = error.offset.map(|offset| self.written_at(offset) + self.offset);
         error
     }
 
-    pub fn text(&self, span: Span) -> &'t str {
-        span.text(self.text).unwrap_or_default()
+    pub fn written(&self, span: Span) -> &'t str {
+        self.written.get(self.written_at(span.start)..self.written_at(span.end)).unwrap_or_default()
+    }
+
+    fn written_at(&self, offset: usize) -> usize {
+        offset - MATCH.len() * self.insertions.partition_point(|at| at + MATCH.len() <= offset)
+    }
+
+    fn text(&self, span: Span) -> &str {
+        span.text(&self.text).unwrap_or_default()
     }
 
     /// The same for spans that differ only in blanks, comments, and the case of keywords and functions.

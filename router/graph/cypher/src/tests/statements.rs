@@ -59,6 +59,38 @@ fn explain_shows_the_plan_and_runs_nothing() {
 fn an_error_says_where_in_the_whole_text() {
     let error = prepare("MATCH (a)\nWITH a\nRETURN a, b").expect_err("b is not defined");
     assert!(error.text.ends_with("(line 3, column 11)"), "{error}");
+    let error = prepare("MATCH (a) RETURN COUNT { (a)-->(:B) }, b").expect_err("b is not defined");
+    assert!(error.text.ends_with("(line 1, column 40)"), "{error}");
+    let answer = Watched::default().run("RETURN 1, COUNT { p = (:A)-->(:B) }, 1 == 1").expect("it runs");
+    assert_eq!(answer.columns, ["1".into(), "COUNT { p = (:A)-->(:B) }".into(), "1 == 1".into()]);
+}
+
+/// As applications and tools for Neo4j write them.
+#[test]
+fn everyday_queries_are_understood() {
+    let texts = [
+        "MATCH (a:A|B)-[:T]->(b) RETURN b",
+        "MATCH (a:A|B)-[:T]->(b:C) RETURN b",
+        "MATCH (a:A WHERE a.k > 1)-[:T]->(b:C) RETURN b",
+        "MATCH (a)-[r:T WHERE r.k > 1]->(b:C) RETURN b",
+        "MATCH (a)-[:T]->{1,3}(b:C) RETURN b",
+        "MATCH (a:A) WHERE NOT (a)-[:T|U]->(:B {k: 1}) AND exists((a)<--(:C)) RETURN a",
+        "MATCH (a:A) WHERE EXISTS { (a)-[:T]->(b:B) WHERE b:C OR b.k > 1 } RETURN a",
+        "MATCH (a:A) WHERE COUNT { MATCH (a)-[:T]->(b:B), (b)-->(:C) } > 1 RETURN a",
+        "MATCH (a:A) RETURN a {.k, friends: [(a)-[:T]->(b:B) WHERE b.k > 1 | b {.k}], n: COUNT { (a)--(:B) }} AS a",
+        "MATCH (a:A) RETURN shortestPath((a)-[*]-(a)) IS NULL",
+        "MATCH (a:A) WITH a, count(*) AS count ORDER BY count DESC SKIP $skip LIMIT $limit RETURN a, count",
+        "MATCH (a:A) RETURN a.k, count(*) ORDER BY COUNT( * ) DESC, a.k",
+        "MATCH (a:A) SET a.k = CASE WHEN a.k IS NULL THEN 1 ELSE a.k + 1 END, a.j = 2 RETURN a",
+        "UNWIND $rows AS row MERGE (a:A {k: row.k}) ON CREATE SET a += row, a:New ON MATCH SET a.seen = timestamp()",
+        "MERGE (a:A {k: $k}) WITH a UNWIND $all AS k MERGE (b:A {k: k}) MERGE (a)-[:T]->(b)",
+        "MATCH (order:Order)-[:OF]->(group:Group), (start)-->(end), path = (a)-->(b) RETURN order.k, group, end, path",
+        "CREATE (a:A $properties) RETURN elementId(a) // and a comment",
+        "CALL dbms.components() YIELD name, versions, edition UNWIND versions AS version RETURN name, version",
+        "CALL db.ping()",
+    ];
+    let refused = texts.iter().filter_map(|text| Some(format!("{text}: {}", prepare(text).err()?)));
+    assert_eq!(refused.collect::<Vec<_>>().join("\n"), "");
 }
 
 #[test]
