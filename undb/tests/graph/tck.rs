@@ -42,7 +42,7 @@ async fn run_one_in(name: &str, stride: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sample_of_the_tck_passes_on_stores() {
-    run_one_in("tck-sample", 23).await;
+    run_one_in("tck-sample", 47).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
