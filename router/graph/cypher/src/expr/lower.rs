@@ -4,7 +4,7 @@ mod collections;
 mod literal;
 mod operators;
 
-use open_cypher::ast::{self, ExprKind, IsPredicate, ParameterName, PathFactorKind};
+use open_cypher::ast::{self, ExprKind, IsPredicate, ParameterName};
 use undb_graph_model::Name;
 
 use super::function::check_count;
@@ -96,13 +96,11 @@ impl Lowering<'_> {
             ExprKind::Case(case) => self.case(case),
             ExprKind::Function(_) if is_aggregate(expr) => self.aggregate(expr),
             ExprKind::Function(call) => self.call(call),
-            ExprKind::Pattern(pattern) if !is_shortest_path(pattern) => Err(Error::syntax(
+            ExprKind::Pattern(_) => Err(Error::syntax(
                 "UnexpectedSyntax",
                 "a pattern is a condition, not a value; write EXISTS { ... }, COUNT { ... } or [p = ... | p]",
             )),
-            ExprKind::Pattern(_) | ExprKind::PatternComprehension(_) | ExprKind::Subquery(_) => {
-                self.scope.subquery(expr)
-            }
+            ExprKind::PatternComprehension(_) | ExprKind::Subquery(_) => self.scope.subquery(expr),
             _ => Err(Error::unsupported("this expression")),
         }
     }
@@ -242,10 +240,5 @@ fn pattern_in(mut expr: &ast::Expr) -> Option<&ast::Expr> {
     while let ExprKind::Parenthesized(inner) = &expr.kind {
         expr = inner;
     }
-    matches!(&expr.kind, ExprKind::Pattern(pattern) if !is_shortest_path(pattern)).then_some(expr)
-}
-
-fn is_shortest_path(pattern: &ast::Pattern) -> bool {
-    let mut factors = pattern.parts.iter().flat_map(|part| &part.kind.path.kind.factors);
-    factors.any(|factor| matches!(factor.kind, PathFactorKind::LegacyShortest { .. }))
+    matches!(&expr.kind, ExprKind::Pattern(_)).then_some(expr)
 }

@@ -65,6 +65,8 @@ pub enum Gives {
     Exists,
     Count,
     List(Slot),
+    /// Null if there is no row.
+    First(Slot),
 }
 
 pub fn plan(branches: &[syntax::Branch<'_>], procedures: &Procedures) -> Result<Plan> {

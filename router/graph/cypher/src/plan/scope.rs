@@ -70,6 +70,18 @@ pub fn already_bound(name: &ast::Name) -> Error {
     Error::syntax("VariableAlreadyBound", text).at(name.span)
 }
 
+/// Its pattern, and whether all paths are wanted.
+fn shortest_call(expr: &ast::Expr) -> Option<(&ast::Pattern, bool)> {
+    let ast::ExprKind::Function(call) = &expr.kind else { return None };
+    let ([name], [ast::Expr { kind: ast::ExprKind::Pattern(pattern), .. }]) =
+        (&call.name.parts[..], &call.arguments[..])
+    else {
+        return None;
+    };
+    let all = name.kind.text.eq_ignore_ascii_case("allShortestPaths");
+    (all || name.kind.text.eq_ignore_ascii_case("shortestPath")).then_some((pattern, all))
+}
+
 fn ambiguous(what: &str, span: Span) -> Error {
     let text =
         format!("`{what}` stands beside an aggregate but is no grouping key: name it in a WITH before");
@@ -118,7 +130,46 @@ impl Planner<'_> {
         expr::lower(expr, self)
     }
 
+    fn projected(&mut self, expr: &ast::Expr) -> Result<Option<Expr>> {
+        if let ast::ExprKind::Variable(name) = &expr.kind
+            && self.find(&name.kind.text).is_some()
+        {
+            return Ok(None);
+        }
+
+        self.spend(expr.span.len() / 16)?;
+        let Some(same) = self.scope.projected.get(&self.piece.spelling(expr.span)) else { return Ok(None) };
+        if self.scope.locals.iter().any(|(local, ..)| self.piece.mentions(expr.span, local)) {
+            return Ok(None);
+        }
+        match self.scope.place {
+            _ if same.is_plain => Ok(Some(same.value.clone())),
+            Place::Group { .. } => Ok(None),
+            Place::SortedGroup => Err(ambiguous(self.piece.written(expr.span), expr.span)),
+            Place::Row | Place::Constant => Ok(Some(same.value.clone())),
+        }
+    }
+
+    /// shortestPath() as a value.
+    fn shortest(&mut self, pattern: &ast::Pattern, all: bool) -> Result<(Vec<Operator>, Gives, Type)> {
+        self.require_declared(pattern)?;
+        let mut parts = pattern.parts.clone();
+        let name = ast::Name::new(ast::Identifier::new("", true), pattern.span);
+        for part in &mut parts {
+            let factor =
+                ast::PathFactorKind::LegacyShortest { all, pattern: Box::new(part.kind.path.clone()) };
+            part.kind.path.kind.factors = vec![ast::Node::new(factor, part.span)];
+            part.kind.binding = Some(name.clone());
+        }
+        let operators = self.matching(&parts, None)?;
+        let (slot, of) = expr::Scope::variable(self, &name)?;
+        Ok(if all { (operators, Gives::List(slot), of.list()) } else { (operators, Gives::First(slot), of) })
+    }
+
     fn inner_query(&mut self, query: &ast::Expr) -> Result<(Vec<Operator>, Gives, Type)> {
+        if let Some((pattern, all)) = shortest_call(query) {
+            return self.shortest(pattern, all);
+        }
         let mut operators = Vec::new();
         let (gives, of) = match &query.kind {
             ast::ExprKind::Pattern(pattern) => {
@@ -183,25 +234,11 @@ impl expr::Scope for Planner<'_> {
     }
 
     fn replace(&mut self, expr: &ast::Expr) -> Result<Option<Expr>> {
-        if let ast::ExprKind::Variable(name) = &expr.kind
-            && self.find(&name.kind.text).is_some()
-        {
-            return Ok(None);
+        let projected = if self.scope.projected.is_empty() { None } else { self.projected(expr)? };
+        if projected.is_none() && shortest_call(expr).is_some() {
+            return self.subquery(expr).map(Some);
         }
-        if self.scope.projected.is_empty() {
-            return Ok(None);
-        }
-        self.spend(expr.span.len() / 16)?;
-        let Some(same) = self.scope.projected.get(&self.piece.spelling(expr.span)) else { return Ok(None) };
-        if self.scope.locals.iter().any(|(local, ..)| self.piece.mentions(expr.span, local)) {
-            return Ok(None);
-        }
-        match self.scope.place {
-            _ if same.is_plain => Ok(Some(same.value.clone())),
-            Place::Group { .. } => Ok(None),
-            Place::SortedGroup => Err(ambiguous(self.piece.written(expr.span), expr.span)),
-            Place::Row | Place::Constant => Ok(Some(same.value.clone())),
-        }
+        Ok(projected)
     }
 
     fn aggregate(&mut self, call: &ast::Expr) -> Result<Expr> {

@@ -57,6 +57,7 @@ pub fn answer<'a, 'r>(number: usize, keys: Vec<Key>, cx: &'a mut Context<'r>) ->
                     Gives::Exists => Value::Bool(sum.count > 0),
                     Gives::Count => Value::Int(sum.count),
                     Gives::List(_) => Value::list(sum.items)?,
+                    Gives::First(_) => sum.items.into_iter().next().unwrap_or_default(),
                 };
                 cx.answers.entry(number).or_default().insert(key.clone(), value);
             }
@@ -74,7 +75,7 @@ async fn sums<'r>(subquery: &'r Subquery, rows: Vec<Row>, cx: &mut Context<'r>) 
             last = row::tag(&row, subquery.tag);
             has_news |= sums[last].count == 0;
             sums[last].count += 1;
-            if let Gives::List(slot) = subquery.gives {
+            if let Gives::List(slot) | Gives::First(slot) = subquery.gives {
                 bytes += row::get(&row, slot).weight();
                 sums[last].items.push(row::get(&row, slot).clone());
             }

@@ -14,8 +14,6 @@ pub use cost::too_much;
 pub use schema::Schema;
 
 const TEXT_BYTES_MAX: usize = 1 << 20;
-/// Without it, the parser takes the labels in `EXISTS { (a)-->(b:B) }` for conditions.
-const MATCH: &str = "MATCH ";
 
 pub enum Parsed<'t> {
     Schema(Schema),
@@ -34,9 +32,10 @@ pub struct Piece<'t> {
     pub clauses: Vec<ast::Clause>,
     written: &'t str,
     offset: usize,
-    /// What the parser gets: `written`, with [`MATCH`] put in at each of `insertions`.
+    /// What the parser gets: `written`, with help put in where it would go wrong.
     text: String,
-    insertions: Vec<usize>,
+    /// The end of each in `text`, and the bytes that were put in until there.
+    insertions: Vec<(usize, usize)>,
     tokens: Vec<Token>,
 }
 
@@ -124,6 +123,23 @@ fn starts_bare_pattern(tokens: &[Token], at: usize) -> bool {
         && (kind(at) == Some(TokenKind::LeftParen) || kind(at + 1) == Some(TokenKind::Equal))
 }
 
+/// A keyword that is a name here, as in `ORDER BY count DESC`. The parser finds that out only by failing and trying
+/// again, which may not succeed, and then it reports the first failure and not the true one.
+fn is_name(tokens: &[Token], at: usize) -> bool {
+    use Keyword::{All, Any, As, By, Collect, Count, Exists, In, Reduce, Single, Trim, Unwind, Where};
+    let (previous, next) = (tokens[..at].last().map(|it| it.kind), tokens.get(at + 1).map(|it| it.kind));
+    match tokens[at].kind {
+        _ if next == Some(TokenKind::LeftBrace) => false,
+        TokenKind::Keyword(Collect) => true,
+        _ if next == Some(TokenKind::LeftParen) => false,
+        TokenKind::Keyword(Count | Exists | Reduce | Single | Trim) => true,
+        TokenKind::Keyword(All | Any) => {
+            matches!(previous, Some(TokenKind::Keyword(As | By | In | Unwind | Where)))
+        }
+        _ => false,
+    }
+}
+
 fn after_union(tokens: &[Token], number: usize) -> (Option<ast::UnionOperator>, &[Token]) {
     match tokens.get(1).map(|token| token.kind) {
         _ if number == 0 => (None, tokens),
@@ -163,14 +179,22 @@ impl<'t> Piece<'t> {
                 && tokens[at - 1].kind == TokenKind::Equal;
             self.text.push_str(&whole[copied..token.span.start]);
             copied = token.span.end;
-            if starts_bare_pattern(tokens, at) {
-                self.insertions.push(self.text.len());
-                self.text.push_str(MATCH);
-            }
-            let start = self.text.len();
+            // Else the parser takes the labels in `EXISTS { (a)-->(b:B) }` for conditions.
+            self.insert(if starts_bare_pattern(tokens, at) { "MATCH " } else { "" });
+            let (start, quote) = (self.text.len(), if is_name(tokens, at) { "`" } else { "" });
+            self.insert(quote);
             self.text.push_str(if is_doubled { " " } else { &whole[token.span.range()] });
+            self.insert(quote);
             self.tokens
                 .extend((!is_doubled).then(|| Token::new(token.kind, Span::new(start, self.text.len()))));
+        }
+    }
+
+    fn insert(&mut self, help: &str) {
+        if !help.is_empty() {
+            self.text.push_str(help);
+            let before = self.insertions.last().map_or(0, |(_, bytes)| *bytes);
+            self.insertions.push((self.text.len(), before + help.len()));
         }
     }
 
@@ -233,7 +257,8 @@ impl<'t> Piece<'t> {
     }
 
     fn written_at(&self, offset: usize) -> usize {
-        offset - MATCH.len() * self.insertions.partition_point(|at| at + MATCH.len() <= offset)
+        let before = &self.insertions[..self.insertions.partition_point(|(end, _)| *end <= offset)];
+        offset - before.last().map_or(0, |(_, bytes)| *bytes)
     }
 
     fn text(&self, span: Span) -> &str {

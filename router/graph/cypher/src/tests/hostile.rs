@@ -2,6 +2,9 @@
 
 use std::task::{Context, Waker};
 
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
 use undb_graph_model::{self as model, Limit, Transaction};
 
 use super::Watched;
@@ -148,4 +151,39 @@ fn an_endless_query_yields() {
             assert!(run.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         }
     }
+}
+
+#[test]
+fn no_jumble_of_clauses_panics() {
+    let clauses = [
+        "MATCH (a)-[r]->(b)",
+        "OPTIONAL MATCH p = (b)<-[s*0..2]-(c {k: a.k})",
+        "MATCH p = shortestPath((a)-[s*]-(c)) WHERE length(p) > 1",
+        "MATCH ()-[r]-(c)",
+        "UNWIND [a, null, 1, r] AS c",
+        "UNWIND [1, 'é', [2]] AS b",
+        "WITH *, count(*) AS count ORDER BY count DESC LIMIT 2",
+        "WITH DISTINCT c AS a, a AS r SKIP 1",
+        "WITH * WHERE EXISTS { (a)-->(:A) } OR COUNT { MATCH (a)--(z) WITH max(z.k) AS m RETURN m } == 1",
+        "CREATE (a)-[:T {k: 1}]->(d:A)",
+        "MERGE q = (a)-[:T]-(c) ON CREATE SET c = a ON MATCH SET a:A",
+        "MERGE (b {k: 1})",
+        "SET a.k = b.k + 1, c += {k: 2}",
+        "REMOVE a:A, r.k",
+        "DELETE a",
+        "DETACH DELETE c, r",
+        "CALL db.ping() YIELD success",
+        "RETURN * UNION MATCH (a)",
+    ];
+    let mut answered = 0;
+    for seed in 0..1000 {
+        let rng = &mut StdRng::seed_from_u64(seed);
+        let middle: Vec<&str> = clauses.choose_multiple(rng, 3).copied().collect();
+        let mut text: Vec<char> = format!("{} {} RETURN *", clauses[0], middle.join(" ")).chars().collect();
+        if rng.random_bool(0.3) {
+            text.remove(rng.random_range(0..text.len()));
+        }
+        answered += usize::from(one_loop().run(&String::from_iter(text)).is_ok());
+    }
+    assert!(answered > 100, "{answered}");
 }

@@ -61,6 +61,9 @@ fn an_error_says_where_in_the_whole_text() {
     assert!(error.text.ends_with("(line 3, column 11)"), "{error}");
     let error = prepare("MATCH (a) RETURN COUNT { (a)-->(:B) }, b").expect_err("b is not defined");
     assert!(error.text.ends_with("(line 1, column 40)"), "{error}");
+    let error =
+        prepare("MATCH (a) RETURN collect(a), count(a), exists(a.k), 1 2").expect_err("a comma is missing");
+    assert!(error.text.ends_with("(line 1, column 55)"), "{error}");
     let answer = Watched::default().run("RETURN 1, COUNT { p = (:A)-->(:B) }, 1 == 1").expect("it runs");
     assert_eq!(answer.columns, ["1".into(), "COUNT { p = (:A)-->(:B) }".into(), "1 == 1".into()]);
 }
@@ -70,8 +73,8 @@ fn an_error_says_where_in_the_whole_text() {
 fn everyday_queries_are_understood() {
     let texts = [
         "MATCH (a:A|B)-[:T]->(b) RETURN b",
-        "MATCH (a:A|B)-[:T]->(b:C) RETURN b",
-        "MATCH (a:A WHERE a.k > 1)-[:T]->(b:C) RETURN b",
+        "MATCH (b:C)<-[:T]-(a:A|B) RETURN b",
+        "MATCH (b:C)<-[:T]-(a:A WHERE a.k > 1) RETURN b",
         "MATCH (a)-[r:T WHERE r.k > 1]->(b:C) RETURN b",
         "MATCH (a)-[:T]->{1,3}(b:C) RETURN b",
         "MATCH (a:A) WHERE NOT (a)-[:T|U]->(:B {k: 1}) AND exists((a)<--(:C)) RETURN a",
@@ -88,6 +91,7 @@ fn everyday_queries_are_understood() {
         "CREATE (a:A $properties) RETURN elementId(a) // and a comment",
         "CALL dbms.components() YIELD name, versions, edition UNWIND versions AS version RETURN name, version",
         "CALL db.ping()",
+        "UNWIND [1] AS n WITH collect(DISTINCT n) AS all UNWIND all AS a RETURN a",
     ];
     let refused = texts.iter().filter_map(|text| Some(format!("{text}: {}", prepare(text).err()?)));
     assert_eq!(refused.collect::<Vec<_>>().join("\n"), "");
@@ -98,6 +102,9 @@ fn keywords_are_names_too() {
     let query = "CREATE (call:Set {match: 1})-[:Return]->(:Union) WITH call MATCH (call)-->(end:Union)
                  WHERE 'a' STARTS WITH 'a' RETURN call.match AS union, labels(end)";
     assert_eq!(Watched::default().rows(query), ["1 ['Union']"]);
+    let query = "WITH {count: 2} AS single, 1 AS count WHERE count > 0 RETURN single.count, count ORDER BY count DESC";
+    let answer = Watched::default().run(query).expect("it runs");
+    assert_eq!(answer.columns, ["single.count".into(), "count".into()]);
 }
 
 #[test]
@@ -127,4 +134,6 @@ fn a_subquery_is_answered_for_each_row() {
                  EXISTS { MATCH (n)<--(m) WITH count(m) AS c WHERE c = n.k - 1 RETURN c } ORDER BY n.k";
     assert_eq!(graph.rows(query), ["1 2 [3] true", "2 1 [3] true", "3 0 [] true"]);
     assert_eq!(graph.rows("MATCH (n {k: 2}) UNWIND [1, 1.0] AS x RETURN [(n)-->() | x]"), ["[1]", "[1.0]"]);
+    let query = "MATCH (a {k: 1}), (b {k: 3}) RETURN length(shortestPath((a)-[*]->(b))), shortestPath((b)-[*]->(a)), size(allShortestPaths((b)-[*]-(a)))";
+    assert_eq!(graph.rows(query), ["1 null 1"]);
 }
