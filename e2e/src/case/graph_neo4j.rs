@@ -29,7 +29,8 @@ const NOT_ALIKE: &str = "\
 Not alike: UNDB is three stores, a graph proxy and a control plane, each a process, so each hop crosses the loopback \
 network; it keeps three copies, and answers a write when two of them have synced it. Neo4j is one process with one copy, \
 follows pointers in its page cache, and syncs one log. Its transactions are isolated. All share this machine's cores and \
-disk with the client. UNDB is loaded by its importer, Neo4j by UNWIND on one connection, not by its offline importer.";
+disk with the client. Each query is warmed up for five seconds, and a JVM that has run for hours is faster. \
+UNDB is loaded by its importer, Neo4j by UNWIND on one connection, not by its offline importer.";
 
 /// Runs the case.
 pub async fn run(run: Run) -> Result<String, Failure> {
