@@ -10,6 +10,7 @@ use rand::{Rng, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
+use tokio::sync::Semaphore;
 use undb_bench::graph::{Bolt, BoltOptions};
 
 const CASE: &str = "graph-crash";
@@ -47,7 +48,7 @@ async fn play(cluster: &mut Cluster, run: Run) -> Result<String, Failure> {
     let (next, mut acknowledged, mut ever_torn, mut kills) =
         (AtomicI64::new(0), BTreeSet::new(), BTreeSet::new(), 0);
     while kills < KILLS_MIN || began.elapsed() < run.duration || ever_torn.is_empty() {
-        let after = Duration::from_millis(random.random_range(0..700));
+        let after = random.random_range(WRITERS..2 * WRITERS);
         acknowledged.extend(write_until_killed(cluster, &victim, &next, after).await?);
         kills += 1;
         let (whole, torn) = look(&witness).await.map_err(Failure::Found)?;
@@ -79,12 +80,12 @@ async fn play(cluster: &mut Cluster, run: Run) -> Result<String, Failure> {
     ))
 }
 
-/// Kills the proxy `after` its first commit; the answer is what it has acknowledged.
+/// Kills the proxy `after` so many commits of its writers, however slow the machine is; the answer is what it has acknowledged.
 async fn write_until_killed(
     cluster: &mut Cluster,
     address: &str,
     next: &AtomicI64,
-    after: Duration,
+    after: usize,
 ) -> Result<Vec<i64>, Failure> {
     let process =
         cluster.process_at(address).ok_or_else(|| HarnessError::Other(format!("nobody is at {address}")))?;
@@ -97,16 +98,21 @@ async fn write_until_killed(
         let n = next.fetch_add(1, Ordering::Relaxed);
         bolt.run(WRITE, HashMap::from([("n".into(), n.into())])).await.map(|_| n).map_err(|error| error.0)
     };
+    let began = Instant::now();
     let first = ask_until("a commit", PATIENCE, Duration::from_millis(200), async || write().await).await?;
-    let writer = async |_| {
+    let (apart, commits) = (began.elapsed() / WRITERS as u32, Semaphore::new(0));
+    let writer = async |number: usize| {
+        // So that at any moment some are at each step of a commit.
+        tokio::time::sleep(apart * number as u32).await;
         let mut done = Vec::new();
         while let Ok(n) = write().await {
             done.push(n);
+            commits.add_permits(1);
         }
         done
     };
     let kill = async {
-        tokio::time::sleep(after).await;
+        let _or_too_slow = tokio::time::timeout(PATIENCE, commits.acquire_many(after as u32)).await;
         process.kill();
     };
     let (done, ()) = tokio::join!(futures::future::join_all((0..WRITERS).map(&writer)), kill);
