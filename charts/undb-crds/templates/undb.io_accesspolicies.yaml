@@ -69,15 +69,19 @@ spec:
                 items:
                   description: A role on tables, or on some of their keys.
                   properties:
+                    allKeys:
+                      description: Every key of these tables, which the role `admin` always has.
+                      type: boolean
                     prefixes:
-                      description: "Only keys that begin with one of these; unset: all keys."
+                      description: >-
+                        Only keys that begin with one of these. A rule that reads or writes has either
+                        this or `allKeys`.
                       items:
                         maxLength: 128
                         minLength: 1
                         type: string
                       maxItems: 64
                       minItems: 1
-                      nullable: true
                       type: array
                     role:
                       description: "`read`; `write`, which also reads; `admin`, which also applies and deletes the tables."
@@ -101,6 +105,11 @@ spec:
                   - tables
                   type: object
                   x-kubernetes-validations:
+                  - fieldPath: .prefixes
+                    message: "say which keys: write either prefixes, or allKeys: true"
+                    rule: >-
+                      self.role == 'admin' || has(self.prefixes) != (has(self.allKeys) &&
+                      self.allKeys)
                   - fieldPath: .prefixes
                     message: "who may delete a table is not confined to keys; write role: write, or leave prefixes out"
                     rule: self.role != 'admin' || !has(self.prefixes)

@@ -67,6 +67,77 @@ spec:
                 required:
                 - name
                 type: object
+              graph:
+                description: "The graph proxies, which speak openCypher over Bolt, and HTTP; unset: none."
+                properties:
+                  replicas:
+                    default: 2
+                    description: How many.
+                    format: int64
+                    maximum: 1000.0
+                    minimum: 0.0
+                    type: integer
+                  resources:
+                    description: CPU and memory of each.
+                    properties:
+                      limits:
+                        additionalProperties:
+                          description: An amount, for example 500m or 4Gi.
+                          maxLength: 32
+                          pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
+                          x-kubernetes-int-or-string: true
+                        description: What the container may use at most.
+                        maxProperties: 8
+                        type: object
+                      requests:
+                        additionalProperties:
+                          description: An amount, for example 500m or 4Gi.
+                          maxLength: 32
+                          pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
+                          x-kubernetes-int-or-string: true
+                        description: "What the scheduler sets aside, for example `{cpu: \"1\", memory: 2Gi}`."
+                        maxProperties: 8
+                        type: object
+                    type: object
+                    x-kubernetes-validations:
+                    - message: >-
+                        a request must not be greater than its limit; raise the limit or lower the
+                        request
+                      rule: "!has(self.requests) || !has(self.limits) || self.requests.all(k, !(k in self.limits) || quantity(string(self.requests[k])).compareTo(quantity(string(self.limits[k]))) <= 0)"
+                  serviceAnnotations:
+                    additionalProperties:
+                      type: string
+                    description: Annotations of the Service, for example for a load balancer.
+                    maxProperties: 64
+                    type: object
+                  serviceType:
+                    description: "How the Service of the graph proxies is reached; unset: ClusterIP."
+                    enum:
+                    - ClusterIP
+                    - NodePort
+                    - LoadBalancer
+                    type: string
+                  tables:
+                    description: "The Tables that are served, each a graph; a client that names no database gets the first. Unset: `graph`."
+                    items:
+                      maxLength: 63
+                      minLength: 1
+                      type: string
+                    maxItems: 64
+                    type: array
+                    x-kubernetes-list-type: atomic
+                    x-kubernetes-validations:
+                    - message: "these are names of Tables: a-z, 0-9 and -, with a letter or digit at both ends"
+                      rule: self.all(t, t.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'))
+                  tls:
+                    description: TLS towards Bolt and HTTP clients.
+                    properties:
+                      enabled:
+                        default: false
+                        description: Whether these clients must speak TLS.
+                        type: boolean
+                    type: object
+                type: object
               image:
                 description: "The container image; unset: that of the ControlPlane when the first Pod began."
                 maxLength: 512
@@ -317,6 +388,14 @@ spec:
               endpoint:
                 description: "Where Redis clients connect: HOST:PORT inside the cluster."
                 type: string
+              graphEndpoint:
+                description: "Where Bolt clients connect: HOST:PORT inside the cluster."
+                type: string
+              graphReadyReplicas:
+                description: Of them, graph proxies; unset without `spec.graph`.
+                format: int64
+                minimum: 0.0
+                type: integer
               image:
                 description: The image in use.
                 type: string
