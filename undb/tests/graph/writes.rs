@@ -1,5 +1,6 @@
 //! Commits, indexes and supernodes, judged by the records that they leave.
 
+mod anew;
 mod crashes;
 mod records;
 mod stall;

@@ -103,6 +103,8 @@ impl Reader {
         let key = |vertex: &VertexId| Key { opening, vertex: vertex.clone(), step: written_out.clone() };
         let (mut missed, mut places) = (Vec::new(), Vec::new());
         for (at, vertex) in from.iter().enumerate() {
+            // Each hashes the step, whose filter may have megabytes.
+            self.meter.check_time()?;
             let writes = cache.writes_of(vertex).load(SeqCst);
             let is_young =
                 |entry: &Entry| asked_at.duration_since(entry.asked_at) <= self.meter.budget.cache_age;

@@ -50,16 +50,13 @@ impl Reader {
 
     /// `None`: its index is ready no more.
     async fn page_at(&self, lookup: &Lookup, place: Place) -> Result<Option<Found>> {
-        let Some(spans) = self.spans(lookup, place.index) else { return Ok(None) };
+        let Some((spans, index)) = self.spans(lookup, place.index) else { return Ok(None) };
         let (ids, left) = self.read_entries(spans, place.left).await?;
-        // A drop removes entries, so the index must be ready *after* they were read.
+        // A drop removes entries, so the index must be ready *after* they were read. Its id does not tell: a table that
+        // is made anew gives the same ids to other indexes.
         let check = async {
-            let Some(id) = place.index else { return Ok::<_, Error>(true) };
-            Ok(self
-                .learn_indexes()
-                .await?
-                .iter()
-                .any(|index| index.id == id && index.state == IndexState::Ready))
+            let Some(index) = &index else { return Ok::<_, Error>(true) };
+            Ok(self.learn_indexes().await?.contains(index))
         };
         let read = self.read_vertices(&ids, &lookup.properties, filter_of(lookup));
         let (is_ready, vertices) = futures::future::try_join(check, read).await?;
@@ -99,13 +96,14 @@ impl Reader {
         Ok((ids, left))
     }
 
-    fn spans(&self, lookup: &Lookup, index: Option<u32>) -> Option<Vec<Span>> {
+    /// With the index that they are of, which was ready when it was last seen.
+    fn spans(&self, lookup: &Lookup, index: Option<u32>) -> Option<(Vec<Span>, Option<Index>)> {
         let Some(id) = index else {
-            return Some(layout::label_spans(lookup.labels.first().map(|label| &**label)));
+            return Some((layout::label_spans(lookup.labels.first().map(|label| &**label)), None));
         };
         let indexes = self.graph.shared.indexes.lock();
         let index = indexes.iter().find(|index| index.id == id)?;
-        Some(layout::value_spans(index, value_for(lookup, index)?))
+        Some((layout::value_spans(index, value_for(lookup, index)?), Some(index.clone())))
     }
 
     fn index_for(&self, lookup: &Lookup) -> Option<u32> {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use undb_graph_model::{Answer, Fields, Filter, Properties, Result, Vertex, VertexId, fields_bytes};
-use undb_rows::{Layout, Plan, Wanted};
+use undb_rows::{Layout, Plan, Wanted, encode_plans};
 use undb_sdk::{Keys, QueryRange, Row};
 
 use super::Reader;
@@ -21,10 +21,14 @@ impl Reader {
         filter: Option<Filter>,
     ) -> Result<Answer<Vec<Option<Vertex>>>> {
         let records = if wanted(properties) == Wanted::Keys && filter.is_none() { 1 } else { 2 };
-        let plans = [
+        let mut plans = [
             Plan { wanted: Wanted::Value, ..plan_of(layout::LABELS) },
             Plan { wanted: wanted(properties), filter, ..plan_of(layout::PROPERTIES) },
         ];
+        // A property may be larger than what a request can compare it with.
+        let here = encode_plans(&plans).is_err().then(|| {
+            std::mem::replace(&mut plans[1], Plan { wanted: Wanted::Value, ..plan_of(layout::PROPERTIES) })
+        });
         let make = |range: usize| match range % records {
             0 => QueryRange::new(0, Keys::One(layout::labels_key(&ids[range / records]))),
             _ => QueryRange::new(1, Keys::One(layout::properties_key(&ids[range / records]))),
@@ -45,6 +49,7 @@ impl Reader {
             };
             let properties =
                 if properties.is_empty() { Fields::new() } else { layout::decode_properties(&properties)? };
+            let Some(properties) = judged(here.as_ref(), properties) else { return Ok(()) };
             self.meter
                 .keep(size_of::<Vertex>() + LABELS_BYTES + 4 * labels.len() + fields_bytes(&properties))?;
             found[at] =
@@ -56,6 +61,16 @@ impl Reader {
         let ended = self.read(ranges, &mut take).await;
         answer(found, ended)
     }
+}
+
+/// What a store would have given by this plan.
+fn judged(plan: Option<&Plan>, mut fields: Fields) -> Option<Fields> {
+    let Some(Plan { filter, wanted, .. }) = plan else { return Some(fields) };
+    filter.as_ref().is_none_or(|filter| filter.passes(&fields)).then(|| match wanted {
+        Wanted::Keys => Fields::new(),
+        Wanted::Fields(names) => names.iter().filter_map(|name| fields.remove_entry(name)).collect(),
+        Wanted::Value => fields,
+    })
 }
 
 /// The keys of all records of one kind.

@@ -16,6 +16,8 @@ use crate::layout::catalog::{Catalog, catalog_key, ids_key, probe_key, spread_sp
 
 const FIRST_ID: i64 = 1 << 52;
 const ID_BLOCK_LEN: i64 = 4096;
+/// More than are given while a backup is taken.
+const SKIPPED_IDS_LEN: i64 = 1 << 32;
 /// A hash table that has nothing in so many shards is taken for empty.
 const EMPTY_PAGES_MAX: usize = 256;
 
@@ -57,6 +59,15 @@ impl GraphTable {
         let first = change.number.saturating_sub(ID_BLOCK_LEN);
         *self.known.ids.lock() = (graph, first + 1..change.number);
         Ok(first)
+    }
+
+    /// A fresh id was in use: a backup has had the last id as of an earlier moment than the vertices, or a process has
+    /// brought ids from an earlier table of this name.
+    pub(super) async fn skip_ids(&self) -> Result<()> {
+        let increment = Mutation::increment(ids_key(), SKIPPED_IDS_LEN).when(Expect::Present);
+        self.write_batch(Batch::new().and(increment)).await?;
+        self.known.ids.lock().1 = 0..0;
+        Ok(())
     }
 
     /// Refuses a table that is neither a graph nor empty.

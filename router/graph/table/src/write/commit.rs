@@ -167,13 +167,20 @@ impl GraphTable {
         let changes = attempt.changes;
         // IMPORTANT: the catalog is read under the claims; `index.rs` and `spread.rs` build on that.
         let labels = self.values_of(resolve::labels_wanted(changes));
-        let (view, labels) = futures::future::try_join(self.view_now(), labels).await?;
+        let taken = self.metas_of(resolve::fresh(changes, attempt.view));
+        let (view, labels, taken) = futures::future::try_join3(self.view_now(), labels, taken).await?;
         let Some(view) = view.filter(|view| view.catalog.graph == attempt.view.catalog.graph) else {
             return Err(Error::Unavailable("the graph's table has been made anew; try again".into()));
         };
         if view.spread.len() != attempt.view.spread.len() && resolve::claims(changes, &view) != attempt.claims
         {
             return Ok(None);
+        }
+        if !taken.is_empty() {
+            self.skip_ids().await?;
+            return Err(Error::Unavailable(
+                "a new id was in use, as can happen after a restore; nothing was written: try again".into(),
+            ));
         }
         let found = self.read_claimed(changes, &view, labels).await?;
         let resolved = resolve::resolve(changes, &view, &found)?;

@@ -47,6 +47,22 @@ pub(super) fn labels_wanted(changes: &Changes) -> Vec<Key> {
     old.map(|(id, _)| layout::labels_key(id)).collect()
 }
 
+/// Where the elements would lie that have fresh ids.
+pub(super) fn fresh(changes: &Changes, view: &View) -> Vec<Key> {
+    let mut keys = Vec::new();
+    for (id, change) in &changes.vertices {
+        if matches!(change, VertexChange::Put { is_new: true, .. }) {
+            keys.push(layout::labels_key(id));
+        }
+    }
+    for (id, change) in &changes.edges {
+        if matches!(change, EdgeChange::Put { is_new: true, .. }) {
+            keys.extend(places(id, Side::Out, view));
+        }
+    }
+    keys
+}
+
 /// The properties of what is updated, and of vertices that have entries by them.
 pub(super) fn values_wanted(changes: &Changes, view: &View, found: &Found) -> Result<Vec<Key>> {
     let mut keys = Vec::new();
