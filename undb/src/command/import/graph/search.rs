@@ -14,6 +14,8 @@ const LEAST: Knobs = Knobs { concurrency: 1, batch_size: 16 };
 const MOST: Knobs = Knobs { concurrency: 256, batch_size: 16_000 };
 const TRIAL: Duration = Duration::from_millis(250);
 const REST: Duration = Duration::from_secs(10);
+/// Where a round of batches takes longer, more rows under way would only wait.
+const ROUND_SECONDS_MAX: f64 = 1.0;
 /// Less is noise.
 const GAIN: f64 = 1.08;
 const MOVES: [Move; 4] = [Move::Larger, Move::More, Move::Smaller, Move::Fewer];
@@ -100,8 +102,12 @@ impl Search {
             Some(step) => step + 1,
         };
         let moved = |step: usize| self.given.over(MOVES[step].of(self.best));
-        let step =
-            (from..MOVES.len()).find(|step| moved(*step) != self.best && Some(moved(*step)) != self.left);
+        let round_seconds = (self.best.concurrency * self.best.batch_size) as f64 / self.best_rate;
+        let is_worth = |step: &usize| match MOVES[*step] {
+            Move::Larger | Move::More if round_seconds > ROUND_SECONDS_MAX => false,
+            _ => moved(*step) != self.best && Some(moved(*step)) != self.left,
+        };
+        let step = (from..MOVES.len()).find(is_worth);
         self.trial = match step {
             Some(step) => Trial::new(moved(step), TRIAL, now),
             None => Trial::new(self.best, REST, now),
