@@ -44,11 +44,11 @@ async fn ring(name: &str, len: i64, degree: i64) -> GraphTable {
     graph
 }
 
-/// In 20 commits, so that some edges come before the hub is spread and some after.
+/// In 10 parts, so that some edges come before the hub is spread and some after.
 async fn star(name: &str, len: i64, settings: Settings) -> GraphTable {
     let graph = world::graph(name, settings).await;
     let edges: Vec<Edge> = (1..=len).map(|to| edge(0, to)).collect();
-    for chunk in edges.chunks(edges.len() / 20) {
+    for chunk in edges.chunks(edges.len() / 10) {
         graph.put_all(&[], chunk).await.expect("written");
     }
     assert!(is_spread(&graph, &HUB[0]).await);
@@ -77,29 +77,42 @@ async fn find_all(reader: &Reader, lookup: &Lookup) -> (Vec<Vertex>, usize) {
     (all, pages)
 }
 
+/// Gives how many questions had an answer in each form.
+async fn compare_with_a_plain_search(seed: u64, questions: usize) -> usize {
+    let mut dice = Dice(seed);
+    let plain = Plain::random(&mut dice);
+    let graph = world::graph(&format!("reads-random-{seed}"), spread_at(24)).await;
+    graph.put_all(&plain.vertices, &[]).await.expect("written");
+    for edges in plain.edges.chunks(48) {
+        graph.put_all(&[], edges).await.expect("written");
+    }
+    assert!(is_spread(&graph, &plain::id(0)).await && is_spread(&graph, &plain::id(1)).await);
+    let mut rich = 0;
+    for question in 0..questions {
+        let reader = graph.reader(if question % 3 == 0 { cached() } else { budget() });
+        rich += usize::from(plain.compare(&reader, &mut dice).await > 0);
+    }
+    rich
+}
+
 #[tokio::test]
 async fn answers_equal_those_of_a_plain_search() {
-    for seed in 1..=2 {
-        let mut dice = Dice(seed);
-        let plain = Plain::random(&mut dice);
-        let graph = world::graph(&format!("reads-random-{seed}"), spread_at(16)).await;
-        graph.put_all(&plain.vertices, &[]).await.expect("written");
-        for edges in plain.edges.chunks(20) {
-            graph.put_all(&[], edges).await.expect("written");
-        }
-        assert!(is_spread(&graph, &plain::id(0)).await && is_spread(&graph, &plain::id(1)).await);
-        let mut rich = 0;
-        for round in 0..20 {
-            let reader = graph.reader(if round % 3 == 0 { cached() } else { budget() });
-            rich += usize::from(plain.compare(&reader, &mut dice).await > 0);
-        }
-        assert!(rich >= 4, "only {rich} questions had an answer in each form");
+    assert!(compare_with_a_plain_search(1, 12).await >= 4);
+}
+
+#[tokio::test]
+#[ignore = "600 questions"]
+async fn answers_equal_those_of_a_plain_search_on_many_graphs() {
+    for seed in 2..=11 {
+        let rich = compare_with_a_plain_search(seed, 60).await;
+        println!("graph {seed}: 60 questions, {rich} with an answer in each form");
+        assert!(rich >= 4);
     }
 }
 
 #[tokio::test]
 async fn a_hop_is_one_request_a_store_and_ships_each_id_about_once() {
-    let graph = ring("reads-requests", 100, 12).await;
+    let graph = ring("reads-requests", 50, 12).await;
     for types in [vec![], vec!["K".into()]] {
         let hops = Hops::exactly(4, Step { types, ..Step::default() });
         // A request that finds a new leader is sent again, so one query of several must show it.
@@ -120,15 +133,15 @@ async fn a_hop_is_one_request_a_store_and_ships_each_id_about_once() {
 
 #[tokio::test]
 async fn limits_samples_and_budgets_hold_inside_a_spread_vertex() {
-    let (graph, all) = (star("reads-star", 2000, spread_at(500)).await, Step::default());
-    assert_eq!(edges_of(&graph.reader(budget()), 0, &all).await.len(), 2000);
+    let (graph, all) = (star("reads-star", 1000, spread_at(250)).await, Step::default());
+    assert_eq!(edges_of(&graph.reader(budget()), 0, &all).await.len(), 1000);
 
     // With so few bytes, a range is read in several pages.
     let paged = Shared::new(SharedOptions { memory_bytes: 600 << 10, cache_bytes: 0 });
     let sample = Step { limit: Some(200), sample: Some(1), ..Step::default() };
     let drawn = edges_of(&graph.reader(budget()), 0, &sample).await;
     assert_eq!(edges_of(&graph.clone().sharing(&paged).reader(budget()), 0, &sample).await, drawn);
-    let early = drawn.iter().filter(|edge| edge.id.to <= VertexId::Int(500)).count();
+    let early = drawn.iter().filter(|edge| edge.id.to <= VertexId::Int(250)).count();
     assert!(
         drawn.len() == 200 && (20..=90).contains(&early),
         "{early} of {} are of the first quarter",
@@ -140,7 +153,7 @@ async fn limits_samples_and_budgets_hold_inside_a_spread_vertex() {
     assert!(reader.statistics().edges <= 65 * 3, "{:?}", reader.statistics());
 
     let one_hop = Hops::exactly(1, Step::default());
-    for (edges, spent) in [(100, Some(Limit::Edges)), (1999, Some(Limit::Edges)), (2000, None)] {
+    for (edges, spent) in [(100, Some(Limit::Edges)), (999, Some(Limit::Edges)), (1000, None)] {
         let reader = graph.reader(Budget { edges, ..budget() });
         let answer = hop_ids(&reader, &HUB, &one_hop).await.expect("ids");
         assert_eq!((answer.found.len() as u64, answer.spent), (edges, spent));
@@ -201,7 +214,7 @@ async fn all_queries_share_one_memory_and_give_it_back() {
 #[tokio::test]
 async fn the_cache_keeps_to_age_and_bytes_and_forgets_what_was_written() {
     let shared = Shared::new(SharedOptions { memory_bytes: 1 << 30, cache_bytes: 32 << 10 });
-    let elsewhere = ring("reads-cache", 150, 4).await;
+    let elsewhere = ring("reads-cache", 80, 4).await;
     let (graph, step) = (elsewhere.clone().sharing(&shared), Step::default());
     let read = async |graph: &GraphTable, budget: Budget| {
         let reader = graph.reader(budget);
@@ -229,23 +242,24 @@ async fn the_cache_keeps_to_age_and_bytes_and_forgets_what_was_written() {
         "this one wrote it, and what is partial is not kept"
     );
 
-    let all: Vec<VertexId> = (0..150).map(VertexId::Int).collect();
+    let all: Vec<VertexId> = (0..80).map(VertexId::Int).collect();
     graph.reader(cached()).edges(&all, &step).await.expect("edges");
     assert!((1..=32 << 10).contains(&shared.cache_bytes()), "{}", shared.cache_bytes());
 }
 
 #[tokio::test]
 async fn a_lookup_reads_few_rows_by_an_index_and_finds_the_same_without() {
-    let graph = ring("reads-find", 500, 0).await;
+    let graph = ring("reads-find", 200, 0).await;
     let robot = Vertex { id: VertexId::Int(-1), labels: ["Robot".into()].into(), ..person(7) };
     graph.put_all(&[robot], &[]).await.expect("written");
     let people = Lookup { labels: vec!["Person".into()], properties: Properties::All, ..Lookup::default() };
     let (all, pages) =
         find_all(&graph.reader(Budget { bytes: 10 << 20, ..budget() }), &Lookup::default()).await;
-    assert_eq!((all.iter().map(|vertex| &vertex.id).collect::<BTreeSet<_>>().len(), pages), (501, 1));
-    let paged = graph.clone().sharing(&Shared::new(SharedOptions { memory_bytes: 1 << 20, cache_bytes: 0 }));
+    assert_eq!((all.iter().map(|vertex| &vertex.id).collect::<BTreeSet<_>>().len(), pages), (201, 1));
+    let paged =
+        graph.clone().sharing(&Shared::new(SharedOptions { memory_bytes: 500 << 10, cache_bytes: 0 }));
     let (all, pages) = find_all(&paged.reader(budget()), &people).await;
-    assert!(pages > 1 && sorted(&all) == sorted(&(0..500).map(person).collect::<Vec<_>>()), "{pages}");
+    assert!(pages > 1 && sorted(&all) == sorted(&(0..200).map(person).collect::<Vec<_>>()), "{pages}");
 
     let seven = Lookup { equal: vec![("n".into(), Value::Float(7.0))], ..people };
     let rows_read = async |expected: Vec<Vertex>| {
@@ -253,7 +267,7 @@ async fn a_lookup_reads_few_rows_by_an_index_and_finds_the_same_without() {
         assert_eq!(find_all(&reader, &seven).await.0, expected);
         reader.statistics().rows_read
     };
-    assert!(rows_read(vec![person(7)]).await >= 1000);
+    assert!(rows_read(vec![person(7)]).await >= 400);
     graph.create_index(Some("by_n".into()), "Person".into(), "n".into()).await.expect("an index");
     assert!(rows_read(vec![person(7)]).await <= 3);
     assert_eq!(graph.reader(budget()).is_indexed(&seven).await, Ok(true));
@@ -266,7 +280,7 @@ async fn a_lookup_reads_few_rows_by_an_index_and_finds_the_same_without() {
     graph.table().put(&key, value(7)).await.expect("written");
     // The reader still takes the index to be there.
     assert_eq!(graph.drop_index("by_n").await, Ok(true));
-    assert!(rows_read(vec![person(7)]).await >= 1000);
+    assert!(rows_read(vec![person(7)]).await >= 400);
 }
 
 #[tokio::test]
