@@ -11,13 +11,17 @@ use super::pace::Pace;
 use crate::exit::{Exit, Failure, Outcome};
 use std::collections::{HashSet, VecDeque};
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use undb_graph::GraphTable;
 use undb_graph_model::Error;
 use undb_runtime::Backoff;
+
+/// The pace only holds back new batches. If all that have failed tried again at once, they would fail again.
+const REPEATED_AT_ONCE: usize = 4;
 
 /// How long a write is tried.
 #[derive(Clone, Copy, Debug)]
@@ -52,13 +56,20 @@ struct Written {
     begun: Instant,
 }
 
-/// What the last attempt that failed ran into.
-type Trouble = watch::Sender<Option<String>>;
+/// What the batches that have failed share.
+#[derive(Clone)]
+struct Trouble {
+    /// What the last attempt ran into.
+    last: watch::Sender<Option<String>>,
+    turns: Arc<Semaphore>,
+}
 
 impl Loader {
     /// Loads all rows of a feed. A signal, or a file that cannot be read on, lets what is under way end first.
     pub async fn load(&mut self, mut feed: Feed, ledger: &mut Ledger, progress: &Progress) -> Outcome<Ended> {
-        let (mut open, mut next, trouble) = (Open::default(), Batch::default(), Trouble::new(None));
+        let (mut open, mut next) = (Open::default(), Batch::default());
+        let trouble =
+            Trouble { last: watch::Sender::new(None), turns: Arc::new(Semaphore::new(REPEATED_AT_ONCE)) };
         let mut stall = Stall::new(self.patience.retry_for, Instant::now());
         let mut ended: Option<Outcome<Ended>> = None;
         self.pace.next_file(Instant::now());
@@ -85,14 +96,14 @@ impl Loader {
                     let weight = self.end(written.map_err(Failure::internal)??, &mut open, ledger)?;
                     feed.give_back(weight);
                     stall.over(Instant::now());
-                    trouble.send_replace(None);
+                    trouble.last.send_replace(None);
                     progress.at(ledger.state().offset, ledger.state().rows, open.under_way.len());
                 }
                 has_more = feed.fill(&mut next, knobs.batch_size), if !is_ready && ended.is_none() => {
                     ended = has_more.map(|has_more| (!has_more).then_some(Ended::Complete)).transpose();
                 }
                 () = until(stall.next()), if !open.under_way.is_empty() => {
-                    let last = trouble.borrow().clone();
+                    let last = trouble.last.borrow().clone();
                     if stall.is_too_long(Instant::now()) {
                         return Err(self.patience.too_long(last.as_deref().unwrap_or("nobody answers")));
                     }
@@ -144,14 +155,18 @@ async fn write(
 ) -> Outcome<Written> {
     let (begun, len) = (Instant::now(), batch.keys.len());
     let (mut at, mut piece, mut met) = (0, len, Met::Quiet);
-    let mut attempts = Attempts::new(patience);
+    let (mut attempts, mut turn) = (Attempts::new(patience), None);
     while at < len {
         let range = at..len.min(at + piece);
         match graph.put_all(within(&batch.vertices, &range), within(&batch.edges, &range)).await {
             Ok(()) => (at, piece, attempts) = (range.end, len.min(piece * 2), Attempts::new(patience)),
             Err(error) => {
                 (piece, met) = (range.len().div_ceil(2), Met::Busy);
-                trouble.send_replace(Some(error.to_string()));
+                trouble.last.send_replace(Some(error.to_string()));
+                if turn.is_none() {
+                    turn = trouble.turns.acquire().await.ok();
+                    attempts = Attempts::new(patience);
+                }
                 attempts.failed(error).await?;
             }
         }

@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 const ROOM_FIRST: usize = 4000;
 /// Where room lacks, batches get smaller before they get fewer than this: a commit is many round trips, one after the other.
 const CONCURRENCY_KEPT: usize = 4;
+/// A batch takes room for at least so many rows: however small, it is a request to every shard that it meets.
+const BATCH_ROOM_MIN: usize = 250;
 /// Of the room, in a round, once it was too much.
 const GROWTH_AFTER_CUT: usize = 8;
 /// Under a limit, a batch has no more rows than a tenth of a second allows.
@@ -37,7 +39,8 @@ impl Pace {
         let limit = self.rows_per_second_max.map_or(usize::MAX, |rate| rate.div_ceil(BATCHES_PER_SECOND_MIN));
         let share = self.room / wanted.concurrency.min(CONCURRENCY_KEPT);
         let batch_size = wanted.batch_size.min(share).min(limit).max(1);
-        Knobs { concurrency: wanted.concurrency.min(self.room / batch_size), batch_size }
+        let fitting = self.room / batch_size.max(BATCH_ROOM_MIN);
+        Knobs { concurrency: wanted.concurrency.min(fitting).max(1), batch_size }
     }
 
     /// What was given, or found.
@@ -74,12 +77,13 @@ impl Pace {
             return;
         }
         let wanted = self.search.knobs();
-        let wanted = wanted.concurrency.saturating_mul(wanted.batch_size);
+        let wanted = wanted.concurrency.saturating_mul(wanted.batch_size.max(BATCH_ROOM_MIN));
         if met == Met::Busy || now - begun > SLOW {
             self.room = (self.room.min(wanted) / 2).max(1);
             self.cut_at = Some(now);
             self.cuts += 1;
         } else if now - begun < SLOW / 2 && self.room < wanted.saturating_mul(2) {
+            let rows = rows.max(BATCH_ROOM_MIN);
             self.room += if self.cut_at.is_some() { rows.div_ceil(GROWTH_AFTER_CUT) } else { rows };
         }
     }
@@ -100,7 +104,7 @@ mod tests {
 
     #[test]
     fn the_largest_settings_get_what_the_cluster_bears_and_one_cut_a_round() {
-        for (concurrency, batch_size) in [(1000, 100_000), (1000, 100), (1, 100_000)] {
+        for (concurrency, batch_size) in [(1000, 100_000), (1000, 250), (1, 100_000)] {
             let mut now = Instant::now();
             let given = Given { concurrency: Some(concurrency), batch_size: Some(batch_size) };
             let mut pace = Pace::new(given, None, now);
@@ -111,6 +115,14 @@ mod tests {
             assert_eq!((0..30).map(|_| round(&mut pace, &mut now, |_| Met::Busy)).last(), Some(1));
             assert!((0..100).any(|_| round(&mut pace, &mut now, bears) > 10_000), "it comes back");
         }
+    }
+
+    #[test]
+    fn tiny_batches_begin_few_and_become_many() {
+        let mut now = Instant::now();
+        let mut pace = Pace::new(Given { concurrency: Some(1000), batch_size: Some(1) }, None, now);
+        let rounds: Vec<usize> = (0..8).map(|_| round(&mut pace, &mut now, |_| Met::Quiet)).collect();
+        assert_eq!(rounds, [16, 32, 64, 128, 256, 512, 1000, 1000]);
     }
 
     #[test]
