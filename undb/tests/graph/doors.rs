@@ -1,6 +1,7 @@
 //! The graph proxy by its two protocols. What real drivers make of it is tried by `e2e/run graph-drivers`.
 
 mod client;
+mod greedy;
 
 use super::world;
 use crate::harness::roles::Roles;

@@ -5,6 +5,9 @@ use undb_cypher::Kind;
 use undb_graph_model::{Error, Limit};
 use undb_sdk::ErrorCode;
 
+/// A message may repeat what a client has said, and waits outside the room until that client takes it.
+const MESSAGE_BYTES_MAX: usize = 2 << 10;
+
 pub type Result<T, E = Failure> = std::result::Result<T, E>;
 
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
@@ -51,7 +54,14 @@ impl Code {
     pub const INTERNAL: Code = code("Neo.DatabaseError.General.UnknownError", 500, "INTERNAL");
 
     pub fn says(self, message: impl ToString) -> Failure {
-        Failure { code: self, message: message.to_string() }
+        let mut message = message.to_string();
+        if message.len() > MESSAGE_BYTES_MAX {
+            let half = MESSAGE_BYTES_MAX / 2;
+            let near =
+                |at: usize| (0..=at).rev().find(|at| message.is_char_boundary(*at)).unwrap_or_default();
+            message = format!("{} ... {}", &message[..near(half)], &message[near(message.len() - half)..]);
+        }
+        Failure { code: self, message }
     }
 }
 

@@ -17,6 +17,7 @@ mod error;
 mod http;
 mod room;
 mod service;
+mod threads;
 mod work;
 
 pub use config::{BudgetConfig, Config};

@@ -3,6 +3,7 @@
 use crate::Config;
 use crate::error::{Code, Failure, Result};
 use crate::room::{Held, Room, Seat};
+use crate::threads::{TENANT_THREADS_MAX, THREADS_MAX, Threads};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -10,7 +11,7 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 use undb_access::Verb;
 use undb_cypher::Statement;
@@ -21,8 +22,9 @@ use undb_runtime::{Tasks, TokenCheck, Unlogged};
 use undb_sdk::Client;
 use undb_sdk::groups::Door;
 
-/// Queries that run at one time, a thread each; others wait.
-const THREADS_MAX: usize = 128;
+/// What a byte of a statement may come to while it is parsed, and in its plan.
+const PARSED_BYTES: usize = 256;
+const PLANNED_BYTES: usize = 32;
 /// How long a wrong token is thought about.
 const REFUSED_WAIT: Duration = Duration::from_millis(100);
 /// Of the texts of all prepared statements; their plans are some tens of times as large.
@@ -73,7 +75,7 @@ pub struct Service {
     /// Opened by the proxy's own token, for all callers: each of them may read all of a graph or nothing. Leaf lock.
     graphs: Mutex<HashMap<String, GraphTable>>,
     statements: quick_cache::sync::Cache<String, Statement, TextLen>,
-    threads: Arc<Semaphore>,
+    threads: Threads,
     wrong_tokens: Unlogged,
 }
 
@@ -98,7 +100,7 @@ impl Service {
             shared: Shared::new(SharedOptions { memory_bytes: memory / 2, cache_bytes: config.cache_bytes }),
             graphs: Mutex::default(),
             statements: quick_cache::sync::Cache::with_weighter(2000, STATEMENTS_BYTES, TextLen),
-            threads: Arc::new(Semaphore::new(THREADS_MAX)),
+            threads: Threads::new(),
             wrong_tokens: Unlogged::default(),
             config,
         });
@@ -190,20 +192,30 @@ impl Service {
         result
     }
 
-    pub async fn prepare(&self, text: String) -> Result<Statement> {
+    /// With the share that its plan has of the room.
+    pub async fn prepare(&self, caller: &Caller, text: String) -> Result<(Statement, Held)> {
+        let mut held = self.share(caller);
         if let Some(statement) = self.statements.get(&text) {
-            return Ok(statement);
+            return Ok((statement, held));
         }
-        let (statement, text) = self.apart(async move || Ok((undb_cypher::prepare(&text)?, text))).await?;
+        // On the thread, which parses on when its client has gone.
+        let prepare = async move || {
+            held.set(text.len() * PARSED_BYTES)?;
+            let statement = undb_cypher::prepare(&text)?;
+            held.set(text.len() * PLANNED_BYTES)?;
+            Ok((statement, text, held))
+        };
+        let (statement, text, held) = self.apart(caller, prepare).await?;
         if text.len() <= STATEMENT_BYTES_MAX {
             self.statements.insert(text, statement.clone());
         }
-        Ok(statement)
+        Ok((statement, held))
     }
 
     /// Runs a query. Dropping this ends it, also where it only computes.
     pub async fn read<T: Send + 'static>(
         &self,
+        caller: &Caller,
         opened: &Opened,
         budget: Budget,
         query: impl AsyncFnOnce(&Reader) -> Result<T> + Send + 'static,
@@ -216,21 +228,23 @@ impl Service {
         }
         let reader = Arc::new(opened.graph.reader(budget));
         let _stopping = Stopping(reader.clone());
-        self.noting(&opened.name, self.apart(async move || query(&reader).await).await)
+        self.noting(&opened.name, self.apart(caller, async move || query(&reader).await).await)
     }
 
     /// On a thread of its own: a query may compute for all of its time, and connections, health and the answers of stores must
     /// not wait for it.
     pub async fn apart<T: Send + 'static>(
         &self,
+        caller: &Caller,
         work: impl AsyncFnOnce() -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let patience = Duration::from_millis(self.config.budget.time_ms);
-        let Ok(Ok(permit)) = timeout(patience, self.threads.clone().acquire_owned()).await else {
-            return Err(Code::BUSY
-                .says(format!("this proxy has been running {THREADS_MAX} queries all the time; try again")));
+        let tenant = caller.user.as_ref().map(|user| user.tenant.as_str());
+        let Ok(thread) = timeout(patience, self.threads.take(tenant)).await else {
+            return Err(Code::BUSY.says(format!(
+                "this proxy has been running {THREADS_MAX} queries all the time, or {TENANT_THREADS_MAX} of this tenant; try again"
+            )));
         };
-        let thread = Thread::new(permit);
         let (mut answer, answered) = oneshot::channel();
         let runtime = tokio::runtime::Handle::current();
         // Ends with `answered`.
@@ -284,24 +298,6 @@ impl Service {
             Err(failure) if failure.code == Code::NO_TABLE => {}
             Err(error) => tracing::warn!(table = name, %error, "sweep failed, trying again"),
         }
-    }
-}
-
-/// One of those that queries run on, however its query ends.
-struct Thread {
-    _permit: OwnedSemaphorePermit,
-}
-
-impl Thread {
-    fn new(_permit: OwnedSemaphorePermit) -> Self {
-        metrics::gauge!("undb_graph_queries_running").increment(1.0);
-        Self { _permit }
-    }
-}
-
-impl Drop for Thread {
-    fn drop(&mut self) {
-        metrics::gauge!("undb_graph_queries_running").decrement(1.0);
     }
 }
 

@@ -97,7 +97,7 @@ impl Work {
         parameters: Parameters,
         render: Render,
     ) -> Result<(Summary, Buffer)> {
-        let statement = service.prepare(text).await?;
+        let (statement, _planned) = service.prepare(&self.caller, text).await?;
         let writes = match &statement {
             Statement::Query(query) => query.writes(),
             Statement::Schema(schema) => !matches!(schema, Schema::ShowIndexes),
@@ -144,7 +144,7 @@ impl Work {
             let (counters, statistics) = (named(&counters), reader.statistics());
             Ok((Summary { columns, effect, counters, partial, statistics }, out))
         };
-        let (summary, out) = service.read(&self.opened, budget, run).await?;
+        let (summary, out) = service.read(&self.caller, &self.opened, budget, run).await?;
         self.held.set(self.changes.bytes())?;
         count_partial(summary.partial);
         Ok((summary, out))

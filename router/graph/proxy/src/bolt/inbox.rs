@@ -158,13 +158,15 @@ async fn read(
     while len == 0 {
         len = usize::from(from.read_u16().await?);
     }
-    let mut held = room.share(speaker.known.borrow().as_ref().and_then(|caller| caller.seat.clone()));
+    let mut held = room.share(None);
     let (mut bytes, deadline) = (Vec::new(), Instant::now() + MESSAGE_WITHIN);
     while len > 0 {
         let at = bytes.len();
         if at + len > MESSAGE_BYTES_MAX || !speaker.may_say(len).await {
             return Ok(Err(Code::TOO_LARGE.says("a message has at most 16 MiB; send it in parts")));
         }
+        // Anew for each chunk: a message may begin before the login that says whose it is.
+        held = room.share(speaker.known.borrow().as_ref().and_then(|caller| caller.seat.clone()));
         bytes.resize(at + len, 0);
         if let Err(failure) = held.set(bytes.capacity()) {
             return Ok(Err(failure));

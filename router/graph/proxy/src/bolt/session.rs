@@ -10,7 +10,7 @@ use super::inbox::{Inbox, Message, STRANGER_VALUES_MAX, VALUES_MAX};
 use super::terms::{self, text};
 use super::{Place, dict, values};
 use crate::error::{Code, Failure, Result};
-use crate::room::Seat;
+use crate::room::{Held, Seat};
 use crate::service::{Caller, Service, count};
 use crate::work::{Summary, Terms, Work};
 use boltr::BoltValue;
@@ -33,6 +33,8 @@ const IDLE_MAX: Duration = Duration::from_secs(300);
 /// So long a statement may go on when the proxy ends.
 const DRAIN: Duration = Duration::from_secs(5);
 const RESULTS_MAX: usize = 1000;
+/// What a result takes beside its records and the names of its columns.
+const SUMMARY_BYTES: usize = 4 << 10;
 /// Whoever has the password, as clients say it that must name somebody.
 const ANYBODY: [&str; 3] = ["", "neo4j", "default"];
 
@@ -60,6 +62,7 @@ enum State {
 struct Unpulled {
     records: Bytes,
     summary: BoltDict,
+    _held: Held,
 }
 
 pub struct Session {
@@ -305,8 +308,12 @@ impl Session {
             () = inbox.interrupted() => return Ok(Reply::Ignored),
             () = ending => return Err(Code::UNAVAILABLE.says("this proxy is ending; nothing was written, try again")),
         };
-        let unpulled =
-            Unpulled { records: out.finish(), summary: terms::of_summary(&summary, &work.opened.name) };
+        // The names are there twice while the answer to RUN is sent.
+        let names = summary.columns.iter().map(|name| 2 * name.len() + size_of::<BoltValue>());
+        let mut _held = service.share(caller);
+        _held.set(SUMMARY_BYTES + names.sum::<usize>())?;
+        let end = terms::of_summary(&summary, &work.opened.name);
+        let unpulled = Unpulled { records: out.finish(), summary: end, _held };
         if is_alone {
             work.commit(&service).await?;
         } else {

@@ -13,6 +13,8 @@ const OURS: &str = "undb.";
 /// A longer timeout is none.
 const TIMEOUT_MS_MAX: u64 = 365 * 24 * 3_600_000;
 const ROUTE_SECONDS: i64 = 300;
+/// Of an address and a database, which a routing table repeats.
+const NAME_BYTES_MAX: usize = 512;
 
 pub fn text<'a>(fields: &'a BoltDict, name: &str) -> &'a str {
     fields.get(name).and_then(BoltValue::as_str).unwrap_or_default()
@@ -65,6 +67,11 @@ pub fn routing_table(routing: &BoltDict, database: &str) -> Result<BoltDict> {
     if address.is_empty() {
         return Err(
             Code::REQUEST.says("the driver does not say which address it has dialled; connect with bolt://")
+        );
+    }
+    if address.len().max(database.len()) > NAME_BYTES_MAX {
+        return Err(
+            Code::REQUEST.says(format!("an address or a database has at most {NAME_BYTES_MAX} bytes"))
         );
     }
     let server = |role: &str| {

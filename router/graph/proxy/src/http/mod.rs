@@ -105,7 +105,7 @@ async fn serve(service: &Service, request: Request) -> Result<Bytes> {
         _ => {
             let question = reads::Question::parse(what, asked)?;
             let run = async move |reader: &undb_graph::Reader| question.answer(reader, out).await;
-            service.read(&opened, terms.budget, run).await
+            service.read(&caller, &opened, terms.budget, run).await
         }
     }
 }

@@ -29,7 +29,8 @@ pub async fn write(
     if !deleted.is_empty() {
         let step = Step { direction: Direction::Both, ..Step::default() };
         let find = async move |reader: &Reader| -> Result<_> { Ok(reader.edges(&deleted, &step).await?) };
-        let edges = service.read(opened, Budget { cache_age: Duration::ZERO, ..budget }, find).await?;
+        let edges =
+            service.read(caller, opened, Budget { cache_age: Duration::ZERO, ..budget }, find).await?;
         changes.edges.extend(edges.into_iter().flatten().map(|edge| (edge.id, EdgeChange::Delete)));
     }
     held.set(changes.edges.len() * EDGE_BYTES)?;
