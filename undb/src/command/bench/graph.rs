@@ -22,7 +22,7 @@ Examples:
   undb bench graph --check                                 is it balanced and compacted?
   undb bench graph --persons 10000 --query go1,go2,go3 --returns small
   undb bench graph --persons 10000 --query match --bolt 127.0.0.1:7687 --concurrency 16 --json
-  undb bench graph --csv social --persons 10000            for `undb import graph --mapping social/mapping.yaml`
+  undb bench graph --csv social --persons 10000            for `undb import graph`
 
 The network follows from --persons, --data and --seed: give the same ones when you load and when you
 measure. A person comes with 10 posts and comments, and some 36 edges.
