@@ -27,8 +27,8 @@ Examples:
 The network follows from --persons, --data and --seed: give the same ones when you load and when you
 measure. A person comes with 10 posts and comments, and some 36 edges.
 Without --bolt this process reads the stores as a proxy does, with no cache. With it the queries
-go as openCypher to any server that has the network and indexes on the property id of Person, Post and
-Comment. Two servers agree when `digest` in --json is the same for the same --count.
+go as openCypher to any server that has the network and indexes on the property id of Person, Post
+and Comment. Two servers agree when `digest` in --json is the same for the same --count.
 Each of --concurrency workers asks again when it has its answer. docs/graph.md has the queries.";
 
 /// Queries on a social network
