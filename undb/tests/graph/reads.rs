@@ -97,15 +97,10 @@ async fn compare_with_a_plain_search(seed: u64, questions: usize) -> usize {
 
 #[tokio::test]
 async fn answers_equal_those_of_a_plain_search() {
-    assert!(compare_with_a_plain_search(1, 12).await >= 4);
-}
-
-#[tokio::test]
-#[ignore = "600 questions"]
-async fn answers_equal_those_of_a_plain_search_on_many_graphs() {
-    for seed in 2..=11 {
-        let rich = compare_with_a_plain_search(seed, 60).await;
-        println!("graph {seed}: 60 questions, {rich} with an answer in each form");
+    let (graphs, questions) = world::size((1, 12), (11, 60));
+    for seed in 1..=graphs {
+        let rich = compare_with_a_plain_search(seed, questions).await;
+        println!("graph {seed}: {questions} questions, {rich} with an answer in each form");
         assert!(rich >= 4);
     }
 }
@@ -284,24 +279,25 @@ async fn a_lookup_reads_few_rows_by_an_index_and_finds_the_same_without() {
 }
 
 #[tokio::test]
-#[ignore = "writes 250,000 edges"]
-async fn a_vertex_of_250_000_edges_is_read_whole_and_in_part() {
-    let graph = star("reads-supernode", 250_000, Settings::default()).await;
+async fn a_supernode_is_read_whole_and_in_part() {
+    let (len, part, settings) =
+        world::size((250, 150, spread_at(100)), (250_000, 150_000, Settings::default()));
+    let graph = star("reads-supernode", len, settings).await;
     let (one_hop, both) =
         (Hops::exactly(1, Step::default()), Step { direction: Direction::Both, ..Step::default() });
     let (reader, began) = (graph.reader(budget()), Instant::now());
     let ids = hop_ids(&reader, &HUB, &one_hop).await.and_then(|answer| answer.whole()).expect("ids");
-    assert!(ids.into_iter().eq((1..=250_000).map(VertexId::Int)));
+    assert!(ids.into_iter().eq((1..=len).map(VertexId::Int)));
     println!("all ids: {:?}, {:?}", began.elapsed(), reader.statistics());
 
-    let (reader, began) = (graph.reader(Budget { edges: 150_000, ..budget() }), Instant::now());
+    let (reader, began) = (graph.reader(Budget { edges: part, ..budget() }), Instant::now());
     let answer = neighbours(&reader, &HUB, &both).await.expect("edges");
-    assert_eq!((answer.found[0].len(), answer.spent), (150_000, Some(Limit::Edges)));
-    println!("a budget of 150,000 edges: {:?}, {:?}", began.elapsed(), reader.statistics());
+    assert_eq!((answer.found[0].len(), answer.spent), (part as usize, Some(Limit::Edges)));
+    println!("a budget of {part} edges: {:?}, {:?}", began.elapsed(), reader.statistics());
 
     let (reader, search) = (graph.reader(budget()), Search::all(both, 3));
     let paths =
-        shortest_paths(&reader, &VertexId::Int(1), &VertexId::Int(250_000), &search).await.expect("paths");
+        shortest_paths(&reader, &VertexId::Int(1), &VertexId::Int(len), &search).await.expect("paths");
     assert_eq!(paths.found.len(), 1);
-    assert_eq!(paths.found[0].vertices, [1, 0, 250_000].map(VertexId::Int));
+    assert_eq!(paths.found[0].vertices, [1, 0, len].map(VertexId::Int));
 }

@@ -23,12 +23,13 @@ impl kit::Backend for GraphTable {
     }
 }
 
-async fn run_one_in(name: &str, stride: usize) {
+#[tokio::test(flavor = "multi_thread")]
+async fn the_tck_passes_on_stores() {
     let Some(scenarios) = kit::scenarios() else { return };
     let chosen: Vec<_> =
-        scenarios.iter().filter(|scenario| scenario.is_of_clauses()).step_by(stride).collect();
+        scenarios.iter().filter(|scenario| scenario.is_of_clauses()).step_by(world::size(47, 1)).collect();
     let share = async |number: usize| {
-        let mut graph = world::graph(&format!("{name}-{number}"), Settings::default()).await;
+        let mut graph = world::graph(&format!("tck-{number}"), Settings::default()).await;
         let own = chosen.iter().enumerate().skip(number).step_by(GRAPHS).map(|(place, scenario)| {
             if place % 100 == 99 {
                 eprintln!("scenario {} of {}", place + 1, chosen.len());
@@ -38,15 +39,4 @@ async fn run_one_in(name: &str, stride: usize) {
         kit::run(&mut graph, own).await
     };
     kit::judge(&futures::future::join_all((0..GRAPHS).map(share)).await.concat());
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_sample_of_the_tck_passes_on_stores() {
-    run_one_in("tck-sample", 47).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes minutes"]
-async fn the_tck_passes_on_stores() {
-    run_one_in("tck", 1).await;
 }

@@ -12,6 +12,11 @@ use crate::harness::Dev;
 
 pub const PATIENCE: Duration = Duration::from_secs(90);
 
+/// The size of a test: `long` where `UNDB_LONG` is set, which wants a release build.
+pub fn size<T>(short: T, long: T) -> T {
+    if std::env::var_os("UNDB_LONG").is_some() { long } else { short }
+}
+
 pub fn dev() -> &'static Dev {
     static DEV: LazyLock<(Dev, Child)> = LazyLock::new(|| {
         let dir = tempfile::tempdir().expect("temp dir").keep();
