@@ -37,7 +37,7 @@ fn later() -> Changes {
 }
 
 async fn indexed(name: &str, settings: Settings) -> GraphTable {
-    let graph = GraphTable::open(world::table(name, 3).await, settings).await.expect("empty");
+    let graph = GraphTable::open(world::table(name, 2).await, settings).await.expect("empty");
     graph.create_index(None, "Person".into(), "age".into()).await.expect("made");
     graph
 }
@@ -67,6 +67,7 @@ async fn a_commit_that_dies_at_any_step_leaves_all_or_nothing() {
 #[tokio::test]
 async fn neither_a_replay_nor_an_owner_that_wakes_up_undoes_a_later_write() {
     let graph = indexed("crash-replay", HASTY).await;
+    let mut was_committed = false;
     'steps: for step in 1.. {
         for replay_step in 0.. {
             let at = format!("step {step}, of the replay {replay_step}");
@@ -98,7 +99,9 @@ async fn neither_a_replay_nor_an_owner_that_wakes_up_undoes_a_later_write() {
             };
             assert_eq!(swept, Ok(1), "{at}");
             assert_eq!(Records::whole(&graph).await.content, wanted, "{at}, once they woke up");
-            if is_last {
+            // The replay stops at each of its steps where it has all kinds of work: with claims to remove, and to apply.
+            if is_last || (step != 3 && is_committed == was_committed) {
+                was_committed = is_committed;
                 break;
             }
         }

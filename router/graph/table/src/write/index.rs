@@ -50,7 +50,7 @@ impl GraphTable {
         self.advance(&index, Some(IndexState::Dropping)).await?;
         self.settle_all().await?;
         let mut removals = Vec::new();
-        for span in layout::index_spans(&index) {
+        for (_, span) in self.occupied(layout::index_spans(&index)).await? {
             removals.push(self.remove_span(span));
         }
         side_by_side(removals, SPANS_AT_ONCE).await?;
@@ -61,7 +61,7 @@ impl GraphTable {
     /// Some vertices that have the label; with `None`, any. For tools that need somewhere to begin.
     pub async fn ids(&self, label: Option<&str>, len_max: usize) -> Result<Vec<VertexId>> {
         let mut ids = Vec::new();
-        for span in layout::label_spans(label) {
+        for (_, span) in self.occupied(layout::label_spans(label)).await? {
             let options = ScanOptions::over(span).keys_only().page_len(len_max.min(PAGE_LEN) as u32);
             let mut scan = self.table.scan(options).map_err(from_sdk)?;
             while ids.len() < len_max
@@ -123,7 +123,9 @@ impl GraphTable {
     async fn backfill(&self, index: &Index) -> Result<()> {
         let noted = self.table.get(backfill_key(index)).await.map_err(from_sdk)?.unwrap_or_default().value;
         let first = usize::from(noted.first().copied().unwrap_or(0));
-        for (number, span) in layout::label_spans(Some(&*index.label)).into_iter().enumerate().skip(first) {
+        let mut spans = self.occupied(layout::label_spans(Some(&*index.label))).await?;
+        spans.retain(|(number, _)| *number >= first);
+        for (number, span) in spans {
             let mut options = ScanOptions::over(span).keys_only().page_len(PAGE_LEN as u32);
             if number == first && noted.len() > 1 {
                 options = options.resume(noted.slice(1..));
@@ -171,11 +173,7 @@ impl GraphTable {
     }
 
     async fn remove_span(&self, span: Span) -> Result<()> {
-        // Reading is cheaper than an entry of a log, and most spans of a small index are empty.
-        if !self.first_of(span.clone(), 1).await?.is_empty() {
-            self.table.delete_range(span).await.map_err(from_sdk)?;
-        }
-        Ok(())
+        self.table.delete_range(span).await.map(drop).map_err(from_sdk)
     }
 }
 

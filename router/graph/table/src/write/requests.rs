@@ -4,8 +4,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use undb_graph_model::Result;
+use undb_rows::Plan;
 use undb_sdk::{
-    Batch, Expect, Expiry, Key, Mutation, PutOptions, Record, ScanOptions, Span, Table, WriteOutcome,
+    Batch, Expect, Expiry, Key, Keys, Mutation, PutOptions, Query, QueryRange, Record, ScanOptions, Span,
+    Table, WriteOutcome,
 };
 use undb_types::BATCH_LEN_MAX;
 
@@ -162,6 +164,20 @@ impl GraphTable {
         }
         portions.push(last);
         Ok(portions)
+    }
+
+    /// Those of the spans that may have records, with their numbers. It takes one request a store, and most are empty.
+    pub(super) async fn occupied(&self, spans: Vec<Span>) -> Result<Vec<(usize, Span)>> {
+        let mut query = Query { plans: vec![Plan::default()], ..Query::default() };
+        for span in &spans {
+            query.ranges.push(QueryRange::new(0, Keys::Span(span.clone())).limit(Some(1)));
+        }
+        let answer = self.table.query(&query).await.map_err(from_sdk)?;
+        let all = spans.into_iter().enumerate().zip(answer.ranges);
+        Ok(all
+            .filter(|(_, found)| !found.rows.is_empty() || found.next.is_some())
+            .map(|(span, _)| span)
+            .collect())
     }
 
     /// The first records of a span, without their values.

@@ -50,10 +50,10 @@ impl GraphTable {
 
     async fn intents(&self) -> Result<Vec<(Key, Record)>> {
         let mut scans = Vec::new();
-        for span in intent_spans() {
+        for (_, span) in self.occupied(intent_spans()).await? {
             scans.push(self.first_of(span, usize::MAX));
         }
-        let at_once = scans.len();
+        let at_once = scans.len().max(1);
         Ok(side_by_side(scans, at_once).await?.concat())
     }
 
