@@ -138,7 +138,8 @@ fn hostile_bytes_get_a_failure_or_the_door() {
     assert_eq!(stranger.ask(ClientMessage::Reset).err().as_deref(), Some("CLOSED"));
 
     let (mut bolt, mut random) = (open("doors-hostile"), rand::rngs::StdRng::seed_from_u64(14));
-    let parameters = dict([("p", vec![boltr::types::BoltValue::from(1.5), dict([("k", "text".into())]).into()].into())]);
+    let parameters =
+        dict([("p", vec![boltr::types::BoltValue::from(1.5), dict([("k", "text".into())]).into()].into())]);
     let good =
         encoded(&ClientMessage::Run { query: "RETURN $p".into(), parameters, extra: bolt.extra.clone() });
     for _ in 0..300 {
@@ -253,6 +254,14 @@ fn a_user_has_its_rights_on_the_whole_graph_or_none_and_loses_them_within_a_tran
     for (name, token) in [("neo4j", ""), ("neo4j", "guessed"), ("writer", &tokens[1])] {
         assert!(log_in(name, token).is_err_and(|why| why.contains("Security.Unauthorized")), "{name}");
     }
+    assert_eq!(
+        log_in("writer", &tokens[1]).err(),
+        log_in("writer", "guessed").err(),
+        "no sign that it is valid"
+    );
+    until("the audit log has the wrong name", || {
+        admin(&["access", "audit"]).text().contains("that of another user")
+    });
     let [mut writer, mut reader, mut narrow] =
         tokens.each_ref().map(|token| log_in("neo4j", token).expect("a user"));
     const COUNT: &str = "MATCH (n) RETURN count(n)";

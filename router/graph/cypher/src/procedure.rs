@@ -1,4 +1,4 @@
-//! What `CALL` can call. A procedure only computes: it does not see the graph.
+//! What `CALL` can call. A procedure only computes: it does not see the graph, but may be given the names in it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,7 +19,29 @@ pub struct Procedure {
     pub call: Arc<Body>,
 }
 
-/// By default the two that tools call when they connect.
+/// The names that a graph uses. No catalog has them: all of it is read.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Names {
+    Labels,
+    Types,
+    Keys,
+}
+
+/// Procedure and column.
+const LISTINGS: [(&str, &str, Names); 3] = [
+    ("db.labels", "label", Names::Labels),
+    ("db.relationshipTypes", "relationshipType", Names::Types),
+    ("db.propertyKeys", "propertyKey", Names::Keys),
+];
+
+impl Procedure {
+    /// What it gets in place of arguments.
+    pub(crate) fn lists(&self) -> Option<Names> {
+        LISTINGS.iter().find(|(name, ..)| *name == self.name).map(|(.., names)| *names)
+    }
+}
+
+/// By default those that tools call when they connect, and people first.
 #[derive(Clone, Debug)]
 pub struct Procedures(BTreeMap<String, Procedure>);
 
@@ -59,6 +81,14 @@ impl Default for Procedures {
                 Ok(vec![vec!["UNDB".into(), versions, "community".into()]])
             }),
         });
+        for (name, column, _) in LISTINGS {
+            procedures.add(Procedure {
+                name: name.into(),
+                inputs: Vec::new(),
+                outputs: vec![(column.into(), Type::Text)],
+                call: Arc::new(|names| Ok(names.chunks(1).map(<[Value]>::to_vec).collect())),
+            });
+        }
         procedures
     }
 }

@@ -108,14 +108,19 @@ impl Service {
         service
     }
 
-    /// Whose secret it is. A wrong one is counted, and answered late.
+    /// Whose secret it is. A wrong one, and that of another user than the one named, is counted and answered late.
     pub async fn identify(
         &self,
+        name: Option<&str>,
         secret: &str,
         from: Option<IpAddr>,
         protocol: &'static str,
     ) -> Result<Caller> {
-        let found = self.users.identify(&self.token, secret, from).await;
+        let mut found = self.users.identify(&self.token, secret, from).await;
+        if matches!((&found, name), (Ok(Some(user)), Some(name)) if user.name != name) {
+            self.users.note_stranger(from, "the token is that of another user");
+            found = Err(Refusal::LoggedOut);
+        }
         if matches!(found, Err(Refusal::LoggedOut)) && !secret.is_empty() {
             metrics::counter!("undb_proxy_logins_refused_total", "protocol" => protocol).increment(1);
             if let Some(count) = self.wrong_tokens.due() {

@@ -11,7 +11,7 @@ use super::context::{Context, Wants};
 use super::elements::State;
 use super::pipeline::Stage;
 use super::row::{self, ELEMENT_BYTES, Row};
-use super::shortest;
+use super::{names, shortest};
 use crate::expr::{Expr, Slot};
 use crate::plan::{By, Call, Hop, Operator, Seek};
 use crate::{Error, Kind, List, Result, Type, Value, vertex_of_element_id};
@@ -179,6 +179,10 @@ async fn unwind(list: &Expr, rows: &[Row], cx: &mut Context<'_>) -> Result<Vec<I
 async fn call(call: &Call, rows: &[Row], cx: &mut Context<'_>) -> Result<Vec<Items>> {
     let (procedure, exprs) = (&call.procedure, call.arguments.iter().collect::<Vec<_>>());
     let mut values = cx.evaluate(&exprs, rows).await?.into_iter();
+    let listed = match procedure.lists().filter(|_| !rows.is_empty()) {
+        Some(which) => Some(names::read(which, cx).await?),
+        None => None,
+    };
     let (mut all, mut bytes) = (Vec::new(), 0);
     for _ in rows {
         let argument = |((name, of), value): (&(model::Name, Type), Value)| match (of, value) {
@@ -195,7 +199,7 @@ async fn call(call: &Call, rows: &[Row], cx: &mut Context<'_>) -> Result<Vec<Ite
             }
         };
         let arguments = procedure.inputs.iter().zip(&mut values).map(argument).collect::<Result<Vec<_>>>()?;
-        let results = (procedure.call)(&arguments)?;
+        let results = (procedure.call)(listed.as_ref().unwrap_or(&arguments))?;
         // Without a new slot, a null stands for each row. A procedure without outputs lets its row pass once.
         let items: Arc<[Value]> = match (&procedure.outputs[..], &call.yields[..]) {
             ([], _) => [Value::Null].into(),

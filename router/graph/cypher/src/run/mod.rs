@@ -12,6 +12,7 @@ mod fan;
 mod fill;
 mod gather;
 mod merge;
+mod names;
 mod pipeline;
 mod row;
 mod scan;

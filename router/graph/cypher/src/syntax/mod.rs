@@ -5,6 +5,7 @@
 //! parsed only once [`cost`] has found it bearable.
 
 mod cost;
+mod missing;
 mod schema;
 
 use open_cypher::{Diagnostic, DiagnosticCode, Keyword, Span, Token, TokenKind, ast};
@@ -213,12 +214,18 @@ impl<'t> Piece<'t> {
     fn refusal(&self, diagnostics: &[Diagnostic]) -> Error {
         let Some(first) = diagnostics.first() else { return unexpected("this is no query") };
         let at = self.tokens.partition_point(|token| token.span.end <= first.primary_span.start);
+        let words: Vec<&str> = self.tokens.iter().map(|token| self.text(token.span)).collect();
+        if let Some(error) = missing::at(&words, at) {
+            return error.at(first.primary_span);
+        }
         let is_in_relationship = self.tokens[..at]
             .iter()
             .rposition(|token| opens(token.kind) || closes(token.kind))
             .is_some_and(|open| cost::is_relationship(&self.tokens, open));
         let general = if is_in_relationship { "InvalidRelationshipPattern" } else { "UnexpectedSyntax" };
         let (detail, text) = self.misspelling(first, at).unwrap_or((general, &first.message));
+        let word: String = words.get(at).unwrap_or(&"").chars().take(64).collect();
+        let text = text.replacen("unexpected token `identifier`", &format!("unexpected word `{word}`"), 1);
         Error::syntax(detail, text.chars().take(400).collect::<String>()).at(first.primary_span)
     }
 
@@ -238,6 +245,10 @@ impl<'t> Piece<'t> {
             (DiagnosticCode::InvalidToken, text) if !text.is_ascii() => Some((
                 "InvalidUnicodeCharacter",
                 "this character is no part of Cypher: use the dashes and quotes of ASCII",
+            )),
+            _ if diagnostic.message.starts_with("unexpected token `label predicate`") => Some((
+                "UnexpectedSyntax",
+                "a label cannot stand here. After a node with `|` or WHERE in it the parser takes none: move that into the WHERE of the MATCH",
             )),
             _ if touches_number && token.kind == Identifier => {
                 Some(("InvalidNumberLiteral", "a number has a letter that is no digit of it: remove it"))

@@ -3,8 +3,11 @@
 use open_cypher::{Token, TokenKind};
 use undb_graph_model::Name;
 
-use super::unexpected;
-use crate::{Error, Result};
+use super::{missing, unexpected};
+use crate::Result;
+
+const NO_CONSTRAINT: &str = "CREATE INDEX FOR (n:Label) ON (n.property) makes MERGE fast, but nothing keeps two \
+    writers at the same time from making the same node";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Schema {
@@ -40,7 +43,7 @@ pub fn parse(text: &str, tokens: &[Token]) -> Option<Result<Schema>> {
         (Some(Schema::ShowIndexes), "SHOW INDEXES, and nothing after it")
     } else if words.eat("CREATE CONSTRAINT") || words.eat("DROP CONSTRAINT") || words.eat("SHOW CONSTRAINTS")
     {
-        return Some(Err(Error::unsupported("a constraint")));
+        return Some(Err(missing::instead("a constraint", NO_CONSTRAINT)));
     } else {
         return None;
     };

@@ -1,7 +1,7 @@
 //! What is ours and not openCypher's.
 
 use super::Watched;
-use crate::{Counters, Schema, Statement, prepare};
+use crate::{Counters, Kind, Schema, Statement, prepare};
 
 #[test]
 fn statements_about_indexes_are_handed_to_the_caller() {
@@ -136,4 +136,52 @@ fn a_subquery_is_answered_for_each_row() {
     assert_eq!(graph.rows("MATCH (n {k: 2}) UNWIND [1, 1.0] AS x RETURN [(n)-->() | x]"), ["[1]", "[1.0]"]);
     let query = "MATCH (a {k: 1}), (b {k: 3}) RETURN length(shortestPath((a)-[*]->(b))), shortestPath((b)-[*]->(a)), size(allShortestPaths((b)-[*]-(a)))";
     assert_eq!(graph.rows(query), ["1 null 1"]);
+}
+
+#[test]
+fn the_labels_types_and_keys_in_use_are_listed() {
+    let mut graph = Watched::default();
+    assert!(graph.rows("CALL db.labels()").is_empty());
+    graph.rows(
+        "CREATE (a:B:A {x: 1})-[:U {w: 1}]->(b:B {x: 2, y: 1}), (b)-[:T]->(a), (:Gone {z: 1})-[:V]->(a)",
+    );
+    graph.rows("MATCH (n:Gone) DETACH DELETE n");
+    assert_eq!(graph.rows("CALL db.labels()"), ["'A'", "'B'"]);
+    assert_eq!(graph.rows("CALL db.relationshipTypes"), ["'T'", "'U'"]);
+    assert_eq!(
+        graph.rows("CALL db.propertyKeys() YIELD propertyKey RETURN collect(propertyKey)"),
+        ["['w', 'x', 'y']"]
+    );
+    let query = "CREATE (:C) WITH 1 AS one CALL db.labels() YIELD label WHERE label > 'A' RETURN label";
+    assert_eq!(graph.rows(query), ["'B'", "'C'"]);
+}
+
+#[test]
+fn what_only_neo4j_has_is_refused_by_its_name() {
+    for (text, name) in [
+        ("LOAD CSV WITH HEADERS FROM 'file:///a.csv' AS row CREATE (:A)", "LOAD CSV"),
+        ("MATCH (n:A) FOREACH (x IN [1] | SET n.a = x)", "FOREACH"),
+        ("MATCH p = (a)-->(b) WHERE a.k = 1 foreach (n IN nodes(p) | SET n.a = 1)", "FOREACH"),
+        ("MATCH (n) CALL { WITH n RETURN 1 AS x } RETURN x", "CALL { }"),
+        ("MATCH (n) CALL (n) { DETACH DELETE n } IN TRANSACTIONS", "CALL { }"),
+        ("RETURN 1 IS :: INTEGER", "IS :: TYPE"),
+        ("USE movies MATCH (n) RETURN n", "USE"),
+        ("CREATE DATABASE movies", "CREATE DATABASE"),
+        ("SHOW DATABASES", "SHOW DATABASES"),
+        ("SHOW PROCEDURES", "this SHOW"),
+        ("CREATE TEXT INDEX t FOR (n:A) ON (n.k)", "a text index"),
+        ("CREATE CONSTRAINT FOR (n:A) REQUIRE n.k IS UNIQUE", "a constraint"),
+    ] {
+        let error = prepare(text).expect_err(text);
+        assert!(error.kind == Kind::Unsupported && error.text.starts_with(name), "{text}: {error}");
+    }
+    assert!(prepare("MATCH (use:Show)-->(load) RETURN use, load AS csv").is_ok());
+    for (text, says) in [
+        ("MATCH (n), (show) RETURN n show", "unexpected word `show`"),
+        ("MATCH (n) RETRUN n", "unexpected word `RETRUN`"),
+        ("MATCH (a:A WHERE a.k > 1)-->(c:C) RETURN c", "move that into the WHERE"),
+    ] {
+        let error = prepare(text).expect_err(text);
+        assert!(error.kind == Kind::Syntax && error.text.contains(says), "{text}: {error}");
+    }
 }

@@ -198,11 +198,9 @@ impl Session {
         {
             return Err(Code::UNAUTHENTICATED.says("give the token as the password, or as a bearer token"));
         }
-        let mut caller = self.service.identify(secret, Some(self.peer.address.ip()), "bolt").await?;
+        let name = Some(name).filter(|name| !ANYBODY.contains(name));
+        let mut caller = self.service.identify(name, secret, Some(self.peer.address.ip()), "bolt").await?;
         if let Some(user) = &caller.user {
-            if !ANYBODY.contains(&name) && name != user.name {
-                return Err(Code::UNAUTHENTICATED.says("the token is that of another user"));
-            }
             let pass = self.service.door.take(&user.tenant, Limit::Connections)?;
             // A login may have made us ask access.
             sleep(pass.charge(Limit::Requests, 1)).await;

@@ -119,7 +119,7 @@ async fn let_in(service: &Service, authorization: &str, peer: Option<&Peer>) -> 
     if secret.is_empty() && service.token.is_on() {
         return Err(Code::UNAUTHENTICATED.says("send the token as 'authorization: Bearer TOKEN'"));
     }
-    let mut caller = service.identify(secret, peer.map(|peer| peer.address.ip()), "http").await?;
+    let mut caller = service.identify(None, secret, peer.map(|peer| peer.address.ip()), "http").await?;
     peer.map_or(Ok(()), |peer| peer.let_in(Standing::Client)).map_err(|full| Code::BUSY.says(full))?;
     if let Some(user) = &caller.user {
         caller.seat = Some(Seat::new(service.door.enter(&user.tenant, peer, Limit::Commands).await?));
