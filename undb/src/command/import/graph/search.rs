@@ -9,7 +9,8 @@
 
 use std::time::{Duration, Instant};
 
-const FIRST: Knobs = Knobs { concurrency: 4, batch_size: 1000 };
+/// Near the top of the measured curve (docs/graph.md). Below, a doubling gains too little to be told from noise, and the climb stops.
+const FIRST: Knobs = Knobs { concurrency: 4, batch_size: 4000 };
 const LEAST: Knobs = Knobs { concurrency: 1, batch_size: 16 };
 const MOST: Knobs = Knobs { concurrency: 256, batch_size: 16_000 };
 const TRIAL: Duration = Duration::from_millis(250);
@@ -180,7 +181,7 @@ mod tests {
         assert_eq!(run(&mut search, &mut now, 5, wide), 1_280_000.0);
         assert_eq!(search.best(), Knobs { concurrency: 32, batch_size: 4000 });
         let crowded = |concurrency: f64, _| 1e6 / concurrency.max(4.0);
-        assert_eq!(run(&mut search, &mut now, 120, crowded), 250_000.0);
+        assert_eq!(run(&mut search, &mut now, 180, crowded), 250_000.0);
     }
 
     #[test]
