@@ -191,19 +191,11 @@ async fn without_control_plane(
         .filter(|p| CONTROL_PLANE.contains(&p.name.as_str()))
         .for_each(|p| p.kill());
     steady.is_unharmed("without the control plane").await?;
-    let mut others: Vec<_> =
-        cluster.processes().iter_mut().filter(|p| !CONTROL_PLANE.contains(&p.name.as_str())).collect();
-    for process in &mut others {
-        process.kill();
-        process.start()?;
-    }
-    for process in &mut others {
-        process.wait_ready().await?;
-    }
-    let restarts = others.len();
-    steady.goes_on("when the stores have leaders again").await?;
+    let mut restarts = restart_others(cluster, steady).await?;
     if run.duration >= LONG {
         tokio::time::sleep(run.duration / 2).await;
+        // What lies on their disks is that old now.
+        restarts += restart_others(cluster, steady).await?;
     }
     stage.until_all_stores(&before, "to take a ticket, however old", Result::is_ok).await?;
     cached.timeouts.connect = Duration::from_secs(1);
@@ -240,6 +232,21 @@ async fn without_control_plane(
     }
     anew.is_unharmed("when the control plane comes back").await?;
     Ok(restarts + 1)
+}
+
+/// Kills all that is not of the control plane, starts it, and says how many that were.
+async fn restart_others(cluster: &mut Cluster, steady: &Load) -> Result<usize, Failure> {
+    let mut others: Vec<_> =
+        cluster.processes().iter_mut().filter(|p| !CONTROL_PLANE.contains(&p.name.as_str())).collect();
+    for process in &mut others {
+        process.kill();
+        process.start()?;
+    }
+    for process in &mut others {
+        process.wait_ready().await?;
+    }
+    steady.goes_on("when the stores have leaders again").await?;
+    Ok(others.len())
 }
 
 /// A cluster of its own, with TLS.
