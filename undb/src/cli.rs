@@ -46,6 +46,7 @@ pub enum Command {
     /// Let a store take replicas and leaders again; cancels a drain
     Uncordon(cordon::Args),
     Drain(drain::Args),
+    Compact(crate::command::compact::Args),
     Remove(remove::Args),
     Release(release::Args),
     /// Move a table to another StoreCluster, or one replica to another store

@@ -2,7 +2,7 @@
 
 mod harness;
 
-use harness::Dev;
+use harness::{Dev, until};
 use serde_json::Value;
 
 #[test]
@@ -76,5 +76,40 @@ fn a_loaded_network_read_directly_and_an_imported_one_asked_in_cypher_give_the_s
     }
     let other = bench("--persons 31 --query go1");
     assert!(other.code == 6 && other.stderr.contains("no network of 31 persons"), "{}", other.stderr);
+    dev.stop();
+}
+
+#[test]
+fn the_check_asks_for_a_compaction_which_leaves_one_run_and_the_same_answers_after_a_kill() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let data = dir.path().join("data");
+    let bench = |dev: &Dev, more: &str| {
+        dev.run(&format!("bench graph --persons 30 --warm-up 0 {more}").split(' ').collect::<Vec<_>>())
+    };
+    let digest = |dev: &Dev| {
+        let ran = bench(dev, "--query go2 --returns small --count 5 --json");
+        assert_eq!(ran.code, 0, "{}", ran.stderr);
+        serde_json::from_str::<Value>(&ran.text()).expect("JSON")["digest"].clone()
+    };
+    // Each stop flushes a run.
+    let mut dev = Dev::start(&data);
+    for _ in 0..2 {
+        let ran = bench(&dev, "--load --shards 1");
+        assert_eq!(ran.code, 0, "{}", ran.stderr);
+        dev = dev.restart(&data);
+    }
+    until("the check says what to do", || {
+        let ran = bench(&dev, "--check");
+        ran.code == 13 && ran.stderr.contains("sorted runs") && ran.stderr.contains("`undb compact store ")
+    });
+    let before = digest(&dev);
+    until("it is compacted", || {
+        let said = dev.good(&["compact", "--all"]);
+        said.lines().all(|line| line.contains("-> 1, files")) && bench(&dev, "--check").code == 0
+    });
+    let unknown = dev.run(&["compact", "store", "99"]);
+    assert!(unknown.code == 5 && unknown.stderr.contains("undb get stores"), "{}", unknown.stderr);
+    let dev = dev.kill_and_restart(&data);
+    assert_eq!(digest(&dev), before);
     dev.stop();
 }

@@ -1,5 +1,5 @@
-//! Source 001's advice: balance and compact before you measure. Stores do both by themselves, so this only says what is
-//! not done yet.
+//! Source 001's advice: balance and compact before you measure. This changes nothing: it says what is not done yet, and
+//! what to do.
 
 use std::fmt;
 
@@ -20,6 +20,7 @@ pub enum Doubt {
     Uneven { store: u64, what: &'static str, len: u64, least: u64 },
     Merging { store: u64, runs: u64 },
     InMemory { store: u64, percent: u64 },
+    Runs { store: u64, runs: u64 },
     Unknown { store: u64 },
 }
 
@@ -74,7 +75,10 @@ fn of_stores(stores: &[StoreStatus]) -> Vec<Doubt> {
             return Some(Doubt::Merging { store, runs: index.runs });
         }
         let percent = index.memtable_bytes * 100 / (index.memtable_bytes + index.bytes).max(1);
-        (index.memtable_bytes > BYTES_MIN && percent > 10).then_some(Doubt::InMemory { store, percent })
+        if index.memtable_bytes > BYTES_MIN && percent > 10 {
+            return Some(Doubt::InMemory { store, percent });
+        }
+        (index.runs > 1).then_some(Doubt::Runs { store, runs: index.runs })
     }));
     doubts
 }
@@ -105,8 +109,13 @@ impl fmt::Display for Doubt {
             }
             Doubt::InMemory { store, percent } => write!(
                 f,
-                "store {store} has {percent} % of its index in memtables, where a read costs no file; load more, or \
-                 stop it with SIGTERM, which flushes them, and start it again"
+                "store {store} has {percent} % of its index in memtables, where a read costs no file; run \
+                 `undb compact store {store}`"
+            ),
+            Doubt::Runs { store, runs } => write!(
+                f,
+                "store {store} has its index in {runs} sorted runs, and a read may look into each; run \
+                 `undb compact store {store}`"
             ),
             Doubt::Unknown { store } => {
                 write!(
@@ -137,12 +146,13 @@ mod tests {
     #[test]
     fn stores_at_rest_raise_no_doubt_and_each_other_one_its_own() {
         let rest =
-            IndexOutline { memtable_bytes: 5 << 20, bytes: 95 << 20, files: 4, runs: 3, is_merging: false };
+            IndexOutline { memtable_bytes: 5 << 20, bytes: 95 << 20, files: 4, runs: 1, is_merging: false };
         assert_eq!(of_stores(&[store(1, 4, Some(rest)), store(2, 6, Some(rest))]), []);
         let stores = [
-            store(1, 9, Some(IndexOutline { is_merging: true, ..rest })),
+            store(1, 9, Some(IndexOutline { is_merging: true, runs: 3, ..rest })),
             store(2, 4, Some(IndexOutline { bytes: 5 << 20, ..rest })),
             store(3, 4, None),
+            store(5, 4, Some(IndexOutline { runs: 2, ..rest })),
             StoreStatus { alive: false, ..store(4, 0, None) },
         ];
         let doubts = [
@@ -151,6 +161,7 @@ mod tests {
             Doubt::Merging { store: 1, runs: 3 },
             Doubt::InMemory { store: 2, percent: 50 },
             Doubt::Unknown { store: 3 },
+            Doubt::Runs { store: 5, runs: 2 },
         ];
         assert_eq!(of_stores(&stores), doubts);
     }

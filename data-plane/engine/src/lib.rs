@@ -35,3 +35,4 @@ pub use engine::{Engine, EngineStats};
 pub use error::{EngineError, Result};
 pub use gc::GcReport;
 pub use options::EngineOptions;
+pub use undb_index::FullCompaction;

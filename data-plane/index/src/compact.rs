@@ -8,6 +8,9 @@
 //! so there are never many runs. Every fourth step is the oldest job's, so that it ends while the load lasts. A job knows its
 //! runs by their ids, and no other merges them.
 //!
+//! A full compaction is a job of all runs that there are when it is asked for. It is the oldest, and its steps are taken only by
+//! whoever has asked, at their pace.
+//!
 //! A table that cannot be read costs no other: its run is left as it is, what is newer and what is older is merged apart, and
 //! nothing goes into a last level that has such a table. Later it is tried again, since what cannot be read in it may have been
 //! deleted with its range; then it is passed by.
@@ -31,6 +34,22 @@ pub(crate) struct Jobs {
     open: Vec<Job>,
     /// Taken so far, of all jobs.
     steps: u64,
+    /// The full compaction: older than all of `open`.
+    full: Option<Job>,
+}
+
+/// How far a full compaction is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FullCompaction {
+    /// It needs more steps.
+    Merging {
+        /// Of the tables that it may still have to read.
+        left_bytes: u64,
+    },
+    /// All that was flushed when it began is in the last level.
+    Done,
+    /// It was given up, for this reason. What it has merged stays merged.
+    Stopped(&'static str),
 }
 
 /// A merge that takes several steps.
@@ -51,6 +70,17 @@ impl Job {
         let inputs = shape.runs.iter().filter(|run| self.has(run));
         let last = self.target.is_none().then_some(&shape.last);
         inputs.chain(last).any(|run| run.is_aside(next_run))
+    }
+
+    /// Of a job that goes into the last level.
+    fn progress(&self, shape: &Shape) -> FullCompaction {
+        let inputs = || shape.runs.iter().filter(|run| self.has(run));
+        let Some(next) = inputs().filter_map(|run| run.tables.first()).map(Listed::low).min() else {
+            return FullCompaction::Done;
+        };
+        let ahead = &shape.last.tables[shape.last.tables_within(next, None)];
+        let ahead_bytes: u64 = ahead.iter().map(|listed| listed.table.len).sum();
+        FullCompaction::Merging { left_bytes: ahead_bytes + inputs().map(Run::bytes).sum::<u64>() }
     }
 }
 
@@ -95,10 +125,50 @@ impl Core {
         Ok(worked)
     }
 
+    /// Takes the place of all jobs. Their runs are found as they are, as after a restart.
+    pub(crate) fn begin_full(&self) -> FullCompaction {
+        let mut jobs = self.compacting.lock();
+        let shape = Arc::clone(&self.current.load().shape);
+        let job = Job { inputs: shape.runs.iter().map(|run| run.id).collect(), target: None };
+        let progress = job.progress(&shape);
+        jobs.open.clear();
+        jobs.full = (progress != FullCompaction::Done).then_some(job);
+        progress
+    }
+
+    /// One step of the full compaction. An error gives it up: while it stands, nothing else goes into the last level.
+    pub(crate) fn step_full(&self) -> Result<FullCompaction> {
+        const DAMAGED: FullCompaction = FullCompaction::Stopped("a file of the index is damaged");
+        let mut jobs = self.compacting.lock();
+        let Some(job) = jobs.full.take() else { return Ok(FullCompaction::Done) };
+        self.check()?;
+        let shape = Arc::clone(&self.current.load().shape);
+        // Range deletes may have taken all its runs.
+        if job.progress(&shape) == FullCompaction::Done {
+            return Ok(FullCompaction::Done);
+        }
+        if job.meets_damage(&shape, self.next_run.load(Ordering::Relaxed)) {
+            return Ok(DAMAGED);
+        }
+        match self.step(&shape, &job) {
+            Err(IndexError::Corrupt { path, offset, what }) if self.set_aside(&path) => {
+                tracing::error!(path = %path.display(), offset, what, "damaged table: compactions leave it alone");
+                return Ok(DAMAGED);
+            }
+            stepped => stepped?,
+        };
+        // It holds the tables that were replaced.
+        drop(shape);
+        self.sweep();
+        let progress = job.progress(&self.current.load().shape);
+        jobs.full = (progress != FullCompaction::Done).then_some(job);
+        Ok(progress)
+    }
+
     /// True when a step is being taken, or the next one would merge.
     pub(crate) fn is_merging(&self, shape: &Shape) -> bool {
         let is_due = || plan(&sizes(shape, &shape.runs), shape.last.bytes(), self.options.fan_in).is_some();
-        self.compacting.try_lock().is_none_or(|jobs| !jobs.open.is_empty()) || is_due()
+        self.compacting.try_lock().is_none_or(|jobs| !jobs.open.is_empty() || jobs.full.is_some()) || is_due()
     }
 
     fn work(&self, jobs: &mut Jobs) -> Result<bool> {
@@ -133,7 +203,7 @@ impl Core {
         jobs.open.retain(|job| shape.runs.iter().any(|run| job.has(run)));
         let next_run = self.next_run.load(Ordering::Relaxed);
         jobs.open.retain(|job| !job.meets_damage(&shape, next_run));
-        let next = self.next_job(&shape, jobs.open.last());
+        let next = self.next_job(&shape, jobs.open.last().or(jobs.full.as_ref()));
         jobs.open.extend(next);
         let Some(youngest) = jobs.open.len().checked_sub(1) else { return Ok(false) };
         jobs.steps += 1;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use undb_vfs::Fs;
 
 use crate::batch::Batch;
+use crate::compact::FullCompaction;
 use crate::error::{IndexError, Result};
 use crate::merge::{Merge, Reads, Source};
 use crate::options::IndexOptions;
@@ -147,6 +148,17 @@ impl Index {
     /// Runs beside writers, readers and flushes.
     pub fn compact(&self) -> Result<bool> {
         self.core.compact()
+    }
+
+    /// Begins to merge all that is flushed into one run. The caller takes [`step_full`](Index::step_full) for as long as it is
+    /// told that this merges; [`compact`](Index::compact) looks after what is flushed meanwhile. Closing the index ends it.
+    pub fn begin_full(&self) -> FullCompaction {
+        self.core.begin_full()
+    }
+
+    /// One step of that, as large as one of `compact`. An error ends it.
+    pub fn step_full(&self) -> Result<FullCompaction> {
+        self.core.step_full()
     }
 
     /// The tables in which something was found that cannot be read, since this was asked last. Reads of what is whole go on,

@@ -64,6 +64,7 @@ mod table;
 mod view;
 
 pub use batch::{Batch, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+pub use compact::FullCompaction;
 pub use error::{IndexError, Result};
 pub use index::{DamagedTable, Index, Outline};
 pub use list::LIST_FILE;

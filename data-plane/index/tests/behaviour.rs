@@ -6,7 +6,7 @@ use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use support::*;
-use undb_index::{Batch, Index, IndexOptions, IndexShared};
+use undb_index::{Batch, FullCompaction, Index, IndexOptions, IndexShared};
 
 fn put(index: &Index, key: &[u8], value: &[u8]) {
     let mut batch = Batch::default();
@@ -339,5 +339,32 @@ fn a_merge_that_a_range_delete_emptied_does_not_mix_up_the_older_one() {
     apply(&index, &mut model, &[Change::DeleteRange(b"b".to_vec(), b"c".to_vec())]);
     flush(&index);
     settle(&index);
+    assert_holds(&index.view(), &model);
+}
+
+#[test]
+fn a_full_compaction_goes_at_its_callers_pace_and_ends_though_flushes_go_on() {
+    let dir = fast_dir();
+    let (index, mut model) = (open(os(), dir.path()).expect("opens"), Model::new());
+    let mut write = |round: usize, len: usize| {
+        let put = |n: usize| Change::Put(format!("{n:04}").into(), format!("{round:040}").into());
+        apply(&index, &mut model, &(0..len).map(put).collect::<Vec<_>>());
+        flush(&index);
+        settle(&index);
+    };
+    write(0, 2000);
+    write(1, 1000);
+    assert_eq!(index.outline().runs, 2, "by itself it leaves them alone");
+    let (mut progress, mut steps) = (index.begin_full(), 0);
+    while matches!(progress, FullCompaction::Merging { .. }) {
+        steps += 1;
+        write(1 + steps, 10);
+        assert!(index.outline().is_merging && index.runs() < 12 && steps < 100, "{:?}", index.outline());
+        progress = index.step_full().expect("a step");
+    }
+    assert!(progress == FullCompaction::Done && steps > 5, "{progress:?} after {steps} steps");
+    assert_eq!(compact_fully(&index).expect("what came meanwhile"), FullCompaction::Done);
+    let outline = index.outline();
+    assert_eq!((outline.runs, outline.is_merging, outline.bytes), (1, false, index.disk_bytes()));
     assert_holds(&index.view(), &model);
 }

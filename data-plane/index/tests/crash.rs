@@ -48,8 +48,15 @@ fn script(fs: &SimFs, dir: &Path, run: &mut Run, seed: u64) -> Result<(), IndexE
         if step % 3 == 2 {
             index.compact()?;
         }
+        if step == 24 {
+            index.begin_full();
+        }
+        if step % 4 == 0 {
+            index.step_full()?;
+        }
     }
     while index.compact()? {}
+    compact_fully(&index)?;
     Ok(())
 }
 

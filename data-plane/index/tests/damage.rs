@@ -6,7 +6,7 @@ use std::ops::Bound;
 use std::path::{Path, PathBuf};
 
 use support::*;
-use undb_index::{Batch, Index, IndexError, IndexOptions, IndexShared};
+use undb_index::{Batch, FullCompaction, Index, IndexError, IndexOptions, IndexShared};
 
 /// Two levels, range deletes, tombstones; some 8 KB in all.
 fn fill(dir: &Path) -> Model {
@@ -182,6 +182,8 @@ fn a_lost_table_costs_the_keys_between_its_first_and_its_last() {
         assert_eq!(index.get(&key(owner, 7)).is_err(), is_lost, "{owner}");
         assert_eq!(damaged[0].within(&[owner], &[owner + 1]).is_some(), is_lost, "{owner}");
     }
+    assert!(matches!(compact_fully(&index), Ok(FullCompaction::Stopped(_))));
+    assert!(reads(&index, 5).is_err(), "what is lost must not read as absent");
     // Flushes and compactions go on, and when the last of those keys is deleted so is the table.
     (0..8).for_each(|round| write_owners(&index, 8..11, round));
     settle(&index);

@@ -55,6 +55,8 @@ impl World {
             }
             180..183 => self.reopen(),
             183..200 => self.compare(rng),
+            200..203 => _ = self.index.begin_full(),
+            203..240 => _ = self.index.step_full().expect("a step"),
             _ => {
                 let changes: Vec<_> = (0..rng.random_range(1..5)).map(|_| random_change(rng, step)).collect();
                 apply(&self.index, &mut self.model, &changes);
@@ -113,6 +115,8 @@ fn an_index_does_what_a_sorted_map_does_lsm_tree_316() {
         world.compare(&mut rng);
         flush(&world.index);
         settle(&world.index);
+        compact_fully(&world.index).expect("compacts");
+        assert_eq!(world.index.runs(), 0, "above the last level");
         for (view, model) in world.views.drain(..) {
             assert_holds(&view, &model);
         }

@@ -96,6 +96,17 @@ impl v1::store_server::Store for AdminService {
         }
     }
 
+    async fn compact(
+        &self,
+        request: Request<v1::CompactRequest>,
+    ) -> Result<Response<v1::CompactResponse>, Status> {
+        let request = request.into_inner();
+        Ok(Response::new(match self.store.authorize(request.authority.clone()).await {
+            Ok(()) => self.store.answer_compact(&request),
+            Err(error) => v1::CompactResponse { error: Some(error), ..Default::default() },
+        }))
+    }
+
     async fn reshape(
         &self,
         request: Request<v1::ReshapeRequest>,

@@ -24,6 +24,7 @@ mod store;
 
 mod admin;
 mod bulk;
+mod compact;
 mod compare;
 mod control;
 mod kv;

@@ -118,12 +118,13 @@ impl Store {
             }
         }
         let has_more = self.maintain_engine();
+        let is_compacting = !self.lifecycle.closing.is_cancelled() && self.go_on_compacting();
         for (id, why) in self.engine.damaged() {
             if let Some(replica) = self.replica(id.shard.0).filter(|replica| replica.id == id) {
                 self.quarantine(&replica, &why);
             }
         }
-        has_more
+        has_more || is_compacting
     }
 
     /// The replicas whose log has grown too long, with what each has applied.

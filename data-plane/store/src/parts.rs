@@ -121,6 +121,8 @@ pub struct Shards {
     pub asked: Mutex<Vec<Arc<Replica>>>,
     /// Some share of a quota is not what is written down.
     pub shares_changed: Notify,
+    /// Of the index that they share.
+    pub compaction: Mutex<crate::compact::Compaction>,
 }
 
 impl Default for Shards {
@@ -139,6 +141,7 @@ impl Default for Shards {
             slices: Arc::new(Semaphore::new(crate::compare::SLICES_MAX)),
             asked: Mutex::default(),
             shares_changed: Notify::new(),
+            compaction: Mutex::default(),
         }
     }
 }

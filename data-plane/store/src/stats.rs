@@ -41,13 +41,18 @@ pub fn collect(store: &Store, reported: &Reported) -> v1::StoreStats {
         trash_bytes: store.shards.trash.bytes(),
         level: undb_types::LEVEL,
         level_kept: store.home.level.kept(),
-        index: Some(v1::IndexOutline {
-            memtable_bytes: engine.memtable_bytes,
-            bytes: engine.outline.bytes,
-            files: engine.outline.files,
-            runs: engine.outline.runs,
-            is_merging: engine.outline.is_merging,
-        }),
+        index: Some(outline(&engine)),
+    }
+}
+
+/// What the index is like.
+pub fn outline(engine: &EngineStats) -> v1::IndexOutline {
+    v1::IndexOutline {
+        memtable_bytes: engine.memtable_bytes,
+        bytes: engine.outline.bytes,
+        files: engine.outline.files,
+        runs: engine.outline.runs,
+        is_merging: engine.outline.is_merging,
     }
 }
 

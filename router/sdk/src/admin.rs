@@ -150,6 +150,16 @@ impl Admin {
         call!(self, set_store, request)
     }
 
+    /// Has a store flush its index and merge it into one sorted run, unless it does that already. Answers at once.
+    pub async fn compact_store(&self, store_id: u64) -> Result<v1::CompactResponse> {
+        call!(self, compact_store, v1::CompactStoreRequest { store_id, begin: true })
+    }
+
+    /// How far that is.
+    pub async fn compaction(&self, store_id: u64) -> Result<v1::CompactResponse> {
+        call!(self, compact_store, v1::CompactStoreRequest { store_id, begin: false })
+    }
+
     /// Begins to move one replica of a shard to another store; the answer says how to follow it.
     pub async fn move_replica(&self, shard_id: u64, from: u64, to: u64) -> Result<String> {
         let request =

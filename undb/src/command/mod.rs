@@ -4,6 +4,7 @@ pub mod access;
 pub mod apply;
 pub mod backup;
 pub mod bench;
+pub mod compact;
 pub mod cordon;
 pub mod delete;
 pub mod describe;
@@ -53,6 +54,7 @@ pub async fn run(command: Command) -> Outcome {
         Command::Cordon(args) => cordon::run(args, StoreAction::StoreCordon).await,
         Command::Uncordon(args) => cordon::run(args, StoreAction::StoreUncordon).await,
         Command::Drain(args) => drain::run(args).await,
+        Command::Compact(args) => compact::run(args).await,
         Command::Remove(args) => remove::run(args).await,
         Command::Release(args) => release::run(args).await,
         Command::Move(Move::Table(args)) => move_table::run(args).await,

@@ -74,12 +74,15 @@ fn a_user_has_its_rights_and_no_others_and_the_audit_log_outlives_a_crash() {
     cluster.good(ADMIN, &["access", "revoke", "ann", &id]);
     (0..3).for_each(|_| cluster.denied(&spare, &["access", "whoami"]));
     until("refusals are counted", || cluster.audited("(unknown)", "log in as ann", "refusal") == 3);
+    cluster.denied(&ann, &["compact", "store", "1"]);
+    cluster.good(ADMIN, &["compact", "store", "1"]);
     cluster.good(ADMIN, &["access", "rotate-key", "--at-once"]);
     cluster.good(&ann, &["kv", "put", "--table", "shop-carts", "ann/2", "signed anew"]);
 
     drop(cluster);
     let cluster = Cluster::start(dir.path());
     assert_eq!(cluster.audited("(administrator)", "apply accesspolicy shop-staff", "act"), 1);
+    assert_eq!(cluster.audited("(administrator)", "compact store 1", "act"), 1);
     assert_eq!(cluster.audited("ann", "delete table shop-test-1 now", "act"), 1);
     assert_eq!(cluster.audited("ann", "delete table shop-carts", "refusal"), 1);
     assert_eq!(cluster.audited("(client)", "call undb.v1.Admin", "refusal"), 1);

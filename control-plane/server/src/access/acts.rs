@@ -194,6 +194,18 @@ impl Answer for v1::SetStoreResponse {
     }
 }
 
+impl Asked for v1::CompactStoreRequest {
+    fn act(&self) -> Option<String> {
+        self.begin.then(|| format!("compact store {}", self.store_id))
+    }
+}
+
+impl Answer for v1::CompactResponse {
+    fn result(&self) -> Option<String> {
+        Some("begun".into())
+    }
+}
+
 impl Asked for v1::MoveReplicaRequest {
     fn act(&self) -> Option<String> {
         let Self { shard_id, from_store_id, to_store_id, .. } = self;

@@ -20,6 +20,7 @@ macro_rules! admin_calls {
             list_disruptions: Empty -> ListDisruptionsResponse;
             plan_rollout: PlanRolloutRequest -> PlanRolloutResponse;
             set_store: SetStoreRequest -> SetStoreResponse;
+            compact_store: CompactStoreRequest -> CompactResponse;
             move_replica: MoveReplicaRequest -> MoveReplicaResponse;
             reshape_shard: ReshapeShardRequest -> ReshapeShardResponse;
             explain: ExplainRequest -> ExplainResponse;

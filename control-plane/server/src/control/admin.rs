@@ -385,6 +385,14 @@ impl v1::admin_server::Admin for Control {
         ))
     }
 
+    async fn compact_store(
+        &self,
+        request: Request<v1::CompactStoreRequest>,
+    ) -> Result<Response<v1::CompactResponse>, Status> {
+        let refused = |error| v1::CompactResponse { error: Some(error), ..Default::default() };
+        Ok(Response::new(self.ask_to_compact(request.into_inner()).await.unwrap_or_else(refused)))
+    }
+
     async fn move_replica(
         &self,
         request: Request<v1::MoveReplicaRequest>,

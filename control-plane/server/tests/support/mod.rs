@@ -196,6 +196,10 @@ fn outcome(done: bool) -> Result<Response<v1::Outcome>, Status> {
 
 #[tonic::async_trait]
 impl v1::store_server::Store for Calls {
+    async fn compact(&self, _: Request<v1::CompactRequest>) -> Result<Response<v1::CompactResponse>, Status> {
+        Err(Status::unimplemented("these stores have no index"))
+    }
+
     async fn create_replica(
         &self,
         r: Request<v1::CreateReplicaRequest>,

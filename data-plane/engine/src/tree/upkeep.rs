@@ -2,8 +2,10 @@
 
 use super::index::Reflected;
 use super::shared::Shared;
+use crate::engine::Engine;
 use crate::error::{EngineError, Result, may_wait};
 use std::sync::atomic::Ordering;
+use undb_index::FullCompaction;
 
 /// Runs of the index above which writers merge. Where background work keeps up there are some ten.
 const RUNS_MAX: usize = 40;
@@ -11,6 +13,21 @@ const RUNS_MAX: usize = 40;
 /// Steps of merging that writers pay for a full memtable, while the index writes each byte some five times in all: so runs
 /// become fewer.
 const STEPS_PER_MEMTABLE: u64 = 8;
+
+impl Engine {
+    /// Flushes the index, and begins to merge all of it into one run. Values in the log and in data files stay where they are.
+    pub fn begin_full_compaction(&self) -> Result<FullCompaction> {
+        self.shared.flush()?;
+        let _merging = self.shared.index.merging.lock();
+        Ok(self.shared.index.begin_full())
+    }
+
+    /// One step of that, to be taken for as long as it merges. An error ends it.
+    pub fn step_full_compaction(&self) -> Result<FullCompaction> {
+        let _merging = self.shared.index.merging.lock();
+        self.shared.index.step_full().map_err(|e| self.shared.poison_unless_full(e))
+    }
+}
 
 impl Shared {
     /// Makes all that the trees of the index have applied durable, in one step.

@@ -6,7 +6,7 @@ use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
 
-use undb_index::{Batch, Index, IndexError, IndexOptions, IndexShared, Range, View};
+use undb_index::{Batch, FullCompaction, Index, IndexError, IndexOptions, IndexShared, Range, View};
 use undb_vfs::{Fs, OsFs};
 
 /// What an index should hold.
@@ -75,6 +75,15 @@ pub fn settle(index: &Index) {
         }
     }
     panic!("compaction does not come to an end");
+}
+
+/// All steps of a full compaction, and how it has ended.
+pub fn compact_fully(index: &Index) -> Result<FullCompaction, IndexError> {
+    let mut progress = index.begin_full();
+    while matches!(progress, FullCompaction::Merging { .. }) {
+        progress = index.step_full()?;
+    }
+    Ok(progress)
 }
 
 pub fn pairs(range: Range) -> Vec<(Vec<u8>, Vec<u8>)> {

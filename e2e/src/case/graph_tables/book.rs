@@ -1,6 +1,7 @@
 //! What has been measured. It is written to a file after each row, so that a run that was stopped can go on.
 
-use super::stage::{Mode, Shape};
+use super::mode::Mode;
+use super::stage::{CONTROL, SIDES, Shape};
 use crate::case::Failure;
 use crate::harness::HarnessError;
 use serde::{Deserialize, Serialize};
@@ -25,7 +26,7 @@ impl Topic {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Row {
     /// In the order of `stage::SEPARATIONS`.
-    pub cells: [Cell; 3],
+    pub cells: [Cell; SIDES],
     /// Of the first answers.
     pub digests: Vec<u64>,
 }
@@ -66,8 +67,9 @@ impl Book {
         self.rows.get(&topic.name())
     }
 
+    /// Without those of the control.
     pub fn cells(&self) -> impl Iterator<Item = &Cell> {
-        self.rows.values().flat_map(|row| &row.cells)
+        self.rows.values().flat_map(|row| &row.cells[..CONTROL])
     }
 
     pub fn note_row(&mut self, topic: Topic, row: Row) -> Result<(), Failure> {

@@ -1,20 +1,23 @@
 //! `graph-tables`: the tables of source 000, "what does separation do for graph queries", on our engine.
 //!
 //! ```text
-//! load Data2 and Data1 into three stores each: separated at 100 B, at 4 KB, not
-//! for page cache, block cache, direct:  restart the stores so ─▶ warm ─▶ each row: one query to each of three, in turn
+//! load Data2 and Data1 into four stores each: separated at 100 B, at 4 KB, not, and not once more (the control)
+//! for page cache, block cache, direct:  restart so ─▶ compact ─▶ warm ─▶ each row: one query to each of four, in turn
 //! inserts
 //! ```
 //! `--seconds` is the time of it all, and decides the size. The method is in docs/graph.md. It fails on a wrong or
 //! missing answer, never on a figure.
 
 mod book;
+mod mode;
 mod row;
+mod sentences;
 mod stage;
 mod tables;
 
-use self::book::{Book, Topic};
-use self::stage::{Mode, Stage};
+use self::book::{Book, Row, Topic};
+use self::mode::Mode;
+use self::stage::Stage;
 use super::{Failure, Run, say};
 use std::time::{Duration, Instant};
 use undb_bench::graph::{Mix, Over, Query, Question, Returns};
@@ -23,6 +26,7 @@ const CASE: &str = "graph-tables";
 const PERSONS_PER_SECOND: u64 = 5;
 const PERSONS_MIN: u64 = 20;
 const PERSONS_MAX: u64 = 20_000;
+const TRIES_MAX: usize = 3;
 const ONE_HOP_MIN: Duration = Duration::from_millis(100);
 
 /// Runs the case.
@@ -34,7 +38,7 @@ pub async fn run(run: Run) -> Result<String, Failure> {
     let filled = fill(&mut stage, &mut book, deadline).await;
     // Also after a failure, and from the file, as a run that goes on would find it.
     let book = Book::open(persons)?;
-    let markdown = tables::markdown(&book, persons);
+    let markdown = tables::markdown(&book, persons, run.duration);
     println!("\n{markdown}");
     let path = book.publish(&markdown)?;
     stage.end(filled)?;
@@ -54,6 +58,10 @@ async fn fill(stage: &mut Stage, book: &mut Book, deadline: Instant) -> Result<(
     let mut failures = Vec::new();
     while let Some(&topic) = left.first() {
         stage.enter(topic.mode).await?;
+        // The first row of a table: its values may not have been read for minutes.
+        if topic.question.query == Query::Go1 {
+            stage.fill_page_cache();
+        }
         // What a row or a restart takes too much, all later rows share.
         let share = weight(topic) / left.iter().map(|topic| weight(*topic)).sum::<f64>();
         let time = deadline.saturating_duration_since(Instant::now()).mul_f64(share);
@@ -76,7 +84,7 @@ async fn fill(stage: &mut Stage, book: &mut Book, deadline: Instant) -> Result<(
 async fn measure(stage: &Stage, book: &mut Book, topic: Topic, time: Duration) -> Result<(), Failure> {
     let row = match topic.question.query {
         Query::Insert => row::inserts(stage, topic, time).await?,
-        _ => row::reads(stage, topic, time).await?,
+        _ => reads_at_rest(stage, topic, time).await?,
     };
     // Whatever the cache and the sizes of values are, the answers are the same.
     let others = topics().into_iter().filter(|other| other.question == topic.question);
@@ -88,6 +96,19 @@ async fn measure(stage: &Stage, book: &mut Book, topic: Topic, time: Duration) -
     let means: Vec<_> = row.cells.iter().map(|cell| format!("{:.2}", cell.report.mean_us / 1000.0)).collect();
     say(CASE, format_args!("{}: {} times, {} ms", topic.name(), row.cells[0].report.count, means.join(", ")));
     book.note_row(topic, row)
+}
+
+/// A row counts only if the indexes had the same shape from its beginning to its end.
+async fn reads_at_rest(stage: &Stage, topic: Topic, time: Duration) -> Result<Row, Failure> {
+    for _ in 0..TRIES_MAX {
+        let row = row::reads(stage, topic, time).await?;
+        if stage.is_compacted().await? {
+            return Ok(row);
+        }
+        say(CASE, format_args!("{}: a store has written meanwhile, so once more", topic.name()));
+        stage.prepare().await?;
+    }
+    Err(Failure::Found("stores write to their indexes while they are only read".into()))
 }
 
 /// All rows, in an order that needs few restarts. Inserts are last, since they change the stores.

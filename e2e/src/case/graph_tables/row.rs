@@ -1,8 +1,8 @@
-//! One row: the same queries to three stores that differ only in their separation. They take turns, so that whatever
-//! else the machine does falls on all three.
+//! One row: the same queries to four stores that differ at most in their separation. They take turns, so that whatever
+//! else the machine does falls on all.
 
 use super::book::{Cell, Row, Topic};
-use super::stage::{Side, Stage};
+use super::stage::{SIDES, Side, Stage};
 use crate::case::Failure;
 use std::time::{Duration, Instant};
 use undb_bench::graph::{Answer, Asked, Measured, Over, Plan, Query, measure};
@@ -26,7 +26,7 @@ pub async fn reads(stage: &Stage, topic: Topic, time: Duration) -> Result<Row, F
         nth += 1;
     }
     let before = sides.each_ref().map(Side::read_bytes);
-    let (mut repeated, mut digests) = (<[Repeated; 3]>::default(), Vec::new());
+    let (mut repeated, mut digests) = (<[Repeated; SIDES]>::default(), Vec::new());
     nth = 0;
     while nth == 0 || began.elapsed() < time {
         let answers = ask_each(sides, topic, nth).await?;
@@ -46,9 +46,13 @@ pub async fn reads(stage: &Stage, topic: Topic, time: Duration) -> Result<Row, F
 }
 
 /// The answers are whole and equal.
-async fn ask_each(sides: &[Side; 3], topic: Topic, nth: u64) -> Result<[(Duration, Answer); 3], Failure> {
+async fn ask_each(
+    sides: &[Side; SIDES],
+    topic: Topic,
+    nth: u64,
+) -> Result<[(Duration, Answer); SIDES], Failure> {
     let draw = topic.question.draw(sides[0].social, nth);
-    let mut answers = [(Duration::ZERO, Answer::default()); 3];
+    let mut answers = [(Duration::ZERO, Answer::default()); SIDES];
     for side in turns(nth as usize) {
         let since = Instant::now();
         let answer = sides[side].graph.ask(topic.question, &draw).await;
@@ -67,12 +71,12 @@ async fn ask_each(sides: &[Side; 3], topic: Topic, nth: u64) -> Result<[(Duratio
 pub async fn inserts(stage: &Stage, topic: Topic, time: Duration) -> Result<Row, Failure> {
     let sides = stage.sides(topic.mix);
     // Half of the time is left for the waits.
-    let duration = (time / (6 * REPETITIONS as u32)).max(TURN_MIN);
+    let duration = (time / (2 * SIDES * REPETITIONS) as u32).max(TURN_MIN);
     let repetitions = if duration > TURN_MIN { REPETITIONS } else { 1 };
     // All turns together about double the data, at most.
     let len = sides[0].social.persons;
     let plan = Plan { concurrency: INSERTS_AT_ONCE, duration, ..sides[0].plan(topic.question) };
-    let (mut repeated, before) = (<[Repeated; 3]>::default(), stage.written_bytes(topic.mix).await?);
+    let (mut repeated, before) = (<[Repeated; SIDES]>::default(), stage.written_bytes(topic.mix).await?);
     for (repetition, side) in (0..repetitions).flat_map(|nth| turns(nth).map(|side| (nth, side))) {
         let draws = repetition as u64 * len..(repetition as u64 + 1) * len;
         let measured = measure(sides[side].graph.clone(), &Plan { draws, ..plan.clone() }).await;
@@ -87,12 +91,12 @@ pub async fn inserts(stage: &Stage, topic: Topic, time: Duration) -> Result<Row,
     Ok(Row { cells: cells(repeated, written, &plan), digests: Vec::new() })
 }
 
-/// All six orders: who comes first finds colder processors.
-fn turns(nth: usize) -> [usize; 3] {
-    [[0, 1, 2], [2, 1, 0], [1, 2, 0], [0, 2, 1], [2, 0, 1], [1, 0, 2]][nth % 6]
+/// Each store has each place once, and follows each other once: who comes first finds colder processors.
+fn turns(nth: usize) -> [usize; SIDES] {
+    [0, 1, 3, 2].map(|side| (side + nth) % SIDES)
 }
 
-fn cells(mut repeated: [Repeated; 3], disk_bytes: [u64; 3], plan: &Plan) -> [Cell; 3] {
+fn cells(mut repeated: [Repeated; SIDES], disk_bytes: [u64; SIDES], plan: &Plan) -> [Cell; SIDES] {
     std::array::from_fn(|side| {
         let (mut all, mut means_us) = (Measured::default(), Vec::new());
         for measured in std::mem::take(&mut repeated[side]).into_iter().filter(|one| one.tally.done() > 0) {

@@ -1,7 +1,10 @@
 //! Which tables there are, with the source's figures, and how they are written as Markdown.
 
 use super::book::{Book, Cell, Row, Topic};
-use super::stage::{Mode, SEPARATIONS, Shape};
+use super::mode::Mode;
+use super::sentences::{self, Compared};
+use super::stage::{BASE, CONTROL, Files, SEPARATIONS, Shape};
+use std::time::Duration;
 use undb_bench::graph::{Mix, Over, Query, Question, Report, Returns};
 
 const QUERIES: [(Query, &str); 5] = [
@@ -103,64 +106,90 @@ impl Family {
         topics
     }
 
+    /// Its rows that are measured.
+    fn compared(&self, book: &Book) -> Vec<Compared> {
+        let compared = |(topic, [query, source]): (Topic, [&'static str; 2])| {
+            let cells = &book.row(topic)?.cells;
+            let of = |side: usize| percent(cells[side].report.mean_us, cells[BASE].report.mean_us);
+            let reads_disk = cells.iter().any(|cell| cell.disk_bytes >= 1024.0);
+            Some(Compared {
+                mode: topic.mode,
+                query,
+                source,
+                ours: [of(0), of(1)],
+                control: of(CONTROL),
+                reads_disk,
+            })
+        };
+        self.topics().into_iter().filter_map(compared).collect()
+    }
+
     fn markdown(&self, book: &Book) -> String {
         let line = |(topic, [query, source]): (Topic, [&str; 2])| {
             let row = book.row(topic)?;
-            let disk =
-                row.cells.each_ref().map(|cell| format!("{:.0}", cell.disk_bytes / 1024.0)).join(" / ");
-            let base = &row.cells[2].report;
+            let disk: Vec<_> =
+                row.cells[..CONTROL].iter().map(|cell| format!("{:.0}", cell.disk_bytes / 1024.0)).collect();
+            let base = &row.cells[BASE].report;
             let rows = format!("{:.1} ({:.1} %)", base.rows_mean, 100.0 * base.non_empty_share);
             let first = [topic.mode.name().into(), query.into(), count(base), rows, latencies(base)];
-            Some([&first[..], &reductions(row), &[source.into(), disk]].concat())
+            let [control, _] = reduction(&row.cells[CONTROL], &row.cells[BASE]);
+            Some([&first[..], &reductions(row), &[control, source.into(), disk.join(" / ")]].concat())
         };
         let header = "reads | query | times | rows (not empty) | not separated, ms | 100 B, % | spread | 4 KB, % | spread \
-                      | source, % | KiB from disk";
-        table(self.title, header, self.topics().into_iter().filter_map(line))
+                      | control, % | source, % | KiB from disk";
+        let lines = table(header, self.topics().into_iter().filter_map(line));
+        format!("\n#### {}\n\n{}\n{lines}", self.title, sentences::against_source(&self.compared(book)))
     }
 }
 
-/// All that the book has.
-pub fn markdown(book: &Book, persons: u64) -> String {
+/// All that the book has, as docs/graph.md takes it.
+pub fn markdown(book: &Book, persons: u64, duration: Duration) -> String {
+    let (seconds, cells, all) = (duration.as_secs(), book.cells().count(), super::topics().len() * CONTROL);
     let mut text = format!(
-        "{persons} persons. Times and reductions are mean / p50 / p99; a reduction is against the store that does not \
-         separate, and below 0 where that is faster. `spread`: the least and the most reduction of the mean in five \
-         repetitions. `*`: fewer than {P99_LEN_MIN} answers, so p99 is the slowest. `KiB from disk`: for a query, at 100 B \
-         / at 4 KB / not separated.\n"
+        "`e2e/run graph-tables --seconds {seconds}`: {persons} persons, {cells} of {all} cells, with equal answers; the first \
+         three tables are the 135.\n\
+         Times and reductions are mean / p50 / p99; a reduction is against the store that does not separate, and below 0 \
+         where that is faster.\n\
+         `spread`: the least and the most reduction of the mean in five repetitions. `*`: fewer than {P99_LEN_MIN} answers, \
+         so p99 is the slowest.\n\
+         `KiB from disk`: for a query, at 100 B / at 4 KB / not separated.\n\n"
     );
-    let topics = FAMILIES.iter().flat_map(Family::topics).filter(|(topic, _)| topic.mode == Mode::Direct);
-    let direct: Vec<&Row> = topics.filter_map(|(topic, _)| book.row(topic)).collect();
-    if !direct.is_empty() && direct.iter().all(|row| row.cells[2].disk_bytes == 0.0) {
-        text += "\n**No read of `direct` was seen at a disk: its rows do not measure one. Set TMPDIR to a disk.**\n";
-    }
+    let compared: Vec<Compared> = FAMILIES.iter().flat_map(|family| family.compared(book)).collect();
+    text += &sentences::of_method(&compared);
     text.extend(FAMILIES.iter().map(|family| family.markdown(book)));
     text + &shapes(&book.shapes) + &inserts(book)
 }
 
 fn shapes(shapes: &[Shape]) -> String {
     let mib = |bytes: u64| format!("{:.1}", bytes as f64 / f64::from(1 << 20));
+    let files = |files: Files| format!("{} / {} / {}", mib(files.bytes), files.len, files.runs);
     let line = |shape: &Shape| {
         let source = match (shape.mix.as_str(), shape.separation.as_str()) {
             ("Data2", "100 B") => "16 GB, 39 files, 2 levels",
             ("Data2", "not") => "13 GB, 217 files, 3 levels",
             _ => "",
         };
-        let names =
-            [shape.mix.clone(), shape.separation.clone(), mib(shape.live_bytes), mib(shape.index_bytes)];
-        let counts = [shape.files.to_string(), shape.runs.to_string(), mib(shape.written_bytes)];
+        let names = [shape.mix.clone(), shape.separation.clone(), mib(shape.live_bytes)];
+        let counts = [files(shape.loaded), files(shape.compacted), mib(shape.written_bytes)];
         [&names[..], &counts, &[format!("{:.0}", shape.load_per_s), source.into()]].concat()
     };
-    let header = "data | separated | keys and values, MiB | index, MiB | files | sorted runs | written, MiB \
-                  | rows loaded a second | source";
-    table("The index after the load", header, shapes.iter().map(line))
+    let header = "data | separated | keys and values, MiB | after the load | compacted, as it is measured \
+                  | written by the load, MiB | rows loaded a second | source, after its import";
+    let lines = table(header, shapes.iter().map(line));
+    format!(
+        "\n#### The shape of the index\n\nAs MiB / files / sorted runs; after the load a part of it is still in memory.\n\n{lines}"
+    )
 }
 
 fn inserts(book: &Book) -> String {
-    let mut lines = Vec::new();
+    let (mut lines, mut said) = (Vec::new(), String::new());
     for (topic, [values, source]) in
         super::inserts().into_iter().zip([["small", "slower"], ["large", "faster"]])
     {
         let Some(row) = book.row(topic) else { continue };
-        for (cell, (name, threshold)) in row.cells.iter().zip(SEPARATIONS) {
+        let of = |side: usize| percent(row.cells[side].report.mean_us, row.cells[BASE].report.mean_us);
+        said += &sentences::of_inserts(values, source, [of(0), of(1)], of(CONTROL));
+        for (side, (cell, (name, threshold))) in row.cells.iter().zip(SEPARATIONS).enumerate() {
             let Cell { report, disk_bytes, .. } = cell;
             let own = [
                 values.into(),
@@ -169,7 +198,8 @@ fn inserts(book: &Book) -> String {
                 format!("{:.0}", report.per_s),
                 latencies(report),
             ];
-            let [reduction, spread] = threshold.map(|_| reduction(cell, &row.cells[2])).unwrap_or_default();
+            let [reduction, spread] =
+                if side == BASE { Default::default() } else { reduction(cell, &row.cells[BASE]) };
             let source = threshold.map_or("", |_| source).into();
             lines.push(
                 [&own[..], &[reduction, spread, source, format!("{:.1}", disk_bytes / 1024.0)]].concat(),
@@ -178,13 +208,13 @@ fn inserts(book: &Book) -> String {
     }
     let header =
         "values | separated | times | a second | ms | reduction, % | spread | source | KiB written for each";
-    table("Inserts", header, lines.into_iter())
+    format!("\n#### Inserts\n\n{said}\n{}", table(header, lines.into_iter()))
 }
 
-fn table(title: &str, header: &str, lines: impl Iterator<Item = Vec<String>>) -> String {
+fn table(header: &str, lines: impl Iterator<Item = Vec<String>>) -> String {
     let rule = "---|".repeat(header.split('|').count());
     let lines: String = lines.map(|cells| format!("| {} |\n", cells.join(" | "))).collect();
-    format!("\n#### {title}\n\n| {header} |\n|{rule}\n{lines}")
+    format!("| {header} |\n|{rule}\n{lines}")
 }
 
 fn count(report: &Report) -> String {
@@ -201,12 +231,16 @@ fn latencies(report: &Report) -> String {
 }
 
 fn reductions(row: &Row) -> Vec<String> {
-    row.cells[..2].iter().flat_map(|cell| reduction(cell, &row.cells[2])).collect()
+    row.cells[..BASE].iter().flat_map(|cell| reduction(cell, &row.cells[BASE])).collect()
+}
+
+fn percent(own_us: f64, base_us: f64) -> i64 {
+    (100.0 * (1.0 - own_us / base_us.max(1.0))).round() as i64
 }
 
 /// Of mean, p50 and p99; and the spread.
 fn reduction(cell: &Cell, base: &Cell) -> [String; 2] {
-    let percent = |(own, base): (&f64, &f64)| (100.0 * (1.0 - own / base.max(1.0))).round() as i64;
+    let percent = |(own, base): (&f64, &f64)| percent(*own, *base);
     let (own, others) = (figures_us(&cell.report), figures_us(&base.report));
     let figures: Vec<String> = own.iter().zip(&others).map(|pair| percent(pair).to_string()).collect();
     let repeated = || cell.means_us.iter().zip(&base.means_us).map(percent);
@@ -219,7 +253,7 @@ mod tests {
 
     #[test]
     fn the_first_three_tables_are_the_135_cells() {
-        assert_eq!(FAMILIES[..3].iter().flat_map(Family::topics).count() * SEPARATIONS.len(), 135);
+        assert_eq!(FAMILIES[..3].iter().flat_map(Family::topics).count() * SEPARATIONS[..CONTROL].len(), 135);
     }
 
     #[test]

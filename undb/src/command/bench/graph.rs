@@ -20,6 +20,7 @@ const EXAMPLES: &str = "\
 Examples:
   undb bench graph --load --persons 10000 --data data2     into the table bench-graph
   undb bench graph --check                                 is it balanced and compacted?
+  undb compact --all                                       compacts it
   undb bench graph --persons 10000 --query go1,go2,go3 --returns small
   undb bench graph --persons 10000 --query match --bolt 127.0.0.1:7687 --concurrency 16 --json
   undb bench graph --csv social --persons 10000            for `undb import graph`

@@ -11,7 +11,9 @@ use std::ops::Bound;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
-use undb_index::{Batch, DamagedTable, Index, IndexError, IndexOptions, IndexShared, Outline};
+use undb_index::{
+    Batch, DamagedTable, FullCompaction, Index, IndexError, IndexOptions, IndexShared, Outline,
+};
 use undb_types::GroupId;
 use undb_vfs::Fs;
 
@@ -201,6 +203,22 @@ impl StoreIndex {
                 Ok(false)
             }
             compacted => Ok(compacted?),
+        }
+    }
+
+    /// Begins to merge all that is flushed into one run.
+    pub fn begin_full(&self) -> FullCompaction {
+        self.index.begin_full()
+    }
+
+    /// One step of that.
+    pub fn step_full(&self) -> Result<FullCompaction> {
+        match self.index.step_full() {
+            // IMPORTANT: no failure, as in `compact`.
+            Err(error) if error.is_out_of_descriptors() => {
+                Ok(FullCompaction::Stopped("the process has no file descriptor left"))
+            }
+            progress => Ok(progress?),
         }
     }
 
