@@ -109,7 +109,7 @@ fn order(left: &Value, right: &Value) -> Option<Option<Ordering>> {
     })
 }
 
-/// Exact also beyond 2^53, where several integers round to one float.
-fn int_to_float(int: i64, float: f64) -> Option<Ordering> {
+/// How they compare; exact also beyond 2^53, where several integers round to one float.
+pub fn int_to_float(int: i64, float: f64) -> Option<Ordering> {
     Some((int as f64).partial_cmp(&float)?.then_with(|| i128::from(int).cmp(&(float as i128))))
 }

@@ -24,7 +24,7 @@ pub use column::{Column, push_int, push_text};
 pub use error::Error;
 pub use evaluate::{Ask, Bounds, Evaluation, Outcome, Record, Records, Spent};
 pub use fields::{DEPTH_MAX, ITEMS_MAX, decode_fields, encode_fields};
-pub use filter::{Compare, Filter};
+pub use filter::{Compare, Filter, int_to_float};
 pub use packed::{Picked, pack, unpack};
 pub use plan::{Layout, Plan, Source, Wanted};
 pub use value::{Fields, Name, Value};

@@ -270,6 +270,15 @@ impl Mutation {
         self
     }
 
+    /// For a put that is needed to remove more than it adds, such as the note of a transaction that deletes: a table at its
+    /// quota of bytes takes it, up to 4 MiB more in each shard. All puts of a batch must say so.
+    pub fn overdrawing(mut self) -> Self {
+        if let v1::mutation::Op::Put(put) = &mut self.op {
+            put.overdraws = true;
+        }
+        self
+    }
+
     /// The key that it changes.
     pub fn key(&self) -> &Key {
         &self.key

@@ -2,6 +2,7 @@
 
 mod client;
 mod greedy;
+mod limits;
 
 use super::world;
 use crate::harness::roles::Roles;
@@ -196,6 +197,8 @@ fn http_writes_and_answers_each_kind_of_question() {
         json!({"query": "MATCH (p:Person) WHERE p.born = $year RETURN p", "parameters": {"year": 1815}}),
     );
     assert_eq!((&cypher["columns"], &cypher["rows"]), (&json!(["p"]), &json!([[ada]])));
+
+    assert_eq!(good("cypher", json!({"query": "CALL undb.repair()"}))["rows"], json!([[0, 0, 0]]));
 
     good("write", json!({"delete_vertices": [1]}));
     assert_eq!(good("hops", json!({"from": "ada", "min": 1, "max": 2}))["ids"], json!([2, 4]));

@@ -3,7 +3,9 @@
 mod anew;
 mod crashes;
 mod records;
+mod repair;
 mod stall;
+mod stores;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -293,7 +293,9 @@ impl Session {
                     .tasks
                     .spawn("kv scan", serve_scan(store, replica, open, scan, deadline, reply));
             }
-            Op::Query(_) => unreachable!("a query has no one replica, and is served above"),
+            Op::Query(_) => {
+                reply.send(Err(wire_error(ErrorCode::NotSupported, "a query has no one replica")))
+            }
             Op::Write(write) => {
                 write::submit(&self.store, &replica, &open, write, header.request_id, deadline, reply);
                 // To pump a writer twice costs less than to look for it among a thousand.

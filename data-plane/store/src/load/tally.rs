@@ -51,6 +51,7 @@ impl Tally {
             return Ok(());
         }
         self.ask.grows_from = grows(op).then(|| open.machine.shard().stats().bytes);
+        self.ask.overdraws = overdraws(op);
         let admitted = self.load.limits.lock().as_mut().map_or(Ok(()), |limits| {
             each_key(op, |key, _| self.ask.is_hot |= limits.is_hot(key));
             limits.admit(self.ask, Instant::now())
@@ -124,6 +125,14 @@ impl Tally {
 fn grows(op: &Op) -> bool {
     use v1::mutation::Op::{Increment, Put};
     matches!(op, Op::Write(write) if write.mutations.iter().any(|m| matches!(m.op, Some(Put(_) | Increment(_)))))
+}
+
+/// True when all in it that may make the shard larger says that it is needed to remove more.
+fn overdraws(op: &Op) -> bool {
+    use v1::mutation::Op::{Increment, Put};
+    let is_plain =
+        |m: &v1::Mutation| matches!(m.op, Some(Put(v1::Put { overdraws: false, .. }) | Increment(_)));
+    matches!(op, Op::Write(write) if !write.mutations.iter().any(is_plain))
 }
 
 /// Of the keys and values in an answer.

@@ -8,6 +8,8 @@ use undb_proto::wire_error;
 
 /// A shard that has used its part of the table's room gets more with control's next round.
 const ROOM_WAIT: Duration = Duration::from_millis(500);
+/// So far puts that say so may take a shard beyond its room. Any client can say so: it is a bound, not trust.
+const OVERDRAFT_BYTES: u64 = 4 << 20;
 
 /// Whose share a request takes from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,6 +30,8 @@ pub struct Ask {
     pub is_hot: bool,
     /// How large the shard is, if the request may make it larger.
     pub grows_from: Option<u64>,
+    /// All that it puts is needed to remove more.
+    pub overdraws: bool,
 }
 
 /// Requests and bytes a second; none: no bound.
@@ -57,6 +61,8 @@ pub struct Limits {
     /// How the keys of the hot hash key begin; empty: there is none.
     hot_key: Bytes,
     hot: Option<Bucket>,
+    /// The least that the shard was seen to hold since it is without room.
+    overdrawn_from: Option<u64>,
 }
 
 impl Limits {
@@ -72,6 +78,7 @@ impl Limits {
     /// One without a quota ends it.
     pub fn set_share(&mut self, share: v1::ShardShare, now: Instant) {
         self.share = share.quota.map(|_| share);
+        self.overdrawn_from = self.overdrawn_from.filter(|_| share.is_full);
         self.buckets[Role::Leader as usize].set(share.leader, share.quota.unwrap_or_default(), now);
         self.buckets[Role::Follower as usize].set(share.follower, share.quota.unwrap_or_default(), now);
     }
@@ -90,8 +97,14 @@ impl Limits {
     /// Lets a request pass and has it pay, or refuses it, which costs nothing.
     pub fn admit(&mut self, ask: Ask, now: Instant) -> Result<(), v1::Error> {
         let quota = self.share.and_then(|share| share.quota).unwrap_or_default();
-        if let Some((share, live_bytes)) = self.share.zip(ask.grows_from).filter(|_| quota.bytes > 0) {
-            check_room(&share, live_bytes, quota.bytes)?;
+        if let Some((share, live_bytes)) = self.share.zip(ask.grows_from).filter(|_| quota.bytes > 0)
+            && let Err(refusal) = check_room(&share, live_bytes, quota.bytes)
+        {
+            let from = self.overdrawn_from.map_or(live_bytes, |from| from.min(live_bytes));
+            self.overdrawn_from = Some(from);
+            if !ask.overdraws || live_bytes - from + ask.bytes > OVERDRAFT_BYTES {
+                return Err(refusal);
+            }
         }
         let (keys, bytes) = (ask.keys as f64, ask.bytes as f64);
         let buckets = &mut self.buckets[ask.role as usize];
@@ -158,7 +171,8 @@ fn exceeded(why: String, wait: Duration) -> v1::Error {
 mod tests {
     use super::*;
 
-    const ONE: Ask = Ask { role: Role::Leader, keys: 1, bytes: 10, is_hot: false, grows_from: None };
+    const ONE: Ask =
+        Ask { role: Role::Leader, keys: 1, bytes: 10, is_hot: false, grows_from: None, overdraws: false };
 
     fn passed(limits: &mut Limits, ask: Ask, now: Instant) -> usize {
         (0..1000).filter(|_| limits.admit(ask, now).is_ok()).count()
@@ -175,6 +189,24 @@ mod tests {
         assert_eq!(passed(&mut limits, Ask { is_hot: true, ..ONE }, now), 50);
         assert_eq!(passed(&mut limits, ONE, now), 250);
         assert_eq!(passed(&mut limits, Ask { role: Role::Follower, ..ONE }, now), 0, "it has no share");
+    }
+
+    #[test]
+    fn a_full_shard_is_overdrawn_only_by_who_says_so_and_not_far() {
+        let (mut limits, now) = (Limits::default(), Instant::now());
+        let quota = Some(v1::Quota { bytes: 1000, ..Default::default() });
+        let full = v1::ShardShare { quota, is_full: true, ..Default::default() };
+        let passes = |limits: &mut Limits, live_bytes, overdraws| {
+            limits.admit(Ask { grows_from: Some(live_bytes), overdraws, ..ONE }, now).is_ok()
+        };
+        limits.set_share(full, now);
+        assert!(!passes(&mut limits, 1000, false) && passes(&mut limits, 1000, true));
+        assert!(passes(&mut limits, 990 + OVERDRAFT_BYTES, true));
+        limits.set_share(full, now);
+        assert!(!passes(&mut limits, 1000 + OVERDRAFT_BYTES, true), "the same share gives no more");
+        limits.set_share(v1::ShardShare { is_full: false, ..full }, now);
+        limits.set_share(full, now);
+        assert!(passes(&mut limits, 1000 + OVERDRAFT_BYTES, true), "it has had room since");
     }
 
     #[test]

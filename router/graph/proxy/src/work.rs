@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use undb_access::Verb;
 use undb_cypher::{Answer, Counters, Parameters, Query, Schema, Statement, Value};
-use undb_graph::{Budget, Index, IndexState, Reader, Statistics};
+use undb_graph::{Budget, Index, IndexState, Reader, Repaired, Statistics};
 use undb_graph_model::{Error, Limit, Name, Transaction};
 
 /// What a client has asked for.
@@ -154,6 +154,7 @@ impl Work {
     async fn schema(&self, schema: Schema) -> Result<(Summary, Vec<Vec<Value>>)> {
         let graph = &self.opened.graph;
         let (mut columns, mut rows) = (Vec::new(), Vec::new());
+        let effect = if schema == Schema::ShowIndexes { Effect::Reads } else { Effect::Schema };
         let counters = match schema {
             Schema::ShowIndexes => {
                 columns = INDEX_COLUMNS.map(Name::from).to_vec();
@@ -162,6 +163,14 @@ impl Work {
             }
             _ if !self.changes.is_empty() => {
                 return Err(Code::SCHEMA_AND_DATA.says("indexes are changed at once, not by a commit; do it in a transaction that has not written"));
+            }
+            Schema::Repair => {
+                let Repaired { entries_added, entries_removed, edges } = graph.repair().await?;
+                columns = ["entriesAdded", "entriesRemoved", "edgesMended"].map(Name::from).to_vec();
+                rows.push(
+                    [entries_added, entries_removed, edges].map(|count| Value::Int(count as i64)).to_vec(),
+                );
+                None
             }
             Schema::CreateIndex { name, label, property, if_not_exists } => {
                 let is_new = graph.create_index(name, label, property).await?;
@@ -181,7 +190,6 @@ impl Work {
                 Some(("indexes-removed", u64::from(was_there)))
             }
         };
-        let effect = if counters.is_some() { Effect::Schema } else { Effect::Reads };
         let counters = counters.into_iter().filter(|(_, count)| *count > 0).collect();
         Ok((Summary { columns, effect, counters, partial: None, statistics: Statistics::default() }, rows))
     }

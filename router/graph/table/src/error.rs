@@ -3,8 +3,13 @@
 use undb_graph_model::Error;
 use undb_sdk::{ErrorCode, Kind};
 
+const UNKNOWN: &str = "the outcome is unknown; all of it will be there, or none: ";
+
 pub(crate) fn from_sdk(error: undb_sdk::Error) -> Error {
-    let text = error.to_string();
+    let text = match &error {
+        undb_sdk::Error::Ambiguous { reason } => format!("{UNKNOWN}{reason}"),
+        other => other.to_string(),
+    };
     match (error.code(), error.kind()) {
         (_, Kind::Unknown) => Error::Ambiguous(text),
         (ErrorCode::TableNotFound, _) => Error::NotFound(text),
@@ -18,6 +23,22 @@ pub(crate) fn from_sdk(error: undb_sdk::Error) -> Error {
         (_, Kind::Reject) => Error::Invalid(text),
         _ => Error::Unavailable(text),
     }
+}
+
+/// What has happened, without the doubt about one request: for who knows what became of the whole.
+pub(crate) fn cause(error: &Error) -> String {
+    error.to_string().trim_start_matches(UNKNOWN).to_owned()
+}
+
+/// For a write of which it does not matter to the graph whether it has happened.
+pub(crate) fn unwritten(error: Error) -> Error {
+    if !matches!(error, Error::Ambiguous(_)) {
+        return error;
+    }
+    Error::Unavailable(format!(
+        "a store did not answer; the graph is unchanged, try again ({})",
+        cause(&error)
+    ))
 }
 
 pub(crate) fn damaged(what: &str) -> Error {

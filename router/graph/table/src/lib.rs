@@ -49,6 +49,15 @@ impl Default for Settings {
     }
 }
 
+/// What [`GraphTable::repair`] has changed. Beside writers it may count what they were about to do.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Repaired {
+    pub entries_added: u64,
+    pub entries_removed: u64,
+    /// Whose halves differed.
+    pub edges: u64,
+}
+
 /// The graph in one table. Cheap to clone.
 #[derive(Clone)]
 pub struct GraphTable {

@@ -54,7 +54,11 @@ impl Bolt {
         for chunk in message.chunks(u16::MAX.into()).chain([&[][..]]) {
             framed.extend((chunk.len() as u16).to_be_bytes().iter().chain(chunk));
         }
-        let _refused = self.stream.write_all(&framed);
+        self.send_unframed(&framed);
+    }
+
+    pub fn send_unframed(&mut self, bytes: &[u8]) {
+        let _refused = self.stream.write_all(bytes);
     }
 
     pub fn send(&mut self, message: ClientMessage) {

@@ -13,6 +13,9 @@ use crate::expr::{Accumulator, Expr, Slot};
 use crate::plan::{Group, Operator, SortKey};
 use crate::{Result, Value};
 
+/// So many rows are sorted without a look at the clock.
+const RUN_ROWS: usize = 256;
+
 /// Filter, Project, Path, Distinct, Slice.
 pub struct Streaming<'r> {
     operator: &'r Operator,
@@ -110,7 +113,7 @@ impl<'r> Sorting<'r> {
         Sorting { keys, top, rows: Vec::new(), bytes: 0, is_closed: false, sorted: Default::default() }
     }
 
-    /// Keys count in full, shared or not: that bounds the time of a sort, which cannot be interrupted.
+    /// Keys count in full, shared or not: that bounds the time between two looks at the clock.
     fn weigh(&self, from: usize) -> usize {
         let weigh = |at: usize| {
             let keys = self.keys.iter().map(|key| row::get(&self.rows[at], key.slot).weight()).sum();
@@ -119,15 +122,54 @@ impl<'r> Sorting<'r> {
         (from..self.rows.len()).map(weigh).sum()
     }
 
-    fn sort(&mut self) {
-        self.rows.sort_by(|left, right| {
-            let order = |key: &SortKey| {
-                let order = row::get(left, key.slot).cmp(row::get(right, key.slot));
-                if key.is_descending { order.reverse() } else { order }
+    fn compare(&self, left: &Row, right: &Row) -> Ordering {
+        let order = |key: &SortKey| {
+            let order = row::get(left, key.slot).cmp(row::get(right, key.slot));
+            if key.is_descending { order.reverse() } else { order }
+        };
+        self.keys.iter().map(order).find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
+    }
+
+    /// Stable. Short runs are sorted and then merged, since the library's sort of all rows could not be ended.
+    async fn sort(&mut self, cx: &mut Context<'r>) -> Result<()> {
+        let row_steps = 1 + self.bytes / self.rows.len().max(1) / 256;
+        let (mut rows, mut runs) = (mem::take(&mut self.rows).into_iter(), Vec::new());
+        while rows.len() > 0 {
+            let mut run: Vec<Row> = rows.by_ref().take(RUN_ROWS).collect();
+            run.sort_by(|left, right| self.compare(left, right));
+            run.truncate(self.top);
+            runs.push(run);
+            cx.tick(RUN_ROWS * row_steps).await?;
+        }
+        drop(rows);
+        while runs.len() > 1 {
+            let mut pairs = mem::take(&mut runs).into_iter();
+            while let Some(left) = pairs.next() {
+                let right = pairs.next().unwrap_or_default();
+                runs.push(self.merge([left, right], row_steps, cx).await?);
+            }
+        }
+        self.rows = runs.pop().unwrap_or_default();
+        Ok(())
+    }
+
+    async fn merge(
+        &mut self,
+        runs: [Vec<Row>; 2],
+        row_steps: usize,
+        cx: &mut Context<'r>,
+    ) -> Result<Vec<Row>> {
+        let len = self.top.min(runs[0].len() + runs[1].len());
+        let ([mut left, mut right], mut merged) = (runs.map(Vec::into_iter), Vec::with_capacity(len));
+        for _ in 0..len {
+            let takes_right = match (left.as_slice(), right.as_slice()) {
+                ([first, ..], [second, ..]) => self.compare(first, second).is_gt(),
+                (rest, _) => rest.is_empty(),
             };
-            self.keys.iter().map(order).find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
-        });
-        self.rows.truncate(self.top);
+            merged.extend(if takes_right { right.next() } else { left.next() });
+            cx.tick(row_steps).await?;
+        }
+        Ok(merged)
     }
 }
 
@@ -139,16 +181,15 @@ impl<'r> Stage<'r> for Sorting<'r> {
         self.bytes += self.weigh(from);
         cx.hold(self.keys, self.bytes)?;
         if self.rows.len() >= self.top.saturating_mul(2).max(BATCH_ROWS) {
-            cx.tick(self.bytes / 256).await?;
-            self.sort();
+            self.sort(cx).await?;
             self.bytes = self.weigh(0);
         }
         Ok(())
     }
 
-    async fn take(&mut self, size: usize, _: &mut Context<'r>) -> Result<Vec<Row>> {
+    async fn take(&mut self, size: usize, cx: &mut Context<'r>) -> Result<Vec<Row>> {
         if self.is_closed && !self.rows.is_empty() {
-            self.sort();
+            self.sort(cx).await?;
             self.sorted = mem::take(&mut self.rows).into_iter();
         }
         Ok(self.sorted.by_ref().take(size).collect())

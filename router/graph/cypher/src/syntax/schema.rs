@@ -24,6 +24,8 @@ pub enum Schema {
         if_exists: bool,
     },
     ShowIndexes,
+    /// `CALL undb.repair()`
+    Repair,
 }
 
 /// `None`: it is no statement about the schema.
@@ -41,6 +43,8 @@ pub fn parse(text: &str, tokens: &[Token]) -> Option<Result<Schema>> {
         (drop, "DROP INDEX name [IF EXISTS]")
     } else if words.eat("SHOW INDEXES") || words.eat("SHOW INDEX") || words.eat("SHOW ALL INDEXES") {
         (Some(Schema::ShowIndexes), "SHOW INDEXES, and nothing after it")
+    } else if words.eat("CALL undb . repair") {
+        (words.eat("( )").then_some(Schema::Repair), "CALL undb.repair(), and nothing after it")
     } else if words.eat("CREATE CONSTRAINT") || words.eat("DROP CONSTRAINT") || words.eat("SHOW CONSTRAINTS")
     {
         return Some(Err(missing::instead("a constraint", NO_CONSTRAINT)));

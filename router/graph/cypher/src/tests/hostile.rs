@@ -154,6 +154,33 @@ fn an_endless_query_yields() {
 }
 
 #[test]
+fn a_sort_looks_at_the_clock_and_keeps_the_order_of_equals() {
+    // It does so after each yield.
+    let yields = |order: &str| {
+        let text = format!("UNWIND range(1, 65536) AS a WITH a {order} RETURN count(a)");
+        let Ok(Statement::Query(query)) = prepare(&text) else { panic!("{text}") };
+        let (graph, transaction, parameters) =
+            (Watched::default(), Transaction::default(), Parameters::new());
+        let overlay = transaction.over(&graph);
+        let mut run = std::pin::pin!(query.run(&overlay, &parameters));
+        let mut count = 0;
+        while run.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
+            count += 1;
+        }
+        count
+    };
+    let (sorted, plain) = (yields("ORDER BY a DESC"), yields(""));
+    assert!(sorted > plain + 200, "{sorted} against {plain}");
+
+    let mut wanted: Vec<i64> = (1..=5000).collect();
+    wanted.sort_by_key(|a| a * 37 % 101);
+    let wanted: Vec<String> = wanted.iter().map(i64::to_string).collect();
+    let text = "UNWIND range(1, 5000) AS a RETURN a ORDER BY a * 37 % 101";
+    assert_eq!(Watched::default().rows(text), wanted);
+    assert_eq!(Watched::default().rows(&format!("{text} LIMIT 300")), wanted[..300]);
+}
+
+#[test]
 fn no_jumble_of_clauses_panics() {
     let clauses = [
         "MATCH (a)-[r]->(b)",

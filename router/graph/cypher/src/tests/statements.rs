@@ -28,6 +28,7 @@ fn statements_about_indexes_are_handed_to_the_caller() {
         Some(Schema::DropIndex { name: "x".into(), if_exists: true })
     );
     assert_eq!(schema("SHOW INDEXES"), Some(Schema::ShowIndexes));
+    assert_eq!(schema("CALL undb.repair();"), Some(Schema::Repair));
     for text in [
         "CREATE INDEX FOR (n:A) ON (n.a, n.b)",
         "CREATE INDEX FOR (n:A) ON (m.a)",

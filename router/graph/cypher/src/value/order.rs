@@ -4,6 +4,8 @@
 use std::cmp::Ordering;
 use std::hash::{Hash, Hasher};
 
+use undb_rows::int_to_float;
+
 use super::{Path, Value};
 
 impl Value {
@@ -135,11 +137,6 @@ impl Hash for Value {
 fn ids(path: &Path) -> impl Iterator<Item = impl Ord + Hash> {
     let onward = |place: usize| path.edges.get(place).map(|edge| &edge.id);
     path.vertices.iter().enumerate().map(move |(place, vertex)| (&vertex.id, onward(place)))
-}
-
-/// Exact also beyond 2^53, where several integers round to one float.
-fn int_to_float(int: i64, float: f64) -> Option<Ordering> {
-    Some((int as f64).partial_cmp(&float)?.then_with(|| i128::from(int).cmp(&(float as i128))))
 }
 
 /// The integer that is equal to it.

@@ -8,7 +8,7 @@ use undb_rows::push_text;
 use undb_sdk::{Key, Span};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use super::{ENTRY, Index, home, whole_id, with_id};
+use super::{ENTRY, Index, IndexState, home, whole_id, with_id};
 use crate::error::damaged;
 
 const OF_LABEL: u8 = b'l';
@@ -51,6 +51,17 @@ pub fn entry_vertex(key: &Key) -> Result<VertexId> {
             whole_id(id)
         }
         _ => Err(damaged("an entry of an index")),
+    }
+}
+
+/// True for an entry of a label, of all vertices, or of one of these indexes that is ready.
+pub(crate) fn is_ready_entry(key: &Key, indexes: &[Index]) -> bool {
+    match &key.hash[..] {
+        [OF_LABEL, ..] => true,
+        [OF_VALUE, slot, ..] => indexes
+            .iter()
+            .any(|index| index.state == IndexState::Ready && key.hash == value_hash(index, *slot)),
+        _ => false,
     }
 }
 

@@ -33,7 +33,7 @@ use crate::error::damaged;
 
 pub use catalog::{Index, IndexState};
 pub use entries::{entry_vertex, label_spans, value_spans};
-pub(crate) use entries::{index_spans, label_entry, value_entry};
+pub(crate) use entries::{index_spans, is_ready_entry, label_entry, value_entry};
 
 pub const LABELS: u8 = 1;
 pub const PROPERTIES: u8 = 2;
@@ -81,6 +81,14 @@ pub fn vertex_of(hash: &[u8]) -> Result<VertexId> {
         [HOME, id @ ..] | [PART, _, id @ ..] => whole_id(id),
         _ => Err(damaged("a hash key")),
     }
+}
+
+pub(crate) fn is_home(hash: &[u8]) -> bool {
+    hash.first() == Some(&HOME)
+}
+
+pub(crate) fn is_part(hash: &[u8]) -> bool {
+    hash.first() == Some(&PART)
 }
 
 pub fn labels_key(id: &VertexId) -> Key {

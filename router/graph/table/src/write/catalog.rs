@@ -11,7 +11,7 @@ use undb_sdk::{Batch, Expect, Mutation, Partitioning, ScanOptions, WriteOutcome}
 
 use super::requests::put;
 use crate::GraphTable;
-use crate::error::{damaged, from_sdk};
+use crate::error::{damaged, from_sdk, unwritten};
 use crate::layout::catalog::{Catalog, catalog_key, ids_key, probe_key, spread_span};
 
 const FIRST_ID: i64 = 1 << 52;
@@ -46,12 +46,7 @@ impl GraphTable {
             return Ok(id);
         }
         let increment = Mutation::increment(ids_key(), ID_BLOCK_LEN).when(Expect::Present);
-        let outcome = self.write_batch(Batch::new().and(increment)).await.map_err(|error| match error {
-            Error::Ambiguous(text) => {
-                Error::Unavailable(format!("no fresh id was to be had; try again ({text})"))
-            }
-            other => other,
-        })?;
+        let outcome = self.write_batch(Batch::new().and(increment)).await.map_err(unwritten)?;
         let Some(change) = outcome.change() else {
             *self.known.view.lock() = None;
             return Err(Error::Unavailable("the graph's table has been made anew; try again".into()));

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use undb_graph_model::{Changes, Error, Result, VertexChange};
+use undb_graph_model::{Changes, EdgeChange, Error, Result, VertexChange};
 use undb_sdk::{Batch, Expect, Expiry, Key, Mutation, PutOptions};
 
 use super::catalog::View;
@@ -12,7 +12,7 @@ use super::check;
 use super::requests::{Piece, pick, put};
 use super::resolve::{self, Found};
 use crate::GraphTable;
-use crate::error::from_sdk;
+use crate::error::{cause, from_sdk, unwritten};
 use crate::layout::intent::{COMMITTED, Intent, IntentId, OPEN, Stale, Unit};
 
 /// For so long an older commit lets a younger one go on: most are done by then, and an abort wastes their work.
@@ -26,8 +26,22 @@ struct Attempt<'a> {
     /// By which the claims were chosen.
     view: &'a View,
     claims: &'a [Unit],
+    only_deletes: bool,
     /// When the first attempt began.
     first: Instant,
+}
+
+impl Attempt<'_> {
+    /// The put of its intent or of a claim. A table at its quota of bytes takes those of a commit that only deletes, or
+    /// a full graph could never be shrunk.
+    fn note(&self, put: Mutation) -> Mutation {
+        if self.only_deletes { put.overdrawing() } else { put }
+    }
+}
+
+fn only_deletes(changes: &Changes) -> bool {
+    changes.vertices.values().all(|change| matches!(change, VertexChange::Delete))
+        && changes.edges.values().all(|change| matches!(change, EdgeChange::Delete))
 }
 
 impl GraphTable {
@@ -41,7 +55,8 @@ impl GraphTable {
             let open = Intent { units: resolve::claims(changes, &view), stale: Vec::new() };
             let value = check::intent(&open)?;
             let id = IntentId { first_ms, began_ms: self.now_ms(), random: rand::random() };
-            let attempt = Attempt { changes, id, view: &view, claims: &open.units, first };
+            let only_deletes = only_deletes(changes);
+            let attempt = Attempt { changes, id, view: &view, claims: &open.units, only_deletes, first };
             match self.decide(&attempt, value).await {
                 Ok(Some(intent)) => return self.carry_out(id, &intent).await,
                 Err(error @ Error::Ambiguous(_)) => return Err(error),
@@ -86,11 +101,11 @@ impl GraphTable {
     /// Steps 1 to 4. `None`: not committed, try again. Only the error of step 4 can be ambiguous.
     async fn decide(&self, attempt: &Attempt<'_>, open: Bytes) -> Result<Option<Intent>> {
         let began = Instant::now();
-        let version = self.write_intent(attempt.id, open, OPEN, Expect::Absent).await.map_err(unwritten)?;
+        let version = self.write_intent(attempt, open, OPEN, Expect::Absent).await.map_err(unwritten)?;
         let Some(version) = version else { return Ok(None) };
         let waited = self.claim(attempt).await.map_err(unwritten)?;
         let Some((intent, value)) = self.prepare(attempt).await.map_err(unwritten)? else { return Ok(None) };
-        if self.write_intent(attempt.id, value, COMMITTED, Expect::Version(version)).await?.is_some() {
+        if self.write_intent(attempt, value, COMMITTED, Expect::Version(version)).await?.is_some() {
             return Ok(Some(intent));
         }
         // Others took this process for dead, and have gone on. Whether the changes still make sense is the caller's to say.
@@ -106,14 +121,14 @@ impl GraphTable {
     /// Its new version; `None`: the condition does not hold.
     async fn write_intent(
         &self,
-        id: IntentId,
+        attempt: &Attempt<'_>,
         value: Bytes,
         kind: u32,
         expect: Expect,
     ) -> Result<Option<u64>> {
         let options = PutOptions::new().expiry(Expiry::Forever).kind(kind).when(expect);
-        let outcome =
-            self.write_batch(Batch::new().and(Mutation::put_with(id.key(), value, options))).await?;
+        let intent = attempt.note(Mutation::put_with(attempt.id.key(), value, options));
+        let outcome = self.write_batch(Batch::new().and(intent)).await?;
         Ok(outcome.change().map(|change| change.version))
     }
 
@@ -123,7 +138,8 @@ impl GraphTable {
         loop {
             let mut pieces = Vec::with_capacity(left.len());
             for unit in &left {
-                pieces.push(Piece::of(put(unit.claim_key(), owner.clone()).when(Expect::Absent)));
+                let claim = put(unit.claim_key(), owner.clone()).when(Expect::Absent);
+                pieces.push(Piece::of(attempt.note(claim)));
             }
             let unwritten = self.write_pieces(pieces).await?;
             if unwritten.is_empty() {
@@ -215,7 +231,8 @@ impl GraphTable {
     async fn carry_out(&self, id: IntentId, intent: &Intent) -> Result<()> {
         if let Err(error) = self.apply(id, &intent.units).await {
             return Err(Error::Ambiguous(format!(
-                "the transaction is committed, but not yet all of it can be read; a proxy will finish it ({error})"
+                "the transaction is committed, but not yet all of it can be read; a proxy will finish it ({})",
+                cause(&error)
             )));
         }
         if let Err(error) = self.tidy(id, intent).await {
@@ -233,15 +250,5 @@ impl GraphTable {
             )));
         }
         Ok(())
-    }
-}
-
-/// Before step 4 it does not matter to the graph whether a write has happened.
-fn unwritten(error: Error) -> Error {
-    match error {
-        Error::Ambiguous(text) => Error::Unavailable(format!(
-            "a store did not answer, and the graph is unchanged; try again ({text})"
-        )),
-        other => other,
     }
 }

@@ -3,7 +3,9 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use undb_graph_model::Result;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use undb_graph_model::{Error, Result};
 use undb_rows::Plan;
 use undb_sdk::{
     Batch, Expect, Expiry, Key, Keys, Mutation, PutOptions, Query, QueryRange, Record, ScanOptions, Span,
@@ -19,6 +21,9 @@ use crate::layout::intent::{Effect, Unit};
 /// Keeps the entries of a log small.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 const REQUESTS_AT_ONCE: usize = 256;
+/// The time of a request runs while it waits at a store behind the others. With all of a large commit sent at once, slow
+/// stores would fail its last requests, however steadily they work.
+const KEYS_AT_ONCE: usize = 8 * BATCH_LEN_MAX;
 /// Well below what a store answers at once.
 const PORTION_BYTES_MAX: usize = 8 << 20;
 /// So many of the largest values fit an answer.
@@ -34,6 +39,24 @@ pub trait Transport: Send + Sync {
 pub(super) struct Piece {
     mutations: Vec<Mutation>,
     value_bytes: usize,
+}
+
+/// The pieces of one batch, with their numbers.
+type Group = Vec<(usize, Piece)>;
+
+/// What the requests of one [`GraphTable::write_pieces`] share.
+struct Sending {
+    /// A permit for each mutation.
+    window: Semaphore,
+    /// With a key of its shard. Leaf lock.
+    failures: Mutex<Vec<(Key, Error)>>,
+}
+
+impl Sending {
+    fn failure_at(&self, table: &Table, key: &Key) -> Option<Error> {
+        let failures = self.failures.lock();
+        failures.iter().find(|(at, _)| table.same_shard(at, key)).map(|(_, error)| error.clone())
+    }
 }
 
 /// A put that outlives a default TTL which the table may be given later.
@@ -75,6 +98,10 @@ impl Piece {
         self
     }
 
+    pub fn overdrawing(self) -> Self {
+        Self { mutations: self.mutations.into_iter().map(Mutation::overdrawing).collect(), ..self }
+    }
+
     fn key(&self) -> &Key {
         self.mutations[0].key()
     }
@@ -100,24 +127,35 @@ impl GraphTable {
     /// The pieces of a shard share batches. Gives the numbers of those that are not written, because of a condition in
     /// their batch or because their shard was split. Even with an error, it returns only when no request is under way.
     pub(super) async fn write_pieces(&self, pieces: Vec<Piece>) -> Result<Vec<usize>> {
+        let sending = Sending { window: Semaphore::new(KEYS_AT_ONCE), failures: Mutex::default() };
         let mut requests = Vec::new();
         for group in groups(&self.table, pieces) {
-            requests.push(self.write_group(group));
+            requests.push(self.write_group(group, &sending));
         }
-        Ok(side_by_side(requests, REQUESTS_AT_ONCE).await?.concat())
+        let unwritten = side_by_side(requests, REQUESTS_AT_ONCE).await?;
+        Ok(unwritten.concat())
     }
 
-    async fn write_group(&self, group: Vec<(usize, Piece)>) -> Result<Vec<usize>> {
+    async fn write_group(&self, group: Group, sending: &Sending) -> Result<Vec<usize>> {
         let (first, last) = (group[0].1.key().clone(), group[group.len() - 1].1.key().clone());
         let (numbers, pieces): (Vec<usize>, Vec<Piece>) = group.into_iter().unzip();
         let batch: Batch = pieces.into_iter().flat_map(|piece| piece.mutations).collect();
+        let _turn = sending.window.acquire_many(batch.len() as u32).await;
+        // A shard that is down is waited for once, not for each of its batches.
+        if let Some(error) = sending.failure_at(&self.table, &first) {
+            return Err(error);
+        }
         match self.send(batch).await {
             Ok(WriteOutcome::Applied(_)) => Ok(Vec::new()),
             Ok(WriteOutcome::ConditionFailed { .. }) => Ok(numbers),
             Err(undb_sdk::Error::InvalidArgument { .. }) if !self.table.same_shard(&first, &last) => {
                 Ok(numbers)
             }
-            Err(error) => Err(from_sdk(error)),
+            Err(error) => {
+                let error = from_sdk(error);
+                sending.failures.lock().push((first, error.clone()));
+                Err(error)
+            }
         }
     }
 
@@ -136,15 +174,33 @@ impl GraphTable {
         self.write_all(puts).await
     }
 
+    /// In the order of `keys`. The values must be small, or one of [`GraphTable::portions`].
+    pub(super) async fn records_at(&self, keys: &[Key]) -> Result<Vec<Option<Record>>> {
+        let mut records = Vec::with_capacity(keys.len());
+        for some in keys.chunks(KEYS_AT_ONCE) {
+            records.extend(self.table.get_many(some.to_vec()).await.map_err(from_sdk)?);
+        }
+        Ok(records)
+    }
+
+    /// The same without values.
+    pub(super) async fn metas_at(&self, keys: &[Key]) -> Result<Vec<Option<Record>>> {
+        let mut records = Vec::with_capacity(keys.len());
+        for some in keys.chunks(KEYS_AT_ONCE) {
+            records.extend(self.table.meta_many(some.to_vec()).await.map_err(from_sdk)?);
+        }
+        Ok(records)
+    }
+
     /// The records among `keys` that are there, without their values.
     pub(super) async fn metas_of(&self, keys: Vec<Key>) -> Result<Vec<(Key, Record)>> {
-        let records = self.table.meta_many(keys.clone()).await.map_err(from_sdk)?;
+        let records = self.metas_at(&keys).await?;
         Ok(keys.into_iter().zip(records).filter_map(|(key, record)| Some((key, record?))).collect())
     }
 
     /// The values that are there. They must be small, or one of [`GraphTable::portions`].
     pub(super) async fn values_of(&self, keys: Vec<Key>) -> Result<Vec<(Key, Bytes)>> {
-        let records = self.table.get_many(keys.clone()).await.map_err(from_sdk)?;
+        let records = self.records_at(&keys).await?;
         Ok(keys.into_iter().zip(records).filter_map(|(key, record)| Some((key, record?.value))).collect())
     }
 
@@ -207,12 +263,13 @@ pub(super) fn pick<T: Clone>(all: &[T], numbers: &[usize]) -> Vec<T> {
     numbers.iter().map(|number| all[*number].clone()).collect()
 }
 
-/// The pieces with their numbers, in groups that fit a batch of one shard; none is empty.
-fn groups(table: &Table, pieces: Vec<Piece>) -> Vec<Vec<(usize, Piece)>> {
+/// The pieces with their numbers, in groups that fit a batch of one shard; none is empty. Shards take turns, so that all
+/// have work.
+fn groups(table: &Table, pieces: Vec<Piece>) -> Vec<Group> {
     let partitioning = table.partitioning();
     let mut left: Vec<(usize, Piece)> = pieces.into_iter().enumerate().collect();
     left.sort_by_cached_key(|(_, piece)| piece.key().encode(partitioning).ok());
-    let mut groups = Vec::new();
+    let (mut groups, mut turn) = (Vec::new(), 0usize);
     while let Some((_, last)) = left.last() {
         let others = left.partition_point(|(_, piece)| !table.same_shard(piece.key(), last.key()));
         let (mut len, mut bytes) = (0, 0);
@@ -222,7 +279,9 @@ fn groups(table: &Table, pieces: Vec<Piece>) -> Vec<Vec<(usize, Piece)>> {
             len <= BATCH_LEN_MAX && bytes <= REQUEST_BYTES_MAX
         });
         let start = left.len() - fitting.count().max(1);
-        groups.push(left.split_off(start));
+        groups.push((turn, left.split_off(start)));
+        turn = if start == others { 0 } else { turn + 1 };
     }
-    groups
+    groups.sort_by_key(|(turn, _)| *turn);
+    groups.into_iter().map(|(_, group)| group).collect()
 }

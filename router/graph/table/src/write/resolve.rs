@@ -126,7 +126,7 @@ pub(super) fn resolve(changes: &Changes, view: &View, found: &Found) -> Result<R
 }
 
 /// Where a half may lie: at home, or else in a part.
-fn places(id: &EdgeId, side: Side, view: &View) -> Vec<Key> {
+pub(super) fn places(id: &EdgeId, side: Side, view: &View) -> Vec<Key> {
     let half = layout::half_key(id, side);
     let part = view.spread.contains(&half.hash).then(|| layout::in_part(&half));
     std::iter::once(half).chain(part).collect()
@@ -195,7 +195,7 @@ fn kept(view: &View) -> impl Iterator<Item = &Index> {
     view.catalog.indexes.iter().filter(|index| index.state != IndexState::Dropping)
 }
 
-fn entries(vertex: Option<&Vertex>, view: &View) -> BTreeSet<Key> {
+pub(super) fn entries(vertex: Option<&Vertex>, view: &View) -> BTreeSet<Key> {
     let Some(Vertex { id, labels, properties }) = vertex else { return BTreeSet::new() };
     let mut entries = BTreeSet::from([layout::label_entry(None, id)]);
     entries.extend(labels.iter().map(|label| layout::label_entry(Some(&**label), id)));

@@ -1,6 +1,8 @@
 //! What anybody may do with an intent, at any time and any number of times: abort it while it is open, and finish it once
 //! it is committed or aborted. An aborted one is finished like any other: its units have no effects.
 
+mod repair;
+
 use std::collections::{BTreeMap, HashSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -17,6 +19,8 @@ use crate::layout::intent::{COMMITTED, Effect, Intent, IntentId, Stale, Unit, in
 const INTENTS_AT_ONCE: usize = 8;
 /// An open intent shows nobody anything, and its owner may be waiting for a dead one: the sweeper is more patient with it.
 const OPEN_PATIENCE: u32 = 3;
+/// And once more for each so many bytes of it: a large commit takes long, also when its owner lives.
+const BYTES_PER_PATIENCE: u32 = 64 << 10;
 
 impl GraphTable {
     /// Finishes or undoes the commits that are older than [`crate::Settings::replay_after`], and says how many. One that
@@ -25,8 +29,7 @@ impl GraphTable {
         let intents = self.intents().await?;
         let (now_ms, mut due) = (self.now_ms(), Vec::new());
         for (key, record) in intents {
-            let patience = if record.kind == COMMITTED { 1 } else { OPEN_PATIENCE };
-            let after_ms = self.settings.replay_after.saturating_mul(patience).as_millis();
+            let after_ms = self.settings.replay_after.saturating_mul(patience(&record)).as_millis();
             // A time in the future is that of a wrong clock.
             if !IntentId::decode(&key.sort)
                 .is_ok_and(|id| u128::from(now_ms.abs_diff(id.began_ms)) < after_ms)
@@ -88,7 +91,7 @@ impl GraphTable {
     /// Who has claims on which of these.
     pub(super) async fn holders(&self, units: &[Unit]) -> Result<BTreeMap<IntentId, Vec<Unit>>> {
         let keys: Vec<Key> = units.iter().map(Unit::claim_key).collect();
-        let claims = self.table.get_many(keys).await.map_err(from_sdk)?;
+        let claims = self.records_at(&keys).await?;
         let mut holders: BTreeMap<IntentId, Vec<Unit>> = BTreeMap::new();
         for (unit, claim) in units.iter().zip(claims) {
             if let Some(claim) = claim {
@@ -129,7 +132,8 @@ impl GraphTable {
             let mut pieces = Vec::with_capacity(left.len());
             for unit in &left {
                 let guard = Mutation::delete(unit.claim_key()).when(Expect::Value(owner.clone()));
-                pieces.push(Piece::guarded(guard, unit));
+                // The intent holds these values already, and goes once they are written.
+                pieces.push(Piece::guarded(guard, unit).overdrawing());
             }
             let unwritten = self.write_pieces(pieces).await?;
             left = self.holders(&pick(&left, &unwritten)).await?.remove(&id).unwrap_or_default();
@@ -139,7 +143,11 @@ impl GraphTable {
 
     /// For an intent that has no claims left.
     pub(super) async fn tidy(&self, id: IntentId, intent: &Intent) -> Result<()> {
-        let mut left = intent.stale.clone();
+        self.remove_stale(intent.stale.clone()).await?;
+        self.write_batch(Batch::new().and(Mutation::delete(id.key()))).await.map(drop)
+    }
+
+    async fn remove_stale(&self, mut left: Vec<Stale>) -> Result<()> {
         while !left.is_empty() {
             let mut pieces = Vec::with_capacity(left.len());
             for stale in &left {
@@ -148,7 +156,7 @@ impl GraphTable {
             let unwritten = self.write_pieces(pieces).await?;
             let doubtful = pick(&left, &unwritten);
             let keys: Vec<Key> = doubtful.iter().map(Stale::key).collect();
-            let records = self.table.meta_many(keys).await.map_err(from_sdk)?;
+            let records = self.metas_at(&keys).await?;
             left.clear();
             for (stale, record) in doubtful.into_iter().zip(records) {
                 if record.is_some_and(|record| record.version == stale.version) {
@@ -156,12 +164,29 @@ impl GraphTable {
                 }
             }
         }
-        self.write_batch(Batch::new().and(Mutation::delete(id.key()))).await.map(drop)
+        Ok(())
     }
 
     /// The stores' time where it is known: all processes have about the same.
     pub(super) fn now_ms(&self) -> u64 {
         let here = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         self.table.now_ms().unwrap_or_else(here)
+    }
+}
+
+/// How many times [`crate::Settings::replay_after`] a sweep leaves this intent to its owner.
+fn patience(intent: &Record) -> u32 {
+    if intent.kind == COMMITTED { 1 } else { OPEN_PATIENCE + intent.value_len / BYTES_PER_PATIENCE }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::layout::intent::OPEN;
+
+    #[test]
+    fn a_large_commit_has_longer_until_it_is_undone_but_not_until_it_is_finished() {
+        let of = |kind, value_len| patience(&Record { kind, value_len, ..Record::default() });
+        assert_eq!([of(OPEN, 100), of(OPEN, 700_000), of(COMMITTED, 700_000)], [3, 13, 1]);
     }
 }

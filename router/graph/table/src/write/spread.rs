@@ -76,7 +76,7 @@ impl GraphTable {
         Ok(len > self.settings.spread_edges)
     }
 
-    async fn spread(&self, id: &VertexId) -> Result<()> {
+    pub(super) async fn spread(&self, id: &VertexId) -> Result<()> {
         let markers = [Side::Out, Side::In].map(|side| put(layout::marker_key(id, side), Bytes::new()));
         self.write_batch(Batch::from_iter(markers)).await?;
         let home = layout::home(id);

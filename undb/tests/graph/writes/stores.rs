@@ -1,0 +1,212 @@
+//! Commits on stores that are slow, silent, full, split or killed.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::future::join_all;
+use serde_json::{Value, json};
+use undb_graph::{CHANGES_LEN_MAX, GraphTable, Settings, Transport};
+use undb_graph_model::{Changes, Error, Result};
+use undb_proto::v1::Rule;
+use undb_sdk::{Admin, Batch, Client, Options, Span, Table, Timeouts, WriteOutcome};
+
+use super::Do::{self, Delete, Put};
+use super::records::{Records, after};
+use super::stall::{self, Run, Stalled};
+use super::{PATIENCE, PATIENT, changes, world};
+use crate::harness::roles::Roles;
+use crate::harness::store::{eventually, healthy, start_cluster};
+
+/// Ten persons from `first` on, each with an edge to the next.
+fn ring(first: i64, what: Do) -> Changes {
+    let vertices: Vec<_> = (first..first + 10).map(|id| (id, what)).collect();
+    let edges: Vec<_> = (0..10).map(|at| (first + at, first + (at + 1) % 10, what)).collect();
+    changes(&vertices, &edges)
+}
+
+/// Counts the mutations that are under way.
+#[derive(Default)]
+struct Counting {
+    now: AtomicUsize,
+    most: AtomicUsize,
+}
+
+#[async_trait]
+impl Transport for Counting {
+    async fn write(&self, table: &Table, batch: Batch) -> undb_sdk::Result<WriteOutcome> {
+        let len = batch.len();
+        self.most.fetch_max(self.now.fetch_add(len, SeqCst) + len, SeqCst);
+        let outcome = table.write(batch).await;
+        self.now.fetch_sub(len, SeqCst);
+        outcome
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_request_of_a_large_commit_waits_behind_all_the_others() {
+    let (counting, len) = (Arc::new(Counting::default()), world::size(4000, CHANGES_LEN_MAX as i64));
+    let graph = world::graph("stores-large", PATIENT).await.through(counting.clone());
+    let vertices: Vec<_> = (0..len).map(|id| (id, Put(&[]))).collect();
+    assert_eq!(graph.commit(&changes(&vertices, &[])).await, Ok(()));
+    let most = counting.most.load(SeqCst);
+    assert!((2000..=8000).contains(&most), "{most}");
+    // Labels, properties and two entries of each; the catalog and the last id.
+    assert_eq!(graph.table().count(Span::All).await.expect("counted"), 4 * len as u64 + 2);
+}
+
+/// One write happens, and its answer is lost.
+struct Losing {
+    number: usize,
+    count: AtomicUsize,
+}
+
+#[async_trait]
+impl Transport for Losing {
+    async fn write(&self, table: &Table, batch: Batch) -> undb_sdk::Result<WriteOutcome> {
+        let is_lost = self.count.fetch_add(1, SeqCst) == self.number;
+        let outcome = table.write(batch).await;
+        if is_lost {
+            Err(undb_sdk::Error::Ambiguous { reason: "the store is silent".into() })
+        } else {
+            outcome
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_error_of_a_lost_answer_says_one_thing_and_that_is_true() {
+    let hasty = Settings { replay_after: Duration::ZERO, ..PATIENT };
+    let graph = GraphTable::open(world::table("stores-silent", 1).await, hasty).await.expect("empty");
+    let (write, mut said) = (ring(0, Put(&[])), Vec::new());
+    for number in 0..6 {
+        graph.commit(&ring(0, Delete)).await.expect("committed");
+        let outcome =
+            graph.clone().through(Arc::new(Losing { number, count: 0.into() })).commit(&write).await;
+        graph.sweep().await.expect("swept");
+        let is_unchanged = matches!(outcome, Err(Error::Unavailable(_)));
+        let wanted = if is_unchanged { after(&[]) } else { after(&[&write]) };
+        assert_eq!(Records::whole(&graph).await.content, wanted, "write {number}: {outcome:?}");
+        let text = outcome.err().map(|error| error.to_string()).unwrap_or_default();
+        let words = ["unchanged", "unknown", "is committed", "may have been"];
+        said.push(words.into_iter().filter(|word| text.contains(word)).collect::<String>());
+    }
+    assert_eq!(said, ["unchanged", "unchanged", "unchanged", "unknown", "is committed", ""]);
+}
+
+#[tokio::test]
+async fn a_graph_at_its_quota_takes_deletes_finishes_what_is_committed_and_refuses_the_rest() {
+    let graph = GraphTable::open(world::table("stores-full", 1).await, PATIENT).await.expect("empty");
+    let [kept, gone, late] = [0, 10, 20].map(|first| ring(first, Put(&[])));
+    for changes in [&kept, &gone] {
+        graph.commit(changes).await.expect("committed");
+    }
+    let committed = stalled(&graph, 4, late.clone()).await.expect("it has more writes");
+    assert!(Records::of(&graph).await.has_committed_intent);
+
+    let client = world::client().await;
+    let spec = json!({"partitioning": {"type": "hash", "shards": 1}, "quota": {"bytes": 100}});
+    let table = json!({"apiVersion": "undb.io/v1alpha1", "kind": "Table", "metadata": {"name": "stores-full"}, "spec": spec});
+    eventually("the quota", async || {
+        let admin = client.admin();
+        let allowed = admin.allow(Rule::QuotaBelowUse, "stores-full", "a test", "to see it full").await;
+        allowed.map_err(|error| error.to_string())?;
+        admin.apply(table.to_string(), false).await.map_err(|error| error.to_string())
+    })
+    .await;
+    let is_full = |outcome: &Result<()>| matches!(outcome, Err(Error::Invalid(why)) if why.contains("quota"));
+    let update = changes(&[(0, Do::Set(&[]))], &[]);
+    eventually("a full table", async || {
+        let outcome = graph.commit(&update).await;
+        if is_full(&outcome) { Ok(()) } else { Err(format!("{outcome:?}")) }
+    })
+    .await;
+
+    assert_eq!(committed.wake().await, Ok(()));
+    assert_eq!(graph.commit(&ring(10, Delete)).await, Ok(()));
+    assert!(is_full(&graph.commit(&changes(&[(0, Delete), (99, Put(&[]))], &[])).await));
+    assert_eq!(Records::whole(&graph).await.content, after(&[&kept, &late]));
+}
+
+async fn stalled(graph: &GraphTable, writes: usize, changes: Changes) -> Option<Stalled<Result<()>>> {
+    match stall::before(graph, writes, |graph| async move { graph.commit(&changes).await }).await {
+        Run::Stalled(owner) => Some(owner),
+        Run::Ended(outcome) => outcome.map(|()| None).expect("committed"),
+    }
+}
+
+/// A commit before each of its writes. Each deletes a ring and makes another, which is added to `made`.
+async fn at_each_step(graph: &GraphTable, made: &mut Vec<Changes>) -> Vec<Stalled<Result<()>>> {
+    let mut owners = Vec::new();
+    loop {
+        let first = 20 * made.len() as i64;
+        graph.commit(&ring(first, Put(&[]))).await.expect("committed");
+        let (mut both, new) = (ring(first, Delete), ring(first + 10, Put(&[("a", 1)])));
+        both.vertices.extend(new.vertices.clone());
+        both.edges.extend(new.edges.clone());
+        made.push(new);
+        let Some(owner) = stalled(graph, owners.len(), both).await else { return owners };
+        owners.push(owner);
+    }
+}
+
+async fn all_end_whole(graph: &GraphTable, owners: Vec<Stalled<Result<()>>>, made: &[Changes]) {
+    assert!(owners.len() >= 7, "{} steps", owners.len());
+    let outcomes = join_all(owners.into_iter().map(Stalled::wake)).await;
+    assert!(outcomes.iter().all(Result::is_ok), "{outcomes:?}");
+    let records = Records::whole(graph).await;
+    assert!(records.content == after(&made.iter().collect::<Vec<_>>()));
+    assert_eq!(records.entries.len(), 2 * records.content.0.len());
+}
+
+async fn shards(admin: &Admin, len: usize) -> Vec<Value> {
+    eventually("shards with leaders", async || {
+        let all = admin.get("shards", "", "graph").await.map_err(|error| error.to_string())?;
+        let shards: Vec<Value> = all.iter().map(|json| json.parse().expect("JSON")).collect();
+        let are_led = shards.iter().all(|shard| shard["status"]["leader"]["store"].is_u64());
+        if shards.len() == len && are_led { Ok(shards) } else { Err(all.concat()) }
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commits_at_every_step_outlive_a_split_and_the_death_of_a_store() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let (control, admin, _) = start_cluster(dir.path(), 600_000, 0).await;
+    let (api, mut roles) = (control.address.to_string(), Roles::new());
+    // One after the other, so that their numbers are their ids.
+    for number in 1..=3 {
+        let name = format!("store-{number}");
+        let config =
+            format!("dir = {:?}\nlisten = \"127.0.0.1:0\"\ncontrol = [{api:?}]\n", roles.file(&name));
+        roles.write(&format!("{name}.toml"), &(config + "heartbeat_ms = 200\n"));
+        roles.start(&name);
+        let is_there = async || admin.get("stores", &number.to_string(), "").await.map_err(|e| e.to_string());
+        assert_eq!(eventually("the store", is_there).await.len(), 1);
+    }
+    let spec = json!({"partitioning": {"type": "hash", "shards": 1}});
+    let table = json!({"apiVersion": "undb.io/v1alpha1", "kind": "Table", "metadata": {"name": "graph"}, "spec": spec});
+    eventually("the table", async || admin.apply(table.to_string(), false).await.map_err(|e| e.to_string()))
+        .await;
+    healthy(&admin).await;
+    // No attempt is given up: that would leave a doubt which a split makes final, and the commit would rightly fail.
+    let timeouts =
+        Timeouts { connect: PATIENCE, read: PATIENCE, write: PATIENCE, attempt: PATIENCE, admin: PATIENCE };
+    let client = Client::connect(Options::new([api]).timeouts(timeouts)).await.expect("connected");
+    let table = eventually("a route", async || client.table("graph").await.map_err(|e| e.to_string())).await;
+    let (graph, mut made) = (GraphTable::open(table, PATIENT).await.expect("empty"), Vec::new());
+
+    let owners = at_each_step(&graph, &mut made).await;
+    let shard = shards(&admin, 1).await[0]["metadata"]["name"].as_str().and_then(|id| id.parse().ok());
+    let shard: u64 = shard.expect("an id");
+    eventually("a split", async || admin.split_shard(shard, None).await.map_err(|e| e.to_string())).await;
+    shards(&admin, 2).await;
+    all_end_whole(&graph, owners, &made).await;
+
+    let owners = at_each_step(&graph, &mut made).await;
+    healthy(&admin).await;
+    let leader = shards(&admin, 2).await[0]["status"]["leader"]["store"].clone();
+    roles.kill(&format!("store-{leader}"));
+    all_end_whole(&graph, owners, &made).await;
+}
