@@ -157,7 +157,7 @@ pub fn markdown(book: &Book, persons: u64, duration: Duration) -> String {
     let compared: Vec<Compared> = FAMILIES.iter().flat_map(|family| family.compared(book)).collect();
     text += &sentences::of_method(&compared);
     text.extend(FAMILIES.iter().map(|family| family.markdown(book)));
-    text + &shapes(&book.shapes) + &inserts(book)
+    text + &shapes(&book.shapes) + &inserts(book) + "\n"
 }
 
 fn shapes(shapes: &[Shape]) -> String {
