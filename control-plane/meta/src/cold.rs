@@ -122,7 +122,7 @@ impl Head {
 }
 
 /// A backup as it was read.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Backup {
     /// Without shards.
     pub image: v1::MetaImage,
@@ -131,6 +131,12 @@ pub struct Backup {
 }
 
 impl Backup {
+    /// What a backup of this state would hold.
+    pub fn of(state: &State) -> Self {
+        let rows = changes(&State::default(), state).into_iter().filter_map(|(key, row)| Some((key, row?)));
+        Self::decode(&Head::of(state), &rows.collect()).expect("this build has just encoded the rows")
+    }
+
     pub fn decode(head: &Head, rows: &Rows) -> Result<Self, String> {
         head.unreadable().map_or(Ok(()), Err)?;
         let (mut image, mut left_over) = (v1::MetaImage::default(), v1::MetaImage::default());

@@ -109,7 +109,6 @@ async fn lose_and_recover(cluster: &mut Cluster, load: &Load) -> Result<(Duratio
         .for_each(|line| say(CASE, format_args!("          {line}")));
     let serves = lost.elapsed();
     step("3. undb meta recover --yes");
-    // As long as its lease lasts, control may still answer by the metadata of before.
     let is_back = |now: &v1::StatusResponse| {
         now.mode() == v1::Mode::Frozen && now.shards == before.shards && now.shards_available == now.shards
     };

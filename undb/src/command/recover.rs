@@ -20,8 +20,9 @@ FILE is the one that `undb run meta --config FILE` has, with the same environmen
 
 Where a member still has its disk, give the command there: it keeps all that it knows.
 Where none has, start them with empty directories (without a cold backup also with a `begun_file`,
-so that they wait) and give it on any: metadata is rebuilt from the cold backup and from what the
-stores have. Keys that no store has are holes. They close when their store comes back; to give them
+so that they wait) and give it on any: metadata is rebuilt from the cold backup, from what cluster
+control last saw (leave it running), and from what the stores have.
+Keys that no store has are holes. They close when their store comes back; to give them
 up instead, afterwards and on the leader:
   undb meta recover --config meta.toml --accept-data-loss users --yes
 

@@ -54,6 +54,14 @@ impl Roles {
         process.wait().expect("ended");
     }
 
+    /// `-STOP` or `-CONT`.
+    pub fn signal(&self, name: &str, signal: &str) {
+        let pid = self.running[name].id().to_string();
+        assert!(
+            std::process::Command::new("kill").args([signal, &pid]).status().expect("kill runs").success()
+        );
+    }
+
     /// Fails, with its log, if one has ended by itself.
     pub fn all_run(&mut self) {
         let ended = self.running.iter_mut().find_map(|(name, process)| {

@@ -1,4 +1,4 @@
-//! All metadata is lost while the cold backup is stale and stores are missing, with SQLite and with a real PostgreSQL.
+//! All metadata is lost, with SQLite and with a real PostgreSQL: stale mirrors, an unknown table, stores missing, an overlap.
 //!
 //! Without PostgreSQL that test says aloud that it is skipped; where UNDB_REQUIRE_ALL is set it fails instead.
 
@@ -12,53 +12,117 @@ use postgres::{PASSWORD, Postgres};
 use serde_json::Value;
 use std::io::{Read, Write};
 
+/// Those that run from the start. Stores 2 and 3 are of StoreClusters of their own; 4 takes the place of 3.
 const ROLES: [&str; 7] = ["meta-1", "control", "router", "access", "store", "store-2", "store-3"];
+const LATER: [&str; 2] = ["control-2", "store-4"];
+const TENANT: &str = "apiVersion: undb.io/v1alpha1
+kind: Tenant
+metadata: {name: shop}
+spec: {tables: [users]}
+---
+apiVersion: undb.io/v1alpha1
+kind: RouterGroup
+metadata: {name: apart}
+spec: {routers: ['127.0.0.1:1'], tenants: [shop]}
+";
+const POLICY: &str = "apiVersion: undb.io/v1alpha1
+kind: AccessPolicy
+metadata: {name: NAME}
+spec: {tenant: shop, subjects: [{user: ann}], rules: [{tables: [users], allKeys: true, role: read}]}
+";
 
 impl Cluster {
-    /// One member with these lines in its configuration. Stores 2 and 3 are of StoreClusters of their own.
+    /// One member with these lines in its configuration.
     fn start_with_backup(roles: Roles, backup: &str) -> Self {
         let address = |name| (name, undb_runtime::listen::unused_address().expect("a free port").to_string());
-        let mut cluster =
-            Self { roles, addresses: ROLES.into_iter().chain(["metrics"]).map(address).collect() };
-        for name in ROLES {
+        let names = ROLES.into_iter().chain(LATER).chain(["meta-1-admin", "control-2-admin"]);
+        let mut cluster = Self { roles, addresses: names.map(address).collect() };
+        for name in ROLES.into_iter().chain(LATER) {
             let at = |name: &str| format!("{:?}", cluster.addresses[name]);
             let (dir, meta) = (cluster.roles.file(name), format!("meta = [{}]", at("meta-1")));
+            let store = format!("dir = {dir:?}\ncontrol = [{}]", at("control"));
             let fields = match name {
                 "meta-1" => format!("dir = {dir:?}\ncluster_id = \"one\"\n{backup}"),
-                "control" => format!("{meta}\n[tuning]\nstores_expected = 1\nlease_ttl_ms = 3000"),
+                "control" | "control-2" => {
+                    format!("{meta}\n[tuning]\nstores_expected = 1\nlease_ttl_ms = 3000")
+                }
                 "router" => format!("{meta}\nlast_good_file = {dir:?}"),
                 "access" => format!("{meta}\nrouters = [{}]", at("router")),
-                "store" => format!("dir = {dir:?}\ncontrol = [{}]", at("control")),
-                _ => format!("dir = {dir:?}\ncontrol = [{}]\nstore_cluster = {name:?}", at("control")),
+                "store" => store,
+                "store-2" => format!("{store}\nstore_cluster = \"store-2\""),
+                _ => format!("{store}\nstore_cluster = \"store-3\""),
             };
             cluster.roles.write(&format!("{name}.toml"), &format!("listen = {}\n{fields}\n", at(name)));
+        }
+        for name in ROLES {
             if name.starts_with("store-") {
                 let class =
                     format!("apiVersion: undb.io/v1alpha1\nkind: StoreCluster\nmetadata: {{name: {name}}}\n");
-                let file = cluster.roles.write("class.yaml", &(class + "spec: {replicas: 1}\n"));
-                cluster.good(&["apply", "-f", &file]);
+                cluster.declare(&(class + "spec: {replicas: 1}\n"));
             }
-            let metrics = [("UNDB_ADMIN", &cluster.addresses["metrics"][..])];
-            cluster.roles.start_with(name, if name == "meta-1" { &metrics[..] } else { &[] });
+            cluster.begin(name);
         }
         cluster
     }
 
+    /// With a port for metrics and health, if it has one.
+    fn begin(&mut self, name: &str) {
+        let admin = self.addresses.get(&format!("{name}-admin")[..]);
+        let env = Vec::from_iter(admin.map(|address| ("UNDB_ADMIN", address.as_str())));
+        self.roles.start_with(name, &env);
+    }
+
+    fn declare(&mut self, text: &str) {
+        let file = self.roles.write("objects.yaml", text);
+        self.good(&["apply", "-f", &file]);
+    }
+
+    /// An attempt whose answer was lost may have done it.
+    fn delete(&mut self, kind: &str, name: &str) {
+        let is_gone = |ran: &Ran| ran.code == 0 || ran.stderr.contains("there is no");
+        self.until(|cluster| cluster.run(&["delete", kind, name]), is_gone);
+    }
+
+    /// The names, sorted.
+    fn policies(&mut self) -> Vec<&'static str> {
+        let all = self.good(&["get", "accesspolicies"]);
+        ["p-first", "p-kept", "p-second"].into_iter().filter(|name| all.contains(name)).collect()
+    }
+
+    /// Empty: it does not answer.
+    fn page(&self, name: &str, path: &str) -> String {
+        let ask = || {
+            let mut stream = std::net::TcpStream::connect(&self.addresses[&format!("{name}-admin")[..]])?;
+            stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
+            let mut page = String::new();
+            stream.read_to_string(&mut page).map(|_| page)
+        };
+        ask().unwrap_or_default()
+    }
+
+    /// The dry run, as JSON, once so many stores answer and control has offered its mirror.
+    fn report(&mut self, stores: usize, args: &[&str]) -> String {
+        let answer = format!("\"{stores} stores answer");
+        let has_all = |ran: &Ran| ran.text().contains(&answer) && ran.text().contains("The mirror of");
+        self.until(|cluster| cluster.recover(&[&["--json"][..], args].concat()), has_all)
+    }
+
+    /// Takes the database away when it has all, so that nothing is being written.
+    fn without_database(&mut self, away: &impl Fn()) {
+        self.good(&["meta", "verify-backup"]);
+        until("the backup has no lag", || self.lag_seconds() == Some(0.0));
+        away();
+    }
+
     /// With one key, whose value is its name.
     fn make(&mut self, table: &str, spec: &str) {
-        let text = TABLE.replace("NAME", table).replace("spec: {", &format!("spec: {{{spec}, "));
-        let file = self.roles.write("table.yaml", &text);
-        self.good(&["apply", "-f", &file]);
+        self.declare(&TABLE.replace("NAME", table).replace("spec: {", &format!("spec: {{{spec}, ")));
         self.good(&["kv", "put", "--table", table, "key", table]);
     }
 
-    fn lag_seconds(&self) -> f64 {
-        let mut stream = std::net::TcpStream::connect(&self.addresses["metrics"]).expect("it listens");
-        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("asked");
-        let mut page = String::new();
-        stream.read_to_string(&mut page).expect("answered");
-        let lag = page.lines().find_map(|line| line.strip_prefix("undb_meta_cold_backup_lag_seconds "));
-        lag.expect("a gauge").parse().expect("a number")
+    fn lag_seconds(&self) -> Option<f64> {
+        let page = self.page("meta-1", "/metrics");
+        page.lines().find_map(|line| line.strip_prefix("undb_meta_cold_backup_lag_seconds "))?.parse().ok()
     }
 
     fn assert_has_its_key(&mut self, table: &str) {
@@ -78,71 +142,127 @@ fn all_is_lost(mut cluster: Cluster, away: impl Fn(), back: impl Fn()) {
     cluster.make("users", "quota: {bytes: 77Mi}");
     cluster.make("returns", "storeCluster: store-2");
     cluster.make("burnt", "storeCluster: store-3");
-    cluster.good(&["meta", "verify-backup"]);
-    let stale = cluster.roles.file("stale-routes");
-    let copy = |cluster: &Cluster| {
-        let _not_written_yet = std::fs::copy(cluster.roles.file("router"), &stale);
-        cluster.run(&["meta", "members"])
-    };
-    cluster.until(copy, |_| std::path::Path::new(&stale).exists());
+    cluster.make("dropped", "quota: {bytes: 55Mi}");
+    cluster.declare(TENANT);
+    for name in ["p-first", "p-second", "p-kept"] {
+        cluster.declare(&POLICY.replace("NAME", name));
+    }
+    let routes = mirrors_go_stale(&mut cluster);
+    let missing = lost_with_stale_sources(&mut cluster, &routes, &away, &back);
+    holes_close(&mut cluster, &missing);
+    lost_again_with_an_overlap(&mut cluster, &away, &back);
+    assert!(!cluster.roles.logs().contains(&PASSWORD[..6]));
+}
 
+/// A control process that stands by is paused, and a router's file is copied: gives its path.
+fn mirrors_go_stale(cluster: &mut Cluster) -> String {
+    let routes = cluster.roles.file("stale-routes");
+    until("the router has a file", || std::fs::copy(cluster.roles.file("router"), &routes).is_ok());
+    cluster.begin("control-2");
+    until("it has a mirror", || cluster.page("control-2", "/readyz").contains("200 OK"));
+    cluster.roles.signal("control-2", "-STOP");
+    // Else what follows would wait for it in its socket.
+    cluster.roles.kill("meta-1");
+    cluster.begin("meta-1");
+    for (kind, name) in [("accesspolicy", "p-first"), ("table", "dropped")] {
+        cluster.delete(kind, name);
+    }
+    routes
+}
+
+/// The backup lacks a table, both mirrors are older still, and two stores are missing: gives the id of one.
+fn lost_with_stale_sources(
+    cluster: &mut Cluster,
+    routes: &str,
+    away: &impl Fn(),
+    back: &impl Fn(),
+) -> String {
     // Nothing waits for the database.
-    until("the backup has no lag", || cluster.lag_seconds() == 0.0);
-    away();
+    cluster.without_database(away);
     cluster.make("unknown", "partitioning: {type: hash, shards: 2}");
-    until("the lag shows", || cluster.lag_seconds() > 0.0);
+    until("the lag shows", || cluster.lag_seconds() > Some(0.0));
     assert_ne!(cluster.run(&["meta", "verify-backup"]).code, 0);
     cluster.lose_disk("meta-1");
-    cluster.roles.kill("store-2");
-    cluster.lose_disk("store-3");
+    ["control", "store-2", "store-3"].into_iter().for_each(|name| cluster.roles.kill(name));
     back();
-    cluster.roles.start("meta-1");
+    cluster.begin("meta-1");
+    cluster.roles.signal("control-2", "-CONT");
 
-    let has_all = |ran: &Ran| ran.code == 0 && ran.text().contains("1 stores answer");
-    let report = cluster.until(|cluster| cluster.recover(&["--json", "--routes", &stale]), has_all);
-    let wanted = ["Hole burnt", "Hole returns", "MissingStore", "MissingStore", "UnknownTable unknown"];
+    let report = cluster.report(1, &["--routes", routes]);
+    let wanted = [
+        "Hole burnt",
+        "Hole returns",
+        "DeletedTable dropped",
+        "MissingStore",
+        "MissingStore",
+        "UnknownTable unknown",
+    ];
     assert_eq!(findings(&report), wanted, "{report}");
     assert!(
-        cluster.roles.log("meta-1").contains("rebuild it with `undb meta recover`"),
-        "it has begun no empty group"
+        report.contains("no later than the cold backup") && report.contains("last known as shard"),
+        "{report}"
     );
+    until("it says why it waits", || {
+        cluster.roles.log("meta-1").contains("rebuild it with `undb meta recover`")
+    });
     assert_eq!(cluster.recover(&["--yes"]).code, 7, "holes need a reason");
-    let done = cluster.recover(&["--yes", "--reason", "two machines are away", "--routes", &stale]);
+    let done = cluster.recover(&["--yes", "--reason", "two machines are away", "--routes", routes]);
     assert!(done.text().contains("Done: metadata serves again"), "{}{}", done.text(), done.stderr);
 
-    // It is on the disk; and a router that starts without its file knows only what was rebuilt.
-    for name in ["meta-1", "router"] {
-        cluster.roles.kill(name);
-    }
+    // It is on the disk; and processes that start without a mirror know only what was rebuilt.
+    ["meta-1", "control-2", "router"].into_iter().for_each(|name| cluster.roles.kill(name));
     std::fs::remove_file(cluster.roles.file("router")).expect("its file");
-    ["meta-1", "router"].into_iter().for_each(|name| cluster.roles.start(name));
+    ["meta-1", "control", "router"].into_iter().for_each(|name| cluster.begin(name));
     ["users", "unknown"].into_iter().for_each(|table| cluster.assert_has_its_key(table));
-    // As long as its lease lasts, control may still answer by the metadata of before.
-    let is_marked = |ran: &Ran| ran.text().contains("undb.io/review");
-    cluster.until(|cluster| cluster.run(&["get", "table", "unknown", "-o", "json"]), is_marked);
+    assert!(cluster.good(&["get", "table", "unknown", "-o", "json"]).contains("undb.io/review"));
     assert!(cluster.good(&["get", "table", "users", "-o", "json"]).contains("77Mi"));
-    cluster.until(|cluster| cluster.run(&["status"]), |ran| ran.text().contains("table burnt has 1 holes"));
-
-    // The gate would see nothing on it.
+    assert!(cluster.good(&["get", "routergroup", "apart", "-o", "json"]).contains("127.0.0.1:1"));
+    assert!(cluster.good(&["get", "tenant", "shop", "-o", "json"]).contains("users"));
+    assert_eq!(cluster.policies(), ["p-kept", "p-second"]);
     let parsed: Value = serde_json::from_str(&report).expect("JSON");
-    let away = parsed["findings"][2]["storeIds"][0].to_string();
+    parsed["findings"][3]["storeIds"][0].to_string()
+}
+
+/// One as its store comes back, and one that a person gives up.
+fn holes_close(cluster: &mut Cluster, missing: &str) {
+    cluster.until(|cluster| cluster.run(&["status"]), |ran| ran.text().contains("table burnt has 1 holes"));
+    // The gate would see nothing on it.
     let stays = |ran: &Ran| ran.code != 0 && ran.stderr.contains("it may have the keys");
-    cluster.until(|cluster| cluster.run(&["remove", "store", &away, "--lost"]), stays);
+    cluster.until(|cluster| cluster.run(&["remove", "store", missing, "--lost"]), stays);
 
-    cluster.roles.start("store-2");
+    ["store-2", "store-4"].into_iter().for_each(|name| cluster.begin(name));
     cluster.assert_has_its_key("returns");
-    assert_eq!(
-        cluster.recover(&["--accept-data-loss", "returns", "--yes"]).code,
-        7,
-        "it has no hole any more"
-    );
+    let has_none = |ran: &Ran| ran.code == 7 && ran.stderr.contains("has no hole");
+    cluster.until(|cluster| cluster.recover(&["--accept-data-loss", "returns"]), has_none);
 
-    cluster.roles.start("store-3");
     assert!(cluster.recover(&["--accept-data-loss", "burnt"]).text().contains("Nothing was changed"));
     cluster.until(|cluster| cluster.recover(&["--accept-data-loss", "burnt", "--yes"]), |ran| ran.code == 0);
     cluster.until(|cluster| cluster.run(&["kv", "get", "--table", "burnt", "key"]), |ran| ran.code == 1);
+    cluster.good(&["kv", "put", "--table", "burnt", "key", "anew"]);
+}
+
+/// The store whose keys were given up is back with them, and control's mirror is later than the backup.
+fn lost_again_with_an_overlap(cluster: &mut Cluster, away: &impl Fn(), back: &impl Fn()) {
+    cluster.good(&["mode", "lively", "--reason", "the report was read"]);
+    cluster.without_database(away);
+    cluster.make("late", "quota: {bytes: 66Mi}");
+    cluster.delete("accesspolicy", "p-second");
+    cluster.lose_disk("meta-1");
+    back();
+    ["meta-1", "store-3"].into_iter().for_each(|name| cluster.begin(name));
+
+    let report = cluster.report(4, &[]);
+    assert_eq!(findings(&report), ["DeletedTable dropped", "Overlap burnt"], "{report}");
+    assert!(report.contains("not from a cold backup: policy p-second, table late."), "{report}");
+    let done = cluster.recover(&["--yes"]);
+    assert!(done.text().contains("Done: metadata serves again"), "{}{}", done.text(), done.stderr);
+    // The very first answer is of the rebuilt metadata, though control ran all the time.
+    let mode = cluster.good(&["mode"]);
+    assert!(mode.contains("metadata was rebuilt") && !mode.contains("the report was read"), "{mode}");
+    assert!(cluster.good(&["get", "table", "late", "-o", "json"]).contains("66Mi"));
+    assert_eq!(cluster.policies(), ["p-kept"]);
+    assert_eq!(cluster.good(&["kv", "get", "--table", "burnt", "key"]), "anew");
     cluster.good(&["meta", "verify-backup"]);
-    assert!(!cluster.roles.logs().contains(&PASSWORD[..6]));
 }
 
 #[test]
@@ -152,7 +272,10 @@ fn all_metadata_comes_back_from_sqlite_and_the_stores() {
     let cluster = Cluster::start_with_backup(roles, &format!("cold_backup_url = \"sqlite:{file}\""));
     let away = || {
         std::fs::rename(&file, &copy).expect("moved");
-        std::fs::create_dir(&file).expect("nothing can be opened there");
+        // A write that comes in between makes a new file.
+        while std::fs::create_dir(&file).is_err() {
+            std::fs::remove_file(&file).expect("what is in the way");
+        }
     };
     let back = || {
         std::fs::remove_dir(&file).expect("removed");

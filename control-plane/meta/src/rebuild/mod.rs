@@ -3,9 +3,10 @@
 //! ```text
 //! cold backup ── what people declared ──┐
 //! stores ─────── shards, and themselves ├─ rebuild ─> a state, and findings for a person
+//! control's mirror ── both, if later ───┤
 //! routers' files ── shards, as hints ───┘
 //! ```
-//! Any source may be stale, or missing. Whose word counts: `stores`, `ranges`, `tables`.
+//! Any source may be stale, or missing. Whose word counts: `mirror`, `stores`, `ranges`, `tables`.
 //!
 //! ## Invariants
 //! - The state has no tombstone, no table that is being purged, and no shard that is to be made. So the plan destroys no
@@ -15,6 +16,7 @@
 //! - Incarnation, ids, revision and control lease are above all that any source has seen, once `State::begin_anew` has
 //!   left out what missing ones may have.
 
+mod mirror;
 mod ranges;
 mod stores;
 mod tables;
@@ -26,6 +28,7 @@ use crate::state::shard_of;
 use std::collections::BTreeSet;
 use undb_proto::v1;
 
+pub use mirror::{ControlMirror, MirrorUse};
 pub(crate) use stores::is_nameless;
 
 /// The kind of finding that says that keys are missing.
@@ -41,6 +44,8 @@ const LEASES_UNSEEN: u64 = 1 << 20;
 pub struct Sources {
     pub cluster_id: String,
     pub backup: Option<Backup>,
+    pub control: Option<ControlMirror>,
+    /// Of routers.
     pub mirrors: Vec<v1::LastGoodRoutes>,
     /// Of the stores that have answered.
     pub stocks: Vec<v1::Stock>,
@@ -54,12 +59,14 @@ pub struct Rebuilt {
     pub state: State,
     /// Holes first, then shards without a majority.
     pub findings: Vec<v1::Finding>,
+    pub mirror: MirrorUse,
 }
 
 impl Sources {
     /// Where any source says that a store is. Those that answer name more.
     pub fn addresses(&self) -> BTreeSet<String> {
         let kept = self.backup.iter().flat_map(|backup| &backup.image.stores);
+        let kept = kept.chain(self.control.iter().flat_map(|mirror| mirror.state.stores()));
         let kept =
             kept.filter(|store| store.state() != v1::StoreState::StoreRemoved).map(|store| &store.address);
         let routed = self.routes().flat_map(|route| &route.stores).map(|store| &store.address);
@@ -79,6 +86,9 @@ impl Sources {
 
 /// `Err`: why not, and what to do. Costs by all replicas.
 pub fn rebuild(sources: &Sources) -> Result<Rebuilt, String> {
+    let mut findings = Vec::new();
+    let (sources, mirror) = mirror::work_in(sources.clone(), &mut findings);
+    let sources = &sources;
     let mut image = sources.backup.as_ref().map(|backup| backup.image.clone()).unwrap_or_default();
     let kept = image.cluster.take().unwrap_or_default();
     if sources.backup.is_some() && kept.cluster_id != sources.cluster_id {
@@ -88,7 +98,6 @@ pub fn rebuild(sources: &Sources) -> Result<Rebuilt, String> {
             kept.cluster_id, sources.cluster_id
         ));
     }
-    let mut findings = Vec::new();
     for mirror in sources.mirrors.iter().filter(|mirror| mirror.cluster_id != sources.cluster_id) {
         findings.push(finding("Ignored", format!("a router's file is of cluster {}", mirror.cluster_id)));
     }
@@ -117,7 +126,7 @@ pub fn rebuild(sources: &Sources) -> Result<Rebuilt, String> {
     image.cluster = Some(cluster);
     let state = seal(image, sources, &stocks)?;
     findings.sort_by_key(|finding| (finding.kind != HOLE, finding.kind != "NoQuorum", finding.kind.clone()));
-    Ok(Rebuilt { state, findings })
+    Ok(Rebuilt { state, findings, mirror })
 }
 
 /// The holes of a table, each with the stores among these that have a copy of some of its keys.
@@ -201,7 +210,8 @@ fn seal(mut image: v1::MetaImage, sources: &Sources, stocks: &[&v1::Stock]) -> R
     let groups = mirrors.flat_map(|mirror| &mirror.groups).chain(&image.router_groups);
     let groups = groups.max_by_key(|groups| groups.revision).cloned();
     image.router_groups = groups.map(|groups| v1::RouterGroups { revision, ..groups });
-    let epoch = highest(stocks.iter().map(|stock| stock.seen_control_lease)) + LEASES_UNSEEN;
+    let mirrored = sources.control.iter().map(|mirror| mirror.state.control_lease().epoch);
+    let epoch = highest(stocks.iter().map(|stock| stock.seen_control_lease).chain(mirrored)) + LEASES_UNSEEN;
     image.control_lease = Some(v1::ControlLease { epoch, ..Default::default() });
     (image.format_version, image.revision, image.now_ms) = (crate::FORMAT_VERSION, revision, sources.now_ms);
     let why = "metadata was rebuilt; what its report names may need a person";
@@ -212,8 +222,8 @@ fn seal(mut image: v1::MetaImage, sources: &Sources, stocks: &[&v1::Stock]) -> R
     match state.check().first() {
         None => Ok(state),
         Some(broken) => Err(format!(
-            "what the sources say does not fit together: {broken}; leave out the router's file, or stop the store, that \
-             says it"
+            "what the sources say does not fit together: {broken}; leave out the router's file, or stop the store or \
+             the control process, that says it"
         )),
     }
 }

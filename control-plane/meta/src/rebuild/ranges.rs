@@ -28,7 +28,7 @@ pub(super) type Claims = BTreeMap<u64, Vec<Claim>>;
 pub(super) struct Claim {
     pub shard: v1::Shard,
     pub weight: Weight,
-    /// The stores that have a replica of it. None: only a router remembers it.
+    /// The stores that have a replica of it. None: only a router or control remembers it.
     pub holders: Vec<u64>,
     pub has_quorum: bool,
 }
@@ -55,7 +55,7 @@ pub(super) struct Piece<'a> {
 
 struct Word<'a> {
     shard: &'a v1::Shard,
-    /// With its store. None: of a router.
+    /// With its store. None: of a router, or of control's mirror.
     report: Option<(u64, &'a v1::ReplicaReport)>,
 }
 

@@ -6,7 +6,7 @@
 //! | that was deleted | deleted, and kept for the whole time again: it may have been undeleted since |
 //! | that moves | halted, until a person resumes it |
 //! | that only stores have | as they have it, for review; under its name, unless it was dropped or a later table has that |
-//! | that only a router remembers | as a hole if a missing store may have it, else not |
+//! | that only a router or a stale mirror remembers | as a hole if a missing store may have it, else not |
 
 use super::ranges::{Claim, Claims, Piece, Weight, lay_out};
 use super::{HOLE, REVIEW, Sources, finding};
@@ -121,7 +121,10 @@ impl<'a> Known<'a> {
         let is_dropped = left_over.is_none() && members().any(|r| r.replica_id < self.kept_next_id);
         let table = left_over.unwrap_or_else(|| self.as_stores_have_it(table_id, claims));
         if !is_held && (is_dropped || !members().any(|r| self.is_missing(r.store_id))) {
-            let message = format!("table {} is only in a router's file, and no store has it", table.name);
+            let message = format!(
+                "table {} is only remembered by a router or by control, and no store has it",
+                table.name
+            );
             findings.push(v1::Finding { table: table.name, ..finding("Ignored", message) });
             return None;
         }
@@ -312,7 +315,7 @@ fn about(claim: &Claim, kind: &str, message: String) -> v1::Finding {
     v1::Finding { shard_id, range, store_ids: claim.holders.clone(), ..finding(kind, message) }
 }
 
-/// None of what only a router remembers.
+/// None of what no store has.
 fn overlap(claim: &Claim) -> Option<v1::Finding> {
     let (id, holders) = (claim.shard.shard_id, &claim.holders);
     let why = match claim.weight {
@@ -342,8 +345,8 @@ fn hole_finding(piece: &Piece<'_>, shard_id: u64) -> v1::Finding {
     let remembered = piece.claim.filter(|claim| claim.holders.is_empty()).map(|claim| &claim.shard);
     let store_ids: Vec<u64> =
         remembered.iter().flat_map(|shard| &shard.replicas).map(|r| r.store_id).collect();
-    let hint = remembered
-        .map(|s| format!("; a router remembers them as shard {} on stores {store_ids:?}", s.shard_id));
+    let hint =
+        remembered.map(|s| format!("; they were last known as shard {} on stores {store_ids:?}", s.shard_id));
     let message = format!("no store that answers has these keys{}", hint.unwrap_or_default());
     v1::Finding { shard_id, range: Some(piece.range.clone().into()), store_ids, ..finding(HOLE, message) }
 }

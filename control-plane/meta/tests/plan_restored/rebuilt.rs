@@ -1,11 +1,14 @@
 //! All metadata is lost, and rebuilt from a cold backup, routers' files and the stores, any of which may be stale or missing.
 
+#[path = "mirrored.rs"]
+mod mirrored;
+
 use super::{
     bad_round, begin, begin_some_change, cluster, good_round, shards, some_store_comes_or_goes, wrong_after,
 };
 use crate::world::run::Run;
 use rand::Rng;
-use undb_meta::cold::{self, Backup, Head, Rows};
+use undb_meta::cold::Backup;
 use undb_meta::plan::Observations;
 use undb_meta::rebuild::{Sources, holes_and_copies, rebuild};
 use undb_meta::{State, TABLE_RETENTION_MS, era};
@@ -13,8 +16,7 @@ use undb_proto::v1::reshape_shard::Step;
 use undb_proto::v1::{self, TableState, meta_command::Op};
 
 fn backup(state: &State) -> Option<Backup> {
-    let rows = cold::differences(&Rows::new(), state).into_iter().filter_map(|(key, row)| Some((key, row?)));
-    Some(Backup::decode(&Head::of(state), &rows.collect()).expect("whole"))
+    Some(Backup::of(state))
 }
 
 fn mirror(state: &State) -> v1::LastGoodRoutes {
@@ -56,7 +58,7 @@ fn sources(run: &Run, backup: Option<Backup>) -> Sources {
         ..Default::default()
     };
     let stocks = run.state.stores().filter(|store| run.world.stores[&store.store_id].up).map(stock).collect();
-    Sources { cluster_id: "c".into(), backup, mirrors: Vec::new(), stocks, now_ms: run.now_ms }
+    Sources { cluster_id: "c".into(), backup, stocks, now_ms: run.now_ms, ..Default::default() }
 }
 
 /// Goes on with what is rebuilt, in the mode that holds nothing back; says the kinds of the findings.
@@ -141,7 +143,7 @@ fn the_latest_router_groups_come_back_under_a_revision_that_proxies_take() {
         v1::LastGoodRoutes { cluster_id: "c".into(), incarnation: 1, groups, ..Default::default() }
     };
     let (mirrors, stocks) = ([3, 9, 5].map(mirror).to_vec(), vec![lone(1, 201, ["", ""], 1)]);
-    let sources = Sources { cluster_id: "c".into(), backup: None, mirrors, stocks, now_ms: 1 };
+    let sources = Sources { cluster_id: "c".into(), mirrors, stocks, now_ms: 1, ..Default::default() };
     let state = rebuild(&sources).expect("rebuilt").state;
     let all = state.router_groups();
     assert!(all.groups[0].name == "g9" && all.revision > 9, "{all:?}");
@@ -354,7 +356,9 @@ fn outcome(seed: u64) -> (Option<String>, Vec<String>) {
     let ups: Vec<bool> = (0..6).map(|at| at == 5 || run.random.random_bool(0.5)).collect();
     run.world.stores.values_mut().zip(ups).for_each(|(store, up)| store.up = up);
     let mirrors = Vec::from_iter((!seed.is_multiple_of(3)).then(|| mirror(&stale)));
-    let found = Sources { mirrors, ..sources(&run, backup(&stale)) };
+    let control =
+        [None, Some(&stale), Some(&run.state)][(seed / 6 % 3) as usize].and_then(mirrored::of_holder);
+    let found = Sources { mirrors, control, ..sources(&run, backup(&stale)) };
     let (kinds, groups) = (recover(&mut run, &found), Vec::from_iter(run.world.groups.keys().copied()));
     (wrong_after(&mut run, 30, 120, |shard_id| groups.contains(&shard_id)), kinds)
 }

@@ -64,6 +64,12 @@ impl Lease {
         held.filter(|(_, until)| Instant::now() < *until).map(|(epoch, _)| epoch)
     }
 
+    /// For how long it is held without a renewal.
+    pub fn left(&self) -> Duration {
+        let held = *self.held.lock();
+        held.map_or(Duration::ZERO, |(_, until)| until.saturating_duration_since(Instant::now()))
+    }
+
     /// Why this process does not decide, for a person.
     pub fn why_not(&self) -> String {
         match &self.problem.lock()[..] {

@@ -33,6 +33,7 @@ mod kind;
 mod lease;
 mod level;
 mod migrations;
+mod mirror;
 mod moves;
 mod quotas;
 mod registration;
@@ -79,6 +80,8 @@ pub async fn start(config: Config, shutdown: Shutdown) -> Result<Running, Server
     refuse_wildcard(&shell.advertise)?;
     let meta = MetaClient::start(&config.meta, shell.credentials.clone(), &shell.tasks)?;
     let control = open(config.tuning, shell, meta)?;
+    let offers = mirror::keep_offering(control.clone(), config.meta, shell.credentials.clone());
+    shell.tasks.spawn_until_end("control-mirror", offers);
     let routes = add_to(Routes::default(), &control, shell);
     Ok(bound.serve(routes))
 }

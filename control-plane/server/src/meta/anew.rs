@@ -46,6 +46,7 @@ impl MetaService {
     pub(super) async fn begin_rebuilt(&self, state: State) -> Result<(), ServerError> {
         let address = self.0.config.named().unwrap_or(&self.0.advertise).clone();
         self.begin_with(state, Member { store: self.0.volume, address }).await?;
+        self.0.mirrors.forget();
         let looking = self.clone();
         self.0.tasks.spawn_until_end("meta-look-around", async move { looking.look_around().await });
         Ok(())

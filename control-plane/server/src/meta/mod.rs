@@ -20,6 +20,7 @@ mod join;
 mod level;
 mod machine;
 mod members;
+mod mirrors;
 mod own;
 mod peers;
 mod rebuild;
@@ -49,6 +50,7 @@ use std::time::Duration;
 use time::LeaderTime;
 use undb_log::{Log, LogError, LogOptions};
 use undb_proto::v1::meta_server::MetaServer;
+use undb_proto::v1::mirrors_server::MirrorsServer;
 use undb_raft::{Group, Host, HostOptions, LastKnown, Timing};
 use undb_runtime::rpc::{MESSAGE_BYTES_MAX, Routes};
 use undb_runtime::{Backoff, Clock, Shutdown};
@@ -93,8 +95,10 @@ impl Part {
             metrics::counter!("undb_meta_calls_total").increment(1);
             Ok::<_, tonic::Status>(call)
         });
+        let mirrors = MirrorsServer::new(self.service.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let check = shell.internal.clone();
         routes
+            .add_service(tonic::service::interceptor::InterceptedService::new(mirrors, check.clone()))
             .add_service(tonic::service::interceptor::InterceptedService::new(meta, check.clone()))
             .add_service(tonic::service::interceptor::InterceptedService::new(self.host.service(), check))
     }
@@ -136,6 +140,7 @@ pub(crate) async fn open(config: Config, shell: &Shell, fs: Arc<dyn Fs>) -> Resu
         watchers: level::Watchers::default(),
         recovers: Arc::default(),
         cold: cold::Cold::new(config.cold_backup()?),
+        mirrors: mirrors::Mirrors::new(),
         time: LeaderTime::new(Clock::real()),
         tasks: shell.tasks.clone(),
     });

@@ -2,7 +2,7 @@
 //! begins the group with what `undb_meta::rebuild` makes of it.
 //!
 //! ```text
-//! do other members have metadata? --> cold backup --> stores, and those that they name --> rebuild --> `anew`
+//! do other members have metadata? --> cold backup, control's mirror --> stores, and those that they name --> rebuild --> `anew`
 //! ```
 //! Nothing is changed anywhere before the last step, and that is one write of identity.json. The state is of a new era, so
 //! stores refuse older orders from its first heartbeat on, and a member that comes back with its old disk steps back.
@@ -16,7 +16,7 @@ use std::hash::Hash;
 use tokio::sync::OwnedMutexGuard;
 use undb_meta::State;
 use undb_meta::cold::Backup;
-use undb_meta::rebuild::{HOLE, Rebuilt, Sources, holes_and_copies, rebuild};
+use undb_meta::rebuild::{HOLE, MirrorUse, Rebuilt, Sources, holes_and_copies, rebuild};
 use undb_proto::v1::{self, ErrorCode, meta_command::Op};
 use undb_proto::wire_error;
 
@@ -53,6 +53,7 @@ impl MetaService {
         let mut sources = Sources {
             cluster_id: self.0.cluster_id.clone(),
             backup: self.read_backup(&mut notes).await,
+            control: self.0.mirrors.best().await,
             mirrors: request.mirrors,
             stocks: Vec::new(),
             now_ms: self.0.time.wall_ms(),
@@ -61,12 +62,14 @@ impl MetaService {
         let (answered, has_backup) = (sources.stocks.len(), sources.backup.is_some());
         let rebuilt = tokio::task::spawn_blocking(move || rebuild(&sources)).await;
         let rebuilt = rebuilt.map_err(|error| wire_error(ErrorCode::Internal, error.to_string()))?;
-        let Rebuilt { state, findings } =
+        let Rebuilt { state, findings, mirror } =
             rebuilt.map_err(|why| conflict([notes.doubts.clone(), vec![why]].concat().join(". ")))?;
+        notes.tell_of(&mirror);
         notes.sum_up(&state, &findings, answered);
         let live = state.tables().filter(|table| table.state() != v1::TableState::TableDeleted);
         let tables: Vec<String> = live.map(|table| table.name.clone()).collect();
-        let report_id = report_id((self.0.volume, has_backup, notes.doubts.len(), &tables), &findings);
+        let gist = (self.0.volume, has_backup, &mirror.changed, notes.doubts.len(), &tables);
+        let report_id = report_id(gist, &findings);
         if request.confirmed {
             if !request.report_id.is_empty() && request.report_id != report_id {
                 return Err(conflict(OTHER_REPORT.into()));
@@ -77,6 +80,7 @@ impl MetaService {
                     notes.doubts.join(". ")
                 )));
             }
+            self.0.mirrors.outwait_lease().await;
             // Gathering takes its time, and somebody may have done the same on another member.
             self.ask_members(&mut Notes::default()).await.map_err(conflict)?;
             tracing::warn!(reason = request.reason, findings = findings.len(), "metadata is rebuilt");
@@ -129,7 +133,7 @@ impl MetaService {
     async fn read_backup(&self, notes: &mut Notes) -> Option<Backup> {
         let Some(database) = &self.0.cold.database else {
             notes.lines.push(
-                "There is no cold backup: quotas are lost, and all tables come back for review.".into(),
+                "There is no cold backup: what no mirror has of quotas and rights is lost, and tables come back for review.".into(),
             );
             return None;
         };
@@ -223,6 +227,15 @@ impl MetaService {
 }
 
 impl Notes {
+    fn tell_of(&mut self, mirror: &MirrorUse) {
+        self.lines.extend(mirror.lines.iter().cloned());
+        if mirror.lines.is_empty() {
+            self.lines.push(
+                "Control offers no mirror: only a process that has run since before the loss has one.".into(),
+            );
+        }
+    }
+
     fn sum_up(&mut self, state: &State, findings: &[v1::Finding], answered: usize) {
         let count = |kind: &str| findings.iter().filter(|finding| finding.kind == kind).count();
         let holes = count(HOLE);

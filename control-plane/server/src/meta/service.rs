@@ -6,6 +6,7 @@ use super::directory::IdentityFile;
 use super::disk::Disk;
 use super::level::Watchers;
 use super::machine::{MetaMachine, Next};
+use super::mirrors::Mirrors;
 use super::peers::{Peers, member_of};
 use super::survey::Around;
 use super::time::LeaderTime;
@@ -64,6 +65,7 @@ pub(super) struct Parts {
     // Held from the first question to the others until the group has begun anew, or has not.
     pub recovers: Arc<tokio::sync::Mutex<()>>,
     pub cold: Cold,
+    pub mirrors: Mirrors,
     pub time: LeaderTime,
     pub tasks: Tasks,
 }
@@ -80,6 +82,7 @@ impl MetaService {
     /// It is a member from now on.
     pub fn begin(&self, group: Group) {
         self.0.replica.write().group = Some(group);
+        self.0.mirrors.forget();
     }
 
     /// Why it is none yet; true when that is news.

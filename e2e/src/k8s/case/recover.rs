@@ -115,6 +115,10 @@ async fn lose(stage: &Stage, source: &str) -> Result<String, Failure> {
     stage.kube.kubectl(&["delete", "pvc", "-l", members, "--wait=false"]).await?;
     stage.kube.kubectl(&["delete", "pods", "-l", members, "--grace-period=1"]).await?;
     condition_is(stage, "MetadataLost", "AwaitsApproval").await?;
+    // The id of the report may change when it arrives.
+    let has_mirror =
+        |status: &Value| status["recovery"]["report"].to_string().contains("The mirror of").then_some(());
+    status_has(stage, "the report has the mirror of cluster control", has_mirror).await?;
     tokio::time::sleep(LEFT_ALONE).await;
     let message = condition_is(stage, "MetadataLost", "AwaitsApproval").await?;
     let object = stage.kube.get(&["controlplane", CONTROL_PLANE]).await?;
