@@ -76,6 +76,8 @@ pub async fn inserts(stage: &Stage, topic: Topic, time: Duration) -> Result<Row,
     // All turns together about double the data, at most.
     let len = sides[0].social.persons;
     let plan = Plan { concurrency: INSERTS_AT_ONCE, duration, ..sides[0].plan(topic.question) };
+    // Or what the compaction before has written would come with the next heartbeat, and count for the inserts.
+    stage.settle().await?;
     let (mut repeated, before) = (<[Repeated; SIDES]>::default(), stage.written_bytes(topic.mix).await?);
     for (repetition, side) in (0..repetitions).flat_map(|nth| turns(nth).map(|side| (nth, side))) {
         let draws = repetition as u64 * len..(repetition as u64 + 1) * len;
