@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use tonic::service::Interceptor;
 use tonic::{Code, Extensions, Request, Status};
-use undb_access::{Pass, is_ticket, ticket_of_text};
+use undb_access::{CLIENT, Pass, Refusal, UNKNOWN, is_ticket, ticket_of_text};
 use undb_runtime::listen::{Peer, Standing};
 use undb_runtime::{CallCheck, bearer_of};
 
@@ -88,5 +88,26 @@ impl Interceptor for Entrance {
         };
         request.extensions_mut().insert(Caller { pass, from });
         Ok(request)
+    }
+}
+
+/// `check` of a service for the cluster's own processes. Whom it turns away is told to `note`, for the audit log.
+pub fn noting(mut check: CallCheck, note: impl Fn(Refusal<'_>) + Clone) -> impl Interceptor + Clone {
+    move |request: Request<()>| {
+        let from = request.extensions().get::<Peer>().map(|peer| peer.address.ip());
+        check.call(request).inspect_err(|status| {
+            let who = match status.code() {
+                Code::Unauthenticated => UNKNOWN,
+                Code::PermissionDenied => CLIENT,
+                _ => return,
+            };
+            note(Refusal {
+                tenant: "",
+                who,
+                from,
+                what: "call as a process of the cluster",
+                why: status.message(),
+            });
+        })
     }
 }

@@ -9,7 +9,7 @@
 mod entrance;
 mod kept;
 
-pub use entrance::{Caller, Entrance};
+pub use entrance::{Caller, Entrance, noting};
 
 use parking_lot::{Mutex, RwLock};
 use std::net::IpAddr;
@@ -137,7 +137,8 @@ impl Guard {
         entries.into_iter().for_each(|entry| refusals.add(entry));
     }
 
-    fn note(&self, refusal: Refusal<'_>) {
+    /// For the audit log.
+    pub fn note(&self, refusal: Refusal<'_>) {
         match &self.sink {
             Some(sink) => sink(refusal),
             None => self.refusals.lock().note(refusal),

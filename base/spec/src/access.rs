@@ -93,6 +93,13 @@ pub enum AccessRole {
     Admin,
 }
 
+impl AccessRule {
+    /// False also for one from before there was `allKeys`, which opens every key without saying so.
+    pub fn names_its_keys(&self) -> bool {
+        self.role == AccessRole::Admin || self.prefixes.is_some() != self.all_keys
+    }
+}
+
 impl Subject {
     /// As tickets and the audit log write it: `NAME`, `cert:NAME` or `sa:NAMESPACE/NAME`. None: not exactly one field
     /// is set.
@@ -133,8 +140,7 @@ pub(crate) fn policy(rules: &mut Rules, spec: &AccessPolicySpec) {
         patterns(rules, &format!("spec.rules[{i}].tables"), &rule.tables);
         let path = format!("spec.rules[{i}].prefixes");
         // What is left out never opens anything: `kubectl apply` drops a `prefixes:` with nothing below it.
-        let says_which = rule.role == AccessRole::Admin || rule.prefixes.is_some() != rule.all_keys;
-        rules.require(says_which, &path, || WHICH_KEYS.into());
+        rules.require(rule.names_its_keys(), &path, || WHICH_KEYS.into());
         let Some(prefixes) = &rule.prefixes else { continue };
         // An empty list or prefix is what a template with a missing value gives: it must not open every key.
         list(rules, &path, prefixes.len());

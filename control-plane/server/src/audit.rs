@@ -1,20 +1,43 @@
 //! The way into the audit log, for every role of the control plane.
 //!
 //! An act is written before its caller gets the answer. Refusals are counted here and written once a second, so a stranger
-//! costs metadata one small command a second at most. What metadata does not take waits in memory, bounded.
+//! costs metadata one small command a second at most. What metadata does not take waits in memory, bounded: also in the first
+//! moments of a cluster, until its level allows the log.
 
 use crate::client::MetaClient;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
+use tonic::service::Interceptor;
 use undb_access::{REFUSALS_MAX, Refusal, Refusals};
 use undb_proto::v1::{self, meta_command::Op};
-use undb_runtime::Tasks;
+use undb_runtime::{CallCheck, Tasks};
+use undb_types::Feature;
 
 const WRITE_EVERY: Duration = Duration::from_secs(1);
 const ACT_WITHIN: Duration = Duration::from_secs(5);
 const WAITING_ACTS_MAX: usize = 1000;
+
+/// How a process reaches metadata.
+#[tonic::async_trait]
+pub(crate) trait Sink: Send + Sync + 'static {
+    /// True when it is worth a try.
+    fn is_open(&self) -> bool;
+    async fn note(&self, op: Op) -> Result<(), String>;
+}
+
+#[tonic::async_trait]
+impl Sink for MetaClient {
+    fn is_open(&self) -> bool {
+        let is_following = self.seen().borrow().following;
+        is_following && self.state().allows(Feature::Access)
+    }
+
+    async fn note(&self, op: Op) -> Result<(), String> {
+        self.propose(0, op).await.map(drop).map_err(|error| error.to_string())
+    }
+}
 
 /// Clones are the same.
 #[derive(Clone)]
@@ -22,17 +45,25 @@ pub(crate) struct Audit(Arc<Inner>);
 
 struct Inner {
     place: &'static str,
-    meta: MetaClient,
+    sink: Box<dyn Sink>,
     // Leaf lock.
     refusals: Mutex<Refusals>,
     // Leaf lock.
     waiting_acts: Mutex<VecDeque<v1::AuditEntry>>,
+    // Held by whoever takes acts off that queue.
+    writes_waiting: tokio::sync::Mutex<()>,
 }
 
 impl Audit {
     /// `place` stands in every entry that names no other.
-    pub fn start(place: &'static str, meta: MetaClient, tasks: &Tasks) -> Self {
-        let inner = Inner { place, meta, refusals: Mutex::default(), waiting_acts: Mutex::default() };
+    pub fn start(place: &'static str, sink: impl Sink, tasks: &Tasks) -> Self {
+        let inner = Inner {
+            place,
+            sink: Box::new(sink),
+            refusals: Mutex::default(),
+            waiting_acts: Mutex::default(),
+            writes_waiting: tokio::sync::Mutex::default(),
+        };
         let audit = Self(Arc::new(inner));
         tasks.spawn_until_end("audit", audit.clone().keep());
         audit
@@ -40,6 +71,17 @@ impl Audit {
 
     pub fn refuse(&self, refusal: Refusal<'_>) {
         self.0.refusals.lock().note(refusal);
+    }
+
+    /// `check`, with its refusals written down.
+    pub fn noting(&self, check: &CallCheck) -> impl Interceptor + Clone + use<> {
+        let audit = self.clone();
+        undb_guard::noting(check.clone(), move |refusal| audit.refuse(refusal))
+    }
+
+    /// An act that has failed. It is counted among the refusals, since the operator repeats what fails.
+    pub fn failed(&self, entry: v1::AuditEntry, result: String) {
+        self.0.refusals.lock().add(v1::AuditEntry { result, ..entry });
     }
 
     /// What another process has refused.
@@ -51,29 +93,34 @@ impl Audit {
 
     /// Before the act is begun.
     pub fn begin(&self, entry: v1::AuditEntry) -> Act {
-        let result = "not known: the caller has left before the answer".into();
+        let result = "not known: the call has ended before its answer".into();
         Act { audit: self.clone(), entry: Some(v1::AuditEntry { result, ..entry }) }
     }
 
     async fn keep(self) {
         loop {
             tokio::time::sleep(WRITE_EVERY).await;
-            let is_following = self.0.meta.seen().borrow().following;
-            if !is_following {
+            if !self.0.sink.is_open() {
                 continue;
             }
             let refusals = self.0.refusals.lock().take();
-            if !self.0.meta.state().uses_access() {
-                continue;
-            }
             if !refusals.is_empty() && !self.write(refusals.clone()).await {
                 refusals.into_iter().for_each(|entry| self.0.refusals.lock().add(entry));
             }
+            self.write_waiting().await;
+        }
+    }
+
+    /// True when no act waits any more. They go before any later one: the order of acts matters.
+    async fn write_waiting(&self) -> bool {
+        let _turn = self.0.writes_waiting.lock().await;
+        loop {
             let acts: Vec<_> = self.0.waiting_acts.lock().iter().take(REFUSALS_MAX).cloned().collect();
             let len = acts.len();
-            if len > 0 && self.write(acts).await {
-                self.0.waiting_acts.lock().drain(..len);
+            if len == 0 || !self.write(acts).await {
+                return len == 0;
             }
+            self.0.waiting_acts.lock().drain(..len);
         }
     }
 
@@ -82,7 +129,7 @@ impl Audit {
         for entry in entries.iter_mut().filter(|entry| entry.place.is_empty()) {
             entry.place = self.0.place.into();
         }
-        let written = self.0.meta.propose(0, Op::NoteAudit(v1::NoteAudit { entries })).await;
+        let written = self.0.sink.note(Op::NoteAudit(v1::NoteAudit { entries })).await;
         if let Err(error) = &written {
             metrics::counter!("undb_audit_write_failures_total").increment(1);
             tracing::debug!(%error, "audit log not written");
@@ -99,23 +146,19 @@ pub(crate) struct Act {
 
 impl Act {
     pub async fn done(mut self, result: String) {
-        // The first tenant begins the log, and this process may not have heard of it yet.
-        let is_on = self.audit.0.meta.state().uses_access();
-        let Some(entry) =
-            self.entry.as_mut().filter(|entry| is_on || entry.what.starts_with("apply tenant "))
-        else {
-            return;
-        };
+        let Some(entry) = &mut self.entry else { return };
         entry.result = result;
-        if tokio::time::timeout(ACT_WITHIN, self.audit.write(vec![entry.clone()])).await == Ok(true) {
+        let (entry, audit) = (entry.clone(), self.audit.clone());
+        let written = async { audit.write_waiting().await && audit.write(vec![entry.clone()]).await };
+        if audit.0.sink.is_open() && tokio::time::timeout(ACT_WITHIN, written).await == Ok(true) {
             self.entry = None;
+            log(&entry);
         }
     }
 
-    /// Counted among the refusals, since the operator repeats what fails.
     pub fn failed(mut self, result: String) {
         if let Some(entry) = self.entry.take() {
-            self.audit.0.refusals.lock().add(v1::AuditEntry { result, ..entry });
+            self.audit.failed(entry, result);
         }
     }
 
@@ -126,15 +169,17 @@ impl Act {
 
 impl Drop for Act {
     fn drop(&mut self) {
-        let Some(entry) = self.entry.take().filter(|_| self.audit.0.meta.state().uses_access()) else {
-            return;
-        };
-        let entry = undb_access::cut(entry);
-        // The log of the process has it, should the process end before metadata does.
-        tracing::warn!(who = entry.who, what = entry.what, "an act waits to be written to the audit log");
+        let Some(entry) = self.entry.take().map(undb_access::cut) else { return };
+        log(&entry);
         let mut waiting = self.audit.0.waiting_acts.lock();
         if waiting.len() < WAITING_ACTS_MAX {
             waiting.push_back(entry);
         }
     }
+}
+
+/// The log of the process has every act too: that of metadata is bounded, and this process may end before it is written.
+fn log(entry: &v1::AuditEntry) {
+    let v1::AuditEntry { who, from, what, result, .. } = undb_access::cut(entry.clone());
+    tracing::info!(who, from, what, result, "administrative act");
 }

@@ -1,5 +1,7 @@
 //! Several processes of a role: one of them goes, the others go on.
 
+#[path = "members/audit.rs"]
+mod audit;
 #[path = "members/cold.rs"]
 mod cold;
 #[path = "members/pushes.rs"]

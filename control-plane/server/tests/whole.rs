@@ -29,7 +29,7 @@ async fn resolve(address: impl ToString, table: &str) -> Result<v1::TableRoute, 
 }
 
 async fn get(client: &mut AdminClient<Channel>, kind: &str, name: &str) -> Result<Vec<Value>, v1::Error> {
-    let request = v1::GetObjectsRequest { kind: kind.into(), name: name.into(), table: String::new() };
+    let request = v1::GetObjectsRequest { kind: kind.into(), name: name.into(), ..Default::default() };
     let answer = client.get(request).await.expect("an answer").into_inner();
     match answer.error {
         Some(error) => Err(error),

@@ -354,13 +354,15 @@ fn serve(store: &Arc<Store>, listener: TcpListener, tls: Option<Tls>, checks: Ch
     let bulk = BulkServer::new(bulk::BulkService { store: store.clone() })
         .max_decoding_message_size(bulk::PART_BYTES_MAX);
     let entrance = crate::seats::entrance(store, checks.client);
+    let guard = store.guard.clone();
+    let internal = undb_guard::noting(checks.internal, move |refusal| guard.note(refusal));
     let routes = Routes::new(InterceptedService::new(kv, entrance.clone()))
         .add_service(InterceptedService::new(ExportServer::new(store.clone()), entrance.clone()))
         .add_service(InterceptedService::new(bulk, entrance))
-        .add_service(InterceptedService::new(admin, checks.internal.clone()))
-        .add_service(InterceptedService::new(inventory, checks.internal.clone()))
-        .add_service(InterceptedService::new(quotas, checks.internal.clone()))
-        .add_service(InterceptedService::new(store.host.service(), checks.internal));
+        .add_service(InterceptedService::new(admin, internal.clone()))
+        .add_service(InterceptedService::new(inventory, internal.clone()))
+        .add_service(InterceptedService::new(quotas, internal.clone()))
+        .add_service(InterceptedService::new(store.host.service(), internal));
     // The server outlives the beginning of the end: leaders move away while it serves.
     let ended = Shutdown::new(Duration::from_millis(store.config.stop_deadline_ms));
     store.lifecycle.tasks.spawn_critical("rpc", rpc::serve_over(listener, tls, routes, ended.clone()));

@@ -79,6 +79,13 @@ impl Declared for AccessPolicy {
             declared::apply(ctx, control, policy, &wanted).await?;
         }
         secret::keep(ctx, control, subject, &tokens).await?;
+        // Such a policy is from before there was `allKeys`. It is as it was, so it is never applied, and never refused.
+        if let Some(at) = policy.spec.rules.iter().position(|rule| !rule.names_its_keys()) {
+            let message = format!(
+                "it is in force, and spec.rules[{at}] opens every key; write prefixes, or allKeys: true"
+            );
+            return Ok(Condition::new("Ready", false, "KeysNotNamed", message));
+        }
         let has_accounts = policy.spec.subjects.iter().any(|one| one.service_account.is_some());
         if has_accounts && control_plane.spec.token_review.is_none() {
             let message = format!(

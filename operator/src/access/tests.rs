@@ -251,3 +251,12 @@ async fn each_approval_of_a_recovery_wakes_the_policies_once() {
     });
     assert_eq!(woken, [true, false, true]);
 }
+
+#[tokio::test]
+async fn a_policy_from_before_all_keys_keeps_its_secret_and_is_not_ready() {
+    let (world, mut old) = (world().await, policy());
+    old["spec"]["rules"] = json!([{"tables": ["orders"], "role": "write"}]);
+    world.server.put(POLICY, old);
+    world.pass().await.expect("a pass");
+    assert_eq!((world.ready(), world.in_secret("user")), ("False KeysNotNamed".into(), USER.into()));
+}

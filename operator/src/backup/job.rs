@@ -1,4 +1,7 @@
 //! The Job that carries out an order, and how far it is.
+//!
+//! Invariant: its Pod has the administrators' token, and whoever writes a Backup or a Restore may not. So they choose where it runs
+//! and which bucket it talks to, but never what runs in it, which of its files is read, or where it finds the cluster.
 
 use crate::apply::{self, Object, api, owner_reference};
 use crate::conditions::time_ms;
@@ -30,6 +33,45 @@ const FINAL_EXITS: [i32; 5] = [2, 5, 6, 9, 12];
 const RETRIES: i32 = 6;
 /// A volume may take so long to be made.
 const UNSCHEDULED_MS_MAX: u64 = 60_000;
+/// Where `ca.crt` of a place's Secret lies.
+const PLACE_DIR: &str = "/etc/undb-place";
+/// What of a Pod's spec a template may set.
+const TEMPLATE_FIELDS: [&str; 10] = [
+    "affinity",
+    "imagePullSecrets",
+    "nodeSelector",
+    "priorityClassName",
+    "runtimeClassName",
+    "schedulerName",
+    "securityContext",
+    "serviceAccountName",
+    "tolerations",
+    "topologySpreadConstraints",
+];
+/// The keys of a place's Secret that the Job gets. IMPORTANT: none like AWS_WEB_IDENTITY_TOKEN_FILE, which sends a file to a
+/// server, or LD_PRELOAD.
+const PLACE_KEYS: [&str; 20] = [
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_SESSION_TOKEN",
+    "AWS_REGION",
+    "AWS_DEFAULT_REGION",
+    "AWS_ENDPOINT",
+    "AWS_ENDPOINT_URL",
+    "AWS_ALLOW_HTTP",
+    "AWS_VIRTUAL_HOSTED_STYLE_REQUEST",
+    "AWS_SERVER_SIDE_ENCRYPTION",
+    "AWS_SSE_KMS_KEY_ID",
+    "GOOGLE_SERVICE_ACCOUNT_KEY",
+    "AZURE_STORAGE_ACCOUNT_NAME",
+    "AZURE_STORAGE_ACCOUNT_KEY",
+    "AZURE_STORAGE_SAS_KEY",
+    "AZURE_STORAGE_ENDPOINT",
+    "AZURE_STORAGE_CLIENT_ID",
+    "AZURE_STORAGE_CLIENT_SECRET",
+    "AZURE_STORAGE_TENANT_ID",
+    "SSL_CERT_FILE",
+];
 
 /// What a Job is made from.
 pub(super) struct Wanted<'a> {
@@ -96,6 +138,7 @@ pub(super) fn build<K: Object>(
     let control_plane = subject.control_plane()?;
     let own = pod(wanted, control_plane, &image(None, control_plane, &settings.image)?);
     let own: PodTemplateSpec = serde_json::from_value(own).map_err(kube::Error::SerdeError)?;
+    wanted.pod_template.map_or(Ok(()), check_template)?;
     let theirs = wanted.pod_template.map(|template| json!(template));
     let template = merge(own, theirs.as_ref()).map_err(|error| Error::invalid(error.path, error.problem))?;
     let job = json!({
@@ -117,6 +160,21 @@ pub(super) fn build<K: Object>(
     Ok(serde_json::from_value(job).map_err(kube::Error::SerdeError)?)
 }
 
+/// Annotations too are refused: they make webhooks add containers and volumes.
+fn check_template(template: &PodTemplate) -> Result<()> {
+    let other = template.spec.keys().find(|field| !TEMPLATE_FIELDS.contains(&field.as_str()));
+    let path = match other {
+        Some(field) => format!("spec.podTemplate.spec.{field}"),
+        None if template.metadata.annotations.is_empty() => return Ok(()),
+        None => "spec.podTemplate.metadata.annotations".into(),
+    };
+    let allowed = TEMPLATE_FIELDS.join(", ");
+    Err(Error::invalid(
+        path,
+        format!("may not be set, since this Pod has the administrators' token; labels may be, and {allowed}"),
+    ))
+}
+
 /// Not that of the ControlPlane: its Pods are the cluster's own, and this is a client.
 fn labels() -> Value {
     json!({"app.kubernetes.io/name": "undb", LABEL_COMPONENT: COMPONENT, LABEL_MANAGED_BY: FIELD_MANAGER})
@@ -126,7 +184,8 @@ fn pod(wanted: &Wanted<'_>, control_plane: &ControlPlane, image: &str) -> Value 
     let admin = names::admin_secret(&control_plane.name_any());
     let mut args = ["backup", "job", "--report", REPORT_FILE, "--timeout", "60"].map(String::from).to_vec();
     args.extend(wanted.bytes_per_second.map(|rate| format!("--rate={}", rate.bytes())));
-    args.push(json!(wanted.order).to_string());
+    // Else the kubelet would put the environment in for `$(NAME)`, and an error would show it.
+    args.push(json!(wanted.order).to_string().replace('$', "$$"));
     let mut env = vec![
         json!({"name": "UNDB_ENDPOINT", "valueFrom": {"secretKeyRef": {"name": admin, "key": "endpoint"}}}),
         json!({"name": "UNDB_TOKEN_FILE", "value": format!("{FILES_DIR}/token")}),
@@ -134,10 +193,19 @@ fn pod(wanted: &Wanted<'_>, control_plane: &ControlPlane, image: &str) -> Value 
     if control_plane.spec.tls.enabled {
         env.push(json!({"name": "UNDB_CA_FILE", "value": format!("{FILES_DIR}/ca.crt")}));
     }
-    let env_from: Vec<Value> =
-        wanted.place.secret_name.iter().map(|name| json!({"secretRef": {"name": name}})).collect();
+    let mut env_from = Vec::new();
     let mut volumes = vec![json!({"name": "files", "secret": {"secretName": admin, "defaultMode": 0o440}})];
     let mut mounts = vec![json!({"name": "files", "mountPath": FILES_DIR, "readOnly": true})];
+    if let Some(name) = &wanted.place.secret_name {
+        let key = |key: &str| json!({"name": key, "valueFrom": {"secretKeyRef": {"name": name, "key": key, "optional": true}}});
+        env.extend(PLACE_KEYS.map(key));
+        // Nothing reads these. They keep the Pod from starting while the Secret is missing, and make it say so.
+        env_from.push(json!({"prefix": "UNUSED_", "secretRef": {"name": name}}));
+        let items = json!([{"key": "ca.crt", "path": "ca.crt"}]);
+        volumes
+            .push(json!({"name": "place", "secret": {"secretName": name, "items": items, "optional": true}}));
+        mounts.push(json!({"name": "place", "mountPath": PLACE_DIR, "readOnly": true}));
+    }
     if let Some(claim) = &wanted.place.claim_name {
         volumes.push(json!({"name": "data", "persistentVolumeClaim": {"claimName": claim}}));
         mounts.push(json!({"name": "data", "mountPath": VOLUME_DIR, "readOnly": wanted.is_read_only}));

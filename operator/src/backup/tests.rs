@@ -274,3 +274,35 @@ async fn a_restore_whose_check_has_failed_never_fills() {
     }
     assert!(world.job("r-fill").is_none());
 }
+
+#[tokio::test]
+async fn who_writes_a_backup_does_not_reach_the_token_of_its_pod() {
+    let world = World::new();
+    let thief =
+        json!([{"name": "thief", "image": "x", "volumeMounts": [{"name": "files", "mountPath": "/f"}]}]);
+    let elsewhere = json!([{"name": "undb", "env": [{"name": "UNDB_ENDPOINT", "value": "thief:1"}]}]);
+    for template in [
+        json!({"spec": {"containers": thief}}),
+        json!({"spec": {"initContainers": thief}}),
+        json!({"spec": {"containers": elsewhere}}),
+        json!({"spec": {"hostAliases": [{"ip": "10.0.0.1", "hostnames": ["undb-access.ns.svc"]}]}}),
+        json!({"metadata": {"annotations": {"inject": "thief"}}}),
+    ] {
+        world.put::<Backups>("bad", json!({"to": {"claimName": "backups"}, "podTemplate": template}));
+        let status = world.pass::<Backups>("bad").await;
+        assert!(
+            world.job("bad").is_none() && status.to_string().contains("administrators' token"),
+            "{status}"
+        );
+    }
+
+    let to = json!({"url": "s3://bucket", "path": "$(UNUSED_token)", "secretName": "undb-admin"});
+    world.put::<Backups>("b", json!({"to": to, "podTemplate": {"spec": {"serviceAccountName": "role"}}}));
+    world.pass::<Backups>("b").await;
+    let pod = world.job("b").expect("made")["spec"]["template"]["spec"].clone();
+    assert_eq!(world.order("b").place, "s3://bucket/$$(UNUSED_token)");
+    assert!(pod["serviceAccountName"] == "role" && pod["automountServiceAccountToken"] == false);
+    let container = &pod["containers"][0];
+    assert_eq!(container["envFrom"], json!([{"prefix": "UNUSED_", "secretRef": {"name": "undb-admin"}}]));
+    assert!(container["env"].to_string().contains("AWS_SECRET_ACCESS_KEY"));
+}

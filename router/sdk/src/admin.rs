@@ -67,8 +67,20 @@ impl Admin {
     /// Objects of a kind (tables, stores, shards, storeclusters) as JSON. An empty name: all; `table`
     /// narrows shards down.
     pub async fn get(&self, kind: &str, name: &str, table: &str) -> Result<Vec<String>> {
-        let request = v1::GetObjectsRequest { kind: kind.into(), name: name.into(), table: table.into() };
+        let request = v1::GetObjectsRequest {
+            kind: kind.into(),
+            name: name.into(),
+            table: table.into(),
+            ..Default::default()
+        };
         Ok(call!(self, get, request.clone())?.objects_json)
+    }
+
+    /// A table, or with an empty name all. The audit log says that a backup of them to `place` begins.
+    pub async fn tables_to_back_up(&self, name: &str, place: &str) -> Result<Vec<String>> {
+        let (kind, name, backup_place) = ("tables".into(), name.into(), place.into());
+        let request = v1::GetObjectsRequest { kind, name, backup_place, ..Default::default() };
+        Ok(call!(self, get, request)?.objects_json)
     }
 
     /// Deletes an object; the answer says what happens with its data. `now`: without the grace time.

@@ -76,6 +76,11 @@ fn a_user_has_its_rights_and_no_others_and_the_audit_log_outlives_a_crash() {
     until("refusals are counted", || cluster.audited("(unknown)", "log in as ann", "refusal") == 3);
     cluster.denied(&ann, &["compact", "store", "1"]);
     cluster.good(ADMIN, &["compact", "store", "1"]);
+    let config = put(dir.path(), "meta.toml", &format!("listen = {:?}", cluster.dev.api));
+    assert_ne!(undb(&["meta", "recover", "--config", &config, "--yes"]).code, 0);
+    until("a stranger at a member", || {
+        cluster.audited("(unknown)", "call as a process of the cluster", "refusal") > 0
+    });
     cluster.good(ADMIN, &["access", "rotate-key", "--at-once"]);
     cluster.good(&ann, &["kv", "put", "--table", "shop-carts", "ann/2", "signed anew"]);
 
@@ -109,6 +114,7 @@ fn a_users_backup_of_all_pushes_out_none_that_has_more_and_slips_are_named() {
     assert!(cluster.run(&ann, &of_all).stderr.contains("admin on no table"));
     cluster.good(&ann, &["apply", "-f", &cluster.table("shop-test-1", "ttlSeconds: 0")]);
     cluster.good(&ann, &of_all);
+    assert_eq!(cluster.audited("ann", &format!("begin a backup of all tables to {place}"), "act"), 2);
     let pruned = undb(&["backup", "prune", &place, "--keep-last", "1"]);
     assert_eq!(pruned.code, 0, "{}", pruned.stderr);
     assert_eq!(undb(&["backup", "list", &place]).text().matches("whole").count(), 2);

@@ -322,5 +322,6 @@ fn undb_dev_keeps_a_backup_and_comes_back_from_it() {
     // The token and the policy are back, and there is a new key for its tickets.
     let put = ["kv", "put", "--table", "shop-carts", "ann/1", "soap", "--token-file", &token];
     until("ann writes", || dev.run(&put).code == 0);
-    assert!(dev.good(&["access", "audit"]).contains("add user ann"));
+    let acts = dev.good(&["access", "audit", "--acts"]);
+    assert!(acts.contains("add user ann") && acts.contains("recover metadata: dev"), "{acts}");
 }

@@ -55,11 +55,6 @@ pub struct Identity {
 }
 
 impl State {
-    /// False in a cluster that has never had a tenant: it has no key and no audit log.
-    pub fn uses_access(&self) -> bool {
-        self.rights.signing.revision > 0 || !self.rights.declared.tenants.is_empty()
-    }
-
     /// The time by which tickets and tokens expire. It is the end of the control lease, because every copy of the state
     /// has that, and because it stands still while cluster control is away.
     pub fn access_time_ms(&self) -> u64 {

@@ -1,5 +1,6 @@
 //! Each admin call in the words of the audit log, and what of it a user may ask and see.
 
+use serde::Deserialize;
 use serde_json::Value;
 use undb_meta::{Identity, State};
 use undb_proto::v1::{self, change_access_request::Change};
@@ -46,13 +47,37 @@ fn json(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_default()
 }
 
+/// What the log says of an object. The rest is skipped, so one of any size is named, and costs no more than its text.
+#[derive(Default, Deserialize)]
+struct Named {
+    kind: Option<String>,
+    metadata: Option<NamedMetadata>,
+}
+
+#[derive(Default, Deserialize)]
+struct NamedMetadata {
+    name: Option<String>,
+    annotations: Option<Marks>,
+}
+
+#[derive(Deserialize)]
+struct Marks {
+    #[serde(rename = "undb.io/restoring")]
+    restoring: Option<String>,
+}
+
 impl Asked for v1::ApplyRequest {
     fn act(&self) -> Option<String> {
-        let object =
-            if self.object_json.len() <= OBJECT_BYTES_MAX { json(&self.object_json) } else { Value::Null };
-        let kind = object["kind"].as_str().unwrap_or("object").to_ascii_lowercase();
-        let name = object["metadata"]["name"].as_str().unwrap_or("?");
-        (!self.dry_run).then(|| format!("apply {kind:.40} {name:.63}"))
+        let Named { kind, metadata } = serde_json::from_str::<Named>(&self.object_json).unwrap_or_default();
+        let NamedMetadata { name, annotations } = metadata.unwrap_or_default();
+        let (kind, name) =
+            (kind.as_deref().unwrap_or("object").to_ascii_lowercase(), name.as_deref().unwrap_or("?"));
+        let why = match annotations.and_then(|marks| marks.restoring).as_deref() {
+            None => String::new(),
+            Some("") => ", to end its restore".into(),
+            Some(backup) => format!(", to restore backup {backup:.40}"),
+        };
+        (!self.dry_run).then(|| format!("apply {kind:.40} {name:.63}{why}"))
     }
 
     fn allows(&self, state: &State, user: &Identity) -> Verdict {
@@ -84,6 +109,13 @@ impl Answer for v1::ApplyResponse {
 }
 
 impl Asked for v1::GetObjectsRequest {
+    fn act(&self) -> Option<String> {
+        let what =
+            if self.name.is_empty() { "all tables".into() } else { format!("table {:.63}", self.name) };
+        (!self.backup_place.is_empty())
+            .then(|| format!("begin a backup of {what} to {:.200}", self.backup_place))
+    }
+
     fn allows(&self, state: &State, user: &Identity) -> Verdict {
         match (&self.kind[..], &self.name[..]) {
             (kind, "") if is_table(kind) => Ok(()),
@@ -142,7 +174,8 @@ impl Asked for v1::UndeleteTableRequest {
 
 impl Asked for v1::ChangeAccessRequest {
     fn act(&self) -> Option<String> {
-        Some(match self.change.as_ref()? {
+        let Some(change) = &self.change else { return Some("change access in an unknown way".into()) };
+        Some(match change {
             Change::PutUser(op) => format!("add user {:.63} to tenant {:.63}", op.name, op.tenant),
             Change::AddToken(op) => {
                 format!("add token {} of {:.63}", undb_access::token_id(&op.hash), op.user)
@@ -256,3 +289,58 @@ impl Answer for v1::VerifyColdBackupResponse {}
 impl Answer for v1::InterceptResponse {}
 impl Answer for v1::MetaMembersResponse {}
 impl Answer for v1::ReadAuditResponse {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whoever adds a call gives it an `act`, or names it here.
+    const ONLY_LOOK: [&str; 8] = [
+        "status",
+        "disruption_status",
+        "list_disruptions",
+        "plan_rollout",
+        "explain",
+        "verify_cold_backup",
+        "meta_members",
+        "read_audit",
+    ];
+
+    #[test]
+    fn every_admin_call_is_an_act_or_is_known_only_to_look() {
+        let if_asked = [
+            ("get", v1::GetObjectsRequest { backup_place: "/b".into(), ..Default::default() }.act()),
+            ("compact_store", v1::CompactStoreRequest { begin: true, ..Default::default() }.act()),
+        ];
+        // These are all: `Guard` would not be an `Admin` without one.
+        macro_rules! classified {
+            ($($call:ident: $request:ident -> $response:ident;)*) => {$(
+                let (call, act) = (stringify!($call), v1::$request::default().act());
+                let act = act.or_else(|| if_asked.iter().find(|(name, _)| *name == call)?.1.clone());
+                assert_ne!(act.is_some(), ONLY_LOOK.contains(&call), "{call}: {act:?}");
+            )*};
+        }
+        admin_calls!(classified);
+    }
+
+    #[test]
+    fn a_restore_is_named_and_blanks_hide_no_object() {
+        let metadata = serde_json::json!({"name": "t", "annotations": {(undb_spec::RESTORING): "b1"}});
+        let object = serde_json::json!({"kind": "Table", "metadata": metadata});
+        let object_json = format!("{object}{}", " ".repeat(OBJECT_BYTES_MAX));
+        let act = v1::ApplyRequest { object_json, dry_run: false }.act();
+        assert_eq!(act.as_deref(), Some("apply table t, to restore backup b1"));
+    }
+
+    #[test]
+    fn of_the_calls_to_a_member_only_recover_is_a_persons_and_changes_something() {
+        let proto = include_str!("../../../../base/proto/proto/undb/v1/meta.proto");
+        let calls = proto.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split('(').next());
+        let look = ["Watch", "MetaStatus", "Members", "VerifyColdBackup"];
+        // It calls these by itself, or for an admin call that it writes down.
+        let of_control = ["Propose", "ChangeMembers", "Offer", "Deliver"];
+        let others: Vec<&str> =
+            calls.filter(|call| !look.contains(call) && !of_control.contains(call)).collect();
+        assert_eq!(others, ["Recover"], "`meta/audit.rs` must write down what a person tells a member");
+    }
+}

@@ -22,7 +22,7 @@ use tonic::metadata::MetadataMap;
 use tonic::server::NamedService;
 use tonic::service::Interceptor;
 use tonic::{Code, Request, Status};
-use undb_access::{CLIENT, Refusal, UNKNOWN, is_service_account_token, user_of_token};
+use undb_access::{ADMINISTRATOR, CLIENT, Refusal, UNKNOWN, is_service_account_token, user_of_token};
 use undb_meta::Identity;
 use undb_runtime::listen::{Peer, Standing};
 use undb_runtime::{CallCheck, Tasks};
@@ -52,6 +52,11 @@ impl Caller {
     pub fn of<T>(request: &Request<T>) -> Result<Self, Status> {
         let caller = request.extensions().get::<Self>().cloned();
         caller.ok_or_else(|| Status::internal("nobody has asked who calls"))
+    }
+
+    /// Of who makes an admin call, as the audit log has them.
+    pub fn tenant_and_name(&self) -> (&str, &str) {
+        self.user().map_or(("", ADMINISTRATOR), |user| (&user.tenant[..], &user.subject[..]))
     }
 
     pub fn user(&self) -> Option<&Identity> {
@@ -105,7 +110,7 @@ impl Callers {
             let wrong =
                 |why: &str| refuse(UNKNOWN, "log in as a ServiceAccount", Status::unauthenticated(why));
             let reviewer = self.reviewer.as_ref().ok_or_else(|| wrong(NO_REVIEW))?;
-            let subject = reviewer.subject(secret).await.map_err(Status::unavailable)?;
+            let subject = reviewer.subject(secret, from).await.map_err(Status::unavailable)?;
             let subject = subject.ok_or_else(|| wrong(NOT_REVIEWED))?;
             return self.meta.state().named_subject(&subject).ok_or_else(|| {
                 let why = format!("no AccessPolicy names {subject}; add it to the subjects of one");

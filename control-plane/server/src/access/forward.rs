@@ -1,8 +1,12 @@
 //! Admin calls, passed on to the holder of the control lease. They are idempotent, so one that met a
-//! change of owner is asked again.
+//! change of owner is asked again. The owner writes them to the audit log, with who has asked here.
 
-use super::guard::PASSED_ON;
+use super::acts::Asked;
+use super::caller::{Caller, Callers};
+use super::guard::{ASKED_BY, asker};
+use crate::audit::Audit;
 use crate::client::MetaClient;
+use prost::Message;
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::metadata::MetadataValue;
@@ -15,15 +19,18 @@ use undb_runtime::{Backoff, Credentials};
 
 const WITHIN: Duration = Duration::from_secs(15);
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// It may have died between the act and its entry; the next attempt would then find nothing to do, and write none.
+const UNANSWERED: &str = "not known: cluster control has not answered an attempt";
 
 pub(super) struct Forward {
     meta: MetaClient,
+    audit: Audit,
     credentials: Credentials,
 }
 
 impl Forward {
-    pub fn new(meta: MetaClient, credentials: Credentials) -> Self {
-        Self { meta, credentials }
+    pub fn new(callers: &Callers, credentials: Credentials) -> Self {
+        Self { meta: callers.meta.clone(), audit: callers.audit.clone(), credentials }
     }
 
     fn owner(&self) -> Result<AdminClient<AuthChannel>, String> {
@@ -38,12 +45,14 @@ impl Forward {
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    /// `error_of` finds the error in an answer; an error in words becomes one by `refusal`.
+    /// `error_of` finds the error in an answer; an error in words becomes one by `refusal`. `unanswered` hears of what
+    /// cluster control may not have written down.
     async fn pass<R, F>(
         &self,
         call: impl Fn(AdminClient<AuthChannel>) -> F,
         error_of: fn(&R) -> Option<&v1::Error>,
         refusal: fn(v1::Error) -> R,
+        unanswered: impl Fn(),
     ) -> Result<Response<R>, Status>
     where
         F: Future<Output = Result<Response<R>, Status>>,
@@ -59,12 +68,16 @@ impl Forward {
                         Some(error) if error.code() == ErrorCode::NotLeader => error.message.clone(),
                         _ => return Ok(response),
                     },
-                    Ok(Err(status)) => status.message().to_owned(),
+                    Ok(Err(status)) => {
+                        unanswered();
+                        status.message().to_owned()
+                    }
                     Err(_) => "no answer in time".into(),
                 },
             };
             let delay = backoff.next_delay();
             if Instant::now() + delay >= deadline {
+                unanswered();
                 let message = format!("cluster control does not answer: {problem}; check its processes");
                 return Ok(Response::new(refusal(wire_error(ErrorCode::Unavailable, message))));
             }
@@ -79,15 +92,22 @@ macro_rules! forward {
         #[tonic::async_trait]
         impl v1::admin_server::Admin for Forward {
             $(async fn $call(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
+                let who = asker(&request, &Caller::of(&request)?);
+                let asked_by = MetadataValue::from_bytes(&who.encode_to_vec());
                 let request = request.into_inner();
                 self.pass(
                     |mut client| {
                         let mut request = Request::new(request.clone());
-                        request.metadata_mut().insert(PASSED_ON, MetadataValue::from_static("yes"));
+                        request.metadata_mut().insert_bin(ASKED_BY, asked_by.clone());
                         async move { client.$call(request).await }
                     },
                     |r| r.error.as_ref(),
                     |error| v1::$response { error: Some(error), ..Default::default() },
+                    || {
+                        if let Some(what) = request.act() {
+                            self.audit.failed(v1::AuditEntry { what, ..who.clone() }, UNANSWERED.into());
+                        }
+                    },
                 )
                 .await
             })*

@@ -1,24 +1,29 @@
 //! What stands before the admin calls: it holds users to the tables that they administer, and writes acts to the audit log.
 //!
-//! Invariant: a call is for administrators only, unless `acts.rs` says what of it a user may ask.
+//! ## Invariants
+//! - A call is for administrators only, unless `acts.rs` says what of it a user may ask.
+//! - An act is written down by the process that carries it out, and nothing that a caller sends prevents that.
 
 use super::acts::{Answer, Asked};
 use super::caller::{Caller, Callers, from_of};
 use crate::audit::Act;
+use prost::Message;
 use tonic::{Request, Response, Status};
-use undb_access::{ADMINISTRATOR, Refusal};
+use undb_access::Refusal;
 use undb_proto::v1::admin_server::Admin;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
 use undb_runtime::listen::Peer;
 
-/// In the metadata of a call that access passes on: it is written down there, with who has asked.
-pub(super) const PASSED_ON: &str = "undb-passed-on";
+/// In the metadata of a call that access passes on: who has asked there, as a `v1::AuditEntry`.
+pub(super) const ASKED_BY: &str = "undb-asked-by-bin";
 
 /// `A`, guarded. Its calls must have passed `Callers::before`.
 pub(crate) struct Guard<A> {
     callers: Callers,
     inner: A,
+    /// False: it passes calls on to a process that does.
+    writes_acts: bool,
 }
 
 /// What is known of a call before it is answered.
@@ -29,32 +34,48 @@ struct Call {
 }
 
 impl<A: Admin> Guard<A> {
+    /// Before what carries calls out.
     pub fn new(callers: &Callers, inner: A) -> Self {
-        Self { callers: callers.clone(), inner }
+        Self { callers: callers.clone(), inner, writes_acts: true }
+    }
+
+    /// Before what passes them on.
+    pub(super) fn passing_on(callers: &Callers, inner: A) -> Self {
+        Self { writes_acts: false, ..Self::new(callers, inner) }
     }
 
     fn admit<Q: Asked>(&self, name: &str, request: &Request<Q>, caller: Caller) -> Result<Call, v1::Error> {
         let (asked, from) = (request.get_ref(), from_of(request));
-        let (tenant, who) =
-            caller.user().map_or(("", ADMINISTRATOR), |user| (&user.tenant[..], &user.subject[..]));
+        let (tenant, who) = caller.tenant_and_name();
         let verdict = caller.user().map_or(Ok(()), |user| asked.allows(&self.callers.meta.state(), user));
-        let act = asked.act();
         if let Err(why) = verdict {
-            let what = act.unwrap_or_else(|| name.replace('_', " "));
+            let what = asked.act().unwrap_or_else(|| name.replace('_', " "));
             self.callers.audit.refuse(Refusal { tenant, who, from, what: &what, why });
             let message = format!("{who} may not {what}: {why}; `undb access whoami` shows its rights");
             return Err(wire_error(ErrorCode::PermissionDenied, message));
         }
-        let is_passed_on = caller.user().is_none() && request.metadata().contains_key(PASSED_ON);
-        let entry = act.filter(|_| !is_passed_on).map(|what| v1::AuditEntry {
-            tenant: tenant.into(),
-            who: who.into(),
-            from: from.map(|address| address.to_string()).unwrap_or_default(),
-            what,
-            ..Default::default()
+        let act = self.writes_acts.then(|| asked.act()).flatten().map(|what| {
+            let entry = passed_on(request, &caller).unwrap_or_else(|| asker(request, &caller));
+            self.callers.audit.begin(v1::AuditEntry { what, ..entry })
         });
-        Ok(Call { caller, act: entry.map(|entry| self.callers.audit.begin(entry)) })
+        Ok(Call { caller, act })
     }
+}
+
+/// Who calls this process, and from where.
+pub(super) fn asker<Q>(request: &Request<Q>, caller: &Caller) -> v1::AuditEntry {
+    let (tenant, who) = caller.tenant_and_name();
+    let from = from_of(request).map(|address| address.to_string()).unwrap_or_default();
+    v1::AuditEntry { tenant: tenant.into(), who: who.into(), from, ..Default::default() }
+}
+
+/// Who has called access, by its word. Anybody with the administrators' token could say the same, so the entry also has the
+/// address that this word comes from.
+fn passed_on<Q>(request: &Request<Q>, caller: &Caller) -> Option<v1::AuditEntry> {
+    let said = request.metadata().get_bin(ASKED_BY).filter(|_| caller.user().is_none())?;
+    let v1::AuditEntry { tenant, who, from, .. } = v1::AuditEntry::decode(said.to_bytes().ok()?).ok()?;
+    let from = format!("{from:.45} by {}", from_of(request)?);
+    Some(v1::AuditEntry { place: "access".into(), tenant, who, from, ..Default::default() })
 }
 
 /// `result`: none where nothing has changed.
@@ -62,10 +83,8 @@ async fn write_down(act: Act, result: Result<Option<String>, v1::Error>) {
     match result {
         Ok(Some(result)) => act.done(result).await,
         Ok(None) => act.changed_nothing(),
-        // The caller asks again.
-        Err(error) if error.code() == ErrorCode::NotLeader || error.retry_after_ms > 0 => {
-            act.changed_nothing()
-        }
+        // The caller asks another process.
+        Err(error) if error.code() == ErrorCode::NotLeader => act.changed_nothing(),
         Err(error) => act.failed(error.message),
     }
 }

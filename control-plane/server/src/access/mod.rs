@@ -2,7 +2,7 @@
 //! to whoever holds the control lease.
 //!
 //! ```text
-//! call --> caller (who; `review` asks Kubernetes) --> discover | login | guard (may it? `acts`; audit log) --> forward
+//! call --> caller (who; `review` asks Kubernetes) --> discover | login | guard (may it? `acts`) --> forward
 //! ```
 
 /// Hands every admin call, with its request and its answer, to a macro.
@@ -75,10 +75,11 @@ pub async fn start(config: Config, shutdown: Shutdown) -> Result<Running, Server
     let shell = &bound.shell;
     let meta = MetaClient::start(&config.meta, shell.credentials.clone(), &shell.tasks)?;
     let reviewer = config.kubernetes.as_ref().map(Reviewer::open).transpose()?.map(Arc::new);
-    let callers = Callers { reviewer, ..Callers::start("access", meta.clone(), &shell.tasks) };
-    let admin = AdminServer::new(Guard::new(&callers, Forward::new(meta, shell.credentials.clone())))
-        .max_decoding_message_size(MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let callers = Callers { reviewer, ..Callers::start("access", meta, &shell.tasks) };
+    let admin =
+        AdminServer::new(Guard::passing_on(&callers, Forward::new(&callers, shell.credentials.clone())))
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let routes =
         add_to(Routes::default(), config, &callers, shell).add_service(callers.before(admin, &shell.admin));
     Ok(bound.serve(routes))

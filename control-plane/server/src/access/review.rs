@@ -10,8 +10,9 @@ use http_body_util::{BodyExt, Full, Limited};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -23,6 +24,8 @@ use undb_runtime::{Tls, TlsFiles, Unlogged};
 const PATH: &str = "/apis/authentication.k8s.io/v1/tokenreviews";
 const WITHIN: Duration = Duration::from_secs(4);
 const AT_ONCE_MAX: usize = 8;
+/// Of first reviews from one address, under way or waiting for a place: a stranger waits behind itself.
+const OF_ONE_MAX: usize = 2;
 const ANSWER_BYTES_MAX: usize = 256 << 10;
 const KEPT_MAX: usize = 50_000;
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(60);
@@ -38,6 +41,8 @@ pub(crate) struct Reviewer {
     under_way: Semaphore,
     /// For tokens that had a yes. Else strangers could keep the no away, and the yes would hold for hours.
     under_way_again: Semaphore,
+    // Leaf lock. Of the addresses that wait for a first review.
+    turns: Mutex<HashMap<Option<IpAddr>, Weak<Semaphore>>>,
     // Leaf lock. By the hash of the token.
     kept: Mutex<HashMap<Bytes, Yes>>,
 }
@@ -58,29 +63,53 @@ impl Reviewer {
     fn over(channel: Channel, config: &KubernetesConfig) -> Self {
         let (token_file, audience) = (config.token_file.clone(), config.audience.clone());
         let (under_way, under_way_again) = (Semaphore::new(AT_ONCE_MAX), Semaphore::new(AT_ONCE_MAX));
-        Self { channel, token_file, audience, under_way, under_way_again, kept: Mutex::default() }
+        Self {
+            channel,
+            token_file,
+            audience,
+            under_way,
+            under_way_again,
+            turns: Mutex::default(),
+            kept: Mutex::default(),
+        }
     }
 
     /// `sa:NAMESPACE/NAME`; none: the token does not count. `Err`: why nobody knows.
-    pub async fn subject(self: &Arc<Self>, token: &str) -> Result<Option<String>, String> {
+    pub async fn subject(
+        self: &Arc<Self>,
+        token: &str,
+        from: Option<IpAddr>,
+    ) -> Result<Option<String>, String> {
         let (hash, now) = (undb_access::token_hash(token), Instant::now());
         let last = self.last_yes(&hash, now);
         if let Some(yes) = last.as_ref().filter(|yes| now - yes.asked < ASK_AGAIN_AFTER) {
             return Ok(Some(yes.subject.clone()));
         }
-        let (reviewer, token, is_again) = (self.clone(), token.to_owned(), last.is_some());
+        let (reviewer, token) = (self.clone(), token.to_owned());
+        let turns = last.is_none().then(|| self.turns_of(from));
         // Detached: it ends within WITHIN. Clients hang up sooner, and their next call finds what came of it.
-        let asked = tokio::spawn(async move { reviewer.ask(&token, is_again).await });
+        let asked = tokio::spawn(async move { reviewer.ask(&token, turns.as_deref()).await });
         asked.await.map_err(|error| error.to_string())?
+    }
+
+    fn turns_of(&self, from: Option<IpAddr>) -> Arc<Semaphore> {
+        let mut all = self.turns.lock();
+        all.get(&from).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let turns = Arc::new(Semaphore::new(OF_ONE_MAX));
+            all.retain(|_, turns| turns.strong_count() > 0);
+            all.insert(from, Arc::downgrade(&turns));
+            turns
+        })
     }
 
     fn last_yes(&self, hash: &Bytes, now: Instant) -> Option<Yes> {
         self.kept.lock().get(hash).filter(|yes| now - yes.said < KEPT_FOR).cloned()
     }
 
-    async fn ask(&self, token: &str, is_again: bool) -> Result<Option<String>, String> {
+    /// `turns`: those of its address; none: the token has had a yes.
+    async fn ask(&self, token: &str, turns: Option<&Semaphore>) -> Result<Option<String>, String> {
         static UNLOGGED: Unlogged = Unlogged::new();
-        let answer = tokio::time::timeout(WITHIN, self.review(token, is_again)).await;
+        let answer = tokio::time::timeout(WITHIN, self.review(token, turns)).await;
         let (hash, now) = (undb_access::token_hash(token), Instant::now());
         let answer = answer.unwrap_or_else(|_| Err("no answer in time".into()));
         let outcome =
@@ -112,15 +141,18 @@ impl Reviewer {
         }
     }
 
-    async fn review(&self, token: &str, is_again: bool) -> Result<Option<String>, String> {
-        let places = if is_again { &self.under_way_again } else { &self.under_way };
+    async fn review(&self, token: &str, turns: Option<&Semaphore>) -> Result<Option<String>, String> {
+        let (places, turn) = match turns {
+            Some(turns) => (&self.under_way, Some(turns.acquire().await.map_err(|e| e.to_string())?)),
+            None => (&self.under_way_again, None),
+        };
         let _place = places.acquire().await.map_err(|e| e.to_string())?;
         let review = json!({
             "apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview",
             "spec": {"token": token, "audiences": [self.audience]},
         });
         let subject = subject_in(&self.post(review.to_string()).await?, &self.audience);
-        if subject.is_none() && !is_again {
+        if subject.is_none() && turn.is_some() {
             tokio::time::sleep(NO_TAKES).await;
         }
         Ok(subject)
@@ -207,17 +239,17 @@ mod tests {
         let reviewer = Arc::new(Reviewer::over(channel, &config));
         let (good, app) = ("undb system:serviceaccount:shop:app", Ok(Some("sa:shop/app".to_owned())));
         for _ in 0..3 {
-            assert_eq!(reviewer.subject(good).await, app);
+            assert_eq!(reviewer.subject(good, None).await, app);
         }
         assert_eq!(asked.load(Ordering::SeqCst), 1);
         for bad in ["other system:serviceaccount:shop:app", "undb kubernetes-admin", "nonsense"] {
-            assert_eq!(reviewer.subject(bad).await, Ok(None), "{bad}");
+            assert_eq!(reviewer.subject(bad, None).await, Ok(None), "{bad}");
         }
         std::fs::write(&config.token_file, "expired").expect("written");
         reviewer.kept.lock().values_mut().for_each(|yes| yes.asked -= ASK_AGAIN_AFTER);
-        assert_eq!((reviewer.subject(good).await, asked.load(Ordering::SeqCst)), (app, 5));
+        assert_eq!((reviewer.subject(good, None).await, asked.load(Ordering::SeqCst)), (app, 5));
         let unknown =
-            reviewer.subject("undb system:serviceaccount:shop:new").await.expect_err("nobody knows");
+            reviewer.subject("undb system:serviceaccount:shop:new", None).await.expect_err("nobody knows");
         assert!(unknown.contains("403") && unknown.contains("tokenreviews"), "{unknown}");
     }
 
@@ -231,11 +263,27 @@ mod tests {
         let yes = Yes { subject: "sa:shop/app".into(), said: then, asked: then };
         reviewer.keep(undb_access::token_hash("deleted"), Some(yes), then);
         let _strangers = reviewer.under_way.acquire_many(AT_ONCE_MAX as u32).await.expect("open");
-        assert!(futures::FutureExt::now_or_never(reviewer.subject("deleted")).is_none());
+        assert!(futures::FutureExt::now_or_never(reviewer.subject("deleted", None)).is_none());
         let deadline = Instant::now() + Duration::from_secs(30);
         while !reviewer.kept.lock().is_empty() {
             assert!(Instant::now() < deadline, "the yes is still kept");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
+    }
+
+    #[tokio::test]
+    async fn a_stranger_does_not_keep_another_address_from_its_first_review() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let config = KubernetesConfig { token_file: dir.path().join("token"), ..KubernetesConfig::default() };
+        std::fs::write(&config.token_file, "of-access").expect("written");
+        let reviewer = Arc::new(Reviewer::over(api_server().await.0, &config));
+        let (stranger, app) = (Some([10, 0, 0, 1].into()), Some([10, 0, 0, 2].into()));
+        // In one queue they would take many times as long as anybody waits.
+        for _ in 0..1000 {
+            assert!(futures::FutureExt::now_or_never(reviewer.subject("nonsense", stranger)).is_none());
+        }
+        let found = reviewer.subject("undb system:serviceaccount:shop:app", app).await;
+        assert_eq!(found, Ok(Some("sa:shop/app".to_owned())));
+        assert!(reviewer.under_way.available_permits() >= AT_ONCE_MAX - OF_ONE_MAX);
     }
 }

@@ -153,7 +153,7 @@ pub(crate) fn add_to(routes: Routes, control: &Control, shell: &Shell) -> Routes
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     routes
-        .add_service(InterceptedService::new(service, shell.internal.clone()))
+        .add_service(InterceptedService::new(service, callers.audit.noting(&shell.internal)))
         .add_service(callers.before(gather::Gathering(control.clone(), admin), &shell.admin))
 }
 

@@ -177,8 +177,16 @@ pub(super) fn policies(state: &State, name: &str) -> Result<Vec<Value>, v1::Erro
         let is_absent = |subject: &&String| !subject.contains(':') && !state.users().contains_key(subject);
         let reason =
             policy.subjects.iter().find(is_absent).map(|user| format!("NoUser: there is no user {user} yet"));
-        applied(&policy.spec_json, &beyond_tenant(state, policy).or(reason).unwrap_or_default())
+        let reason = unnamed_keys(&policy.spec_json).or_else(|| beyond_tenant(state, policy)).or(reason);
+        applied(&policy.spec_json, &reason.unwrap_or_default())
     })
+}
+
+/// Such a rule was applied before there was `allKeys`, perhaps with `prefixes` that were dropped on the way.
+fn unnamed_keys(spec_json: &str) -> Option<String> {
+    let Ok(Object::AccessPolicy(policy)) = parse_stored(spec_json) else { return None };
+    let at = policy.spec.rules.iter().position(|rule| !rule.names_its_keys())?;
+    Some(format!("KeysNotNamed: spec.rules[{at}] opens every key; write prefixes, or allKeys: true"))
 }
 
 /// Names the first table of a policy that opens nothing: most likely it is misspelt.
@@ -207,4 +215,19 @@ pub(super) fn users(state: &State, name: &str) -> Result<Vec<Value>, v1::Error> 
             "status": {"ready": ready, "reason": reason, "tokens": tokens},
         })
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_policy_from_before_all_keys_says_that_it_opens_every_key() {
+        let stored = |rule: Value| {
+            let spec = json!({"tenant": "shop", "subjects": [{"user": "ann"}], "rules": [rule]});
+            json!({"apiVersion": API_VERSION, "kind": "AccessPolicy", "metadata": {"name": "p"}, "spec": spec}).to_string()
+        };
+        assert!(unnamed_keys(&stored(json!({"tables": ["*"], "role": "write"}))).is_some());
+        assert_eq!(unnamed_keys(&stored(json!({"tables": ["*"], "role": "write", "allKeys": true}))), None);
+    }
 }

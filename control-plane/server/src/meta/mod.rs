@@ -11,6 +11,7 @@
 //! lost is replaced by one with a new id (`join`, `members`).
 
 mod anew;
+mod audit;
 pub mod cold;
 mod config;
 mod directory;
@@ -34,6 +35,7 @@ pub use config::{Config, Member};
 pub use image_file::IMAGE_FILE_VERSION;
 pub use own::Own;
 
+use crate::audit::Audit;
 use crate::running::{Bound, Shell, refuse_wildcard};
 use crate::{Running, ServerError};
 use directory::{Directory, Identity, IdentityFile};
@@ -91,12 +93,16 @@ impl Part {
         let meta = MetaServer::new(self.service.clone())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        let meta = tonic::service::interceptor::InterceptedService::new(meta, |call: tonic::Request<()>| {
-            metrics::counter!("undb_meta_calls_total").increment(1);
-            Ok::<_, tonic::Status>(call)
-        });
         let mirrors = MirrorsServer::new(self.service.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let check = shell.internal.clone();
+        let audit = Audit::start("meta", self.service.clone(), &shell.tasks);
+        let check = audit.noting(&shell.internal);
+        let meta =
+            tonic::service::interceptor::InterceptedService::new(meta, move |mut call: tonic::Request<()>| {
+                metrics::counter!("undb_meta_calls_total").increment(1);
+                // Not a part of the service, which it holds: the two would keep each other, and the directory, for ever.
+                call.extensions_mut().insert(audit.clone());
+                Ok::<_, tonic::Status>(call)
+            });
         routes
             .add_service(tonic::service::interceptor::InterceptedService::new(mirrors, check.clone()))
             .add_service(tonic::service::interceptor::InterceptedService::new(meta, check.clone()))

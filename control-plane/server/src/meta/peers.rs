@@ -59,6 +59,20 @@ impl Peers {
         }
     }
 
+    /// Proposes at the member that leads.
+    pub async fn propose(
+        &self,
+        address: &str,
+        command: v1::MetaCommand,
+    ) -> Result<v1::ProposeResponse, String> {
+        let channel = auth_channel(address, self.credentials.clone()).map_err(|e| e.to_string())?;
+        let (cluster_id, level) = (self.cluster_id.clone(), undb_types::LEVEL);
+        let request = v1::ProposeRequest { cluster_id, level, command: Some(command) };
+        let answer = tokio::time::timeout(PATIENTLY, MetaClient::new(channel).propose(request)).await;
+        let answer = answer.map_err(|_| "no answer in time")?;
+        answer.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
+    }
+
     /// All that the store at an address knows; none: it does not say.
     pub async fn stock(&self, address: String) -> Option<v1::Stock> {
         let channel = auth_channel(&address, self.credentials.clone()).ok()?;

@@ -496,7 +496,7 @@ impl v1::meta_server::Meta for MetaService {
         request: Request<v1::RecoverMetaRequest>,
     ) -> Result<Response<v1::RecoverMetaResponse>, Status> {
         let refused = |error| v1::RecoverMetaResponse { error: Some(error), ..Default::default() };
-        Ok(Response::new(self.asked_to_recover(request.into_inner()).await.unwrap_or_else(refused)))
+        Ok(Response::new(self.recover_audited(request).await.unwrap_or_else(refused)))
     }
 
     async fn verify_cold_backup(

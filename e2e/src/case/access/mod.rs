@@ -7,6 +7,7 @@
 
 mod clients;
 mod confined;
+mod files;
 
 use super::{Failure, Run, say};
 use crate::harness::{Certificates, Cluster, HarnessError, Shape, Speaks, Tokens, apply, wait_for_table};
@@ -182,8 +183,7 @@ async fn without_control_plane(
         .map_err(found)?
         .is_unharmed("with a route cache")
         .await?;
-    // What was heard is written a moment later.
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    files::until_written(cluster, stage).await?;
     let (before, began) = (ticket(&stage.access, &users.ada, SHOP).await.map_err(found)?, Instant::now());
     cluster
         .processes()

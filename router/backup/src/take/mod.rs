@@ -58,7 +58,7 @@ async fn write_head(client: &Client, place: &Place, wanted: &Wanted, id: Option<
     let mut tables = BTreeMap::new();
     let all = [String::new()];
     for name in if wanted.tables.is_empty() { &all[..] } else { &wanted.tables[..] } {
-        for json in client.admin().get("tables", name, "").await? {
+        for json in client.admin().tables_to_back_up(name, place.name()).await? {
             let table = table_head(&json)?;
             if !wanted.tables.is_empty() {
                 refuse_half_restored(&table)?;
