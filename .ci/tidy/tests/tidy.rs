@@ -69,7 +69,7 @@ fn libraries_stay_where_the_architecture_puts_them() {
         ("tokio-rustls", &["undb-runtime", "undb-e2e"]),
         ("rcgen", &["undb-operator", "undb-e2e"]),
         ("aes", &["undb-vfs"]),
-        ("ring", &["undb-vfs", "undb-backup", "undb-access"]),
+        ("ring", &["undb-vfs", "undb-backup", "undb-access", "undb-keys"]),
         ("rustix", &["undb-vfs", "undb-raft", "undb-runtime"]),
     ];
     for package in packages() {

@@ -89,10 +89,10 @@ fn default_replicas() -> u32 {
 }
 
 /// Encryption at rest.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct EncryptionSpec {
-    /// A Secret of this namespace whose entry `keys` is a key file, as `undb key new` makes it. Stores follow its changes
+    /// A Secret of this namespace whose entry `keys` is a key file, as `undb key new` makes it. Its changes are taken up
     /// without a restart.
     pub secret_name: String,
 }

@@ -26,6 +26,8 @@ pub struct Config {
     pub admin_token_file: Option<PathBuf>,
     /// As in the configuration of a metadata member.
     pub cold_backup_url: Option<String>,
+    /// The same.
+    pub encryption_key_file: Option<PathBuf>,
     /// What cluster control decides by.
     pub tuning: control::Tuning,
 }
@@ -39,6 +41,7 @@ impl Default for Config {
             token_file: None,
             admin_token_file: None,
             cold_backup_url: None,
+            encryption_key_file: None,
             // A StoreCluster is only a class here: its tables share the stores of `default`.
             tuning: control::Tuning { share_default_stores: true, ..control::Tuning::default() },
         }
@@ -56,6 +59,7 @@ pub async fn start(config: Config, shutdown: Shutdown) -> Result<Running, Server
     let meta_config = meta::Config {
         dir: config.dir.join("meta"),
         cold_backup_url: config.cold_backup_url.clone(),
+        encryption_key_file: config.encryption_key_file.clone(),
         heartbeat_ms: 100,
         election_ms: 300,
         ..meta::Config::default()

@@ -18,6 +18,9 @@ pub enum ServerError {
     /// Something else is in it, or a member that has lost its identity.
     #[error("{} holds other files ({name}) and no identity.json; give this member an empty directory", dir.display())]
     OtherFiles { dir: PathBuf, name: String },
+    /// The key file is not the one that this member needs.
+    #[error(transparent)]
+    WrongKey(#[from] undb_keys::WrongKey),
     /// Another process uses the directory.
     #[error("directory {} is in use ({holder}); stop that process or choose another directory", dir.display())]
     DirectoryInUse { dir: PathBuf, holder: String },

@@ -73,6 +73,12 @@ fn named(store_id: u64) -> String {
     if store_id == 0 { "this store".into() } else { format!("store {store_id}") }
 }
 
+impl From<undb_keys::WrongKey> for StoreError {
+    fn from(undb_keys::WrongKey { path, problem }: undb_keys::WrongKey) -> Self {
+        Self::WrongKey { path, problem }
+    }
+}
+
 impl StoreError {
     /// What the process exits with; `undb help exit-codes` lists them.
     pub fn exit_code(&self) -> i32 {

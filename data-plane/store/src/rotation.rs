@@ -41,7 +41,7 @@ impl Store {
 
     /// The key that is in use afterwards; none: the store has ended. Blocks.
     fn look_at_key_file(&self, path: &Path) -> Option<(String, Result<(), StoreError>)> {
-        let key_file = KeyFile::read(path);
+        let key_file = KeyFile::read(path).map_err(StoreError::from);
         let mut directory = self.home.directory.lock();
         let directory = directory.as_mut()?;
         let rotated = key_file.and_then(|key_file| directory.rotate(&key_file));

@@ -10,6 +10,7 @@ use crate::driver::{Subject, Watched};
 use crate::error::{Error, Result};
 use crate::scope::Scope;
 use crate::store_cluster::desired::image;
+use crate::store_cluster::keys;
 use crate::workload::{
     CONTAINER, FIELD_MANAGER, FILES_DIR, KUBELET_STALLING, LABEL_COMPONENT, LABEL_MANAGED_BY,
     kubelet_trouble, merge, names,
@@ -89,6 +90,8 @@ pub(super) struct Wanted<'a> {
 pub struct Found {
     pub progress: Progress,
     pub attempts: u32,
+    /// What it was told.
+    pub order: Option<Order>,
 }
 
 /// How far it is.
@@ -140,7 +143,11 @@ pub(super) fn build<K: Object>(
     let own: PodTemplateSpec = serde_json::from_value(own).map_err(kube::Error::SerdeError)?;
     wanted.pod_template.map_or(Ok(()), check_template)?;
     let theirs = wanted.pod_template.map(|template| json!(template));
-    let template = merge(own, theirs.as_ref()).map_err(|error| Error::invalid(error.path, error.problem))?;
+    let mut template =
+        merge(own, theirs.as_ref()).map_err(|error| Error::invalid(error.path, error.problem))?;
+    if let (Some(encryption), Some(pod)) = (&wanted.place.encryption, &mut template.spec) {
+        keys::add_to_job(pod, encryption);
+    }
     let job = json!({
         "metadata": {
             "name": wanted.name, "namespace": subject.namespace, "labels": labels(),
@@ -257,7 +264,13 @@ pub(super) async fn find(ctx: &Ctx, namespace: &str, name: &str) -> Result<Found
     let counts = job.status.iter().flat_map(|status| [status.active, status.failed, status.succeeded]);
     let counted = u32::try_from(counts.flatten().fold(0, i32::saturating_add)).unwrap_or(0);
     let attempts = counted.max(u32::try_from(pods.len()).unwrap_or(u32::MAX));
-    Ok(Found { progress: progress(&job, &pods, ctx.clock.now_ms()), attempts })
+    Ok(Found { progress: progress(&job, &pods, ctx.clock.now_ms()), attempts, order: order_of(&job) })
+}
+
+fn order_of(job: &Job) -> Option<Order> {
+    let containers = &job.spec.as_ref()?.template.spec.as_ref()?.containers;
+    let args = containers.iter().find(|container| container.name == CONTAINER)?.args.as_ref()?;
+    args.iter().find_map(|arg| serde_json::from_str(arg).ok())
 }
 
 /// Pure. The Pods are oldest first.

@@ -11,7 +11,7 @@ use crate::driver::{Acted, Event, Reconcile, Reported, Seen, Subject, Watched};
 use crate::error::{Error, Result};
 use crate::scope::Scope;
 use k8s_openapi::api::batch::v1::Job;
-use kube::api::{ApiResource, DynamicObject, PostParams};
+use kube::api::{ApiResource, DynamicObject, ListParams, PostParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -168,6 +168,23 @@ fn has_ended(restore: &Restore) -> bool {
 
 fn is_checked(restore: &Restore) -> bool {
     restore.status.as_ref().is_some_and(|status| status.checked)
+}
+
+/// True while a Restore that has not ended reads another backup in the place of this Backup, or is about to.
+pub(super) async fn is_any_reading(ctx: &Ctx, subject: &Subject<Backup>) -> Result<bool> {
+    let Subject { object: own, name: own_name, namespace, .. } = subject;
+    let restores = api::<Restore>(ctx, namespace).list(&ListParams::default()).await?.items;
+    for restore in restores.into_iter().filter(|restore| !has_ended(restore)) {
+        let from = restore.spec.from;
+        let place = match from.backup.filter(|name| name != own_name) {
+            Some(name) => api::<Backup>(ctx, namespace).get_opt(&name).await?.map(|backup| backup.spec.to),
+            None => from.place,
+        };
+        if place.is_some_and(|place| job::is_same_place(&place, &own.spec.to)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The step where there is no Job.

@@ -1,7 +1,7 @@
 //! One pass over one Backup.
 
 use super::job::{self, Found, Progress};
-use super::{Backups, LABEL_SCHEDULE, schedule, status};
+use super::{Backups, LABEL_SCHEDULE, restore, schedule, status};
 use crate::apply::{self, api};
 use crate::conditions::{time, time_ms};
 use crate::ctx::{Ctx, Settings};
@@ -25,6 +25,8 @@ pub struct Observed {
     job: Found,
     /// What a new Job is told.
     how: Take,
+    /// Its Job will prune, and a Restore has begun since that was ordered.
+    must_not_prune: bool,
 }
 
 /// What is next.
@@ -67,7 +69,9 @@ impl Reconcile for Backups {
         let job = job::find(ctx, &subject.namespace, job_name).await?;
         let how =
             if matches!(job.progress, Progress::Absent) { how(ctx, subject).await? } else { Take::default() };
-        Ok(Observed { job, how })
+        let prunes = matches!(&job.order, Some(Order { work: Work::Take(Take { keep: Some(_), .. }), .. }));
+        let must_not_prune = prunes && restore::is_any_reading(ctx, subject).await?;
+        Ok(Observed { job, how, must_not_prune })
     }
 
     fn plan(seen: &Seen<'_, Self>) -> Result<Step> {
@@ -79,6 +83,8 @@ impl Reconcile for Backups {
         Ok(match seen.observed.job.progress {
             Progress::Absent => Step::Create(Box::new(job_of(seen)?)),
             Progress::Unreported => Step::DeleteJob,
+            // The next goes on with the same backup.
+            Progress::Going(_) | Progress::Stuck(..) if seen.observed.must_not_prune => Step::DeleteJob,
             _ => Step::Wait,
         })
     }
@@ -142,7 +148,7 @@ pub(super) fn id(backup: &Backup) -> String {
     })
 }
 
-/// With the policy of its schedule, as that is now.
+/// With the policy of its schedule, as that is now. While a Restore reads the place, the prune is left to the next Backup.
 async fn how(ctx: &Ctx, subject: &Subject<Backup>) -> Result<Take> {
     let Subject { object: backup, namespace, .. } = subject;
     let plain = Take { full: backup.spec.full, ..Take::default() };
@@ -150,7 +156,7 @@ async fn how(ctx: &Ctx, subject: &Subject<Backup>) -> Result<Take> {
     let Some(schedule) = api::<BackupSchedule>(ctx, namespace).get_opt(name).await? else { return Ok(plain) };
     // IMPORTANT: a copy of a Backup's YAML has the label too. No place is pruned but the schedule's own.
     let is_there = |other: &Backup| job::is_same_place(&other.spec.to, &schedule::place(&schedule));
-    if !is_there(backup) {
+    if !is_there(backup) || restore::is_any_reading(ctx, subject).await? {
         return Ok(plain);
     }
     let others = schedule::backups(ctx, namespace, name).await?;

@@ -3,6 +3,7 @@
 use super::desired::{Desired, goes_with_the_object};
 use crate::apply::owner_reference;
 use crate::error::{Error, Result};
+use crate::store_cluster::keys;
 use crate::workload::{
     BEGUN, DATA_VOLUME, Data, Replicas, Role, RolePod, budget, deployment, headless_service, labels, names,
     network_policy, selector, service,
@@ -93,7 +94,14 @@ pub fn template(
 }
 
 /// The members of metadata. Nothing but the operator restarts them: `OnDelete`.
-pub fn metadata(parent: &ControlPlane, desired: &Desired, template: PodTemplateSpec) -> Result<StatefulSet> {
+pub fn metadata(
+    parent: &ControlPlane,
+    desired: &Desired,
+    mut template: PodTemplateSpec,
+) -> Result<StatefulSet> {
+    if let (Some(encryption), Some(pod)) = (&desired.encryption, &mut template.spec) {
+        keys::add_to(pod, encryption);
+    }
     let storage = &parent.spec.metadata.storage;
     let claim = PersistentVolumeClaim {
         metadata: ObjectMeta {

@@ -4,12 +4,13 @@ use crate::apply;
 use crate::config::{self, Place, Tuning};
 use crate::error::{Error, Result};
 use crate::store_cluster::desired::image;
+use crate::store_cluster::keys;
 use crate::workload::{Instance, Restart, Role, names, restart_hash};
 use kube::ResourceExt;
 use serde::Serialize;
 use serde_json::Value;
 use undb_spec::k8s::ControlPlane;
-use undb_spec::{ResourcesSpec, VolumeRetention};
+use undb_spec::{EncryptionSpec, ResourcesSpec, VolumeRetention};
 
 /// Annotation of a ControlPlane: another text asks for another certificate authority.
 pub const ROTATE_CA: &str = "undb.io/rotate-ca";
@@ -35,6 +36,8 @@ pub struct Desired {
     pub pod_template: Option<Value>,
     /// Without its password. It is in a Secret, so only the plan knows it.
     pub cold_backup_url: Option<String>,
+    /// Where the keys of metadata are, if it is encrypted.
+    pub encryption: Option<EncryptionSpec>,
     /// By role.
     resources: [Option<Value>; 3],
 }
@@ -47,6 +50,8 @@ struct Settings<'a> {
     tuning: Option<&'a Tuning>,
     #[serde(skip_serializing_if = "Option::is_none")]
     cold_backup_url: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    encryption: Option<&'a EncryptionSpec>,
     members: u32,
 }
 
@@ -84,6 +89,7 @@ pub fn resolve(parent: &ControlPlane, default_image: &str, is_gate_off: GateOff)
         token_reviewer: spec.token_review.as_ref().map(|review| review.service_account_name.clone()),
         pod_template: spec.pod_template.as_ref().and_then(|template| serde_json::to_value(template).ok()),
         cold_backup_url: None,
+        encryption: spec.metadata.encryption.clone(),
         resources: [
             json(&spec.metadata.resources),
             json(&spec.control.resources),
@@ -131,7 +137,10 @@ impl Desired {
     pub fn config(&self, role: Role, cluster_id: &str) -> String {
         match role {
             Role::Meta => {
-                super::cold::settings(self.cold_backup_url.as_deref())
+                let key_file =
+                    self.encryption.as_ref().map(|_| format!("encryption_key_file = \"{}\"\n", keys::file()));
+                key_file.unwrap_or_default()
+                    + &super::cold::settings(self.cold_backup_url.as_deref())
                     + &config::meta(&self.place(), cluster_id)
             }
             Role::Control => config::control(&self.place(), &self.tuning),
@@ -161,6 +170,7 @@ impl Desired {
                 cluster_id: (role == Role::Meta).then_some(cluster_id),
                 tuning: (role == Role::Control).then_some(&self.tuning),
                 cold_backup_url: self.cold_backup_url.as_deref().filter(|_| role == Role::Meta),
+                encryption: self.encryption.as_ref().filter(|_| role == Role::Meta),
                 members: self.members,
             },
         })

@@ -32,7 +32,7 @@ pub enum State {
     Whole(Head, Done),
     /// Its folder is left, for objects that others name.
     Deleted,
-    /// Its head or its end is damaged, or of a later version.
+    /// Its head or its end is damaged, of a later version, or encrypted with a key that was not given.
     Unreadable(Error),
 }
 
@@ -62,7 +62,9 @@ pub(crate) async fn state(place: &Place, id: &str) -> Result<Option<State>> {
         return Ok(None);
     }
     match read_state(place, id).await {
-        Err(error @ (Error::Damaged(_) | Error::Newer { .. })) => Ok(Some(State::Unreadable(error))),
+        Err(error @ (Error::Damaged(_) | Error::Newer { .. } | Error::Locked { .. })) => {
+            Ok(Some(State::Unreadable(error)))
+        }
         other => other,
     }
 }
@@ -71,20 +73,20 @@ async fn read_state(place: &Place, id: &str) -> Result<Option<State>> {
     if place.has(&deleted_path(id)).await? {
         return Ok(Some(State::Deleted));
     }
-    let mut head: Option<Head> = place.read_as(&head_path(id)).await?;
+    let mut head = place.head(id).await?;
     if head.is_none() {
         if place.files(&Path::from(id)).try_next().await?.is_none() {
             return Ok(None);
         }
         // It may have begun just now.
-        head = place.read_as(&head_path(id)).await?;
+        head = place.head(id).await?;
     }
     // Not taken for deleted: a copy of the place that is half done looks the same.
     let head = head.ok_or_else(|| Error::Damaged(format!("{} is missing", head_path(id))))?;
     if head.id != id {
         return Err(Error::Damaged(format!("{} is that of another backup", head_path(id))));
     }
-    match place.read_as::<Done>(&done_path(id)).await? {
+    match place.read_as::<Done>(&head, &done_path(id)).await? {
         None => Ok(Some(State::Unfinished(head))),
         Some(done) if belongs(&head, &done) => Ok(Some(State::Whole(head, done))),
         Some(_) => Err(Error::Damaged(format!("{} is that of another backup", done_path(id)))),

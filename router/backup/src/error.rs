@@ -27,6 +27,16 @@ pub enum Error {
         /// Ours.
         known: u32,
     },
+    /// It is encrypted with a key that was not given. Nothing is wrong with it.
+    #[error("backup {id} is encrypted with key {key_id}: {next}")]
+    Locked {
+        /// Of the backup.
+        id: String,
+        /// As `undb key show` names it.
+        key_id: String,
+        /// What to do.
+        next: String,
+    },
     /// There is no such backup, or it has no such table.
     #[error("{0}")]
     NotFound(String),

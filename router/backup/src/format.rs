@@ -4,22 +4,25 @@
 //! every file   "UNDBBACK" | version u32 LE | length of the body u32 LE | SHA-256 of the body | zstd(body)
 //! body         one of the messages below (protobuf), the records of a chunk (chunk.rs), or a patch (patch.rs)
 //! ```
-//! Only `ID/deleted` is empty: that it is there is all it says.
+//! Only `ID/deleted` is empty: that it is there is all it says. An encrypted backup wraps each file once more (cipher.rs).
 //!
 //! Fields may be added that a reader can do without. Anything else needs a new version: above all a new [`Link`], since a prune that
 //! overlooks one deletes what it names.
 
+use crate::cipher::DataKey;
 use crate::{Error, Result};
 use bytes::Bytes;
 use prost::Message;
 use undb_types::KeyRange;
 
-/// The version that this build writes, and the newest that it reads.
+/// The version of a file in the clear.
 pub const FORMAT_VERSION: u32 = 1;
+/// That of an encrypted one, and the newest that this build reads.
+pub const ENCRYPTED_VERSION: u32 = 2;
 /// No body is larger: what a damaged length may make a reader allocate.
 pub const BODY_BYTES_MAX: usize = 256 << 20;
 
-const MAGIC: &[u8; 8] = b"UNDBBACK";
+pub(crate) const MAGIC: &[u8; 8] = b"UNDBBACK";
 const SUM_BYTES: usize = 32;
 const ZSTD_LEVEL: i32 = 1;
 
@@ -32,6 +35,9 @@ pub struct Link {
     /// Of its body.
     #[prost(bytes = "bytes", tag = "2")]
     pub sum: Bytes,
+    /// Of that folder; none: it is not encrypted.
+    #[prost(message, optional, tag = "3")]
+    pub key: Option<DataKey>,
 }
 
 /// `ID/head`: a backup has begun.
@@ -55,6 +61,12 @@ pub struct Head {
     /// The average that chunks are cut for.
     #[prost(uint32, tag = "6")]
     pub chunk_bytes: u32,
+    /// The key of the key file that opens this head; empty: the backup is not encrypted.
+    #[prost(string, tag = "7")]
+    pub key_id: String,
+    /// Of all other files in its folder.
+    #[prost(message, optional, tag = "8")]
+    pub key: Option<DataKey>,
 }
 
 /// A table that is to be in a backup.
@@ -283,7 +295,8 @@ impl Body {
         match u32::from_le_bytes(*version) {
             FORMAT_VERSION => {}
             0 => return Err(damaged("has no format version")),
-            found => return Err(Error::Newer { path: path.into(), found, known: FORMAT_VERSION }),
+            ENCRYPTED_VERSION => return Err(damaged("is encrypted, and its backup is not")),
+            found => return Err(Error::Newer { path: path.into(), found, known: ENCRYPTED_VERSION }),
         }
         let (len, rest) = rest.split_first_chunk::<4>().ok_or_else(cut_off)?;
         let (sum, packed) = rest.split_first_chunk::<SUM_BYTES>().ok_or_else(cut_off)?;

@@ -18,6 +18,7 @@
 //!   - Nothing that was read is used before its checksum and its counts have been compared with what names it.
 //!   - A backup writes into its own folder only, and beside that names only what the backups in its head name. So an object that
 //!     nobody needs is never needed again, and pruning takes neither locks nor clocks (`prune.rs`).
+//!   - A backup is encrypted as a whole or not at all, and shares objects only with its likes (`cipher.rs`).
 //!   - A restore changes no record that is there.
 //! - **Start** at [`mod@format`], then `take/mod.rs`.
 
@@ -28,6 +29,7 @@ mod take;
 mod verify;
 
 pub mod chunk;
+pub mod cipher;
 pub mod cover;
 pub mod format;
 pub mod patch;

@@ -1,8 +1,10 @@
 //! Where backups lie, and the files in it. A file is there whole and durably, or not at all.
 
-use crate::format::{BODY_BYTES_MAX, Body, Link, hex, is_id};
+use crate::cipher::{self, DataKey};
+use crate::format::{BODY_BYTES_MAX, Body, Done, Head, Link, hex, is_id};
 use crate::pace::on_thread;
 use crate::{Error, Result};
+use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use object_store::aws::AmazonS3Builder;
@@ -15,12 +17,14 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions,
 use prost::Message;
 use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
+use undb_keys::KeyFile;
 
 /// A directory, or a prefix in a bucket. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Place {
     store: Arc<dyn ObjectStore>,
     name: String,
+    keys: Option<Arc<KeyFile>>,
 }
 
 impl Place {
@@ -64,7 +68,17 @@ impl Place {
 
     /// All of a store. It must list what was written before, and refuse to create what is there.
     pub fn of(store: Arc<dyn ObjectStore>, name: &str) -> Place {
-        Place { store, name: name.into() }
+        Place { store, name: name.into(), keys: None }
+    }
+
+    /// With keys, new backups are encrypted by the first, and all of them open older ones. Plain ones are read as ever.
+    pub fn with_keys(self, keys: Option<KeyFile>) -> Place {
+        Place { keys: keys.map(Arc::new), ..self }
+    }
+
+    /// The key that new backups take; none: they are plain.
+    pub(crate) fn key_id(&self) -> Option<String> {
+        self.keys.as_ref().map(|file| file.keys().first().to_string())
     }
 
     /// As it was given.
@@ -95,7 +109,7 @@ impl Place {
     }
 
     /// None: there is no such file.
-    pub(crate) async fn read(&self, path: &Path) -> Result<Option<Body>> {
+    async fn bytes(&self, path: &Path) -> Result<Option<Bytes>> {
         let found = match self.store.get(path).await {
             Err(object_store::Error::NotFound { .. }) => return Ok(None),
             found => found.map_err(|error| self.failed(&error))?,
@@ -103,19 +117,50 @@ impl Place {
         if found.meta.size > 2 * BODY_BYTES_MAX as u64 {
             return Err(Error::Damaged(format!("{path} is larger than any file of a backup")));
         }
-        let (file, name) = (found.bytes().await.map_err(|error| self.failed(&error))?, path.to_string());
-        on_thread(move || Body::unseal(&name, &file)).await.map(Some)
+        found.bytes().await.map(Some).map_err(|error| self.failed(&error))
     }
 
-    /// The same for a file that holds a message.
-    pub(crate) async fn read_as<M: Message + Default>(&self, path: &Path) -> Result<Option<M>> {
-        self.read(path).await?.map(|body| body.decode(path.as_ref())).transpose()
+    /// The same, opened and checked. `key` is that of its folder.
+    async fn read(&self, path: &Path, key: Option<&DataKey>) -> Result<Option<Body>> {
+        let Some(file) = self.bytes(path).await? else { return Ok(None) };
+        unseal(path, file, key.cloned()).await.map(Some)
+    }
+
+    /// The same for a file that holds a message, in the folder of this backup.
+    pub(crate) async fn read_as<M: Message + Default>(&self, head: &Head, path: &Path) -> Result<Option<M>> {
+        self.read(path, head.key.as_ref()).await?.map(|body| body.decode(path.as_ref())).transpose()
+    }
+
+    /// None: that backup has none.
+    pub(crate) async fn head(&self, id: &str) -> Result<Option<Head>> {
+        let path = head_path(id);
+        let Some(file) = self.bytes(&path).await? else { return Ok(None) };
+        let key_id = cipher::key_id(path.as_ref(), &file)?.unwrap_or_default();
+        let head: Head = unseal(&path, file, self.key_of_head(id, &key_id)?).await?.decode(path.as_ref())?;
+        // IMPORTANT: anybody can write a plain head. If its key counted, a backup that goes on would encrypt for them.
+        if head.key_id != key_id || head.key.is_some() == key_id.is_empty() {
+            return Err(Error::Damaged(format!("{path} is not encrypted as it says")));
+        }
+        Ok(Some(head))
+    }
+
+    /// None: it names no key.
+    fn key_of_head(&self, id: &str, key_id: &str) -> Result<Option<DataKey>> {
+        if key_id.is_empty() {
+            return Ok(None);
+        }
+        let locked = |next: String| Error::Locked { id: id.into(), key_id: key_id.into(), next };
+        let Some(keys) = &self.keys else {
+            return Err(locked("name the file that has it with --encryption-key-file; on Kubernetes, its Secret in `encryption` of the place".into()));
+        };
+        let lacks = || locked(format!("{} lacks that key; add it as a further line", keys.path().display()));
+        DataKey::of_heads(keys, key_id).map(Some).ok_or_else(lacks)
     }
 
     /// What a link names; that it is missing is damage.
     pub(crate) async fn object(&self, link: &Link) -> Result<Body> {
         let path = object_path(link);
-        match self.read(&path).await? {
+        match self.read(&path, link.key.as_ref()).await? {
             Some(body) if body.sum == link.sum => Ok(body),
             Some(_) => Err(Error::Damaged(format!("{path} holds what belongs to another file"))),
             None => Err(Error::Damaged(format!("{path} is missing"))),
@@ -127,9 +172,9 @@ impl Place {
         self.object(link).await?.decode(object_path(link).as_ref())
     }
 
-    /// Gives the bytes of the file.
-    pub(crate) async fn write(&self, path: &Path, body: Body) -> Result<u64> {
-        let file = on_thread(move || body.seal()).await?;
+    /// Into the folder of this backup. Gives the bytes of the file.
+    pub(crate) async fn write(&self, head: &Head, path: &Path, body: Body) -> Result<u64> {
+        let file = seal(path, body, head.key.clone(), "").await?;
         let bytes = file.len() as u64;
         self.store.put(path, file.into()).await.map_err(|error| self.failed(&error))?;
         Ok(bytes)
@@ -140,9 +185,19 @@ impl Place {
         self.store.put(path, PutPayload::new()).await.map(drop).map_err(|error| self.failed(&error))
     }
 
-    /// A file that is there stays as it is.
-    pub(crate) async fn write_once(&self, path: &Path, body: Body) -> Result<()> {
-        let file = on_thread(move || body.seal()).await?;
+    /// A head that is there stays as it is.
+    pub(crate) async fn write_head(&self, head: &Head) -> Result<()> {
+        let (path, key) = (head_path(&head.id), self.key_of_head(&head.id, &head.key_id)?);
+        self.put_once(&path, seal(&path, Body::of(head), key, &head.key_id).await?).await
+    }
+
+    /// The same for an end.
+    pub(crate) async fn write_done(&self, head: &Head, done: &Done) -> Result<()> {
+        let path = done_path(&head.id);
+        self.put_once(&path, seal(&path, Body::of(done), head.key.clone(), "").await?).await
+    }
+
+    async fn put_once(&self, path: &Path, file: Vec<u8>) -> Result<()> {
         let options = PutOptions { mode: PutMode::Create, ..Default::default() };
         match self.store.put_opts(path, file.into(), options).await {
             Ok(_) | Err(object_store::Error::AlreadyExists { .. }) => Ok(()),
@@ -151,9 +206,9 @@ impl Place {
     }
 
     /// Into the folder of a backup, and reads it back. Gives the bytes of the file too.
-    pub(crate) async fn add(&self, backup: &str, body: Body) -> Result<(Link, u64)> {
-        let link = Link { backup: backup.into(), sum: body.sum.clone() };
-        let bytes = self.write(&object_path(&link), body).await?;
+    pub(crate) async fn add(&self, head: &Head, body: Body) -> Result<(Link, u64)> {
+        let link = Link { backup: head.id.clone(), sum: body.sum.clone(), key: head.key.clone() };
+        let bytes = self.write(head, &object_path(&link), body).await?;
         match self.object(&link).await {
             Err(error @ (Error::Damaged(_) | Error::Newer { .. })) => Err(Error::Storage {
                 place: self.name.clone(),
@@ -189,6 +244,24 @@ impl Place {
         };
         Error::Storage { place: self.name.clone(), why: format!("{said}{next}") }
     }
+}
+
+async fn seal(path: &Path, body: Body, key: Option<DataKey>, key_id: &str) -> Result<Vec<u8>> {
+    let (path, key_id) = (path.to_string(), key_id.to_owned());
+    on_thread(move || match key {
+        Some(key) => body.seal().map(|plain| key.encrypt(&key_id, &path, &plain)),
+        None => body.seal(),
+    })
+    .await
+}
+
+async fn unseal(path: &Path, file: Bytes, key: Option<DataKey>) -> Result<Body> {
+    let path = path.to_string();
+    on_thread(move || match key {
+        Some(key) => key.decrypt(&path, &file).and_then(|plain| Body::unseal(&path, &plain)),
+        None => Body::unseal(&path, &file),
+    })
+    .await
 }
 
 /// With a slash too few, a backup that is believed to be elsewhere would lie in a new directory of this machine.
@@ -234,5 +307,6 @@ pub(crate) fn objects_path(id: &str) -> Path {
 }
 
 pub(crate) fn object_path(link: &Link) -> Path {
-    objects_path(&link.backup).join(hex(&link.sum))
+    let name = link.key.as_ref().map_or_else(|| hex(&link.sum), |key| hex(&key.name_of(&link.sum)));
+    objects_path(&link.backup).join(name)
 }

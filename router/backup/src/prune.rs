@@ -38,6 +38,7 @@ pub struct Freed {
 /// missing: good ones must not go for them.
 pub async fn unwanted(place: &Place, policy: &Policy) -> Result<Vec<String>> {
     let mut backups = catalog::list(place).await?;
+    backups.iter().try_for_each(refuse_locked)?;
     let unwanted = not_kept(&backups, policy, Clock::real().now_ms());
     if unwanted.is_empty() {
         return Ok(Vec::new());
@@ -160,6 +161,7 @@ enum Named {
 
 /// Every object that these name. That is not all that one needs which is not whole: its own folder is left alone.
 async fn needed(place: &Place, backups: &[Backup]) -> Result<HashSet<Path>> {
+    backups.iter().try_for_each(refuse_locked)?;
     let mut needed = HashSet::new();
     for Backup { id, state } in backups {
         let unknown = |why: &Error| {
@@ -185,6 +187,13 @@ async fn needed(place: &Place, backups: &[Backup]) -> Result<HashSet<Path>> {
         }
     }
     Ok(needed)
+}
+
+/// Apart from damage, whose advice is to give the backup up.
+fn refuse_locked(backup: &Backup) -> Result<()> {
+    let State::Unreadable(Error::Locked { id, key_id, next }) = &backup.state else { return Ok(()) };
+    let next = format!("{next}. No file is removed while it is unknown which ones that backup needs");
+    Err(Error::Locked { id: id.clone(), key_id: key_id.clone(), next })
 }
 
 async fn add_table(place: &Place, index: &Link, named: Named, needed: &mut HashSet<Path>) -> Result<()> {

@@ -1,24 +1,27 @@
-//! `undb key`: the keys of encrypted stores (docs/encryption.md). Needs no cluster, and never prints a key.
+//! `undb key`: the keys of encrypted stores, metadata and backups (docs/encryption.md). Needs no cluster, and never prints a key.
 
-use crate::command::inspect::{Kind, parts_of};
-use crate::command::run::role::store_failed;
+use crate::command::inspect::{Kind, Part, parts_of};
+use crate::command::run::role::{server_failed, store_failed};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use std::fs::{File, Metadata};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
-use undb_store::directory::{KeyFile, read_identity};
+use undb_keys::{Encryption, KeyFile, WrongKey};
+use undb_store::directory::read_identity;
 use undb_vfs::{MasterKeys, OsFs};
 
 const EXAMPLES: &str = "\
 Examples:
   undb key new keys                      makes the file, or puts a new first key into it
   undb dev --encryption-key-file keys
-  undb key show keys ./undb-data         the keys of the file, and the one that each store needs
+  undb key show keys ./undb-data         the keys of the file, and the one that each directory needs
+  undb backup list PLACE                 the one that each backup needs
 
-Stores go over to a new first key within seconds. Delete the line of an old key when no store needs
-it, and no copy of its disk. What a lost key has encrypted is lost: keep the file elsewhere too.";
+Stores and metadata go over to a new first key within seconds. Delete the line of an old key when
+none of them needs it, no backup, and no copy of a disk. What a lost key has encrypted is lost: keep
+the file elsewhere too.";
 
 /// Make a key for encryption at rest, or see which keys are in use
 #[derive(Debug, clap::Args)]
@@ -36,10 +39,10 @@ enum Action {
         /// The key file
         file: PathBuf,
     },
-    /// Name the keys of key files, and the key that each store needs; stores may be running
+    /// Name the keys of key files, and the key that each store and metadata member needs; they may be running
     #[command(after_help = EXAMPLES)]
     Show {
-        /// Key files, and directories of stores or of `undb dev`
+        /// Key files, and directories of stores, of metadata members or of `undb dev`
         #[arg(required = true)]
         paths: Vec<PathBuf>,
     },
@@ -62,12 +65,12 @@ fn new(file: &Path) -> Outcome<()> {
     let before = path.metadata().ok();
     if path.try_exists().map_err(failed)? {
         // A slip of the hand must not change some other file.
-        KeyFile::read(&path).map_err(store_failed)?;
+        KeyFile::read(&path)?;
         text.push_str(&std::fs::read_to_string(&path).map_err(failed)?);
     }
     undb_runtime::make_files_private();
     replace(&path, &text, before.as_ref()).map_err(failed)?;
-    let id = KeyFile::read(&path).map_err(store_failed)?.keys().first();
+    let id = KeyFile::read(&path)?.keys().first();
     let place = if before.is_some() { "the first of" } else { "the only one of the NEW file" };
     output::line(format!("key {id} is {place} {}; keep a copy of that file elsewhere", file.display()))
 }
@@ -96,29 +99,39 @@ fn show(paths: &[PathBuf]) -> Outcome<()> {
         |key: String, path: &Path, role: &str| rows.push(vec![key, path.display().to_string(), role.into()]);
     for path in paths {
         if !path.is_dir() {
-            for (nth, id) in KeyFile::read(path).map_err(store_failed)?.keys().ids().enumerate() {
-                add(
-                    id.to_string(),
-                    path,
-                    if nth == 0 { "stores go over to it" } else { "opens stores that need it" },
-                );
+            for (nth, id) in KeyFile::read(path)?.keys().ids().enumerate() {
+                add(id.to_string(), path, if nth == 0 { "all go over to it" } else { "opens what needs it" });
             }
             continue;
         }
-        let stores: Vec<_> = parts_of(path).into_iter().filter(|part| part.kind == Kind::Store).collect();
-        if stores.is_empty() {
+        let mut parts = parts_of(path);
+        parts.retain(|part| matches!(part.kind, Kind::Store | Kind::Meta));
+        if parts.is_empty() {
             let path = path.display();
             return Err(Failure::invalid(format!(
-                "{path} has no store; name the directory of one, or of `undb dev`"
+                "{path} has no store and no metadata; name the directory of one, or of `undb dev`"
             )));
         }
-        for store in stores {
-            let identity = read_identity(&OsFs::default(), &store.path).map_err(store_failed)?;
-            match identity.and_then(|identity| identity.encryption) {
-                Some(encryption) => add(encryption.key_id, &store.path, "this store needs it"),
-                None => add("-".into(), &store.path, "not encrypted"),
+        for part in parts {
+            match encryption_of(&part)? {
+                Some(encryption) => add(encryption.key_id, &part.path, "needs it"),
+                None => add("-".into(), &part.path, "not encrypted"),
             }
         }
     }
     output::bytes(output::aligned(&rows).as_bytes())
+}
+
+fn encryption_of(part: &Part) -> Outcome<Option<Encryption>> {
+    if part.kind == Kind::Meta {
+        return undb_server::meta::encryption_of(&part.path).map_err(server_failed);
+    }
+    let identity = read_identity(&OsFs::default(), &part.path).map_err(store_failed)?;
+    Ok(identity.and_then(|identity| identity.encryption))
+}
+
+impl From<WrongKey> for Failure {
+    fn from(error: WrongKey) -> Self {
+        Failure::local(error)
+    }
 }

@@ -2,7 +2,7 @@
 
 use super::{Condition, Time};
 use crate::kubernetes::is_default;
-use crate::{ByteSize, PodTemplate, ResourcesSpec, VolumeRetention};
+use crate::{ByteSize, EncryptionSpec, PodTemplate, ResourcesSpec, VolumeRetention};
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -70,6 +70,9 @@ pub struct MetadataSpec {
     /// Where what people have declared is kept too, for the day when all volumes are lost; unset: nowhere.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cold_backup: Option<ColdBackupSpec>,
+    /// Encrypts what the members keep on their volumes; it cannot be added or taken away later; unset: nothing is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<EncryptionSpec>,
 }
 
 /// A PostgreSQL database, or a schema, for this ControlPlane alone.
@@ -95,7 +98,7 @@ fn default_members() -> u32 {
 impl Default for MetadataSpec {
     fn default() -> Self {
         let storage = MetadataStorageSpec::default();
-        Self { replicas: default_members(), storage, resources: None, cold_backup: None }
+        Self { replicas: default_members(), storage, resources: None, cold_backup: None, encryption: None }
     }
 }
 

@@ -16,6 +16,9 @@ pub struct Config {
     pub advertise: Option<String>,
     /// Its own directory: `LOCK`, `identity.json`, `image`, `log/`.
     pub dir: PathBuf,
+    /// A file with the keys that encrypt log and image (docs/encryption.md); absent: nothing is. Fixed at its first start.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encryption_key_file: Option<PathBuf>,
     /// The id of the cluster, the same in every member's file. May be absent with one member: then it
     /// is made at the first start and kept in the directory.
     pub cluster_id: Option<String>,
@@ -71,6 +74,7 @@ impl Default for Config {
             listen: "127.0.0.1:7390".into(),
             advertise: None,
             dir: "undb-meta".into(),
+            encryption_key_file: None,
             cluster_id: None,
             member_id: 1,
             members: Vec::new(),

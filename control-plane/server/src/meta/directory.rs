@@ -2,7 +2,7 @@
 //!
 //! | `identity.json` | |
 //! |---|---|
-//! | `format_version` | 2; 1 had no `volume`, `replica` and `started`: there both numbers were `member_id`; 3 has `image` |
+//! | `format_version` | 2; 1 had no `volume`, `replica` and `started`: there both numbers were `member_id`; 3 has `image`, 4 `encryption` |
 //! | `cluster_id` | never changes |
 //! | `member_id` | the one of the configuration: which place of `members` it was made for |
 //! | `volume` | chosen at random with the directory: the votes and entries in it are of this number |
@@ -10,19 +10,24 @@
 //! | `started` | its log has held something: from then on an empty one is a fault |
 //! | `heard` | the newest incarnation that another member has said: an older one stays given up (`recover`) |
 //! | `image` | the name of its image since it began the group anew (`anew`); absent: `image` |
+//! | `encryption` | the keys of all other files (`encryption`); absent: they are plain |
 
-use super::Config;
+use super::{Config, encryption};
 use crate::ServerError;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use undb_keys::{Encryption, KeyFile, Unlocked};
 use undb_vfs::{Fs, read_file, write_file_atomic};
 
 const IDENTITY_FORMAT_VERSION: u32 = 2;
 /// Of a directory whose image has a name of its own: older builds would not find it.
-const IDENTITY_FORMAT_VERSION_MAX: u32 = 3;
+const IDENTITY_FORMAT_WITH_IMAGE: u32 = 3;
+/// Of an encrypted one, whose files older builds would take for damaged.
+const IDENTITY_FORMAT_WITH_ENCRYPTION: u32 = 4;
+const IDENTITY_FORMAT_VERSION_MAX: u32 = IDENTITY_FORMAT_WITH_ENCRYPTION;
 /// Random volumes begin above every member id.
 const VOLUME_MIN: u64 = 1 << 32;
 
@@ -42,12 +47,18 @@ pub(super) struct Identity {
     pub incarnation_seen: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<Encryption>,
 }
 
 /// A directory that is ours until this is dropped.
 pub(super) struct Directory {
     pub identity: Identity,
     pub file: IdentityFile,
+    /// IMPORTANT: all files but the identity go through this, which may encrypt them.
+    pub fs: Arc<dyn Fs>,
+    /// Its keys, until the task that rotates them takes them.
+    pub unlocked: Option<Unlocked>,
     _lock: Box<dyn Send + Sync>,
 }
 
@@ -73,6 +84,9 @@ impl IdentityFile {
         let mut known = self.known.lock();
         let mut next = known.clone();
         change(&mut next);
+        if next.encryption.is_some() {
+            next.format_version = IDENTITY_FORMAT_WITH_ENCRYPTION;
+        }
         let bytes = serde_json::to_vec_pretty(&next)
             .map_err(|e| ServerError::Damaged { path: self.path.clone(), problem: e.to_string() })?;
         let failed = |source| ServerError::Io { what: "writing", path: self.path.clone(), source };
@@ -90,6 +104,7 @@ impl Directory {
             let path = dir.clone();
             move |source: io::Error| ServerError::Io { what, path, source }
         };
+        let key_file = config.encryption_key_file.as_deref().map(KeyFile::read).transpose()?;
         undb_vfs::create_dir(&*fs, dir).map_err(failed("making the directory"))?;
         // Before the identity: two processes that start at the same time would each write one.
         let lock = fs.lock(&dir.join("LOCK")).map_err(|source| match source.kind() {
@@ -107,15 +122,21 @@ impl Directory {
             true => read_identity(&*fs, config, &path)?,
             false => {
                 refuse_other_files(&fs.list(dir).map_err(failed("reading the directory"))?, dir)?;
-                new_identity(config)
+                let encryption = key_file.as_ref().map(Encryption::generate).transpose()?;
+                Identity { encryption, ..new_identity(config) }
             }
         };
-        let file = IdentityFile { fs, path, known: Arc::new(Mutex::new(identity.clone())) };
+        let file = IdentityFile { fs: fs.clone(), path, known: Arc::new(Mutex::new(identity.clone())) };
         if !is_known {
             file.change(|_| {})?;
         }
         check(config, &identity)?;
-        Ok(Self { identity, file, _lock: lock })
+        let unlocked = encryption::unlock(identity.encryption.as_ref(), fs.clone(), dir, key_file.as_ref())?;
+        let fs: Arc<dyn Fs> = match &unlocked {
+            Some(unlocked) => Arc::new(unlocked.fs.clone()),
+            None => fs,
+        };
+        Ok(Self { identity, file, fs, unlocked, _lock: lock })
     }
 }
 
@@ -133,7 +154,7 @@ fn refuse_other_files(names: &[String], dir: &Path) -> Result<(), ServerError> {
     }
 }
 
-fn read_identity(fs: &dyn Fs, config: &Config, path: &Path) -> Result<Identity, ServerError> {
+pub(super) fn read_identity(fs: &dyn Fs, config: &Config, path: &Path) -> Result<Identity, ServerError> {
     let bytes = read_file(fs, path).map_err(|source| ServerError::Io {
         what: "reading",
         path: path.into(),
@@ -179,6 +200,7 @@ fn new_identity(config: &Config) -> Identity {
         started: false,
         incarnation_seen: 0,
         image: None,
+        encryption: None,
     }
 }
 
@@ -191,7 +213,7 @@ impl Identity {
 
     /// The same directory as the only member of a group that begins anew.
     pub fn begin_anew(&mut self, replica: u64, image: String) {
-        self.format_version = IDENTITY_FORMAT_VERSION_MAX;
+        self.format_version = IDENTITY_FORMAT_WITH_IMAGE;
         (self.replica, self.started, self.image) = (replica, true, Some(image));
     }
 

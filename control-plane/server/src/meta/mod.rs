@@ -16,6 +16,7 @@ pub mod cold;
 mod config;
 mod directory;
 mod disk;
+mod encryption;
 mod image_file;
 mod join;
 mod level;
@@ -32,6 +33,7 @@ mod survey;
 mod time;
 
 pub use config::{Config, Member};
+pub use encryption::{decrypted_files_of, encryption_of};
 pub use image_file::IMAGE_FILE_VERSION;
 pub use own::Own;
 
@@ -115,7 +117,7 @@ pub(crate) async fn open(config: Config, shell: &Shell, fs: Arc<dyn Fs>) -> Resu
     config.validate()?;
     let config = cold::with_cluster_id(config, &*fs).await?;
     let opening = config.clone();
-    let (directory, machine, log) = tokio::task::spawn_blocking(move || open_files(&opening, fs))
+    let (mut directory, machine, log) = tokio::task::spawn_blocking(move || open_files(&opening, fs))
         .await
         .map_err(|e| ServerError::Log(format!("opening the directory: {e}")))??;
     let (identity, file) = (directory.identity.clone(), directory.file.clone());
@@ -128,6 +130,7 @@ pub(crate) async fn open(config: Config, shell: &Shell, fs: Arc<dyn Fs>) -> Resu
         snapshot_bytes_per_s: 0,
         credentials: shell.credentials.clone(),
     })?;
+    encryption::spawn_follower(shell, &config, &mut directory);
     spawn_closer(shell, host.clone(), log.clone(), directory);
     let alone = config.members.len() <= 1 && config.join.is_empty();
     let service = MetaService::new(service::Parts {
@@ -299,7 +302,8 @@ fn group_id(member: u64) -> GroupId {
 }
 
 fn open_files(config: &Config, fs: Arc<dyn Fs>) -> Result<(Directory, Arc<MetaMachine>, Log), ServerError> {
-    let mut directory = Directory::open(fs.clone(), config)?;
+    let mut directory = Directory::open(fs, config)?;
+    let fs = directory.fs.clone();
     let image = config.dir.join(directory.identity.image());
     let machine = MetaMachine::open(fs.clone(), image, config.watch_ring_len)?;
     let options = LogOptions { store: format!("meta-{}", config.member_id), ..LogOptions::default() };

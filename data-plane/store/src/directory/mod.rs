@@ -30,9 +30,10 @@ pub(crate) mod sealed;
 mod tiers;
 
 pub use descriptor::{Descriptor, Descriptors, Parent, ReplicaState, Replicas};
-pub use encryption::{Encryption, KeyFile, decrypted_files_of};
+pub use encryption::decrypted_files_of;
 pub use identity::{FORMAT_VERSION, Identity, read as read_identity};
 pub use tiers::{Tier, Tiers, files_of};
+pub use undb_keys::{Encryption, KeyFile};
 
 use crate::error::StoreError;
 use serde::{Deserialize, Serialize};
@@ -54,7 +55,7 @@ pub struct Directory {
     pub cache: Option<Arc<Cache>>,
     /// The files as they are on their disks: `fs` without encryption.
     below: Arc<dyn Fs>,
-    unlocked: Option<encryption::Unlocked>,
+    unlocked: Option<undb_keys::Unlocked>,
     locks: Vec<Box<dyn Send + Sync>>,
 }
 

@@ -108,3 +108,53 @@ async fn a_time_that_is_none_is_refused() {
         assert!(world.server.names(BACKUPS, NS).is_empty());
     }
 }
+
+#[tokio::test]
+async fn a_prune_waits_for_a_restore_of_its_place_also_one_that_begins_while_the_backup_runs() {
+    let world = hourly();
+    let prunes = |order: Order| matches!(order.work, Work::Take(how) if how.keep.is_some());
+    world.after(Duration::ZERO).await;
+    world.take(FIRST, world.report()).await;
+    let second = world.after(HOUR).await.remove(1);
+    let elsewhere =
+        json!({"place": {"claimName": "backups", "path": "ns/other"}, "id": "20270131-235959-0a1b2c3d"});
+    world.put::<Restores>("other", json!({"from": elsewhere}));
+    world.pass::<Backups>(&second).await;
+    world.pass::<Backups>(&second).await;
+    let begun = world.order(&second);
+    assert!(prunes(begun.clone()));
+
+    world.put::<Restores>("r", json!({"from": {"backup": FIRST}}));
+    world.pass::<Backups>(&second).await;
+    assert!(world.job(&second).is_none());
+    let order = world.take(&second, world.report()).await;
+    assert!(order.id == begun.id && !prunes(order));
+
+    world.pass::<Restores>("r").await;
+    world.pod_ends("r-check", 6, failure("table orders has records"));
+    world.job_ends("r-check", "Failed");
+    world.pass::<Restores>("r").await;
+    let third = world.after(HOUR).await.remove(2);
+    assert!(prunes(world.take(&third, world.report()).await));
+}
+
+#[tokio::test]
+async fn the_keys_of_a_schedule_reach_the_jobs_of_its_backups_and_of_their_restores() {
+    let world = World::new();
+    let backup = json!({"to": {"claimName": "backups", "encryption": {"secretName": "backup-keys"}}});
+    world.put::<Schedules>("s", json!({"schedule": "@daily", "keep": {"last": 2}, "backup": backup}));
+    let has_keys = |prefix: &str| {
+        let pod = world.job(prefix).expect(prefix)["spec"]["template"]["spec"].to_string();
+        ["\"backup-keys\"", "--encryption-key-file=/etc/undb-encryption/keys", "\"/etc/undb-encryption\""]
+            .iter()
+            .all(|text| pod.contains(text))
+    };
+    world.after(Duration::ZERO).await;
+    world.pass::<Backups>(FIRST).await;
+    assert!(has_keys(FIRST));
+    world.pod_ends(FIRST, 0, world.report());
+    world.pass::<Backups>(FIRST).await;
+    world.put::<Restores>("r", json!({"from": {"backup": FIRST}}));
+    world.pass::<Restores>("r").await;
+    assert!(has_keys("r-check"));
+}

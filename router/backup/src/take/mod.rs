@@ -6,9 +6,10 @@
 mod part;
 
 use crate::catalog::{self, READS_MAX, State};
+use crate::cipher::DataKey;
 use crate::format::{Body, Done, Head, Index, Lacking, Link, Part, Size, TableDone, TableHead, new_id};
 use crate::pace::Pacer;
-use crate::place::{done_path, head_path, parts_path};
+use crate::place::{head_path, parts_path};
 use crate::{Error, Pace, Place, Result, cover, read};
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::ObjectMeta;
@@ -76,8 +77,10 @@ async fn write_head(client: &Client, place: &Place, wanted: &Wanted, id: Option<
         return Err(Error::Invalid(why.into()));
     }
     let cluster_id = client.cluster_id();
-    if !wanted.is_full {
-        find_parents(place, &cluster_id, &mut tables).await?;
+    // Also for a full one: a key that was forgotten is noticed there.
+    find_parents(place, &cluster_id, &mut tables).await?;
+    if wanted.is_full {
+        tables.values_mut().for_each(|table| table.parent = None);
     }
     let begun_ms = Clock::real().now_ms();
     let head = Head {
@@ -87,8 +90,10 @@ async fn write_head(client: &Client, place: &Place, wanted: &Wanted, id: Option<
         is_of_all,
         tables: tables.into_values().collect(),
         chunk_bytes: wanted.chunk_bytes,
+        key_id: place.key_id().unwrap_or_default(),
+        key: place.key_id().map(|_| DataKey::generate()),
     };
-    place.write_once(&head_path(&head.id), Body::of(&head)).await?;
+    place.write_head(&head).await?;
     Ok(head.id)
 }
 
@@ -104,12 +109,17 @@ pub async fn finish(client: &Client, place: &Place, id: &str, pace: &Pace) -> Re
         let (begun, here) = (&head.cluster_id, client.cluster_id());
         return Err(Error::Invalid(format!("backup {id} was begun in cluster {begun}, and this is {here}")));
     }
+    if head.key.is_none() && place.key_id().is_some() {
+        return Err(Error::Invalid(format!(
+            "backup {id} was begun without a key, and would go on in the clear; take a new one, or leave the key file out"
+        )));
+    }
     let taking = Taking { client, place, head: &head, pacer: Pacer::new(pace) };
     let tables = stream::iter(&head.tables).map(|table| taking.if_possible(table));
     let ended: Vec<Ended> = tables.buffered(taking.pacer.parallel).try_collect().await?;
     let done = end_of(&head, ended, Clock::real().now_ms())?;
     // IMPORTANT: the first end stays. A prune may have removed what only a second one names.
-    place.write_once(&done_path(id), Body::of(&done)).await?;
+    place.write_done(&head, &done).await?;
     // Somebody may have deleted it meanwhile.
     Ok(catalog::find_whole(place, id).await?.1)
 }
@@ -161,7 +171,7 @@ fn refuse_half_restored(table: &TableHead) -> Result<()> {
     }
 }
 
-/// For each table its index in the newest whole backup that has it.
+/// For each table its index in the newest whole backup that has it, and that is encrypted if the new one will be.
 async fn find_parents(
     place: &Place,
     cluster_id: &str,
@@ -173,7 +183,14 @@ async fn find_parents(
     while tables.values().any(|table| table.parent.is_none())
         && let Some(state) = states.try_next().await?
     {
-        let Some(State::Whole(head, done)) = state else { continue };
+        let (head, done) = match state {
+            // Who has forgotten the key file must not write every record in the clear. Who has lost a key goes on with another.
+            Some(State::Unreadable(error @ Error::Locked { .. })) if place.key_id().is_none() => {
+                return Err(error);
+            }
+            Some(State::Whole(head, done)) if head.key.is_some() == place.key_id().is_some() => (head, done),
+            _ => continue,
+        };
         for earlier in done.tables.into_iter().filter(|_| head.cluster_id == cluster_id) {
             if let Some(table) = tables.get_mut(&earlier.name) {
                 table.parent.get_or_insert(earlier.index);
@@ -247,7 +264,7 @@ impl Taking<'_> {
         parts.sort_by(|a, b| a.start.cmp(&b.start));
         assert!(cover::is_exact(&parts), "the parts of table {}: {parts:?}", wanted.name);
         let size: Size = parts.iter().map(|part| part.size).sum();
-        let (index, bytes) = self.place.add(&self.head.id, Body::of(&Index { parts })).await?;
+        let (index, bytes) = self.place.add(self.head, Body::of(&Index { parts })).await?;
         let size = Size { written_bytes: size.written_bytes.saturating_add(bytes), ..size };
         Ok(TableDone { name: wanted.name.clone(), index, size, hash_tags: table.hash_tags() })
     }
@@ -264,7 +281,9 @@ impl Taking<'_> {
 
     /// It may have lain for days, or be in a copy of the place that was cut off: that looks like an unfinished backup too.
     async fn written_part(&self, file: &ObjectMeta) -> Result<Option<Part>> {
-        let Some(part) = self.place.read_as::<Part>(&file.location).await? else { return Ok(None) };
+        let Some(part) = self.place.read_as::<Part>(self.head, &file.location).await? else {
+            return Ok(None);
+        };
         for chunk in read::chunks(self.place, &part).await? {
             read::records(self.place, chunk).await?;
         }

@@ -56,10 +56,10 @@ impl<'a> Reading<'a> {
         if self.table.id() != self.wanted.table_id {
             return Err(Error::Cluster(undb_sdk::Error::TableNotFound { table: self.wanted.name.clone() }));
         }
-        if export.is_encrypted {
+        if export.is_encrypted && head.key.is_none() {
             let name = &self.wanted.name;
             self.warns.call_once(|| {
-                pacer.warn(format!("table {name} is encrypted in its stores, and NOT in this backup"))
+                pacer.warn(format!("table {name} is encrypted in its stores, and NOT in this backup: see --encryption-key-file"))
             });
         }
         let (range, shard_id, moment_ms) = (export.range.clone(), export.shard_id, export.moment_ms);
@@ -68,11 +68,11 @@ impl<'a> Reading<'a> {
         let written = stream::try_unfold(source, Source::next_cut).map_ok(|cut| self.write(cut, &earlier));
         let chunks: Vec<Chunk> = written.try_buffered(CHUNKS_MAX).try_collect().await?;
         let size: Size = chunks.iter().map(|chunk| chunk.size).sum();
-        let (list, bytes) = place.add(&head.id, Body::of(&List { chunks })).await?;
+        let (list, bytes) = place.add(head, Body::of(&List { chunks })).await?;
         let size = Size { written_bytes: size.written_bytes + bytes, ..size };
         let part = Part { start: range.start, end: range.end, shard_id, moment_ms, size, list };
         let body = Body::of(&part);
-        place.write(&parts_path(&head.id, self.wanted.table_id).join(hex(&body.sum)), body).await?;
+        place.write(head, &parts_path(&head.id, self.wanted.table_id).join(hex(&body.sum)), body).await?;
         Ok(part)
     }
 
@@ -89,12 +89,12 @@ impl<'a> Reading<'a> {
                 return Ok(Chunk { base: before.base.clone(), patch: before.patch.clone(), ..chunk });
             }
             if let Some(patch) = self.patch(before, &body).await? {
-                let (link, bytes) = place.add(&head.id, patch).await?;
+                let (link, bytes) = place.add(head, patch).await?;
                 chunk.size.written_bytes = bytes;
                 return Ok(Chunk { base: before.base.clone(), patch: Some(link), ..chunk });
             }
         }
-        (chunk.base, chunk.size.written_bytes) = place.add(&head.id, body).await?;
+        (chunk.base, chunk.size.written_bytes) = place.add(head, body).await?;
         Ok(chunk)
     }
 

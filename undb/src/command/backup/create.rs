@@ -1,22 +1,24 @@
 //! `undb backup create`.
 
+use super::place::Keys;
 use super::{pace, report_lacking, resumable};
 use crate::bytes_text::{size, span};
 use crate::connect::Connect;
 use crate::exit::Outcome;
 use crate::output;
 use std::time::Instant;
-use undb_backup::{Place, Wanted};
+use undb_backup::Wanted;
 
 const EXAMPLES: &str = "\
 Examples:
   undb backup create /mnt/backups --all
   undb backup create s3://bucket/undb --table orders --table users --rate 50Mi
+  undb backup create /mnt/backups --all --encryption-key-file keys
   undb backup create /mnt/backups --resume ID       one that was cut off; its shards so far stay
 
 It reads all records, and writes what differs from the last backup of the table in that place.
 All that it writes or shares is read back before it is called whole.
-Each backup can be restored and deleted without any other. It is NOT encrypted.";
+Each backup can be restored and deleted without any other. Only --encryption-key-file encrypts it.";
 
 /// Take a backup, or go on with one
 #[derive(Debug, clap::Args)]
@@ -37,6 +39,8 @@ pub struct Args {
     #[arg(long, conflicts_with = "resume")]
     full: bool,
     #[command(flatten)]
+    keys: Keys,
+    #[command(flatten)]
     pace: pace::Flags,
     #[command(flatten)]
     connect: Connect,
@@ -46,9 +50,9 @@ pub struct Args {
 pub async fn run(args: Args) -> Outcome {
     let (client, started) = (args.connect.client().await?, Instant::now());
     let (place, id) = match args.resume {
-        Some(id) => (Place::open(&args.place)?, id),
+        Some(id) => (args.keys.open(&args.place)?, id),
         None => {
-            let place = Place::create(&args.place)?;
+            let place = args.keys.create(&args.place)?;
             let wanted = Wanted { tables: args.table, is_full: args.full, ..Wanted::default() };
             let id = undb_backup::begin(&client, &place, &wanted).await?;
             let name = &args.place;

@@ -1,6 +1,7 @@
 //! `undb backup job`: what the Pod of a Backup or a Restore runs. The operator writes the order, and reads the report.
 
 use super::pace;
+use super::place::Keys;
 use crate::connect::Connect;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
@@ -23,6 +24,8 @@ pub struct Args {
     /// Where the result is written, as JSON; also that of a failure
     #[arg(long, value_name = "FILE")]
     report: PathBuf,
+    #[command(flatten)]
+    keys: Keys,
     #[command(flatten)]
     pace: pace::Flags,
     #[command(flatten)]
@@ -47,15 +50,15 @@ async fn carry_out(args: &Args) -> Outcome<Report> {
         Failure::usage(format!("this undb cannot read the order ({error}); upgrade the ControlPlane's image"))
     })?;
     let (client, pace) = (args.connect.client().await?, args.pace.pace());
+    let (keys, place) = (&args.keys, &order.place);
     match &order.work {
-        Work::Take(how) => take(&client, &order, how, &pace).await,
-        Work::Check(target) => check(&client, &order, target).await,
-        Work::Fill(target) => fill(&client, &order, target, &pace).await,
+        Work::Take(how) => take(&client, keys.create(place)?, &order, how, &pace).await,
+        Work::Check(target) => check(&client, keys.open(place)?, &order, target).await,
+        Work::Fill(target) => fill(&client, keys.open(place)?, &order, target, &pace).await,
     }
 }
 
-async fn take(client: &Client, order: &Order, how: &Take, pace: &Pace) -> Outcome<Report> {
-    let place = Place::create(&order.place)?;
+async fn take(client: &Client, place: Place, order: &Order, how: &Take, pace: &Pace) -> Outcome<Report> {
     let wanted = Wanted { tables: order.tables.clone(), is_full: how.full, ..Wanted::default() };
     undb_backup::begin_as(client, &place, &wanted, &order.id).await?;
     undb_backup::finish(client, &place, &order.id, pace).await?;
@@ -110,8 +113,8 @@ async fn prune(place: &Place, own: &Head, keep: KeepSpec) -> undb_backup::Result
 }
 
 /// A fill adds to a table what the backup has and the table lacks. In one that is in use, that is what was deleted since.
-async fn check(client: &Client, order: &Order, target: &Target) -> Outcome<Report> {
-    let done = find(&Place::open(&order.place)?, &order.id).await?;
+async fn check(client: &Client, place: Place, order: &Order, target: &Target) -> Outcome<Report> {
+    let done = find(&place, &order.id).await?;
     let mut names = order.tables.clone();
     if names.is_empty() {
         names.extend(done.tables.iter().map(|table| table.name.clone()));
@@ -168,8 +171,8 @@ async fn find(place: &Place, id: &str) -> Outcome<Done> {
     Err(Failure::new(Exit::NotFound, format!("{} has no backup {id}: {offer}", place.name())))
 }
 
-async fn fill(client: &Client, order: &Order, target: &Target, pace: &Pace) -> Outcome<Report> {
-    let (place, begun_ms) = (Place::open(&order.place)?, Clock::real().now_ms());
+async fn fill(client: &Client, place: Place, order: &Order, target: &Target, pace: &Pace) -> Outcome<Report> {
+    let begun_ms = Clock::real().now_ms();
     let done = find(&place, &order.id).await?;
     let wanted = Restore {
         tables: order.tables.clone(),

@@ -1,9 +1,10 @@
 //! `undb backup prune` and `undb backup delete`.
 
+use super::place::Keys;
 use crate::bytes_text::size;
 use crate::exit::{Exit, Outcome};
 use crate::output;
-use undb_backup::{Backup, Freed, Place, Policy, State};
+use undb_backup::{Backup, Freed, Policy, State};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -34,6 +35,8 @@ pub struct PruneArgs {
     /// Only say which would go
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    keys: Keys,
 }
 
 /// Delete backups by name; what others share with them stays
@@ -44,11 +47,13 @@ pub struct DeleteArgs {
     /// Which; also unfinished and damaged ones
     #[arg(value_name = "ID", required = true)]
     ids: Vec<String>,
+    #[command(flatten)]
+    keys: Keys,
 }
 
 /// Prunes.
 pub async fn prune(args: PruneArgs) -> Outcome {
-    let place = Place::open(&args.place)?;
+    let place = args.keys.open(&args.place)?;
     let policy = Policy {
         last: args.keep_last.unwrap_or(0),
         hourly: args.keep_hourly.unwrap_or(0),
@@ -76,7 +81,7 @@ pub async fn prune(args: PruneArgs) -> Outcome {
 
 /// Deletes.
 pub async fn delete(args: DeleteArgs) -> Outcome {
-    report(&undb_backup::delete(&Place::open(&args.place)?, &args.ids).await?)
+    report(&undb_backup::delete(&args.keys.open(&args.place)?, &args.ids).await?)
 }
 
 fn report(freed: &Freed) -> Outcome {

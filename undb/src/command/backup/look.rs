@@ -1,12 +1,14 @@
 //! `undb backup list` and `undb backup verify`. Neither needs a cluster.
 
+use super::place::Keys;
 use super::{pace, report_lacking};
 use crate::bytes_text::size;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use serde_json::{Value, json};
 use std::time::Instant;
-use undb_backup::{Backup, Place, State};
+use undb_backup::format::Head;
+use undb_backup::{Backup, Error, State};
 
 /// More are counted, in a column.
 const NAMED_MAX: usize = 4;
@@ -19,6 +21,8 @@ pub struct ListArgs {
     /// One JSON object a line, with all tables
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    keys: Keys,
 }
 
 /// Read backups back, every record, and check them
@@ -30,12 +34,14 @@ pub struct VerifyArgs {
     #[arg(value_name = "ID")]
     ids: Vec<String>,
     #[command(flatten)]
+    keys: Keys,
+    #[command(flatten)]
     pace: pace::Flags,
 }
 
 /// Lists.
 pub async fn list(args: ListArgs) -> Outcome {
-    let backups = undb_backup::list(&Place::open(&args.place)?).await?;
+    let backups = undb_backup::list(&args.keys.open(&args.place)?).await?;
     let shown: Vec<Value> = backups.iter().filter_map(describe).collect();
     if shown.is_empty() {
         output::note(format_args!(
@@ -47,19 +53,24 @@ pub async fn list(args: ListArgs) -> Outcome {
         shown.iter().try_for_each(|backup| output::line(backup.to_string()))?;
         return Ok(Exit::Ok);
     }
-    let mut rows = vec![Vec::from(["ID", "STATE", "RECORDS", "SIZE", "WRITTEN", "TABLES"].map(String::from))];
+    let mut rows =
+        vec![Vec::from(["ID", "STATE", "RECORDS", "SIZE", "WRITTEN", "KEY", "TABLES"].map(String::from))];
     rows.extend(shown.iter().map(row));
     output::bytes(output::aligned(&rows).as_bytes())?;
     Ok(Exit::Ok)
 }
 
 fn describe(Backup { id, state }: &Backup) -> Option<Value> {
+    let key = |head: &Head| Some(head.key_id.clone()).filter(|id| !id.is_empty());
     Some(match state {
         State::Deleted => return None,
+        State::Unreadable(Error::Locked { key_id, next, .. }) => {
+            json!({"id": id, "state": "locked", "key": key_id, "reason": next})
+        }
         State::Unreadable(error) => json!({"id": id, "state": "unreadable", "reason": error.to_string()}),
         State::Unfinished(head) => {
             let tables: Vec<&String> = head.tables.iter().map(|table| &table.name).collect();
-            json!({"id": id, "state": "unfinished", "cluster": head.cluster_id, "begunAtMs": head.begun_ms, "tables": tables})
+            json!({"id": id, "state": "unfinished", "cluster": head.cluster_id, "begunAtMs": head.begun_ms, "key": key(head), "tables": tables})
         }
         State::Whole(head, done) => {
             let tables: Vec<&String> = done.tables.iter().map(|table| &table.name).collect();
@@ -68,6 +79,7 @@ fn describe(Backup { id, state }: &Backup) -> Option<Value> {
             json!({
                 "id": id, "state": state, "cluster": head.cluster_id, "begunAtMs": head.begun_ms, "endedAtMs": done.ended_ms,
                 "tables": tables, "lacking": lacking, "records": all.records, "bytes": all.bytes, "writtenBytes": all.written_bytes,
+                "key": key(head),
             })
         }
     })
@@ -83,12 +95,20 @@ fn row(backup: &Value) -> Vec<String> {
         1..=NAMED_MAX => names.join(", "),
         len => format!("{} and {} more (--json)", names[..NAMED_MAX].join(", "), len - NAMED_MAX),
     };
-    vec![field("/id"), field("/state"), field("/records"), bytes("bytes"), bytes("writtenBytes"), tables]
+    vec![
+        field("/id"),
+        field("/state"),
+        field("/records"),
+        bytes("bytes"),
+        bytes("writtenBytes"),
+        field("/key"),
+        tables,
+    ]
 }
 
 /// Verifies.
 pub async fn verify(args: VerifyArgs) -> Outcome {
-    let (place, mut ids) = (Place::open(&args.place)?, args.ids);
+    let (place, mut ids) = (args.keys.open(&args.place)?, args.ids);
     if ids.is_empty() {
         let has_ended = |backup: &Backup| matches!(backup.state, State::Whole(..) | State::Unreadable(_));
         ids.extend(undb_backup::list(&place).await?.into_iter().filter(has_ended).map(|backup| backup.id));

@@ -7,6 +7,7 @@ mod job;
 mod keep;
 mod look;
 mod pace;
+mod place;
 
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
@@ -29,7 +30,8 @@ AWS_REGION, AWS_ENDPOINT, AWS_ALLOW_HTTP; GOOGLE_SERVICE_ACCOUNT; AZURE_STORAGE_
 Profiles in ~/.aws are not read.
 
 Each shard is read as of one moment; different shards have different ones.
-A backup is NOT encrypted, also where the stores are: who can read the place can read every record.";
+With --encryption-key-file a backup is encrypted, and every command needs that file. Without it
+it is NOT, also where the stores are: who can read the place can read every record.";
 
 /// Back tables up while they are used; list, verify and prune backups
 #[derive(Debug, clap::Args)]
@@ -70,7 +72,7 @@ impl From<Error> for Failure {
             Error::Damaged(_) | Error::Unfinished { .. } => Exit::Corrupt,
             Error::Newer { .. } => Exit::Unsupported,
             Error::NotFound(_) => Exit::NotFound,
-            Error::Occupied { .. } | Error::Invalid(_) => Exit::Invalid,
+            Error::Occupied { .. } | Error::Locked { .. } | Error::Invalid(_) => Exit::Invalid,
         };
         Failure::new(exit, error)
     }

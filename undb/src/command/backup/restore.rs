@@ -1,11 +1,12 @@
 //! `undb restore`.
 
+use super::place::Keys;
 use super::{pace, report_lacking, resumable};
 use crate::connect::Connect;
 use crate::exit::{Exit, Outcome};
 use crate::output;
 use std::time::Instant;
-use undb_backup::{Place, Restore, Restored};
+use undb_backup::{Restore, Restored};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -52,6 +53,8 @@ pub struct Args {
     #[arg(long)]
     ignore_hash_tags: bool,
     #[command(flatten)]
+    keys: Keys,
+    #[command(flatten)]
     pace: pace::Flags,
     #[command(flatten)]
     connect: Connect,
@@ -59,7 +62,7 @@ pub struct Args {
 
 /// Restores.
 pub async fn run(args: Args) -> Outcome {
-    let (place, started) = (Place::open(&args.place)?, Instant::now());
+    let (place, started) = (args.keys.open(&args.place)?, Instant::now());
     let (_, done) = undb_backup::find_whole(&place, &args.id).await?;
     let client = args.connect.client().await?;
     let wanted = Restore {

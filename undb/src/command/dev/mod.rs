@@ -20,7 +20,6 @@ mod start;
 mod storage;
 
 use crate::command::run::LogFlags;
-use crate::command::run::role::store_failed;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use addresses::Addresses;
@@ -82,7 +81,7 @@ pub struct Args {
     /// File with the token for administrators, for all but Redis and HTTP; without it the clients' does
     #[arg(long, value_name = "FILE", requires = "token_file")]
     pub admin_token_file: Option<PathBuf>,
-    /// File with the keys that encrypt the stores, from their first start on; `undb key new` makes it
+    /// File with the keys that encrypt the stores and metadata, from their first start on; `undb key new` makes it
     #[arg(long, value_name = "FILE")]
     pub encryption_key_file: Option<PathBuf>,
     #[command(flatten)]
@@ -109,7 +108,7 @@ pub async fn run(args: Args) -> Outcome {
         undb_runtime::read_token_file(file)?;
     }
     if let Some(file) = &args.encryption_key_file {
-        KeyFile::read(file).map_err(store_failed)?;
+        KeyFile::read(file)?;
     }
     // openraft calls it an error when one of its tasks ends before another, as they do at every Ctrl-C. What really
     // stops a group is logged by its store, or by metadata.

@@ -152,6 +152,7 @@ async fn start_control(
         token_file: args.token_file.clone(),
         admin_token_file: args.admin_token_file.clone(),
         cold_backup_url: Some(format!("sqlite:{}", directory.path.join("metadata.sqlite").display())),
+        encryption_key_file: key_file_of_metadata(args, directory)?,
         ..embedded::Config::default()
     };
     config.tuning.stores_expected = directory.stores.min(3);
@@ -171,6 +172,17 @@ async fn start_control(
         patience.wait(&reason).await?;
     }
     Ok((part, api))
+}
+
+/// Earlier releases encrypted only the stores. Such a directory goes on as it is.
+fn key_file_of_metadata(args: &Args, directory: &Directory) -> Outcome<Option<std::path::PathBuf>> {
+    let dir = directory.path.join("control/meta");
+    let is_known = args.encryption_key_file.is_some() && dir.join("identity.json").exists();
+    if is_known && undb_server::meta::encryption_of(&dir).map_err(server_failed)?.is_none() {
+        output::note(format_args!("{} was begun without a key, and stays in the clear", dir.display()));
+        return Ok(None);
+    }
+    Ok(args.encryption_key_file.clone())
 }
 
 /// With the reason of metadata first: the other roles only say that they wait for it.

@@ -1,14 +1,17 @@
 //! A metadata member's directory: who it is, its image, its log.
 
 use super::{damaged, log};
+use crate::command::run::role::server_failed;
 use crate::exit::{Failure, Outcome};
 use std::path::Path;
-use undb_vfs::Fs;
+use undb_keys::KeyFile;
+use undb_vfs::{Fs, OsFs};
 
 /// All of it.
-pub fn print(fs: &dyn Fs, dir: &Path, out: &mut String) -> Outcome<()> {
+pub fn print(dir: &Path, key_file: Option<&KeyFile>, out: &mut String) -> Outcome<()> {
     let identity = dir.join("identity.json");
-    super::print_json(fs, &identity, out)?;
+    super::print_json(&OsFs::default(), &identity, out)?;
+    let fs = &*undb_server::meta::decrypted_files_of(dir, key_file).map_err(server_failed)?;
     // Since metadata was begun anew with this member its image has another name.
     let text = std::fs::read_to_string(&identity).map_err(|e| Failure::file(&identity, &e))?;
     let identity: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();

@@ -12,12 +12,11 @@ mod meta;
 mod store;
 mod verify;
 
-use crate::command::run::role::store_failed;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use std::path::{Path, PathBuf};
 use undb_store::directory::KeyFile;
-use undb_vfs::{Fs, OsFs};
+use undb_vfs::Fs;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -49,7 +48,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Args)]
 struct KeyFlag {
-    /// File with the key of an encrypted store
+    /// File with the key of an encrypted store or metadata member
     #[arg(long, value_name = "FILE")]
     encryption_key_file: Option<PathBuf>,
 }
@@ -73,14 +72,12 @@ pub fn run(args: Args) -> Outcome {
         (None, Some(path)) => (path, &args.keys),
         (None, None) => return Err(Failure::invalid("name a directory or a file")),
     };
-    let key_file =
-        keys.encryption_key_file.as_deref().map(KeyFile::read).transpose().map_err(store_failed)?;
+    let key_file = keys.encryption_key_file.as_deref().map(KeyFile::read).transpose()?;
     let meta = std::fs::metadata(path).map_err(|e| Failure::file(path, &e))?;
     let parts = if meta.is_dir() { parts_of(path) } else { Vec::new() };
     if args.action.is_some() {
         return verify::run(&parts, path, key_file.as_ref());
     }
-    let fs = OsFs::new(path);
     let mut out = String::new();
     if !meta.is_dir() {
         file(&*store::files_around(path, key_file.as_ref())?, path, &args, &mut out)?;
@@ -101,7 +98,7 @@ pub fn run(args: Args) -> Outcome {
         let around = || store::files_around(&part.path, key_file.as_ref());
         match part.kind {
             Kind::Store => store::print(&part.path, key_file.as_ref(), &mut out)?,
-            Kind::Meta => meta::print(&fs, &part.path, &mut out)?,
+            Kind::Meta => meta::print(&part.path, key_file.as_ref(), &mut out)?,
             Kind::Log => log::print(&*around()?, &part.path, &mut out)?,
             Kind::Engine => engine::print(&*around()?, &part.path, &mut out)?,
         }

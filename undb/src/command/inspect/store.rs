@@ -1,7 +1,7 @@
 //! A store's directory: who it is, its replicas, its log and its engine.
 
-use super::{damaged, engine, log};
-use crate::command::run::role::store_failed;
+use super::{Kind, damaged, engine, kind_of, log};
+use crate::command::run::role::{server_failed, store_failed};
 use crate::exit::{Failure, Outcome};
 use crate::output::aligned;
 use std::path::Path;
@@ -26,7 +26,7 @@ pub fn print(dir: &Path, key_file: Option<&KeyFile>, out: &mut String) -> Outcom
     Ok(())
 }
 
-/// What reads one file of a store, its log or its engine. Without the key these would look damaged.
+/// What reads one file of a store or a metadata member, its log or its engine. Without the key these would look damaged.
 pub fn files_around(path: &Path, key_file: Option<&KeyFile>) -> Outcome<Arc<dyn Fs>> {
     let plain = OsFs::new(path);
     let mut inside = plain.list(path).unwrap_or_default().into_iter().map(|name| path.join(name));
@@ -35,6 +35,9 @@ pub fn files_around(path: &Path, key_file: Option<&KeyFile>) -> Outcome<Arc<dyn 
     }
     let whole = std::fs::canonicalize(path).map_err(|e| Failure::file(path, &e))?;
     match whole.ancestors().find(|dir| dir.join("identity.json").exists()) {
+        Some(dir) if kind_of(dir) == Some(Kind::Meta) => {
+            undb_server::meta::decrypted_files_of(dir, key_file).map_err(server_failed)
+        }
         Some(dir) => decrypted_files_of(dir, key_file).map_err(store_failed),
         None => Err(Failure::invalid(format!(
             "{} is encrypted, and its keys are in the identity.json of its store; name that store's directory",

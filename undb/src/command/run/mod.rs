@@ -39,7 +39,7 @@ pub struct Args {
     /// Print the documented default configuration
     #[arg(long)]
     print_config: bool,
-    /// Refuse to run a store without encryption_key_file; so does a release that would ignore that setting
+    /// Refuse to run a store or a metadata member without encryption_key_file; so does a release that would ignore that setting
     #[arg(long)]
     encrypted: bool,
     #[command(flatten)]
@@ -89,8 +89,7 @@ pub async fn run(args: Args) -> Outcome {
     }
     let path = args.config.ok_or_else(|| Failure::usage("give --config FILE"))?;
     if args.encrypted && !args.role.is_encrypted(&path)? {
-        let message =
-            "--encrypted is for a store whose configuration has encryption_key_file (docs/encryption.md)";
+        let message = "--encrypted is for a store or a metadata member whose configuration has encryption_key_file (docs/encryption.md)";
         return Err(Failure::invalid(message));
     }
     // openraft warns of each message that fails: a thousand lines a second for one store that is away. Our links say it once.

@@ -71,8 +71,11 @@ impl Role {
 
     /// With this configuration.
     pub fn is_encrypted(self, path: &Path) -> Outcome<bool> {
-        Ok(matches!(self, Self::Store)
-            && config::load::<undb_store::Config>(path)?.encryption_key_file.is_some())
+        Ok(match self {
+            Self::Store => config::load::<undb_store::Config>(path)?.encryption_key_file.is_some(),
+            Self::Meta => config::load::<undb_server::meta::Config>(path)?.encryption_key_file.is_some(),
+            _ => false,
+        })
     }
 
     fn name(self) -> &'static str {

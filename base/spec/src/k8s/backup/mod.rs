@@ -5,7 +5,7 @@ pub(super) mod schema;
 use super::{Condition, Time};
 use crate::job::KeepSpec;
 use crate::kubernetes::is_default;
-use crate::{ByteSize, ControlPlaneRef, PodTemplate, ResourcesSpec};
+use crate::{ByteSize, ControlPlaneRef, EncryptionSpec, PodTemplate, ResourcesSpec};
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -28,7 +28,7 @@ pub struct BackupSpec {
     /// By name; unset: all that the ControlPlane has.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tables: Vec<String>,
-    /// Where it is written. It is not encrypted.
+    /// Where it is written.
     pub to: PlaceSpec,
     /// It shares no file with earlier backups of its place; unset: it writes only what has changed.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -67,6 +67,9 @@ pub struct PlaceSpec {
     /// AWS_ENDPOINT and their likes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_name: Option<String>,
+    /// Its first key encrypts a new backup, and any opens older ones; unset: backups are in the clear.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<EncryptionSpec>,
     /// Your word that it outlives the site of this cluster, for the condition ThreeTwoOne; unset: it does not.
     #[serde(default, skip_serializing_if = "is_default")]
     pub elsewhere: bool,

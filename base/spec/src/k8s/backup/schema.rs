@@ -96,6 +96,7 @@ pub(in crate::k8s) fn bounds() -> Vec<(&'static str, &'static str, Value)> {
         (BK, "spec.freshForSeconds", fresh.clone()),
         (BK, "spec.to.claimName", text(253)),
         (BK, "spec.to.secretName", text(253)),
+        (BK, "spec.to.encryption.secretName", text(253)),
         (BK, "spec.to.url", text(512)),
         // With room for what a schedule adds.
         (BK, "spec.to.path", path(512)),
@@ -105,6 +106,7 @@ pub(in crate::k8s) fn bounds() -> Vec<(&'static str, &'static str, Value)> {
         (BS, "spec.backup.freshForSeconds", fresh),
         (BS, "spec.backup.to.claimName", text(253)),
         (BS, "spec.backup.to.secretName", text(253)),
+        (BS, "spec.backup.to.encryption.secretName", text(253)),
         (BS, "spec.backup.to.url", text(512)),
         (BS, "spec.backup.to.path", path(256)),
         (BS, "spec.backup.controlPlaneRef.name", text(40)),
@@ -117,6 +119,7 @@ pub(in crate::k8s) fn bounds() -> Vec<(&'static str, &'static str, Value)> {
         (RS, "spec.from.id", text(64)),
         (RS, "spec.from.place.claimName", text(253)),
         (RS, "spec.from.place.secretName", text(253)),
+        (RS, "spec.from.place.encryption.secretName", text(253)),
         (RS, "spec.from.place.url", text(512)),
         (RS, "spec.from.place.path", path(512)),
     ]
