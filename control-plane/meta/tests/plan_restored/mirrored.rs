@@ -127,5 +127,5 @@ fn the_mirror_of_an_earlier_cluster_of_the_same_id_does_not_count() {
     let (mut earlier, run) = (cluster(1), cluster(2));
     declare(&mut earlier, &["theirs"]);
     let back = rebuilt(&run, None, of_holder(&earlier.state));
-    assert!(kinds(&back).contains(&"Ignored") && !back.state.uses_access(), "{:?}", back.findings);
+    assert!(kinds(&back).contains(&"Ignored") && back.state.tenants().is_empty(), "{:?}", back.findings);
 }
