@@ -12,6 +12,7 @@ mod error;
 mod pass;
 mod refusals;
 mod sign;
+mod stops;
 mod token;
 mod verify;
 
@@ -21,5 +22,6 @@ pub use refusals::{ADMINISTRATOR, CLIENT, REFUSALS_MAX, Refusal, Refusals, UNKNO
 pub use sign::{
     Signer, TICKET_BYTES_MAX, TICKET_MS_MAX, is_ticket, read_unverified, ticket_of_text, ticket_text,
 };
+pub use stops::Stops;
 pub use token::{is_service_account_token, is_user_secret, new_token, token_hash, token_id, user_of_token};
 pub use verify::{Learned, Verifier};

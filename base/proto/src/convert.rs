@@ -44,6 +44,13 @@ impl v1::Rule {
     }
 }
 
+impl v1::Place {
+    /// As people and metrics name it: `router`.
+    pub fn name(self) -> String {
+        self.as_str_name().trim_start_matches("PLACE_").to_ascii_lowercase()
+    }
+}
+
 impl v1::Mode {
     /// As people name it.
     pub fn name(self) -> &'static str {

@@ -93,8 +93,16 @@ impl State {
         }
     }
 
+    /// What people have let through, as far as it still counts.
+    pub fn open_passes(&self, now_ms: u64) -> impl Iterator<Item = &v1::Pass> {
+        self.interception.passes.iter().filter(move |pass| now_ms < pass.until_ms)
+    }
+
     /// How many changes that nothing forces may still begin in this minute.
     pub(crate) fn unforced_left(&self, now_ms: u64) -> usize {
+        if self.open_passes(now_ms).any(|pass| pass.rule() == Rule::TooLarge && pass.route_of.is_empty()) {
+            return usize::MAX;
+        }
         let is_over = now_ms >= self.cluster.unforced_since_ms.saturating_add(UNFORCED_WINDOW_MS);
         let begun = if is_over { 0 } else { self.cluster.unforced as usize };
         (self.shard_count() / 10).max(UNFORCED_MIN).saturating_sub(begun)
@@ -170,11 +178,9 @@ impl State {
         what: &str,
         now_ms: u64,
     ) -> Result<(), Reject> {
-        let fits = |pass: &v1::Pass| {
-            (pass.rule(), pass.table_id) == (rule, table.table_id) && now_ms < pass.until_ms
-        };
+        let fits = |pass: &v1::Pass| (pass.rule(), pass.table_id) == (rule, table.table_id);
         // Below the level nobody could let it through; and neither a lower factor nor a quota has an effect there.
-        if !self.allows(Feature::Interception) || self.interception.passes.iter().any(fits) {
+        if !self.allows(Feature::Interception) || self.open_passes(now_ms).any(fits) {
             return Ok(());
         }
         let (name, word) = (&table.name, rule.name());

@@ -289,6 +289,23 @@ fn control_begins_only_so_much_in_a_minute_that_nothing_forces() {
     run.apply(balance());
     assert!(begins(&run) == 0 && holds(&run, Rule::TooLarge));
     assert_eq!(run.try_apply(balance()).expect_err("of another worker").rule, Rule::TooLarge);
+
+    let before = run.state.clone();
+    let pass = |rule: Rule, table: &str| {
+        word(Step::Allow(v1::Pass { rule: rule as i32, route_of: table.into(), ..Default::default() }), &[])
+    };
+    run.try_apply(pass(Rule::Hole, "t")).expect_err("that is never right");
+    run.try_apply(pass(Rule::EmptiesTable, "")).expect_err("not for all tables at once");
+    run.apply(pass(Rule::TooLarge, "t"));
+    assert!(holds(&run, Rule::TooLarge), "that one is for routers");
+    run.apply(pass(Rule::TooLarge, ""));
+    assert!(
+        begins(&run) > 0 && !holds(&run, Rule::TooLarge),
+        "without the rule it goes on beyond the budget"
+    );
+    assert_eq!(history(&run).last(), Some(&"let what cluster control begins pass the rule too_large"));
+    run.state = before;
+
     let new = wanted.expect("found").to_store_id;
     run.settle(55);
     assert_eq!(run.state.replica_count(new), 1);
@@ -326,7 +343,12 @@ fn one_copy_and_a_quota_below_use_are_held_until_a_person_allows_them_for_that_t
         [Some(Rule::OneCopy), Some(Rule::QuotaBelowUse)]
     );
     assert_eq!(held(&run, TableChange { live_bytes: 99, ..full }, 0), None);
-    let pass = v1::Pass { rule: Rule::OneCopy as i32, table_id: table.table_id, until_ms: u64::MAX };
+    let pass = v1::Pass {
+        rule: Rule::OneCopy as i32,
+        table_id: table.table_id,
+        until_ms: u64::MAX,
+        ..Default::default()
+    };
     run.apply(word(Step::Allow(pass), &[]));
     assert_eq!([one, full].map(|change| held(&run, change, 0)), [None, Some(Rule::QuotaBelowUse)]);
     assert_eq!(held(&run, one, PASS_MS), Some(Rule::OneCopy));

@@ -162,7 +162,7 @@ impl Store {
             return Err(wire_error(ErrorCode::RecoveryInProgress, "the store is still opening its replicas"));
         }
         let claimed = AuthoritySeen { incarnation: a.incarnation, control_lease: a.control_lease };
-        self.by_rule(self.admit(claimed).await)?;
+        self.by_rule(self.admit(claimed).await).inspect_err(|refusal| self.note_stop(refusal))?;
         a.share.map_or(Ok(()), |share| self.workers.admit(a.incarnation, share))
     }
 

@@ -371,9 +371,12 @@ impl Store {
             let is_whole = changes.is_none();
             let refusals = if control.is_worker { Vec::new() } else { self.guard.take_refusals() };
             request.refusals = refusals.clone();
+            let stops = if control.is_worker { Vec::new() } else { self.stops.lock().take() };
+            request.intercepted = stops.clone();
             let answered = control.heartbeat(request, changes).await;
             if !answered.as_ref().is_ok_and(|answer| answer.error.is_none()) {
                 self.guard.put_back(refusals);
+                self.stops.lock().put_back(stops);
             }
             match answered {
                 Ok(answer) if is_whole || answer.error.is_none() => {

@@ -336,6 +336,7 @@ fn assemble(
         shards: Shards::default(),
         workers: Default::default(),
         lifecycle: Lifecycle::new(shutdown),
+        stops: Mutex::default(),
         log,
         engine,
         host,

@@ -39,6 +39,8 @@ pub struct Store {
     pub addresses: Arc<Addresses>,
     /// Judges the tickets of users.
     pub guard: Arc<undb_guard::Guard>,
+    /// What rules have stopped and cluster control has not heard of. Leaf lock.
+    pub stops: parking_lot::Mutex<undb_access::Stops>,
     /// Of cluster control.
     pub workers: crate::workers::Workers,
     pub clock: Clock,
@@ -75,6 +77,13 @@ impl Store {
         match found {
             Err(refusal) if self.config.rules_off.contains(&refusal.rule()) => Ok(()),
             found => found,
+        }
+    }
+
+    /// For `undb status`, if a rule has refused. Not for what the acting cluster control is refused: it tells that itself.
+    pub fn note_stop(&self, refusal: &v1::Error) {
+        if refusal.rule() != v1::Rule::Unspecified {
+            self.stops.lock().note(v1::Place::Store, refusal.rule(), &refusal.message);
         }
     }
 
@@ -161,6 +170,7 @@ impl Store {
         if descriptor.state == ReplicaState::Started && log_is_empty(&self.log, id) {
             let why = "its log is gone although it had one: the replica must be replaced";
             let refusal = crate::wire::intercepted(v1::Rule::LostLog, ErrorCode::Corruption, why);
+            self.note_stop(&refusal);
             self.by_rule(Err(refusal)).map_err(|refusal| refusal.message)?;
         }
         let engine = self.engine.clone();

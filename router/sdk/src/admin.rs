@@ -215,7 +215,8 @@ impl Admin {
         Ok(call!(self, intercept, request)?.message)
     }
 
-    /// For an hour the rule holds no change of this table. Who and why are written down.
+    /// For an hour the rule holds no change of this table; `too_large` without a table: none that cluster control begins.
+    /// Who and why are written down.
     pub async fn allow(&self, rule: v1::Rule, table: &str, who: &str, reason: &str) -> Result<String> {
         let (table, who, reason) = (table.into(), who.into(), reason.into());
         let request = v1::InterceptRequest { rule: rule as i32, table, who, reason, mode: 0 };

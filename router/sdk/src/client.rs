@@ -7,11 +7,13 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
+use undb_proto::v1::Rule;
 use undb_runtime::{Clock, Credentials, rpc};
 
 use crate::admin::Admin;
+use crate::intercept::Intercepts;
 use crate::login::{Access, Deputy, Issued, Login};
-use crate::retry::Budget;
+use crate::retry::{Breaker, Budget};
 use crate::route::{Cache, Discovery, LiveRoute, Resolved, RouteTable, discover, resolve, subscribe};
 use crate::session::Session;
 use crate::time::ClusterTime;
@@ -36,11 +38,14 @@ pub(crate) struct Core {
     pub cache: Cache,
     pub discovery: ArcSwap<Discovery>,
     pub tables_changed: Arc<Notify>,
+    pub intercepts: Arc<Intercepts>,
     // All leaf locks, none held with another.
     pub budget: Mutex<Budget>,
     sessions: Mutex<HashMap<u64, Arc<Session>>>,
     tables: Mutex<HashMap<String, Arc<LiveRoute>>>,
     routers: Mutex<HashMap<String, rpc::AuthChannel>>,
+    /// Of routers whose last call has failed.
+    breakers: Mutex<HashMap<String, Breaker>>,
     tasks: Mutex<Vec<AbortHandle>>,
     rediscovering: tokio::sync::Mutex<Option<Instant>>,
 }
@@ -96,6 +101,8 @@ impl Client {
             sessions: Mutex::default(),
             tables: Mutex::default(),
             routers: Mutex::default(),
+            breakers: Mutex::default(),
+            intercepts: Arc::default(),
             tasks: Mutex::default(),
             rediscovering: tokio::sync::Mutex::default(),
         });
@@ -184,7 +191,8 @@ impl Core {
                 return Err(error);
             }
             if let Some(known) = self.cache.route(name) {
-                crate::probe::count(undb_proto::v1::Rule::NoRouter);
+                self.intercepts
+                    .note(Rule::NoRouter, &format!("the route of table {name} is from the cache: {error}"));
                 tracing::warn!(table = name, %error, "route from the cache");
                 break known;
             }
@@ -234,8 +242,9 @@ impl Core {
         if let Some(known) = sessions.get(&store).filter(|s| s.address == address) {
             return known.clone();
         }
-        let session = Session::new(store, address.to_owned(), self.credentials.clone(), self.time.clone());
-        let session = Arc::new(session);
+        let (time, intercepts) = (self.time.clone(), self.intercepts.clone());
+        let session =
+            Arc::new(Session::new(store, address.to_owned(), self.credentials.clone(), time, intercepts));
         sessions.insert(store, session.clone());
         session
     }
@@ -257,10 +266,32 @@ impl Core {
         Ok(channel)
     }
 
+    /// Those that are known to be silent come last. They are not left out: no other may be there.
+    pub fn in_order_of_asking<'a>(&self, routers: &'a [String]) -> Vec<&'a String> {
+        let (breakers, now) = (self.breakers.lock(), std::time::Instant::now());
+        let mut routers: Vec<&String> = routers.iter().collect();
+        routers
+            .sort_by_key(|router| breakers.get(router.as_str()).is_some_and(|breaker| breaker.is_open(now)));
+        routers
+    }
+
+    pub fn router_has_answered(&self, router: &str) {
+        self.breakers.lock().remove(router);
+    }
+
+    pub fn router_was_silent(&self, router: &str) {
+        let has_opened =
+            self.breakers.lock().entry(router.to_owned()).or_default().failure(std::time::Instant::now());
+        if has_opened {
+            self.intercepts.note(Rule::SilentRouter, &format!("the router at {router} does not answer"));
+        }
+    }
+
     /// A connection that nobody uses any more would count for its tenant at the old group for ever.
     pub fn leave_other_routers(&self) {
         let discovery = self.discovery.load();
         self.routers.lock().retain(|address, _| discovery.routers.contains(address));
+        self.breakers.lock().retain(|address, _| discovery.routers.contains(address));
     }
 
     /// Finds out anew who routes; at most one caller asks, and not more than once a second.
@@ -282,8 +313,9 @@ impl Core {
             self.turn_to_own_group();
             self.leave_other_routers();
         } else {
-            use undb_proto::v1::Rule;
-            crate::probe::count(if same_cluster { Rule::GoesBack } else { Rule::OtherCluster });
+            let what =
+                format!("access names cluster {} in incarnation {}", next.cluster_id, next.incarnation);
+            self.intercepts.note(if same_cluster { Rule::GoesBack } else { Rule::OtherCluster }, &what);
             tracing::warn!(cluster = next.cluster_id, incarnation = next.incarnation, "discovery refused");
         }
         Ok(())

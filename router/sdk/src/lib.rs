@@ -67,6 +67,7 @@ mod error;
 mod export;
 #[doc(hidden)] // For routers, access and proxies.
 pub mod groups;
+mod intercept;
 mod invoke;
 #[doc(hidden)] // For proxies.
 pub mod login;

@@ -233,12 +233,6 @@ async fn read(
     }
 }
 
-/// Counts a change that a rule has stopped in this client.
-pub(crate) fn count(rule: Rule) {
-    metrics::counter!("undb_intercepted_changes_total", "place" => "client", "rule" => rule.name())
-        .increment(1);
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -189,7 +189,7 @@ impl Budget {
     }
 }
 
-/// Keeps calls away from a store that does not answer: closed -> open after three failures in a row ->
+/// Keeps calls away from a store or a router that does not answer: closed -> open after three failures in a row ->
 /// one probe after a pause -> closed, or open for longer.
 #[derive(Debug, Default)]
 pub(crate) struct Breaker {
@@ -211,18 +211,19 @@ impl Breaker {
         *self = Self::default();
     }
 
-    pub(crate) fn failure(&mut self, now: Instant) {
+    /// True when this one has opened it.
+    pub(crate) fn failure(&mut self, now: Instant) -> bool {
         // Calls that were under way fail together. Counted each, one stall of a store that has just won a thousand
         // elections would keep it out for the longest time.
         if self.is_open(now) {
-            return;
+            return false;
         }
         self.failures = self.failures.saturating_add(1);
         if self.failures >= BREAKER_FAILURES {
-            crate::probe::count(undb_proto::v1::Rule::SilentStore);
             let doublings = (self.failures - BREAKER_FAILURES).min(4);
             self.open_until = Some(now + (BREAKER_PAUSE * (1 << doublings)).min(BREAKER_PAUSE_MAX));
         }
+        self.is_open(now)
     }
 }
 
@@ -296,7 +297,7 @@ mod tests {
     fn calls_that_fail_together_open_a_breaker_for_the_shortest_time() {
         let now = Instant::now();
         let mut breaker = Breaker::default();
-        (0..512).for_each(|_| breaker.failure(now));
+        assert_eq!((0..512).filter(|_| breaker.failure(now)).count(), 1);
         assert!(breaker.is_open(now) && !breaker.is_open(now + BREAKER_PAUSE));
     }
 

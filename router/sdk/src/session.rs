@@ -24,6 +24,7 @@ use tokio::time::Instant;
 use undb_proto::v1::{self, kv_client::KvClient, kv_response};
 use undb_runtime::{Credentials, Waiters, backoff, rpc};
 
+use crate::intercept::Intercepts;
 use crate::login::{Issued, credentials};
 use crate::retry::{Breaker, Trouble};
 use crate::time::ClusterTime;
@@ -51,6 +52,7 @@ pub(crate) struct Session {
     pub address: String,
     credentials: Credentials,
     time: Arc<ClusterTime>,
+    intercepts: Arc<Intercepts>,
     small: Arc<Slot>,
     large: Arc<Slot>,
     /// In units, of what is large.
@@ -113,12 +115,19 @@ impl Drop for Forget<'_> {
 }
 
 impl Session {
-    pub fn new(store: u64, address: String, credentials: Credentials, time: Arc<ClusterTime>) -> Self {
+    pub fn new(
+        store: u64,
+        address: String,
+        credentials: Credentials,
+        time: Arc<ClusterTime>,
+        intercepts: Arc<Intercepts>,
+    ) -> Self {
         Self {
             store,
             address,
             credentials,
             time,
+            intercepts,
             small: Arc::default(),
             large: Arc::default(),
             turns: Semaphore::new(LARGE_BYTES_MAX / UNIT_BYTES),
@@ -134,8 +143,14 @@ impl Session {
 
     /// Tells the breaker how an attempt ended.
     pub fn record(&self, answered: bool) {
-        let mut breaker = self.breaker.lock();
-        if answered { breaker.success() } else { breaker.failure(std::time::Instant::now()) }
+        if answered {
+            return self.breaker.lock().success();
+        }
+        let has_opened = self.breaker.lock().failure(std::time::Instant::now());
+        if has_opened {
+            let what = format!("store {} at {} does not answer", self.store, self.address);
+            self.intercepts.note(v1::Rule::SilentStore, &what);
+        }
     }
 
     /// Waits until a request of so many bytes may go, which is under way until this is dropped. None: it is small, and
@@ -423,7 +438,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_large_request_waits_for_others_half_of_its_time_and_a_small_one_for_nobody() {
         let time = Arc::new(ClusterTime::new(Clock::real()));
-        let session = Session::new(1, "127.0.0.1:1".into(), Credentials::default(), time);
+        let session = Session::new(1, "127.0.0.1:1".into(), Credentials::default(), time, Arc::default());
         let (left, began) = (Duration::from_secs(10), Instant::now());
         let all = session.turn(LARGE_BYTES_MAX, left).await.expect("the first");
         assert!(matches!(session.turn(SMALL_BYTES_MAX, left).await, Ok(None)));

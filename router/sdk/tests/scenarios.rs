@@ -163,6 +163,66 @@ async fn a_route_that_lacks_two_of_five_shards_is_held_until_stores_bear_it_out(
     }
 }
 
+/// Sends digests with these passes until it is so.
+async fn digests_until(cluster: &Cluster, passes: &[v1::Pass], is_so: impl Fn() -> bool) {
+    while !is_so() {
+        cluster.push(Update::Digests(v1::RouteDigests { digests: Vec::new(), passes: passes.to_vec() }));
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+fn has_reported(cluster: &Cluster, rule: v1::Rule) -> bool {
+    cluster.world.lock().intercepted.iter().any(|stopped| stopped.rule() == rule)
+}
+
+#[tokio::test]
+async fn a_held_route_is_reported_and_taken_when_a_person_lets_it_through_for_its_table_and_rule() {
+    let cluster = Cluster::start(five_shards()).await;
+    let mut options = cluster.options();
+    options.timeouts.read = Duration::from_millis(300);
+    let table = Client::connect(options).await.expect("there").table("default").await.expect("exists");
+    table.put("z", "v").await.expect("written");
+    let mut fewer = five_shards();
+    fewer.splice(2.., [shard(3, "f", "", 9)]);
+    push_until_probed(&cluster, fewer.clone()).await;
+    let pass = |rule: v1::Rule, table: &str| v1::Pass {
+        rule: rule as i32,
+        route_of: table.into(),
+        ..Default::default()
+    };
+    let others = [pass(v1::Rule::TooLarge, "other"), pass(v1::Rule::EmptiesTable, "default")];
+    digests_until(&cluster, &others, || has_reported(&cluster, v1::Rule::TooLarge)).await;
+    push_until_probed(&cluster, fewer).await;
+    assert_eq!(table.shard_count(), 5);
+
+    digests_until(&cluster, &[pass(v1::Rule::TooLarge, "default")], || table.shard_count() == 3).await;
+    table.get("z").await.expect_err("the damage that the rule had kept off: no store serves that route");
+}
+
+#[tokio::test]
+async fn a_silent_router_is_asked_last_after_three_calls_have_waited_for_it() {
+    let cluster = Cluster::start(five_shards()).await;
+    // It takes connections and says nothing.
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    cluster.world.lock().routers.insert(0, silent.local_addr().expect("bound").to_string());
+    let client = cluster.client().await;
+    let has_waited = async || {
+        let began = Instant::now();
+        let error = client.table("none").await.map(drop).expect_err("the second router says so");
+        assert_eq!(error.code(), ErrorCode::TableNotFound);
+        began.elapsed() >= Duration::from_secs(1)
+    };
+    // The damage, while the breaker is closed: each call waits out its second.
+    assert_eq!(tokio::join!(has_waited(), has_waited(), has_waited()), (true, true, true));
+    // A slow machine may miss the first pause; each is longer than the last.
+    let mut waits = 0;
+    while has_waited().await {
+        waits += 1;
+        assert!(waits < 20, "the silent router is still asked first");
+    }
+    digests_until(&cluster, &[], || has_reported(&cluster, v1::Rule::SilentRouter)).await;
+}
+
 /// Scenario 22: "missing" is not "deleted".
 #[tokio::test]
 async fn a_table_that_a_router_merely_lacks_is_used_for_as_long_as_stores_serve_it() {

@@ -16,11 +16,14 @@ In every mode clients are served and lost copies are made again. The cluster fre
 more than a third of its stores are gone at once; any mode that is set ends that.";
 
 const ALLOW_EXAMPLES: &str = "\
-Example:
-  undb allow one_copy --table scratch --reason 'it is rebuilt every night'
-  undb apply -f scratch.yaml
+Examples:
+  undb allow one_copy --table scratch --reason 'it is rebuilt every night'      then apply it again
+  undb allow too_large --reason 'fifty new stores are to be filled tonight'
+  undb allow too_large --table users --reason 'its old stores are lost for good'
+  undb allow empties_table --table old --reason 'it was made after the copy that we restored'
 
-The rule holds no change of that table for an hour. `undb status` says what was held.";
+For an hour the rule holds no such change. `undb status` says what was held, where, and what to do;
+what the other rules stop is never right, or passes by itself.";
 
 /// Show or set how much the cluster does by itself
 #[derive(Debug, clap::Args)]
@@ -49,15 +52,15 @@ enum Mode {
     Frozen,
 }
 
-/// Let a change of a table through that a rule holds
+/// Let a change through that a rule holds
 #[derive(Debug, clap::Args)]
 #[command(after_help = ALLOW_EXAMPLES)]
 pub struct AllowArgs {
     /// As the refusal names it
     rule: Rule,
     /// Of which a change is held
-    #[arg(long, value_name = "NAME")]
-    table: String,
+    #[arg(long, value_name = "NAME", required_if_eq_any = [("rule", "one_copy"), ("rule", "quota_below_use"), ("rule", "empties_table")])]
+    table: Option<String>,
     /// Why, for those who come after you; it is kept in metadata
     #[arg(long, value_name = "WHY")]
     reason: String,
@@ -75,6 +78,10 @@ enum Rule {
     OneCopy,
     /// A quota of fewer bytes than the table holds
     QuotaBelowUse,
+    /// With --table: a route that loses many shards. Without: more moves, splits and merges than a minute's budget
+    TooLarge,
+    /// A table that metadata lacks, and whose route routers and clients keep
+    EmptiesTable,
 }
 
 /// Sets the mode, or shows it.
@@ -96,13 +103,16 @@ pub async fn mode(args: ModeArgs) -> Outcome {
     Ok(Exit::Ok)
 }
 
-/// Opens a rule for one table.
+/// Opens a rule for an hour.
 pub async fn allow(args: AllowArgs) -> Outcome {
     let rule = match args.rule {
         Rule::OneCopy => v1::Rule::OneCopy,
         Rule::QuotaBelowUse => v1::Rule::QuotaBelowUse,
+        Rule::TooLarge => v1::Rule::TooLarge,
+        Rule::EmptiesTable => v1::Rule::EmptiesTable,
     };
-    output::line(args.connect.admin()?.allow(rule, &args.table, &who(args.who), &args.reason).await?)?;
+    let table = args.table.unwrap_or_default();
+    output::line(args.connect.admin()?.allow(rule, &table, &who(args.who), &args.reason).await?)?;
     Ok(Exit::Ok)
 }
 

@@ -12,6 +12,7 @@ use undb_proto::v1::{self, Mode, Rule, intercept::Step, meta_command::Op};
 /// Decisions that are remembered.
 const HISTORY_MAX: usize = 32;
 const PASSES_MAX: usize = 1000;
+const NAME_BYTES_MAX: usize = 253;
 const WHO_BYTES_MAX: usize = 100;
 const REASON_BYTES_MAX: usize = 500;
 const CONTROL: &str = "cluster control";
@@ -83,19 +84,32 @@ impl State {
 
     /// Says what was done.
     fn add_pass(&self, record: &mut v1::Interception, pass: v1::Pass) -> Result<String, Reject> {
-        if !matches!(pass.rule(), Rule::OneCopy | Rule::QuotaBelowUse) {
-            return Err(Reject::invalid(
-                "only one_copy and quota_below_use can be let through for a table; `undb mode` ends a freeze",
-            ));
-        }
-        let table = self.table(pass.table_id).ok_or_else(|| Reject::conflict("the table is gone"))?;
-        let is_other = |old: &v1::Pass| (old.rule, old.table_id) != (pass.rule, pass.table_id);
+        let (rule, route_of) = (pass.rule(), &pass.route_of);
+        let is_name = route_of.len() <= NAME_BYTES_MAX && !route_of.chars().any(char::is_control);
+        let whom = match (rule, pass.table_id, route_of.is_empty()) {
+            (Rule::OneCopy | Rule::QuotaBelowUse, id, true) => {
+                let table = self.table(id).ok_or_else(|| Reject::conflict("the table is gone"))?;
+                format!("table {}", table.name)
+            }
+            (Rule::TooLarge, 0, true) => "what cluster control begins".to_owned(),
+            (Rule::TooLarge | Rule::EmptiesTable, 0, false) if is_name => {
+                format!("the route of table {route_of}")
+            }
+            _ => {
+                return Err(Reject::invalid(
+                    "one_copy, quota_below_use, too_large and empties_table can be let through for a table, and too_large \
+                     without one; `undb status` says what to do about another rule",
+                ));
+            }
+        };
+        let is_other =
+            |old: &v1::Pass| (old.rule, old.table_id, &old.route_of) != (pass.rule, pass.table_id, route_of);
         record.passes.retain(|old| old.until_ms > self.now_ms && is_other(old));
         if record.passes.len() >= PASSES_MAX {
             return Err(Reject::conflict(format!("{PASSES_MAX} passes are open; each ends after an hour")));
         }
         record.passes.push(v1::Pass { until_ms: self.now_ms.saturating_add(PASS_MS), ..pass });
-        Ok(format!("let table {} pass the rule {}", table.name, pass.rule().name()))
+        Ok(format!("let {whom} pass the rule {}", rule.name()))
     }
 }
 

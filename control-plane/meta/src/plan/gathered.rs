@@ -32,7 +32,13 @@ impl Told {
             v1::ShardReports { shard_id, store_ids, reports }
         };
         let shards = std::iter::from_fn(|| self.due.pop_first()).take(SHARDS_MAX).map(of_shard).collect();
-        v1::ListReportsResponse { number: self.number, anew, shards, more: !self.due.is_empty(), error: None }
+        v1::ListReportsResponse {
+            number: self.number,
+            anew,
+            shards,
+            more: !self.due.is_empty(),
+            ..Default::default()
+        }
     }
 }
 

@@ -259,6 +259,7 @@ impl Asked for v1::InterceptRequest {
     fn act(&self) -> Option<String> {
         let what = match self.rule() {
             v1::Rule::Unspecified => format!("set the mode {}", self.mode().name()),
+            rule if self.table.is_empty() => format!("allow {}", rule.name()),
             rule => format!("allow {} for table {:.63}", rule.name(), self.table),
         };
         Some(format!("{what}, by {:.40}: {:.200}", self.who, self.reason))

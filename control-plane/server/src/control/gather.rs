@@ -30,11 +30,19 @@ pub(super) struct Gather {
     gathered: Mutex<((u32, u64, u64), Gathered)>,
     // Leaf lock.
     pub told: Mutex<Told>,
+    // Leaf lock. By address: what rules have stopped at each worker, as it has last said.
+    intercepted: Mutex<BTreeMap<String, Vec<v1::Intercepted>>>,
 }
 
 impl Gather {
     pub fn new(credentials: Credentials) -> Self {
-        Self { credentials, clients: Arc::default(), gathered: Mutex::default(), told: Mutex::default() }
+        Self {
+            credentials,
+            clients: Arc::default(),
+            gathered: Mutex::default(),
+            told: Mutex::default(),
+            intercepted: Mutex::default(),
+        }
     }
 
     /// What all workers have heard, of which `own` is this one's part.
@@ -58,6 +66,12 @@ impl Gather {
         state.other_workers().filter(is_silent).map(problem).collect()
     }
 
+    /// Likewise: what rules have stopped at the other workers.
+    pub fn intercepted(&self, state: &State) -> Vec<v1::Intercepted> {
+        let known = self.intercepted.lock();
+        state.other_workers().filter_map(|w| known.get(&w.address)).flatten().cloned().collect()
+    }
+
     /// None: the partitions have changed hands since this state.
     fn under<T>(&self, state: &State, work: impl FnOnce(&mut Gathered) -> T) -> Option<T> {
         let (mut known, epochs) = (
@@ -72,6 +86,7 @@ impl Gather {
 
     async fn ask_all(&self, state: &State, clients: &mut Clients) {
         clients.retain(|address, _| state.other_workers().any(|w| w.address == *address));
+        self.intercepted.lock().retain(|address, _| clients.contains_key(address));
         for worker in state.other_workers() {
             if !clients.contains_key(&worker.address)
                 && let Ok(channel) = auth_channel(&worker.address, self.credentials.clone())
@@ -89,10 +104,11 @@ impl Gather {
             let request = v1::ListReportsRequest { since_number, partitions: worker.partitions };
             let answer = tokio::time::timeout(CALL_TIMEOUT, client.list_reports(request)).await;
             let answer = answer.ok().and_then(Result::ok).map(tonic::Response::into_inner);
-            let Some(answer) = answer.filter(|answer| answer.error.is_none()) else {
+            let Some(mut answer) = answer.filter(|answer| answer.error.is_none()) else {
                 self.under(state, |all| all.forget(&worker.owner));
                 return;
             };
+            self.intercepted.lock().insert(worker.address.clone(), std::mem::take(&mut answer.intercepted));
             let has_more = answer.more;
             self.under(state, |all| all.take(&worker.owner, answer));
             if !has_more {

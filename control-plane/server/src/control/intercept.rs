@@ -1,67 +1,16 @@
-//! What rules have stopped lately, for the counter and for `undb status`; and a person's word on it.
+//! Where cluster control applies the rules, and a person's word on them. What they have stopped is in `stopped.rs`.
 //!
 //! The rules are in `undb_meta::intercept`. What is remembered here goes with the process; what people decide does not.
 
 use super::quotas::spec_of;
 use super::shared::Control;
+use super::stopped::ago;
 use crate::error::CallError;
-use std::collections::BTreeMap;
 use undb_meta::intercept::{PASS_MS, TableChange};
 use undb_meta::plan::{Held, Subject, View};
 use undb_meta::{Feature, Reject};
 use undb_proto::v1::{self, ErrorCode, Mode, Rule, intercept::Step, meta_command::Op};
 use undb_proto::wire_error;
-
-/// The same is held by plan after plan, and counts again only after it was not for so long.
-const SAME_MS: u64 = 60_000;
-const SHOWN_MS: u64 = 3600 * 1000;
-
-/// Times are of the monotonic clock.
-#[derive(Default)]
-pub(super) struct Stopped {
-    last_ms: BTreeMap<(Rule, Subject), u64>,
-    swept_ms: u64,
-    by_rule: BTreeMap<Rule, Latest>,
-}
-
-#[derive(Default)]
-struct Latest {
-    count: u64,
-    at_ms: u64,
-    what: String,
-}
-
-impl Stopped {
-    /// True when it is not the same as a moment ago.
-    fn note(&mut self, held: Held, now_ms: u64) -> bool {
-        let is_recent = |at_ms: u64| now_ms.saturating_sub(at_ms) < SAME_MS;
-        if !is_recent(self.swept_ms) {
-            self.last_ms.retain(|_, at_ms| is_recent(*at_ms));
-            self.swept_ms = now_ms;
-        }
-        let is_new = !self.last_ms.insert((held.rule, held.subject), now_ms).is_some_and(is_recent);
-        let latest = self.by_rule.entry(held.rule).or_default();
-        *latest = Latest { count: latest.count + u64::from(is_new), at_ms: now_ms, what: held.what };
-        is_new
-    }
-
-    fn lines(&self, now_ms: u64) -> Vec<String> {
-        let shown = self.by_rule.iter().filter(|(_, latest)| now_ms.saturating_sub(latest.at_ms) < SHOWN_MS);
-        let line = |(rule, latest): (&Rule, &Latest)| {
-            let ago = ago(now_ms, latest.at_ms);
-            format!("{} ({} so far, the last {ago}): {}", rule.name(), latest.count, latest.what)
-        };
-        shown.map(line).collect()
-    }
-}
-
-fn ago(now_ms: u64, at_ms: u64) -> String {
-    match now_ms.saturating_sub(at_ms) / 1000 {
-        s @ 0..120 => format!("{s} s ago"),
-        s @ 120..7200 => format!("{} min ago", s / 60),
-        s => format!("{} h ago", s / 3600),
-    }
-}
 
 impl Control {
     /// Of rules that this process has applied.
@@ -99,6 +48,17 @@ impl Control {
         }
     }
 
+    /// Of a store, or of a router and its clients, which have counted it themselves. `by` comes before each text.
+    pub(super) fn note_reported(&self, by: &str, reported: &[v1::Intercepted]) {
+        let (mut stopped, now_ms) = (self.0.stopped.lock(), self.monotonic_ms());
+        for news in reported {
+            stopped.add(
+                &v1::Intercepted { what: format!("{by}{}", news.what), ms_ago: 0, ..news.clone() },
+                now_ms,
+            );
+        }
+    }
+
     /// Refuses a change of a table that is held. `quota_bytes`: its quota as it is to be.
     pub(super) fn check_table_change(
         &self,
@@ -124,13 +84,11 @@ impl Control {
         let (step, message) = if request.mode != 0 {
             (Step::SetMode(request.mode), format!("the cluster is {}", request.mode().name()))
         } else {
-            let name = &request.table;
-            let missing = || wire_error(ErrorCode::TableNotFound, format!("there is no table {name}"));
-            let table_id = state.live_table(name).ok_or_else(missing)?.table_id;
-            let (rule, minutes) = (request.rule().name(), PASS_MS / 60_000);
-            let message =
-                format!("for {minutes} minutes {rule} holds no change of table {name}; ask for it again");
-            (Step::Allow(v1::Pass { rule: request.rule, table_id, until_ms: 0 }), message)
+            let (pass, message) = pass_of(&state, request.rule(), &request.table)?;
+            (
+                Step::Allow(pass),
+                format!("for {} minutes {} holds {message}", PASS_MS / 60_000, request.rule().name()),
+            )
         };
         let excused_stores = self.view(&state, |view| {
             view.part().map(|store| store.store_id).filter(|id| !view.is_fresh(*id)).collect()
@@ -158,7 +116,8 @@ impl Control {
                 .problems
                 .insert(0, format!("{why}. Lost copies are made again meanwhile; nothing else moves"));
         }
-        status.intercepted = self.0.stopped.lock().lines(self.monotonic_ms());
+        let of_workers = self.0.gather.intercepted(state);
+        status.intercepted = self.0.stopped.lock().lines(&of_workers, self.monotonic_ms());
         let now_ms = self.now().wall_ms;
         let line = |word: &v1::Word| {
             format!("{}: {} {}: {}", ago(now_ms, word.at_ms), word.who, word.what, word.reason)
@@ -167,25 +126,34 @@ impl Control {
     }
 }
 
+/// With the end of the answer to the person.
+fn pass_of(state: &undb_meta::State, rule: Rule, name: &str) -> Result<(v1::Pass, String), v1::Error> {
+    let pass = v1::Pass { rule: rule as i32, ..Default::default() };
+    let missing = || wire_error(ErrorCode::TableNotFound, format!("there is no table {name}"));
+    let table_id = state.live_table(name).map(|table| table.table_id).ok_or_else(missing);
+    let of_route = || {
+        let message =
+            format!("no route of table {name}; routers follow at once, clients with their next digest");
+        (v1::Pass { route_of: name.into(), ..pass.clone() }, message)
+    };
+    Ok(match rule {
+        Rule::TooLarge if name.is_empty() => {
+            (pass.clone(), "no move, split or merge of cluster control".into())
+        }
+        Rule::TooLarge => table_id.map(|_| of_route())?,
+        // That metadata lacks the table is what is held.
+        Rule::EmptiesTable => of_route(),
+        _ => (
+            v1::Pass { table_id: table_id?, ..pass.clone() },
+            format!("no change of table {name}; ask for it again"),
+        ),
+    })
+}
+
 /// By the replica that has most: a shard may have no leader just now.
 fn live_bytes(view: &View<'_>, table: &v1::TableRecord) -> u64 {
     let of_shard =
         |shard: &v1::Shard| view.reports_of(shard.shard_id).map(|(_, report)| report.live_bytes).max();
     let shards = view.state.shards_of_table(table.table_id).filter_map(|record| record.shard.as_ref());
     shards.filter_map(of_shard).fold(0, u64::saturating_add)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_every_plan_holds_counts_once_and_is_shown_for_an_hour() {
-        let mut stopped = Stopped::default();
-        let held = |id| Held { rule: Rule::Frozen, subject: Subject::Shard(id), what: format!("shard {id}") };
-        let new = (0..200).filter(|second| stopped.note(held(1), second * 1000)).count();
-        assert_eq!((new, stopped.note(held(2), 200_000)), (1, true));
-        assert_eq!(stopped.lines(205_000), ["frozen (2 so far, the last 5 s ago): shard 2"]);
-        assert!(stopped.lines(200_000 + SHOWN_MS).is_empty());
-    }
 }

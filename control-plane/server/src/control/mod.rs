@@ -46,6 +46,7 @@ mod rollout;
 mod service;
 mod shared;
 mod status;
+mod stopped;
 mod store_client;
 mod stores;
 mod table_spec;

@@ -57,6 +57,9 @@ impl Control {
         if !request.refusals.is_empty() {
             self.0.callers.audit.tell(&format!("store {}", request.store_id), &request.refusals);
         }
+        if !request.intercepted.is_empty() {
+            self.note_reported(&format!("store {}: ", request.store_id), &request.intercepted);
+        }
         if !request.to_worker {
             answer.trust = state.trust(request.trust_version);
             (answer.stores, answer.stores_revision) = state.stores_since(request.stores_revision);
@@ -187,13 +190,24 @@ impl v1::control_server::Control for Control {
         request: Request<v1::ListReportsRequest>,
     ) -> Result<Response<v1::ListReportsResponse>, Status> {
         let request = request.into_inner();
-        Ok(Response::new(self.0.reports.read(|seen| match seen.partitions() == request.partitions {
+        let answer = self.0.reports.read(|seen| match seen.partitions() == request.partitions {
             true => self.0.gather.told.lock().tell(seen, request.since_number),
             false => {
                 let error = Some(again("this worker has other partitions"));
                 v1::ListReportsResponse { error, ..Default::default() }
             }
-        })))
+        });
+        let intercepted = self.0.stopped.lock().entries(self.monotonic_ms());
+        Ok(Response::new(v1::ListReportsResponse { intercepted, ..answer }))
+    }
+
+    async fn report_intercepted(
+        &self,
+        request: Request<v1::InterceptedReport>,
+    ) -> Result<Response<v1::Empty>, Status> {
+        self.owned().map_err(|(error, _)| Status::unavailable(error.message))?;
+        self.note_reported("", &request.get_ref().intercepted);
+        Ok(Response::new(v1::Empty {}))
     }
 
     type WatchLeadersStream = ReceiverStream<Result<v1::LeadersEvent, Status>>;

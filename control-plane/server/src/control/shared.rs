@@ -26,7 +26,7 @@ pub(super) struct Inner {
     // Leaf lock.
     pub census: parking_lot::Mutex<super::census::Census>,
     // Leaf lock.
-    pub stopped: parking_lot::Mutex<super::intercept::Stopped>,
+    pub stopped: parking_lot::Mutex<super::stopped::Stopped>,
     /// What is true.
     pub meta: MetaClient,
     /// Who calls, and the audit log.

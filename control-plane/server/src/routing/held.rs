@@ -1,7 +1,8 @@
 //! Updates that are in doubt (`undb_sdk::probe`): the last good route is served until stores bear the next one out.
 //!
 //! A table is probed as soon as it is held, and then every few seconds for as long as it is. Whatever metadata says of it
-//! meanwhile is compared with the last good route anew, so an update that is put right needs no probe.
+//! meanwhile is compared with the last good route anew, so an update that is put right needs no probe. Nor does one that a
+//! person lets through (`undb allow`).
 
 use super::Routing;
 use futures::StreamExt;
@@ -13,7 +14,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use undb_meta::IdMap;
 use undb_proto::v1;
-use undb_runtime::Credentials;
+use undb_runtime::{Clock, Credentials};
 use undb_sdk::probe::{Doubt, Outline};
 
 const AGAIN_AFTER: Duration = Duration::from_secs(3);
@@ -87,6 +88,14 @@ pub(super) async fn probe(routing: Routing, credentials: Credentials) {
     loop {
         let now = routes.borrow_and_update().clone();
         metrics::gauge!("undb_router_held_tables").set(now.held.len() as f64);
+        // From the mirror: a pass changes no route, so nobody is woken for it.
+        let state = routing.0.meta.state();
+        if let Some((key, held)) = now.let_through(state.open_passes(Clock::real().now_ms())) {
+            let table = now.routes.get(&key).map(|route| route.name.clone());
+            tracing::info!(table, rule = held.doubt.rule.name(), "route update let through by a person");
+            publisher.clear(key, &held);
+            continue;
+        }
         for key in turns.take(&now.held, Instant::now()) {
             probes.push(ask(key, now.held[&key].clone(), now.cluster_id.clone(), credentials.clone()));
         }
@@ -95,15 +104,19 @@ pub(super) async fn probe(routing: Routing, credentials: Credentials) {
             changed = routes.changed() => if changed.is_ok() { continue } else { return },
             () = tokio::time::sleep(LOOK_EVERY) => continue,
         };
+        let is_first_refusal = turns.end(key, is_cleared, Instant::now());
         if is_cleared {
             publisher.clear(key, &held);
-        }
-        if turns.end(key, is_cleared, Instant::now()) {
-            crate::count_intercepted("router", held.doubt.rule);
-            let (table, rule) =
-                (now.routes.get(&key).map(|route| route.name.clone()), held.doubt.rule.name());
-            // No error: after a start of everything no leader is known and no store answers yet, and that passes by itself.
-            tracing::warn!(table, rule, "route update held; stores have not borne it out");
+        } else if let Some(route) = now.routes.get(&key).filter(|_| now.held.contains_key(&key)) {
+            let (table, rule) = (&route.name, held.doubt.rule);
+            let what =
+                format!("the last good route of table {table} is served; stores have not borne out the next");
+            if is_first_refusal {
+                now.stops.note(rule, &what);
+                tracing::warn!(table, rule = rule.name(), "route update held; stores have not borne it out");
+            } else {
+                now.stops.note_again(rule, what);
+            }
         }
     }
 }

@@ -31,22 +31,33 @@ impl Leaders {
 
     /// Takes what is newer; true when something was.
     pub fn learn(&self, infos: impl IntoIterator<Item = v1::LeaderInfo>) -> bool {
-        self.known.send_if_modified(|known| {
-            let mut changed = false;
-            for info in infos {
-                let old = known.get(&info.shard_id);
-                let newer = old.is_none_or(|old| {
-                    info.term > old.term
-                        || (info.term == old.term && old.replica_id == 0 && info.replica_id != 0)
-                });
-                if newer {
-                    known.insert(info.shard_id, info);
-                    changed = true;
-                }
-            }
-            changed
-        })
+        self.known.send_if_modified(|known| take_newer(known, infos))
     }
+}
+
+/// With the leaders of a route, where those are newer.
+pub(super) fn with_those_of(leaders: &Map, route: &v1::TableRoute) -> Map {
+    let info = |of: &v1::RouteShard| {
+        let (shard_id, replica_id) = (of.shard.as_ref()?.shard_id, of.leader_replica_id);
+        (of.term > 0).then_some(v1::LeaderInfo { shard_id, replica_id, term: of.term, epoch: None })
+    };
+    let mut leaders = leaders.clone();
+    take_newer(&mut leaders, route.shards.iter().filter_map(info));
+    leaders
+}
+
+fn take_newer(known: &mut Map, infos: impl IntoIterator<Item = v1::LeaderInfo>) -> bool {
+    let mut changed = false;
+    for info in infos {
+        let newer = known.get(&info.shard_id).is_none_or(|old| {
+            info.term > old.term || (info.term == old.term && old.replica_id == 0 && info.replica_id != 0)
+        });
+        if newer {
+            known.insert(info.shard_id, info);
+            changed = true;
+        }
+    }
+    changed
 }
 
 /// Watches the holder of the control lease and every worker, whoever they are. Ends with the process.

@@ -21,6 +21,7 @@ mod publish;
 mod rights;
 mod service;
 mod stay;
+mod stops;
 mod subscriber;
 
 pub use config::Config;
@@ -92,6 +93,7 @@ pub(crate) async fn open(config: Config, shell: &Shell, meta: MetaClient) -> Res
         .spawn_until_end("router-leaders", leaders::follow(routing.clone(), shell.credentials.clone()));
     shell.tasks.spawn_until_end("router-publish", publish::publish(routing.clone()));
     shell.tasks.spawn_until_end("router-held", held::probe(routing.clone(), shell.credentials.clone()));
+    shell.tasks.spawn_until_end("router-stops", stops::report(routing.clone(), shell.credentials.clone()));
     let shutdown = shell.tasks.shutdown().clone();
     shell.tasks.spawn_lasting("router-last-good", last_good::save(routing.clone(), last_good, shutdown));
     // Ready also with the last good routes: clients must find their stores while metadata is away.

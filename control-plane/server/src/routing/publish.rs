@@ -6,7 +6,8 @@
 use super::Routing;
 use super::build::{is_whole, table_route, with_addresses};
 use super::held::Held;
-use crate::count_intercepted;
+use super::leaders::with_those_of;
+use super::stops::Stops;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -41,6 +42,8 @@ pub(super) struct Published {
     /// What the routes were made from.
     pub state: Arc<State>,
     pub leaders: IdMap<v1::LeaderInfo>,
+    /// The same in all copies.
+    pub stops: Stops,
 }
 
 pub(super) fn key(table: &str) -> u64 {
@@ -50,7 +53,7 @@ pub(super) fn key(table: &str) -> u64 {
 impl Published {
     /// The route of a table, or why there is none.
     pub fn find(&self, table: &str) -> Result<Arc<v1::TableRoute>, v1::Error> {
-        if let Some(route) = self.kept(table).cloned().or_else(|| self.make(table).map(Arc::new)) {
+        if let Some(route) = self.kept(table).cloned().or_else(|| self.make(table, None).map(Arc::new)) {
             return Ok(route);
         }
         if let Some(v1::TableRecord { condition, .. }) = self.state.live_table(table) {
@@ -73,14 +76,35 @@ impl Published {
         v1::TableRoute { stale: self.stale, ..route.clone() }
     }
 
+    /// An update that is held, and that one of these passes is for; with its key.
+    pub fn let_through<'a>(
+        &self,
+        mut passes: impl Iterator<Item = &'a v1::Pass>,
+    ) -> Option<(u64, Arc<Held>)> {
+        passes.find_map(|pass| {
+            let key = key(&self.kept(&pass.route_of)?.name);
+            self.held.get(&key).filter(|held| held.doubt.rule == pass.rule()).map(|held| (key, held.clone()))
+        })
+    }
+
     fn kept(&self, table: &str) -> Option<&Arc<v1::TableRoute>> {
         self.routes.get(&key(table)).filter(|route| route.name == table)
     }
 
-    fn make(&self, table: &str) -> Option<v1::TableRoute> {
+    /// `known`: the last good route, if that is of the same cluster.
+    fn make(&self, table: &str, known: Option<&Arc<v1::TableRoute>>) -> Option<v1::TableRoute> {
         let table = self.state.live_table(table).filter(|t| t.state() == TableState::TableReady)?;
         metrics::counter!("undb_router_routes_made_total").increment(1);
-        Some(table_route(&self.state, &self.leaders, table, &self.state.table_shards(table.table_id)))
+        // A router that has just read its file has heard of no leader yet, and they are not lost for that.
+        let is_same = |known: &&Arc<v1::TableRoute>| {
+            known.version.is_some_and(|v| v.incarnation == self.incarnation)
+                && known.table_id == table.table_id
+        };
+        let leaders = match known.filter(is_same) {
+            Some(known) => with_those_of(&self.leaders, known),
+            None => self.leaders.clone(),
+        };
+        Some(table_route(&self.state, &leaders, table, &self.state.table_shards(table.table_id)))
     }
 
     /// Follows the sources. True when what is served has changed.
@@ -92,7 +116,11 @@ impl Published {
         }
         let same_cluster = self.cluster_id == cluster.cluster_id;
         if same_cluster && cluster.incarnation < self.incarnation {
-            count_intercepted("router", Rule::GoesBack);
+            let what = format!(
+                "metadata is of incarnation {}, and the routes are of {}",
+                cluster.incarnation, self.incarnation
+            );
+            self.stops.note(Rule::GoesBack, &what);
             return false;
         }
         let old = self.clone();
@@ -106,7 +134,8 @@ impl Published {
         let mut is_other =
             self.tables_changed != old.tables_changed || self.groups.revision != old.groups.revision;
         for (key, known) in keys.into_iter().filter_map(|key| Some((key, old.routes.get(&key)?))) {
-            let next = self.make(&known.name).map(|new| chosen(same_cluster.then_some(known), new));
+            let last_good = same_cluster.then_some(known);
+            let next = self.make(&known.name, last_good).map(|new| chosen(last_good, new, &self.stops));
             self.held.remove(&key);
             if next.as_ref().is_some_and(|next| Arc::ptr_eq(next, known)) {
                 continue;
@@ -184,7 +213,7 @@ impl Publisher {
         if is_missing(&self.current.borrow()) {
             // Asked again: of a thousand clients that start together one makes it.
             self.current.send_if_modified(|now| {
-                let made = is_missing(now).then(|| now.make(table)).flatten();
+                let made = is_missing(now).then(|| now.make(table, None)).flatten();
                 made.map(|route| now.routes.insert(key(table), Arc::new(route))).is_some()
             });
         }
@@ -261,17 +290,18 @@ pub(super) async fn publish(routing: Routing) {
 }
 
 /// The old route when the new one says nothing new, or would take something back.
-fn chosen(known: Option<&Arc<v1::TableRoute>>, new: v1::TableRoute) -> Arc<v1::TableRoute> {
+fn chosen(known: Option<&Arc<v1::TableRoute>>, new: v1::TableRoute, stops: &Stops) -> Arc<v1::TableRoute> {
     let Some(known) = known else { return Arc::new(new) };
     let rank = |r: &v1::TableRoute| r.version.map_or((0, 0), |v| (v.incarnation, v.version));
     if rank(&new) <= rank(known) {
         if rank(&new) < rank(known) {
-            count_intercepted("router", Rule::GoesBack);
+            stops.note(Rule::GoesBack, &format!("metadata has an older route of table {}", new.name));
         }
         return known.clone();
     }
     if !is_whole(&new) {
-        count_intercepted("router", if new.shards.is_empty() { Rule::EmptiesTable } else { Rule::Hole });
+        // Also one without shards: no person can let a route through that leaves keys without one.
+        stops.note(Rule::Hole, &format!("the shards of table {} do not cover its keys", new.name));
         tracing::error!(table = new.name, "route with a hole refused");
         return known.clone();
     }

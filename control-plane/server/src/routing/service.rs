@@ -103,8 +103,12 @@ impl v1::router_server::Router for Routing {
     }
 
     /// A hint that a route is old. Nothing is taken over from it: whoever may read one table may call this, and a
-    /// leader that is made up would mislead all others.
-    async fn report(&self, _request: Request<v1::RouteReport>) -> Result<Response<v1::Empty>, Status> {
+    /// leader that is made up would mislead all others. What its rules have stopped is only shown.
+    async fn report(&self, request: Request<v1::RouteReport>) -> Result<Response<v1::Empty>, Status> {
+        let said = &request.get_ref().intercepted;
+        if !said.is_empty() {
+            self.0.publisher.now().stops.note_of_client(&Caller::of(request.extensions())?, said);
+        }
         metrics::counter!("undb_router_reports_total").increment(1);
         Ok(Response::new(v1::Empty {}))
     }

@@ -17,6 +17,7 @@ use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 use undb_proto::v1::{self, ErrorCode, route_update::Update};
 use undb_proto::wire_error;
+use undb_runtime::Clock;
 use undb_runtime::rpc::spliced::Spliced;
 
 type Updates = mpsc::Sender<Result<Spliced, Status>>;
@@ -240,7 +241,11 @@ impl Subscriber {
             }
             _ => None,
         });
-        let digests = v1::RouteDigests { digests: digests.collect() };
+        let is_own =
+            |pass: &&v1::Pass| self.tables.contains_key(&pass.route_of) && self.shown.opens(&pass.route_of);
+        let state = self.routing.0.meta.state();
+        let passes = state.open_passes(Clock::real().now_ms()).filter(is_own).cloned().collect();
+        let digests = v1::RouteDigests { digests: digests.collect(), passes };
         self.send(String::new(), Update::Digests(digests)).await
     }
 

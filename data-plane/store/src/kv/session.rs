@@ -112,8 +112,15 @@ fn packed(taking: Taking) -> impl Stream<Item = Result<(KvResponses, Untaken), S
             return Some((Err(refusal), taking));
         };
         // Once a message: it is agreed on anew each time.
-        let now_ms = taking.store.upgrade().map_or(0, |store| store.host.now_ms());
-        let (responses, held): (Vec<_>, Vec<_>) = answers.into_iter().map(|answer| answer.at(now_ms)).unzip();
+        let store = taking.store.upgrade();
+        let now_ms = store.as_ref().map_or(0, |store| store.host.now_ms());
+        let (responses, held): (Vec<v1::KvResponse>, Vec<_>) =
+            answers.into_iter().map(|answer| answer.at(now_ms)).unzip();
+        for response in &responses {
+            if let (Some(v1::kv_response::Result::Error(error)), Some(store)) = (&response.result, &store) {
+                store.note_stop(error);
+            }
+        }
         let untaken = Untaken { held, flow: taking.flow.clone() };
         Some((Ok((KvResponses { responses }, untaken)), taking))
     })

@@ -129,6 +129,13 @@ fn shard_id(report: &v1::ReplicaReport) -> u64 {
 
 #[tonic::async_trait]
 impl Control for Service {
+    async fn report_intercepted(
+        &self,
+        _: Request<v1::InterceptedReport>,
+    ) -> Result<Response<v1::Empty>, Status> {
+        Err(Status::unimplemented("only routers call it"))
+    }
+
     async fn register(
         &self,
         request: Request<v1::RegisterStoreRequest>,

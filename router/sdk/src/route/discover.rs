@@ -144,7 +144,7 @@ async fn resolve_at(
     };
     let issued = core.ticket(table).await?;
     let mut last = Error::Unreachable { addresses: discovery.routers.clone(), cause: "no router".into() };
-    for router in &discovery.routers {
+    for router in core.in_order_of_asking(&discovery.routers) {
         let channel = match core.router_channel(router) {
             Ok(channel) => channel,
             Err(error) => {
@@ -153,10 +153,13 @@ async fn resolve_at(
             }
         };
         let mut client = RouterClient::new(channel).max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
-        match within(patience().max(ASK_TIMEOUT), client.resolve(showing(issued.as_deref(), request.clone())))
-            .await
-            .map(|r| r.into_inner())
-        {
+        let asked = client.resolve(showing(issued.as_deref(), request.clone()));
+        let answer = within(patience().max(ASK_TIMEOUT), asked).await.map(|r| r.into_inner());
+        match answer {
+            Err(Error::Unavailable { .. }) => core.router_was_silent(router),
+            _ => core.router_has_answered(router),
+        }
+        match answer {
             Ok(v1::ResolveResponse { error: Some(error), goaway: Some(goaway), .. }) => {
                 core.turn_to(goaway.endpoints);
                 return Err(Error::from_wire(&error));

@@ -14,7 +14,7 @@ use undb_proto::v1::{self, ErrorCode, Rule};
 use super::table::{Refused, RouteTable, Version};
 use super::{Cache, Resolved, resolve};
 use crate::client::Core;
-use crate::probe::{Doubt, count};
+use crate::probe::Doubt;
 use crate::request_id::RequestIds;
 use crate::{Error, Result};
 
@@ -86,7 +86,7 @@ impl LiveRoute {
         let taken = self.offer(core, |now| now.with_snapshot(route));
         // Not of deltas: one that comes after the snapshot which had it is no more than late.
         if taken == Err(Refused::Older) {
-            count(Rule::GoesBack);
+            self.note(core, Rule::GoesBack);
         }
         taken
     }
@@ -139,8 +139,8 @@ impl LiveRoute {
                 self.learn(|now| now.with_addresses_of(&next));
                 self.hold(core, Offer::Route(Box::new(next)), doubt);
             }
-            (None, Err(Refused::Hole)) => count(Rule::Hole),
-            (None, Err(Refused::Empty)) => count(Rule::EmptiesTable),
+            (None, Err(Refused::Hole)) => self.note(core, Rule::Hole),
+            (None, Err(Refused::Empty)) => self.note(core, Rule::EmptiesTable),
             _ => {}
         }
         taken
@@ -160,14 +160,19 @@ impl LiveRoute {
                 let cluster_id = core.discovery.load().cluster_id.clone();
                 let issued = core.login.as_ref().and_then(|login| login.held(&route.name));
                 let credentials = crate::login::credentials(&core.credentials, issued.as_deref());
-                if doubt.is_cleared(&cluster_id, &credentials).await {
+                let is_let_through = core.intercepts.lets_through(doubt.rule, &route.name);
+                if is_let_through || doubt.is_cleared(&cluster_id, &credentials).await {
                     route.take_cleared(offer, &core.cache);
                 } else {
-                    count(doubt.rule);
+                    route.note(&core, doubt.rule);
                     tracing::warn!(table = route.name, rule = doubt.rule.name(), "route update held");
                 }
             }
         });
+    }
+
+    fn note(&self, core: &Core, rule: Rule) {
+        core.intercepts.note(rule, &format!("the last good route of table {} is kept", self.name));
     }
 
     fn next_held(&self) -> Option<(Offer, Doubt)> {
@@ -244,7 +249,7 @@ impl LiveRoute {
             Ok(Resolved::Same) => self.gone.store(false, Ordering::Relaxed),
             Err(error) if error.code() == ErrorCode::TableNotFound => self.set_gone(),
             Err(error) => {
-                count(Rule::NoRouter);
+                self.note(core, Rule::NoRouter);
                 tracing::debug!(table = self.name, %error, "route refresh failed");
             }
         }

@@ -19,10 +19,11 @@ use undb_runtime::{Backoff, rpc};
 
 use super::table::{Refused, version_of};
 use crate::client::Core;
-use crate::login::showing;
+use crate::login::{Issued, showing};
 
 const SILENCE_MAX: Duration = Duration::from_secs(35);
 const REDISCOVER_TIMEOUT: Duration = Duration::from_secs(2);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A router takes no more in one subscription. Of further tables the stores' refusals teach what has changed.
 const TABLES_MAX: usize = 16_384;
 /// Likewise: half of what a router takes in one message.
@@ -89,6 +90,9 @@ async fn listen(strong: Arc<Core>, core: &Weak<Core>, router: &str) -> String {
         tokio::select! {
             update = updates.message() => {
                 let Some(core) = core.upgrade() else { return "client dropped".into() };
+                if matches!(&update, Ok(Some(v1::RouteUpdate { update: Some(Update::Digests(_)), .. }))) {
+                    report_stops(&core, &client, issued.as_deref());
+                }
                 match update {
                     Ok(Some(update)) => match handle(&core, update) {
                         Handled::Fine => {}
@@ -109,6 +113,23 @@ async fn listen(strong: Arc<Core>, core: &Weak<Core>, router: &str) -> String {
             return "the router does not take requests".into();
         }
     }
+}
+
+/// Tells the router what rules have stopped here, if anything; it tells `undb status`.
+fn report_stops(core: &Core, client: &RouterClient<rpc::AuthChannel>, issued: Option<&Issued>) {
+    let intercepted = core.intercepts.stops.lock().take();
+    if intercepted.is_empty() {
+        return;
+    }
+    let report = showing(issued, v1::RouteReport { intercepted: intercepted.clone(), ..Default::default() });
+    let (mut client, intercepts) = (client.clone(), core.intercepts.clone());
+    // Detached: routes must not wait for it, and it ends with one answer or its timeout.
+    tokio::spawn(async move {
+        let told = tokio::time::timeout(REPORT_TIMEOUT, client.report(report)).await;
+        if !matches!(told, Ok(Ok(_))) {
+            intercepts.stops.lock().put_back(intercepted);
+        }
+    });
 }
 
 /// Which tables, and what is known of each; nothing of those in `unfit`, which asks for a snapshot.
@@ -172,8 +193,9 @@ fn handle(core: &Arc<Core>, update: v1::RouteUpdate) -> Handled {
                 let (known, theirs) = (live.current(), version_of(&d.version));
                 theirs > known.version || (theirs == known.version && d.digest != known.digest)
             };
-            let unfit: Vec<_> =
-                digests.digests.iter().filter(|d| differs(d)).map(|d| d.table.clone()).collect();
+            // What was held and dropped is asked for again when a person lets it through.
+            let mut unfit = core.intercepts.take_passes(digests.passes);
+            unfit.extend(digests.digests.iter().filter(|d| differs(d)).map(|d| d.table.clone()));
             if unfit.is_empty() { Handled::Fine } else { Handled::Unfit(unfit) }
         }
         Some(Update::Goaway(goaway)) => {

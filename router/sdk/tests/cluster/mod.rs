@@ -58,6 +58,8 @@ pub struct World {
     /// Stores that were sent a large value, and how long the client said it would wait.
     pub large: Vec<(u64, u32)>,
     pub resolves: u64,
+    /// What clients have said that they stopped.
+    pub intercepted: Vec<v1::Intercepted>,
     pub messages: u64,
     pub sessions: u64,
     /// Which session each message came by, and whether it was large.
@@ -70,7 +72,7 @@ pub struct World {
     pub first_attempt_ms: u64,
     version: u64,
     addresses: HashMap<u64, String>,
-    routers: Vec<String>,
+    pub routers: Vec<String>,
     subscribers: Vec<mpsc::Sender<Result<v1::RouteUpdate, Status>>>,
 }
 
@@ -119,6 +121,7 @@ impl Cluster {
             requests: Vec::new(),
             large: Vec::new(),
             resolves: 0,
+            intercepted: Vec::new(),
             messages: 0,
             sessions: 0,
             came_by: Vec::new(),
@@ -485,7 +488,8 @@ impl router_server::Router for Front {
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
 
-    async fn report(&self, _: Request<v1::RouteReport>) -> Result<Response<v1::Empty>, Status> {
+    async fn report(&self, request: Request<v1::RouteReport>) -> Result<Response<v1::Empty>, Status> {
+        self.0.lock().intercepted.extend(request.into_inner().intercepted);
         Ok(Response::new(v1::Empty {}))
     }
 }

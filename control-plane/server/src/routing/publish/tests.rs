@@ -78,11 +78,19 @@ fn a_route_that_nobody_asks_for_is_forgotten_but_not_while_metadata_is_away() {
 
 #[test]
 fn a_route_that_is_older_or_has_a_hole_does_not_replace_the_last_good_one() {
-    let good = Arc::new(route(5, &["", "m"]));
-    assert!(Arc::ptr_eq(&chosen(Some(&good), route(4, &["", "k"])), &good), "older");
-    assert!(Arc::ptr_eq(&chosen(Some(&good), route(6, &["a", "m"])), &good), "a hole at the start");
-    assert!(Arc::ptr_eq(&chosen(Some(&good), route(6, &[])), &good), "emptied");
-    assert_eq!(chosen(Some(&good), route(6, &["", "k"])).version.map(|v| v.version), Some(6));
+    let (good, stops) = (Arc::new(route(5, &["", "m"])), Stops::default());
+    let unchecked = chosen(None, route(6, &["a", "m"]), &stops);
+    assert!(
+        !is_whole(&unchecked),
+        "the damage, with nothing to compare it with: keys before `a` have no shard"
+    );
+    let chosen = |new| chosen(Some(&good), new, &stops);
+    assert!(Arc::ptr_eq(&chosen(route(4, &["", "k"])), &good), "older");
+    assert!(Arc::ptr_eq(&chosen(route(6, &["a", "m"])), &good), "a hole at the start");
+    assert!(Arc::ptr_eq(&chosen(route(6, &[])), &good), "emptied");
+    assert_eq!(chosen(route(6, &["", "k"])).version.map(|v| v.version), Some(6));
+    let counted: Vec<_> = stops.take().iter().map(|stopped| (stopped.rule(), stopped.count)).collect();
+    assert_eq!(counted, [(Rule::GoesBack, 1), (Rule::Hole, 2)]);
 }
 
 /// Scenario 22: metadata was restored from before a table.
@@ -99,6 +107,14 @@ fn a_table_that_is_merely_absent_keeps_its_route_until_its_stores_deny_it() {
     assert!(now.find("t1").is_ok());
     let unasked = now.find("t2").expect_err("without a last good route the table is lost to clients");
     assert_eq!((unasked.code(), unasked.rule()), (ErrorCode::TableNotFound, Rule::EmptiesTable));
+    let pass = |rule: Rule, table: &str| v1::Pass {
+        rule: rule as i32,
+        route_of: table.into(),
+        ..Default::default()
+    };
+    let let_through = |passes: &[v1::Pass]| now.let_through(passes.iter()).map(|(key, _)| key);
+    assert_eq!(let_through(&[pass(Rule::TooLarge, "t1"), pass(Rule::EmptiesTable, "t2")]), None);
+    assert_eq!(let_through(&[pass(Rule::EmptiesTable, "t1")]), Some(key("t1")));
     publisher.clear(key("t1"), &now.held[&key("t1")]);
     assert!(publisher.now().find("t1").is_err() && publisher.now().held.is_empty());
 }
@@ -131,4 +147,29 @@ fn an_update_that_is_held_keeps_back_no_address() {
     assert_eq!(served.stores, [store(1, "moved:1"), store(2, "b:1"), store(3, "new:1")]);
     assert_eq!((&served.shards, served.version), (&known.shards, known.version));
     assert!(served.digest != known.digest && now.held.contains_key(&1));
+}
+
+/// After kill -9 of `undb dev` this was held as `too_large`, or counted as `goes_back` while the terms outweighed the revision.
+#[test]
+fn a_router_that_starts_from_its_file_and_has_heard_of_no_leader_yet_holds_nothing() {
+    let mut image = publisher().1.image();
+    image.stores = vec![v1::StoreRecord { store_id: 1, address: "a:1".into(), ..Default::default() }];
+    image.shards = undb_meta::plan::first_shards(1, 10, &["m".into()]);
+    for shard in image.shards.iter_mut().filter_map(|record| record.shard.as_mut()) {
+        shard.replicas =
+            vec![v1::Replica { replica_id: shard.shard_id, store_id: 1, role: v1::Role::Voter as i32 }];
+    }
+    let led = |shard_id| (shard_id, v1::LeaderInfo { shard_id, replica_id: shard_id, term: 2, epoch: None });
+    let state = |image: &v1::MetaImage| Arc::new(State::from_image(image.clone()).expect("whole"));
+    let mut before = Published::default();
+    before.advance(state(&image), IdMap::from_iter([led(10), led(11)]), true);
+    let known = before.find("t1").expect("ready");
+    for revision in [0, 100] {
+        image.stores[0].revision = revision;
+        let routes = IdMap::from_iter([(key("t1"), known.clone())]);
+        let mut now = Published { cluster_id: "c".into(), incarnation: 1, routes, ..Published::default() };
+        now.advance(state(&image), IdMap::new(), true);
+        assert!(now.held.is_empty() && now.stops.take().is_empty(), "at revision {revision}");
+        assert_eq!(now.find("t1").expect("kept").shards, known.shards);
+    }
 }

@@ -1,0 +1,180 @@
+//! What rules have stopped lately anywhere in the cluster, and what a person can do about each, for `undb status`. Pure.
+//!
+//! ```text
+//! stores --heartbeats--------------------+
+//! clients --after a digest--> routers ---+--> the holder of the control lease <--asked for a status-- other workers
+//! ```
+//! One entry for each place and rule, however many processes there are. It goes with this process.
+
+use std::collections::BTreeMap;
+use undb_meta::plan::{Held, Subject};
+use undb_proto::v1::{self, Place, Rule};
+
+/// The same is held by plan after plan, and counts again only after it was not for so long.
+const SAME_MS: u64 = 60_000;
+const SHOWN_MS: u64 = 3600 * 1000;
+
+/// Times are of the monotonic clock.
+#[derive(Default)]
+pub(super) struct Stopped {
+    last_ms: BTreeMap<(Rule, Subject), u64>,
+    swept_ms: u64,
+    by_rule: BTreeMap<(Place, Rule), Latest>,
+}
+
+#[derive(Default)]
+struct Latest {
+    count: u64,
+    at_ms: u64,
+    what: String,
+}
+
+impl Stopped {
+    /// Of this process. True when it is not the same as a moment ago.
+    pub fn note(&mut self, held: Held, now_ms: u64) -> bool {
+        let is_recent = |at_ms: u64| now_ms.saturating_sub(at_ms) < SAME_MS;
+        if !is_recent(self.swept_ms) {
+            self.last_ms.retain(|_, at_ms| is_recent(*at_ms));
+            self.swept_ms = now_ms;
+        }
+        let is_new = !self.last_ms.insert((held.rule, held.subject), now_ms).is_some_and(is_recent);
+        let (place, rule, count) = (Place::Control as i32, held.rule as i32, u64::from(is_new));
+        self.add(&v1::Intercepted { place, rule, count, what: held.what, ms_ago: 0 }, now_ms);
+        is_new
+    }
+
+    /// What has just been reported.
+    pub fn add(&mut self, news: &v1::Intercepted, now_ms: u64) {
+        let latest = self.by_rule.entry((news.place(), news.rule())).or_default();
+        let count = latest.count.saturating_add(news.count);
+        *latest = Latest { count, at_ms: now_ms, what: news.what.clone() };
+    }
+
+    /// Of the last hour.
+    pub fn entries(&self, now_ms: u64) -> Vec<v1::Intercepted> {
+        let entry = |((place, rule), latest): (&(Place, Rule), &Latest)| v1::Intercepted {
+            place: *place as i32,
+            rule: *rule as i32,
+            count: latest.count,
+            what: latest.what.clone(),
+            ms_ago: now_ms.saturating_sub(latest.at_ms),
+        };
+        self.by_rule.iter().map(entry).filter(|entry| entry.ms_ago < SHOWN_MS).collect()
+    }
+
+    /// One for each place and rule, with the entries of the other workers.
+    pub fn lines(&self, of_workers: &[v1::Intercepted], now_ms: u64) -> Vec<String> {
+        let mut all: BTreeMap<(Place, Rule), v1::Intercepted> = BTreeMap::new();
+        for entry in self.entries(now_ms).iter().chain(of_workers) {
+            let first = || v1::Intercepted { count: 0, ..entry.clone() };
+            let sum = all.entry((entry.place(), entry.rule())).or_insert_with(first);
+            sum.count = sum.count.saturating_add(entry.count);
+            if entry.ms_ago < sum.ms_ago {
+                (sum.ms_ago, sum.what) = (entry.ms_ago, entry.what.clone());
+            }
+        }
+        all.values().map(line).collect()
+    }
+}
+
+fn line(entry: &v1::Intercepted) -> String {
+    let (place, rule, last) = (entry.place(), entry.rule(), ago(entry.ms_ago, 0));
+    let (count, what) = (entry.count, &entry.what);
+    let said = format!("{} ({}: {count} so far, the last {last}): {what}", rule.name(), place.name());
+    match advice(place, rule) {
+        Some(advice) => format!("{said}. {advice}"),
+        None => said,
+    }
+}
+
+/// How a person lets it through; or why nobody can, and what to do instead. None: the refusal says it.
+fn advice(place: Place, rule: Rule) -> Option<&'static str> {
+    let is_route = matches!(place, Place::Router | Place::Client);
+    Some(match rule {
+        Rule::Unspecified | Rule::OneCopy | Rule::QuotaBelowUse => return None,
+        Rule::Frozen | Rule::Steady | Rule::ManyGone => "`undb mode lively --reason WHY` lets it through",
+        Rule::ManySilent => "Look at the network; if the store is lost: `undb remove store N --lost`",
+        Rule::TooLarge if is_route => {
+            "It is taken when stores bear it out; if they are lost for good: `undb allow too_large --table NAME --reason WHY`"
+        }
+        Rule::TooLarge => "It goes on in the next minute; at once after `undb allow too_large --reason WHY`",
+        Rule::EmptiesTable if is_route => {
+            "If metadata has lost the table: docs/recovery.md. If it is to be gone: \
+             `undb allow empties_table --table NAME --reason WHY`"
+        }
+        Rule::EmptiesTable => "That would lose its data; to begin anew, delete the table and apply it again",
+        Rule::GoesBack => {
+            "The newer one stays, and whoever is behind catches up. If it goes on, metadata may be an old copy: docs/recovery.md"
+        }
+        Rule::Hole => {
+            "Keys would have no shard or two, so the last good ranges stay; `undb explain` shows the table"
+        }
+        Rule::LastCopy | Rule::NoQuorum => {
+            "It passes when enough other copies are there; bring stores back, or add some"
+        }
+        Rule::LaggingLeader => "It passes when that replica has caught up",
+        Rule::TakenAddress => "Two processes must not be one store; stop the wrong one",
+        Rule::OldOrder => {
+            "Its sender was deposed, and its successor decides anew; if it goes on, stop the old control process"
+        }
+        Rule::OtherStore => "The sender has an old address, and learns the new one by itself",
+        Rule::OtherCluster => {
+            "Check the sender's endpoint; to change clusters, start it anew without its cache"
+        }
+        Rule::LostLog => "It could undo acknowledged writes; cluster control makes the copy again",
+        Rule::FullDisk => "The rest is kept for votes and deletes; it passes when there is room",
+        Rule::NoRouter | Rule::SilentRouter => {
+            "It passes when the router answers; see that `undb run router` runs"
+        }
+        Rule::SilentStore => "Other replicas are asked meanwhile; it passes when the store answers",
+    })
+}
+
+pub(super) fn ago(now_ms: u64, at_ms: u64) -> String {
+    match now_ms.saturating_sub(at_ms) / 1000 {
+        s @ 0..120 => format!("{s} s ago"),
+        s @ 120..7200 => format!("{} min ago", s / 60),
+        s => format!("{} h ago", s / 3600),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn held(id: u64) -> Held {
+        Held { rule: Rule::Frozen, subject: Subject::Shard(id), what: format!("shard {id}") }
+    }
+
+    #[test]
+    fn what_every_plan_holds_counts_once_and_is_shown_for_an_hour() {
+        let mut stopped = Stopped::default();
+        let new = (0..200).filter(|second| stopped.note(held(1), second * 1000)).count();
+        assert_eq!((new, stopped.note(held(2), 200_000)), (1, true));
+        assert_eq!(
+            stopped.lines(&[], 205_000),
+            [
+                "frozen (control: 2 so far, the last 5 s ago): shard 2. `undb mode lively --reason WHY` lets it through"
+            ]
+        );
+        assert!(stopped.lines(&[], 200_000 + SHOWN_MS).is_empty());
+    }
+
+    #[test]
+    fn workers_add_up_to_one_line_and_each_place_has_its_own_with_its_own_advice() {
+        let (mut holder, mut worker) = (Stopped::default(), Stopped::default());
+        holder.note(held(1), 1000);
+        worker.note(held(2), 70_000);
+        let (place, rule) = (Place::Router as i32, Rule::TooLarge as i32);
+        for count in [1, 0] {
+            holder.add(&v1::Intercepted { place, rule, count, what: "table t".into(), ms_ago: 0 }, 9000);
+        }
+        let lines = holder.lines(&worker.entries(72_000), 9000);
+        assert_eq!(lines.len(), 2);
+        assert!(lines[0].starts_with("frozen (control: 2 so far, the last 2 s ago): shard 2"), "{lines:?}");
+        assert!(
+            lines[1].starts_with("too_large (router: 1 so far") && lines[1].contains("--table"),
+            "{lines:?}"
+        );
+    }
+}
