@@ -98,9 +98,14 @@ impl State {
         self.interception.passes.iter().filter(move |pass| now_ms < pass.until_ms)
     }
 
+    /// True while a person has lifted a rule for cluster control as a whole.
+    pub(crate) fn is_lifted(&self, rule: Rule, now_ms: u64) -> bool {
+        self.open_passes(now_ms).any(|pass| pass.rule() == rule && pass.route_of.is_empty())
+    }
+
     /// How many changes that nothing forces may still begin in this minute.
     pub(crate) fn unforced_left(&self, now_ms: u64) -> usize {
-        if self.open_passes(now_ms).any(|pass| pass.rule() == Rule::TooLarge && pass.route_of.is_empty()) {
+        if self.is_lifted(Rule::TooLarge, now_ms) {
             return usize::MAX;
         }
         let is_over = now_ms >= self.cluster.unforced_since_ms.saturating_add(UNFORCED_WINDOW_MS);

@@ -303,7 +303,7 @@ fn control_begins_only_so_much_in_a_minute_that_nothing_forces() {
         begins(&run) > 0 && !holds(&run, Rule::TooLarge),
         "without the rule it goes on beyond the budget"
     );
-    assert_eq!(history(&run).last(), Some(&"let what cluster control begins pass the rule too_large"));
+    assert_eq!(history(&run).last(), Some(&"let cluster control pass the rule too_large"));
     run.state = before;
 
     let new = wanted.expect("found").to_store_id;
@@ -366,18 +366,21 @@ fn one_copy_and_a_quota_below_use_are_held_until_a_person_allows_them_for_that_t
 
 #[test]
 fn many_silent_stores_that_come_back_have_cost_no_copy() {
-    let copies_made = |down_ms: u64| {
+    let copies_made = |passes: &[Rule]| {
         let (mut run, ids) = cluster(7, 14);
-        run.settings.down_ms = down_ms;
+        run.settings.down_ms = DOWN_S * 1000;
+        for rule in passes {
+            run.apply(word(Step::Allow(v1::Pass { rule: *rule as i32, ..Default::default() }), &[]));
+        }
         set_up(&mut run, &ids[..3], false);
         let before = copies(&run);
         run.settle(2 * DOWN_S);
         copies(&run) - before
     };
-    assert_eq!(copies_made(DOWN_S * 1000), 0);
+    assert_eq!(copies_made(&[]), 0);
     assert!(
-        copies_made(DOWN_S * 1000 / 4) > 0,
-        "with the ordinary patience the four that are left are filled"
+        copies_made(&[Rule::ManySilent]) > 0,
+        "when a person lifts the rule the four that are left are filled"
     );
 }
 

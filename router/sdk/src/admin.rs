@@ -215,7 +215,7 @@ impl Admin {
         Ok(call!(self, intercept, request)?.message)
     }
 
-    /// For an hour the rule holds no change of this table; `too_large` without a table: none that cluster control begins.
+    /// For an hour the rule holds no change of this table; without a table: none of cluster control.
     /// Who and why are written down.
     pub async fn allow(&self, rule: v1::Rule, table: &str, who: &str, reason: &str) -> Result<String> {
         let (table, who, reason) = (table.into(), who.into(), reason.into());

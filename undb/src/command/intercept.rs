@@ -19,6 +19,7 @@ const ALLOW_EXAMPLES: &str = "\
 Examples:
   undb allow one_copy --table scratch --reason 'it is rebuilt every night'      then apply it again
   undb allow too_large --reason 'fifty new stores are to be filled tonight'
+  undb allow many_silent --reason 'zone b has burnt down'
   undb allow too_large --table users --reason 'its old stores are lost for good'
   undb allow empties_table --table old --reason 'it was made after the copy that we restored'
 
@@ -82,6 +83,8 @@ enum Rule {
     TooLarge,
     /// A table that metadata lacks, and whose route routers and clients keep
     EmptiesTable,
+    /// Giving up silent stores while more than 35 % are silent; without --table
+    ManySilent,
 }
 
 /// Sets the mode, or shows it.
@@ -110,6 +113,7 @@ pub async fn allow(args: AllowArgs) -> Outcome {
         Rule::QuotaBelowUse => v1::Rule::QuotaBelowUse,
         Rule::TooLarge => v1::Rule::TooLarge,
         Rule::EmptiesTable => v1::Rule::EmptiesTable,
+        Rule::ManySilent => v1::Rule::ManySilent,
     };
     let table = args.table.unwrap_or_default();
     output::line(args.connect.admin()?.allow(rule, &table, &who(args.who), &args.reason).await?)?;

@@ -91,14 +91,14 @@ impl State {
                 let table = self.table(id).ok_or_else(|| Reject::conflict("the table is gone"))?;
                 format!("table {}", table.name)
             }
-            (Rule::TooLarge, 0, true) => "what cluster control begins".to_owned(),
+            (Rule::TooLarge | Rule::ManySilent, 0, true) => "cluster control".to_owned(),
             (Rule::TooLarge | Rule::EmptiesTable, 0, false) if is_name => {
                 format!("the route of table {route_of}")
             }
             _ => {
                 return Err(Reject::invalid(
                     "one_copy, quota_below_use, too_large and empties_table can be let through for a table, and too_large \
-                     without one; `undb status` says what to do about another rule",
+                     and many_silent without one; `undb status` says what to do about another rule",
                 ));
             }
         };

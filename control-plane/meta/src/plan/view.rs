@@ -88,7 +88,7 @@ impl<'a> View<'a> {
         // A store under a lease is expected to be silent, and says nothing about us.
         let free: Vec<u64> = part.iter().copied().filter(|id| view.lease(*id).is_none()).collect();
         let silent = free.iter().filter(|id| view.silent_ms(**id) >= settings.disconnected_ms).count();
-        view.blind = silent * 100 > free.len() * 35;
+        view.blind = silent * 100 > free.len() * 35 && !state.is_lifted(v1::Rule::ManySilent, now.wall_ms);
         view
     }
 

@@ -140,6 +140,9 @@ fn pass_of(state: &undb_meta::State, rule: Rule, name: &str) -> Result<(v1::Pass
         Rule::TooLarge if name.is_empty() => {
             (pass.clone(), "no move, split or merge of cluster control".into())
         }
+        Rule::ManySilent if name.is_empty() => {
+            (pass.clone(), "no repair: silent stores are given up as ever".into())
+        }
         Rule::TooLarge => table_id.map(|_| of_route())?,
         // That metadata lacks the table is what is held.
         Rule::EmptiesTable => of_route(),

@@ -93,7 +93,7 @@ fn advice(place: Place, rule: Rule) -> Option<&'static str> {
     Some(match rule {
         Rule::Unspecified | Rule::OneCopy | Rule::QuotaBelowUse => return None,
         Rule::Frozen | Rule::Steady | Rule::ManyGone => "`undb mode lively --reason WHY` lets it through",
-        Rule::ManySilent => "Look at the network; if the store is lost: `undb remove store N --lost`",
+        Rule::ManySilent => "Look at the network; if they are lost: `undb allow many_silent --reason WHY`",
         Rule::TooLarge if is_route => {
             "It is taken when stores bear it out; if they are lost for good: `undb allow too_large --table NAME --reason WHY`"
         }

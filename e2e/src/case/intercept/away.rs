@@ -155,6 +155,7 @@ pub(super) async fn forget_table(cluster: &mut Cluster, load: &Load) -> Result<(
         held.filter(|held| *held > 0).ok_or("it holds none".into())
     })
     .await?;
+    super::told::let_route_go(cluster).await?;
     load.goes_on("while the router holds the table").await?;
     load.verify(&open(&options).await.map_err(HarnessError::client("opening a table that is held"))?).await?;
     say(CASE, "metadata is from before the table; the router keeps its route, since the stores serve it");

@@ -1,12 +1,14 @@
 //! Interception and static stability, under load (docs/interception.md).
 //!
 //! 1. Two of five stores are killed: the cluster freezes itself, says why, refuses a move, and thaws when they are back.
-//! 2. A table is to have one copy: that is held, and let through with a reason.
+//! 2. A table is to have one copy: that is held, and let through with a reason. The status tells whom a store has refused.
 //! 3. The control plane is killed, and everything else restarts (`away`).
-//! 4. Metadata is put back to before the table: router and client keep its route (`away`).
+//! 4. Metadata is put back to before the table: router and client keep its route (`away`). The status says so, and a
+//!    person lets the route of another table go (`told`).
 
 mod away;
 mod load;
+mod told;
 
 use super::{Failure, Run, say};
 use crate::harness::{Cluster, HarnessError, Process, Shape, apply, binary, hash_table, wait_for_table};
@@ -30,6 +32,7 @@ pub async fn run(run: Run) -> Result<String, Failure> {
     let cache = tempfile::tempdir().map_err(HarnessError::io("making a directory"))?;
     let mut cluster = Cluster::start_changed(SHAPE, |role| match role.role {
         "control" => role.config += "disconnected_ms = 4000\nsuspect_ms = 0\n",
+        "router" => role.config += "digest_interval_ms = 1000\n",
         "proxy" => {
             role.config += &format!("cache_dir = {:?}\n", cache.path().join("proxy").display().to_string())
         }
@@ -46,10 +49,12 @@ async fn steps(cluster: &mut Cluster, cache: &std::path::Path, run: Run) -> Resu
     wait_for_table(&options, "default").await?;
     away::copy_metadata(cluster)?;
     let table = hash_table(&options, TABLE, SHARDS).await?;
+    hash_table(&options, told::SPARE, 1).await?;
     let load = Load::start(&table);
     load.goes_on("at first").await?;
     freeze(cluster, &admin, &load).await?;
     let_through(cluster, &admin, &options).await?;
+    told::ask_as_stranger(cluster).await?;
     away::move_stores(cluster, &admin).await?;
     let (before, restarts) = (load.count(), away::restart_all(cluster, &load, cache, run).await?);
     let meanwhile = load.count() - before;
@@ -60,9 +65,10 @@ async fn steps(cluster: &mut Cluster, cache: &std::path::Path, run: Run) -> Resu
         "the reason has not outlived a restart",
     )?;
     away::forget_table(cluster, &load).await?;
+    told::shown(cluster, "empties_table (client").await?;
     let count = load.verify(&table).await?;
     Ok(format!(
-        "froze and thawed, one change let through, {restarts} restarts and {meanwhile} writes without the control plane, \
+        "froze and thawed, two changes let through, {restarts} restarts and {meanwhile} writes without the control plane, \
          {count} acknowledged writes there"
     ))
 }
