@@ -1,5 +1,6 @@
 //! Commits on stores that are slow, silent, full, split or killed.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
@@ -106,7 +107,7 @@ async fn a_graph_at_its_quota_takes_deletes_finishes_what_is_committed_and_refus
     assert!(Records::of(&graph).await.has_committed_intent);
 
     let client = world::client().await;
-    let spec = json!({"partitioning": {"type": "hash", "shards": 1}, "quota": {"bytes": 100}});
+    let spec = json!({"partitioning": {"type": "hash", "shards": 1}, "quota": {"bytes": "1Ki"}});
     let table = json!({"apiVersion": "undb.io/v1alpha1", "kind": "Table", "metadata": {"name": "stores-full"}, "spec": spec});
     eventually("the quota", async || {
         let admin = client.admin();
@@ -160,6 +161,10 @@ async fn all_end_whole(graph: &GraphTable, owners: Vec<Stalled<Result<()>>>, mad
     assert_eq!(records.entries.len(), 2 * records.content.0.len());
 }
 
+fn id_of(object: &Value) -> u64 {
+    object["metadata"]["name"].as_str().and_then(|id| id.parse().ok()).expect("an id")
+}
+
 async fn shards(admin: &Admin, len: usize) -> Vec<Value> {
     eventually("shards with leaders", async || {
         let all = admin.get("shards", "", "graph").await.map_err(|error| error.to_string())?;
@@ -175,15 +180,20 @@ async fn commits_at_every_step_outlive_a_split_and_the_death_of_a_store() {
     let dir = tempfile::tempdir().expect("temp dir");
     let (control, admin, _) = start_cluster(dir.path(), 600_000, 0).await;
     let (api, mut roles) = (control.address.to_string(), Roles::new());
-    // One after the other, so that their numbers are their ids.
+    let mut names = BTreeMap::<u64, String>::new();
     for number in 1..=3 {
         let name = format!("store-{number}");
         let config =
             format!("dir = {:?}\nlisten = \"127.0.0.1:0\"\ncontrol = [{api:?}]\n", roles.file(&name));
         roles.write(&format!("{name}.toml"), &(config + "heartbeat_ms = 200\n"));
         roles.start(&name);
-        let is_there = async || admin.get("stores", &number.to_string(), "").await.map_err(|e| e.to_string());
-        assert_eq!(eventually("the store", is_there).await.len(), 1);
+        let id = eventually("a new store", async || {
+            let all = admin.get("stores", "", "").await.map_err(|error| error.to_string())?;
+            let mut ids = all.iter().map(|json| id_of(&json.parse().expect("JSON")));
+            ids.find(|id| !names.contains_key(id)).ok_or_else(String::new)
+        })
+        .await;
+        names.insert(id, name);
     }
     let spec = json!({"partitioning": {"type": "hash", "shards": 1}});
     let table = json!({"apiVersion": "undb.io/v1alpha1", "kind": "Table", "metadata": {"name": "graph"}, "spec": spec});
@@ -198,15 +208,14 @@ async fn commits_at_every_step_outlive_a_split_and_the_death_of_a_store() {
     let (graph, mut made) = (GraphTable::open(table, PATIENT).await.expect("empty"), Vec::new());
 
     let owners = at_each_step(&graph, &mut made).await;
-    let shard = shards(&admin, 1).await[0]["metadata"]["name"].as_str().and_then(|id| id.parse().ok());
-    let shard: u64 = shard.expect("an id");
+    let shard = id_of(&shards(&admin, 1).await[0]);
     eventually("a split", async || admin.split_shard(shard, None).await.map_err(|e| e.to_string())).await;
     shards(&admin, 2).await;
     all_end_whole(&graph, owners, &made).await;
 
     let owners = at_each_step(&graph, &mut made).await;
     healthy(&admin).await;
-    let leader = shards(&admin, 2).await[0]["status"]["leader"]["store"].clone();
-    roles.kill(&format!("store-{leader}"));
+    let leader = shards(&admin, 2).await[0]["status"]["leader"]["store"].as_u64().expect("a leader");
+    roles.kill(&names[&leader]);
     all_end_whole(&graph, owners, &made).await;
 }
