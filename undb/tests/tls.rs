@@ -1,5 +1,5 @@
 //! A cluster of processes, all roles and three stores, with TLS and a token: it is used through the SDK, the command
-//! line and Redis over TLS; strangers learn what is missing; its certificates change while it runs.
+//! line and Redis over TLS; strangers learn what is missing; a tenant moves to another router group; its certificates change while it runs.
 
 mod harness;
 
@@ -58,7 +58,7 @@ impl Cluster {
         identify(&roles, ca);
         roles.write("token", TOKEN);
         let address = |_| undb_runtime::listen::unused_address().expect("a free port");
-        let ports = (0..10).map(address).map(|a| a.port()).collect();
+        let ports = (0..12).map(address).map(|a| a.port()).collect();
         let mut cluster = Self { roles, ports };
         for (name, port) in PROCESSES {
             let role = name.split('-').next().unwrap_or(name);
@@ -78,7 +78,7 @@ impl Cluster {
 
     fn config(&self, name: &str, role: &str, port: usize) -> String {
         let listen = format!("127.0.0.1:{}", self.ports[port]);
-        let http = format!("127.0.0.1:{}", self.ports[6]);
+        let http = format!("127.0.0.1:{}", if name == "proxy" { self.ports[6] } else { 0 });
         let (own, advertise) = (self.file(name), self.at(port));
         let token_file = self.file("token");
         let with_token = |fields: String| format!("token_file = {token_file:?}\n{fields}\n");
@@ -105,7 +105,8 @@ impl Cluster {
             )),
         };
         let files = "cert_file = \"${TEST_DIR}/tls.crt\"\nkey_file = \"${TEST_DIR}/tls.key\"\nca_file = \"${TEST_DIR}/ca.crt\"";
-        format!("{fields}\n[tls]\n{files}\n")
+        let group = if name.ends_with("-b") { "group = \"b\"\n" } else { "" };
+        format!("{group}{fields}\n[tls]\n{files}\n")
     }
 
     fn options(&self) -> Options {
@@ -205,6 +206,7 @@ async fn six_roles_with_tls_are_used_and_change_their_certificates() {
     strangers(&cluster).await;
     backed_up_and_restored(&cluster).await;
     a_certificate_is_a_user(&cluster, &old);
+    a_tenant_moves_to_a_group_that_answers_and_is_cut_off_by_no_timer(&mut cluster).await;
 
     // The CA is replaced: both, then new certificates, then the new one alone.
     cluster.roles.write("ca.crt", &format!("{}{}", old.pem(), new.pem()));
@@ -258,6 +260,56 @@ fn a_certificate_is_a_user(cluster: &Cluster, issuer: &Ca) {
     let acts = cluster.undb(&["access", "audit", "--acts", "--json"], &["--ca-file", &ca_file]).text();
     let applied: Vec<&str> = acts.lines().filter(|line| line.contains("apply tenant shop")).collect();
     assert!(applied.len() == 1 && applied[0].contains(r#""place":"access""#), "{acts}");
+}
+
+async fn a_tenant_moves_to_a_group_that_answers_and_is_cut_off_by_no_timer(cluster: &mut Cluster) {
+    const ROUTER: usize = 10;
+    const PROXY: usize = 11;
+    let ca_file = cluster.file("ca.crt");
+    let run = |c: &Cluster, args: &[&str]| c.undb(args, &["--ca-file", &ca_file]);
+    let apply = |c: &Cluster, name: &str, spec: &str| {
+        let head = format!("apiVersion: undb.io/v1alpha1\nkind: RouterGroup\nmetadata: {{name: {name}}}");
+        let ran =
+            run(c, &["apply", "-f", &c.roles.write("group.yaml", &format!("{head}\nspec: {{{spec}}}"))]);
+        if ran.code == 0 { Ok(()) } else { Err(ran.stderr) }
+    };
+    let spec = |c: &Cluster, router| {
+        format!("routers: ['{}'], proxies: ['{}'], tenants: [shop]", c.at(router), c.at(PROXY))
+    };
+    let has = |text: String, words: &str| if text.contains(words) { Ok(()) } else { Err(text) };
+    let listed = |c: &Cluster| run(c, &["get", "routergroups", "-o", "json"]).text();
+    assert_eq!(run(cluster, &["access", "add-user", "ann", "--tenant", "shop"]).code, 0);
+    let ann = run(cluster, &["access", "token", "ann", "--ttl", "1d"]).text().trim().to_owned();
+    let ping = format!("AUTH ann {ann}\r\nPING\r\nQUIT\r\n");
+    let redis =
+        async |c: &Cluster, port| c.say(port, ping.as_bytes()).await.unwrap_or_else(|e| e.to_string());
+    let open = async |c: &Cluster| {
+        Client::connect(c.options().token(Some(ann.clone()))).await?.table("shop-carts").await
+    };
+    let before = cluster.until("ann's table", open).await;
+
+    let refused = apply(cluster, "b", &spec(cluster, 2)).expect_err("that router is of another group");
+    assert!(refused.contains("no tenant was moved") && refused.contains("group = \"default\""), "{refused}");
+    for (name, role, port) in [("router-b", "router", ROUTER), ("proxy-b", "proxy", PROXY)] {
+        cluster.roles.write(&format!("{name}.toml"), &cluster.config(name, role, port));
+        cluster.roles.start(name);
+    }
+    cluster.until("the move", async |c| apply(c, "b", &spec(c, ROUTER))).await;
+    cluster.until("the new proxy", async |c| has(redis(c, PROXY).await, "+PONG")).await;
+    cluster.until("the old proxy", async |c| has(redis(c, 5).await, "+PONG")).await;
+
+    cluster.until("a grace", async |c| apply(c, "default", "graceSeconds: 0")).await;
+    let told = format!("connect to {}", cluster.at(PROXY));
+    cluster.until("its end", async |c| has(redis(c, 5).await, &told)).await;
+    // The old router refuses the tenant too, so this route is from the new one.
+    cluster.until("a new client", async |c| open(c).await?.put("ann/2", "salt").await).await;
+    cluster.until("the client of before", async |_| before.put("ann/3", "tea").await).await;
+
+    let is_ready =
+        |list: String| if list.contains("shop") && !list.contains("NoRouter") { Ok(()) } else { Err(list) };
+    cluster.until("a ready group", async |c| is_ready(listed(c))).await;
+    ["router-b", "proxy-b"].into_iter().for_each(|name| cluster.roles.kill(name));
+    cluster.until("a group that is not ready", async |c| has(listed(c), "NoRouter")).await;
 }
 
 /// Export and bulk load are services of their own, each with its own connection to a store.

@@ -40,10 +40,13 @@ pub struct RouterGroupSpec {
     /// The SDK clients of a tenant that has left are sent on within so many seconds, each at a time of its own; unset: 30.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spread_seconds: Option<u32>,
-    /// A tenant that has left is still served for so many seconds: the time to point its Redis and HTTP clients to the
-    /// new proxies; unset: 600.
+    /// A tenant that has left is refused so many seconds after its move, or after this was changed. Unset: it is served
+    /// on, since its Redis, HTTP and Bolt clients may know no other proxies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grace_seconds: Option<u32>,
+    /// Tenants come although none of `routers` answers cluster control: for addresses that only clients can reach.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub skip_probe: bool,
 }
 
 /// What one tenant may take of one routing process or proxy. Those of the group `default` hold at access too, for all.

@@ -267,6 +267,29 @@ fn runs_stay_few_while_a_long_merge_goes_on() {
     assert_eq!(index.range(Bound::Unbounded, Bound::Unbounded).count(), 20_000);
 }
 
+/// nebula#1357: reads were ten times slower after a second import, until a person had the store compacted.
+#[test]
+fn importing_the_same_keys_again_and_again_leaves_a_read_little_more_to_pass() {
+    let dir = fast_dir();
+    let index = open(os(), dir.path()).expect("opens");
+    let import = || {
+        for part in 0..8 {
+            write_run(&index, part * 250..(part + 1) * 250);
+        }
+        // What a store does by itself, and no full compaction.
+        while index.compact().expect("merges") {}
+        (index.runs(), index.disk_bytes())
+    };
+    let (_, first_bytes) = import();
+    for again in 1..=12 {
+        let (runs, bytes) = import();
+        assert!(
+            runs <= 8 && bytes <= 3 * first_bytes,
+            "import {again}: {runs} runs, {bytes} of {first_bytes} bytes"
+        );
+    }
+}
+
 #[test]
 fn a_scan_loads_nothing_of_runs_outside_of_its_range() {
     let dir = fast_dir();

@@ -180,3 +180,38 @@ async fn a_host_that_does_not_sleep_keeps_its_followers_informed_by_heartbeats()
     cluster.stop_store(leader).await;
     cluster.put(SHARD, put(1)).await;
 }
+
+/// tikv#6254.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn five_voters_cut_into_two_two_and_one_count_no_terms_up_and_have_a_leader_when_three_meet() {
+    let mut cluster = Cluster::start(1..=5).await;
+    cluster.found(SHARD).await;
+    let (last, _) = cluster.put(SHARD, put(1)).await;
+    // Connections end only with a process.
+    for store in 1..=5 {
+        cluster.stop_store(store).await;
+    }
+    let cuts = |parts: [u64; 5]| {
+        let pairs = (1..=5u64).flat_map(|from| (1..=5u64).map(move |to| (from, to)));
+        pairs.filter(move |(from, to)| parts[*from as usize - 1] != parts[*to as usize - 1])
+    };
+    cluster.book.cut(cuts([0, 0, 1, 1, 2]));
+    for store in 1..=5 {
+        cluster.start_store(store).await;
+        cluster.open(store, group(SHARD, store)).await;
+    }
+    let terms = || (1..=5).map(|store| cluster.group(store, SHARD).status().term);
+    let highest = terms().max().expect("five");
+    let mut watch = cluster.group(1, SHARD).watch();
+    let _in_vain = watch.wait_for("elections", timing().election_max * 4, |s| s.term > highest).await;
+    assert_eq!(terms().max(), Some(highest), "who can reach no majority does not stand");
+
+    cluster.book.cut(cuts([0, 0, 1, 1, 1]));
+    let three = [3, 4, 5].map(|store| (store, cluster.group(store, SHARD)));
+    let (next, _) = support::propose(&three, put(2)).await;
+    assert!(next.index > last.index);
+    cluster.book.cut([]);
+    for store in 1..=5 {
+        cluster.applied(store, SHARD, next).await;
+    }
+}

@@ -167,6 +167,28 @@ async fn a_replica_that_slept_through_a_failed_merge_and_a_good_one_ends_equal()
     assert_eq!(error.shards.iter().map(|s| s.shard_id).collect::<Vec<_>>(), [LEFT]);
     cluster.up(away).await.expect("starts");
     has_keys(&cluster, away, LEFT, 25).await;
+    let keys: Vec<Bytes> = ('a'..='z').map(|key| key.to_string().into()).collect();
+    let records_at = async |i: usize| {
+        let get = v1::GetRequest {
+            keys: keys.clone(),
+            consistency: v1::Consistency::Any as i32,
+            ..Default::default()
+        };
+        let store = cluster.nodes[i].store_id;
+        merged.attempt(store, merged.header(store), v1::kv_request::Op::Get(get)).await?.ok()
+    };
+    let equal = async {
+        loop {
+            let own = records_at(away).await;
+            if own.is_some() && own == records_at(left).await {
+                return;
+            }
+            cluster.control.next_heartbeat().await;
+        }
+    };
+    tokio::time::timeout(support::PATIENCE, equal)
+        .await
+        .expect("its own copy has the same values and versions");
 }
 
 /// Scenario 5, tikv#8034: the leader of the merged shard still leads, and has its lease.

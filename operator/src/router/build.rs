@@ -20,7 +20,7 @@ use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use undb_spec::ResourcesSpec;
-use undb_spec::k8s::{ControlPlane, ProxyTlsSpec, Router, ServiceType};
+use undb_spec::k8s::{ControlPlane, ProxySpec, Router, ServiceType};
 
 /// Resolved.
 #[derive(Clone, Debug, PartialEq)]
@@ -67,37 +67,8 @@ pub fn resolve(parent: &Router, control_plane: &ControlPlane, default_image: &st
     let spec = &parent.spec;
     let kept = parent.status.as_ref().and_then(|status| status.image.clone());
     let image = image(spec.image.clone().or(kept), control_plane, default_image)?;
-    // Without certificates a proxy would serve in the clear those for whom the user asked for TLS.
-    let client_tls = |field: &str, tls: ProxyTlsSpec| match (tls.enabled, control_plane.spec.tls.enabled) {
-        (false, _) => Ok(ClientTls::Plain),
-        (true, true) => Ok(ClientTls::Required),
-        (true, false) => Err(Error::invalid(
-            field,
-            "needs certificates, which the ControlPlane does not have; set its spec.tls.enabled",
-        )),
-    };
-    let json = |resources: &Option<ResourcesSpec>| {
-        resources.as_ref().and_then(|resources| serde_json::to_value(resources).ok())
-    };
-    let proxy = Proxies {
-        replicas: spec.proxy.replicas,
-        client_tls: client_tls("spec.proxy.tls.enabled", spec.proxy.tls)?,
-        tables: spec.proxy.tables.clone(),
-        resources: json(&spec.proxy.resources),
-        service_type: spec.proxy.service_type,
-        service_annotations: spec.proxy.service_annotations.clone(),
-    };
-    let graph = match &spec.graph {
-        Some(graph) => Some(Proxies {
-            replicas: graph.replicas,
-            client_tls: client_tls("spec.graph.tls.enabled", graph.tls)?,
-            tables: graph.tables.clone(),
-            resources: json(&graph.resources),
-            service_type: graph.service_type,
-            service_annotations: graph.service_annotations.clone(),
-        }),
-        None => None,
-    };
+    let proxy = proxies("spec.proxy.tls.enabled", &spec.proxy, control_plane)?;
+    let graph = spec.graph.as_ref().map(|graph| proxies("spec.graph.tls.enabled", graph, control_plane));
     Ok(Desired {
         instance: Instance {
             namespace: apply::namespace(parent)?,
@@ -108,11 +79,31 @@ pub fn resolve(parent: &Router, control_plane: &ControlPlane, default_image: &st
         has_tls: control_plane.spec.tls.enabled,
         members: control_plane.spec.metadata.replicas,
         proxy,
-        graph,
+        graph: graph.transpose()?,
         routing: if spec.tenants.is_empty() { Role::Routing } else { Role::GroupRouting },
         pod_template: spec.pod_template.as_ref().and_then(|template| serde_json::to_value(template).ok()),
-        routing_resources: json(&spec.routing.resources),
+        routing_resources: json(spec.routing.resources.as_ref()),
     })
+}
+
+fn proxies(tls_field: &str, spec: &ProxySpec, control_plane: &ControlPlane) -> Result<Proxies> {
+    // Without certificates a proxy would serve in the clear those for whom the user asked for TLS.
+    if spec.tls.enabled && !control_plane.spec.tls.enabled {
+        let problem = "needs certificates, which the ControlPlane does not have; set its spec.tls.enabled";
+        return Err(Error::invalid(tls_field, problem));
+    }
+    Ok(Proxies {
+        replicas: spec.replicas,
+        client_tls: if spec.tls.enabled { ClientTls::Required } else { ClientTls::Plain },
+        tables: spec.tables.clone(),
+        resources: json(spec.resources.as_ref()),
+        service_type: spec.service_type,
+        service_annotations: spec.service_annotations.clone(),
+    })
+}
+
+fn json(resources: Option<&ResourcesSpec>) -> Option<Value> {
+    resources.and_then(|resources| serde_json::to_value(resources).ok())
 }
 
 impl Desired {

@@ -22,6 +22,7 @@ use undb_spec::k8s::Router;
 use undb_spec::{Object, RouterGroup, RouterGroupSpec};
 
 const SERVED: &str = "TenantsServed";
+const NO_ROUTER: &str = "NoRouter";
 /// Its time says since when the group is deleted.
 const SENT_ON: &str = "TenantsSentOn";
 /// Within it the last client has been sent on: the default of `spreadSeconds`, and some more.
@@ -69,6 +70,9 @@ pub(super) async fn keep(
     let shown = shown.unwrap_or_default();
     Ok(match (shown["status"]["ready"].as_bool(), shown["status"]["reason"].as_str()) {
         (Some(true), _) => Condition::new(SERVED, true, "Reconciled", "all its tenants are sent here"),
+        (Some(false), Some(reason)) if reason.starts_with(NO_ROUTER) => {
+            Condition::new(SERVED, false, NO_ROUTER, reason)
+        }
         (Some(false), Some(reason)) => Condition::new(SERVED, false, "TenantElsewhere", reason),
         _ => Condition::new(SERVED, false, "Progressing", "the control plane does not show its group yet"),
     })
@@ -118,6 +122,7 @@ fn group_json(router: &Router, desired: &Desired) -> String {
             .collect(),
         tenants: router.spec.tenants.clone(),
         limits: router.spec.limits,
+        grace_seconds: router.spec.grace_seconds,
         ..RouterGroupSpec::default()
     };
     Object::RouterGroup(RouterGroup::new(RouterGroup::KIND, &instance.name, spec)).to_json()

@@ -19,7 +19,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod, Service};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::ResourceExt;
-use kube::api::{DeleteParams, ListParams};
+use kube::api::{DeleteParams, ListParams, Preconditions};
 use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
 use std::collections::BTreeMap;
@@ -153,7 +153,7 @@ impl Reconcile for Routers {
         for part in plan.parts() {
             apply_part(ctx, seen, part).await?;
         }
-        if plan.graph.is_none() && seen.observed.graph.as_ref().is_some_and(|pods| is_owned(pods, router)) {
+        if plan.graph.is_none() {
             remove_graph(ctx, seen).await?;
         }
         if !desired.has_tenants() {
@@ -226,29 +226,36 @@ async fn apply_part(ctx: &Ctx, seen: &Seen<'_, Routers>, part: &Part) -> Result<
     Ok(())
 }
 
-fn is_owned(pods: &Deployment, router: &Router) -> bool {
-    pods.owner_references().iter().any(|owner| Some(&owner.uid) == router.metadata.uid.as_ref())
+fn is_owned(object: &impl ResourceExt, router: &Router) -> bool {
+    object.owner_references().iter().any(|owner| Some(&owner.uid) == router.metadata.uid.as_ref())
 }
 
-/// After `spec.graph` was left out.
+/// After `spec.graph` was left out. What only has the name is somebody else's, and stays.
 async fn remove_graph(ctx: &Ctx, seen: &Seen<'_, Routers>) -> Result<()> {
-    let (instance, namespace) = (&seen.desired.instance, &seen.subject.namespace);
+    let (router, instance, namespace) =
+        (&seen.subject.object, &seen.desired.instance, &seen.subject.namespace);
     let name = names::service_name(&instance.name, Role::Graph);
-    remove::<Service>(ctx, namespace, &name).await?;
-    remove::<PodDisruptionBudget>(ctx, namespace, &name).await?;
-    remove::<NetworkPolicy>(ctx, namespace, &name).await?;
+    let service = api::<Service>(ctx, namespace).get_opt(&name).await?;
+    let has_pods = seen.observed.graph.as_ref().is_some_and(|pods| is_owned(pods, router));
+    if !has_pods && !service.is_some_and(|service| is_owned(&service, router)) {
+        return Ok(());
+    }
+    remove::<PodDisruptionBudget>(ctx, seen, &name).await?;
+    remove::<NetworkPolicy>(ctx, seen, &name).await?;
     let params = ListParams::default().labels(&text(&selector(instance, Role::Graph)));
     for map in api::<ConfigMap>(ctx, namespace).list(&params).await?.items {
-        remove::<ConfigMap>(ctx, namespace, &map.name_any()).await?;
+        remove::<ConfigMap>(ctx, seen, &map.name_any()).await?;
     }
-    // Last: it is by the Deployment that a pass knows that something is left.
-    remove::<Deployment>(ctx, namespace, &name).await
+    // Last: by these two a pass knows that something is left. The Service is made first, also where no Deployment can be.
+    remove::<Deployment>(ctx, seen, &name).await?;
+    remove::<Service>(ctx, seen, &name).await
 }
 
-async fn remove<K: apply::Object>(ctx: &Ctx, namespace: &str, name: &str) -> Result<()> {
-    let objects = api::<K>(ctx, namespace);
-    if objects.get_opt(name).await?.is_some() {
-        objects.delete(name, &DeleteParams::background()).await?;
+async fn remove<K: apply::Object>(ctx: &Ctx, seen: &Seen<'_, Routers>, name: &str) -> Result<()> {
+    let objects = api::<K>(ctx, &seen.subject.namespace);
+    if let Some(found) = objects.get_opt(name).await?.filter(|found| is_owned(found, &seen.subject.object)) {
+        let same = Preconditions { uid: found.uid(), resource_version: None };
+        objects.delete(name, &DeleteParams::background().preconditions(same)).await?;
     }
     Ok(())
 }

@@ -192,8 +192,23 @@ async fn graph_proxies_come_and_go_with_their_field_and_change_nothing_else() {
     assert_eq!(world.parent().status.expect("a status").graph_endpoint, None);
 }
 
+#[tokio::test]
+async fn a_graph_that_never_had_pods_leaves_no_service_and_takes_nothing_that_only_has_its_name() {
+    const POLICIES: &str = "networkpolicies.networking.k8s.io";
+    let world = world(Some(json!({})), json!({"graph": {"serviceType": "LoadBalancer"}}));
+    world.pass().await;
+    world.delete::<k8s_openapi::api::apps::v1::Deployment>("edge-graph").await;
+    world
+        .server
+        .change(POLICIES, NS, "edge-graph", |object| object["metadata"]["ownerReferences"] = json!([]));
+    world.server.change(CRD, NS, "edge", |object| object["spec"] = json!({}));
+    world.pass().await;
+    assert_eq!(world.server.get("services", NS, "edge-graph"), None);
+    assert!(world.server.get(POLICIES, NS, "edge-graph").is_some());
+}
+
 async fn serving_a_tenant() -> World {
-    let spec = json!({"tenants": ["shop"], "limits": {"connections": 50}});
+    let spec = json!({"tenants": ["shop"], "limits": {"connections": 50}, "graceSeconds": 7});
     let world = world(Some(json!({"tls": {"enabled": false}})), spec);
     world.pass().await;
     assert_eq!(world.group(), None, "nobody is sent where nobody answers");
@@ -206,7 +221,7 @@ async fn serving_a_tenant() -> World {
 async fn tenants_get_routing_that_the_service_of_everybody_leaves_out() {
     let world = serving_a_tenant().await;
     let group = json!({"routers": ["edge-routing-group.ns.svc:7392"], "proxies": ["edge-proxy.ns.svc:6379"],
-        "tenants": ["shop"], "limits": {"connections": 50}});
+        "tenants": ["shop"], "limits": {"connections": 50}, "graceSeconds": 7});
     assert_eq!((world.group(), world.condition("TenantsServed").0), (Some(group), "True".to_owned()));
     let pods = world.server.get("deployments.apps", NS, "edge-routing-group").expect("there");
     let has = |(key, value): (&String, &Value)| pods["spec"]["template"]["metadata"]["labels"][key] == *value;

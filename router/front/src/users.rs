@@ -26,8 +26,9 @@ const TRUST_EVERY: Duration = Duration::from_secs(1);
 /// For a ticket that counts, while access and routers hear the news.
 const PATIENCE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(50);
-/// The tickets of a user without a connection are renewed for so long, and its secret is kept for that.
-const IDLE_MAX: Duration = Duration::from_secs(3600);
+/// The tickets of a user without a connection are renewed for so long, and its secret is kept for that. It is the control
+/// plane's time, which stands still while that is away: who was forgotten then could not log in again.
+const IDLE_MS_MAX: u64 = 3_600_000;
 /// With more, those without a connection are forgotten at once.
 const USERS_MAX: usize = 10_000;
 const RENEWALS_MAX: usize = 8;
@@ -133,8 +134,20 @@ fn refusal(error: Error) -> Refusal {
 pub struct Users {
     deputy: Deputy,
     guard: Arc<Guard>,
-    /// By the hash of the secret, with when somebody last gave it or had a connection. Leaf lock.
-    known: Mutex<HashMap<Bytes, (Arc<User>, Instant)>>,
+    // Leaf lock.
+    known: Mutex<Known<User>>,
+}
+
+/// By the hash of the secret, with the control plane's time when somebody last gave it or had a connection.
+type Known<T> = HashMap<Bytes, (Arc<T>, u64)>;
+
+fn forget_idle<T>(known: &mut Known<T>, now_ms: u64) {
+    known.retain(|_, (user, seen_ms)| {
+        if Arc::strong_count(user) > 1 {
+            *seen_ms = now_ms;
+        }
+        now_ms.saturating_sub(*seen_ms) < IDLE_MS_MAX
+    });
 }
 
 impl Users {
@@ -155,9 +168,9 @@ impl Users {
 
     /// Whose secret it is. `LoggedOut`: nobody's.
     pub async fn log_in(&self, secret: &str, from: Option<IpAddr>) -> Result<Arc<User>, Refusal> {
-        let hash = token_hash(secret);
-        let known = self.known.lock().get_mut(&hash).map(|(user, seen)| {
-            *seen = Instant::now();
+        let (hash, now_ms) = (token_hash(secret), self.guard.verifier().now_ms());
+        let known = self.known.lock().get_mut(&hash).map(|(user, seen_ms)| {
+            *seen_ms = now_ms;
             user.clone()
         });
         if let Some(user) = known {
@@ -176,11 +189,13 @@ impl Users {
         let pass = pass(&login, &self.guard, "").await?;
         let (name, tenant) = (pass.ticket().subject.clone(), pass.ticket().tenant.clone());
         let user = Arc::new(User { name, tenant, login, guard: self.guard.clone() });
+        // The first user has brought the time.
+        let now_ms = self.guard.verifier().now_ms();
         let mut known = self.known.lock();
         if known.len() >= USERS_MAX {
             known.retain(|_, (user, _)| Arc::strong_count(user) > 1);
         }
-        Ok(known.entry(hash).or_insert((user, Instant::now())).0.clone())
+        Ok(known.entry(hash).or_insert((user, now_ms)).0.clone())
     }
 
     /// Who has this secret; none: it is the proxy's token, or none is asked for.
@@ -250,13 +265,25 @@ impl Users {
 
     /// Forgets the others.
     fn in_use(&self) -> Vec<Arc<Login>> {
-        let (mut known, now) = (self.known.lock(), Instant::now());
-        known.retain(|_, (user, seen)| {
-            if Arc::strong_count(user) > 1 {
-                *seen = now;
-            }
-            now.saturating_duration_since(*seen) < IDLE_MAX
-        });
+        let now_ms = self.guard.verifier().now_ms();
+        let mut known = self.known.lock();
+        forget_idle(&mut known, now_ms);
         known.values().map(|(user, _)| user.login.clone()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_user_without_a_connection_is_forgotten_only_when_the_control_plane_has_lived_for_an_hour() {
+        let connected = Arc::new(());
+        let mut known: Known<()> =
+            [("idle".into(), (Arc::new(()), 5)), ("connected".into(), (connected.clone(), 5))].into();
+        forget_idle(&mut known, IDLE_MS_MAX);
+        assert_eq!(known.len(), 2);
+        forget_idle(&mut known, IDLE_MS_MAX + 5);
+        assert_eq!(known.keys().collect::<Vec<_>>(), ["connected"]);
     }
 }

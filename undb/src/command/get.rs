@@ -268,7 +268,10 @@ const ROUTER_GROUPS: &[Column] = &[
     READY,
     column("TENANTS", |o| some_of(o, "/status/tenants", |name| field(name, ""))),
     column("LEAVING", |o| {
-        some_of(o, "/status/leaving", |l| format!("{}({}s)", field(l, "/tenant"), field(l, "/secondsLeft")))
+        some_of(o, "/status/leaving", |l| match l["secondsLeft"].as_u64() {
+            Some(seconds) => format!("{}({seconds}s)", field(l, "/tenant")),
+            None => field(l, "/tenant"),
+        })
     }),
     column("ROUTERS", |o| some_of(o, "/spec/routers", |address| field(address, ""))),
     wide("PROXIES", |o| some_of(o, "/spec/proxies", |address| field(address, ""))),

@@ -48,9 +48,7 @@ pub use control_plane::{
 };
 pub use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 pub use migration::{TableMigrationStatus, TablePlace};
-pub use router::{
-    GraphSpec, ProxySpec, ProxyTlsSpec, Router, RouterSpec, RouterStatus, RoutingSpec, ServiceType,
-};
+pub use router::{ProxySpec, ProxyTlsSpec, Router, RouterSpec, RouterStatus, RoutingSpec, ServiceType};
 pub use store::{Store, StoreSpec, StoreStatus};
 pub use store_cluster::{BlockedBy, LeaseStatus, ShardCounts, StoreClusterStatus};
 pub use table::{LastPlace, TableMove, TableStatus};

@@ -37,15 +37,19 @@ pub struct RouterSpec {
     /// What each of these tenants may take of each process.
     #[serde(default, skip_serializing_if = "is_default")]
     pub limits: TenantLimits,
+    /// A tenant that was struck from `tenants` is refused so many seconds after its move, or after this was changed. Unset: it
+    /// is served on, since its Redis, HTTP and Bolt clients may know no other proxies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grace_seconds: Option<u32>,
     /// The processes that hand out routes to SDKs and proxies.
     #[serde(default)]
     pub routing: RoutingSpec,
-    /// The proxies.
+    /// The proxies, which speak the Redis protocol and HTTP.
     #[serde(default)]
     pub proxy: ProxySpec,
     /// The graph proxies, which speak openCypher over Bolt, and HTTP; unset: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub graph: Option<GraphSpec>,
+    pub graph: Option<ProxySpec>,
     /// What else the Pods should have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_template: Option<PodTemplate>,
@@ -72,7 +76,7 @@ impl Default for RoutingSpec {
     }
 }
 
-/// The proxies.
+/// Proxies of one kind: for keys, or for graphs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ProxySpec {
@@ -82,10 +86,11 @@ pub struct ProxySpec {
     /// CPU and memory of each.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourcesSpec>,
-    /// Tables that Redis clients reach by number: `SELECT 0` is the first. Unset: `default`.
+    /// The Tables that are served; the first is that of `SELECT 0`, or of a Bolt client that names no database. Unset:
+    /// `default`, and for graph proxies `graph`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tables: Vec<String>,
-    /// TLS towards Redis and HTTP clients.
+    /// TLS towards their clients.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tls: ProxyTlsSpec,
     /// How the Service of the proxies is reached; unset: ClusterIP.
@@ -107,30 +112,6 @@ impl Default for ProxySpec {
             service_annotations: BTreeMap::new(),
         }
     }
-}
-
-/// The graph proxies.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct GraphSpec {
-    /// How many.
-    #[serde(default = "default_component_replicas")]
-    pub replicas: u32,
-    /// CPU and memory of each.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub resources: Option<ResourcesSpec>,
-    /// The Tables that are served, each a graph; a client that names no database gets the first. Unset: `graph`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub tables: Vec<String>,
-    /// TLS towards Bolt and HTTP clients.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub tls: ProxyTlsSpec,
-    /// How the Service of the graph proxies is reached; unset: ClusterIP.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub service_type: ServiceType,
-    /// Annotations of the Service, for example for a load balancer.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub service_annotations: BTreeMap<String, String>,
 }
 
 /// TLS towards the clients of a proxy.

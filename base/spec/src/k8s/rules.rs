@@ -93,6 +93,7 @@ pub(super) const RULES: &[Rule] = &[
     rule(RT, "spec.podTemplate.metadata.labels", OUR_LABELS, OUR_LABELS_MESSAGE),
     rule(RT, "spec", "has(self.tenants) == has(oldSelf.tenants)", "a Router serves some tenants or everybody else from its start; create another Router").field(".tenants"),
     rule(RT, "spec", "!has(self.limits) || has(self.tenants)", "limits are those of the tenants of this Router; name them in tenants, or leave limits out").field(".limits"),
+    rule(RT, "spec", "!has(self.graceSeconds) || has(self.tenants)", "graceSeconds is for tenants that leave this Router; for those that no Router named, set it in the RouterGroup default with undb apply").field(".graceSeconds"),
     rule(RT, "", "self.metadata.name != 'default' || !has(self.spec.tenants)", "default is the group of all tenants that no Router names; give a Router with tenants another name"),
     //
     rule(TN, "", "self.metadata.name.size() <= 63 && self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')", "metadata.name must have 1 to 63 of a-z, 0-9 and -, with a letter or digit at both ends"),

@@ -246,10 +246,15 @@ impl Control {
     }
 
     /// The objects asked for. A name that does not exist is an error; a kind without objects is not.
-    fn objects(&self, request: &v1::GetObjectsRequest) -> Result<Vec<serde_json::Value>, v1::Error> {
+    async fn objects(&self, request: &v1::GetObjectsRequest) -> Result<Vec<serde_json::Value>, v1::Error> {
         self.owned().map_err(|(error, _)| error)?;
         let kind = Kind::parse(&request.kind)?;
-        self.view(&self.0.meta.state(), |view| describe::objects(view, kind, &request.name, &request.table))
+        let (name, table) = (&request.name, &request.table);
+        let mut found = self.view(&self.0.meta.state(), |view| describe::objects(view, kind, name, table))?;
+        if matches!(kind, Kind::RouterGroups) {
+            self.probe_router_groups(&mut found).await;
+        }
+        Ok(found)
     }
 
     fn explained(&self, request: &v1::ExplainRequest) -> Result<Vec<String>, v1::Error> {
@@ -298,7 +303,7 @@ impl v1::admin_server::Admin for Control {
         &self,
         request: Request<v1::GetObjectsRequest>,
     ) -> Result<Response<v1::GetObjectsResponse>, Status> {
-        let response = match self.objects(&request.into_inner()) {
+        let response = match self.objects(&request.into_inner()).await {
             Ok(objects) => {
                 let objects_json = objects.iter().map(ToString::to_string).collect();
                 v1::GetObjectsResponse { objects_json, error: None }

@@ -1,10 +1,17 @@
-//! RouterGroups as people apply and see them.
+//! RouterGroups as people apply and see them. No tenant is sent to a group of which no router answers.
 
 use super::shared::Control;
+use futures::future::join_all;
+use futures::stream::{FuturesUnordered, StreamExt};
 use serde_json::{Value, json};
+use std::time::Duration;
 use undb_meta::Feature;
-use undb_proto::v1::{self, meta_command::Op};
+use undb_proto::v1::{self, ErrorCode, meta_command::Op, router_client::RouterClient};
+use undb_proto::wire_error;
+use undb_sdk::groups::named;
 use undb_spec::{Object, RouterGroup};
+
+const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 
 impl Control {
     /// Says what was done.
@@ -23,11 +30,70 @@ impl Control {
             Some(known) if *known == wanted => return Ok("unchanged"),
             Some(_) => "configured",
         };
+        let gaining = state.router_groups_gaining(&wanted);
+        let troubles = join_all(gaining.iter().map(|group| self.trouble_of(group))).await;
+        if let Some(trouble) = troubles.into_iter().flatten().next() {
+            let message = format!(
+                "no tenant was moved: {trouble}. Start its routers first, or mend spec.routers; where only clients can \
+                 reach them, set spec.skipProbe"
+            );
+            return Err(wire_error(ErrorCode::Unavailable, message));
+        }
         if !dry_run {
             let op = v1::PutRouterGroup { group: Some(wanted), delete: false };
             self.0.meta.propose(epoch, Op::PutRouterGroup(op)).await?;
         }
         Ok(result)
+    }
+
+    /// Takes `ready` from those of these shown groups of which no router answers now.
+    pub(super) async fn probe_router_groups(&self, objects: &mut [Value]) {
+        let state = self.0.meta.state();
+        let mut probes = Vec::new();
+        for object in objects {
+            let name = object["metadata"]["name"].as_str().unwrap_or_default();
+            let Some(group) = named(state.router_groups(), name) else { continue };
+            probes.push(async move {
+                if let Some(trouble) = self.trouble_of(group).await {
+                    object["status"]["ready"] = false.into();
+                    object["status"]["reason"] = format!("NoRouter: {trouble}").into();
+                }
+            });
+        }
+        join_all(probes).await;
+    }
+
+    /// None: one of its routers answers, or none is to be asked.
+    async fn trouble_of(&self, group: &v1::RouterGroup) -> Option<String> {
+        if group.skip_probe {
+            return None;
+        }
+        let mut asked: FuturesUnordered<_> =
+            group.routers.iter().map(|address| self.ask_router(address, &group.name)).collect();
+        let mut last = None;
+        while let Some(answer) = asked.next().await {
+            last = Some(answer.err()?);
+        }
+        last.map(|why| format!("no router of the group {} answers ({why})", group.name))
+    }
+
+    async fn ask_router(&self, address: &str, group: &str) -> Result<(), String> {
+        let says = |why: &str| format!("{address}: {why}");
+        let channel = self.0.stores.channel(address).map_err(|error| says(&error.to_string()))?;
+        let mut client = RouterClient::new(channel);
+        let answer =
+            tokio::time::timeout(ANSWERS_WITHIN, client.resolve(v1::ResolveRequest::default())).await;
+        let answer =
+            answer.map_err(|_| says("no answer in time"))?.map_err(|status| says(status.message()))?;
+        let v1::ResolveResponse { cluster_id, router_group, .. } = answer.into_inner();
+        if cluster_id != self.0.meta.state().cluster().cluster_id {
+            return Err(says("it is starting, or is of another cluster"));
+        }
+        // One of an older build does not say.
+        if !router_group.is_empty() && router_group != group {
+            return Err(says(&format!("it runs with group = {router_group:?}")));
+        }
+        Ok(())
     }
 
     pub(super) fn warn_of_router_group(&self, object: &RouterGroup, warnings: &mut Vec<String>) {
@@ -68,6 +134,7 @@ fn record(object: &RouterGroup) -> v1::RouterGroup {
         }),
         spread_seconds: spec.spread_seconds,
         grace_seconds: spec.grace_seconds,
+        skip_probe: spec.skip_probe,
     }
 }
 
@@ -87,8 +154,8 @@ fn homes_elsewhere<'a>(
 
 /// The group of this name; no name: all.
 pub(super) fn objects(all: &v1::RouterGroups, name: &str, now_ms: u64) -> Vec<Value> {
-    let named = all.groups.iter().filter(|group| name.is_empty() || group.name == name);
-    named.map(|group| object(all, group, now_ms)).collect()
+    let asked = all.groups.iter().filter(|group| name.is_empty() || group.name == name);
+    asked.map(|group| object(all, group, now_ms)).collect()
 }
 
 fn object(all: &v1::RouterGroups, group: &v1::RouterGroup, now_ms: u64) -> Value {
@@ -99,7 +166,7 @@ fn object(all: &v1::RouterGroups, group: &v1::RouterGroup, now_ms: u64) -> Value
     let leaving = all.homes.iter().filter_map(|home| {
         let former =
             home.former.iter().find(|former| former.group == group.name && former.until_ms > now_ms)?;
-        let seconds_left = (former.until_ms - now_ms).div_ceil(1000);
+        let seconds_left = (former.until_ms < u64::MAX).then(|| (former.until_ms - now_ms).div_ceil(1000));
         Some(json!({"tenant": home.tenant, "to": home.group, "secondsLeft": seconds_left}))
     });
     let leaving: Vec<Value> = leaving.collect();

@@ -26,7 +26,7 @@ impl StoreClients {
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    /// For a store's other services.
+    /// For a store's other services, and for routers.
     pub fn channel(&self, address: &str) -> Result<AuthChannel, RuntimeError> {
         let mut channels = self.channels.lock();
         if let Some(channel) = channels.get(address) {

@@ -64,7 +64,9 @@ impl v1::router_server::Router for Routing {
             Err(error) => v1::ResolveResponse { error: Some(error), ..Default::default() },
         };
         let (cluster_id, incarnation, metadata_away) = (routes.cluster_id, routes.incarnation, routes.stale);
-        let response = v1::ResolveResponse { cluster_id, incarnation, metadata_away, ..response };
+        let router_group = if request.table.is_empty() { self.0.config.group.clone() } else { String::new() };
+        let response =
+            v1::ResolveResponse { cluster_id, incarnation, metadata_away, router_group, ..response };
         let Some(route) = encoded else { return Ok(Response::new(response)) };
         let whole = Spliced::with_field(&response, IN_RESOLVE, route);
         Ok(respond(response, stream::iter([Ok(whole)])))

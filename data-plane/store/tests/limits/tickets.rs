@@ -1,7 +1,7 @@
 //! What a ticket opens at a real store, for a client that is not ours and keeps to no rule.
 
 use crate::support::caller::{encoded, mutation, put};
-use crate::support::{Cluster, PATIENCE};
+use crate::support::{Cluster, Node, PATIENCE};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -241,6 +241,60 @@ async fn a_withdrawal_reaches_an_open_session_and_outlives_a_restart_without_con
     let mut session = Session::open(&cluster, &signed(ada(2))).await.expect("let in");
     tell(&cluster, 3, 0).await;
     assert_eq!(session.ask(get(&["cart:1"])).await, STALE);
+}
+
+/// At whichever store leads.
+async fn write_as(cluster: &mut Cluster, ticket: &[u8], key: &str) {
+    let began = std::time::Instant::now();
+    loop {
+        let mut session = Session::open(cluster, ticket).await.expect("let in");
+        let Err(code) = session.ask(write(vec![put(key, "v")])).await else { return };
+        assert!(code.kind() != undb_proto::ErrorKind::Reject && began.elapsed() < PATIENCE, "{code:?}");
+        cluster.nodes.rotate_left(1);
+        cluster.control.next_heartbeat().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn for_weeks_without_control_stores_restart_and_elect_records_expire_and_tickets_do_not() {
+    const WEEK_MS: u64 = 7 * 24 * 3_600_000;
+    let (mut cluster, ticket) = (Cluster::start(3).await, signed(ada(1)));
+    let caller = cluster.caller();
+    let timed = v1::Put { value: "v".into(), ttl_ms: WEEK_MS * 3 / 2, ..Default::default() };
+    caller.write(vec![mutation("timed", v1::mutation::Op::Put(timed))], None).await.expect("written");
+    tell(&cluster, 1, 0).await;
+    let is_kept = |node: &Node| undb_vfs::read_file(&node.fs, &node.dir.join("trust")).is_ok();
+    cluster.control.wait("the trust files", |_| cluster.nodes.iter().all(is_kept).then_some(())).await;
+    cluster.control.state.lock().is_away = true;
+    for week in 1..=3 {
+        cluster.clock.advance(std::time::Duration::from_millis(WEEK_MS));
+        write_as(&mut cluster, &ticket, &format!("cart:{week}")).await;
+        for i in 0..3 {
+            cluster.crash(i, week).await;
+        }
+        for i in 0..3 {
+            cluster.up(i).await.expect("it starts");
+        }
+        write_as(&mut cluster, &ticket, "cart:again").await;
+        for earlier in 1..=week {
+            assert!(caller.get(&format!("cart:{earlier}")).await.is_some(), "{earlier} in week {week}");
+        }
+        // Stores must first hear one another's clocks.
+        let began = std::time::Instant::now();
+        while caller.get("timed").await.is_some() != (week == 1) {
+            assert!(began.elapsed() < PATIENCE, "the record with a TTL, in week {week}");
+            cluster.control.next_heartbeat().await;
+        }
+    }
+    // Its time is back with control, and the ticket is over.
+    cluster.control.state.lock().is_away = false;
+    tell(&cluster, 1, 3 * WEEK_MS).await;
+    let refused = async {
+        while Session::open(&cluster, &ticket).await.err() != Some(Code::Unauthenticated) {
+            cluster.control.next_heartbeat().await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, refused).await.expect("it expires");
 }
 
 /// As soon as the tenant has a seat.

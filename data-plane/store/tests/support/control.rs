@@ -22,6 +22,8 @@ pub struct State {
     pub changes: BTreeMap<u64, v1::HeartbeatChangesRequest>,
     /// It is of a build that knows only whole heartbeats.
     pub is_older: bool,
+    /// It answers nobody. Those who wait for heartbeats still hear each attempt.
+    pub is_away: bool,
     pub lease: u64,
     /// Registrations of copies: the store that they were made of is still heard from elsewhere.
     pub refused: usize,
@@ -103,6 +105,14 @@ impl FakeControl {
 struct Service(Arc<FakeControl>);
 
 impl Service {
+    fn require_there(&self) -> Result<(), Status> {
+        if !self.0.state.lock().is_away {
+            return Ok(());
+        }
+        self.0.changed.send_modify(|n| *n += 1);
+        Err(Status::unavailable("away"))
+    }
+
     fn take(&self, state: &mut State, whole: v1::HeartbeatRequest) -> v1::HeartbeatResponse {
         let kept_number = if state.is_older { 0 } else { whole.number };
         state.refusals.extend(whole.refusals.clone());
@@ -140,6 +150,7 @@ impl Control for Service {
         &self,
         request: Request<v1::RegisterStoreRequest>,
     ) -> Result<Response<v1::RegisterStoreResponse>, Status> {
+        self.require_there()?;
         let request = request.into_inner();
         if !request.cluster_id.is_empty() && request.cluster_id != "test" {
             let error = Some(undb_proto::wire_error(v1::ErrorCode::ClusterMismatch, "another cluster"));
@@ -181,6 +192,7 @@ impl Control for Service {
         &self,
         request: Request<v1::HeartbeatRequest>,
     ) -> Result<Response<v1::HeartbeatResponse>, Status> {
+        self.require_there()?;
         let (request, mut state) = (request.into_inner(), self.0.state.lock());
         state.changes.remove(&request.store_id);
         Ok(Response::new(self.take(&mut state, request)))
@@ -197,6 +209,7 @@ impl Control for Service {
         &self,
         request: Request<v1::HeartbeatChangesRequest>,
     ) -> Result<Response<v1::HeartbeatResponse>, Status> {
+        self.require_there()?;
         let (changes, mut state) = (request.into_inner(), self.0.state.lock());
         if state.is_older {
             return Err(Status::unimplemented(""));

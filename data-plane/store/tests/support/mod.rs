@@ -122,7 +122,9 @@ impl Cluster {
 
     fn config(&self, i: usize) -> Config {
         let mut config = Config::new(&self.nodes[i].dir, vec![self.control.address.clone()]);
-        config.listen = "127.0.0.1:0".into();
+        // At another address a store waits for control.
+        let is_alone = self.control.state.lock().is_away;
+        config.listen = if is_alone { self.nodes[i].address.clone() } else { "127.0.0.1:0".into() };
         config.heartbeat_ms = 40;
         config.raft.heartbeat_ms = 100;
         config.raft.election_min_ms = 500;

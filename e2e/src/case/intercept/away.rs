@@ -3,10 +3,11 @@
 use super::load::Load;
 use super::{CASE, SHAPE, TABLE, expect, named, status_when, until};
 use crate::case::{Failure, Run, say};
-use crate::harness::{Cluster, HarnessError, unused_address};
+use crate::harness::{Cluster, HarnessError, hash_table, unused_address};
 use std::path::Path;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use undb_bench::graph::{Bolt, BoltOptions};
 use undb_sdk::{Admin, Client, ErrorCode, Options, Table};
 
 const CONTROL_PLANE: [&str; 4] = ["meta-1", "control", "router", "access"];
@@ -80,6 +81,16 @@ async fn redis(address: &str, command: &str, wanted: &str) -> Result<(), Failure
     .await
 }
 
+/// Until the statement is done, and has so many rows.
+async fn cypher(address: &str, statement: &str, rows: u64) -> Result<(), Failure> {
+    until(&format!("the graph proxy's answer to {statement}"), async || {
+        let bolt = Bolt::new(BoltOptions { address: address.into(), database: None, user: None });
+        let found = bolt.execute(statement).await.map_err(|error| error.0)?;
+        (found == rows).then_some(()).ok_or_else(|| format!("{found} rows"))
+    })
+    .await
+}
+
 /// Says how many processes were restarted while metadata and control were away.
 pub(super) async fn restart_all(
     cluster: &mut Cluster,
@@ -91,7 +102,11 @@ pub(super) async fn restart_all(
     let mut cached = Options { cache_dir: Some(cache.join("client")), ..plain.clone() };
     drop(open(&cached).await.map_err(HarnessError::client("filling a route cache"))?);
     redis(cluster.resp(), "SET greeting hello", "+OK").await?;
-    for user in ["proxy", "client"] {
+    hash_table(&plain, "graph", 1).await?;
+    let keeps_routes = format!("cache_dir = {:?}\n", cache.join("graph").display().to_string());
+    let graph = cluster.add_graph("graph", |role| role.config += &keeps_routes).await?.bolt;
+    cypher(&graph, "MERGE (n:Kept {n: 1}) RETURN n.n", 1).await?;
+    for user in ["proxy", "graph", "client"] {
         until_written(&cache.join(user).join("db"), "route/").await?;
     }
     for name in CONTROL_PLANE {
@@ -104,10 +119,12 @@ pub(super) async fn restart_all(
         restarts += restart(cluster, &[&name]).await?;
         load.goes_on(&format!("after a restart of {name}")).await?;
     }
-    restarts += restart(cluster, &[stores(), vec!["proxy".into()]].concat()).await?;
+    restarts += restart(cluster, &[stores(), vec!["proxy".into(), "graph".into()]].concat()).await?;
     load.goes_on("after a restart of all stores").await?;
     redis(cluster.resp(), "GET greeting", "$5\r\nhello").await?;
     redis(cluster.resp(), "SET greeting again", "+OK").await?;
+    cypher(&graph, "MERGE (n:Kept {n: 2}) RETURN n.n", 1).await?;
+    cypher(&graph, "MATCH (n:Kept) RETURN DISTINCT n.n", 2).await?;
     cached.timeouts.connect = Duration::from_secs(1);
     let count = load
         .verify(&open(&cached).await.map_err(HarnessError::client("starting from the route cache"))?)
@@ -115,7 +132,7 @@ pub(super) async fn restart_all(
     say(
         CASE,
         format_args!(
-            "without the control plane all stores, the proxy and a client restarted; {count} keys read"
+            "without the control plane all stores, both proxies and a client restarted; {count} keys read"
         ),
     );
 

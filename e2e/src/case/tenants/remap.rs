@@ -70,7 +70,7 @@ pub(super) async fn under_load(cluster: &mut Cluster, stage: &Stage, user: &User
     .await?;
 
     stage.put(&stage.b, json!({"tenants": ["quiet"], "graceSeconds": 0})).await?;
-    stage.put(&stage.a, json!({"spreadSeconds": spread_seconds, "graceSeconds": 3600})).await?;
+    stage.put(&stage.a, json!({"spreadSeconds": spread_seconds})).await?;
     let (began, mut first, mut commands) = (Instant::now(), None, 0);
     say(CASE, format_args!("the quiet tenant moves; `undb get routergroups`:\n{}", listed(stage)?));
     let left = until("the clients to leave the old router", async || {
@@ -117,6 +117,6 @@ fn listed(stage: &Stage) -> Result<String, Failure> {
         "`undb get routergroups` names nobody who leaves: {listed}{}",
         String::from_utf8_lossy(&ran.stderr)
     );
-    expect(listed.contains("quiet("), why).map_err(Failure::Found)?;
+    expect(listed.matches("quiet").count() == 2, why).map_err(Failure::Found)?;
     Ok(listed)
 }

@@ -78,6 +78,7 @@ struct Account {
     used: [AtomicU64; 5],
     debts: Mutex<[Debt; 5]>,
     unlogged: Unlogged,
+    stragglers: Unlogged,
 }
 
 /// What a door keeps with a connection.
@@ -242,8 +243,13 @@ impl Pass {
 
     /// Refuses a tenant that another group serves, and says where.
     pub fn check(&self) -> Result<(), Refusal> {
-        if self.place() != Place::Elsewhere {
-            return Ok(());
+        match self.place() {
+            Place::Here => return Ok(()),
+            Place::Leaving => {
+                self.note_straggler();
+                return Ok(());
+            }
+            Place::Elsewhere => {}
         }
         let (all, tenant) = (self.door.groups(), self.tenant());
         let (own, theirs) = (self.door.group().unwrap_or_default(), group_of(&all, tenant));
@@ -257,6 +263,14 @@ impl Pass {
         let message =
             format!("this {role} is of the router group {own}, and tenant {tenant} is in {theirs}; {next}");
         Err(self.counted(Refusal { limit: None, message }))
+    }
+
+    /// So that a person knows whom a grace would cut off.
+    fn note_straggler(&self) {
+        metrics::counter!("undb_tenant_leaving_total", "role" => self.door.role()).increment(1);
+        if let Some(count) = self.account.stragglers.due() {
+            tracing::info!(tenant = self.tenant(), count, "tenant of another group still served");
+        }
     }
 
     /// Counts so many for a rate; returns how long they have to wait.

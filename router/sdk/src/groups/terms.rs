@@ -15,7 +15,7 @@ const SPREAD_SECONDS: u32 = 30;
 pub enum Place {
     /// It is the tenant's own.
     Here,
-    /// For its grace.
+    /// It has left, and is served until its grace is over, if there is one.
     Leaving,
     /// No.
     Elsewhere,
