@@ -1,6 +1,7 @@
 # Every night all tables go to a bucket; one is also taken by hand to a volume, and restored beside itself. See docs/backup-kubernetes.md.
 #
 #   kubectl create secret generic backup-bucket --from-env-file=bucket.env      AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION
+#   undb key new keys && kubectl create secret generic backup-keys --from-file=keys      keep that file elsewhere, too
 #   kubectl apply -f examples/kubernetes/backup.yaml                            it needs a PersistentVolumeClaim `backups`, too
 #   kubectl get backupschedules,backups,restores
 apiVersion: undb.io/v1alpha1
@@ -13,6 +14,7 @@ spec:
     to:
       url: s3://my-bucket/undb  # they lie in undb/NAMESPACE/nightly
       secretName: backup-bucket
+      encryption: {secretName: backup-keys}
       elsewhere: true           # the bucket outlives this site
     bytesPerSecond: 50Mi
 ---

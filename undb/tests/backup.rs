@@ -1,5 +1,7 @@
 //! Backups of `undb dev`: as a person takes and restores them, and with faults at each step.
 
+#[path = "backup/encrypted.rs"]
+mod encrypted;
 #[path = "backup/faults.rs"]
 mod faults;
 mod harness;

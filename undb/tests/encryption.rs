@@ -24,12 +24,12 @@ fn a_key_is_made_rotated_and_asked_for_by_a_start_and_by_the_tools() {
     assert_eq!(mode(), 0o600);
     let (dev, value) = (Dev::start_at(data.as_ref(), ["127.0.0.1:0"; 3], &flags), "v".repeat(5000));
     dev.good(&["kv", "put", "large", &value]);
-    assert!(good(&["key", "show", &data]).contains(&old));
+    assert_eq!(good(&["key", "show", &data]).matches(&old).count(), 2, "metadata and the store");
 
     std::fs::set_permissions(&keys, std::fs::Permissions::from_mode(0o640)).expect("ours");
     let new = new_key();
     assert!(good(&["key", "show", &keys]).contains(&old) && mode() == 0o640);
-    until("the new key", || good(&["key", "show", &data]).contains(&new));
+    until("the new key", || good(&["key", "show", &data]).matches(&new).count() == 2);
     let text = std::fs::read_to_string(&keys).expect("read");
     std::fs::write(&keys, text.split_once(&format!("# key {old}")).expect("the second").0).expect("write");
     let api = dev.api.clone();
@@ -39,7 +39,17 @@ fn a_key_is_made_rotated_and_asked_for_by_a_start_and_by_the_tools() {
     dev.stop();
 
     let (log, manifest) = (format!("{store}/log"), format!("{store}/engine/MANIFEST"));
-    let tools: [(&[&str], &str); 4] = [
+    let (meta, meta_log) = (format!("{data}/control/meta"), format!("{data}/control/meta/log"));
+    for file in std::fs::read_dir(&meta_log).expect("there") {
+        let bytes = std::fs::read(file.expect("a segment").path()).expect("read");
+        assert!(
+            !bytes.windows(7).take(1 << 20).any(|bytes| bytes == b"default"),
+            "the name of a table is in the clear"
+        );
+    }
+    let tools: [(&[&str], &str); 6] = [
+        (&["inspect", &meta], "-- log"),
+        (&["inspect", &meta_log], "SEGMENT"),
         (&["inspect", &store], "sealed"),
         (&["inspect", &log], "sealed"),
         (&["inspect", &manifest], "manifest: next"),

@@ -34,6 +34,8 @@ async fn member(dir: &Path, addresses: &[String], id: u64) -> Running {
         member_id: id,
         members,
         image_after_entries: 20,
+        // Only where a test has put one.
+        encryption_key_file: Some(dir.join(format!("keys-{id}"))).filter(|file| file.exists()),
         ..meta::Config::default()
     };
     meta::start(config, shutdown()).await.expect("a member starts")
@@ -226,7 +228,11 @@ async fn a_metadata_member_that_lost_its_disk_is_replaced_by_one_with_a_new_id()
     let (lost_id, address) = (lost.member_id, lost.address.clone());
     let at = lost_id as usize - 1;
     members[at].take().expect("it runs").stop().await.expect("an orderly end");
-    std::fs::remove_dir_all(dir.path().join(format!("meta-{lost_id}"))).expect("its disk");
+    let disk = dir.path().join(format!("meta-{lost_id}"));
+    std::fs::remove_dir_all(&disk).expect("its disk");
+    // This is also how a group becomes encrypted, one member after the other.
+    let key = undb_vfs::MasterKeys::generate().expect("a key");
+    std::fs::write(dir.path().join(format!("keys-{lost_id}")), key).expect("written");
     members[at] = Some(member(dir.path(), &addresses, lost_id).await);
 
     eventually("the loss is seen", || async {
@@ -253,6 +259,15 @@ async fn a_metadata_member_that_lost_its_disk_is_replaced_by_one_with_a_new_id()
     members[at].take().expect("it runs").stop().await.expect("an orderly end");
     members[at] = Some(member(dir.path(), &addresses, lost_id).await);
     apply_table(control.address, "again").await;
+    for n in 0..20 {
+        apply_table(control.address, &format!("more-{n}")).await;
+    }
+    let image =
+        eventually("an image", || async { std::fs::read(disk.join("image")).map_err(|e| e.to_string()) });
+    assert!(!image.await.windows(5).any(|bytes| bytes == b"three"), "the id of the cluster is in the clear");
+    members[at].take().expect("it runs").stop().await.expect("an orderly end");
+    members[at] = Some(member(dir.path(), &addresses, lost_id).await);
+    apply_table(control.address, "last").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -43,7 +43,7 @@ impl Ran {
 pub fn command() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_undb"));
     let connection = ["UNDB_ENDPOINT", "UNDB_TOKEN", "UNDB_TOKEN_FILE", "UNDB_CA_FILE", "UNDB_CERT_FILE"];
-    let process = ["UNDB_KEY_FILE", "UNDB_LOG", "UNDB_LOG_FORMAT", "UNDB_ADMIN"];
+    let process = ["UNDB_KEY_FILE", "UNDB_LOG", "UNDB_LOG_FORMAT", "UNDB_ADMIN", "UNDB_BACKUP_KEY_FILE"];
     for name in connection.iter().chain(&process) {
         command.env_remove(name);
     }

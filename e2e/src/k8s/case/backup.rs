@@ -1,4 +1,5 @@
 //! Backup, Restore and BackupSchedule by `kubectl apply`, on a volume. The Pods of the first two are deleted half way.
+//! The schedule's backups are encrypted.
 
 use super::{first, found};
 use crate::case::{Failure, Run};
@@ -17,6 +18,7 @@ const TABLE: &str = "saved";
 const RESTORED: &str = "saved-again";
 const LATER: &str = "saved-later";
 const CLAIM: &str = "e2e-backups";
+const KEY_SECRET: &str = "e2e-backup-keys";
 const SCHEDULE: &str = "minutely";
 const KEYS: u32 = 4000;
 const VALUE_LEN: usize = 1000;
@@ -85,6 +87,7 @@ async fn clear(stage: &Stage) -> Result<()> {
         .kube
         .kubectl(&["delete", "table", TABLE, RESTORED, LATER, "--ignore-not-found", "--timeout=100s"])
         .await?;
+    stage.kube.kubectl(&["delete", "secret", KEY_SECRET, "--ignore-not-found"]).await?;
     stage.kube.kubectl(&["delete", "pvc", CLAIM, "--ignore-not-found", "--timeout=100s"]).await.map(|_| ())
 }
 
@@ -118,7 +121,13 @@ async fn refused(stage: &Stage) -> Result<(), Failure> {
 
 /// Gives its first Backup.
 async fn schedule(stage: &Stage) -> Result<Value, Failure> {
-    let backup = json!({"tables": [TABLE], "to": {"claimName": CLAIM, "elsewhere": true}});
+    let (metadata, keys) = (json!({"name": KEY_SECRET}), json!({"keys": "5a".repeat(32)}));
+    stage
+        .kube
+        .apply(&json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": keys}))
+        .await?;
+    let to = json!({"claimName": CLAIM, "elsewhere": true, "encryption": {"secretName": KEY_SECRET}});
+    let backup = json!({"tables": [TABLE], "to": to});
     // Once a year, for now: the first is made at once.
     apply(
         stage,
@@ -165,6 +174,10 @@ async fn without_objects(stage: &Stage, pruned: &Value, kept: &Value) -> Result<
         |backup: &Value| json!({"from": {"place": backup["spec"]["to"], "id": id(backup)}, "newName": LATER});
     apply(stage, "Restore", "pruned", spec(pruned)).await?;
     says(&ended(stage, "restore", "pruned", "Failed").await?, &format!("its newest are {}", id(kept)))?;
+    let mut without_key = spec(kept);
+    without_key["from"]["place"] = json!({"claimName": CLAIM, "path": kept["spec"]["to"]["path"]});
+    apply(stage, "Restore", "locked", without_key).await?;
+    says(&ended(stage, "restore", "locked", "Failed").await?, "is encrypted with key")?;
     apply(stage, "Restore", "later", spec(kept)).await?;
     ended(stage, "restore", "later", "Completed").await?;
     Ok(stage.object_settled("table", LATER, WAIT).await?)

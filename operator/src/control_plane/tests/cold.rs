@@ -102,3 +102,21 @@ async fn a_database_that_is_down_shows_with_its_lag_and_stalls_nothing() {
     assert_eq!(world.parent().status.and_then(|status| status.cold_backup_lag_seconds), Some(90));
     assert_eq!(world.condition("Ready"), ("True".into(), "Reconciled".into()));
 }
+
+#[tokio::test]
+async fn members_find_their_keys_in_the_secret_and_another_secret_restarts_them() {
+    let world = world(json!({"metadata": {"encryption": {"secretName": "our-keys"}}}));
+    world.pass().await;
+    world.everything_runs();
+    world.pass().await;
+    let open = world.in_the_open();
+    assert_eq!(open.matches(r#"encryption_key_file = \"/etc/undb-encryption/keys\""#).count(), 1, "{open}");
+    let pod = world.server.get("statefulsets.apps", NS, "undb-meta").expect("made")["spec"].to_string();
+    for text in ["our-keys", "--encrypted", "/etc/undb-encryption"] {
+        assert!(pod.contains(text), "{text}: {pod}");
+    }
+    let other = |object: &mut Value| object["spec"]["metadata"]["encryption"]["secretName"] = json!("other");
+    world.server.change(CRD, NS, "undb", other);
+    world.pass().await;
+    assert_eq!(world.server.names("pods", NS).len(), 2);
+}
