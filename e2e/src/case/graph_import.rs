@@ -42,7 +42,7 @@ struct Setting {
 
 const AUTOMATIC: Setting = Setting { knobs: None, shards: SHARDS, source: "" };
 /// What must not be left out comes first.
-const CURVE: [Setting; 14] = [
+const CURVE: [Setting; 15] = [
     Setting { knobs: Some([1000, 100_000, 1_000_000]), shards: SHARDS, source: "its server crashed" },
     Setting { knobs: Some([4, 128, 128]), shards: SHARDS, source: "its defaults: 30,000" },
     Setting { knobs: Some([96, 2500, 20_000]), shards: 100, source: "75,000; on SSDs 170,000" },
@@ -51,6 +51,7 @@ const CURVE: [Setting; 14] = [
     given(4, 1000),
     given(16, 1000),
     given(4, 8000),
+    given(2, 16_000),
     given(32, 128),
     given(1, 1000),
     given(1000, 8),

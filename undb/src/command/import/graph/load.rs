@@ -72,7 +72,6 @@ impl Loader {
             Trouble { last: watch::Sender::new(None), turns: Arc::new(Semaphore::new(REPEATED_AT_ONCE)) };
         let mut stall = Stall::new(self.patience.retry_for, Instant::now());
         let mut ended: Option<Outcome<Ended>> = None;
-        self.pace.next_file(Instant::now());
         loop {
             let knobs = self.pace.knobs();
             let is_ready = next.row_count() > 0 && (ended.is_some() || next.is_full(knobs.batch_size));

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! mapping -> for each file: sheet -> cells -> feed (a thread) --rows, bounded--> load --> ledger
-//!                                                        search -> pace (back-pressure) --^
+//!                                                    pace (knobs and back-pressure) --^
 //! ```
 //! Each entry of the mapping has a checkpoint and a file of rejected rows, with the invariant of `undb import`. All
 //! checkpoints stay until the last file is in. An element is named by its row alone, so one written twice is there once.
@@ -12,7 +12,6 @@ mod feed;
 mod load;
 mod mapping;
 mod pace;
-mod search;
 mod sheet;
 
 use super::checkpoint::{Checkpoint, Print};
@@ -26,8 +25,7 @@ use clap::builder::RangedU64ValueParser;
 use feed::Feed;
 use load::{Attempts, Loader, Patience};
 use mapping::{Mapping, Part};
-use pace::Pace;
-use search::Given;
+use pace::{Knobs, Pace};
 use sheet::{Place, Sheet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -152,8 +150,11 @@ pub async fn run(args: Args) -> Outcome {
         }
     };
     let (started, mut totals) = (Instant::now(), Totals::default());
-    let given = Given { concurrency: args.concurrency, batch_size: args.batch_size };
-    let pace = Pace::new(given, args.rate_limit, started);
+    let bounds = Knobs {
+        concurrency: args.concurrency.unwrap_or(pace::MOST.concurrency),
+        batch_size: args.batch_size.unwrap_or(pace::MOST.batch_size),
+    };
+    let pace = Pace::new(bounds, args.rate_limit, started);
     let mut loader = Loader { graph, patience, pace, stop: stop_on_signal() };
     for (part, ledger) in mapping.parts.iter().zip(&mut ledgers) {
         load_part(&args, &mut loader, part, ledger, &mut totals).await?;
@@ -241,10 +242,10 @@ async fn load_part(
 }
 
 fn report(args: &Args, totals: &Totals, pace: &Pace, elapsed: Duration) -> Outcome<()> {
-    let (rows, best, cuts) = (totals.vertices + totals.edges, pace.best(), pace.cuts());
+    let (rows, found, cuts) = (totals.vertices + totals.edges, pace.knobs(), pace.cuts());
     let summary = super::summary(rows, totals.now, totals.bytes, elapsed);
     let backed_off = if cuts == 0 { String::new() } else { format!(", backed off {cuts} times") };
-    let knobs = format!("--concurrency {} --batch-size {}", best.concurrency, best.batch_size);
+    let knobs = format!("--concurrency {} --batch-size {}", found.concurrency, found.batch_size);
     output::note(format_args!("{summary} with {knobs}{backed_off}"));
     if !args.json {
         return Ok(());
@@ -253,7 +254,7 @@ fn report(args: &Args, totals: &Totals, pace: &Pace, elapsed: Duration) -> Outco
     let figures = serde_json::json!({
         "rows": rows, "vertices": totals.vertices, "edges": totals.edges, "rejected": totals.rejected,
         "seconds": seconds, "rows_per_second": totals.now as f64 / seconds,
-        "concurrency": best.concurrency, "batch_size": best.batch_size, "busy": cuts,
+        "concurrency": found.concurrency, "batch_size": found.batch_size, "busy": cuts,
     });
     output::line(figures.to_string())
 }
