@@ -266,3 +266,18 @@ async fn a_worker_that_stores_cannot_reach_gives_its_partitions_up() {
     cluster.make_tables(0..8).await;
     assert!(cluster.roles.log(WORKERS[1]).contains("control partitions given up"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_status_lists_what_another_worker_holds() {
+    let cluster = Cluster::start(2, "balance_moves_per_store_max = 0").await;
+    let [_, of_other] = cluster.table_of_each().await;
+    cluster.admin.set_mode(v1::Mode::Frozen, "a test", "to see a purge held").await.expect("set");
+    cluster.admin.delete("tables", &of_other, true).await.expect("deleted");
+    eventually("the held purge in the status", async || {
+        let lines = cluster.admin.status().await.map_err(|e| e.to_string())?.intercepted;
+        let is_listed =
+            lines.iter().any(|line| line.starts_with("frozen (control") && line.contains("purge"));
+        is_listed.then_some(()).ok_or_else(|| format!("{lines:?}"))
+    })
+    .await;
+}
