@@ -5,7 +5,7 @@ use prost::Message;
 use tonic::metadata::MetadataValue;
 
 /// Waits for an entry whose `what` begins so.
-pub(super) async fn audited(control: &Running, what: &str) -> v1::AuditEntry {
+async fn audited(control: &Running, what: &str) -> v1::AuditEntry {
     eventually(what, || async {
         let request = v1::ReadAuditRequest { limit: u32::MAX, ..Default::default() };
         let answer = AdminClient::new(channel(control.address)).read_audit(request).await;
@@ -48,7 +48,8 @@ async fn the_first_act_is_written_down_and_no_header_keeps_one_out() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recovery_that_a_follower_refuses_is_written_down() {
-    let (dir, addresses) = (tempfile::tempdir().expect("a directory"), unused_addresses(2));
+    let (dir, addresses) = (tempfile::tempdir().expect("a directory"), unused_addresses(3));
+    // Two of three are a majority.
     let _members = [member(dir.path(), &addresses, 1).await, member(dir.path(), &addresses, 2).await];
     let control = control_process(&addresses).await;
     let follower = &addresses[leader(&addresses, 0).await as usize % 2];
