@@ -144,7 +144,7 @@ spec:
                     type: array
                     x-kubernetes-list-type: set
                   to:
-                    description: Where it is written. It is not encrypted.
+                    description: Where it is written.
                     properties:
                       claimName:
                         description: A PersistentVolumeClaim of this namespace.
@@ -154,6 +154,19 @@ spec:
                       elsewhere:
                         description: "Your word that it outlives the site of this cluster, for the condition ThreeTwoOne; unset: it does not."
                         type: boolean
+                      encryption:
+                        description: "Its first key encrypts a new backup, and any opens older ones; unset: backups are in the clear."
+                        properties:
+                          secretName:
+                            description: |-
+                              A Secret of this namespace whose entry `keys` is a key file, as `undb key new` makes it. Its changes are taken up
+                              without a restart.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - secretName
+                        type: object
                       path:
                         description: "A folder on the volume, or below the URL; unset: the top."
                         maxLength: 256

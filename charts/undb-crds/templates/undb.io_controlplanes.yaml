@@ -178,6 +178,19 @@ spec:
                     required:
                     - secretName
                     type: object
+                  encryption:
+                    description: "Encrypts what the members keep on their volumes; it cannot be added or taken away later; unset: nothing is."
+                    properties:
+                      secretName:
+                        description: |-
+                          A Secret of this namespace whose entry `keys` is a key file, as `undb key new` makes it. Its changes are taken up
+                          without a restart.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - secretName
+                    type: object
                   replicas:
                     default: 3
                     description: 1, 3 or 5; it cannot be changed later yet.
@@ -252,6 +265,12 @@ spec:
                         has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class ==
                         oldSelf.class)
                 type: object
+                x-kubernetes-validations:
+                - fieldPath: .encryption
+                  message: >-
+                    encryption of metadata cannot be switched on or off later; create another
+                    ControlPlane, and restore a backup there
+                  rule: has(self.encryption) == has(oldSelf.encryption)
               paused:
                 description: "The operator changes nothing while it is true; unset: false."
                 type: boolean

@@ -112,6 +112,19 @@ spec:
                       elsewhere:
                         description: "Your word that it outlives the site of this cluster, for the condition ThreeTwoOne; unset: it does not."
                         type: boolean
+                      encryption:
+                        description: "Its first key encrypts a new backup, and any opens older ones; unset: backups are in the clear."
+                        properties:
+                          secretName:
+                            description: |-
+                              A Secret of this namespace whose entry `keys` is a key file, as `undb key new` makes it. Its changes are taken up
+                              without a restart.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - secretName
+                        type: object
                       path:
                         description: "A folder on the volume, or below the URL; unset: the top."
                         maxLength: 512

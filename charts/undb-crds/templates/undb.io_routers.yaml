@@ -67,6 +67,13 @@ spec:
                 required:
                 - name
                 type: object
+              graceSeconds:
+                description: |-
+                  A tenant that was struck from `tenants` is refused so many seconds after its move, or after this was changed. Unset: it
+                  is served on, since its Redis, HTTP and Bolt clients may know no other proxies.
+                format: int64
+                minimum: 0.0
+                type: integer
               graph:
                 description: "The graph proxies, which speak openCypher over Bolt, and HTTP; unset: none."
                 properties:
@@ -111,14 +118,16 @@ spec:
                     maxProperties: 64
                     type: object
                   serviceType:
-                    description: "How the Service of the graph proxies is reached; unset: ClusterIP."
+                    description: "How the Service of the proxies is reached; unset: ClusterIP."
                     enum:
                     - ClusterIP
                     - NodePort
                     - LoadBalancer
                     type: string
                   tables:
-                    description: "The Tables that are served, each a graph; a client that names no database gets the first. Unset: `graph`."
+                    description: |-
+                      The Tables that are served; the first is that of `SELECT 0`, or of a Bolt client that names no database. Unset:
+                      `default`, and for graph proxies `graph`.
                     items:
                       maxLength: 63
                       minLength: 1
@@ -130,7 +139,7 @@ spec:
                     - message: "these are names of Tables: a-z, 0-9 and -, with a letter or digit at both ends"
                       rule: self.all(t, t.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'))
                   tls:
-                    description: TLS towards Bolt and HTTP clients.
+                    description: TLS towards their clients.
                     properties:
                       enabled:
                         default: false
@@ -208,7 +217,7 @@ spec:
               proxy:
                 default:
                   replicas: 2
-                description: The proxies.
+                description: The proxies, which speak the Redis protocol and HTTP.
                 properties:
                   replicas:
                     default: 2
@@ -258,7 +267,9 @@ spec:
                     - LoadBalancer
                     type: string
                   tables:
-                    description: "Tables that Redis clients reach by number: `SELECT 0` is the first. Unset: `default`."
+                    description: |-
+                      The Tables that are served; the first is that of `SELECT 0`, or of a Bolt client that names no database. Unset:
+                      `default`, and for graph proxies `graph`.
                     items:
                       maxLength: 63
                       minLength: 1
@@ -270,7 +281,7 @@ spec:
                     - message: "these are names of Tables: a-z, 0-9 and -, with a letter or digit at both ends"
                       rule: self.all(t, t.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'))
                   tls:
-                    description: TLS towards Redis and HTTP clients.
+                    description: TLS towards their clients.
                     properties:
                       enabled:
                         default: false
@@ -345,6 +356,11 @@ spec:
                 limits are those of the tenants of this Router; name them in tenants, or leave
                 limits out
               rule: "!has(self.limits) || has(self.tenants)"
+            - fieldPath: .graceSeconds
+              message: >-
+                graceSeconds is for tenants that leave this Router; for those that no Router
+                named, set it in the RouterGroup default with undb apply
+              rule: "!has(self.graceSeconds) || has(self.tenants)"
           status:
             description: What is.
             properties:

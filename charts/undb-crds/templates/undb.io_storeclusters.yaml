@@ -89,7 +89,7 @@ spec:
                 properties:
                   secretName:
                     description: |-
-                      A Secret of this namespace whose entry `keys` is a key file, as `undb key new` makes it. Stores follow its changes
+                      A Secret of this namespace whose entry `keys` is a key file, as `undb key new` makes it. Its changes are taken up
                       without a restart.
                     maxLength: 253
                     minLength: 1
