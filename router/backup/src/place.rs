@@ -231,10 +231,20 @@ impl Place {
     }
 
     fn failed(&self, error: &object_store::Error) -> Error {
-        let said = error.to_string();
+        let mut said = error.to_string();
+        // The HTTP client says only that a request has failed. Why, its last cause knows.
+        let mut cause: &dyn std::error::Error = error;
+        while let Some(below) = cause.source() {
+            cause = below;
+        }
+        if !said.contains(&cause.to_string()) {
+            said = format!("{said}: {cause}");
+        }
         // The library's words are all there is to go by: most of its errors are of one kind.
         let next = if said.contains("169.254.169.254") {
             "; no credentials are set, so this machine's role was asked for: `undb backup --help` names the variables"
+        } else if said.contains("peer certificate") {
+            "; if the server has an authority of its own, name its certificate in SSL_CERT_FILE"
         } else if self.name.contains("://") {
             "; check the bucket's name, and the settings that `undb backup --help` names"
         } else if said.contains("No space left") {

@@ -222,3 +222,16 @@ async fn backups_that_lack_a_table_do_not_push_out_the_last_that_has_it() {
     let unwanted = undb_backup::unwanted(&place, &Policy::default()).await.expect("listed");
     assert_eq!(unwanted, [new_id(2000, 0)]);
 }
+
+#[tokio::test]
+async fn a_request_that_fails_says_why() {
+    let _had_one = rustls::crypto::ring::default_provider().install_default();
+    let store = object_store::aws::AmazonS3Builder::new()
+        .with_bucket_name("b")
+        .with_skip_signature(true)
+        .with_endpoint("https://127.0.0.1:1")
+        .with_retry(object_store::RetryConfig { max_retries: 0, ..Default::default() });
+    let place = Place::of(Arc::new(store.build().expect("a client")), "s3://b");
+    let said = undb_backup::list(&place).await.expect_err("nobody listens").to_string();
+    assert!(said.contains("Connection refused"), "{said}");
+}

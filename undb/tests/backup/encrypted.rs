@@ -136,3 +136,11 @@ async fn each_command_takes_the_key_file_and_says_which_key_it_lacks() {
     }
     assert!(world.content("again").await == world.content("t").await);
 }
+
+/// Written by the first build that encrypted: an increment, whose base had another key and was deleted since. It must never change.
+#[tokio::test]
+async fn a_backup_of_format_version_2_is_read_for_ever() {
+    let place = Place::open(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/backup/golden-v2")).expect("there");
+    let done = verify(&with(&place, &[&"2A".repeat(32)]), "20261226-211611-185f1e5d").await.expect("good");
+    assert_eq!((done.size().records, done.size().bytes), (2, 1018));
+}

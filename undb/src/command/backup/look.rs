@@ -64,8 +64,8 @@ fn describe(Backup { id, state }: &Backup) -> Option<Value> {
     let key = |head: &Head| Some(head.key_id.clone()).filter(|id| !id.is_empty());
     Some(match state {
         State::Deleted => return None,
-        State::Unreadable(Error::Locked { key_id, next, .. }) => {
-            json!({"id": id, "state": "locked", "key": key_id, "reason": next})
+        State::Unreadable(Error::Locked { key_id, .. }) => {
+            json!({"id": id, "state": "locked", "key": key_id, "reason": "--encryption-key-file with that key shows them"})
         }
         State::Unreadable(error) => json!({"id": id, "state": "unreadable", "reason": error.to_string()}),
         State::Unfinished(head) => {

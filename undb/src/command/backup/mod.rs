@@ -27,7 +27,7 @@ Examples:
 A PLACE is a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. Object
 stores take their settings from the environment: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY,
 AWS_REGION, AWS_ENDPOINT, AWS_ALLOW_HTTP; GOOGLE_SERVICE_ACCOUNT; AZURE_STORAGE_ACCOUNT_NAME, ...
-Profiles in ~/.aws are not read.
+Profiles in ~/.aws are not read. SSL_CERT_FILE names the authority of a server of your own.
 
 Each shard is read as of one moment; different shards have different ones.
 With --encryption-key-file a backup is encrypted, and every command needs that file. Without it
