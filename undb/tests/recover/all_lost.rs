@@ -23,7 +23,7 @@ spec: {tables: [users]}
 apiVersion: undb.io/v1alpha1
 kind: RouterGroup
 metadata: {name: apart}
-spec: {routers: ['127.0.0.1:1'], tenants: [shop]}
+spec: {routers: ['127.0.0.1:1'], tenants: [shop], skipProbe: true}
 ";
 const POLICY: &str = "apiVersion: undb.io/v1alpha1
 kind: AccessPolicy
