@@ -49,10 +49,9 @@ async fn the_first_act_is_written_down_and_no_header_keeps_one_out() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recovery_that_a_follower_refuses_is_written_down() {
     let (dir, addresses) = (tempfile::tempdir().expect("a directory"), unused_addresses(3));
-    // Two of three are a majority.
-    let _members = [member(dir.path(), &addresses, 1).await, member(dir.path(), &addresses, 2).await];
+    let _members = futures::future::join_all((1..=3).map(|id| member(dir.path(), &addresses, id))).await;
     let control = control_process(&addresses).await;
-    let follower = &addresses[leader(&addresses, 0).await as usize % 2];
+    let follower = &addresses[leader(&addresses, 0).await as usize % 3];
     let request =
         v1::RecoverMetaRequest { confirmed: true, accept_data_loss: "orders".into(), ..Default::default() };
     MetaClient::new(channel(follower)).recover(request).await.expect("an answer");
