@@ -100,10 +100,12 @@ impl State {
 
     /// Of a tenant that has left this group. `so_far`: none if it leaves now.
     fn served_until_ms(&self, groups: &[v1::RouterGroup], name: &str, so_far: Option<u64>) -> u64 {
-        let before = find(&self.router_groups.groups, name).and_then(|group| group.grace_seconds);
+        let known = find(&self.router_groups.groups, name);
+        let before = known.and_then(|group| group.grace_seconds);
         let after = |seconds: u32| self.now_ms.saturating_add(u64::from(seconds) * 1000);
         let Some(group) = find(groups, name) else {
-            let unset = (name != DEFAULT_NAME).then_some(DELETED_GRACE_SECONDS);
+            // One that was deleted earlier has had its time set then, and its grace is no longer known.
+            let unset = known.filter(|_| name != DEFAULT_NAME).map(|_| DELETED_GRACE_SECONDS);
             return before.or(unset).map_or(u64::MAX, after).min(so_far.unwrap_or(u64::MAX));
         };
         let kept = so_far.filter(|_| group.grace_seconds == before);
@@ -172,6 +174,15 @@ mod tests {
         assert_eq!(put(&mut state, delete), ["default", "b", "a"]);
         state.now_ms += 600_000;
         assert!(put(&mut state, group("d", &[])).is_empty(), "nothing is kept of a deleted group for ever");
+    }
+
+    #[test]
+    fn the_grace_of_a_deleted_group_is_not_cut_short_by_a_change_of_another() {
+        let mut state = state();
+        put(&mut state, with_grace("a", &["shop"], Some(3600)));
+        put(&mut state, v1::PutRouterGroup { delete: true, ..group("a", &[]) });
+        assert_eq!(put(&mut state, group("b", &[])), ["default", "a"]);
+        assert_eq!(state.router_groups.homes[0].former[0].until_ms, 3_600_000);
     }
 
     #[test]

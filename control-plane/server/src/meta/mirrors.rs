@@ -38,9 +38,10 @@ impl Mirrors {
         Self { begun: Instant::now(), best: Mutex::default() }
     }
 
-    /// Waits for one only in the first moments of the process.
+    /// Waits only in the first moments of the process, and for that of the holder: another one brings fewer rights back.
     pub async fn best(&self) -> Option<ControlMirror> {
-        while self.kept().is_none() && self.begun.elapsed() < FIRST_OFFER_WITHIN {
+        let has_holders = || self.kept().is_some_and(|(mirror, _)| mirror.head.is_holder);
+        while !has_holders() && self.begun.elapsed() < FIRST_OFFER_WITHIN {
             tokio::time::sleep(POLL).await;
         }
         self.kept().map(|(mirror, _)| mirror)
@@ -116,4 +117,25 @@ async fn receive(mut parts: Streaming<v1::MirrorPart>) -> Result<ControlMirror, 
     let state = State::from_image(image).map_err(|error| Status::invalid_argument(error.to_string()))?;
     let head = head.ok_or_else(|| Status::invalid_argument("the mirror does not say whose it is"))?;
     Ok(ControlMirror { head, state })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_recovery_right_after_the_start_does_not_settle_for_the_mirror_that_came_first() {
+        let mirrors = Mirrors::new();
+        let keep = |is_holder| {
+            let head = v1::MirrorHead { is_holder, ..Default::default() };
+            *mirrors.best.lock() = Some((ControlMirror { head, state: State::default() }, Instant::now()));
+        };
+        keep(false);
+        let holder = async {
+            tokio::time::sleep(FIRST_OFFER_WITHIN / 2).await;
+            keep(true);
+        };
+        let (best, ()) = tokio::join!(mirrors.best(), holder);
+        assert!(best.expect("there").head.is_holder);
+    }
 }
