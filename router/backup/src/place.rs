@@ -71,7 +71,7 @@ impl Place {
         Place { store, name: name.into(), keys: None }
     }
 
-    /// With keys, new backups are encrypted by the first, and all of them open older ones. Plain ones are read as ever.
+    /// With keys, new backups are encrypted by the first, and all of them open older ones. Plain ones are not restored.
     pub fn with_keys(self, keys: Option<KeyFile>) -> Place {
         Place { keys: keys.map(Arc::new), ..self }
     }
@@ -79,6 +79,19 @@ impl Place {
     /// The key that new backups take; none: they are plain.
     pub(crate) fn key_id(&self) -> Option<String> {
         self.keys.as_ref().map(|file| file.keys().first().to_string())
+    }
+
+    /// Who gives a key expects records that a holder of it has written. A plain backup, also under the id of an encrypted
+    /// one, can be of anybody who can write to the place.
+    pub fn refuse_plain(&self, head: &Head) -> Result<()> {
+        if self.keys.is_none() || head.key.is_some() {
+            return Ok(());
+        }
+        Err(Error::Invalid(format!(
+            "backup {} is not encrypted, so the key does not show who wrote it; if it was taken so, restore it without the \
+             key file (--encryption-key-file, UNDB_BACKUP_KEY_FILE, or `encryption` of the place)",
+            head.id
+        )))
     }
 
     /// As it was given.

@@ -137,6 +137,21 @@ async fn each_command_takes_the_key_file_and_says_which_key_it_lacks() {
     assert!(world.content("again").await == world.content("t").await);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_with_a_key_takes_no_plain_backup() {
+    let world = World::start().await;
+    world.filled("t", 1, 10).await;
+    let [place, keys] = ["place", "keys"].map(|name| world.dir.path().join(name).display().to_string());
+    std::fs::write(&keys, new_key()).expect("written");
+    world.dev.good(&["backup", "create", &place, "--table", "t"]);
+    let backup = listed(&place).remove(0);
+    let id = backup["id"].as_str().expect("an id");
+    let restore = ["restore", &place, id, "--as", "again", "--endpoint", &world.dev.api];
+    let ran = undb(&[&restore[..], &["--encryption-key-file", &keys]].concat());
+    assert!(ran.code != 0 && ran.stderr.contains("is not encrypted"), "{} {}", ran.code, ran.stderr);
+    assert!(world.client.table("again").await.is_err(), "a table was made");
+}
+
 /// Written by the first build that encrypted: an increment, whose base had another key and was deleted since. It must never change.
 #[tokio::test]
 async fn a_backup_of_format_version_2_is_read_for_ever() {

@@ -67,6 +67,7 @@ pub async fn restore(
     pace: &Pace,
 ) -> Result<Vec<Restored>> {
     let (head, done) = find_whole(place, id).await?;
+    place.refuse_plain(&head)?;
     let tables = chosen(&done, wanted)?;
     let restoring = Restoring { client, place, wanted, pacer: Pacer::new(pace) };
     let (parallel, damaged) = (restoring.pacer.parallel, format!("backup {id} is damaged"));

@@ -159,7 +159,12 @@ async fn has_records(client: &Client, name: &str) -> Result<bool, undb_sdk::Erro
 async fn find(place: &Place, id: &str) -> Outcome<Done> {
     match undb_backup::find_whole(place, id).await {
         Err(Error::NotFound(_)) => {}
-        found => return Ok(found?.1),
+        found => {
+            let (head, done) = found?;
+            // Here too, or the operator would make its tables first.
+            place.refuse_plain(&head)?;
+            return Ok(done);
+        }
     }
     let all = undb_backup::list(place).await?;
     let whole = all.iter().rev().filter(|backup| matches!(backup.state, State::Whole(..)));
