@@ -18,6 +18,8 @@ use undb_types::Feature;
 const WRITE_EVERY: Duration = Duration::from_secs(1);
 const ACT_WITHIN: Duration = Duration::from_secs(5);
 const WAITING_ACTS_MAX: usize = 1000;
+/// A user makes an act wait by hanging up. So many may be of one tenant, and so much room is left to administrators.
+const WAITING_SHARE: usize = 100;
 
 /// How a process reaches metadata.
 #[tonic::async_trait]
@@ -111,17 +113,18 @@ impl Audit {
         }
     }
 
-    /// True when no act waits any more. They go before any later one: the order of acts matters.
+    /// True when the acts that waited are written. They go before any later one: the order of acts matters.
     async fn write_waiting(&self) -> bool {
         let _turn = self.0.writes_waiting.lock().await;
-        loop {
-            let acts: Vec<_> = self.0.waiting_acts.lock().iter().take(REFUSALS_MAX).cloned().collect();
-            let len = acts.len();
-            if len == 0 || !self.write(acts).await {
-                return len == 0;
+        // Not those that come meanwhile, of which there may be no end.
+        let waiting = Vec::from(self.0.waiting_acts.lock().clone());
+        for acts in waiting.chunks(REFUSALS_MAX) {
+            if !self.write(acts.to_vec()).await {
+                return false;
             }
-            self.0.waiting_acts.lock().drain(..len);
+            self.0.waiting_acts.lock().drain(..acts.len());
         }
+        true
     }
 
     async fn write(&self, entries: Vec<v1::AuditEntry>) -> bool {
@@ -172,14 +175,43 @@ impl Drop for Act {
         let Some(entry) = self.entry.take().map(undb_access::cut) else { return };
         log(&entry);
         let mut waiting = self.audit.0.waiting_acts.lock();
-        if waiting.len() < WAITING_ACTS_MAX {
+        if has_room(&waiting, &entry.tenant) {
             waiting.push_back(entry);
         }
     }
+}
+
+/// `tenant` is empty for administrators.
+fn has_room(waiting: &VecDeque<v1::AuditEntry>, tenant: &str) -> bool {
+    if tenant.is_empty() {
+        return waiting.len() < WAITING_ACTS_MAX;
+    }
+    let own = waiting.iter().filter(|entry| entry.tenant == tenant).count();
+    own < WAITING_SHARE && waiting.len() < WAITING_ACTS_MAX - WAITING_SHARE
 }
 
 /// The log of the process has every act too: that of metadata is bounded, and this process may end before it is written.
 fn log(entry: &v1::AuditEntry) {
     let v1::AuditEntry { who, from, what, result, .. } = undb_access::cut(entry.clone());
     tracing::info!(who, from, what, result, "administrative act");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn users_who_hang_up_leave_room_for_the_acts_of_others() {
+        let mut waiting = VecDeque::new();
+        let mut flood = |tenant: &str| {
+            let before = waiting.len();
+            while has_room(&waiting, tenant) {
+                waiting.push_back(v1::AuditEntry { tenant: tenant.into(), ..Default::default() });
+            }
+            waiting.len() - before
+        };
+        assert_eq!((flood("loud"), flood("quiet")), (WAITING_SHARE, WAITING_SHARE));
+        (0..20).for_each(|n| _ = flood(&format!("tenant-{n}")));
+        assert_eq!(flood(""), WAITING_SHARE);
+    }
 }

@@ -114,7 +114,7 @@ fn a_users_backup_of_all_pushes_out_none_that_has_more_and_slips_are_named() {
     assert!(cluster.run(&ann, &of_all).stderr.contains("admin on no table"));
     cluster.good(&ann, &["apply", "-f", &cluster.table("shop-test-1", "ttlSeconds: 0")]);
     cluster.good(&ann, &of_all);
-    assert_eq!(cluster.audited("ann", &format!("begin a backup of all tables to {place}"), "act"), 2);
+    assert_eq!(cluster.audited("ann", &format!("begin a backup of all tables to {place}"), "act"), 1);
     let pruned = undb(&["backup", "prune", &place, "--keep-last", "1"]);
     assert_eq!(pruned.code, 0, "{}", pruned.stderr);
     assert_eq!(undb(&["backup", "list", &place]).text().matches("whole").count(), 2);

@@ -68,7 +68,10 @@ struct Marks {
 
 impl Asked for v1::ApplyRequest {
     fn act(&self) -> Option<String> {
-        let Named { kind, metadata } = serde_json::from_str::<Named>(&self.object_json).unwrap_or_default();
+        let text = &self.object_json;
+        // `Named` refuses an annotation that is there twice. Cluster control takes the last, and so does a `Value`.
+        let leniently = || (text.len() <= OBJECT_BYTES_MAX).then(|| Named::deserialize(json(text)).ok())?;
+        let Named { kind, metadata } = serde_json::from_str(text).ok().or_else(leniently).unwrap_or_default();
         let NamedMetadata { name, annotations } = metadata.unwrap_or_default();
         let (kind, name) =
             (kind.as_deref().unwrap_or("object").to_ascii_lowercase(), name.as_deref().unwrap_or("?"));
@@ -118,7 +121,12 @@ impl Asked for v1::GetObjectsRequest {
 
     fn allows(&self, state: &State, user: &Identity) -> Verdict {
         match (&self.kind[..], &self.name[..]) {
-            (kind, "") if is_table(kind) => Ok(()),
+            (kind, "") if is_table(kind) && self.backup_place.is_empty() => Ok(()),
+            // Else whoever may log in could write acts to the log, as fast as metadata takes them.
+            (kind, "") if is_table(kind) => {
+                let has_any = state.tables().any(|table| state.administers(user, &table.name));
+                has_any.then_some(()).ok_or("it is admin on no table")
+            }
             (kind, name) if is_table(kind) => administers(state, user, name),
             ("shards", "") if !self.table.is_empty() => administers(state, user, &self.table),
             _ => Err(OF_CLUSTER),
@@ -331,6 +339,15 @@ mod tests {
         let object_json = format!("{object}{}", " ".repeat(OBJECT_BYTES_MAX));
         let act = v1::ApplyRequest { object_json, dry_run: false }.act();
         assert_eq!(act.as_deref(), Some("apply table t, to restore backup b1"));
+    }
+
+    #[test]
+    fn an_annotation_that_is_there_twice_hides_no_object() {
+        let twice = r#"{"undb.io/restoring": "b1", "undb.io/restoring": ""}"#;
+        let object_json =
+            format!(r#"{{"kind": "Table", "metadata": {{"name": "t", "annotations": {twice}}}}}"#);
+        let act = v1::ApplyRequest { object_json, dry_run: false }.act();
+        assert_eq!(act.as_deref(), Some("apply table t, to end its restore"));
     }
 
     #[test]

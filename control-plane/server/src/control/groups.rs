@@ -83,8 +83,11 @@ impl Control {
         let mut client = RouterClient::new(channel);
         let answer =
             tokio::time::timeout(ANSWERS_WITHIN, client.resolve(v1::ResolveRequest::default())).await;
-        let answer =
-            answer.map_err(|_| says("no answer in time"))?.map_err(|status| says(status.message()))?;
+        // Anything may listen at that address, and its words go to a terminal.
+        let refused = |status: tonic::Status| {
+            says(&format!("{:.200}", status.message().replace(char::is_control, " ")))
+        };
+        let answer = answer.map_err(|_| says("no answer in time"))?.map_err(refused)?;
         let v1::ResolveResponse { cluster_id, router_group, .. } = answer.into_inner();
         if cluster_id != self.0.meta.state().cluster().cluster_id {
             return Err(says("it is starting, or is of another cluster"));
