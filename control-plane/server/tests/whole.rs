@@ -478,7 +478,7 @@ async fn a_directory_in_use_and_one_of_another_cluster_are_refused_in_words() {
     std::fs::write(&identity, r#"{"format_version": 9, "shape": "new"}"#).expect("writable");
     let error = undb_server::embedded::start(support::config(dir.path()), support::shutdown()).await;
     let text = error.expect_err("newer").to_string();
-    assert!(text.contains("format version 9") && text.contains("up to 3"), "{text}");
+    assert!(text.contains("format version 9") && text.contains("up to 4"), "{text}");
 }
 
 fn copy_dir(from: &std::path::Path, to: &std::path::Path) {
