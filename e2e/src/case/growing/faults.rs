@@ -37,6 +37,14 @@ enum Change {
     Merge,
 }
 
+#[derive(Clone, Copy)]
+struct Order {
+    change: Change,
+    shard_id: u64,
+    /// Of the shard that keeps its id.
+    kept_id: u64,
+}
+
 struct Stage<'a> {
     victims: Victims<'a>,
     splits: u64,
@@ -98,20 +106,25 @@ impl Stage<'_> {
         }
         let (shards, network) = (self.at_rest().await?, self.victims.network);
         self.victims.set_trap(turn).await?;
-        let mut is_hurt = false;
-        if let Some(shard_id) = self.begin(change, &shards).await {
-            let is_sprung = tokio::select! {
-                biased;
-                _ = network.sprung() => true,
-                over = self.at_rest() => over.map(|_| false)?,
-            };
-            is_hurt = is_sprung && self.victims.hurt(turn, TABLE, shard_id).await?;
-            network.heal();
-            self.count(shards.len()).await?;
-        } else {
-            network.heal();
-            self.make_smaller().await?;
-        }
+        let order = self.choose(change, &shards);
+        // The trap may spring before the order is answered: control writes the audit log first, and that call is held too.
+        let is_sprung = tokio::select! {
+            biased;
+            _ = network.sprung() => true,
+            is_begun = self.carry_out(order) => {
+                if !is_begun? {
+                    network.heal();
+                    return self.make_smaller().await.map(|()| false);
+                }
+                false
+            }
+        };
+        let is_hurt = match order {
+            Some(order) if is_sprung => self.victims.hurt(turn, TABLE, order.kept_id).await?,
+            _ => false,
+        };
+        network.heal();
+        self.count(shards.len()).await?;
         Ok(is_hurt)
     }
 
@@ -123,23 +136,40 @@ impl Stage<'_> {
     /// True when it has happened.
     async fn undisturbed(&mut self, change: Change) -> Result<bool, Failure> {
         let shards = self.at_rest().await?;
-        Ok(self.begin(change, &shards).await.is_some() && self.count(shards.len()).await?)
+        let order = self.choose(change, &shards);
+        Ok(self.carry_out(order).await? && self.count(shards.len()).await?)
     }
 
-    /// Gives the shard that keeps its id. None: it was refused.
-    async fn begin(&mut self, change: Change, shards: &[Value]) -> Option<u64> {
+    /// None: there is nothing to merge.
+    fn choose(&mut self, change: Change, shards: &[Value]) -> Option<Order> {
         let id = |at: usize| shards.get(at)?["metadata"]["name"].as_str()?.parse().ok();
-        let (at, begun) = match change {
+        let (at, kept_at) = match change {
             Change::Split => {
                 let at = self.victims.rng.random_range(0..shards.len());
-                (at, self.victims.admin.split_shard(id(at)?, None).await.map(drop))
+                (at, at)
             }
             Change::Merge => {
                 let right = (1..shards.len()).min_by_key(|at| shards[*at]["status"]["liveBytes"].as_u64())?;
-                (right - 1, self.victims.admin.merge_shard(id(right)?).await)
+                (right, right - 1)
             }
         };
-        begun.inspect_err(|error| say(CASE, error)).ok().and(id(at))
+        Some(Order { change, shard_id: id(at)?, kept_id: id(kept_at)? })
+    }
+
+    /// Waits until it is over. False: it was refused.
+    async fn carry_out(&self, order: Option<Order>) -> Result<bool, Failure> {
+        let Some(Order { change, shard_id, .. }) = order else { return Ok(false) };
+        let begun = match change {
+            Change::Split => self.victims.admin.split_shard(shard_id, None).await.map(drop),
+            Change::Merge => self.victims.admin.merge_shard(shard_id).await,
+        };
+        match begun {
+            Ok(()) => self.at_rest().await.map(|_| true),
+            Err(error) => {
+                say(CASE, error);
+                Ok(false)
+            }
+        }
     }
 
     /// Waits for the outcome. False: it was given up.
