@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use support::model::{Model, Op, recover_and_check};
+use undb_log::LogError;
 use undb_vfs::{DataKeys, DeviceFs, DeviceOptions, EncryptedFs, Fs, OpenHow, SimFs};
 
 fn script() -> Vec<Op> {
@@ -72,14 +73,19 @@ impl Pace {
 /// Runs until the end or the crash; the model then knows what was acknowledged.
 fn run(fs: &(impl Fs + Clone), dir: &Path, pace: Pace) -> Model {
     let mut model = Model::default();
-    let Ok(mut log) = support::open(fs, dir) else { return model };
+    let _crashed = run_into(&mut model, fs, dir, pace);
+    model
+}
+
+fn run_into(model: &mut Model, fs: &(impl Fs + Clone), dir: &Path, pace: Pace) -> Result<(), LogError> {
+    let mut log = support::open(fs, dir)?;
     for op in script() {
-        let result = model.run(fs, dir, &mut log, &op);
-        if result.is_err() || (pace == Pace::OneByOne && log.flush().is_err()) {
-            break;
+        model.run(fs, dir, &mut log, &op)?;
+        if pace == Pace::OneByOne {
+            log.flush()?;
         }
     }
-    model
+    Ok(())
 }
 
 #[test]
@@ -212,14 +218,17 @@ fn on_a_device_every_acknowledged_thing_survives_a_crash_at_every_operation() {
             let dir = tempfile::tempdir().expect("tempdir");
             let (root, sim, context) = (dir.path(), SimFs::new(dir.path()), Context { op, seed });
             sim.crash_at(op);
-            let mut model = device(&sim, root).map(|fs| run(&fs, root, Pace::of(seed))).unwrap_or_default();
+            let (mut model, pace) = (Model::default(), Pace::of(seed));
+            let ran = device(&sim, root).map(|fs| run_into(&mut model, &fs, root, pace));
             let has_ended = !sim.crashed();
             sim.crash(op * 1_000 + seed);
             let fs = device(&SimFs::new(root), root).expect("the device opens");
             model.check_after_crash(&support::open(&fs, root).expect("the log opens"));
             std::mem::forget(context);
             if has_ended {
-                assert!(op > 50 && model.deleted.len() >= 2, "the script ends early, at operation {op}");
+                assert!(matches!(ran, Ok(Ok(()))), "the script ends early, at operation {op}: {ran:?}");
+                // How many operations and segments queued calls make depends on time.
+                assert!(pace == Pace::Queued || (op > 50 && model.deleted.len() >= 2), "{op} operations");
                 println!("{op} crash points");
                 break;
             }
