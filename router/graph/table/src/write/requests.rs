@@ -176,20 +176,12 @@ impl GraphTable {
 
     /// In the order of `keys`. The values must be small, or one of [`GraphTable::portions`].
     pub(super) async fn records_at(&self, keys: &[Key]) -> Result<Vec<Option<Record>>> {
-        let mut records = Vec::with_capacity(keys.len());
-        for some in keys.chunks(KEYS_AT_ONCE) {
-            records.extend(self.table.get_many(some.to_vec()).await.map_err(from_sdk)?);
-        }
-        Ok(records)
+        in_turns(keys, |some| self.table.get_many(some)).await
     }
 
     /// The same without values.
     pub(super) async fn metas_at(&self, keys: &[Key]) -> Result<Vec<Option<Record>>> {
-        let mut records = Vec::with_capacity(keys.len());
-        for some in keys.chunks(KEYS_AT_ONCE) {
-            records.extend(self.table.meta_many(some.to_vec()).await.map_err(from_sdk)?);
-        }
-        Ok(records)
+        in_turns(keys, |some| self.table.meta_many(some)).await
     }
 
     /// The records among `keys` that are there, without their values.
@@ -248,6 +240,18 @@ impl GraphTable {
         records.truncate(len_max);
         Ok(records)
     }
+}
+
+/// Reads at most [`KEYS_AT_ONCE`] at a time.
+async fn in_turns<F: Future<Output = undb_sdk::Result<Vec<Option<Record>>>>>(
+    keys: &[Key],
+    read: impl Fn(Vec<Key>) -> F,
+) -> Result<Vec<Option<Record>>> {
+    let mut records = Vec::with_capacity(keys.len());
+    for some in keys.chunks(KEYS_AT_ONCE) {
+        records.extend(read(some.to_vec()).await.map_err(from_sdk)?);
+    }
+    Ok(records)
 }
 
 /// Runs all to their ends, so many at once; one that fails keeps no other from it. In no particular order.
