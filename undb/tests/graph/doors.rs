@@ -222,6 +222,15 @@ fn http_writes_and_answers_each_kind_of_question() {
     assert_eq!(form.0, 400, "the form of a web page writes nothing");
 }
 
+#[test]
+fn a_float_in_json_keeps_its_last_digit() {
+    make_table("doors-floats");
+    let floats = "[0.09725129186979431, 1295.1909755829881, 0.9999999999999999]";
+    let body = format!(r#"{{"query": "RETURN $x = {floats}", "parameters": {{"x": {floats}}}}}"#);
+    let (_, answer) = post(&world::dev().graph_http, "doors-floats/cypher", JSON, &body);
+    assert_eq!(answer["rows"], json!([[true]]), "{answer}");
+}
+
 fn policy(user: &str, rule: &str) -> String {
     let head = format!("apiVersion: undb.io/v1alpha1\nkind: AccessPolicy\nmetadata: {{name: {user}}}");
     format!(
