@@ -8,6 +8,8 @@ mod cost;
 mod missing;
 mod schema;
 
+use std::collections::BTreeSet;
+
 use open_cypher::{Diagnostic, DiagnosticCode, Keyword, Span, Token, TokenKind, ast};
 
 use crate::{Error, Result};
@@ -124,6 +126,30 @@ fn starts_bare_pattern(tokens: &[Token], at: usize) -> bool {
         && (kind(at) == Some(TokenKind::LeftParen) || kind(at + 1) == Some(TokenKind::Equal))
 }
 
+/// The last `|` of `[x IN list WHERE x:A|B | x.k]`, if that begins at `open`. The parser takes it for one between labels.
+fn pipe_after_labels(tokens: &[Token], open: usize) -> Option<usize> {
+    use TokenKind::{Ampersand, Bang, Colon, LeftBracket, Pipe};
+    if tokens[open].kind != LeftBracket || tokens.get(open + 2)?.kind != TokenKind::Keyword(Keyword::In) {
+        return None;
+    }
+    let (mut depth, mut is_in_where, mut is_in_labels, mut pipe) = (0usize, false, false, None);
+    for (at, token) in tokens.iter().enumerate().skip(open + 3) {
+        if depth == 0 {
+            let wants_label = matches!(tokens[at - 1].kind, Colon | Pipe | Ampersand | Bang);
+            match token.kind {
+                kind if closes(kind) => break,
+                Colon => is_in_labels = is_in_where,
+                Pipe if is_in_labels => pipe = Some(at),
+                Pipe => return None,
+                TokenKind::Keyword(Keyword::Where) if !is_in_where => is_in_where = true,
+                kind => is_in_labels &= wants_label || kind == Ampersand,
+            }
+        }
+        depth = (depth + usize::from(opens(token.kind))).saturating_sub(usize::from(closes(token.kind)));
+    }
+    pipe
+}
+
 /// A keyword that is a name here, as in `ORDER BY count DESC`. The parser finds that out only by failing and trying
 /// again, which may not succeed, and then it reports the first failure and not the true one.
 fn is_name(tokens: &[Token], at: usize) -> bool {
@@ -171,6 +197,8 @@ impl<'t> Piece<'t> {
 
     fn copy(&mut self, whole: &str, tokens: &[Token]) {
         let mut copied = self.offset;
+        let pipes: BTreeSet<usize> =
+            (0..tokens.len()).filter_map(|at| pipe_after_labels(tokens, at)).collect();
         for (at, token) in tokens.iter().enumerate() {
             // Nebula writes `==` for `=`.
             let is_doubled = token.kind == TokenKind::Equal
@@ -182,6 +210,8 @@ impl<'t> Piece<'t> {
             copied = token.span.end;
             // Else the parser takes the labels in `EXISTS { (a)-->(b:B) }` for conditions.
             self.insert(if starts_bare_pattern(tokens, at) { "MATCH " } else { "" });
+            // This ends the labels, and changes no condition.
+            self.insert(if pipes.contains(&at) { " AND true " } else { "" });
             let (start, quote) = (self.text.len(), if is_name(tokens, at) { "`" } else { "" });
             self.insert(quote);
             self.text.push_str(if is_doubled { " " } else { &whole[token.span.range()] });

@@ -109,6 +109,23 @@ fn keywords_are_names_too() {
 }
 
 #[test]
+fn the_last_pipe_of_a_list_comprehension_is_none_between_labels() {
+    for (expression, value) in [
+        ("[x IN ns WHERE x:A | x.k]", "[1]"),
+        ("[x IN ns WHERE NOT x:A | y]", "[7]"),
+        ("[x IN ns WHERE x:A|B|x.k]", "[1, 2]"),
+        ("[x IN ns WHERE x:A|B AND x.k > 1 | x.k]", "[2]"),
+        ("[x IN ns WHERE x.k > 1 | x:A|B]", "[true]"),
+        ("[x IN ns WHERE x:A | [z IN ns WHERE z:B | z.k]]", "[[2]]"),
+        ("size([x IN ns WHERE (x:A|B)])", "2"),
+    ] {
+        let query =
+            format!("CREATE (a:A {{k: 1}}), (b:B {{k: 2}}) WITH [a, b] AS ns, 7 AS y RETURN {expression}");
+        assert_eq!(Watched::default().rows(&query), [value], "{expression}");
+    }
+}
+
+#[test]
 fn counters_count_what_changed() {
     let mut graph = Watched::default();
     let mut counters = |text| graph.run(text).expect(text).counters;
