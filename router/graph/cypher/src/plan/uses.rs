@@ -98,10 +98,8 @@ impl<'p> Uses<'p> {
 
     fn assignment(&mut self, Assignment { target, change }: &Assignment) {
         change.value().iter().for_each(|value| self.expr(value));
-        match change.reads() {
-            Some(properties) => self.element(target, &properties),
-            None => self.blind(target),
-        }
+        // At least that it is there, which a scan then need not be asked again.
+        self.element(target, &change.reads().unwrap_or(Properties::None));
     }
 
     fn entries(&mut self, entries: &[(Name, Expr)]) {

@@ -10,7 +10,7 @@ use undb_graph_model::{Direction, Edge, EdgeId, Fields, Graph, Name, Properties,
 use super::row::{self, ELEMENT_BYTES};
 use crate::expr::{Flow, Halt, Need};
 use crate::plan::widen;
-use crate::{Error, Kind, Result};
+use crate::{Error, Kind, Result, Value};
 
 pub trait Element: Clone {
     type Id: Clone + Ord + Hash;
@@ -77,6 +77,14 @@ impl Element for Edge {
 pub fn deleted() -> Error {
     let text = "the node or relationship was deleted by this statement: read what you need of it before";
     Error::new(Kind::EntityNotFound, "DeletedEntityAccess", text)
+}
+
+pub fn missing(id: &VertexId) -> Error {
+    let text = format!(
+        "the node {} is not there, only a relationship names it: import the node first, or DETACH DELETE it",
+        Value::from_id(id)
+    );
+    Error::new(Kind::EntityNotFound, "MissingNode", text)
 }
 
 impl<T> Known<T> {

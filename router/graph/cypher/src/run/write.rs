@@ -140,8 +140,13 @@ impl Writer {
         for rows in rows.chunks(BATCH_ROWS) {
             let mut wants = Wants::default();
             for Assignment { target, change } in assignments {
-                let (Op::Slot(slot), Some(properties)) = (&target.op, self.reads(change)) else { continue };
-                rows.iter().for_each(|row| want(row::get(row, *slot), &properties, &mut wants, cx));
+                let Op::Slot(slot) = &target.op else { continue };
+                for row in rows {
+                    let element = row::get(row, *slot);
+                    if let Some(properties) = self.reads(change, element) {
+                        want(element, &properties, &mut wants, cx);
+                    }
+                }
                 cx.tick(rows.len()).await?;
             }
             cx.fetch(wants).await?;
@@ -149,14 +154,15 @@ impl Writer {
         Ok(())
     }
 
-    fn reads(&self, change: &Change) -> Option<Properties> {
+    fn reads(&self, change: &Change, target: &Value) -> Option<Properties> {
         match change {
             // To see that a change which names the key of MERGE leaves it as it is.
             Change::Add(_) if !self.watched.is_empty() => Some(Properties::Named(self.watched.clone())),
             Change::Property(name, _) if self.watched.contains(name) => {
                 Some(Properties::Named(vec![name.clone()]))
             }
-            _ => change.reads(),
+            // The change of a vertex that is not there would be lost.
+            _ => change.reads().or_else(|| matches!(target, Value::Vertex(_)).then_some(Properties::None)),
         }
     }
 
@@ -171,10 +177,15 @@ impl Writer {
             if target.is_null() {
                 continue;
             }
-            if let Some(properties) = self.reads(change) {
+            if let Some(properties) = self.reads(change, &target) {
                 let mut wants = Wants::default();
                 want(&target, &properties, &mut wants, cx);
                 cx.fetch(wants).await?;
+            }
+            if let Value::Vertex(vertex) = &target
+                && cx.elements.vertices.is(&vertex.id, State::Missing)
+            {
+                return Err(elements::missing(&vertex.id));
             }
             let mut changes = match change {
                 Change::Labels(labels, is_added) => {

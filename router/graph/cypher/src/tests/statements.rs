@@ -145,6 +145,18 @@ fn counters_count_what_changed() {
 }
 
 #[test]
+fn a_change_of_a_node_that_only_a_relationship_names_is_refused_and_not_lost() {
+    let mut graph = Watched::default();
+    graph.put_vertex(1, &[], &[]);
+    graph.put_edge([1, 0, 2], "T", &[]);
+    for change in ["b.k = 1", "b += {k: 1}", "b = {k: 1}", "b:B"] {
+        let error = graph.run(&format!("MATCH ()-->(b) SET {change}")).expect_err(change);
+        assert_eq!(error.kind, Kind::EntityNotFound, "{change}");
+    }
+    assert_eq!(graph.rows("MATCH (a)-[r]->() SET a.k = 1, r.k = 2 RETURN a.k, r.k"), ["1 2"]);
+}
+
+#[test]
 fn a_subquery_is_answered_for_each_row() {
     let mut graph = Watched::default();
     graph.rows("CREATE (a {k: 1})-[:T]->(b {k: 2}), (a)-[:T]->(c {k: 3}), (b)-[:T]->(c)");
