@@ -231,6 +231,20 @@ fn a_float_in_json_keeps_its_last_digit() {
     assert_eq!(answer["rows"], json!([[true]]), "{answer}");
 }
 
+#[test]
+fn a_request_that_writes_what_it_deletes_is_refused() {
+    make_table("doors-both");
+    let edge = json!({"from": 1, "type": "TO", "to": 2});
+    for body in [
+        json!({"edges": [edge], "delete_vertices": [2]}),
+        json!({"edges": [edge], "delete_edges": [edge]}),
+        json!({"vertices": [{"id": 1}], "delete_vertices": [1]}),
+    ] {
+        let (status, answer) = post(&world::dev().graph_http, "doors-both/write", JSON, &body.to_string());
+        assert!(status == 400 && answer.to_string().contains("two requests"), "{body}: {answer}");
+    }
+}
+
 fn policy(user: &str, rule: &str) -> String {
     let head = format!("apiVersion: undb.io/v1alpha1\nkind: AccessPolicy\nmetadata: {{name: {user}}}");
     format!(

@@ -56,14 +56,24 @@ fn parse(mut asked: Asked) -> Result<Changes> {
             .insert(edge_id(&mut edge)?, EdgeChange::Put { properties: edge.properties()?, is_new: false });
         edge.finish()?;
     }
+    let mut is_both = false;
     for mut edge in each("delete_edges")? {
-        changes.edges.insert(edge_id(&mut edge)?, EdgeChange::Delete);
+        let before = changes.edges.insert(edge_id(&mut edge)?, EdgeChange::Delete);
+        is_both |= matches!(before, Some(EdgeChange::Put { .. }));
         edge.finish()?;
     }
     for vertex in asked.take::<Vec<Json>>("delete_vertices")?.unwrap_or_default() {
-        changes.vertices.insert(id("delete_vertices", &vertex)?, VertexChange::Delete);
+        let before = changes.vertices.insert(id("delete_vertices", &vertex)?, VertexChange::Delete);
+        is_both |= matches!(before, Some(VertexChange::Put { .. }));
     }
     asked.finish()?;
+    let is_deleted = |id: &VertexId| changes.vertices.get(id) == Some(&VertexChange::Delete);
+    let mut written = changes.edges.iter().filter(|(_, change)| **change != EdgeChange::Delete);
+    if is_both || written.any(|(id, _)| is_deleted(&id.from) || is_deleted(&id.to)) {
+        return Err(wrong(
+            "this writes what it also deletes, or an edge of a vertex that it deletes; make two requests of it",
+        ));
+    }
     let is_fresh = |id: &VertexId| matches!(id, VertexId::Int(FRESH_IDS..));
     let vertex = changes.vertices.iter().any(|(id, change)| is_fresh(id) && *change != VertexChange::Delete);
     if vertex
