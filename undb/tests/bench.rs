@@ -113,3 +113,17 @@ fn the_check_asks_for_a_compaction_which_leaves_one_run_and_the_same_answers_aft
     assert_eq!(digest(&dev), before);
     dev.stop();
 }
+
+#[test]
+fn a_first_bench_of_a_graph_is_told_which_flag_it_lacks() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let token = dir.path().join("token").display().to_string();
+    std::fs::write(&token, "token-of-clients").expect("written");
+    let dev = Dev::start_at(&dir.path().join("data"), ["127.0.0.1:0"; 3], &["--token-file", &token]);
+    let bench = ["bench", "graph", "--query", "go1", "--token-file", token.as_str()];
+    let ran = dev.run(&bench);
+    assert!(ran.code == 5 && ran.stderr.contains("--load"), "{}", ran.stderr);
+    let ran = dev.run(&[bench.as_slice(), &["--bolt", dev.bolt.as_str()]].concat());
+    assert!(ran.stderr.contains("--bolt-user"), "{}", ran.stderr);
+    dev.stop();
+}

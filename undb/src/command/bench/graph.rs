@@ -158,7 +158,13 @@ async fn load(args: &Args, social: Social) -> Outcome<()> {
 /// Says what keeps the table from being at rest.
 async fn doubts(args: &Args) -> Outcome<Vec<String>> {
     let client = args.connect.client().await?;
-    client.table(&args.table).await?;
+    match client.table(&args.table).await.map_err(Failure::from) {
+        Err(failure) if failure.exit == Exit::NotFound => {
+            let why = format!("table {} does not exist; --load makes it", args.table);
+            return Err(Failure::new(Exit::NotFound, why));
+        }
+        there => drop(there?),
+    }
     let doubts: Vec<String> = match check(&client.admin(), &args.table).await {
         Ok(doubts) => doubts.iter().map(ToString::to_string).collect(),
         Err(error) if args.check => return Err(error.into()),
@@ -179,7 +185,12 @@ async fn asked(args: &Args, social: Social) -> Outcome<Arc<dyn Asked>> {
         let user = args.bolt_user.clone().map(|name| (name, token));
         let bolt =
             Bolt::new(BoltOptions { address: address.clone(), database: Some(args.table.clone()), user });
-        bolt.execute("RETURN 1").await.map_err(unavailable)?;
+        if let Err(error) = bolt.execute("RETURN 1").await {
+            let lacks_user = args.bolt_user.is_none() && error.0.contains("Security.Unauthorized");
+            let hint =
+                if lacks_user { "; the token is sent only with --bolt-user, such as neo4j" } else { "" };
+            return Err(Failure::new(Exit::Unavailable, format!("{error}{hint}")));
+        }
         return Ok(Arc::new(bolt));
     }
     let table = args.connect.client().await?.table(&args.table).await?;
