@@ -1,6 +1,6 @@
-//! Writing to stdout and stderr: a closed pipe is an end, not a panic; tables align; JSON and YAML are exact.
+//! Writing to stdout and stderr: a closed pipe changes neither what a command does nor its exit code; tables align; JSON and YAML are exact.
 
-use crate::exit::{Exit, Failure, Outcome};
+use crate::exit::{Failure, Outcome};
 use serde_json::Value;
 use std::io::{ErrorKind, IsTerminal, Write};
 
@@ -17,10 +17,20 @@ pub enum Format {
     Yaml,
 }
 
-/// Writes bytes to stdout and flushes them.
+/// Writes bytes to stdout and flushes them. The command goes on when nobody reads any more: else `apply | head -1`
+/// would apply a part, and `backup verify | head -1` would miss damage, both with exit code 0.
 pub fn bytes(bytes: &[u8]) -> Outcome<()> {
+    offer(bytes).map(|_is_read| ())
+}
+
+/// The same for a command that does nothing but print. False: whoever read us has seen enough.
+pub fn offer(bytes: &[u8]) -> Outcome<bool> {
     let mut out = std::io::stdout().lock();
-    out.write_all(bytes).and_then(|()| out.flush()).map_err(stdout_failed)
+    match out.write_all(bytes).and_then(|()| out.flush()) {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(false),
+        Err(error) => Err(Failure::local(format!("cannot write to stdout: {error}"))),
+    }
 }
 
 /// Writes one line to stdout.
@@ -34,14 +44,6 @@ pub fn line(text: impl AsRef<str>) -> Outcome<()> {
 /// on where `eprintln!` would panic.
 pub fn note(text: impl std::fmt::Display) {
     let _nobody_reads_it = writeln!(std::io::stderr(), "{text}");
-}
-
-/// What a failed write to stdout means: whoever read us has seen enough, or the disk is full.
-pub fn stdout_failed(error: std::io::Error) -> Failure {
-    match error.kind() {
-        ErrorKind::BrokenPipe => Failure::new(Exit::Ok, ""),
-        _ => Failure::local(format!("cannot write to stdout: {error}")),
-    }
 }
 
 /// True when a person looks at stdout.

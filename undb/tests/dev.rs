@@ -4,6 +4,8 @@
 #[path = "dev/access.rs"]
 mod access;
 mod harness;
+#[path = "dev/mishaps.rs"]
+mod mishaps;
 
 use harness::{Dev, undb};
 use std::io::{Read, Write};

@@ -90,7 +90,9 @@ pub async fn run(args: Args) -> Outcome {
                 write_record(&mut out, &args, &key, &record, !keys_only);
             }
         }
-        output::bytes(&out)?;
+        if !output::offer(&out)? {
+            break;
+        }
     }
     if args.count {
         output::line(count.to_string())?;
