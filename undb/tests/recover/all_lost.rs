@@ -300,7 +300,7 @@ fn all_metadata_comes_back_from_postgresql_and_the_stores() {
 #[test]
 fn undb_dev_keeps_a_backup_and_comes_back_from_it() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let (data, config) = (dir.path().join("data"), dir.path().join("meta.toml"));
+    let (data, config) = (dir.path().join("data"), dir.path().join("data/recover.toml"));
     let dev = Dev::start(&data);
     dev.good(&["kv", "put", "ada", "1815"]);
     let shop = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/access/shop.yaml");
@@ -312,7 +312,6 @@ fn undb_dev_keeps_a_backup_and_comes_back_from_it() {
     let [api, resp, http] = [dev.api.clone(), dev.resp.clone(), dev.http.clone()];
     dev.stop();
     std::fs::remove_dir_all(data.join("control")).expect("its metadata");
-    std::fs::write(&config, format!("listen = {api:?}")).expect("written");
     let args = ["meta", "recover", "--config", config.to_str().expect("text"), "--yes", "--reason", "dev"];
     let dev = std::thread::scope(|scope| {
         scope.spawn(|| until("it is rebuilt", || undb(&args).code == 0));

@@ -5,6 +5,7 @@
 //! DIR/ LOCK        held while a process runs
 //!      dev.json    how many stores there are
 //!      control/    metadata member, last good routes
+//!      metadata.sqlite   its cold backup; recover.toml, once metadata was lost
 //!      store-N/    one store each
 //!      proxy/      last good routes
 //!      graph/      the same, of the graph proxy
@@ -16,6 +17,7 @@
 
 mod addresses;
 mod directory;
+mod lost;
 mod start;
 mod storage;
 
@@ -116,6 +118,14 @@ pub async fn run(args: Args) -> Outcome {
     undb_runtime::make_files_private();
     let directory = Directory::open(&args.dir, args.stores)?;
     undb_runtime::close_directory(&directory.path);
+    let member = lost::Member {
+        api: addresses.api_advertise.as_deref().unwrap_or(&addresses.api),
+        token_file: args.token_file.as_deref(),
+        admin_token_file: args.admin_token_file.as_deref(),
+    };
+    if let Some(way) = lost::way_back(&directory, &member)? {
+        output::note(way);
+    }
     let signal = Shutdown::on_signals(GRACE);
     let starting = start::start(&args, &addresses, &directory);
     let cluster = tokio::select! {
