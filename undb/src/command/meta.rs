@@ -93,7 +93,7 @@ pub async fn run(args: Args) -> Outcome {
             change(&connect, member, address).await
         }
         Command::VerifyBackup { json, connect } => {
-            let found = connect.admin()?.verify_cold_backup().await?;
+            let found = connect.admin()?.verify_cold_backup().await.map_err(not_compared)?;
             show_backup(&found, json)?;
             Ok(if found.differences.is_empty() { Exit::Ok } else { Exit::Corrupt })
         }
@@ -117,6 +117,16 @@ async fn address_of(connect: &Connect, member: u64) -> Outcome<String> {
             format!("there is no metadata member {member}; `undb meta members` lists them"),
         )
     })
+}
+
+/// A database that does not answer comes with the code of an unknown outcome; but a comparison writes nothing.
+fn not_compared(error: undb_sdk::Error) -> Failure {
+    match error {
+        undb_sdk::Error::Ambiguous { reason } => {
+            Failure::new(Exit::Unavailable, format!("nothing was compared: {reason}"))
+        }
+        other => other.into(),
+    }
 }
 
 fn show_backup(found: &v1::VerifyColdBackupResponse, json: bool) -> Outcome<()> {

@@ -1,6 +1,6 @@
 //! What commands do and say when something beside them is broken: a pipe, a file.
 
-use crate::harness::{Dev, command};
+use crate::harness::{Dev, command, until};
 
 #[test]
 fn a_closed_pipe_cuts_no_command_short_and_hides_no_exit_code() {
@@ -25,4 +25,19 @@ fn a_closed_pipe_cuts_no_command_short_and_hides_no_exit_code() {
     let folder = std::fs::read_dir(&place).expect("made").next().expect("a backup").expect("listed");
     let id = folder.file_name().into_string().expect("text");
     assert_eq!(unread(&["backup", "verify", &place, &id, "none"]), Some(5));
+}
+
+#[test]
+fn a_cold_backup_that_cannot_be_read_is_not_called_a_write_of_unknown_outcome() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let data = dir.path().join("data");
+    let dev = Dev::start(&data);
+    let api = dev.api.clone();
+    dev.stop();
+    std::fs::write(data.join("metadata.sqlite"), [7_u8; 5000]).expect("damaged");
+    let dev = Dev::start_at(&data, [&api, "127.0.0.1:0", "127.0.0.1:0"], &[]);
+    until("it says what it could not read", || {
+        let ran = dev.run(&["meta", "verify-backup"]);
+        ran.code == 3 && ran.stderr.contains("nothing was compared: the cold backup in")
+    });
 }
