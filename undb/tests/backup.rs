@@ -200,3 +200,9 @@ async fn a_backup_of_format_version_1_is_restored_for_ever() {
     let expiries: Vec<u64> = content.values().map(|(_, _, expire_at_ms)| *expire_at_ms).collect();
     assert_eq!(expiries, [0, world::FAR_MS, world::FAR_MS, 0]);
 }
+
+#[test]
+fn a_file_is_refused_as_a_place_and_not_called_a_failure_that_may_pass() {
+    let refused = Place::create(concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml"));
+    assert!(matches!(&refused, Err(Error::Invalid(why)) if why.contains("is a file")), "{refused:?}");
+}

@@ -60,6 +60,9 @@ impl Place {
     pub fn create(name: &str) -> Result<Place> {
         if !name.contains("://") {
             check_is_no_url(name)?;
+            if std::path::Path::new(name).is_file() {
+                return Err(Error::Invalid(format!("{name} is a file; backups go to a directory")));
+            }
             make_directory(name.as_ref())
                 .map_err(|error| Error::Storage { place: name.into(), why: error.to_string() })?;
         }
