@@ -244,7 +244,7 @@ async fn audit(args: AuditArgs) -> Outcome<()> {
     };
     let entries = args.connect.admin()?.read_audit(request).await?;
     if entries.is_empty() {
-        output::note("no entries; the log begins with the first Tenant");
+        output::note("no entry of the audit log fits");
         return Ok(());
     }
     let entries: Vec<Value> = entries.iter().map(entry).collect();
