@@ -122,6 +122,13 @@ pub struct CallCheck {
     standing: Standing,
 }
 
+impl CallCheck {
+    /// False: a call without a token passes.
+    pub fn asks_for_token(&self) -> bool {
+        self.tokens.is_on()
+    }
+}
+
 impl Interceptor for CallCheck {
     fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
         let peer = request.extensions().get::<Peer>();

@@ -51,3 +51,14 @@ fn a_plain_backup_of_encrypted_stores_says_that_it_has_the_table_in_the_clear() 
     let ran = dev.run(&["backup", "create", &place, "--all"]);
     assert!(ran.code == 0 && ran.stderr.contains("default is backed up IN THE CLEAR"), "{}", ran.stderr);
 }
+
+#[test]
+fn status_says_that_tenants_are_not_kept_apart_without_a_token() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let dev = Dev::start(dir.path());
+    let warns = || dev.run(&["status"]).text().contains("the cluster has no token");
+    assert!(!warns(), "there is no tenant yet");
+    let shop = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/access/shop.yaml");
+    until("the cluster takes tenants", || dev.run(&["apply", "-f", shop]).code == 0);
+    until("the status warns", warns);
+}

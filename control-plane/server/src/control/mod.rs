@@ -109,6 +109,7 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
             census: parking_lot::Mutex::default(),
             stopped: parking_lot::Mutex::default(),
             callers: Callers::start("control", meta.clone(), &shell.tasks),
+            asks_for_token: shell.check.asks_for_token(),
             settings,
             meta,
             clock,

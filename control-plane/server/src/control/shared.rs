@@ -31,6 +31,8 @@ pub(super) struct Inner {
     pub meta: MetaClient,
     /// Who calls, and the audit log.
     pub callers: crate::access::Callers,
+    /// Whether this process has the clients' token, and so the others presumably have.
+    pub asks_for_token: bool,
     /// Whether this process decides.
     pub lease: Lease,
     /// What stores said of themselves under this lease.

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use undb_meta::plan::View;
 use undb_proto::v1;
 
+pub(super) const TENANTS_WITHOUT_TOKEN: &str = "there are tenants, but the cluster has no token: anybody may read and write \
+    all their tables. Give every process the token files (docs/access.md)";
 const PROBLEMS_MAX: usize = 50;
 const NOTES_MAX: usize = 50;
 /// Many heartbeats of a leader, also of one that has just begun.
