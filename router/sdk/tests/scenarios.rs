@@ -165,7 +165,9 @@ async fn a_route_that_lacks_two_of_five_shards_is_held_until_stores_bear_it_out(
 
 /// Sends digests with these passes until it is so.
 async fn digests_until(cluster: &Cluster, passes: &[v1::Pass], is_so: impl Fn() -> bool) {
+    let began = tokio::time::Instant::now();
     while !is_so() {
+        assert!(began.elapsed() < Duration::from_secs(120), "it does not come to be so");
         cluster.push(Update::Digests(v1::RouteDigests { digests: Vec::new(), passes: passes.to_vec() }));
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
