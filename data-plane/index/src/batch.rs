@@ -1,7 +1,7 @@
 //! Changes that readers see together.
 
 use crate::deletes::Key;
-use crate::memtable::{Slot, len_of};
+use crate::memtable::{Packed, len_of};
 
 /// The longest key in bytes: 64 KiB, and room for what callers put before keys of their own.
 pub const KEY_BYTES_MAX: usize = (64 << 10) + 64;
@@ -13,14 +13,14 @@ pub const VALUE_BYTES_MAX: usize = 256 << 20;
 /// several changes of one key the last one counts.
 #[derive(Default)]
 pub struct Batch {
-    pub(crate) slots: Vec<Slot>,
+    pub(crate) changes: Packed,
     pub(crate) ranges: Vec<(Key, Key)>,
 }
 
 impl Batch {
     /// An empty batch with room for so many keys.
     pub fn with_capacity(keys: usize) -> Batch {
-        Batch { slots: Vec::with_capacity(keys), ..Batch::default() }
+        Batch { changes: Packed::with_capacity(keys), ..Batch::default() }
     }
 
     /// Sets a key.
@@ -41,7 +41,7 @@ impl Batch {
             value_len <= VALUE_BYTES_MAX,
             "a value of {value_len} bytes; the index takes {VALUE_BYTES_MAX}"
         );
-        self.slots.push(Slot::new(key, value));
+        self.changes.push_parts(key, value);
     }
 
     /// Removes all keys from `low` up to, not including, `high`: one record, however many they are.
@@ -53,6 +53,6 @@ impl Batch {
 
     /// True when it changes nothing.
     pub fn is_empty(&self) -> bool {
-        self.slots.is_empty() && self.ranges.is_empty()
+        self.changes.len() == 0 && self.ranges.is_empty()
     }
 }

@@ -20,7 +20,8 @@ impl Core {
         let views = self.open_views();
         let pieces = sealed.iter().flat_map(|memtable| memtable.deletes(&[], None));
         let deletes = views.thin(pieces.collect());
-        let mut merge = Merge::forward(sealed.iter().map(Source::memtable).collect(), &[])?;
+        let source = |memtable| Source::memtable(memtable, [&views.0[..], &[u64::MAX]].concat());
+        let mut merge = Merge::forward(sealed.iter().map(source).collect(), &[])?;
         let mut output = Output::new(&self.home, &self.next_table, self.options, deletes.clone());
         let limit = Limit { high: None, bytes: u64::MAX };
         rewrite(&mut merge, &deletes, &views, Level::Upper, limit, &mut output)?;

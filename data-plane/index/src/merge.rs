@@ -27,8 +27,9 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    pub(crate) fn memtable(table: &Arc<Memtable>) -> Source {
-        Source::Memtable(MemtableCursor::new(Arc::clone(table)))
+    /// For readers with these numbers, which ascend.
+    pub(crate) fn memtable(table: &Arc<Memtable>, readers: Vec<u64>) -> Source {
+        Source::Memtable(MemtableCursor::new(Arc::clone(table), readers))
     }
 
     pub(crate) fn run(run: &Run, reads: Reads) -> Source {
@@ -79,14 +80,14 @@ impl Source {
 
     pub(crate) fn key(&self) -> &[u8] {
         match self {
-            Source::Memtable(cursor) => cursor.slot().key(),
+            Source::Memtable(cursor) => cursor.key(),
             Source::Run(cursor) => cursor.table().entry().key(),
         }
     }
 
     pub(crate) fn number(&self) -> u64 {
         match self {
-            Source::Memtable(cursor) => cursor.slot().number(),
+            Source::Memtable(cursor) => cursor.number(),
             Source::Run(cursor) => cursor.table().entry().number(),
         }
     }
@@ -94,14 +95,14 @@ impl Source {
     /// None: a tombstone.
     pub(crate) fn value(&self) -> Option<&[u8]> {
         match self {
-            Source::Memtable(cursor) => cursor.slot().value(),
+            Source::Memtable(cursor) => cursor.value(),
             Source::Run(cursor) => cursor.table().entry().value(),
         }
     }
 
     pub(crate) fn owned_value(&self) -> Option<Bytes> {
         match self {
-            Source::Memtable(cursor) => cursor.slot().value().map(Bytes::copy_from_slice),
+            Source::Memtable(cursor) => cursor.owned_value(),
             Source::Run(cursor) => cursor.table().entry().owned_value(),
         }
     }

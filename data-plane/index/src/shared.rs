@@ -51,6 +51,11 @@ impl IndexShared {
         }))
     }
 
+    /// The block cache has so many bytes from now on.
+    pub fn set_block_cache_bytes(&self, bytes: u64) {
+        self.0.blocks.set_capacity(bytes);
+    }
+
     /// Bytes of all table files that flushes and compactions wrote since the process started.
     pub fn written_bytes(&self) -> u64 {
         self.0.written_bytes.load(Ordering::Relaxed)

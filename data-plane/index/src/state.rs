@@ -162,7 +162,7 @@ impl Core {
     fn add(&self, batch: Batch) {
         if !batch.is_empty() {
             let number = self.visible.load(Ordering::Relaxed) + 1;
-            self.current.load().active.add(batch.slots, batch.ranges, number);
+            self.current.load().active.add(&batch.changes, batch.ranges, number);
             self.visible.store(number, Ordering::Release);
         }
     }

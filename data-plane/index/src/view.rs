@@ -176,7 +176,8 @@ impl Scan {
         let contents = view.core.current.load_full();
         let runs = contents.shape.all().filter(|run| !run.tables_within(low, high).is_empty());
         let runs = runs.map(|run| Source::run_within(run, Reads::Some, low, high));
-        let sources = contents.memtables().map(Source::memtable).chain(runs).collect();
+        let memtables = contents.memtables().map(|memtable| Source::memtable(memtable, vec![view.number]));
+        let sources = memtables.chain(runs).collect();
         let merge = match direction {
             Direction::Forward => Merge::forward(sources, low)?,
             Direction::Backward => Merge::backward(sources, high)?,

@@ -11,7 +11,7 @@ const REMOVED: u32 = u32::MAX;
 /// Room for the record of one request id, which is all that most entries have.
 const FIRST_BYTES: usize = 128;
 /// What a record will take in a memtable beside its key and value.
-const RECORD_OVERHEAD_BYTES: usize = 104;
+const RECORD_OVERHEAD_BYTES: usize = 144;
 
 /// Changes of system records in order: of several to one key the last one counts.
 #[derive(Clone, Debug, Default)]

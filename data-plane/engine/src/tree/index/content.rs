@@ -18,7 +18,7 @@ use undb_types::{GroupId, KeyRange, LogId, prefix_end};
 
 pub use undb_index::Pair;
 
-/// System records that wait with one content, as a memtable counts them: some 1,300 request ids, for which all writers of the
+/// System records that wait with one content, as a memtable counts them: some 1,100 request ids, for which all writers of the
 /// store wait less than a millisecond.
 const SYSTEM_BYTES_MAX: u64 = 256 << 10;
 
