@@ -24,7 +24,7 @@ struct Args {
     /// Decides what the cases do at random; printed, so that a run can be repeated
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
-    /// Shards of the table of kill9 and frozen
+    /// Shards of the table of kill9, frozen and memory-shards
     #[arg(long, default_value_t = 6, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1024))]
     shards: u32,
     /// List the cases and end

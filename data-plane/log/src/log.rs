@@ -53,9 +53,11 @@ impl Log {
         self.0.shared.state.lock()
     }
 
-    /// Groups that have a state or entries.
+    /// Groups that have a state or entries, ascending.
     pub fn groups(&self) -> Vec<GroupId> {
-        self.state_mut().groups.keys().copied().collect()
+        let mut groups: Vec<GroupId> = self.state_mut().groups.keys().copied().collect();
+        groups.sort_unstable();
+        groups
     }
 
     /// What a group's log holds; a group that was never written has nothing.
@@ -262,6 +264,13 @@ impl Log {
     /// True while appends are refused for want of space.
     pub fn is_full(&self) -> bool {
         self.state_mut().full
+    }
+
+    /// Keeps so many bytes of entries in memory from now on.
+    pub fn set_cache_bytes(&self, bytes: usize) {
+        let mut state = self.state_mut();
+        state.cache_bytes_max = bytes;
+        state.evict();
     }
 
     /// Totals since the log was opened.

@@ -11,7 +11,7 @@
 //! - `queue` and `open` hold frames of consecutive numbers and places.
 //! - A segment's `live` is the number of locations in `groups` that point into it.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -40,7 +40,8 @@ pub(crate) struct State {
     pub cache_bytes_max: usize,
     pub now_ms: fn() -> u64,
 
-    pub groups: BTreeMap<GroupId, Group>,
+    /// Looked into a dozen times for each entry.
+    pub groups: HashMap<GroupId, Group>,
     /// Since the log was opened: late calls must not bring a group back.
     pub dropped: HashSet<GroupId>,
     pub segments: BTreeMap<u64, Segment>,
@@ -159,7 +160,7 @@ impl State {
             frame_bytes_max: limits.frame_bytes_max,
             cache_bytes_max: limits.cache_bytes_max,
             now_ms: limits.now_ms,
-            groups: BTreeMap::new(),
+            groups: HashMap::new(),
             dropped: HashSet::new(),
             segments: BTreeMap::new(),
             active: Active { id: 0, next_offset: 0, first_seq: 0, frames: 0, groups: BTreeMap::new() },
@@ -200,7 +201,7 @@ impl State {
                 segment.live += 1;
             }
         }
-        self.groups = groups;
+        self.groups = groups.into_iter().collect();
     }
 
     fn place(&mut self) -> Place {
@@ -234,7 +235,7 @@ impl State {
             groups: BTreeMap::new(),
         };
         let mut checkpoint = FrameBuilder::new(self.place());
-        for (group, state) in &self.groups {
+        for (group, state) in BTreeMap::from_iter(&self.groups) {
             checkpoint.record(&Record::Checkpoint(*group, state.checkpoint()));
         }
         // The checkpoint has just said it.

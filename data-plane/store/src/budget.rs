@@ -9,18 +9,27 @@ use tokio::time::{Instant, timeout_at};
 /// Who waits for the whole needs more than the permits of small requests give back.
 const WAKES_BYTES: u64 = 64 << 10;
 
+/// So many parties that give nothing back can hold the whole.
+const PARTS: u64 = 4;
+
 /// A bound on bytes in use. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Budget(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    limit: u64,
+    limit: AtomicU64,
     used: AtomicU64,
     freed: Notify,
     /// Permits of so many bytes wake those who wait.
     wakes_bytes: u64,
     whole: Option<Budget>,
+}
+
+impl Inner {
+    fn limit(&self) -> u64 {
+        self.limit.load(Ordering::Relaxed).max(self.whole.as_ref().map_or(0, |whole| whole.limit() / PARTS))
+    }
 }
 
 /// Bytes taken from a budget.
@@ -37,6 +46,7 @@ impl Budget {
     }
 
     /// The part of one party. What it takes counts for both, and is refused when either has no more.
+    /// It has a quarter of what the whole has at the moment, and at least `limit`.
     pub fn part(&self, limit: u64) -> Self {
         // Few wait for it, and for little. IMPORTANT: not 0. A take that fails drops an empty permit, so whoever waits would
         // wake itself, for ever, on a thread that should send the answers which it waits for.
@@ -45,13 +55,23 @@ impl Budget {
 
     fn within(limit: u64, wakes_bytes: u64, whole: Option<Budget>) -> Self {
         let (used, freed) = (AtomicU64::new(0), Notify::new());
-        Self(Arc::new(Inner { limit, used, freed, wakes_bytes, whole }))
+        Self(Arc::new(Inner { limit: limit.into(), used, freed, wakes_bytes, whole }))
+    }
+
+    /// The most that may be in use.
+    pub fn limit(&self) -> u64 {
+        self.0.limit()
+    }
+
+    /// What is taken stays so.
+    pub fn set_limit(&self, limit: u64) {
+        self.0.limit.store(limit, Ordering::Relaxed);
     }
 
     /// True when `bytes` more fit here, whatever is left of the whole.
     pub fn has_room(&self, bytes: u64) -> bool {
         let used = self.used();
-        used == 0 || used.saturating_add(bytes) <= self.0.limit
+        used == 0 || used.saturating_add(bytes) <= self.limit()
     }
 
     /// Takes `bytes`, or nothing when that is too much now.
@@ -109,7 +129,7 @@ impl Permit {
             let before = level.used.fetch_add(bytes, Ordering::Relaxed);
             // Only ours: whatever it needs, it runs alone.
             let alone = before <= self.bytes;
-            fits &= alone || before.saturating_add(bytes) <= level.limit;
+            fits &= alone || before.saturating_add(bytes) <= level.limit();
         }
         if fits {
             self.bytes += bytes;
@@ -142,6 +162,16 @@ impl Drop for Permit {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_part_shrinks_with_its_whole() {
+        let whole = Budget::new(400);
+        let part = whole.part(10);
+        let _held = part.take(20).expect("it fits");
+        assert!(part.take(80).is_some());
+        whole.set_limit(100);
+        assert!(part.take(6).is_none() && part.take(5).is_some());
+    }
     use std::time::Duration;
 
     #[test]

@@ -1,6 +1,14 @@
 //! The budgets of a store, cut to what its process may use (docs/engine.md, "Memory").
 
-use crate::config::Config;
+use crate::config::{CacheMode, Config};
+use crate::store::Store;
+use std::sync::Arc;
+use std::time::Duration;
+use undb_engine::EngineOptions;
+use undb_vfs::Cache;
+
+/// A new replica takes its memory only as it is written to, so this is soon enough.
+const LOOKS_EVERY: Duration = Duration::from_secs(1);
 
 /// For the program itself and for what is on its way: messages of clients and peers, frames of the log, entries that are applied,
 /// snapshots, a job of garbage collection. Each of these holds a few of the largest values, however small the store is.
@@ -9,23 +17,91 @@ const UNDER_WAY_BYTES: u64 = 272 << 20;
 /// and one that is written to goes round through all their pages.
 const REPLICA_BYTES: u64 = 1700 << 10;
 
-/// Makes all budgets smaller by the same factor, if they do not fit into `limit_bytes` beside the replicas that are there at
-/// the start. Those that come later count from the next start on.
-pub fn fit(config: &mut Config, limit_bytes: u64, replicas: usize) {
-    let fixed_bytes = UNDER_WAY_BYTES + replicas as u64 * REPLICA_BYTES;
-    // An eighth is for the allocator and the kernel. Where the largest values cannot pass anyway, small ones get a quarter.
-    let room_bytes = (limit_bytes / 8 * 7).saturating_sub(fixed_bytes).max(limit_bytes / 4);
-    let budgets =
-        [&mut config.engine.memory_bytes, &mut config.request_memory_bytes, &mut config.log.cache_bytes];
-    let wanted: u128 = budgets.iter().map(|bytes| u128::from(**bytes)).sum();
-    if wanted <= u128::from(room_bytes) {
-        return;
+/// What the budgets keep together, however many replicas there are.
+const ROOM_BYTES_MIN: u64 = 128 << 20;
+
+/// What is left of a store's memory beside its replicas, shared out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Budgets {
+    pub engine_bytes: u64,
+    pub request_bytes: u64,
+    pub log_bytes: u64,
+    /// By how much the limit is too low, should all replicas be written to and all budgets be used.
+    lacking_bytes: u64,
+}
+
+impl Budgets {
+    /// Those of the configuration, all made smaller by the same factor if they do not fit.
+    pub fn fit(config: &Config, limit_bytes: u64, replicas: usize) -> Self {
+        // An eighth is for the allocator and the kernel.
+        let (usable_bytes, fixed_bytes) =
+            (limit_bytes / 8 * 7, UNDER_WAY_BYTES + replicas as u64 * REPLICA_BYTES);
+        // Where the largest values cannot pass anyway, small ones get a quarter.
+        let room_bytes = usable_bytes.saturating_sub(fixed_bytes).max(ROOM_BYTES_MIN.min(limit_bytes / 4));
+        let wanted = [config.engine.memory_bytes, config.request_memory_bytes, config.log.cache_bytes];
+        let all = wanted.map(u128::from).iter().sum::<u128>().max(1);
+        let given = all.min(room_bytes.into());
+        let [engine_bytes, request_bytes, log_bytes] =
+            wanted.map(|bytes| (u128::from(bytes) * given / all) as u64);
+        let lacking_bytes = (fixed_bytes + given as u64).saturating_sub(usable_bytes).div_ceil(7) * 8;
+        Self { engine_bytes, request_bytes, log_bytes, lacking_bytes }
     }
-    let [engine_bytes, request_bytes, log_bytes] = budgets.map(|bytes| {
-        *bytes = (u128::from(*bytes) * u128::from(room_bytes) / wanted) as u64;
-        *bytes
-    });
-    tracing::info!(limit_bytes, engine_bytes, request_bytes, log_bytes, "budgets cut to the memory limit");
+
+    /// The engine's sizes. The cache tier keeps what it took at the start.
+    pub fn of_engine(&self, config: &Config, tier: Option<&Cache>) -> EngineOptions {
+        let left_bytes = self.engine_bytes.saturating_sub(tier.map_or(0, Cache::memory_bytes));
+        let sized = EngineOptions::within_memory(left_bytes.max(self.engine_bytes / 2));
+        match config.engine.cache {
+            CacheMode::Page => EngineOptions { value_cache_bytes: 0, ..sized },
+            CacheMode::Block | CacheMode::Direct => sized,
+        }
+    }
+}
+
+impl Store {
+    /// Makes the budgets follow the replicas that come and go.
+    pub(crate) async fn keep_within_memory(self: Arc<Self>) {
+        let mut before = None;
+        loop {
+            let replicas = self.shards.replicas.read().len();
+            let budgets = Budgets::fit(&self.config, undb_runtime::memory_bytes(), replicas);
+            if before.replace(budgets) != Some(budgets) {
+                let store = self.clone();
+                // A cache that shrinks may free a million values.
+                let _ended = tokio::task::spawn_blocking(move || store.set_budgets(budgets, replicas)).await;
+            }
+            if self.lifecycle.closing.run_until_cancelled(tokio::time::sleep(LOOKS_EVERY)).await.is_none() {
+                return;
+            }
+        }
+    }
+
+    fn set_budgets(&self, budgets: Budgets, replicas: usize) {
+        let Budgets { engine_bytes, request_bytes, log_bytes, lacking_bytes } = budgets;
+        self.engine.resize(&budgets.of_engine(&self.config, self.home.cache.as_deref()));
+        self.intake.budget.set_limit(request_bytes);
+        self.intake.waiting.set_limit(request_bytes / 2);
+        self.log.set_cache_bytes(log_bytes as usize);
+        let labels = [("store", self.names.label.clone())];
+        metrics::gauge!("undb_store_memory_budget_bytes", &labels)
+            .set((engine_bytes + request_bytes + log_bytes) as f64);
+        metrics::gauge!("undb_store_memory_lacking_bytes", &labels).set(lacking_bytes as f64);
+        if lacking_bytes > 0 {
+            tracing::warn!(
+                replicas,
+                lacking_bytes,
+                "memory may run out under load; raise the limit, or add stores"
+            );
+        } else if request_bytes < self.config.request_memory_bytes {
+            tracing::info!(
+                replicas,
+                engine_bytes,
+                request_bytes,
+                log_bytes,
+                "budgets cut to the memory limit"
+            );
+        }
+    }
 }
 
 #[cfg(test)]
@@ -37,10 +113,15 @@ mod tests {
     }
 
     fn mib_beside(limit_bytes: u64, replicas: usize) -> [u64; 3] {
-        let mut config = Config::new("store", Vec::new());
-        fit(&mut config, limit_bytes, replicas);
-        [config.engine.memory_bytes, config.request_memory_bytes, config.log.cache_bytes]
-            .map(|bytes| bytes >> 20)
+        let budgets = Budgets::fit(&Config::new("store", Vec::new()), limit_bytes, replicas);
+        [budgets.engine_bytes, budgets.request_bytes, budgets.log_bytes].map(|bytes| bytes >> 20)
+    }
+
+    #[test]
+    fn a_limit_that_is_raised_by_what_it_lacks_is_enough() {
+        let lacking = |limit| Budgets::fit(&Config::new("store", Vec::new()), limit, 1000).lacking_bytes;
+        assert!(lacking(1 << 30) > 0);
+        assert_eq!(lacking((1 << 30) + lacking(1 << 30)), 0);
     }
 
     #[test]
@@ -53,7 +134,7 @@ mod tests {
 
     #[test]
     fn a_thousand_replicas_take_their_memory_from_the_budgets() {
-        assert_eq!(mib_beside(1 << 30, 300), [113, 113, 28]);
+        assert_eq!(mib_beside(1 << 30, 300), [56, 56, 14]);
         assert_eq!(mib_beside(4 << 30, 1000), [256, 256, 64]);
     }
 }

@@ -14,6 +14,7 @@ use crate::directory::{Directory, Identity, KeyFile, ReplicaState};
 use crate::error::StoreError;
 use crate::kv::{ExportServer, KvServer};
 use crate::large::Large;
+use crate::memory::Budgets;
 use crate::meters::Meters;
 use crate::parts::{Home, Intake, Lifecycle, Names, Shards};
 use crate::store::Store;
@@ -167,12 +168,12 @@ fn running(store: Arc<Store>) -> Running {
     Running::new(role, tasks, readiness)
 }
 
-/// Returns the configuration too, cut to the memory and to the disks that were found.
+/// Returns the configuration too, cut to the disks that were found.
 async fn open_disk(
     mut config: Config,
     env: &Env,
 ) -> Result<(Config, Directory, Log, Arc<Engine>), StoreError> {
-    let fs = env.fs.clone();
+    let (fs, memory_bytes) = (env.fs.clone(), undb_runtime::memory_bytes());
     let EngineConfig { cache, disk_bytes_per_s, .. } = config.engine;
     let page_cache = match cache {
         CacheMode::Page => PageCache::Always,
@@ -188,8 +189,8 @@ async fn open_disk(
         directory.attach(&config.storage, options)?;
         let descriptors = directory.replicas().read_all()?.whole;
         let replicas = descriptors.iter().filter(|d| d.state != ReplicaState::Destroyed).count();
-        crate::memory::fit(&mut config, undb_runtime::memory_bytes(), replicas);
-        let memory_bytes = config.engine.memory_bytes.saturating_sub(directory.attach_cache(&config));
+        let budgets = Budgets::fit(&config, memory_bytes, replicas);
+        directory.attach_cache(&config, budgets.engine_bytes);
         let fs = directory.fs.clone();
         let capacity =
             config.fit_log(&*fs).map_err(|source| StoreError::Io { path: directory.log(), source })?;
@@ -200,16 +201,15 @@ async fn open_disk(
             // Below ours, so that a user's write is refused before it can stop a replica.
             reserve_bytes: (config.reserve_bytes(capacity) / 2).min(LogOptions::default().reserve_bytes),
             segment_bytes: config.log.segment_bytes,
-            cache_bytes: config.log.cache_bytes as usize,
+            cache_bytes: budgets.log_bytes as usize,
             open_files_max: open_files_max(),
             store: config.label.clone(),
             ..LogOptions::default()
         };
         let log =
             Log::open(fs.clone(), &directory.log(), log_options).map_err(|e| log_failed(&config.dir, e))?;
-        let sized = EngineOptions::within_memory(memory_bytes);
+        let sized = budgets.of_engine(&config, directory.cache.as_deref());
         let options = EngineOptions {
-            value_cache_bytes: if cache == CacheMode::Page { 0 } else { sized.value_cache_bytes },
             log_tail_bytes_max: config.log.retained_bytes / 2,
             data_file_bytes: sized.data_file_bytes.min(data_file_bytes_max),
             index_files_open_max: open_files_max(),
@@ -310,14 +310,16 @@ fn assemble(
 ) -> Result<Store, StoreError> {
     let Identity { cluster_id, uuid, store_id, .. } = directory.identity.clone();
     let label = if config.label.is_empty() { store_id.to_string() } else { config.label.clone() };
+    let Budgets { request_bytes, .. } =
+        Budgets::fit(&config, undb_runtime::memory_bytes(), log.groups().len());
     let disk = Arc::new(crate::disk::DiskGate::default());
     Ok(Store {
         meters: Arc::new(Meters::new(&label)),
         guard: Arc::new(crate::rights::recall(&*directory.fs, &directory.path)),
         names: Names { cluster_id, store_id, uuid, address, label },
         intake: Intake {
-            budget: Budget::new(config.request_memory_bytes),
-            waiting: Budget::new(config.request_memory_bytes / 2),
+            budget: Budget::new(request_bytes),
+            waiting: Budget::new(request_bytes / 2),
             scans: Semaphore::new(SCANS_MAX),
             large: Large::default(),
             disk: disk.clone(),
@@ -378,6 +380,7 @@ fn look_after(store: &Arc<Store>, control: Arc<Control>, identity: Identity, end
         ("heartbeats to workers", store.clone().beat_to_workers(control.clone(), ended.clone()).boxed()),
         ("heartbeats", store.clone().heartbeats(control, identity, ended.clone()).boxed()),
         ("tend", store.clone().tend().boxed()),
+        ("memory", store.clone().keep_within_memory().boxed()),
         ("weigh", store.clone().weigh().boxed()),
         ("shares", store.clone().keep_shares().boxed()),
         ("addresses", store.clone().keep_addresses().boxed()),

@@ -72,10 +72,10 @@ impl Config {
 }
 
 impl Directory {
-    /// Puts the cache tier before its files, and returns the memory that this takes. A store runs without one that cannot be made.
-    pub(crate) fn attach_cache(&mut self, config: &Config) -> u64 {
-        let Some(dir) = &config.storage.cache else { return 0 };
-        let memory_bytes_max = config.engine.memory_bytes / CACHE_MEMORY_SHARE;
+    /// Puts the cache tier before its files, within a part of the engine's memory. A store runs without one that cannot be made.
+    pub(crate) fn attach_cache(&mut self, config: &Config, engine_bytes: u64) {
+        let Some(dir) = &config.storage.cache else { return };
+        let memory_bytes_max = engine_bytes / CACHE_MEMORY_SHARE;
         // Not through the store's own files: the rate of those is that of another disk.
         let fs = OsFs::new(dir);
         let create = |file_bytes| Cache::create(&fs, dir, CacheSize { file_bytes, memory_bytes_max });
@@ -83,13 +83,12 @@ impl Directory {
             Ok(cache) => self.cache.insert(cache).clone(),
             Err(error) => {
                 tracing::error!(dir = %dir.display(), %error, "running without the cache tier: correct storage.cache and restart");
-                return 0;
+                return;
             }
         };
         // A log with a tier of its own is on a fast disk already.
         let cached = if config.storage.log.is_some() { self.engine() } else { self.path.clone() };
-        self.lay_over(Arc::new(CachedFs::new(self.below(), cached, cache.clone())));
-        cache.memory_bytes()
+        self.lay_over(Arc::new(CachedFs::new(self.below(), cached, cache)));
     }
 }
 

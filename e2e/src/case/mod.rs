@@ -39,7 +39,7 @@ pub struct Run {
     pub duration: Duration,
     /// Decides everything random that the case itself decides.
     pub seed: u64,
-    /// Of the table of kill9 and frozen.
+    /// Of the table of kill9, frozen and memory-shards.
     pub shards: u32,
 }
 
@@ -98,6 +98,8 @@ pub enum Case {
     Tenants,
     /// Stores in control groups of 512 MiB, values of 100 B to 16 MiB, 40 MB for each of --seconds: none is killed in load, scan, recovery, GC or snapshot
     Memory,
+    /// Stores with 512 MiB and 2 MiB for each of --shards get these while they run, and all are written evenly: budgets shrink, none is killed, and asleep only pings are sent
+    MemoryShards,
     /// A table of 2 GB (33 MB for each of --seconds) goes from sled to separated on other stores under load: no request fails, checksums are equal
     Move,
     /// Source, target, control and metadata's leader are killed, frozen and cut off at each step of a table's move (120 faults; below 60 --seconds, 4): linearizable, one outcome
@@ -181,6 +183,7 @@ impl Case {
             Case::Hostile => hostile::run(run).await,
             Case::Tenants => tenants::run(run).await,
             Case::Memory => memory::run(run).await,
+            Case::MemoryShards => memory::shards::run(run).await,
             Case::Grow => growing::run(run).await,
             Case::SplitFaults => growing::faults::run(run).await,
             Case::SplitPause => growing::pause::run(run).await,

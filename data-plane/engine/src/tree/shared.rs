@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Weak};
 use undb_index::IndexShared;
 use undb_types::GroupId;
@@ -25,8 +25,10 @@ pub struct Shared {
     pub fs: Arc<dyn Fs>,
     /// The engine's directory.
     pub dir: PathBuf,
-    /// Settings.
+    /// Settings, as it was opened.
     pub options: EngineOptions,
+    /// That of the settings, until it is changed.
+    pub memtable_bytes: AtomicU64,
     /// The store's log.
     pub log: StoreLog,
     /// Values by pointer.
@@ -67,6 +69,7 @@ impl Shared {
             index: Arc::new(StoreIndex::open(&fs, &dir.join(INDEX_DIR), caches, live, manifest.has_splits)?),
             fs,
             dir: dir.into(),
+            memtable_bytes: options.memtable_bytes.into(),
             options,
             log,
             totals: Totals::default(),

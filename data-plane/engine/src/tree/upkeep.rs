@@ -4,6 +4,7 @@ use super::index::Reflected;
 use super::shared::Shared;
 use crate::engine::Engine;
 use crate::error::{EngineError, Result, may_wait};
+use crate::options::EngineOptions;
 use std::sync::atomic::Ordering;
 use undb_index::FullCompaction;
 
@@ -15,6 +16,14 @@ const RUNS_MAX: usize = 40;
 const STEPS_PER_MEMTABLE: u64 = 8;
 
 impl Engine {
+    /// Takes the sizes of memtable, block cache and value cache from these settings. Caches shrink at once, the memtable with the
+    /// next upkeep.
+    pub fn resize(&self, options: &EngineOptions) {
+        self.shared.memtable_bytes.store(options.memtable_bytes, Ordering::Relaxed);
+        self.shared.index.caches.set_block_cache_bytes(options.block_cache_bytes);
+        self.shared.values.set_cache_bytes(options.value_cache_bytes);
+    }
+
     /// Flushes the index, and begins to merge all of it into one run. Values in the log and in data files stay where they are.
     pub fn begin_full_compaction(&self) -> Result<FullCompaction> {
         self.shared.flush()?;
@@ -72,7 +81,7 @@ impl Shared {
 
     /// One round of background work. True when there is more to merge.
     pub fn maintain_index(&self) -> Result<bool> {
-        let is_full = || self.index.memtable_bytes() >= self.options.memtable_bytes;
+        let is_full = || self.index.memtable_bytes() >= self.memtable_bytes.load(Ordering::Relaxed);
         let is_due = || is_full() || self.index.wants_flush();
         if is_due() {
             self.flush_if(is_due)?;
@@ -83,7 +92,7 @@ impl Shared {
 
     /// Where background work does not keep up the writers pay, so that memory and the cost of reads stay bounded.
     pub fn help_out(&self) -> Result<()> {
-        let memtable_bytes = self.options.memtable_bytes;
+        let memtable_bytes = self.memtable_bytes.load(Ordering::Relaxed);
         let is_over = || self.index.memtable_bytes() > 2 * memtable_bytes;
         if is_over() {
             may_wait()?;

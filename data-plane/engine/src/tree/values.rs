@@ -53,6 +53,11 @@ impl Values {
         }
     }
 
+    /// The cache has so many bytes from now on.
+    pub fn set_cache_bytes(&self, bytes: u64) {
+        self.cache.set_capacity(bytes);
+    }
+
     /// The value of an entry. Checks the record's checksum, key and length.
     pub fn read(&self, key: &[u8], entry: &Entry) -> Result<Bytes> {
         match &entry.place {

@@ -11,9 +11,7 @@ use tonic::Status;
 use undb_runtime::listen::Peer;
 use undb_types::VALUE_BYTES_MAX;
 
-/// So many connections that do not read can hold all of the store's memory for requests.
-const PARTS: u64 = 4;
-/// Each has room for two of the largest values.
+/// Each connection has room for two of the largest values.
 const PART_BYTES_MIN: u64 = 2 * VALUE_BYTES_MAX as u64;
 /// Sessions of one connection. A client needs one; each may hold a message that has not come to its end.
 pub const SESSIONS_MAX: usize = 16;
@@ -30,9 +28,9 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// One that holds nothing yet, of a store with so many bytes for all requests.
-    pub fn new(budget: &Budget, budget_bytes: u64) -> Self {
-        let answers = budget.part(PART_BYTES_MIN.max(budget_bytes / PARTS));
+    /// One that holds nothing yet, of a store with this budget for all requests.
+    pub fn new(budget: &Budget) -> Self {
+        let answers = budget.part(PART_BYTES_MIN);
         Self { answers, sessions: Arc::new(Semaphore::new(SESSIONS_MAX)) }
     }
 }
@@ -80,7 +78,7 @@ mod tests {
     #[test]
     fn a_connection_that_does_not_read_leaves_most_of_the_memory_to_others() {
         let budget = Budget::new(256 << 20);
-        let connection = || Connection::new(&budget, 256 << 20);
+        let connection = || Connection::new(&budget);
         let (greedy, other) = (connection(), connection());
         let held: Vec<_> = std::iter::from_fn(|| greedy.answers.take(1 << 20)).collect();
         assert_eq!(held.len(), 64);

@@ -273,7 +273,7 @@ async fn scan_page(
     let now_ms = store.host.now_ms();
     // Where memory may run short, pay first. Pages that are read and then refused take the time of those that are not, until
     // no scan ends any more.
-    let is_busy = store.intake.budget.used() > store.config.request_memory_bytes / 8;
+    let is_busy = store.intake.budget.used() > store.intake.budget.limit() / 8;
     let reads_values = !request.keys_only && !request.range.is_empty();
     // Who does not look first may meet the largest value. Counted so, few can do that at the same time.
     let unseen =

@@ -52,7 +52,7 @@ pub(super) fn begin(
     caller: Caller,
     requests: Messages<KvRequests>,
 ) -> Result<Messages<(KvResponses, Untaken)>, Status> {
-    let new = || Connection::new(&store.intake.budget, store.config.request_memory_bytes);
+    let new = || Connection::new(&store.intake.budget);
     let connection = peer.as_ref().and_then(|peer| peer.keep(new)).unwrap_or_else(|| Arc::new(new()));
     let Ok(place) = connection.sessions.clone().try_acquire_owned() else {
         let message =

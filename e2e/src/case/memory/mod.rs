@@ -4,6 +4,7 @@
 //! No store is told anything about memory; each finds its limit itself.
 
 mod records;
+pub mod shards;
 mod watch;
 
 use super::{Failure, Run};
@@ -30,23 +31,29 @@ const SENT: &str = "undb_raft_snapshot_sent_bytes_total";
 
 /// Runs the case.
 pub async fn run(run: Run) -> Result<String, Failure> {
-    let create = |_| ControlGroup::create(Path::new(control_group::ROOT), LIMIT_BYTES);
-    let groups = STORES.iter().map(create).collect::<Result<Vec<_>, _>>();
-    let groups =
-        groups.map_err(|e| Failure::Missing(format!("no control group can be made: {e}; run it as root")))?;
     let bytes = run.duration.as_secs() * BYTES_PER_S;
-    let limit = |role: &mut Role| {
-        let Some(nth) = STORES.iter().position(|name| *name == role.name) else { return };
-        role.limits.push(format!("echo $$ >{}/cgroup.procs", groups[nth].path().display()));
-        // What the log keeps is neither collected nor sent as a snapshot, and by default that is all of a short run.
-        if bytes < 4 << 30 {
-            role.config += &format!("[log]\nretained_bytes = {}\n", bytes / 2);
-        }
-    };
-    let mut cluster = Cluster::start_changed(SHAPE, limit).await?;
+    // What the log keeps is neither collected nor sent as a snapshot, and by default that is all of a short run.
+    let config =
+        if bytes < 4 << 30 { format!("[log]\nretained_bytes = {}\n", bytes / 2) } else { String::new() };
+    let (groups, mut cluster) = start_within(LIMIT_BYTES, &config).await?;
     let options = Options::new([cluster.endpoint()]);
     let found = phases(&mut Watch::begin(&mut cluster, &groups, run), &options, bytes, run).await;
     cluster.end(CASE, found)
+}
+
+/// Each store in a control group of its own, with `config` at the end of its file.
+async fn start_within(limit_bytes: u64, config: &str) -> Result<(Vec<ControlGroup>, Cluster), Failure> {
+    let create = |_| ControlGroup::create(Path::new(control_group::ROOT), limit_bytes);
+    let groups = STORES.iter().map(create).collect::<Result<Vec<_>, _>>();
+    let groups =
+        groups.map_err(|e| Failure::Missing(format!("no control group can be made: {e}; run it as root")))?;
+    let limit = |role: &mut Role| {
+        let Some(nth) = STORES.iter().position(|name| *name == role.name) else { return };
+        role.limits.push(format!("echo $$ >{}/cgroup.procs", groups[nth].path().display()));
+        role.config += config;
+    };
+    let cluster = Cluster::start_changed(SHAPE, limit).await?;
+    Ok((groups, cluster))
 }
 
 async fn phases(watch: &mut Watch<'_>, options: &Options, bytes: u64, run: Run) -> Result<String, Failure> {

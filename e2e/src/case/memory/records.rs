@@ -168,7 +168,8 @@ fn lane_key(lane: u64) -> Bytes {
     format!("lane-{lane}").into()
 }
 
-async fn each<T>(
+/// Of all items, so many at a time.
+pub async fn each<T>(
     items: impl Iterator<Item = T>,
     at_once: usize,
     work: impl AsyncFn(T) -> Result<(), Failure>,
@@ -177,7 +178,7 @@ async fn each<T>(
 }
 
 /// A store defends its memory by refusing, for longer than the SDK tries. So it is asked again.
-async fn insist<T>(mut ask: impl AsyncFnMut() -> Result<T, undb_sdk::Error>) -> Result<T, Failure> {
+pub async fn insist<T>(mut ask: impl AsyncFnMut() -> Result<T, undb_sdk::Error>) -> Result<T, Failure> {
     let until = Instant::now() + PATIENCE;
     loop {
         match ask().await {

@@ -93,11 +93,12 @@ impl<'a> Watch<'a> {
 
     /// The sum over the stores that run.
     pub async fn counter(&self, name: &str) -> u64 {
-        futures::future::join_all(self.stores.iter().map(|store| store.counter(name)))
-            .await
-            .into_iter()
-            .flatten()
-            .sum()
+        self.counters(name).await.into_iter().flatten().sum()
+    }
+
+    /// Of each store; none where it does not answer, or has no such number yet.
+    pub async fn counters(&self, name: &str) -> Vec<Option<u64>> {
+        futures::future::join_all(self.stores.iter().map(|store| store.counter(name))).await
     }
 
     /// Of all phases.

@@ -20,7 +20,8 @@ use undb_vfs::Fs;
 /// The index of all trees of a store.
 pub struct StoreIndex {
     pub(super) index: Index,
-    caches: IndexShared,
+    /// Its blocks in memory.
+    pub caches: IndexShared,
     /// Contents that have changed since the index was last sealed.
     changed: Mutex<Vec<Weak<Content>>>,
     /// What is sealed and not durable yet; held over a flush.
