@@ -211,7 +211,8 @@ impl Call<'_> {
             {
                 continue;
             }
-            self.react(&trouble, &shard, store, began, &mut progress).await?;
+            // Boxed: it has a whole call to a router in it, which every call would carry and copy.
+            Box::pin(self.react(&trouble, &shard, store, began, &mut progress)).await?;
         }
     }
 

@@ -187,9 +187,9 @@ impl Session {
             return Err(lost(false, "stream ended"));
         };
         let _forget = Forget(&connection.waiting, request.id);
-        let queued = tokio::time::timeout_at(deadline, connection.queue.send(request)).await;
-        match queued {
-            Ok(Ok(())) => {}
+        // First the place: a send would copy the request through each of its futures.
+        match tokio::time::timeout_at(deadline, connection.queue.reserve()).await {
+            Ok(Ok(place)) => place.send(request),
             Ok(Err(_)) => return Err(lost(false, "stream ended")),
             Err(_) => return Err(lost(false, "too many requests wait for this store")),
         }

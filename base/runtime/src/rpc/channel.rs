@@ -8,6 +8,8 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Endpoint;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Of answers. Each frame costs its server a system call, and the default has room for 15 values of 1 KB.
+const FRAME_BYTES_MAX: u32 = 64 << 10;
 // IMPORTANT: without these a channel whose peer vanished behind a partition never recovers, because
 // nothing ever tells it that the connection is dead.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
@@ -38,6 +40,7 @@ pub fn channel_over(address: &str, tls: Option<&Tls>) -> Result<Channel, Runtime
         .tcp_nodelay(true)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_frame_size(FRAME_BYTES_MAX)
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
         .keep_alive_while_idle(true);
