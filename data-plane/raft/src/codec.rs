@@ -17,11 +17,15 @@ use openraft::raft::{
 use openraft::raft::{TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
+use undb_runtime::rpc::framing::Pieces;
 
 use crate::kinds::Kinds;
 
 /// The version that this build writes, and the newest that it reads.
 pub(crate) const VERSION: u8 = 1;
+
+/// A smaller command is copied sooner than it is sent as a frame of its own.
+pub(crate) const SHARED_BYTES_MIN: usize = 16 << 10;
 
 /// Kinds of log entries.
 pub(crate) const KIND_BLANK: u8 = 0;
@@ -304,17 +308,53 @@ pub(crate) fn decode_entry(log_id: LogId, kind: u8, payload: Bytes) -> Result<En
     Ok(Entry { log_id, payload })
 }
 
+/// An append request that shares its commands with the log, and with the requests to other followers.
+pub(crate) struct Append(WireAppend);
+
+impl Append {
+    pub fn of(request: &AppendEntriesRequest<Kinds>) -> Self {
+        let entries = request.entries.iter().map(|entry| {
+            let (kind, payload) = encode_payload(entry);
+            WireEntry { log_id: Some(log_id_out(&entry.log_id)), kind: u32::from(kind), payload }
+        });
+        Self(WireAppend {
+            vote: Some(vote_out(&request.vote)),
+            prev: request.prev_log_id.as_ref().map(log_id_out),
+            commit: request.leader_commit.as_ref().map(log_id_out),
+            entries: entries.collect(),
+        })
+    }
+
+    pub fn encoded_len(&self) -> usize {
+        1 + self.0.encoded_len()
+    }
+
+    /// Of these bytes, those that `put` does not copy.
+    pub fn shared_len(&self) -> usize {
+        self.0.entries.iter().map(|entry| entry.payload.len()).filter(|len| *len >= SHARED_BYTES_MIN).sum()
+    }
+
+    /// Adds the same bytes that `encode_append` gives.
+    pub fn put(mut self, out: &mut Pieces) {
+        const ENTRIES: usize = 4;
+        const PAYLOAD: usize = 3;
+        let entries = std::mem::take(&mut self.0.entries);
+        out.copy(&[VERSION]);
+        out.fields(&self.0);
+        for mut entry in entries {
+            out.begin_field(ENTRIES, entry.encoded_len());
+            let payload = std::mem::take(&mut entry.payload);
+            out.fields(&entry);
+            if !payload.is_empty() {
+                out.begin_field(PAYLOAD, payload.len());
+                if payload.len() < SHARED_BYTES_MIN { out.copy(&payload) } else { out.share(payload) }
+            }
+        }
+    }
+}
+
 pub(crate) fn encode_append(request: &AppendEntriesRequest<Kinds>) -> Bytes {
-    let entries = request.entries.iter().map(|entry| {
-        let (kind, payload) = encode_payload(entry);
-        WireEntry { log_id: Some(log_id_out(&entry.log_id)), kind: u32::from(kind), payload }
-    });
-    seal(&WireAppend {
-        vote: Some(vote_out(&request.vote)),
-        prev: request.prev_log_id.as_ref().map(log_id_out),
-        commit: request.leader_commit.as_ref().map(log_id_out),
-        entries: entries.collect(),
-    })
+    seal(&Append::of(request).0)
 }
 
 pub(crate) fn decode_append(bytes: Bytes) -> Result<AppendEntriesRequest<Kinds>, CodecError> {

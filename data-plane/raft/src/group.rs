@@ -222,6 +222,7 @@ impl Group {
             raft.trigger().snapshot().await.map_err(|e| self.stopped(&e))?;
             watch.wait_for("the snapshot was not taken", self.inner.timing.transfer, covered).await?;
         }
+        self.inner.pulse.want_purge(upto.index);
         raft.trigger().purge_log(upto.index).await.map_err(|e| self.stopped(&e))?;
         let purged = |s: &GroupStatus| s.purged.is_some_and(|id| id.index >= upto.index);
         match watch.wait_for("purging", self.inner.timing.heartbeat * 4, purged).await {

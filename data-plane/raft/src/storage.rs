@@ -80,6 +80,10 @@ impl GroupLog {
         self.log.state(self.group).purged.map(to_raft) == id || id.is_some_and(is_here)
     }
 
+    pub fn purged_index(&self) -> Option<u64> {
+        self.log.state(self.group).purged.map(|id| id.index)
+    }
+
     /// True while the newest vote here is that of this leader. A later one may have changed the log.
     pub fn follows(&self, leader: &Vote) -> bool {
         let vote = self.log.state(self.group).vote.and_then(|vote| codec::decode_vote(vote).ok());

@@ -350,3 +350,33 @@ async fn the_only_replica_does_not_serve_with_a_log_that_has_lost_entries_until_
     cluster.open(1, group(SHARD, 1)).await;
     cluster.put(SHARD, Op::Put("after".into(), 1)).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn disks_that_hang_hold_up_a_write_and_not_the_heartbeats_of_other_groups() {
+    let (mut cluster, other) = (Cluster::start_simulated([1, 2, 3]).await, undb_types::ShardId(8));
+    cluster.found(SHARD).await;
+    cluster.found(other).await;
+    let (release, released) = tokio::sync::watch::channel(());
+    let (hangs, mut hanging) = tokio::sync::mpsc::unbounded_channel();
+    for sim in cluster.sims.values() {
+        let (released, hangs) = (released.clone(), hangs.clone());
+        sim.watch(move |kind, _| {
+            if kind == OpKind::Sync && hangs.send(()).is_ok() {
+                let _dropped = futures::executor::block_on(released.clone().changed());
+            }
+        });
+    }
+    let mut write = std::pin::pin!(cluster.put(SHARD, Op::Put("n".into(), 1)));
+    let heartbeats = async {
+        for _ in 0..3 {
+            hanging.recv().await;
+        }
+        cluster.on_leader(other, |lead| async move { lead.barrier(Barrier::ReadIndex).await }).await;
+    };
+    tokio::select! {
+        _ = &mut write => panic!("acknowledged without a sync"),
+        () = heartbeats => {}
+    }
+    drop(release);
+    write.await;
+}

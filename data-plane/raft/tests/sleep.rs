@@ -215,3 +215,35 @@ async fn five_voters_cut_into_two_two_and_one_count_no_terms_up_and_have_a_leade
         cluster.applied(store, SHARD, next).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_that_a_dead_store_lags_behind_stays_asleep_and_can_still_purge() {
+    let mut cluster = Cluster::start([1, 2, 3]).await;
+    cluster.found(SHARD).await;
+    let dead = all_sleep(&cluster).await % 3 + 1;
+    cluster.stop_store(dead).await;
+    cluster.put(SHARD, put(1)).await;
+    let (last, _) = cluster.put(SHARD, put(2)).await;
+    let leader = all_sleep(&cluster).await;
+    cluster.machine(leader, group(SHARD, leader)).flush();
+    let lead = cluster.group(leader, SHARD);
+    lead.purge_to_durable(last).await.expect("it is asked");
+    lead.watch().wait_for("the purge", LONG, |s| s.purged >= Some(last)).await.expect("the log is let go");
+    all_sleep(&cluster).await;
+    cluster.start_store(dead).await;
+    cluster.open(dead, group(SHARD, dead)).await;
+    cluster.applied(dead, SHARD, last).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dead_store_that_replication_waits_for_can_be_taken_out_of_its_group() {
+    let mut cluster = Cluster::start([1, 2, 3]).await;
+    cluster.found(SHARD).await;
+    let dead = all_sleep(&cluster).await % 3 + 1;
+    cluster.stop_store(dead).await;
+    cluster.put(SHARD, put(1)).await;
+    let leader = all_sleep(&cluster).await;
+    let voters = cluster.stores.keys().map(|store| (*store, cluster.member(*store))).collect();
+    cluster.group(leader, SHARD).change_members(voters, [].into()).await.expect("the others are a quorum");
+    cluster.put(SHARD, put(2)).await;
+}

@@ -72,10 +72,72 @@ fn cut_off() -> Status {
     Status::invalid_argument("the request ends inside of a message")
 }
 
+/// A message that is written field by field, so that what is large in it goes to the socket from where it lies.
+#[derive(Debug)]
+pub struct Pieces {
+    /// Begins with room for the head.
+    own: Vec<u8>,
+    /// Each with the place in `own` where it belongs.
+    shared: Vec<(usize, Bytes)>,
+}
+
+impl Pieces {
+    /// With room for so many bytes that are copied.
+    pub fn with_capacity(bytes: usize) -> Self {
+        let mut own = Vec::with_capacity(HEAD_BYTES + bytes);
+        own.put_bytes(0, HEAD_BYTES);
+        Self { own, shared: Vec::new() }
+    }
+
+    /// Adds all fields of a message.
+    pub fn fields(&mut self, message: &impl Message) {
+        message.encode(&mut self.own).expect("a vector has room");
+    }
+
+    /// Begins a field that is a message or bytes: the next `len` bytes that are added.
+    pub fn begin_field(&mut self, number: usize, len: usize) {
+        const LENGTH_DELIMITED: usize = 2;
+        for varint in [(number << 3) | LENGTH_DELIMITED, len] {
+            prost::encode_length_delimiter(varint, &mut self.own).expect("a vector has room");
+        }
+    }
+
+    /// What such a field takes as a whole.
+    pub fn field_len(number: usize, len: usize) -> usize {
+        prost::length_delimiter_len(number << 3) + prost::length_delimiter_len(len) + len
+    }
+
+    /// Adds bytes as they are.
+    pub fn copy(&mut self, bytes: &[u8]) {
+        self.own.extend_from_slice(bytes);
+    }
+
+    /// The same without a copy. It costs a frame.
+    pub fn share(&mut self, bytes: Bytes) {
+        self.shared.push((self.own.len(), bytes));
+    }
+
+    /// The message behind its head. No piece is empty.
+    pub fn framed(mut self) -> Vec<Bytes> {
+        let len =
+            self.own.len() - HEAD_BYTES + self.shared.iter().map(|(_, bytes)| bytes.len()).sum::<usize>();
+        let len = u32::try_from(len).expect("messages are bounded far below 4 GiB");
+        self.own[1..HEAD_BYTES].copy_from_slice(&len.to_be_bytes());
+        let (own, mut from, mut pieces) = (Bytes::from(self.own), 0, Vec::new());
+        for (at, shared) in self.shared {
+            pieces.extend([own.slice(from..at), shared]);
+            from = at;
+        }
+        pieces.push(own.slice(from..));
+        pieces.retain(|piece| !piece.is_empty());
+        pieces
+    }
+}
+
 /// The body of a request that carries these messages.
-pub fn request<M: Message + 'static>(messages: impl Stream<Item = M> + Send + 'static) -> Body {
-    let frames = messages.map(|message| Ok::<_, Status>(Frame::data(Bytes::from(encode(&message)))));
-    Body::new(StreamBody::new(frames))
+pub fn request(messages: impl Stream<Item = Pieces> + Send + 'static) -> Body {
+    let pieces = messages.flat_map(|message| stream::iter(message.framed()));
+    Body::new(StreamBody::new(pieces.map(|piece| Ok::<_, Status>(Frame::data(piece)))))
 }
 
 /// The response that carries these messages, and behind them the first error or OK. What comes with a message is dropped when

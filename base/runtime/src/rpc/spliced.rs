@@ -6,7 +6,8 @@
 //!
 //! A method answers with [`respond`], and its generated server is wrapped in [`Splicing`].
 
-use bytes::{BufMut, Bytes};
+use super::framing::Pieces;
+use bytes::Bytes;
 use futures::future::MapOk;
 use futures::{Stream, StreamExt, TryFutureExt, stream};
 use http_body::Frame;
@@ -20,36 +21,24 @@ use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::server::NamedService;
 
-/// One message, framed.
+/// One message.
 #[derive(Debug)]
-pub struct Spliced {
-    own: Bytes,
-    shared: Bytes,
-}
+pub struct Spliced(Pieces);
 
 impl Spliced {
     /// With nothing shared.
     pub fn plain(message: &impl Message) -> Self {
-        Self::framed(&message.encode_to_vec(), Bytes::new())
+        let mut pieces = Pieces::with_capacity(message.encoded_len());
+        pieces.fields(message);
+        Self(pieces)
     }
 
     /// `message`, which lacks the field of this number, with that field.
     pub fn with_field(message: &impl Message, number: usize, encoded: Bytes) -> Self {
-        const LENGTH_DELIMITED: usize = 2;
-        let mut own = message.encode_to_vec();
-        for varint in [(number << 3) | LENGTH_DELIMITED, encoded.len()] {
-            prost::encode_length_delimiter(varint, &mut own).expect("a vector has room");
-        }
-        Self::framed(&own, encoded)
-    }
-
-    fn framed(fields: &[u8], shared: Bytes) -> Self {
-        let len = u32::try_from(fields.len() + shared.len()).expect("messages are bounded far below 4 GiB");
-        let mut own = Vec::with_capacity(5 + fields.len());
-        own.put_u8(0);
-        own.put_u32(len);
-        own.extend_from_slice(fields);
-        Self { own: own.into(), shared }
+        let Self(mut pieces) = Self::plain(message);
+        pieces.begin_field(number, encoded.len());
+        pieces.share(encoded);
+        Self(pieces)
     }
 }
 
@@ -65,8 +54,8 @@ pub fn respond<T>(
     let frames = stream::unfold(Some(Box::pin(messages)), |messages| async move {
         let mut messages = messages?;
         let status = match messages.next().await {
-            Some(Ok(Spliced { own, shared })) => {
-                let pieces = [own, shared].into_iter().filter(|piece| !piece.is_empty());
+            Some(Ok(Spliced(message))) => {
+                let pieces = message.framed().into_iter();
                 let frames: Vec<Result<_, Status>> = pieces.map(|piece| Ok(Frame::data(piece))).collect();
                 return Some((frames, Some(messages)));
             }

@@ -38,6 +38,7 @@ use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::task::Wake;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use undb_types::GroupId;
 
@@ -54,6 +55,8 @@ pub(crate) struct Pulse {
     is_standing: AtomicBool,
     /// Voters that have not given their vote in that election.
     pub refusals: AtomicUsize,
+    /// `Memory::purge_index` has risen.
+    pub purges: Notify,
     // Rank: after the group's metrics and after `Pairs`.
     memory: Mutex<Memory>,
 }
@@ -69,6 +72,7 @@ impl Pulse {
             is_busy: AtomicBool::new(false),
             is_standing: AtomicBool::new(false),
             refusals: AtomicUsize::new(0),
+            purges: Notify::new(),
             memory,
         })
     }
@@ -82,6 +86,14 @@ impl Pulse {
         let changed = change(&mut self.memory());
         self.wake_by_ref();
         changed
+    }
+
+    /// Ends the waits for silent stores that hold up a purge up to here.
+    pub fn want_purge(&self, index: u64) {
+        let mut memory = self.memory();
+        memory.purge_index = memory.purge_index.max(Some(index));
+        drop(memory);
+        self.purges.notify_waiters();
     }
 
     /// Keeps the group awake until the write has its outcome. openraft tells nothing while it waits for a disk that hangs, so

@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::task::Wake;
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use undb_proto::v1::raft_message::Body;
 use undb_proto::v1::{Ping, PingReply};
@@ -31,6 +32,8 @@ pub(crate) struct Pairs {
     by_store: Mutex<HashMap<u64, Pair>>,
     // Leaf lock.
     alarms: Mutex<Alarms>,
+    /// Some `Sight` has changed in more than its time.
+    changed: Notify,
 }
 
 struct Pair {
@@ -73,7 +76,7 @@ impl Pairs {
     pub fn new() -> Self {
         // 0 is what one says who has heard nothing yet.
         let alarms = Alarms { run: rand::random::<u64>().max(1), raised: 0, shards: VecDeque::new() };
-        Self { by_store: Mutex::default(), alarms: Mutex::new(alarms) }
+        Self { by_store: Mutex::default(), alarms: Mutex::new(alarms), changed: Notify::new() }
     }
 
     /// Tells all who watch this store that its replica of a shard is not what it was.
@@ -87,6 +90,22 @@ impl Pairs {
 
     pub(super) fn sight(&self, store: u64) -> Sight {
         self.by_store.lock().get(&store).map_or(Sight::default(), |pair| pair.sight)
+    }
+
+    pub fn is_silent(&self, store: u64) -> bool {
+        self.sight(store) == Sight::Silent
+    }
+
+    /// Waits. Cancel safe.
+    pub async fn while_silent(&self, store: u64) {
+        loop {
+            // Before the look, or a change in between is missed.
+            let changed = self.changed.notified();
+            if !self.is_silent(store) {
+                return;
+            }
+            changed.await;
+        }
     }
 
     /// The stores that answer, and how long ago.
@@ -156,6 +175,7 @@ impl Pairs {
         let mut by_store = self.by_store.lock();
         if by_store.get(&store)?.groups.is_empty() {
             by_store.remove(&store);
+            self.changed.notify_waiters();
         }
         by_store.get(&store).map(|pair| (pair.member.clone(), pair.sight))
     }
@@ -178,6 +198,7 @@ impl Pairs {
                 "a peer store changed"
             );
             pair.groups.values().for_each(Wake::wake_by_ref);
+            self.changed.notify_waiters();
         }
     }
 }

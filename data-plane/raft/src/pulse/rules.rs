@@ -121,6 +121,8 @@ pub(crate) struct Memory {
     beat: Option<Instant>,
     /// Those that have no outcome yet.
     pub writes: usize,
+    /// Up to where its log is to be purged.
+    pub purge_index: Option<u64>,
     /// Somebody waits for a quorum to take a message that is sent after this.
     wanted: Option<Instant>,
     /// It told another replica to take over from this leader: that one needs no lease to end.
@@ -157,6 +159,7 @@ impl Memory {
             acks: Vec::new(),
             beat: None,
             writes: 0,
+            purge_index: None,
             wanted: None,
             handed_over: None,
             granted: None,

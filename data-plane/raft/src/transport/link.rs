@@ -3,6 +3,7 @@
 //! One task owns the stream. While down and before the next attempt is due, every message is refused
 //! at once. An answer that nobody waits for any more is dropped.
 
+use super::batch::{self, Request};
 use super::peers::{Peers, Traffic};
 use super::{BATCH_BYTES_MAX, BATCH_LEN_MAX, LINK_BYTES_MAX, body_len};
 use futures::FutureExt;
@@ -60,7 +61,7 @@ pub(crate) type Share = Option<Arc<OwnedSemaphorePermit>>;
 
 struct Outgoing {
     _share: Share,
-    message: RaftMessage,
+    request: Request,
     answer: oneshot::Sender<Result<Body, LinkError>>,
 }
 
@@ -119,7 +120,7 @@ impl Link {
         let message = RaftMessage { id: 0, group: Some(group), body: Some(body) };
         let asked = async {
             let share = self.share(body_len(&message)).await;
-            self.send_in(share, message).await.wait().await
+            self.send_in(share, Request { message, append: None }).await.wait().await
         };
         tokio::time::timeout(within, asked).await.unwrap_or(Err(LinkError::TooLate(within)))
     }
@@ -132,10 +133,10 @@ impl Link {
     }
 
     /// Queues a message that was made only when it had its share. Messages of one caller keep their order.
-    pub async fn send_in(&self, share: Share, message: RaftMessage) -> Answer {
+    pub async fn send_in(&self, share: Share, request: Request) -> Answer {
         let (tx, answer) = oneshot::channel();
         // The queue is closed at shutdown.
-        let _ = self.queue.send(Outgoing { message, answer: tx, _share: share.clone() }).await;
+        let _ = self.queue.send(Outgoing { request, answer: tx, _share: share.clone() }).await;
         Answer { store: self.store, answer, _share: share }
     }
 }
@@ -178,7 +179,7 @@ async fn run(dial: Dial, mut messages: mpsc::Receiver<Outgoing>) {
     }
 }
 
-type Up = (mpsc::Sender<RaftBatch>, Streaming<RaftBatch>);
+type Up = (mpsc::Sender<framing::Pieces>, Streaming<RaftBatch>);
 
 async fn connect(dial: &Dial) -> Result<Up, Status> {
     let (out, batches) = mpsc::channel(1);
@@ -215,7 +216,7 @@ impl Session {
         self,
         first: Outgoing,
         messages: &mut mpsc::Receiver<Outgoing>,
-        out: mpsc::Sender<RaftBatch>,
+        out: mpsc::Sender<framing::Pieces>,
         incoming: Streaming<RaftBatch>,
     ) -> Status {
         let status = tokio::select! {
@@ -231,7 +232,7 @@ impl Session {
         &self,
         first: Outgoing,
         messages: &mut mpsc::Receiver<Outgoing>,
-        out: mpsc::Sender<RaftBatch>,
+        out: mpsc::Sender<framing::Pieces>,
     ) -> Status {
         let mut next_id = 1;
         let mut next = Some(first);
@@ -246,35 +247,34 @@ impl Session {
                     None => return Status::cancelled("the host shuts down"),
                 },
             };
-            let news = Some(self.peers.neighbours().say());
-            let mut batch = RaftBatch { messages: Vec::new(), news };
+            let mut batch = Vec::new();
             let mut bytes = self.pack(&mut batch, message, &mut next_id);
-            while bytes < BATCH_BYTES_MAX && batch.messages.len() < BATCH_LEN_MAX {
+            while bytes < BATCH_BYTES_MAX && batch.len() < BATCH_LEN_MAX {
                 let Ok(message) = messages.try_recv() else { break };
                 bytes += self.pack(&mut batch, message, &mut next_id);
             }
             // All of them may have given up by now.
-            if batch.messages.is_empty() {
+            if batch.is_empty() {
                 continue;
             }
-            sent.increment(batch.messages.len() as u64);
+            sent.increment(batch.len() as u64);
             batches.increment(1);
-            if out.send(batch).await.is_err() {
+            if out.send(batch::encode(batch, self.peers.neighbours().say())).await.is_err() {
                 return Status::unavailable("the stream was closed");
             }
         }
     }
 
-    fn pack(&self, batch: &mut RaftBatch, outgoing: Outgoing, next_id: &mut u64) -> usize {
-        let Outgoing { mut message, answer, .. } = outgoing;
+    fn pack(&self, batch: &mut Vec<Request>, outgoing: Outgoing, next_id: &mut u64) -> usize {
+        let Outgoing { mut request, answer, .. } = outgoing;
         if answer.is_closed() {
             return 0;
         }
-        let bytes = body_len(&message);
-        message.id = *next_id;
+        let bytes = request.body_len();
+        request.message.id = *next_id;
         *next_id += 1;
-        self.waiting.add(message.id, answer);
-        batch.messages.push(message);
+        self.waiting.add(request.message.id, answer);
+        batch.push(request);
         bytes
     }
 

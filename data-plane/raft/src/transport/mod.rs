@@ -13,6 +13,7 @@
 //! Snapshots are a position and a pin, so they cost nothing to take. They are sent at the host's rate, with a
 //! checksum a chunk. Up to four are received at once, each on a thread of its own; the others wait their turn.
 
+mod batch;
 mod link;
 mod network;
 mod peers;

@@ -7,9 +7,10 @@
 
 mod refill;
 
+use super::batch::Request;
 use super::link::{Link, LinkError};
 use super::peers::{Peers, Traffic};
-use crate::codec::{self, CodecError};
+use crate::codec::{self, Append, CodecError};
 use crate::config::Timing;
 use crate::kinds::{Kinds, LogId, Snapshot, Vote};
 use crate::pulse::{Ack, Pulse};
@@ -17,7 +18,7 @@ use crate::state_machine::{SnapshotData, StateMachine};
 use crate::storage::{GroupLog, blocking};
 use crate::{Member, machine::SnapshotSource};
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{BoxStream, Stream, StreamExt};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::RPCOption;
@@ -111,6 +112,7 @@ impl Network {
             to,
             member: member.clone(),
             appends: peers.link(member, appends),
+            traffic: appends,
             timing: *timing,
             acked,
             refilling,
@@ -153,6 +155,7 @@ pub(crate) struct Way {
     member: Member,
     /// Where appends go: heartbeats do not wait behind entries.
     appends: Link,
+    traffic: Traffic,
     timing: Timing,
     acked: Acked,
     refilling: Arc<tokio::sync::Mutex<()>>,
@@ -218,17 +221,39 @@ impl Client {
         let bytes = self.own()?.log.bytes_of(&request.entries);
         // IMPORTANT: before the commands are read. For a store that comes back, all groups wait here at once.
         let share = link.share(bytes).await;
-        let body = Some(self.encode(request).await?);
+        let append = Some(Append::of(&self.filled(request).await?));
         let group = Some(self.peers.header(self.from, self.to, self.member.store));
-        let answer = link.send_in(share, RaftMessage { id: 0, group, body }).await;
+        let message = RaftMessage { id: 0, group, body: None };
+        let answer = link.send_in(share, Request { message, append }).await;
         Ok(PendingAppend { client: self, vote, prev, last, ack, answer })
     }
 
     /// With the commands of its hollow entries.
-    async fn encode(&self, mut request: AppendEntriesRequest<Kinds>) -> Result<Body, RpcError> {
+    async fn filled(
+        &self,
+        mut request: AppendEntriesRequest<Kinds>,
+    ) -> Result<AppendEntriesRequest<Kinds>, RpcError> {
         let own = self.own()?;
         request.entries = own.log.fill(request.entries).await.map_err(unreachable)?;
-        Ok(Body::Append(codec::encode_append(&request)))
+        Ok(request)
+    }
+
+    /// Waits while the peer's store answers no ping. openraft would try again every second, in each group that it lags behind, for
+    /// as long as it is away.
+    async fn until_worth_a_try(self) {
+        let (pulse, store) = (&self.pulse, self.member.store);
+        while self.traffic == Traffic::Entries && pulse.pairs.is_silent(store) {
+            // Before the look, or a purge in between is missed.
+            let purges = pulse.purges.notified();
+            // IMPORTANT: openraft purges nothing that it is about to send, and looks again only when that has failed.
+            if self.own().is_ok_and(|own| own.log.purged_index() < pulse.memory().purge_index) {
+                return;
+            }
+            tokio::select! {
+                () = pulse.pairs.while_silent(store) => {}
+                () = purges => {}
+            }
+        }
     }
 
     fn own(&self) -> Result<Arc<Own>, RpcError> {
@@ -285,7 +310,7 @@ impl RaftNetworkV2<Kinds> for Client {
         rpc: AppendEntriesRequest<Kinds>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Kinds>, RpcError> {
-        let body = self.encode(rpc).await?;
+        let body = Body::Append(codec::encode_append(&self.filled(rpc).await?));
         match self.ask(Traffic::Entries, RPCTypes::AppendEntries, body, option.soft_ttl()).await? {
             Body::AppendReply(bytes) => Ok(codec::decode_append_reply(bytes)?),
             _ => Err(unreachable("an answer of another kind")),
@@ -312,7 +337,9 @@ impl RaftNetworkV2<Kinds> for Client {
             .then(move |request| client.clone().start_append(request))
             .map(|pending| async move { pending?.finish().await })
             .buffered(PIPELINE_LEN);
-        let answers: BoxStream<'s, _> = Box::pin(answers);
+        // In the stream, and not before it: only there does openraft end the wait when it leads no more.
+        let answers: BoxStream<'s, _> =
+            Box::pin(self.clone().until_worth_a_try().map(move |()| answers).flatten_stream());
         Box::pin(std::future::ready(Ok(answers)))
     }
 
@@ -353,6 +380,14 @@ impl RaftNetworkV2<Kinds> for Client {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Kinds>, StreamingError<Kinds>> {
+        if self.pulse.pairs.is_silent(self.member.store) {
+            // IMPORTANT: before the wait. It pins files, and the store may be away for hours. openraft takes a new one.
+            drop(snapshot);
+            return tokio::select! {
+                closed = cancel => Err(StreamingError::Closed(closed)),
+                () = self.pulse.pairs.while_silent(self.member.store) => Err(unreachable("the store was silent").into()),
+            };
+        }
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = self.send_snapshot(vote, snapshot) => {
