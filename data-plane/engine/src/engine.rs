@@ -315,12 +315,22 @@ impl Engine {
 
     /// One round of background work: flushes by size and by log tail, and merges. True: there is more to do at once.
     pub fn maintain(&self) -> Result<bool> {
+        self.maintain_with(Shared::maintain_index)
+    }
+
+    /// The same while merges rest.
+    pub fn maintain_without_merging(&self) -> Result<()> {
+        self.maintain_with(|_| Ok(()))
+    }
+
+    fn maintain_with<T>(&self, merge: impl FnOnce(&Shared) -> Result<T>) -> Result<T> {
         self.shared.sweep_doomed()?;
         self.release_log()?;
-        let more = self.shared.maintain_index()?;
+        self.shared.maintain_memory()?;
+        let merged = merge(&self.shared)?;
         self.note_damage();
         self.flush_sled()?;
-        Ok(more)
+        Ok(merged)
     }
 
     /// Flushes if the log's tail is too long. It gets longer only when the log grows, or another tree begins to change.

@@ -25,7 +25,7 @@ pub fn encode_record(out: &mut Vec<u8>, key: &[u8], value: &[u8]) {
     out.extend_from_slice(&len_u32(value.len()).to_le_bytes());
     out.extend_from_slice(key);
     out.extend_from_slice(value);
-    let crc = checksum(key, value);
+    let crc = crc32c::crc32c(&out[start + 4..]);
     out[start..start + 4].copy_from_slice(&crc.to_le_bytes());
 }
 

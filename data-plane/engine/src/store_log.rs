@@ -8,9 +8,6 @@ use undb_log::{Log, LogError, SegmentInfo};
 use undb_types::{GroupId, LogId};
 use undb_vfs::File;
 
-/// Entries that begin within one such part of a segment are read together.
-const READ_BYTES: u64 = 1 << 20;
-
 /// The log, as the engine sees it.
 #[derive(Clone)]
 pub struct StoreLog(Log);
@@ -62,17 +59,8 @@ impl StoreLog {
     }
 
     /// Gives every entry of a sealed segment to `visit`: whose it is, and its payload. Not verified.
-    pub fn payloads(&self, segment: u64, mut visit: impl FnMut(GroupId, &Bytes)) -> Result<()> {
-        let entries = self.0.entries_in(segment).map_err(read_error)?;
-        for near in entries.chunk_by(|a, b| a.at.offset / READ_BYTES == b.at.offset / READ_BYTES) {
-            let (start, last) = (near[0].at.offset, &near[near.len() - 1]);
-            let bytes = self.read(segment, start, (last.at.offset - start) as u32 + last.len)?;
-            for entry in near {
-                let from = (entry.at.offset - start) as usize;
-                visit(entry.group, &bytes.slice(from..from + entry.len as usize));
-            }
-        }
-        Ok(())
+    pub fn payloads(&self, segment: u64, visit: impl FnMut(GroupId, &Bytes)) -> Result<()> {
+        self.0.payloads(segment, visit).map_err(read_error)
     }
 
     /// All segments, ascending.
@@ -117,10 +105,5 @@ impl StoreLog {
             None => self.0.state(group).purged.map_or(0, |id| id.index + 1),
         };
         self.0.locate(group, index).map(|at| at.segment)
-    }
-
-    /// Bytes that the log keeps for a group.
-    pub fn retained_bytes(&self, group: GroupId) -> u64 {
-        self.0.retained_bytes(group)
     }
 }

@@ -106,10 +106,10 @@ struct Entry {
 
 /// A version of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Version {
+pub(crate) struct Version<T> {
     pub(crate) number: u64,
     /// None: a tombstone.
-    pub(crate) value: Option<Bytes>,
+    pub(crate) value: Option<T>,
 }
 
 impl Block {
@@ -132,7 +132,7 @@ impl Block {
     fn entry(&self, at: usize) -> Result<Entry, Damaged> {
         let bytes = self.bytes.get(at..self.entries_end).ok_or(Damaged)?;
         let (shared, own, tag, number, head) = match bytes {
-            // Nearly every entry.
+            // Nearly every entry of the last level, which has no numbers.
             [a, b, c, d, ..] if (a | b | c | d) & 0x80 == 0 => {
                 (u64::from(*a), u64::from(*b), u64::from(*c), u64::from(*d), 4)
             }
@@ -193,7 +193,12 @@ impl Block {
     }
 
     /// The newest version of a key that is not above `number`.
-    pub(crate) fn get(&self, key: &[u8], number: u64) -> Result<Option<Version>, Damaged> {
+    pub(crate) fn get<T>(
+        &self,
+        key: &[u8],
+        number: u64,
+        read: impl Fn(&[u8]) -> T,
+    ) -> Result<Option<Version<T>>, Damaged> {
         let Some((_, mut entry, true)) = self.lower_bound(key)? else { return Ok(None) };
         while entry.number > number {
             if entry.end >= self.entries_end {
@@ -204,7 +209,8 @@ impl Block {
                 return Ok(None);
             }
         }
-        Ok(Some(Version { number: entry.number, value: self.value(&entry) }))
+        let value = (!entry.is_tombstone).then(|| read(&self.bytes[entry.value_at..entry.end]));
+        Ok(Some(Version { number: entry.number, value }))
     }
 
     /// The value of the first entry at or above `key`, without a copy.
@@ -217,7 +223,7 @@ impl Block {
     }
 }
 
-#[cold]
+#[inline]
 fn long_head(bytes: &[u8]) -> Option<(u64, u64, u64, u64, usize)> {
     let mut reader = Reader(bytes);
     let head = (reader.varint()?, reader.varint()?, reader.varint()?, reader.varint()?);
@@ -397,7 +403,7 @@ mod tests {
             for number in [0, 50, 150, 2000] {
                 let expected = entries.iter().find(|(k, n, _)| *k == key && *n <= number);
                 let found =
-                    block.get(&key, number).expect("get").map(|v| (v.number, v.value.map(|v| v.to_vec())));
+                    block.get(&key, number, <[u8]>::to_vec).expect("get").map(|v| (v.number, v.value));
                 assert_eq!(found, expected.map(|(_, n, v)| (*n, v.clone())), "{key:?} at {number}");
             }
         }
@@ -409,7 +415,7 @@ mod tests {
         let entries: Vec<_> = keys.into_iter().map(|key| (key, 0, Some(vec![1]))).collect();
         let block = block(&entries);
         assert!(block.bytes.len() < 130_000, "{} bytes", block.bytes.len());
-        assert!(entries.iter().all(|(key, ..)| block.get(key, 0).expect("get").is_some()));
+        assert!(entries.iter().all(|(key, ..)| block.get(key, 0, |_| ()).expect("get").is_some()));
     }
 
     #[test]
@@ -419,7 +425,7 @@ mod tests {
             for mask in [0x01, 0x80, 0xFF] {
                 bytes[at] ^= mask;
                 if let Ok(block) = Block::new(Bytes::copy_from_slice(&bytes)) {
-                    let _ = block.get(b"020", 7);
+                    let _ = block.get(b"020", 7, <[u8]>::to_vec);
                     let mut cursor = BlockCursor::new(block);
                     let _ = cursor.seek(b"020kkk");
                     let mut steps = 0;

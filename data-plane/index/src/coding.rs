@@ -22,6 +22,7 @@ pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
 pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Reader<'a> {
+    #[inline]
     pub(crate) fn varint(&mut self) -> Option<u64> {
         let mut number = 0u64;
         for (at, byte) in self.0.iter().take(10).enumerate() {

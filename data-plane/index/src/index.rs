@@ -77,10 +77,15 @@ impl Index {
 
     /// The value of a key.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        self.get_with(key, Bytes::copy_from_slice)
+    }
+
+    /// What `read` makes of it, where it lies. That must be quick, and must not use this index.
+    pub fn get_with<T>(&self, key: &[u8], read: impl Fn(&[u8]) -> T) -> Result<Option<T>> {
         let contents = self.core.current.load();
         // IMPORTANT: after the contents. Newer tables may lack what a reader with an older number should see.
         let number = self.core.visible.load(Ordering::Acquire);
-        contents.get(key, number)
+        contents.get(key, number, read)
     }
 
     /// The pairs of a range as of now.

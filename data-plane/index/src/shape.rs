@@ -86,9 +86,15 @@ impl Run {
     }
 
     /// The newest version of a key that a reader at `number` sees, and when the key was deleted with its range (0: never).
-    pub(crate) fn get(&self, key: &[u8], hash: u64, number: u64) -> Result<(Option<Version>, u64)> {
+    pub(crate) fn get<T>(
+        &self,
+        key: &[u8],
+        hash: u64,
+        number: u64,
+        read: impl Fn(&[u8]) -> T,
+    ) -> Result<(Option<Version<T>>, u64)> {
         let Some(listed) = self.table_of(key) else { return Ok((None, 0)) };
-        Ok((listed.table.get(key, hash, number)?, listed.deletes().newest(key, number)))
+        Ok((listed.table.get(key, hash, number, read)?, listed.deletes().newest(key, number)))
     }
 
     /// Without what is below `key`; without a key nothing is left.

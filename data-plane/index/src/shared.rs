@@ -17,6 +17,9 @@ pub(crate) type CacheId = u64;
 /// Beside its bytes: the cache's own record of it, and the allocator's.
 const BLOCK_OVERHEAD_BYTES: u64 = 128;
 
+/// Whole filters take up to this part of the block cache's size, on top of it.
+const FILTERS_SHARE: u64 = 16;
+
 #[derive(Clone)]
 struct BlockWeight;
 
@@ -34,6 +37,7 @@ struct Caches {
     /// Blocks of every kind by their table and place, as they are on the disk.
     blocks: Cache<(CacheId, u64), Bytes, BlockWeight>,
     files: Cache<CacheId, Arc<dyn File>>,
+    filter_bytes: AtomicU64,
     next_id: AtomicU64,
     written_bytes: AtomicU64,
 }
@@ -46,6 +50,7 @@ impl IndexShared {
         IndexShared(Arc::new(Caches {
             blocks: Cache::with_weighter(blocks, block_cache_bytes, BlockWeight),
             files: Cache::new(files_max.max(1)),
+            filter_bytes: AtomicU64::new(0),
             next_id: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),
         }))
@@ -64,6 +69,17 @@ impl IndexShared {
     /// Bytes that the block cache holds now.
     pub fn cached_bytes(&self) -> u64 {
         self.0.blocks.weight()
+    }
+
+    /// False: there is no room for another whole filter.
+    pub(crate) fn take_filter_bytes(&self, bytes: usize) -> bool {
+        let bytes_max = self.0.blocks.capacity() / FILTERS_SHARE;
+        let more = |used: u64| Some(used + bytes as u64).filter(|used| *used <= bytes_max);
+        self.0.filter_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
+    }
+
+    pub(crate) fn return_filter_bytes(&self, bytes: usize) {
+        self.0.filter_bytes.fetch_sub(bytes as u64, Ordering::Relaxed);
     }
 
     pub(crate) fn wrote(&self, bytes: u64) {

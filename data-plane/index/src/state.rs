@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
-use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::batch::Batch;
@@ -42,15 +41,15 @@ impl Contents {
     }
 
     /// The value of a key for a reader at `number`. What is newer is looked at first, so the first answer is the right one.
-    pub(crate) fn get(&self, key: &[u8], number: u64) -> Result<Option<Bytes>> {
+    pub(crate) fn get<T>(&self, key: &[u8], number: u64, read: impl Fn(&[u8]) -> T) -> Result<Option<T>> {
         for memtable in self.memtables() {
-            if let Some(answer) = answer(memtable.get(key, number), memtable.deleted(key, number)) {
+            if let Some(answer) = answer(memtable.get(key, number, &read), memtable.deleted(key, number)) {
                 return Ok(answer);
             }
         }
         let hash = filter::hash(key);
         for run in self.shape.all() {
-            let (version, deleted) = run.get(key, hash, number)?;
+            let (version, deleted) = run.get(key, hash, number, &read)?;
             if let Some(answer) = answer(version, deleted) {
                 return Ok(answer);
             }
@@ -60,7 +59,7 @@ impl Contents {
 }
 
 /// What one memtable or run says of a key; none: look further.
-fn answer(version: Option<Version>, deleted: u64) -> Option<Option<Bytes>> {
+fn answer<T>(version: Option<Version<T>>, deleted: u64) -> Option<Option<T>> {
     match version {
         // A batch deletes ranges before it writes keys, so a version with the number of the delete is there.
         Some(version) if version.number >= deleted => Some(version.value),

@@ -42,7 +42,7 @@ impl View {
 
     /// The value of a key as of the view.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        self.core.current.load().get(key, self.number)
+        self.core.current.load().get(key, self.number, Bytes::copy_from_slice)
     }
 
     /// The pairs of a range as of the view, which may be dropped before.

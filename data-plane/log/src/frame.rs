@@ -125,12 +125,15 @@ impl Frame {
         self.place.offset + self.len() as u64
     }
 
-    /// Appends the bytes of a finished frame.
+    /// The bytes of a finished frame, in their pieces.
+    pub fn parts(&self) -> impl Iterator<Item = &[u8]> {
+        let payloads = self.body.iter().map(|(_, payload)| &payload[..]);
+        [&self.header[..]].into_iter().chain(payloads).chain([&self.directory[..]])
+    }
+
+    /// Appends them.
     pub fn put(&self, out: &mut Vec<u8>) {
-        out.reserve(self.len());
-        out.extend_from_slice(&self.header);
-        self.body.iter().for_each(|(_, payload)| out.extend_from_slice(payload));
-        out.extend_from_slice(&self.directory);
+        self.parts().for_each(|part| out.extend_from_slice(part));
     }
 
     /// `len` bytes at `offset` of the segment in their pieces, if they are a part of this frame's body.

@@ -40,7 +40,7 @@ impl Log {
     /// damaged, foreign, newer or in use.
     pub fn open(fs: Arc<dyn Fs>, dir: &Path, options: LogOptions) -> Result<Log, LogError> {
         let (shared, segment, file) = Shared::open(fs, dir, options)?;
-        let writer = Writer { shared: shared.clone(), segment, file, is_recycled: false, buffer: Vec::new() };
+        let writer = Writer { shared: shared.clone(), segment, file, is_recycled: false };
         let thread = std::thread::Builder::new()
             .name("undb-log".into())
             .spawn(move || writer.run())

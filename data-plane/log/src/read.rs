@@ -1,6 +1,6 @@
 //! Reading entries and bytes, and the life of segments.
 
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use undb_vfs::{Advice, File};
 use crate::LogError;
 use crate::entry::{Entry, EntryHead, SegmentInfo};
 use crate::files::Files;
+use crate::format::Record;
 use crate::group::Location;
-use crate::inspect::{EntryReport, FrameReport};
 use crate::log::Log;
-use crate::scan::{Bodies, ScannedFrame, SegmentFile};
+use crate::scan::SegmentFile;
 use crate::state::State;
 
 /// Entries that begin within one such part of a segment are neighbours.
@@ -147,17 +147,18 @@ impl Log {
         files.is_written(segment, end).then(|| files.get(segment).ok())?
     }
 
-    /// The entries of a sealed segment up to its first bad frame, whether they still count or not.
-    pub fn entries_in(&self, segment: u64) -> Result<Vec<EntryReport>, LogError> {
+    /// Gives the entries of a sealed segment up to its first bad frame to `visit`, whether they still count or not: whose each is,
+    /// and its payload. Not verified.
+    pub fn payloads(&self, segment: u64, mut visit: impl FnMut(GroupId, &Bytes)) -> Result<(), LogError> {
         let Files { fs, dir, .. } = &self.shared().files;
         let file = SegmentFile::open(&**fs, dir, segment)?;
         let head = file.header.map_err(|what| file.corrupt(0, what))?;
-        let mut entries = Vec::new();
-        file.frames(&head, file.len, Bodies::Skip, |ScannedFrame { header, records }| {
-            entries.extend(FrameReport { header, records }.entries());
-            ControlFlow::Continue(())
-        })?;
-        Ok(entries)
+        file.bodies(&head, |records, mut body| {
+            for record in records {
+                let Record::Entries { start, entries } = record else { continue };
+                entries.iter().for_each(|entry| visit(start.group, &body.split_to(entry.len as usize)));
+            }
+        })
     }
 
     /// The segments that are there, ascending.

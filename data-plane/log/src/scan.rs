@@ -7,6 +7,7 @@ use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use undb_vfs::{File, Fs, OpenHow, is_unreadable};
 
 use crate::LogError;
@@ -17,6 +18,8 @@ use crate::format::{
 };
 
 const READ_AHEAD: usize = 64 * 1024;
+/// Where every byte is wanted.
+const READ_AHEAD_BODIES: usize = 512 * 1024;
 const SEARCH_CHUNK: usize = 1024 * 1024;
 /// What a disk loses at once.
 const SECTOR_LEN: u64 = 4096;
@@ -63,6 +66,8 @@ pub(crate) struct FramesEnd {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Bodies {
     Verify,
+    /// Into the window, and no more.
+    Read,
     Skip,
 }
 
@@ -206,7 +211,7 @@ impl SegmentFile {
         bodies: Bodies,
         mut each: impl FnMut(ScannedFrame) -> ControlFlow<()>,
     ) -> Result<FramesEnd, LogError> {
-        let mut window = Window { segment: self, start: 0, bytes: Vec::new() };
+        let mut window = Window::new(self, bodies);
         let mut end = start;
         while end.offset < limit {
             let frame = match read_frame(&mut window, header, &end, limit, bodies)? {
@@ -224,6 +229,22 @@ impl SegmentFile {
         }
         end.why = "end of the frames".into();
         Ok(end)
+    }
+
+    /// Gives every frame up to the first bad one to `each`, with its body, which is not verified. One pass over the file.
+    pub fn bodies(
+        &self,
+        header: &SegmentHeader,
+        mut each: impl FnMut(&[Record], Bytes),
+    ) -> Result<(), LogError> {
+        let (mut window, mut at) = (Window::new(self, Bodies::Read), FramesEnd::start(header));
+        while let Ok(frame) = read_frame(&mut window, header, &at, self.len, Bodies::Read)? {
+            let from = (at.offset - window.start) as usize + FRAME_HEADER_LEN;
+            each(&frame.records, window.bytes.slice(from..from + frame.header.body_len as usize));
+            at.offset += frame.header.frame_len();
+            at.next_seq += 1;
+        }
+        Ok(())
     }
 
     /// The highest durable_seq that any frame header behind `from` claims. A header of this log that
@@ -326,10 +347,16 @@ impl SegmentFile {
 struct Window<'a> {
     segment: &'a SegmentFile,
     start: u64,
-    bytes: Vec<u8>,
+    bytes: Bytes,
+    ahead: usize,
 }
 
-impl Window<'_> {
+impl<'a> Window<'a> {
+    fn new(segment: &'a SegmentFile, bodies: Bodies) -> Self {
+        let ahead = if bodies == Bodies::Read { READ_AHEAD_BODIES } else { READ_AHEAD };
+        Window { segment, start: 0, bytes: Bytes::new(), ahead }
+    }
+
     /// `len` bytes at `offset`, or `None` when the file ends before.
     fn get(&mut self, offset: u64, len: usize) -> Result<Option<&[u8]>, LogError> {
         let file_len = self.segment.len;
@@ -338,8 +365,8 @@ impl Window<'_> {
         }
         let have = offset.checked_sub(self.start).map_or(self.bytes.len(), |skip| skip as usize);
         if have > self.bytes.len() || self.bytes.len() - have < len {
-            let ahead = (len.max(READ_AHEAD) as u64).min(file_len - offset) as usize;
-            self.bytes = self.segment.read(offset, ahead)?;
+            let ahead = (len.max(self.ahead) as u64).min(file_len - offset) as usize;
+            self.bytes = self.segment.read(offset, ahead)?.into();
             self.start = offset;
         }
         let from = (offset - self.start) as usize;
@@ -372,6 +399,10 @@ fn read_frame(
     }
     if offset.checked_add(header.frame_len()).is_none_or(|end| end > limit) {
         return Ok(Err("frame cut off".into()));
+    }
+    if bodies == Bodies::Read {
+        // All of it, or the window would jump to the directory and back.
+        window.get(offset, header.frame_len() as usize)?;
     }
     let body_at = offset + FRAME_HEADER_LEN as u64;
     let directory_at = body_at + u64::from(header.body_len);

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
-use undb_vfs::Fs;
+use undb_vfs::{Advice, Fs, OpenHow};
 
 const SUFFIX: &str = ".spare";
 
@@ -48,6 +48,10 @@ impl Spares {
 
     /// IMPORTANT: only when the name is durable, or a crash could bring the old segment back with the bytes of a new one.
     pub fn add(&self, path: PathBuf) {
+        // Garbage collection has just read it. Otherwise the writer would drop these pages, while commits wait.
+        if let Ok(file) = self.fs.open(&path, OpenHow::Read) {
+            file.advise(0..file.len().unwrap_or(0), Advice::DontNeed);
+        }
         self.files.lock().push(path);
     }
 

@@ -31,8 +31,6 @@ pub(crate) struct Writer {
     pub file: Arc<dyn File>,
     /// The file has the bytes of an older segment behind its frames.
     pub is_recycled: bool,
-    /// Memory in which frames are put together.
-    pub buffer: Vec<u8>,
 }
 
 /// What is written and not synced, and who waits for it.
@@ -142,15 +140,9 @@ impl Writer {
     }
 
     fn write(&mut self, frame: &Frame) -> io::Result<()> {
-        self.buffer.clear();
-        frame.put(&mut self.buffer);
-        if self.is_recycled {
-            self.buffer.extend_from_slice(&end_marker(self.shared.log_id, self.segment, frame.end()));
-        }
-        self.with_room(|| self.file.write_all_at(&self.buffer, frame.place.offset))?;
-        // An entry may be much larger than frames are otherwise.
-        self.buffer.clear();
-        self.buffer.shrink_to(2 * self.shared.options.frame_bytes_max);
+        let marker = end_marker(self.shared.log_id, self.segment, frame.end());
+        let parts: Vec<&[u8]> = frame.parts().chain(self.is_recycled.then_some(&marker[..])).collect();
+        self.with_room(|| self.file.write_parts_at(&parts, frame.place.offset))?;
         self.shared.files.tail_is_written(frame.end());
         self.shared.counters.wrote(frame.len());
         self.shared.counters.frame(frame.entries(), frame.payload_bytes);

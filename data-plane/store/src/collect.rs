@@ -68,7 +68,7 @@ impl Store {
             );
             self.mend_later(&report.unreadable);
         }
-        self.shards.garbage_waits.store(!report.purge_wanted.is_empty(), Ordering::Relaxed);
+        self.shards.garbage_waits.store(report.wants_purge, Ordering::Relaxed);
     }
 
     fn mend_later(self: &Arc<Self>, unreadable: &[(GroupId, Bytes)]) {

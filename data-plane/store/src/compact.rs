@@ -4,13 +4,26 @@
 //! none, done, stopped ──begin──> flushing ──> merging ──> done
 //!                                    └───────────┴──────> stopped: no space, or a damaged file
 //! ```
-//! After each step it rests for as long as the step took, so it has the disk and one thread for half of the time at most.
 //! Nothing of it is written down: each step leaves a whole index, and a restart forgets the rest.
 
 use crate::store::Store;
-use std::time::Instant;
+use tokio::time::Instant;
 use undb_engine::FullCompaction;
 use undb_proto::v1::{self, CompactionPhase};
+
+/// Merges rest for as long as they have worked, so they have the disk and one thread for half of the time at most.
+#[derive(Clone, Copy, Default)]
+pub struct Rest(Option<Instant>);
+
+impl Rest {
+    pub fn after(work: std::ops::Range<Instant>) -> Self {
+        Self(Some(work.end + (work.end - work.start)))
+    }
+
+    pub fn holds_at(self, now: Instant) -> bool {
+        Some(now) < self.0
+    }
+}
 
 /// The latest one.
 #[derive(Default)]
@@ -18,7 +31,7 @@ pub struct Compaction {
     phase: CompactionPhase,
     left_bytes: u64,
     why_stopped: String,
-    rests_until: Option<Instant>,
+    rest: Rest,
 }
 
 impl Compaction {
@@ -51,7 +64,7 @@ impl Store {
         let began = Instant::now();
         let phase = {
             let latest = self.shards.compaction.lock();
-            if latest.rests_until.is_some_and(|until| began < until) {
+            if latest.rest.holds_at(began) {
                 return true;
             }
             latest.phase
@@ -62,15 +75,12 @@ impl Store {
             _ => return false,
         };
         let next = match stepped {
-            Ok(FullCompaction::Merging { left_bytes }) => {
-                let rests_until = Some(Instant::now() + began.elapsed());
-                Compaction {
-                    phase: CompactionPhase::CompactionMerging,
-                    left_bytes,
-                    rests_until,
-                    ..Compaction::default()
-                }
-            }
+            Ok(FullCompaction::Merging { left_bytes }) => Compaction {
+                phase: CompactionPhase::CompactionMerging,
+                left_bytes,
+                rest: Rest::after(began..Instant::now()),
+                ..Compaction::default()
+            },
             Ok(FullCompaction::Done) => {
                 Compaction { phase: CompactionPhase::CompactionDone, ..Compaction::default() }
             }

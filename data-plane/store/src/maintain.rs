@@ -7,6 +7,7 @@
 //! collect garbage, in `collect.rs`                                         (likewise)
 //! ```
 
+use crate::compact::Rest;
 use crate::error::StoreError;
 use crate::replica::{Open, Replica};
 use crate::retention::{Pressure, Retained, to_flush};
@@ -24,7 +25,7 @@ const WATCH_EVERY: Duration = Duration::from_millis(100);
 /// Free space is measured at least this often.
 const MEASURE_EVERY: Duration = Duration::from_secs(1);
 /// The index is merged for so long in one pass, then flushes have their turn.
-const MERGE_MAX: Duration = Duration::from_secs(2);
+const MERGE_MAX: Duration = Duration::from_millis(500);
 /// Intervals between passes of upkeep while nothing is written.
 const IDLE_INTERVALS: u32 = 5;
 
@@ -88,7 +89,7 @@ impl Store {
     /// Does blocking work on what all shards share.
     pub(crate) async fn on_thread<T: Default + Send + 'static>(
         self: &Arc<Self>,
-        work: fn(&Arc<Self>) -> T,
+        work: impl FnOnce(&Arc<Self>) -> T + Send + 'static,
     ) -> T {
         let store = self.clone();
         tokio::task::spawn_blocking(move || work(&store)).await.unwrap_or_else(|error| {
@@ -151,22 +152,33 @@ impl Store {
     /// What belongs to no single shard: memory and log over their budgets, merges of the index, directories to remove.
     /// True when that is not done.
     fn maintain_engine(&self) -> bool {
-        let begin = Instant::now();
-        loop {
-            match self.engine.maintain() {
-                Ok(true) if begin.elapsed() < MERGE_MAX && !self.lifecycle.closing.is_cancelled() => {}
-                Ok(has_more) => return has_more,
-                Err(EngineError::DiskFull { what }) => {
-                    tracing::warn!(store = self.names.store_id, what, "no space for upkeep");
-                    self.intake.disk.close();
-                    return true;
-                }
-                Err(error) => {
-                    tracing::warn!(store = self.names.store_id, %error, "engine upkeep failed");
-                    return true;
-                }
+        // Only merges give back the space of small values.
+        let is_urgent = self.engine.are_merges_behind() || self.intake.disk.is_tight();
+        let rests = !is_urgent && self.shards.merges.lock().holds_at(Instant::now());
+        let done =
+            if rests { self.engine.maintain_without_merging().map(|()| true) } else { self.merge_index() };
+        done.unwrap_or_else(|error| {
+            if let EngineError::DiskFull { what } = error {
+                tracing::warn!(store = self.names.store_id, what, "no space for upkeep");
+                self.intake.disk.close();
+            } else {
+                tracing::warn!(store = self.names.store_id, %error, "engine upkeep failed");
+            }
+            true
+        })
+    }
+
+    fn merge_index(&self) -> Result<bool, EngineError> {
+        // A flush earns no rest.
+        self.engine.maintain_without_merging()?;
+        let began = Instant::now();
+        while self.engine.maintain()? {
+            if began.elapsed() >= MERGE_MAX || self.lifecycle.closing.is_cancelled() {
+                *self.shards.merges.lock() = Rest::after(began..Instant::now());
+                return Ok(true);
             }
         }
+        Ok(false)
     }
 
     fn upkeep_failed(self: &Arc<Self>, replica: &Arc<Replica>, error: ShardError) {

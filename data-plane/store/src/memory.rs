@@ -66,9 +66,8 @@ impl Store {
             let replicas = self.shards.replicas.read().len();
             let budgets = Budgets::fit(&self.config, undb_runtime::memory_bytes(), replicas);
             if before.replace(budgets) != Some(budgets) {
-                let store = self.clone();
                 // A cache that shrinks may free a million values.
-                let _ended = tokio::task::spawn_blocking(move || store.set_budgets(budgets, replicas)).await;
+                self.on_thread(move |store| store.set_budgets(budgets, replicas)).await;
             }
             if self.lifecycle.closing.run_until_cancelled(tokio::time::sleep(LOOKS_EVERY)).await.is_none() {
                 return;

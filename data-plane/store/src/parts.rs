@@ -123,6 +123,8 @@ pub struct Shards {
     pub shares_changed: Notify,
     /// Of the index that they share.
     pub compaction: Mutex<crate::compact::Compaction>,
+    /// Of those that it makes by itself.
+    pub merges: Mutex<crate::compact::Rest>,
 }
 
 impl Default for Shards {
@@ -142,6 +144,7 @@ impl Default for Shards {
             asked: Mutex::default(),
             shares_changed: Notify::new(),
             compaction: Mutex::default(),
+            merges: Mutex::default(),
         }
     }
 }

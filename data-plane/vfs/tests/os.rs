@@ -88,3 +88,26 @@ fn a_read_that_must_not_wait_gives_the_right_bytes_or_leaves_it_to_one_that_may(
     assert!(read(5).is_none_or(|read| read == (true, *b"bytes")));
     assert_eq!(read(6), None, "a part is not enough");
 }
+
+#[test]
+fn more_parts_than_the_kernel_takes_at_once_are_written_in_order() {
+    let (dir, mut rng) = (dir(), rand::rngs::StdRng::seed_from_u64(3));
+    let path = dir.path().join("file");
+    let parts: Vec<_> = (0..5000).map(|n| noise(&mut rng, n % 7)).collect();
+    let file = OsFs::default().open(&path, OpenHow::CreateNew).expect("create");
+    file.write_parts_at(&parts.iter().map(Vec::as_slice).collect::<Vec<_>>(), 3).expect("write");
+    assert!(std::fs::read(&path).expect("read")[3..] == parts.concat());
+}
+
+/// A least time, which no slow machine can miss.
+#[test]
+fn writes_to_all_files_share_one_limit() {
+    let (dir, bytes) = (dir(), vec![7; 1 << 20]);
+    let fs = OsFs::with(dir.path(), OsOptions { page_cache: PageCache::Always, bytes_per_s: 4 << 20 });
+    let began = std::time::Instant::now();
+    for (n, part) in bytes.chunks(64 << 10).enumerate() {
+        let file = fs.open(&dir.path().join(n.to_string()), OpenHow::CreateNew).expect("create");
+        file.write_all_at(part, 0).expect("write");
+    }
+    assert!(began.elapsed().as_millis() >= 200);
+}

@@ -10,7 +10,6 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 use undb_bench::starts;
@@ -28,6 +27,8 @@ const SHARDS: u64 = 8;
 const UPKEEP_EVERY: Duration = Duration::from_millis(200);
 /// From this length on a value stays in the log; the default of a StoreCluster.
 const SEPARATED_FROM: u32 = 1024;
+/// Of each kind. The data is cut into some 400 small files here, which the peers keep open too.
+const OPEN_FILES: usize = 448;
 
 pub struct Undb {
     fs: Arc<dyn Fs>,
@@ -70,11 +71,13 @@ impl Undb {
             cache_bytes: 0,
             // A quarter of a segment, as with the defaults of both.
             reserve_bytes: job.file_bytes() / 4,
+            open_files_max: OPEN_FILES,
             ..LogOptions::default()
         };
         let log = Log::open(fs.clone(), &undb_disks::log_dir(job), options)?;
         let options = EngineOptions {
             data_file_bytes: job.file_bytes(),
+            data_files_open_max: OPEN_FILES,
             memtable_bytes: job.file_bytes(),
             log_tail_bytes_max: 8 * job.file_bytes(),
             value_cache_bytes: job.cache_bytes() / 2,
@@ -153,9 +156,10 @@ impl Store {
     }
 
     fn durably(&self, call: impl FnOnce(&Log, Done)) -> Result<()> {
-        let (sender, receiver) = mpsc::sync_channel(1);
+        // As in a store. A channel of std yields the processor several times before it sleeps, a millisecond each under load.
+        let (sender, receiver) = futures::channel::oneshot::channel();
         call(&self.log, Box::new(move |result| drop(sender.send(result))));
-        Ok(receiver.recv()??)
+        Ok(futures::executor::block_on(receiver)??)
     }
 
     /// Synced first, then applied: the index points to where the log has the values.
@@ -192,9 +196,10 @@ impl Store {
         let began = Instant::now();
         let report = self.engine.gc_step(now_ms())?;
         self.throttle.collected(&report, began.elapsed());
-        for (id, durable) in &report.purge_wanted {
+        for replica in self.shards.iter().filter(|_| report.wants_purge) {
+            let Some(durable) = replica.shard.durable() else { continue };
             // A failure here fails the next write too.
-            self.log.purge(*id, *durable, Box::new(drop));
+            self.log.purge(replica.id, durable, Box::new(drop));
         }
         Ok(report.has_more())
     }

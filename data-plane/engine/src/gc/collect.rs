@@ -110,10 +110,8 @@ impl Engine {
         let headroom = budget.headroom_bytes().max(HEADROOM_FILES_MIN * self.shared.log.segment_bytes());
         // What is done because there is time for it slows nobody who comes.
         report.pressure = SpaceBudget { is_idle: false, ..*budget }.debt_bytes() as f64 / headroom as f64;
-        if budget.excess_bytes() > 0 && files.iter().any(|f| f.sealed && !f.collectable) {
-            let durable = self.handles().into_iter().filter_map(|(g, h)| Some((g, h.tree().durable()?)));
-            report.purge_wanted = durable.filter(|(g, _)| self.shared.log.retained_bytes(*g) > 0).collect();
-        }
+        let is_retained = |f: &FileState| f.file.segment.origin == Origin::Log && f.sealed && !f.collectable;
+        report.wants_purge = budget.excess_bytes() > 0 && files.iter().any(is_retained);
     }
 
     /// What is alive where. Costs a step for each file; trees are asked only about files that have begun to die.
@@ -221,12 +219,22 @@ impl Engine {
     }
 
     fn budget(&self, state: &GcState, files: &[FileState], now_ms: u64) -> SpaceBudget {
-        let values = usage(files.iter());
+        let (values, index_bytes) = (usage(files.iter()), self.shared.index.disk_bytes());
+        let free_bytes =
+            self.free_bytes.load(Ordering::Relaxed).saturating_add(self.shared.log.spare_bytes());
+        // Small values live in the index. Taken for overhead, they would keep a store above its cap for ever. Too many are
+        // counted where data files are compressed, which still keeps the cap to what users have written.
+        let inline_bytes = self.shared.totals.user_bytes().saturating_sub(values.live_bytes).min(index_bytes);
+        // IMPORTANT: they earn the others no garbage on a full disk.
+        let inline_bytes = inline_bytes.min(free_bytes / 2);
         SpaceBudget {
-            all: Usage { file_bytes: values.file_bytes + self.shared.index.disk_bytes(), ..values },
+            all: Usage {
+                file_bytes: values.file_bytes + index_bytes,
+                live_bytes: values.live_bytes + inline_bytes,
+            },
             movable: usage(movable(state, files)),
             dying_bytes: usage(files.iter().filter(|f| f.is_dying())).file_bytes,
-            free_bytes: self.free_bytes.load(Ordering::Relaxed).saturating_add(self.shared.log.spare_bytes()),
+            free_bytes,
             segment_bytes: self.shared.log.segment_bytes(),
             is_idle: now_ms - state.head.1 >= IDLE_AFTER_MS,
             amplification_max: self.shared.options.space_amplification_max,

@@ -35,7 +35,7 @@ pub use throttle::Throttle;
 use crate::tree::SegmentRef;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
-use undb_types::{GroupId, LogId};
+use undb_types::GroupId;
 
 /// What garbage collection remembers between steps; rebuilt after a restart.
 #[derive(Debug, Default)]
@@ -87,8 +87,8 @@ pub struct GcReport {
     pub pressure: f64,
     /// Bytes of all entries since the log was opened.
     pub logged_bytes: u64,
-    /// The log holds what is over the budget: purge these groups up to their durable position.
-    pub purge_wanted: Vec<(GroupId, LogId)>,
+    /// The log holds what is over the budget: purge groups up to their durable position.
+    pub wants_purge: bool,
 }
 
 impl GcReport {

@@ -150,3 +150,27 @@ fn batches(rows: &[(Bytes, Entry)]) -> impl Iterator<Item = &[(Bytes, Entry)]> {
         is_full
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tree::entry::{Place, Pointer};
+    use crate::tree::{Origin, RecordMeta};
+    use undb_types::{ReplicaId, ShardId};
+
+    #[test]
+    fn values_go_with_those_that_have_survived_as_often() {
+        let victims = [(1, 0), (2, 1), (3, 0), (4, CLASS_MAX)].map(|(id, class)| {
+            let segment = SegmentRef { origin: Origin::Data, id };
+            Candidate { segment, bytes: 9, record_bytes: 9, live_bytes: 1, age_ms: 0, class }
+        });
+        let row = |Candidate { segment, .. }| {
+            let meta = RecordMeta { version: 1, expire_at_ms: 0, kind: 0, value_len: 1 };
+            (Bytes::new(), Entry { meta, place: Place::At(Pointer { segment, offset: 0, record_len: 1 }) })
+        };
+        let group = GroupId { shard: ShardId(1), replica: ReplicaId(1) };
+        let classes = by_class(&victims, Survivors::from([(group, victims.map(row).into())]));
+        let counts: Vec<_> = classes.iter().map(|(class, rows)| (*class, rows[&group].len())).collect();
+        assert_eq!(counts, [(1, 2), (2, 1), (CLASS_MAX, 1)]);
+    }
+}

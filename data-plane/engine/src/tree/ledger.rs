@@ -167,35 +167,50 @@ impl Ledger {
 
 /// Live bytes by segment of all trees together, so that nobody has to add up thousands of ledgers. Leaf lock.
 #[derive(Debug, Default)]
-pub struct Totals(Mutex<BTreeMap<SegmentRef, u64>>);
+pub struct Totals(Mutex<Sums>);
+
+#[derive(Debug, Default)]
+struct Sums {
+    live: BTreeMap<SegmentRef, u64>,
+    user_bytes: u64,
+}
 
 impl Totals {
     /// A copy.
     pub fn read(&self) -> BTreeMap<SegmentRef, u64> {
-        self.0.lock().clone()
+        self.0.lock().live.clone()
+    }
+
+    /// Of all keys and values, wherever they lie.
+    pub fn user_bytes(&self) -> u64 {
+        self.0.lock().user_bytes
     }
 
     /// A ledger counts from now on.
     pub fn add(&self, ledger: &Ledger) {
-        self.change(ledger.live.iter().map(|(segment, bytes)| (*segment, 0, *bytes)));
+        let live = ledger.live.iter().map(|(segment, bytes)| (*segment, 0, *bytes));
+        self.change(Counts::default(), ledger.counts, live);
     }
 
     /// It does not any more.
     pub fn remove(&self, ledger: &Ledger) {
-        self.change(ledger.live.iter().map(|(segment, bytes)| (*segment, *bytes, 0)));
+        let live = ledger.live.iter().map(|(segment, bytes)| (*segment, *bytes, 0));
+        self.change(ledger.counts, Counts::default(), live);
     }
 
     /// It is about to accept these counts.
     pub fn follow(&self, ledger: &Ledger, counted: &Counted) {
         let before = |segment| ledger.live.get(segment).copied().unwrap_or(0);
-        self.change(counted.live.iter().map(|(segment, bytes)| (*segment, before(segment), *bytes)));
+        let live = counted.live.iter().map(|(segment, bytes)| (*segment, before(segment), *bytes));
+        self.change(ledger.counts, counted.counts, live);
     }
 
-    fn change(&self, changes: impl Iterator<Item = (SegmentRef, u64, u64)>) {
-        let mut totals = self.0.lock();
+    fn change(&self, before: Counts, after: Counts, changes: impl Iterator<Item = (SegmentRef, u64, u64)>) {
+        let Sums { live, user_bytes } = &mut *self.0.lock();
+        *user_bytes = (*user_bytes + after.live_bytes).saturating_sub(before.live_bytes);
         for (segment, before, after) in changes {
-            let total = totals.get(&segment).copied().unwrap_or(0);
-            set_live(&mut totals, segment, (total + after).saturating_sub(before));
+            let total = live.get(&segment).copied().unwrap_or(0);
+            set_live(live, segment, (total + after).saturating_sub(before));
         }
     }
 }

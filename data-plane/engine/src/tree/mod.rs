@@ -13,6 +13,7 @@
 //!
 //! A snapshot keeps the versions of its moment, and the values that they point at, until it is dropped; its holder bounds its age.
 
+mod caches;
 pub mod entry;
 pub(crate) mod health;
 pub(crate) mod index;

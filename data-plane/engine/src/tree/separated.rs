@@ -128,7 +128,7 @@ impl IndexTree {
     }
 
     pub(crate) fn entry(&self, key: &[u8]) -> Result<Option<Entry>> {
-        lookup(&self.content(), key)
+        self.content().get_user(key)
     }
 
     /// Counts changes, and writes them with what else belongs to the same batch. The caller holds `writer`.
@@ -162,26 +162,33 @@ impl IndexTree {
     }
 
     fn swap_unguarded(&self, moves: &[Move]) -> Result<usize> {
-        const SWAPS_PER_LOCK: usize = 64;
-        let mut swapped = 0;
-        for chunk in moves.chunks(SWAPS_PER_LOCK) {
-            self.check_usable()?;
-            let _one = self.writer.lock();
-            let content = self.content();
-            let mut changes = Vec::with_capacity(chunk.len());
-            for step in chunk {
-                let Some(old) = lookup(&content, &step.key)? else { continue };
-                // Whatever the version: a new expiry changes that and leaves the value.
-                if old.pointer() == Some(step.old) {
-                    let new = Entry { meta: old.meta, place: Place::At(step.new) };
-                    changes.push(KeyChange { key: step.key.clone(), old: Some(old), new: Some(new) });
-                }
+        const SWAPS_PER_LOCK: usize = 16;
+        let swap = |some: &[Move]| {
+            // The shard's writes wait for the lock, so what memory lacks is fetched without it.
+            undb_vfs::without_waiting(|| self.swap_some(some)).unwrap_or_else(|| {
+                some.iter().try_for_each(|step| self.entry(&step.key).map(drop))?;
+                self.swap_some(some)
+            })
+        };
+        moves.chunks(SWAPS_PER_LOCK).map(swap).sum()
+    }
+
+    fn swap_some(&self, moves: &[Move]) -> Result<usize> {
+        self.check_usable()?;
+        let _one = self.writer.lock();
+        let content = self.content();
+        let mut changes = Vec::with_capacity(moves.len());
+        for step in moves {
+            let Some(old) = content.get_user(&step.key)? else { continue };
+            // Whatever the version: a new expiry changes that and leaves the value.
+            if old.pointer() == Some(step.old) {
+                let new = Entry { meta: old.meta, place: Place::At(step.new) };
+                changes.push(KeyChange { key: step.key.clone(), old: Some(old), new: Some(new) });
             }
-            swapped += changes.len();
-            self.apply(&content, &changes, &SystemChanges::default(), None)?;
-            self.moves.fetch_add(1, Ordering::Release);
         }
-        Ok(swapped)
+        self.apply(&content, &changes, &SystemChanges::default(), None)?;
+        self.moves.fetch_add(1, Ordering::Release);
+        Ok(changes.len())
     }
 
     /// Adds its live bytes to those of other trees.
@@ -290,7 +297,7 @@ impl IndexTree {
     fn changes(&self, content: &Content, ops: &[TreeOp], old: Vec<Old>) -> Result<Vec<KeyChange>> {
         let threshold = self.threshold();
         if old.is_empty() {
-            return fold(ops, threshold, |key| lookup(content, key));
+            return fold(ops, threshold, |key| content.get_user(key));
         }
         assert_eq!(old.len(), ops.len(), "a look for each operation");
         let moves = self.moves.load(Ordering::Relaxed);
@@ -303,7 +310,7 @@ impl IndexTree {
                 Place::At(_) => old.moves == moves,
                 Place::Inline(_) => entry.is_whole() || !keeps_value,
             });
-            let entry = if is_enough { old.entry } else { lookup(content, op.key())? };
+            let entry = if is_enough { old.entry } else { content.get_user(op.key())? };
             changes.push(KeyChange::of(op, entry, threshold));
         }
         Ok(changes)
@@ -333,10 +340,6 @@ fn values_in_log(ops: &[TreeOp]) -> BTreeMap<(u64, u64), Bytes> {
         TreeOp::SetMeta { .. } | TreeOp::Delete { .. } => None,
     };
     ops.iter().filter_map(value).collect()
-}
-
-fn lookup(content: &Content, key: &[u8]) -> Result<Option<Entry>> {
-    content.get_user(key)?.map(|bytes| Entry::decode(&bytes)).transpose()
 }
 
 impl Tree for IndexTree {

@@ -1,5 +1,6 @@
 //! What the trees of one store share.
 
+use super::caches::CacheSizes;
 use super::index::StoreIndex;
 use super::ledger::Totals;
 use super::values::Values;
@@ -29,6 +30,8 @@ pub struct Shared {
     pub options: EngineOptions,
     /// That of the settings, until it is changed.
     pub memtable_bytes: AtomicU64,
+    /// As the settings have them, and as they are. Held while they are changed; taken alone.
+    pub(super) cache_sizes: Mutex<(CacheSizes, CacheSizes)>,
     /// The store's log.
     pub log: StoreLog,
     /// Values by pointer.
@@ -70,6 +73,7 @@ impl Shared {
             fs,
             dir: dir.into(),
             memtable_bytes: options.memtable_bytes.into(),
+            cache_sizes: Mutex::new((CacheSizes::of(&options), CacheSizes::of(&options))),
             options,
             log,
             totals: Totals::default(),

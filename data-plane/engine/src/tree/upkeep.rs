@@ -1,5 +1,6 @@
 //! Flushes and merges of the store's index: background work, and the writers' share where that does not keep up.
 
+use super::caches::CacheSizes;
 use super::index::Reflected;
 use super::shared::Shared;
 use crate::engine::Engine;
@@ -20,8 +21,13 @@ impl Engine {
     /// next upkeep.
     pub fn resize(&self, options: &EngineOptions) {
         self.shared.memtable_bytes.store(options.memtable_bytes, Ordering::Relaxed);
-        self.shared.index.caches.set_block_cache_bytes(options.block_cache_bytes);
-        self.shared.values.set_cache_bytes(options.value_cache_bytes);
+        self.shared.cache_sizes.lock().0 = CacheSizes::of(options);
+        self.shared.fit_caches();
+    }
+
+    /// True when merges must not rest: reads pay for each run, and soon writers would have to merge.
+    pub fn are_merges_behind(&self) -> bool {
+        self.shared.index.runs() > RUNS_MAX / 2
     }
 
     /// Flushes the index, and begins to merge all of it into one run. Values in the log and in data files stay where they are.
@@ -79,13 +85,28 @@ impl Shared {
         self.fs.step(name).map_err(|e| EngineError::io(name, e))
     }
 
-    /// One round of background work. True when there is more to merge.
-    pub fn maintain_index(&self) -> Result<bool> {
+    fn fit_caches(&self) {
+        let (set, now) = &mut *self.cache_sizes.lock();
+        let next = set.beside(self.index.disk_bytes());
+        if std::mem::replace(now, next) != next {
+            self.index.caches.set_block_cache_bytes(next.block_bytes);
+            self.values.set_cache_bytes(next.value_bytes);
+        }
+    }
+
+    /// Keeps memtable and caches at their sizes.
+    pub fn maintain_memory(&self) -> Result<()> {
         let is_full = || self.index.memtable_bytes() >= self.memtable_bytes.load(Ordering::Relaxed);
         let is_due = || is_full() || self.index.wants_flush();
         if is_due() {
             self.flush_if(is_due)?;
         }
+        self.fit_caches();
+        Ok(())
+    }
+
+    /// One step of background work. True when there is more to merge.
+    pub fn maintain_index(&self) -> Result<bool> {
         let _merging = self.index.merging.lock();
         self.compact()
     }

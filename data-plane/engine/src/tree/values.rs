@@ -12,6 +12,7 @@ use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use undb_vfs::{File, Fs, Part, read_many};
 
 /// Larger values are not cached.
@@ -37,6 +38,8 @@ pub struct Values {
     files: Cache<u64, Arc<DataReader>>,
     // Pointers are never used again within a run, so nothing in here goes stale.
     cache: Cache<Pointer, Bytes, ValueWeight>,
+    /// Its size. To ask the cache takes the lock of each of its shards.
+    cache_bytes: AtomicU64,
 }
 
 impl Values {
@@ -50,11 +53,13 @@ impl Values {
             data_dir: data_dir.into(),
             files: Cache::new(options.data_files_open_max),
             cache: Cache::with_weighter(items, cache_bytes, ValueWeight),
+            cache_bytes: cache_bytes.into(),
         }
     }
 
     /// The cache has so many bytes from now on.
     pub fn set_cache_bytes(&self, bytes: u64) {
+        self.cache_bytes.store(bytes, Relaxed);
         self.cache.set_capacity(bytes);
     }
 
@@ -66,15 +71,23 @@ impl Values {
                 Some(value) => Ok(value),
                 None => {
                     let value = self.read_uncached(key, *pointer, entry.meta.value_len)?;
-                    self.keep(*pointer, &value);
+                    // It lies in the memory of its record, which is hardly larger unless the key is long.
+                    match key.len() <= value.len() / 16 {
+                        true if self.takes(&value) => self.cache.insert(*pointer, value.clone()),
+                        _ => self.keep(*pointer, &value),
+                    }
                     Ok(value)
                 }
             },
         }
     }
 
+    fn takes(&self, value: &[u8]) -> bool {
+        value.len() <= CACHED_VALUE_BYTES_MAX && self.cache_bytes.load(Relaxed) > 0
+    }
+
     fn keep(&self, pointer: Pointer, value: &[u8]) {
-        if value.len() <= CACHED_VALUE_BYTES_MAX && self.cache.capacity() > 0 {
+        if self.takes(value) {
             // A copy, so that the cache does not keep a whole frame of the log alive.
             self.cache.insert(pointer, Bytes::copy_from_slice(value));
         }

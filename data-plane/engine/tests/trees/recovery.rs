@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use undb_engine::gc::Mended;
 use undb_engine::tree::EngineKind;
+use undb_engine::tree::Split;
 use undb_engine::{EngineError, EngineOptions};
 use undb_log::Log;
 use undb_vfs::{Fault, Loss, OpKind, SimFs, copy_path};
@@ -213,10 +214,14 @@ fn no_pointer_is_durable_before_its_value_badger_1954() {
 }
 
 #[test]
-fn no_snapshot_install_drop_or_stop_puts_a_position_ahead_of_the_log_tikv_14437() {
+fn no_snapshot_install_split_drop_or_stop_puts_a_position_ahead_of_the_log_tikv_14437() {
     with_log_behind(Fault::new(OpKind::Write, ErrorKind::StorageFull), |Store { shard, world, .. }| {
         assert!(shard.tree().flushed_snapshot().is_err());
         assert!(world.tree(2, KIND).install(shard.applied(), &mut std::iter::empty()).is_err());
+        let (heir, applied) = (world.tree(3, KIND), |_, _| (shard.applied(), shard.applied()));
+        let system = &mut std::iter::empty();
+        let split = Split { at: &"k00002".into(), heir: Some(&*heir), system, applied: &applied };
+        assert!(shard.tree().split(split).and_then(|()| heir.flush()).is_err());
         world.engine.drop_tree(group(2)).expect("drop");
         assert!(world.engine.maintain().is_err() && world.engine.flush_all().is_err());
     });

@@ -107,7 +107,8 @@ fn log_tail_index_and_spare_files_together_stay_below_the_cap() {
 
 #[test]
 fn a_job_reads_its_victims_and_not_the_keys_of_the_whole_tree() {
-    let mut store = Store::new(World::new());
+    // A low cap: beside all the small values, which live too, the garbage is little.
+    let mut store = Store::new(World::with(EngineOptions { space_amplification_max: 1.4, ..options() }));
     for part in 0..40 {
         store.commit((0..250).map(|n| change(&format!("small {part} {n}"), "v")).collect());
     }
@@ -246,4 +247,40 @@ fn data_smaller_than_a_segment_keeps_a_few_files_however_often_it_is_overwritten
         assert!(bytes < 5 * store.world.log.segment_bytes(), "{bytes} bytes in round {round}");
     }
     store.check();
+}
+
+#[test]
+fn values_in_the_index_are_no_garbage_and_cost_no_follower_its_log() {
+    let world = World::new();
+    let tree = world.tree(1, EngineKind::Lsm);
+    let put = |n: u64| world.put(1, &*tree, &[change(&format!("k{n:05}"), noise(n, VALUE_BYTES))]);
+    let in_a_segment = world.log.segment_bytes() / VALUE_BYTES as u64;
+    for n in 0..42 * in_a_segment {
+        put(n);
+        if n == 40 * in_a_segment {
+            tree.flush().expect("flush");
+            world.purge_to_durable(1, &*tree).expect("purge");
+        }
+    }
+    assert!(!world.engine.gc_step(1).expect("gc").wants_purge, "two segments are little beside forty");
+    for n in 0..30 * in_a_segment {
+        put(n);
+    }
+    assert!(world.engine.gc_step(2).expect("gc").wants_purge);
+}
+
+#[test]
+fn a_full_disk_keeps_no_garbage_for_the_sake_of_values_in_the_index() {
+    let mut store = Store::new(World::new());
+    let inline = store.world.tree(2, EngineKind::Lsm);
+    for n in 0..1000 {
+        store.world.put(2, &*inline, &[change(&format!("k{n:05}"), noise(n, 4 * VALUE_BYTES))]);
+    }
+    inline.flush().expect("flush");
+    store.world.purge_to_durable(2, &*inline).expect("purge");
+    store.put(0..120);
+    store.put((0..120).step_by(2));
+    assert_eq!(store.settle(1).moved_bytes, 0);
+    store.world.engine.set_free_bytes(0);
+    assert!(store.settle(2).moved_bytes > 0);
 }

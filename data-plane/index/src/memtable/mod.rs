@@ -127,10 +127,16 @@ impl Memtable {
     }
 
     /// The newest version of a key that is not above `number`.
-    pub(crate) fn get(&self, key: &[u8], number: u64) -> Option<Version> {
+    pub(crate) fn get<T>(&self, key: &[u8], number: u64, read: impl Fn(&[u8]) -> T) -> Option<Version<T>> {
         let keys = self.keys.read();
         let (number, value) = keys.arena.version(keys.find(key).ok()?, number)?;
-        Some(Version { number, value: value.owned() })
+        let packed::Value::Large(large) = value else {
+            return Some(Version { number, value: value.bytes().map(read) });
+        };
+        // Writers do not wait while megabytes are copied.
+        let large = large.clone();
+        drop(keys);
+        Some(Version { number, value: Some(read(&large)) })
     }
 }
 
@@ -157,6 +163,8 @@ mod tests {
                 changes.push_parts(&[key], Some(&[&[number]]));
             }
             table.add(&changes, Vec::new(), number.into());
+            let keys = table.keys.read();
+            keys.order.check(&keys.arena);
         }
         table
     }
@@ -165,13 +173,14 @@ mod tests {
     fn readers_find_the_newest_version_that_they_may_see() {
         let table = filled();
         for key in keys() {
-            assert_eq!(table.get(&key, 0), None);
+            assert_eq!(table.get(&key, 0, bytes::Bytes::copy_from_slice), None);
             for number in 1..5 {
-                let value = table.get(&key, number).and_then(|version| version.value);
+                let value =
+                    table.get(&key, number, bytes::Bytes::copy_from_slice).and_then(|version| version.value);
                 assert_eq!(value.as_deref(), Some(&[number.min(3) as u8][..]));
             }
         }
-        assert_eq!(table.get(b"absent", 9), None);
+        assert_eq!(table.get(b"absent", 9, bytes::Bytes::copy_from_slice), None);
     }
 
     #[test]
@@ -194,7 +203,10 @@ mod tests {
         (1..20_000).for_each(|nth| table.add(&changes, Vec::new(), 2 * nth));
         for reader in 0..40_000 {
             let expected = Some(reader / 2 * 2).filter(|number| *number > 0);
-            assert_eq!(table.get(b"hot", reader).map(|version| version.number), expected);
+            assert_eq!(
+                table.get(b"hot", reader, bytes::Bytes::copy_from_slice).map(|version| version.number),
+                expected
+            );
         }
     }
 
@@ -243,7 +255,10 @@ mod tests {
         table.add(&changes, Vec::new(), 1);
         for (key, value) in pairs {
             bytes += key.len() + value.len();
-            assert_eq!(table.get(&key, 1).and_then(|version| version.value), Some(value.into()));
+            assert_eq!(
+                table.get(&key, 1, bytes::Bytes::copy_from_slice).and_then(|version| version.value),
+                Some(value.into())
+            );
         }
         assert!(table.bytes() > bytes as u64);
     }

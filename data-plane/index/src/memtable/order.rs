@@ -66,4 +66,12 @@ impl Order {
         let part = self.leaves.get(nth).map_or(&[][..], |leaf| &leaf[..place]);
         self.leaves[..nth].iter().flatten().chain(part).rev().map(|slot| slot.at)
     }
+
+    /// Panics unless the invariants hold.
+    #[cfg(test)]
+    pub(super) fn check(&self, arena: &Arena) {
+        let key = |slot: &Slot| arena.key(slot.at);
+        assert!(self.leaves.iter().flatten().map(key).is_sorted_by(|a, b| a < b));
+        assert!(self.leaves.iter().map(|leaf| key(&leaf[0])).skip(1).eq(self.firsts.iter().map(key)));
+    }
 }

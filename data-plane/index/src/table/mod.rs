@@ -45,6 +45,9 @@ pub(crate) struct Table {
     pub(crate) properties: Properties,
     /// The top of its index, which every look-up passes: one block.
     root: OnceLock<Block>,
+    /// Of all its keys; empty: it has none. Most runs are one small, young table, and most look-ups pass them all by: with this
+    /// for one line of memory, in place of a search in the root and one in the block cache. Not on the disk.
+    whole_filter: Vec<u8>,
     cache_id: CacheId,
     home: Arc<Home>,
     /// Why none of it can be read, if so.
@@ -68,11 +71,22 @@ impl Table {
             len,
             properties,
             root: OnceLock::new(),
+            whole_filter: Vec::new(),
             cache_id,
             home: Arc::clone(home),
             loss: None,
             aside_until,
         }
+    }
+
+    /// With a filter of all its keys in memory, if there is room for that.
+    fn with_whole_filter(mut self, hashes: &[u64]) -> Table {
+        let mut filter = Vec::new();
+        filter::build(hashes, &mut filter);
+        if self.home.shared.take_filter_bytes(filter.len()) {
+            self.whole_filter = filter;
+        }
+        self
     }
 
     /// Opens the table that the list names. One that is damaged or gone is there all the same if its `bounds` are known: what
@@ -195,7 +209,16 @@ impl Table {
     /// The newest version of a key that is not above `number`; range deletes are not looked at.
     ///
     /// Reads the upper index, a filter, and in most tables without the key nothing else.
-    pub(crate) fn get(&self, key: &[u8], hash: u64, number: u64) -> Result<Option<Version>> {
+    pub(crate) fn get<T>(
+        &self,
+        key: &[u8],
+        hash: u64,
+        number: u64,
+        read: impl Fn(&[u8]) -> T,
+    ) -> Result<Option<Version<T>>> {
+        if !filter::may_contain(&self.whole_filter, hash) {
+            return Ok(None);
+        }
         let Properties { index_levels, root, .. } = self.properties;
         let mut handle = root;
         for level in (0..index_levels).rev() {
@@ -206,6 +229,7 @@ impl Table {
             let (child, filter) = Handle::decode_child(found)
                 .ok_or_else(|| self.corrupt(handle.offset, "no place of a block"))?;
             if let Some(filter) = filter
+                && self.whole_filter.is_empty()
                 && !filter::may_contain(&self.fetch(filter)?, hash)
             {
                 return Ok(None);
@@ -216,7 +240,7 @@ impl Table {
         if index_levels == 0 {
             return Ok(None);
         }
-        self.block(handle)?.get(key, number).map_err(self.damaged(handle.offset))
+        self.block(handle)?.get(key, number, read).map_err(self.damaged(handle.offset))
     }
 
     /// Deletes the file. Nobody may read it any more, and no list on the disk may name it.
@@ -229,5 +253,6 @@ impl Drop for Table {
     /// A deleted file takes space for as long as it is open, whoever deleted it: this index, or the owner of its directory.
     fn drop(&mut self) {
         self.home.close(self.cache_id);
+        self.home.shared.return_filter_bytes(self.whole_filter.len());
     }
 }

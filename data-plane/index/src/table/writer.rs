@@ -23,6 +23,10 @@ const FILTER_KEYS: usize = 3_200;
 /// A block of the upper index ends at this size: that of a full table is one, unless its keys are long.
 const UPPER_BYTES: usize = 16 << 10;
 
+/// A table with more keys or bytes lives long, and gets no whole filter.
+const SMALL_KEYS: usize = 128 << 10;
+const SMALL_BYTES: u64 = 8 << 20;
+
 /// A table in the making.
 pub(crate) struct TableWriter {
     home: Arc<Home>,
@@ -37,6 +41,8 @@ pub(crate) struct TableWriter {
     data: BlockBuilder,
     /// Of the keys since the last filter.
     hashes: Vec<u64>,
+    /// Of those before; none: the table is not small.
+    all_hashes: Option<Vec<u64>>,
     /// The lowest first. The key of an entry is not below the keys of what it points at, and below those that follow.
     index: Vec<BlockBuilder>,
     properties: Properties,
@@ -56,6 +62,7 @@ impl TableWriter {
             written: 0,
             data: BlockBuilder::default(),
             hashes: Vec::new(),
+            all_hashes: Some(Vec::new()),
             index: Vec::new(),
             properties: Properties::default(),
         })
@@ -120,6 +127,10 @@ impl TableWriter {
     fn end_part(&mut self) -> Result<()> {
         let hashes = std::mem::take(&mut self.hashes);
         let filter = put_block(&mut self.buffer, self.id, self.written, |out| filter::build(&hashes, out));
+        self.all_hashes.take_if(|all| all.len() + hashes.len() > SMALL_KEYS || self.written > SMALL_BYTES);
+        if let Some(all) = &mut self.all_hashes {
+            all.extend(&hashes);
+        }
         self.hashes = hashes;
         self.hashes.clear();
         self.end_index_block(0, Some(filter));
@@ -176,7 +187,11 @@ impl TableWriter {
         self.write_buffer(0)?;
         self.file.sync_data().map_err(|e| IndexError::io("sync", &self.path, e))?;
         self.home.shared.wrote(self.written);
-        Ok(Table::new(&self.home, self.id, self.written, self.properties))
+        let table = Table::new(&self.home, self.id, self.written, self.properties);
+        Ok(match self.all_hashes {
+            Some(hashes) => table.with_whole_filter(&hashes),
+            None => table,
+        })
     }
 
     /// Ends what is open of the index, from below; the highest block is the root.

@@ -77,7 +77,7 @@ impl File for OsFile {
         match (&self.direct, parts) {
             (Some(direct), _) => direct.write(&self.file, parts, offset)?,
             (None, [bytes]) => self.file.write_all_at(bytes, offset)?,
-            (None, _) => self.file.write_all_at(&parts.concat(), offset)?,
+            (None, _) => write_gathered(&self.file, parts, offset)?,
         }
         if let Some(end) = &self.evict_below {
             end.store(offset + len as u64, Ordering::Relaxed);
@@ -119,6 +119,22 @@ impl File for OsFile {
             Err(errno) => Err(errno.into()),
         }
     }
+}
+
+/// Without a copy of ours. The kernel takes 1,024 parts at once, and may write less than it was given.
+fn write_gathered(file: &fs::File, parts: &[&[u8]], mut offset: u64) -> io::Result<()> {
+    let mut slices: Vec<_> =
+        parts.iter().filter(|part| !part.is_empty()).map(|part| io::IoSlice::new(part)).collect();
+    let mut left = &mut slices[..];
+    while !left.is_empty() {
+        let written = rustix::io::retry_on_intr(|| rustix::io::pwritev(file, left, offset))?;
+        if written == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+        io::IoSlice::advance_slices(&mut left, written);
+        offset += written as u64;
+    }
+    Ok(())
 }
 
 #[cfg(target_os = "linux")]

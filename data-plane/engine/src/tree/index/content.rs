@@ -3,7 +3,7 @@
 use super::share::{Holding, Share};
 use super::store::{StoreIndex, Whole};
 use crate::error::{EngineError, Result};
-use crate::tree::entry::{APPLIED_KEY, LIVE_PREFIX, LOST_KEY, SHARE_KEY, SYSTEM_PREFIX, USER_PREFIX};
+use crate::tree::entry::{APPLIED_KEY, Entry, LIVE_PREFIX, LOST_KEY, SHARE_KEY, SYSTEM_PREFIX, USER_PREFIX};
 use crate::tree::entry::{decode_applied, encode_applied, live_key, parse_live_key};
 use crate::tree::ledger::{KeyChange, Ledger, set_live};
 use crate::tree::{Applied, SegmentRef, SystemChanges};
@@ -21,6 +21,9 @@ pub use undb_index::Pair;
 /// System records that wait with one content, as a memtable counts them: some 1,100 request ids, for which all writers of the
 /// store wait less than a millisecond.
 const SYSTEM_BYTES_MAX: u64 = 256 << 10;
+
+/// On the stack, unless it is long.
+type IndexKey = smallvec::SmallVec<[u8; 128]>;
 
 /// Changes of a content on their way into the index.
 #[derive(Default)]
@@ -405,17 +408,19 @@ impl Content {
         Ok(self.store.index.get(&self.key(key))?)
     }
 
-    /// The entry of a user's key.
-    pub fn get_user(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        let key = self.user_key(self.share.read().as_deref(), key);
-        key.map_or(Ok(None), |key| Ok(self.store.index.get(&key)?))
+    /// The entry of a user's key. Allocates only for a value that is in it.
+    pub fn get_user(&self, key: &[u8]) -> Result<Option<Entry>> {
+        let Some(key) = self.user_key(self.share.read().as_deref(), key) else { return Ok(None) };
+        self.store.index.get_with(&key, Entry::decode)?.transpose()
     }
 
     /// Where a user's key lies in the index; none: it is another content's.
-    fn user_key(&self, share: Option<&Share>, key: &[u8]) -> Option<Vec<u8>> {
+    fn user_key(&self, share: Option<&Share>, key: &[u8]) -> Option<IndexKey> {
         let prefix = share
             .map_or(Some(&self.prefix[..]), |share| share.range.contains(key).then(|| share.prefix()))?;
-        Some([prefix, &USER_PREFIX, key].concat())
+        let mut whole = IndexKey::new();
+        [prefix, &USER_PREFIX, key].iter().for_each(|part| whole.extend_from_slice(part));
+        Some(whole)
     }
 
     /// The pairs between two keys as of now.
