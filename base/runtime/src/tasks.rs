@@ -78,7 +78,8 @@ impl Tasks {
 
     /// Runs a task for one caller or one piece of work: a panic costs that, and the process survives it.
     pub fn spawn(&self, name: impl Into<String>, task: impl Future<Output = ()> + Send + 'static) {
-        let name = name.into();
+        // Each block around it would hold it twice, and be copied at each step of the way. Stores do this for each entry.
+        let (name, task) = (name.into(), Box::pin(task));
         self.start(name.clone(), async move {
             if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
                 let message = panic_message(&*panic);

@@ -52,6 +52,15 @@ impl Group {
         self.inner.metrics.borrow_watched().state == ServerState::Leader
     }
 
+    /// What a proposal would be told, if it follows another replica. Does not wake the group.
+    pub fn redirect(&self) -> Option<RaftError> {
+        let metrics = self.inner.metrics.borrow_watched();
+        let leader =
+            metrics.current_leader.filter(|leader| *leader != metrics.id && metrics.running_state.is_ok())?;
+        let store = metrics.membership_config.membership().get_node(&leader)?.store;
+        Some(RaftError::NotLeader { leader: Some((leader, store)), term: metrics.current_term })
+    }
+
     /// False while it has nothing of its group's state.
     pub fn has_applied(&self) -> bool {
         self.inner.metrics.borrow_watched().last_applied.is_some()

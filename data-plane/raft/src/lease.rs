@@ -132,3 +132,6 @@ impl Group {
         if memory.falters_as(leader) { Err(RaftError::Busy) } else { Ok(()) }
     }
 }
+
+#[cfg(test)]
+mod tests;

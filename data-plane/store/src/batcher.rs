@@ -90,6 +90,11 @@ impl<T> Batcher<T> {
         self.bytes
     }
 
+    /// True when an attempt of this request waits.
+    pub fn has(&self, request: (u64, u64)) -> bool {
+        self.requests.contains(&request)
+    }
+
     /// Adds a command.
     pub fn push(&mut self, command: Command, token: T) -> Pushed<T> {
         let request = request_of(&command);

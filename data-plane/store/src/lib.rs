@@ -18,6 +18,10 @@
 //!   control makes another, and the others go on.
 //! - **Start** at [`start()`], then `kv/session.rs` for a request's way.
 
+// For the support of the tests beside this crate, which one test inside of it uses too.
+#[cfg(test)]
+extern crate self as undb_store;
+
 mod opening;
 mod start;
 mod store;

@@ -107,7 +107,7 @@ pub async fn start_with(mut config: Config, env: Env, shutdown: Shutdown) -> Res
     let checks = Checks::new(&tokens, tls.as_ref());
     let credentials = Credentials::new(tokens.shown(), tls.clone());
     let shutdown = shutdown.child();
-    let (config, mut directory, log, engine) = open_disk(config, &env).await?;
+    let (config, budgets, mut directory, log, engine) = open_disk(config, &env).await?;
     let listener = listen(&config.listen).await?;
     checks.refuse_open(&listener, "listen").map_err(refuse)?;
     let address = advertised(&config, &listener)?;
@@ -139,7 +139,8 @@ pub async fn start_with(mut config: Config, env: Env, shutdown: Shutdown) -> Res
     };
     let host =
         Host::start_with(host_options, env.clock.clone()).map_err(|e| StoreError::Raft(e.to_string()))?;
-    let store = Arc::new(assemble(config, env, directory, log, engine, host, addresses, address, shutdown)?);
+    let store =
+        Arc::new(assemble(config, budgets, env, directory, log, engine, host, addresses, address, shutdown)?);
     let found = store.find_replicas().await?;
     let ended = serve(&store, listener, tls, checks);
     if let Err(error) = store.open_found(found).await {
@@ -172,7 +173,7 @@ fn running(store: Arc<Store>) -> Running {
 async fn open_disk(
     mut config: Config,
     env: &Env,
-) -> Result<(Config, Directory, Log, Arc<Engine>), StoreError> {
+) -> Result<(Config, Budgets, Directory, Log, Arc<Engine>), StoreError> {
     let (fs, memory_bytes) = (env.fs.clone(), undb_runtime::memory_bytes());
     let EngineConfig { cache, disk_bytes_per_s, .. } = config.engine;
     let page_cache = match cache {
@@ -218,14 +219,16 @@ async fn open_disk(
         };
         let engine = Engine::open(fs, &directory.engine(), log.clone(), options)
             .map_err(|e| engine_failed(&config.dir, e))?;
-        Ok((config, directory, log, engine))
+        Ok((config, budgets, directory, log, engine))
     });
     opened.await.map_err(|e| StoreError::Internal(e.to_string()))?
 }
 
 /// For segments, index files and data files, each. Connections may take half of the descriptors, and writing needs some.
 fn open_files_max() -> usize {
-    (undb_runtime::listen::raise_descriptor_limit() / 8).min(256) as usize
+    // An open data file may hold a dictionary. A read of one that is closed goes to a thread, even if its value is in memory.
+    let by_memory = (undb_runtime::memory_bytes() / (2 << 20)).clamp(256, 1024);
+    (undb_runtime::listen::raise_descriptor_limit() / 8).min(by_memory) as usize
 }
 
 fn log_failed(dir: &Path, error: LogError) -> StoreError {
@@ -299,6 +302,7 @@ async fn register_first(
 #[allow(clippy::too_many_arguments)] // The one place where all parts meet.
 fn assemble(
     config: Config,
+    Budgets { request_bytes, .. }: Budgets,
     env: Env,
     directory: Directory,
     log: Log,
@@ -310,8 +314,6 @@ fn assemble(
 ) -> Result<Store, StoreError> {
     let Identity { cluster_id, uuid, store_id, .. } = directory.identity.clone();
     let label = if config.label.is_empty() { store_id.to_string() } else { config.label.clone() };
-    let Budgets { request_bytes, .. } =
-        Budgets::fit(&config, undb_runtime::memory_bytes(), log.groups().len());
     let disk = Arc::new(crate::disk::DiskGate::default());
     Ok(Store {
         meters: Arc::new(Meters::new(&label)),
@@ -404,3 +406,6 @@ fn look_after(store: &Arc<Store>, control: Arc<Control>, identity: Identity, end
 pub fn identity_of(fs: Arc<dyn Fs>, dir: &Path) -> Result<Option<Identity>, StoreError> {
     crate::directory::read_identity(&*fs, dir)
 }
+
+#[cfg(test)]
+mod tests;

@@ -165,27 +165,22 @@ impl Writer {
 
     /// Queues a command; call `pump` after the last of several.
     pub fn submit(&self, command: Command, ticket: Ticket) {
-        let inner = &self.inner;
+        let request = command.request.map(|request| (request.client, request.seq));
+        let mut state = self.inner.state.lock();
         // The attempt that is in flight answers this one too: a large value is not sent twice.
-        if let Some(request) = command.request
-            && let Some(joined) = inner.state.lock().joined.get_mut(&(request.client, request.seq))
-        {
+        if let Some(joined) = request.and_then(|request| state.joined.get_mut(&request)) {
             return joined.push(ticket);
         }
-        if ticket.grows {
-            if inner.throttle.backlog(Instant::now().into_std()) > THROTTLED_MAX {
-                inner.meters.throttled.increment(1);
-                let why = "garbage collection is behind, so writes are slowed; write less, or add stores";
-                return (ticket.answer)(Err(busy(why, 200)));
+        // IMPORTANT: a refusal says that it is not proposed, and an earlier attempt that waits here will be.
+        if !request.is_some_and(|request| state.batcher.has(request)) {
+            drop(state);
+            if let Some(error) = self.inner.refusal(&command, ticket.grows) {
+                return (ticket.answer)(Err(error));
             }
-            match inner.disk.admit(undb_engine::command::encoded_len(&command) as u64) {
-                Admission::Let if inner.group.quorum_has_room() => {}
-                Admission::Let => return (ticket.answer)(Err(disk_full("most replicas"))),
-                Admission::Unsure => return (ticket.answer)(Err(busy("free space is being measured", 50))),
-                Admission::Full => return (ticket.answer)(Err(disk_full("the leader"))),
-            }
+            state = self.inner.state.lock();
         }
-        let pushed = inner.state.lock().batcher.push(command, ticket);
+        let pushed = state.batcher.push(command, ticket);
+        drop(state);
         match pushed {
             Pushed::Queued => {}
             Pushed::Instead(earlier) => (earlier.answer)(Err(late("a further attempt took its place"))),
@@ -266,9 +261,31 @@ impl Writer {
 }
 
 impl Inner {
+    /// Why a command is not even queued.
+    fn refusal(&self, command: &Command, grows: bool) -> Option<v1::Error> {
+        // In a failover clients ask thousands of times a second, and the elections need the processor.
+        if let Some(error) = self.group.redirect() {
+            return Some(raft_error(error));
+        }
+        if !grows {
+            return None;
+        }
+        if self.throttle.backlog(Instant::now().into_std()) > THROTTLED_MAX {
+            self.meters.throttled.increment(1);
+            let why = "garbage collection is behind, so writes are slowed; write less, or add stores";
+            return Some(busy(why, 200));
+        }
+        match self.disk.admit(undb_engine::command::encoded_len(command) as u64) {
+            Admission::Let if self.group.quorum_has_room() => None,
+            Admission::Let => Some(disk_full("most replicas")),
+            Admission::Unsure => Some(busy("free space is being measured", 50)),
+            Admission::Full => Some(disk_full("the leader")),
+        }
+    }
+
     async fn send(&self, batch: Batch<Ticket>, place: &InFlight) {
         let until = batch.tokens.iter().map(|t| t.deadline).max().unwrap_or_else(Instant::now);
-        // Deletes are never slowed. What comes meanwhile makes the next entries larger.
+        // An entry of deletes is not slowed. What comes meanwhile makes the next entries larger.
         if batch.tokens.iter().any(|ticket| ticket.grows) {
             let wait = self.throttle.reserve(batch.bytes as u64, Instant::now().into_std());
             if !wait.is_zero() {

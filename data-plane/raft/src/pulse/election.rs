@@ -23,11 +23,13 @@ impl Default for Elections {
 
 impl Elections {
     /// Stands for election when it is this group's turn, unless that is not needed any more by then.
-    pub fn stand(&self, group: Group, is_alone: bool) -> impl Future<Output = ()> + use<> {
+    pub fn stand(&self, group: Group, term: u64, is_alone: bool) -> impl Future<Output = ()> + use<> {
         let (turns, due) = (self.0.clone(), Instant::now());
         async move {
             let _turn = turns.acquire().await;
-            if !group.inner.pulse.memory().has_heard_since(due) {
+            // In a newer term it has voted for another, or is syncing that vote: it would depose the winner.
+            let is_same_term = group.inner.metrics.borrow_watched().current_term == term;
+            if is_same_term && !group.inner.pulse.memory().has_heard_since(due) {
                 elect(&group, is_alone).await;
             }
         }

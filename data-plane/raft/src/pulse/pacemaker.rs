@@ -143,7 +143,7 @@ impl Pacemaker {
             }
             .boxed(),
             Step::Stand if !pulse.is_standing.swap(true, Relaxed) => {
-                let standing = self.elections.stand(group, is_alone(metrics));
+                let standing = self.elections.stand(group, metrics.current_term, is_alone(metrics));
                 standing.map(move |()| pulse.is_standing.store(false, Relaxed)).boxed()
             }
             Step::Ask => match leader(metrics) {

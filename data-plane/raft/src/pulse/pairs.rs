@@ -26,6 +26,9 @@ use undb_types::{GroupId, ReplicaId, ShardId};
 /// Alarms that are kept for those who ask: twice what the loss of a store with a few thousand leaders raises.
 const ALARMS_MAX: usize = 16_384;
 
+/// By then a link that was well has ended its first pause, and dials again.
+const REDIAL_AFTER: Duration = Duration::from_millis(120);
+
 /// The stores that this host watches, and the alarms that it has raised.
 pub(crate) struct Pairs {
     // Rank: after a group's metrics, before its memory.
@@ -144,13 +147,14 @@ impl Pairs {
     /// Pings a store until no group here has a replica there.
     pub(super) async fn watch(self: Arc<Self>, store: u64, peers: Peers, timing: Timing) {
         let every = timing.heartbeat * 2;
-        let mut ping = Ping::default();
+        let (mut ping, mut is_second_try) = (Ping::default(), false);
         while let Some((member, sight)) = self.still_watched(store) {
             let sent = Instant::now();
             // No answer by then is a death; but one who was held up itself gives the other time to answer.
             let patience = sight.alive().map_or(timing.election_max, |at| (at + timing.election_max) - sent);
             let header = peers.header(GroupId { shard: ShardId(0), replica: ReplicaId(0) }, 0, store);
             let link = peers.link(&member, Traffic::Control);
+            let was_down = std::mem::take(&mut is_second_try);
             match link.ask(header, Body::Ping(ping), patience.max(every)).await {
                 Ok(Body::PingReply(reply)) => {
                     ping = Ping { run: reply.run, heard: reply.raised };
@@ -164,10 +168,19 @@ impl Pairs {
                 // An older build, or another store at its address.
                 Ok(_) | Err(LinkError::Refused { .. }) => self.see(store, &[], Sight::Unknown),
                 // One connection may break. A process that is dead also refuses the next.
-                Err(LinkError::Down { .. }) if sight.alive().is_some_and(|at| at.elapsed() < every * 2) => {}
+                Err(LinkError::Down { .. })
+                    if !was_down && sight.alive().is_some_and(|at| at.elapsed() < every * 2) =>
+                {
+                    is_second_try = true
+                }
                 Err(_) => self.see(store, &[], Sight::Silent),
             }
-            tokio::time::sleep_until(sent + every).await;
+            tokio::time::sleep_until(if is_second_try {
+                Instant::now() + REDIAL_AFTER.min(every)
+            } else {
+                sent + every
+            })
+            .await;
         }
     }
 

@@ -346,11 +346,8 @@ impl Memory {
         let has_quorum = !is_cut_off && self.of_quorum(view.configs, now, |r| vouched(peer(r)?)).is_some();
         // A store that comes back wakes the group.
         let counted = || view.peers.iter().filter(|peer| !has_quorum || peer.sight != Sight::Silent);
-        if has_quorum
-            && self.wanted.is_none()
-            && self.writes == 0
-            && counted().all(|peer| peer.has_all && vouched(peer).is_some())
-        {
+        let is_calm = has_quorum && self.wanted.is_none() && counted().all(|peer| vouched(peer).is_some());
+        if is_calm && self.writes == 0 && counted().all(|peer| peer.has_all) {
             let untold = counted().filter_map(ack).filter(|ack| ack.commit < view.commit);
             let Some(last_message) = untold.map(|ack| ack.sent).min() else { return Step::Sleep };
             // Only the commit is left to tell. The next write would, and a heartbeat costs half as much as one.
@@ -359,9 +356,16 @@ impl Memory {
                 return Step::Wait;
             }
         }
-        let is_old = |at: Option<Instant>| at.is_none_or(|at| now - at >= self.timing.heartbeat);
-        let is_missed = self.wanted.is_some() || counted().any(|peer| is_old(ack(peer).map(|ack| ack.sent)));
-        if is_missed && is_old(self.beat) { Step::Heartbeat } else { Step::Wait }
+        // The answers to entries that are on their way say all that those to a heartbeat would. With a thousand shards that take
+        // a write or two a second, it would go beside every other one.
+        let patience = |peer: &Peer| match is_calm && (self.writes > 0 || !peer.has_all) {
+            true => (4 * self.timing.heartbeat).min(self.timing.election_max / 2),
+            false => self.timing.heartbeat,
+        };
+        let is_older = |at: Option<Instant>, age| at.is_none_or(|at| now - at >= age);
+        let is_missed = |peer: &Peer| is_older(ack(peer).map(|ack| ack.sent), patience(peer));
+        let is_needed = self.wanted.is_some() || counted().any(is_missed);
+        if is_needed && is_older(self.beat, self.timing.heartbeat) { Step::Heartbeat } else { Step::Wait }
     }
 }
 
@@ -414,11 +418,17 @@ impl Memory {
         let round = election_min + (election_max - election_min).mul_f64(self.chance);
         let due = match view.leader {
             _ if view.is_alone => now,
+            Some(_) if self.stood > Some(self.doubted.max(self.heard)) => self.heard + election_max,
             // The others refuse until their lease is over, which that of a group that slept is.
             Some(_) => self.doubted.max(self.heard + election_max) + election_min.mul_f64(self.chance),
             None => self.heard + round,
         };
-        if self.may_stand && now >= due && self.stood.is_none_or(|at| now - at >= round) {
+        // Stores notice a death up to a ping apart, and until then refuse even the question. Its vote would have changed had there
+        // been an election.
+        let was_early = view.leader.is_some_and(|leader| leader.sight == Sight::Silent)
+            && now - self.doubted < election_max;
+        let pause = if was_early { heartbeat.mul_f64(1.0 + self.chance) } else { round };
+        if self.may_stand && now >= due && self.stood.is_none_or(|at| now - at >= pause) {
             return Step::Stand;
         }
         let can_ask = view.leader.is_some_and(|leader| leader.sight.alive().is_some());

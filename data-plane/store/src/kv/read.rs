@@ -68,9 +68,9 @@ impl Reads {
             return reply.send(Err(error));
         }
         let now_ms = *self.now_ms.get_or_insert_with(|| store.host.now_ms());
-        // A panic comes again on the long way, where it costs this answer and not the session.
-        let tried = catch_unwind(AssertUnwindSafe(|| get_at_once(&reply.answers, &open, &get, now_ms)));
-        if let Ok(Some(loaded)) = tried {
+        if is_passed(&open, Freshness::of_get(&get))
+            && let Some(loaded) = get_at_once(&reply.answers, &open, &get, now_ms)
+        {
             return loaded.answer(reply);
         }
         let found = self.by_shard.entry((replica.id, Freshness::of_get(&get))).or_insert_with(|| Gets {
@@ -91,9 +91,9 @@ impl Reads {
     }
 }
 
-/// None: it has to go the long way, which also knows what to do about errors and expiries.
+/// Behind the barrier. None: it has to go the long way, which also knows what to do about errors and expiries.
 fn get_at_once(budget: &Budget, open: &Open, get: &v1::GetRequest, now_ms: u64) -> Option<Loaded> {
-    if get.keys.len() > AT_ONCE_KEYS_MAX || !is_passed(open, Freshness::of_get(get)) {
+    if get.keys.len() > AT_ONCE_KEYS_MAX {
         return None;
     }
     let (mut held, mut bytes, mut fits) = (budget.nothing(), 0, true);
@@ -104,7 +104,9 @@ fn get_at_once(budget: &Budget, open: &Open, get: &v1::GetRequest, now_ms: u64) 
         }
         fits && !get.no_value
     };
-    let reading = open.machine.shard().try_get_where(&get.keys, now_ms, wants)?.ok()?;
+    // A panic comes again on the long way, where it costs this answer and not the session.
+    let read = AssertUnwindSafe(|| open.machine.shard().try_get_where(&get.keys, now_ms, wants));
+    let reading = catch_unwind(read).ok()??.ok()?;
     (fits && !reading.needs_tick).then_some(Loaded { reading, held })
 }
 
@@ -114,15 +116,27 @@ async fn serve_gets(store: Arc<Store>, gets: Gets, freshness: Freshness) {
         gets.into_iter().for_each(|(_, reply)| reply.send(Err(error.clone())));
         return;
     }
-    let with_budget = |(get, reply): (_, Reply)| ((get, reply.answers.clone()), reply);
-    let (requests, replies): (Vec<_>, Vec<_>) = gets.into_iter().map(with_budget).unzip();
+    // All readings are as of the same time: what the tick covers is all that the first one met.
+    let now_ms = store.host.now_ms();
+    let (mut requests, mut replies) = (Vec::new(), Vec::new());
+    for (get, reply) in gets {
+        // Most came here only because the shard slept. Once one needs a thread, the others go along.
+        match requests.is_empty().then(|| get_at_once(&reply.answers, &open, &get, now_ms)).flatten() {
+            Some(loaded) => loaded.answer(reply),
+            None => {
+                requests.push((get, reply.answers.clone()));
+                replies.push(reply);
+            }
+        }
+    }
+    if requests.is_empty() {
+        return;
+    }
     let requests = Arc::new(requests);
     let asked = requests.clone();
     let read = Arc::new(move |now_ms: u64, open: &Open| {
         asked.iter().map(|(get, budget)| read_get(budget, open, get, now_ms)).collect::<Vec<_>>()
     });
-    // All readings are as of the same time: what the tick covers is all that the first one met.
-    let now_ms = store.host.now_ms();
     let mut answers = on_thread(now_ms, &open, read.clone()).await;
     let damaged = requests.iter().zip(&answers).filter(|(_, answer)| is_damaged(answer));
     let damaged: Vec<Bytes> = damaged.flat_map(|((get, _), _)| get.keys.clone()).collect();

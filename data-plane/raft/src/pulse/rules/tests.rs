@@ -182,3 +182,24 @@ fn nobody_stands_who_may_not_and_an_election_gets_its_time() {
     assert_eq!(memory.look_following(&dead, at(10_000), 0.0), Step::Stand);
     assert_eq!(memory.look_following(&Following { is_voter: false, ..dead }, at(20_000), 0.0), Step::Sleep);
 }
+
+#[test]
+fn no_heartbeat_goes_beside_a_write_unless_that_is_late_or_a_follower_is_in_doubt() {
+    let step = |third, ms| {
+        let mut memory = sleeping_leader();
+        memory.writes = 1;
+        memory.look_leading(&leading(answers(0, 0), third), at(ms), 0.0)
+    };
+    assert_eq!(step(answers(0, 0), 600), Step::Wait);
+    assert_eq!(step(answers(0, 0), 1_100), Step::Heartbeat);
+    assert_eq!(step(Sight::Unknown, 600), Step::Heartbeat);
+}
+
+#[test]
+fn who_noticed_a_death_before_the_others_asks_again_soon() {
+    let (mut memory, dead) = (sleeping_follower(), following(Sight::Silent));
+    memory.look_following(&dead, at(60_000), 0.0);
+    memory.note_stood(at(60_100), 0.9);
+    assert_eq!(memory.look_following(&dead, at(60_500), 0.0), Step::Wait);
+    assert_eq!(memory.look_following(&dead, at(60_600), 0.0), Step::Stand);
+}
