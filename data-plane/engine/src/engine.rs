@@ -315,22 +315,26 @@ impl Engine {
 
     /// One round of background work: flushes by size and by log tail, and merges. True: there is more to do at once.
     pub fn maintain(&self) -> Result<bool> {
-        self.maintain_with(Shared::maintain_index)
+        self.flush_due()?;
+        self.merge_step()
     }
 
-    /// The same while merges rest.
-    pub fn maintain_without_merging(&self) -> Result<()> {
-        self.maintain_with(|_| Ok(()))
-    }
-
-    fn maintain_with<T>(&self, merge: impl FnOnce(&Shared) -> Result<T>) -> Result<T> {
+    /// The first half of it, which never rests.
+    pub fn flush_due(&self) -> Result<()> {
         self.shared.sweep_doomed()?;
         self.release_log()?;
         self.shared.maintain_memory()?;
-        let merged = merge(&self.shared)?;
         self.note_damage();
-        self.flush_sled()?;
-        Ok(merged)
+        self.flush_sled()
+    }
+
+    /// The second half. True: there is more to merge.
+    pub fn merge_step(&self) -> Result<bool> {
+        let has_more = self.shared.maintain_index()?;
+        self.note_damage();
+        // Between the steps of a long merge too, or writers would have to flush.
+        self.shared.maintain_memory()?;
+        Ok(has_more)
     }
 
     /// Flushes if the log's tail is too long. It gets longer only when the log grows, or another tree begins to change.

@@ -42,7 +42,12 @@ impl View {
 
     /// The value of a key as of the view.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        self.core.current.load().get(key, self.number, Bytes::copy_from_slice)
+        self.get_with(key, Bytes::copy_from_slice)
+    }
+
+    /// What `read` makes of it, where it lies. That must be quick, and must not use this index.
+    pub fn get_with<T>(&self, key: &[u8], read: impl Fn(&[u8]) -> T) -> Result<Option<T>> {
+        self.core.current.load().get(key, self.number, read)
     }
 
     /// The pairs of a range as of the view, which may be dropped before.

@@ -67,7 +67,8 @@ const LOOK_AHEAD: usize = 4096;
 /// memory while it applies it, and such a record may be as large as any.
 const PREVIOUS_BYTES: usize = 128 << 10;
 
-fn request_of(command: &Command) -> Option<(u64, u64)> {
+/// (client, sequence number), the same in all its attempts.
+pub fn request_of(command: &Command) -> Option<(u64, u64)> {
     command.request.map(|request| (request.client, request.seq))
 }
 

@@ -155,8 +155,7 @@ impl Store {
         // Only merges give back the space of small values.
         let is_urgent = self.engine.are_merges_behind() || self.intake.disk.is_tight();
         let rests = !is_urgent && self.shards.merges.lock().holds_at(Instant::now());
-        let done =
-            if rests { self.engine.maintain_without_merging().map(|()| true) } else { self.merge_index() };
+        let done = self.engine.flush_due().and_then(|()| if rests { Ok(true) } else { self.merge_index() });
         done.unwrap_or_else(|error| {
             if let EngineError::DiskFull { what } = error {
                 tracing::warn!(store = self.names.store_id, what, "no space for upkeep");
@@ -169,10 +168,8 @@ impl Store {
     }
 
     fn merge_index(&self) -> Result<bool, EngineError> {
-        // A flush earns no rest.
-        self.engine.maintain_without_merging()?;
         let began = Instant::now();
-        while self.engine.maintain()? {
+        while self.engine.merge_step()? {
             if began.elapsed() >= MERGE_MAX || self.lifecycle.closing.is_cancelled() {
                 *self.shards.merges.lock() = Rest::after(began..Instant::now());
                 return Ok(true);

@@ -10,7 +10,7 @@
 //! - An entry has its place in flight until its outcome is known, not until its callers give up: otherwise a slow
 //!   quorum gets ever more entries, and each is later than the one before.
 
-use crate::batcher::{Batch, Batcher, Bounds, Pushed};
+use crate::batcher::{Batch, Batcher, Bounds, Pushed, request_of};
 use crate::budget::Budget;
 use crate::disk::{Admission, DiskGate};
 use crate::large::{Large, Turn};
@@ -165,7 +165,7 @@ impl Writer {
 
     /// Queues a command; call `pump` after the last of several.
     pub fn submit(&self, command: Command, ticket: Ticket) {
-        let request = command.request.map(|request| (request.client, request.seq));
+        let request = request_of(&command);
         let mut state = self.inner.state.lock();
         // The attempt that is in flight answers this one too: a large value is not sent twice.
         if let Some(joined) = request.and_then(|request| state.joined.get_mut(&request)) {
@@ -215,8 +215,7 @@ impl Writer {
             return None;
         }
         let batch = state.batcher.next()?;
-        let request = |command: &Command| command.request.map(|r| (r.client, r.seq));
-        let requests: Vec<Option<Request>> = batch.commands.iter().map(request).collect();
+        let requests: Vec<Option<Request>> = batch.commands.iter().map(request_of).collect();
         let is_small = batch.bytes < SMALL_BYTES;
         state.in_flight += 1;
         state.small_in_flight += usize::from(is_small);

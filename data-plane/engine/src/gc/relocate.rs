@@ -83,7 +83,7 @@ impl Engine {
             };
             let rows: Vec<_> = all().step_by(step).take_while(fits).cloned().collect();
             // What cannot be read is met again, and reported, when it is copied.
-            let values = batches(&rows).flat_map(|rows| self.shared.values.read_all(rows)).flatten();
+            let values = batches(&rows).flat_map(|rows| self.shared.values.read_all_uncached(rows)).flatten();
             values.map(|value| value[..value.len().min(SAMPLE_VALUE_BYTES_MAX)].to_vec()).collect()
         };
         // Values that are compressed already are not worth the large sample that a dictionary needs.
@@ -100,7 +100,7 @@ impl Engine {
         output: &mut Output<'_>,
         job: &mut Job<'_>,
     ) -> Result<()> {
-        for ((key, entry), value) in rows.iter().zip(self.shared.values.read_all(rows)) {
+        for ((key, entry), value) in rows.iter().zip(self.shared.values.read_all(group, rows)) {
             let Some(old) = entry.pointer() else { continue };
             match value {
                 Ok(value) => {

@@ -27,6 +27,7 @@ pub(crate) mod sled_tree;
 mod split;
 mod system;
 mod upkeep;
+mod value_cache;
 pub(crate) mod values;
 
 use crate::error::{EngineError, Result};

@@ -47,7 +47,7 @@ pub(super) struct IndexReader<'a> {
 
 impl TreeReader for IndexReader<'_> {
     fn find(&self, key: &Bytes) -> Result<Option<Found>> {
-        self.view.get_user(key)?.map(|bytes| Ok((key.clone(), Entry::decode(&bytes)?))).transpose()
+        Ok(self.view.get_user(key)?.map(|entry| (key.clone(), entry)))
     }
 
     fn range(&self, range: &KeyRange) -> Result<Entries> {
@@ -65,8 +65,8 @@ impl TreeReader for IndexReader<'_> {
 
     fn values(&self, found: &[Found], caching: Caching) -> Result<Vec<Bytes>> {
         let values = match caching {
-            Caching::Keep => self.values.read_all_cached(found),
-            Caching::Pass => self.values.read_all(found),
+            Caching::Keep => self.values.read_all_cached(self.view.group(), found),
+            Caching::Pass => self.values.read_all(self.view.group(), found),
         };
         values.into_iter().collect()
     }

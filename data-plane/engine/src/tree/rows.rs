@@ -110,7 +110,7 @@ impl RowIter {
             (left.rows, left.bytes) =
                 (rows_left.saturating_sub(entries.len()), bytes_left.saturating_sub(bytes));
         }
-        let values = self.shared.values.read_all(&entries);
+        let values = self.shared.values.read_all(self.pairs.group(), &entries);
         let rows = entries.into_iter().zip(values);
         // Each error in its own place: the rows before it are good, and the caller may want no more than those.
         self.ahead

@@ -16,6 +16,7 @@ use super::ledger::{KeyChange, Ledger, check_key, fold};
 use super::reader::{IndexReader, TreeReader};
 use super::rows::{IndexSnapshot, RowIter, RowOrder, system_bounds, system_rows, user_bounds};
 use super::shared::Shared;
+use super::value_cache::Slot;
 use super::{
     Applied, EngineKind, Expected, Item, Old, RecordMeta, Row, Rows, SegmentRef, SystemChanges, Tree,
     TreeBatch, TreeOp, TreeSnapshot, TreeStats, Wants,
@@ -188,6 +189,9 @@ impl IndexTree {
         }
         self.apply(&content, &changes, &SystemChanges::default(), None)?;
         self.moves.fetch_add(1, Ordering::Release);
+        for step in moves {
+            self.shared.values.cache.moved(Slot::of(self.group, &step.key), step.old, step.new);
+        }
         Ok(changes.len())
     }
 
@@ -268,7 +272,8 @@ impl IndexTree {
         let mut failed_at = None;
         loop {
             let Some(entry) = self.entry(key)? else { return Ok(None) };
-            let value = wants(&entry.meta).then(|| self.shared.values.read(key, &entry)).transpose();
+            let value =
+                wants(&entry.meta).then(|| self.shared.values.read(self.group, key, &entry)).transpose();
             match value {
                 Ok(value) => {
                     return Ok(Some(Row { key: Bytes::copy_from_slice(key), meta: entry.meta, value }));
@@ -319,12 +324,13 @@ impl IndexTree {
     /// Tells the cache of values.
     fn note_overwritten(&self, changes: &[KeyChange], ops: &[TreeOp]) {
         let mut written = None;
-        for KeyChange { old, new, .. } in changes {
-            let [old, new] = [old, new].map(|entry| entry.as_ref().and_then(Entry::pointer));
-            let Some(old) = old.filter(|old| Some(*old) != new) else { continue };
-            self.shared.values.overwritten(old, || {
-                let (new, written) = (new?, written.get_or_insert_with(|| values_in_log(ops)));
-                Some((new, written.remove(&(new.segment.id, new.offset))?))
+        for KeyChange { key, old, new } in changes {
+            let [from, to] = [old, new].map(|entry| entry.as_ref().and_then(Entry::pointer));
+            if from.is_none() || from == to {
+                continue;
+            }
+            self.shared.values.cache.overwritten(Slot::of(self.group, key), new.as_ref(), |at| {
+                written.get_or_insert_with(|| values_in_log(ops)).remove(&(at.segment.id, at.offset))
             });
         }
     }
@@ -363,9 +369,9 @@ impl Tree for IndexTree {
         let _pin = self.shared.pins.pin();
         let view = self.content().view();
         let row = |key: &Bytes| {
-            let Some(bytes) = view.get_user(key)? else { return Ok(None) };
-            let entry = Entry::decode(&bytes)?;
-            let value = wants(&entry.meta).then(|| self.shared.values.read(key, &entry)).transpose()?;
+            let Some(entry) = view.get_user(key)? else { return Ok(None) };
+            let value =
+                wants(&entry.meta).then(|| self.shared.values.read(self.group, key, &entry)).transpose()?;
             Ok(Some(Row { key: key.clone(), meta: entry.meta, value }))
         };
         keys.iter().map(row).collect()
@@ -390,7 +396,7 @@ impl Tree for IndexTree {
 
     fn value_of(&self, key: &[u8], old: &Old) -> Result<Option<Bytes>> {
         let whole = old.entry.as_ref().filter(|entry| entry.is_whole());
-        match whole.map(|entry| self.shared.values.read(key, entry)) {
+        match whole.map(|entry| self.shared.values.read(self.group, key, entry)) {
             Some(Ok(value)) => Ok(Some(value)),
             // It may have been moved since the look.
             Some(Err(_)) | None => Ok(self.get(key)?.and_then(|row| row.value)),

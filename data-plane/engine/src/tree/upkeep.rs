@@ -90,7 +90,7 @@ impl Shared {
         let next = set.beside(self.index.disk_bytes());
         if std::mem::replace(now, next) != next {
             self.index.caches.set_block_cache_bytes(next.block_bytes);
-            self.values.set_cache_bytes(next.value_bytes);
+            self.values.cache.resize(next.value_bytes);
         }
     }
 

@@ -2,33 +2,22 @@
 
 use super::Origin;
 use super::entry::{Entry, Place, Pointer};
+use super::value_cache::{Slot, ValueCache};
 use crate::error::{EngineError, Result, may_read, may_wait};
 use crate::gc::data_file::DataReader;
 use crate::options::EngineOptions;
 use crate::record::decode_record;
 use crate::store_log::StoreLog;
 use bytes::Bytes;
-use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use undb_types::GroupId;
 use undb_vfs::{File, Fs, Part, read_many};
 
-/// Larger values are not cached.
-const CACHED_VALUE_BYTES_MAX: usize = 64 << 10;
 /// Reads at the disk at once. Each may keep a file open.
 const SPANS_AT_ONCE: usize = 64;
 const SPAN_BYTES_MAX: u32 = 4 << 20;
-
-#[derive(Clone)]
-struct ValueWeight;
-
-impl Weighter<Pointer, Bytes> for ValueWeight {
-    fn weight(&self, _key: &Pointer, value: &Bytes) -> u64 {
-        value.len() as u64 + 96
-    }
-}
 
 /// Values by pointer.
 pub struct Values {
@@ -36,82 +25,81 @@ pub struct Values {
     log: StoreLog,
     data_dir: PathBuf,
     files: Cache<u64, Arc<DataReader>>,
-    // Pointers are never used again within a run, so nothing in here goes stale.
-    cache: Cache<Pointer, Bytes, ValueWeight>,
-    /// Its size. To ask the cache takes the lock of each of its shards.
-    cache_bytes: AtomicU64,
+    pub(super) cache: ValueCache,
 }
 
 impl Values {
     /// Reads the log and the data files in `data_dir`.
     pub fn new(fs: Arc<dyn Fs>, log: StoreLog, data_dir: &Path, options: &EngineOptions) -> Values {
-        let cache_bytes = options.value_cache_bytes;
-        let items = usize::try_from(cache_bytes / 1024).unwrap_or(usize::MAX).max(16);
         Values {
             fs,
             log,
             data_dir: data_dir.into(),
             files: Cache::new(options.data_files_open_max),
-            cache: Cache::with_weighter(items, cache_bytes, ValueWeight),
-            cache_bytes: cache_bytes.into(),
+            cache: ValueCache::new(options.value_cache_bytes),
         }
-    }
-
-    /// The cache has so many bytes from now on.
-    pub fn set_cache_bytes(&self, bytes: u64) {
-        self.cache_bytes.store(bytes, Relaxed);
-        self.cache.set_capacity(bytes);
     }
 
     /// The value of an entry. Checks the record's checksum, key and length.
-    pub fn read(&self, key: &[u8], entry: &Entry) -> Result<Bytes> {
-        match &entry.place {
-            Place::Inline(value) => Ok(value.clone()),
-            Place::At(pointer) => match self.cache.get(pointer) {
-                Some(value) => Ok(value),
-                None => {
-                    let value = self.read_uncached(key, *pointer, entry.meta.value_len)?;
-                    // It lies in the memory of its record, which is hardly larger unless the key is long.
-                    match key.len() <= value.len() / 16 {
-                        true if self.takes(&value) => self.cache.insert(*pointer, value.clone()),
-                        _ => self.keep(*pointer, &value),
-                    }
-                    Ok(value)
-                }
-            },
+    pub fn read(&self, group: GroupId, key: &[u8], entry: &Entry) -> Result<Bytes> {
+        let pointer = match &entry.place {
+            Place::Inline(value) => return Ok(value.clone()),
+            Place::At(pointer) => *pointer,
+        };
+        let slot = Slot::of(group, key);
+        if let Some(value) = self.cache.get(slot, pointer) {
+            return Ok(value);
         }
-    }
-
-    fn takes(&self, value: &[u8]) -> bool {
-        value.len() <= CACHED_VALUE_BYTES_MAX && self.cache_bytes.load(Relaxed) > 0
-    }
-
-    fn keep(&self, pointer: Pointer, value: &[u8]) {
-        if self.takes(value) {
-            // A copy, so that the cache does not keep a whole frame of the log alive.
-            self.cache.insert(pointer, Bytes::copy_from_slice(value));
-        }
-    }
-
-    /// A key has another value, or none. If the old one was being read the new one will be, and the log may have written it past
-    /// the page cache.
-    pub fn overwritten(&self, old: Pointer, new: impl FnOnce() -> Option<(Pointer, Bytes)>) {
-        if self.cache.remove(&old).is_some()
-            && let Some((pointer, value)) = new()
-        {
-            self.keep(pointer, &value);
-        }
+        let value = self.read_uncached(key, pointer, entry.meta.value_len)?;
+        // It lies in the memory of its record, which is hardly larger unless the key is long.
+        let is_compact = key.len() <= value.len() / 16;
+        self.cache.keep(
+            slot,
+            entry,
+            || if is_compact { value.clone() } else { Bytes::copy_from_slice(&value) },
+        );
+        Ok(value)
     }
 
     /// The values of many entries: neighbours in one read, and all reads at the disk at once. For scans and garbage collection,
     /// which put nothing into the cache: they would push out what is read again and again. The caller keeps the files from being
     /// deleted.
-    pub fn read_all(&self, rows: &[(Bytes, Entry)]) -> Vec<Result<Bytes>> {
+    pub fn read_all(&self, group: GroupId, rows: &[(Bytes, Entry)]) -> Vec<Result<Bytes>> {
+        self.read_missing(rows, |nth, pointer| self.cache.peek(Slot::of(group, &rows[nth].0), pointer))
+    }
+
+    /// The same for values that are likely to be asked for again: they go through the cache, as those of `read` do.
+    pub fn read_all_cached(&self, group: GroupId, rows: &[(Bytes, Entry)]) -> Vec<Result<Bytes>> {
+        let mut missed = Vec::new();
+        let values = self.read_missing(rows, |nth, pointer| {
+            let slot = Slot::of(group, &rows[nth].0);
+            let found = self.cache.get(slot, pointer);
+            missed.extend(found.is_none().then_some((slot, nth)));
+            found
+        });
+        for (slot, nth) in missed {
+            if let Ok(value) = &values[nth] {
+                self.cache.keep(slot, &rows[nth].1, || Bytes::copy_from_slice(value));
+            }
+        }
+        values
+    }
+
+    /// The same for rows of any trees, past the cache.
+    pub fn read_all_uncached(&self, rows: &[(Bytes, Entry)]) -> Vec<Result<Bytes>> {
+        self.read_missing(rows, |_, _| None)
+    }
+
+    fn read_missing(
+        &self,
+        rows: &[(Bytes, Entry)],
+        mut cached: impl FnMut(usize, Pointer) -> Option<Bytes>,
+    ) -> Vec<Result<Bytes>> {
         let (mut values, mut wanted) = (Vec::with_capacity(rows.len()), Vec::new());
         for (nth, (_, entry)) in rows.iter().enumerate() {
             values.push(Ok(match &entry.place {
                 Place::Inline(value) => value.clone(),
-                Place::At(pointer) => self.cache.peek(pointer).unwrap_or_else(|| {
+                Place::At(pointer) => cached(nth, *pointer).unwrap_or_else(|| {
                     wanted.push((*pointer, nth));
                     Bytes::new()
                 }),
@@ -135,19 +123,6 @@ impl Values {
                     // A bad sector costs the values on it, and not their neighbours.
                     None => self.read_uncached(key, pointer, value_len),
                 };
-            }
-        }
-        values
-    }
-
-    /// The same for values that are likely to be asked for again: they go through the cache, as those of `read` do.
-    pub fn read_all_cached(&self, rows: &[(Bytes, Entry)]) -> Vec<Result<Bytes>> {
-        let misses = |(_, entry): &(Bytes, Entry)| entry.pointer().filter(|at| self.cache.get(at).is_none());
-        let missed: Vec<_> = rows.iter().map(misses).collect();
-        let values = self.read_all(rows);
-        for (pointer, value) in missed.into_iter().zip(&values) {
-            if let (Some(pointer), Ok(value)) = (pointer, value) {
-                self.keep(pointer, value);
             }
         }
         values

@@ -441,7 +441,7 @@ impl Content {
             None => (self.bounds(low, high), self.prefix.len()),
         };
         let pairs = range(low.as_ref().map(Vec::as_slice), high.as_ref().map(Vec::as_slice));
-        Range { pairs, prefix_len, _content: Arc::clone(self) }
+        Range { pairs, prefix_len, content: Arc::clone(self) }
     }
 
     /// Bounds in the store's index.
@@ -491,10 +491,15 @@ pub struct Range {
     /// Of what stands before each key in the index.
     prefix_len: usize,
     /// Kept as long as it is read.
-    _content: Arc<Content>,
+    content: Arc<Content>,
 }
 
 impl Range {
+    /// Whose it is.
+    pub fn group(&self) -> GroupId {
+        self.content.group
+    }
+
     /// The next pair whose value is wanted.
     pub fn next_where(&mut self, wants: impl Fn(&[u8]) -> bool) -> Option<Result<Pair>> {
         self.pairs.next_where(wants).map(|pair| self.own(pair))
@@ -528,10 +533,15 @@ pub struct View {
 }
 
 impl View {
+    /// Whose it is.
+    pub fn group(&self) -> GroupId {
+        self.content.group
+    }
+
     /// The entry of a user's key as of the view.
-    pub fn get_user(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        let key = self.content.user_key(self.share.as_deref(), key);
-        key.map_or(Ok(None), |key| Ok(self.view.get(&key)?))
+    pub fn get_user(&self, key: &[u8]) -> Result<Option<Entry>> {
+        let Some(key) = self.content.user_key(self.share.as_deref(), key) else { return Ok(None) };
+        self.view.get_with(&key, Entry::decode)?.transpose()
     }
 
     /// The pairs between two keys as of the view.
