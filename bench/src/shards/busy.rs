@@ -152,13 +152,14 @@ impl Track<'_> {
 
     async fn latency(&mut self, runner: &mut Runner, per_s: f64, round: u64) -> Result<()> {
         let bare: Arc<dyn Target> = Arc::new(Bare::start(&self.dir.join("bare"))?);
-        let (ours, theirs) =
+        let ((ours, stolen), (theirs, bare_stolen)) =
             (self.open(&runner.target, per_s, round).await?, self.open(&bare, per_s, round).await?);
         self.findings.note_errors(&runner.name, &ours);
         self.findings.note_errors("the bare loop", &theirs);
         let ms = |tally: &Tally, quantile| tally.write.value_at_quantile(quantile) as f64 / 1e3;
         say(format_args!(
-            "{}: at {per_s:.0} writes/s p50 {:.2} and p99 {:.2} ms, bare {:.2} and {:.2} ms",
+            "{}: at {per_s:.0} writes/s p50 {:.2} and p99 {:.2} ms, bare {:.2} and {:.2} ms; \
+             the hypervisor withheld {stolen:.0} and {bare_stolen:.0} % of a core",
             runner.name,
             ms(&ours, 0.5),
             ms(&ours, 0.99),
@@ -170,10 +171,13 @@ impl Track<'_> {
         Ok(())
     }
 
-    async fn open(&self, target: &Arc<dyn Target>, per_s: f64, round: u64) -> Result<Tally> {
+    /// With the percents of a core that were withheld meanwhile. A machine that is stopped for more than one has that as its p99.
+    async fn open(&self, target: &Arc<dyn Target>, per_s: f64, round: u64) -> Result<(Tally, f64)> {
         cpu::calm(&self.pids).await?;
         let plan = self.args.plan(Workload::Load, round);
-        Ok(load(target, &plan).open(per_s, plan.duration).await)
+        let (before, started) = (cpu::stolen_seconds()?, Instant::now());
+        let tally = load(target, &plan).open(per_s, plan.duration).await;
+        Ok((tally, 100.0 * (cpu::stolen_seconds()? - before) / started.elapsed().as_secs_f64()))
     }
 }
 

@@ -49,6 +49,13 @@ pub async fn calm(pids: &[u32]) -> Result<()> {
     Ok(())
 }
 
+/// What the hypervisor has withheld from all processors since the machine began, as its kernel knows (`steal`).
+pub fn stolen_seconds() -> Result<f64> {
+    let stat = std::fs::read_to_string("/proc/stat")?;
+    let ticks: u64 = stat.split_whitespace().nth(8).ok_or("/proc/stat has no stolen time")?.parse()?;
+    Ok(ticks as f64 / TICKS_PER_S)
+}
+
 fn ticks(pid: u32) -> Result<u64> {
     let path = format!("/proc/{pid}/stat");
     let stat = std::fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))?;

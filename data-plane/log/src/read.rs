@@ -217,7 +217,8 @@ impl Log {
         };
         // A short file would have to grow with every sync, which is slower than a new one.
         let is_full_size = bytes.abs_diff(self.segment_bytes()) <= self.segment_bytes() / 8;
-        let spare = shared.spares.name_for(id).filter(|_| is_full_size);
+        // Also one that will not be kept: it goes in steps, and a crash must not leave half a segment.
+        let spare = shared.spares.are_wanted().then(|| shared.spares.name_for(id));
         // Without the lock: a large file takes long to go. Whoever would pin it sees `deleting`.
         let files = &shared.files;
         files.forget(id);
@@ -235,8 +236,10 @@ impl Log {
         shared.state.lock().segments.remove(&id);
         shared.work.notify_one();
         files.fs.sync_dir(&files.dir).map_err(LogError::io("sync", &files.dir))?;
-        if let Some(spare) = spare {
-            shared.spares.add(spare);
+        match spare {
+            Some(spare) if is_full_size && shared.spares.is_short() => shared.spares.add(spare),
+            Some(spare) => shared.spares.delete(&spare),
+            None => {}
         }
         Ok(true)
     }

@@ -40,10 +40,19 @@ impl Spares {
         self.files.lock().len()
     }
 
-    /// The name for the file of a segment, if another spare is wanted.
-    pub fn name_for(&self, segment: u64) -> Option<PathBuf> {
-        (self.count() < self.wanted.load(Ordering::Relaxed))
-            .then(|| self.dir.join(format!("{segment}{SUFFIX}")))
+    /// The name for the file of a segment.
+    pub fn name_for(&self, segment: u64) -> PathBuf {
+        self.dir.join(format!("{segment}{SUFFIX}"))
+    }
+
+    /// True when one more may be kept.
+    pub fn is_short(&self) -> bool {
+        self.count() < self.wanted.load(Ordering::Relaxed)
+    }
+
+    /// True when any are kept: the disk has room then, and the log is being written.
+    pub fn are_wanted(&self) -> bool {
+        self.wanted.load(Ordering::Relaxed) > 0
     }
 
     /// IMPORTANT: only when the name is durable, or a crash could bring the old segment back with the bytes of a new one.
@@ -71,9 +80,9 @@ impl Spares {
         !surplus.is_empty()
     }
 
-    /// Deletes one that was taken.
+    /// Deletes one that was taken, or never added.
     pub fn delete(&self, path: &Path) {
-        if let Err(error) = self.fs.remove_file(path) {
+        if let Err(error) = self.fs.remove_file_in_steps(path) {
             tracing::warn!(path = %path.display(), %error, "spare file stays until the next start");
         }
     }

@@ -69,6 +69,11 @@ pub trait Fs: Send + Sync + Debug + 'static {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
+    /// The same for a large file that nobody needs: its space goes back in steps, so that syncs of others get in between.
+    /// Who still has it open, or meets its name after a crash, may find it shorter.
+    fn remove_file_in_steps(&self, path: &Path) -> io::Result<()> {
+        self.remove_file(path)
+    }
     /// Removes a directory and everything in it.
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
     /// Creates a directory and its parents. The new names are durable after `sync_dir` of each parent.

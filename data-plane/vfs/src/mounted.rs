@@ -59,6 +59,10 @@ impl Fs for MountedFs {
         self.on(path, |fs, path| fs.remove_file(path))
     }
 
+    fn remove_file_in_steps(&self, path: &Path) -> io::Result<()> {
+        self.on(path, |fs, path| fs.remove_file_in_steps(path))
+    }
+
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
         self.on(path, |fs, path| fs.remove_dir_all(path))
     }

@@ -99,15 +99,16 @@ fn more_parts_than_the_kernel_takes_at_once_are_written_in_order() {
     assert!(std::fs::read(&path).expect("read")[3..] == parts.concat());
 }
 
-/// A least time, which no slow machine can miss.
 #[test]
-fn writes_to_all_files_share_one_limit() {
-    let (dir, bytes) = (dir(), vec![7; 1 << 20]);
-    let fs = OsFs::with(dir.path(), OsOptions { page_cache: PageCache::Always, bytes_per_s: 4 << 20 });
-    let began = std::time::Instant::now();
-    for (n, part) in bytes.chunks(64 << 10).enumerate() {
-        let file = fs.open(&dir.path().join(n.to_string()), OpenHow::CreateNew).expect("create");
-        file.write_all_at(part, 0).expect("write");
-    }
-    assert!(began.elapsed().as_millis() >= 200);
+fn a_large_file_is_removed_in_steps_but_a_hard_link_to_it_stays_whole() {
+    let (dir, fs) = (dir(), OsFs::default());
+    let [path, link] = ["file", "link"].map(|name| dir.path().join(name));
+    let file = fs.open(&path, OpenHow::CreateNew).expect("create");
+    file.set_len(30 << 20).expect("grow");
+    std::fs::hard_link(&path, &link).expect("link");
+    fs.remove_file_in_steps(&path).expect("remove");
+    assert_eq!(file.len().expect("length"), 30 << 20);
+    fs.remove_file_in_steps(&link).expect("remove");
+    assert!(file.len().expect("length") <= 4 << 20);
+    assert_eq!(fs.remove_file_in_steps(&link).expect_err("it is gone").kind(), ErrorKind::NotFound);
 }

@@ -291,7 +291,7 @@ impl Engine {
         for (segment, bytes) in data {
             self.shared.values.forget(segment.id);
             let path = data_path(&self.shared.data_dir(), segment.id);
-            match self.shared.fs.remove_file(&path) {
+            match self.shared.fs.remove_file_in_steps(&path) {
                 Ok(()) => report.record_deleted(state, segment, bytes),
                 // Nobody names it any more, so the next open deletes it.
                 Err(error) => tracing::error!(?segment, %error, "dead file stays until the next start"),

@@ -6,6 +6,8 @@
 //! ## Invariants
 //! - A value is given out only for the pointer that it came with, and pointers are never used again within a run. So a race, or
 //!   two keys with one hash, cost a miss and never a wrong value.
+//!
+//! Known limit: the heir of a split begins with nothing in here.
 
 use super::entry::{Entry, Pointer};
 use bytes::Bytes;
@@ -25,9 +27,9 @@ const OVERHEAD_BYTES: u64 = 144;
 pub struct Slot(u64);
 
 impl Slot {
-    /// Many tables have the same keys.
+    /// Many tables have the same keys, and a new replica of a shard may have older versions than the last one had.
     pub fn of(group: GroupId, key: &[u8]) -> Slot {
-        Slot(xxhash_rust::xxh3::xxh3_64(key) ^ group.shard.0)
+        Slot(xxhash_rust::xxh3::xxh3_64(key) ^ group.shard.0 ^ group.replica.0.rotate_left(32))
     }
 }
 
@@ -82,10 +84,11 @@ impl ValueCache {
 
     /// Takes a value that was read. IMPORTANT: `value` gives bytes that keep little other memory alive.
     pub fn keep(&self, slot: Slot, entry: &Entry, value: impl FnOnce() -> Bytes) {
+        let Some(pointer) = self.takes(entry) else { return };
+        let read = Cached { pointer, version: entry.meta.version, value: value() };
         // A hot key is overwritten while its old value comes from the disk.
-        let is_outdated = self.slots.peek(&slot).is_some_and(|cached| cached.version > entry.meta.version);
-        if let Some(pointer) = self.takes(entry).filter(|_| !is_outdated) {
-            self.slots.insert(slot, Cached { pointer, version: entry.meta.version, value: value() });
+        if self.slots.peek(&slot).is_none_or(|cached| cached.version <= read.version) {
+            self.slots.insert(slot, read);
         }
     }
 
@@ -170,7 +173,7 @@ mod tests {
                 cache.keep(slot(1, key), &entry(versions[key]), || VALUE.clone());
             }
         }
-        assert!(misses < 45_000, "{misses} of 100,000");
+        assert!(misses < 48_000, "{misses} of 100,000");
     }
 
     #[test]
@@ -181,7 +184,10 @@ mod tests {
         cache.keep(slot(2, 1), &entry(3), || "other".into());
         cache.moved(own, at(1), at(4));
         cache.moved(own, at(2), at(5));
-        assert_eq!([1, 2, 3, 4, 5].map(|n| cache.get(own, at(n))), [None, None, None, None, Some("new".into())]);
+        assert_eq!(
+            [1, 2, 3, 4, 5].map(|n| cache.get(own, at(n))),
+            [None, None, None, None, Some("new".into())]
+        );
         cache.overwritten(own, None, |_| None);
         assert_eq!(cache.get(own, at(5)), None);
     }

@@ -43,6 +43,8 @@ pub struct Reads {
     by_shard: HashMap<(GroupId, Freshness), Gets>,
     /// Agreed on once a message.
     now_ms: Option<u64>,
+    /// Gets that were answered on the spot, over all messages.
+    pub answered: usize,
 }
 
 struct Gets {
@@ -71,6 +73,7 @@ impl Reads {
         if is_passed(&open, Freshness::of_get(&get))
             && let Some(loaded) = get_at_once(&reply.answers, &open, &get, now_ms)
         {
+            self.answered += 1;
             return loaded.answer(reply);
         }
         let found = self.by_shard.entry((replica.id, Freshness::of_get(&get))).or_insert_with(|| Gets {
@@ -84,8 +87,9 @@ impl Reads {
     }
 
     /// Serves them.
-    pub fn start(self, store: &Arc<Store>) {
-        for ((_, freshness), gets) in self.by_shard {
+    pub fn start(&mut self, store: &Arc<Store>) {
+        self.now_ms = None;
+        for ((_, freshness), gets) in std::mem::take(&mut self.by_shard) {
             store.lifecycle.tasks.spawn("kv get", serve_gets(store.clone(), gets, freshness));
         }
     }

@@ -42,6 +42,9 @@ const RETRY_BYTES_PER_MS: u64 = 64 << 10;
 const OPENS_AGAIN_MS: u32 = 100;
 /// A user's session ends when it has no ticket that counts at two looks in a row: in between its client can show a new one.
 const TICKETS_LOOK_EVERY: Duration = Duration::from_secs(5);
+/// Answers that are given on the spot leave only when the session lets go of its thread. After so many it does: else client and
+/// store would take turns at being idle, and one session would keep others waiting for a thousand gets.
+const ANSWERS_IN_A_ROW: usize = 64;
 
 type Messages<T> = BoxStream<'static, Result<T, Status>>;
 
@@ -126,7 +129,7 @@ fn packed(taking: Taking) -> impl Stream<Item = Result<(KvResponses, Untaken), S
     })
 }
 
-/// What one message has queued and not started yet.
+/// What a session has queued and not started yet.
 #[derive(Default)]
 struct Begun {
     reads: Reads,
@@ -135,8 +138,8 @@ struct Begun {
 
 impl Begun {
     fn go(&mut self, store: &Arc<Store>) {
-        self.written.drain(..).for_each(|open| open.writer.pump());
-        std::mem::take(&mut self.reads).start(store);
+        std::mem::take(&mut self.written).into_iter().for_each(|open| open.writer.pump());
+        self.reads.start(store);
     }
 }
 
@@ -153,6 +156,7 @@ impl Session {
     async fn run(self, mut inbound: Messages<KvRequests>, mut shown: Shown) {
         let mut looks = tokio::time::interval(TICKETS_LOOK_EVERY);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut begun = Begun::default();
         loop {
             let message = tokio::select! {
                 message = inbound.try_next() => message,
@@ -167,7 +171,7 @@ impl Session {
                 () = self.store.lifecycle.closing.cancelled() => return,
             };
             match message {
-                Ok(Some(requests)) => self.take(requests, &mut shown).await,
+                Ok(Some(requests)) => self.take(requests, &mut shown, &mut begun).await,
                 // The client ended it.
                 Ok(None) => return,
                 // Its connection broke, or it sent what nobody takes: then it learns why.
@@ -181,8 +185,7 @@ impl Session {
         }
     }
 
-    async fn take(&self, requests: KvRequests, shown: &mut Shown) {
-        let mut begun = Begun::default();
+    async fn take(&self, requests: KvRequests, shown: &mut Shown, begun: &mut Begun) {
         for request in requests.requests {
             let slot = match self.slots.clone().try_acquire_owned() {
                 Ok(slot) => slot,
@@ -252,7 +255,12 @@ impl Session {
                 reply.send(Err(busy("the store's memory for requests is in use", retry_ms)));
                 continue;
             }
-            self.dispatch(request, &caller, reply, &mut begun);
+            self.dispatch(request, &caller, reply, begun);
+            if begun.reads.answered >= ANSWERS_IN_A_ROW {
+                begun.reads.answered = 0;
+                begun.go(&self.store);
+                tokio::task::yield_now().await;
+            }
         }
         begun.go(&self.store);
     }

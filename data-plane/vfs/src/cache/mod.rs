@@ -89,6 +89,10 @@ impl Fs for CachedFs {
         self.fs.remove_file(path).inspect(|()| drop(self.forget(path)))
     }
 
+    fn remove_file_in_steps(&self, path: &Path) -> io::Result<()> {
+        self.fs.remove_file_in_steps(path).inspect(|()| drop(self.forget(path)))
+    }
+
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
         self.fs.remove_dir_all(path).inspect(|()| drop(self.forget(path)))
     }

@@ -137,6 +137,10 @@ impl Fs for EncryptedFs {
         self.fs.remove_file(path)
     }
 
+    fn remove_file_in_steps(&self, path: &Path) -> io::Result<()> {
+        self.fs.remove_file_in_steps(path)
+    }
+
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
         self.fs.remove_dir_all(path)
     }

@@ -7,6 +7,7 @@ pub(crate) mod ring;
 
 use std::fs;
 use std::io::{self, Read, Seek, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,6 +63,16 @@ impl OsFs {
     }
 }
 
+fn shrink_unnamed(file: fs::File) -> io::Result<()> {
+    let found = file.metadata()?;
+    // With another name it is somebody's copy.
+    let steps = if found.nlink() > 0 { 0 } else { found.len().div_ceil(SHRINK_BYTES) };
+    (1..steps).rev().try_for_each(|left| file.set_len(left * SHRINK_BYTES))
+}
+
+/// A disk that discards takes about a millisecond for each MiB, and may do nothing else meanwhile. RocksDB has the same in
+/// `bytes_max_delete_chunk`. A file system with a journal may still put the steps together.
+const SHRINK_BYTES: u64 = 4 << 20;
 const DESCRIPTORS_AGAIN: Duration = Duration::from_millis(20);
 /// Ten seconds: idle connections, which take most descriptors, are closed within less.
 const DESCRIPTORS_TRIES: usize = 500;
@@ -114,6 +125,14 @@ impl Fs for OsFs {
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         fs::remove_file(path)
+    }
+
+    fn remove_file_in_steps(&self, path: &Path) -> io::Result<()> {
+        let file = fs::OpenOptions::new().write(true).open(path);
+        fs::remove_file(path)?;
+        // Where this fails, the space goes back at once.
+        let _ = file.and_then(shrink_unnamed);
+        Ok(())
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
