@@ -40,7 +40,7 @@ use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use undb_index::{DamagedTable, LIST_FILE, Outline};
 use undb_log::Log;
 use undb_types::GroupId;
@@ -262,6 +262,7 @@ impl Engine {
         let handle = self.trees.write().remove(&group);
         self.sled.lock().remove(&group);
         self.damaged.lock().remove(&group);
+        self.shared.suspects.lock().remove(&group);
         let dir = self.shared.tree_dir(group, record.generation);
         match handle {
             Some(Handle::Index(tree, _)) => tree.retire(),
@@ -294,10 +295,8 @@ impl Engine {
     /// peers, then drop them.
     pub fn damaged(&self) -> Vec<(GroupId, String)> {
         let mut damaged = self.damaged.lock().clone();
-        if self.shared.has_damage.load(Ordering::SeqCst) {
-            let handles = self.handles().into_iter();
-            damaged.extend(handles.filter_map(|(group, handle)| Some((group, handle.health().damage()?))));
-        }
+        let suspects = self.shared.suspects.lock().clone().into_iter();
+        damaged.extend(suspects.filter_map(|group| Some((group, self.handle(group)?.health().damage()?))));
         damaged.into_iter().map(|(group, d)| (group, format!("{}: {}", d.what, d.detail))).collect()
     }
 

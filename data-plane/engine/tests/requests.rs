@@ -78,3 +78,19 @@ fn a_replica_that_is_stuck_decides_as_the_others_did() {
     assert_eq!((other.shard().verdicts(1), other.shard().stuck_at()), (vec![false], None));
     assert!(matches!(other.command(NOW, swap()), Outcome::Applied { .. }), "of that one entry only");
 }
+
+#[test]
+fn conditions_answers_and_counts_share_one_look_at_a_key() {
+    let tree = std::sync::Arc::new(support::mem_tree::MemTree::open(Default::default()));
+    let shard = Shard::open(tree.clone(), ShardOptions::default()).expect("opens");
+    // More keys than are found without a map.
+    let puts = || (0..20).map(|n| Mutation::put(format!("k{n}"), "v"));
+    let swaps = puts().map(|put| Mutation { return_previous: true, ..put.when(Condition::Present) });
+    let commands = [Command::write(puts().collect()), Command::write(swaps.collect())];
+    for index in 1..=2 {
+        let body = Payload::Commands(encode(EntryHeader { now_ms: NOW, default_ttl_ms: 0 }, &commands));
+        let id = undb_types::LogId { term: 1, leader: 1, index };
+        shard.apply(AppliedEntry { id, body, at: None }).expect("applies");
+        assert_eq!(std::mem::take(&mut *tree.looks.lock()), 20);
+    }
+}

@@ -124,8 +124,8 @@ pub(crate) fn raft_config(cluster_id: &str, timing: &Timing) -> Result<Config, R
         allow_log_reversion: Some(false),
         // Snapshots and purges are asked for by bytes, with `purge_to_durable`.
         snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: 0,
-        purge_batch_size: 1,
+        // Or each snapshot would purge all that it covers, also the tail that is meant for followers.
+        max_in_snapshot_log_to_keep: u64::MAX,
         max_payload_entries: 512,
         install_snapshot_timeout: 3_600_000,
         backoff: "50ms 100ms ...1s".to_owned(),

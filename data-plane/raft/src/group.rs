@@ -215,16 +215,35 @@ impl Group {
     /// (O(1)), and purges what it covers. A leader keeps what it is just sending. Returns the last
     /// entry purged so far; ask again later for the rest.
     pub async fn purge_to_durable(&self, upto: LogId) -> Result<Option<LogId>, RaftError> {
+        let (status, asked) = (self.status(), self.inner.pulse.memory().purge_index);
+        // openraft purges all that it was asked to, or nothing. A follower that is always a little behind would never reach a
+        // mark that moves on.
+        let is_held_up =
+            status.purged.map(|id| id.index) < asked && status.peers.iter().any(|peer| peer.matched < asked);
+        self.purge(upto, asked.filter(|_| is_held_up).map_or(upto.index, |asked| asked.min(upto.index))).await
+    }
+
+    /// The same for a log that is too long. A follower that holds it up for more than a moment gets a snapshot instead.
+    pub async fn purge_despite_laggards(&self, upto: LogId) -> Result<Option<LogId>, RaftError> {
+        // openraft's mark never goes back.
+        let index = self.inner.pulse.memory().purge_index.map_or(upto.index, |asked| asked.max(upto.index));
+        let purged = self.purge(upto, index).await?;
+        // IMPORTANT: only now that openraft knows of the purge. Before, it would send the same entries again.
+        self.inner.pulse.memory().given_up_index = Some(index);
+        Ok(purged)
+    }
+
+    async fn purge(&self, durable: LogId, index: u64) -> Result<Option<LogId>, RaftError> {
         let raft = &self.inner.raft;
-        let covered = |s: &GroupStatus| s.snapshot.is_some_and(|id| id.index >= upto.index);
+        let covered = |s: &GroupStatus| s.snapshot.is_some_and(|id| id.index >= durable.index);
         let mut watch = self.watch();
         if !covered(&watch.status()) {
             raft.trigger().snapshot().await.map_err(|e| self.stopped(&e))?;
             watch.wait_for("the snapshot was not taken", self.inner.timing.transfer, covered).await?;
         }
-        self.inner.pulse.want_purge(upto.index);
-        raft.trigger().purge_log(upto.index).await.map_err(|e| self.stopped(&e))?;
-        let purged = |s: &GroupStatus| s.purged.is_some_and(|id| id.index >= upto.index);
+        self.inner.pulse.want_purge(index);
+        raft.trigger().purge_log(index).await.map_err(|e| self.stopped(&e))?;
+        let purged = |s: &GroupStatus| s.purged.is_some_and(|id| id.index >= index);
         match watch.wait_for("purging", self.inner.timing.heartbeat * 4, purged).await {
             Ok(status) => Ok(status.purged),
             Err(RaftError::Deadline(_)) => Ok(watch.status().purged),

@@ -303,8 +303,10 @@ impl RaftLogStorage<Kinds> for GroupLog {
         }
         // Only what openraft appends by itself gets here, see `room`. It waits: an error is for ever.
         let appended = loop {
-            let entries = entries.clone();
-            match durable(|done| log.append(group, entries, done)).await {
+            let (log, entries) = (log.clone(), entries.clone());
+            // On a thread: a log that is full tries to take its reserve again.
+            let append = |done| drop(tokio::task::spawn_blocking(move || log.append(group, entries, done)));
+            match durable(append).await {
                 Err(error) if is_full(&error) => tokio::time::sleep(room::RETRY).await,
                 appended => break appended,
             }

@@ -1,5 +1,7 @@
 //! Disks that fail, fill up and lose what was not synced.
 
+#[path = "disk/laggards.rs"]
+mod laggards;
 mod support;
 #[path = "disk/votes.rs"]
 mod votes;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use support::registers::Op;
+use support::registers::{Op, State};
 use support::{Cluster, LONG, SHARD, group};
 use undb_proto::v1::raft_message::Body;
 use undb_proto::v1::raft_transport_client::RaftTransportClient;
@@ -277,4 +277,26 @@ async fn a_lone_replica_leads_again_at_once() {
         let mut watch = cluster.group(1, SHARD).watch();
         watch.wait_for("leading", LONG, |s| s.is_leader).await.expect("no lease to wait for");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_that_entries_have_overtaken_does_not_stop_its_replica() {
+    let mut cluster = Cluster::start([1]).await;
+    let replica = cluster.open(1, group(SHARD, 1)).await;
+    let address = cluster.stores[&1].address.clone();
+    // Replica 3 leads term 99. It sends three blank entries, and does not say that they are committed.
+    let id = |index: u8| [0x0a, 6, 0x08, 99, 0x10, 3, 0x18, index];
+    let entries = [0, 1, 2].map(|index| [&[0x22, 8][..], &id(index)].concat()).concat();
+    let append = [&b"\x01\x0a\x06\x08\x63\x10\x03\x18\x01"[..], &entries].concat();
+    let append = ask(1, SHARD.0, 1, 1, "test", Body::Append(append.into()));
+    let (vote, meta) = (Bytes::from_static(b"\x01\x08\x63\x10\x03\x18\x01"), [&[1][..], &id(1)].concat());
+    let begin = Some(SnapshotBegin { group: append.group.clone(), vote, meta: meta.into() });
+    assert!(matches!(exchange(&address, vec![append]).await[&1], Body::AppendReply(_)));
+    let last = undb_types::LogId { term: 99, leader: 3, index: 1 };
+    let state = State { applied: Some(last), membership: vec![1], ..State::default() };
+    let data = Bytes::from(postcard::to_allocvec(&state).expect("encodes"));
+    let chunk = SnapshotChunk { begin, crc32c: crc32c::crc32c(&data), data, last: true };
+    assert_eq!(send_snapshot(&address, vec![chunk]).await.expect("an answer").error, None);
+    cluster.applied(1, SHARD, last).await;
+    assert_eq!((replica.status().fatal, replica.status().last_index), (None, Some(2)));
 }

@@ -13,7 +13,7 @@ use undb_types::GroupId;
 /// What the directory holds.
 pub(crate) struct Found {
     /// In the order in which they are opened.
-    here: Vec<Descriptor>,
+    pub here: Vec<Descriptor>,
     damaged: Vec<(GroupId, String)>,
     /// What has a log or a tree.
     held: HashSet<GroupId>,
@@ -30,7 +30,7 @@ impl Store {
             let trees: HashSet<GroupId> = store.engine.groups().into_iter().collect();
             // To ask for a tree that is not there would make it.
             here.sort_by_cached_key(|d| {
-                trees.contains(&d.group()).then(|| store.entries_to_apply(d)).flatten()
+                trees.contains(&d.group()).then(|| store.bytes_to_apply(d)).flatten()
             });
             let held = store.log.groups().into_iter().chain(trees).collect();
             Ok((gone, Found { here, damaged, held }))
@@ -51,11 +51,10 @@ impl Store {
     }
 
     /// None: it will not open, which takes no time.
-    fn entries_to_apply(&self, descriptor: &Descriptor) -> Option<u64> {
+    fn bytes_to_apply(&self, descriptor: &Descriptor) -> Option<u64> {
         let (id, kind) = (descriptor.group(), engine_kind(&descriptor.engine, &self.config).ok()?);
         let tree = self.engine.open_tree(id, kind, descriptor.threshold()).ok()?;
-        let retained = self.retained(id, tree.durable());
-        Some(retained.last.saturating_sub(retained.durable))
+        Some(self.retained(id, tree.durable()).unflushed_bytes())
     }
 
     pub(crate) async fn open_found(

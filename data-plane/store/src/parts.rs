@@ -52,8 +52,10 @@ pub struct Home {
     pub level: Level,
     /// Bulk loads on their way.
     pub staging: Arc<crate::bulk::Staging>,
-    /// Rank: before the file system; held while the newest authority is written down.
+    /// The newest that is written down. Leaf lock: heartbeats take it.
     pub authority: Mutex<AuthoritySeen>,
+    /// Rank: before the file system; held while a newer one is written down.
+    pub admitting: Mutex<()>,
     /// Keeps the directory locked until the end.
     pub directory: Mutex<Option<Directory>>,
 }
@@ -63,17 +65,17 @@ impl Home {
     /// when it is newer.
     pub fn admit(&self, incarnation: u32, control_lease: u64) -> Result<(), v1::Error> {
         let claimed = AuthoritySeen { incarnation, control_lease };
-        let mut seen = self.authority.lock();
-        if claimed < *seen {
-            let message =
-                format!("authority {claimed:?} is older than {:?}, which this store has seen", *seen);
+        let _one = self.admitting.lock();
+        let seen = *self.authority.lock();
+        if claimed < seen {
+            let message = format!("authority {claimed:?} is older than {seen:?}, which this store has seen");
             return Err(crate::wire::intercepted(v1::Rule::OldOrder, ErrorCode::Fenced, message));
         }
-        if claimed > *seen {
+        if claimed > seen {
             // Before it is obeyed: after a crash the older authority must still be refused.
             write_authority(&*self.fs, &self.dir, claimed)
                 .map_err(|e| wire_error(ErrorCode::Internal, e.to_string()))?;
-            *seen = claimed;
+            *self.authority.lock() = claimed;
         }
         Ok(())
     }

@@ -78,6 +78,8 @@ pub struct Window {
     /// Entries before this one make a purge due. Further back than `keep`, so that an idle shard is purged
     /// now and then and not with each new segment.
     pub due: u64,
+    /// Entries before this one are kept for nobody, not even for a follower that is just taking them.
+    pub cap: u64,
 }
 
 impl Window {
@@ -92,7 +94,11 @@ impl Window {
             });
             newest.last().or(segments.first()).map_or(0, |segment| segment.id)
         };
-        Self { keep: begin(log.retained_bytes / 4), due: begin(log.retained_bytes / 2) }
+        Self {
+            keep: begin(log.retained_bytes / 4),
+            due: begin(log.retained_bytes / 2),
+            cap: begin(log.retained_bytes),
+        }
     }
 }
 
@@ -225,7 +231,7 @@ mod tests {
         let log = LogConfig { tail_entries: 0, ..LogConfig::default() };
         assert_eq!(target(retained(MIB, 0, 10_000, 500), &log), Some(500));
         assert_eq!(target(retained(MIB, 500, 10_000, 500), &log), None);
-        let all_old = Window { keep: 9, due: 9 };
+        let all_old = Window { keep: 9, due: 9, cap: 0 };
         for pressure in [Pressure::None, Pressure::Garbage, Pressure::Disk] {
             let now = retained(MIB, 100, 10_000, 500);
             assert_eq!(purge_target(now, &log, all_old, pressure, |_| Some(1)), Some(500));
@@ -246,7 +252,7 @@ mod tests {
         // Ten entries a segment.
         let segment_of = |index: u64| Some(index / 10);
         let now = retained(1000, 0, 100, 100);
-        let window = Window { keep: 6, due: 3 };
+        let window = Window { keep: 6, due: 3, cap: 0 };
         assert_eq!(purge_target(now, &log, window, Pressure::Garbage, segment_of), Some(59));
         let later = retained(1000, 59, 100, 100);
         assert_eq!(purge_target(later, &log, window, Pressure::Garbage, segment_of), None);
@@ -257,7 +263,8 @@ mod tests {
     fn an_idle_shard_is_purged_when_its_entries_lie_far_back_and_not_with_each_segment() {
         let log = LogConfig::default();
         let now = retained(1000, 0, 50, 50);
-        let purge = |keep, due| purge_target(now, &log, Window { keep, due }, Pressure::None, |_| Some(5));
+        let purge =
+            |keep, due| purge_target(now, &log, Window { keep, due, cap: 0 }, Pressure::None, |_| Some(5));
         assert_eq!(purge(6, 5), None);
         assert_eq!(purge(9, 6), Some(50));
     }
@@ -316,8 +323,8 @@ mod tests {
     fn the_window_counts_from_the_newest_segment() {
         let log = LogConfig { retained_bytes: 400, ..LogConfig::default() };
         let segment = |id| segment(id, 50);
-        assert_eq!(Window::of((1..=10).map(segment).collect(), &log), Window { keep: 9, due: 7 });
-        assert_eq!(Window::of(vec![segment(3)], &log), Window { keep: 3, due: 3 });
+        assert_eq!(Window::of((1..=10).map(segment).collect(), &log), Window { keep: 9, due: 7, cap: 3 });
+        assert_eq!(Window::of(vec![segment(3)], &log), Window { keep: 3, due: 3, cap: 3 });
         assert_eq!(Window::of(Vec::new(), &log), Window::default());
     }
 }

@@ -335,6 +335,7 @@ fn assemble(
             staging: Arc::new(bulk::Staging::new(directory.fs.clone(), &directory.path, disk)),
             level: crate::level::Level::new(directory.identity.level),
             authority: Mutex::new(directory.authority()?),
+            admitting: Mutex::default(),
             directory: Mutex::new(Some(directory)),
         },
         shards: Shards::default(),

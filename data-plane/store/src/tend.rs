@@ -253,9 +253,14 @@ impl Store {
             return false;
         };
         let Some(durable) = open.machine.shard().durable() else { return false };
+        let is_too_long = segment_of(retained.purged + 1).is_some_and(|oldest| oldest < window.cap);
+        let purge = match is_too_long {
+            true => open.group.purge_despite_laggards(LogId { index, ..durable }).boxed(),
+            false => open.group.purge_to_durable(LogId { index, ..durable }).boxed(),
+        };
         let _turn = self.shards.syncs.acquire().await;
         if !self.lifecycle.closing.is_cancelled()
-            && let Err(error) = Box::pin(open.group.purge_to_durable(LogId { index, ..durable })).await
+            && let Err(error) = purge.await
         {
             tracing::debug!(group = %id, %error, "log not purged yet");
         }

@@ -4,6 +4,8 @@
 
 use super::shared::Shared;
 use crate::error::{EngineError, Result};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -31,13 +33,13 @@ pub struct Health {
     gone: AtomicBool,
     damage: OnceLock<Damage>,
     /// Of all trees of the store.
-    has_damage: Arc<AtomicBool>,
+    suspects: Arc<Mutex<BTreeSet<GroupId>>>,
 }
 
 impl Health {
     /// A tree that was just opened.
-    pub fn new(group: GroupId, has_damage: Arc<AtomicBool>) -> Self {
-        Self { group, gone: AtomicBool::new(false), damage: OnceLock::new(), has_damage }
+    pub fn new(group: GroupId, suspects: Arc<Mutex<BTreeSet<GroupId>>>) -> Self {
+        Self { group, gone: AtomicBool::new(false), damage: OnceLock::new(), suspects }
     }
 
     /// The tree was dropped.
@@ -85,7 +87,7 @@ impl Health {
         if self.damage.get().is_none() {
             tracing::error!(group = %self.group, what = damage.what, detail = damage.detail, "tree is damaged");
         }
-        self.has_damage.store(true, Ordering::SeqCst);
+        self.suspects.lock().insert(self.group);
         self.damage.get_or_init(|| damage);
     }
 

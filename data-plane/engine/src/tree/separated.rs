@@ -80,7 +80,7 @@ impl IndexTree {
             writer: Mutex::default(),
             moves: AtomicU64::new(0),
             is_dropped: AtomicBool::new(false),
-            health: Health::new(group, Arc::clone(&shared.has_damage)),
+            health: Health::new(group, Arc::clone(&shared.suspects)),
         }
     }
 

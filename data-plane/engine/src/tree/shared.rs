@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use undb_index::IndexShared;
 use undb_types::GroupId;
@@ -46,10 +46,12 @@ pub struct Shared {
     unfinished: Mutex<BTreeSet<u64>>,
     /// What there is; lock rank: before the locks of trees and of the index.
     manifest: Mutex<Manifest>,
+    /// Of its data files. That lock is held over syncs, and a heartbeat must not wait for those.
+    data_bytes: AtomicU64,
     /// Directories that nobody names any more, with their last users.
     doomed: Mutex<Vec<Doomed>>,
-    /// Raised when a tree that is open turns out to be damaged: until then nobody needs to ask thousands.
-    pub has_damage: Arc<AtomicBool>,
+    /// The open trees that have turned out to be damaged, so that nobody needs to ask thousands. Leaf lock.
+    pub suspects: Arc<Mutex<BTreeSet<GroupId>>>,
     /// Why nothing may be written any more.
     poison: Mutex<Option<String>>,
 }
@@ -79,9 +81,10 @@ impl Shared {
             totals: Totals::default(),
             pins: Pins::default(),
             unfinished: Mutex::default(),
+            data_bytes: data_bytes(&manifest).into(),
             manifest: Mutex::new(manifest),
             doomed: Mutex::default(),
-            has_damage: Arc::default(),
+            suspects: Arc::default(),
             poison: Mutex::default(),
         }))
     }
@@ -103,7 +106,7 @@ impl Shared {
 
     /// Bytes of all data files.
     pub fn data_bytes(&self) -> u64 {
-        self.manifest.lock().data.values().map(|file| file.bytes).sum()
+        self.data_bytes.load(Ordering::Relaxed)
     }
 
     /// Changes the manifest durably, or not at all.
@@ -117,6 +120,7 @@ impl Shared {
             // What is on disk is not known now: the rename may have happened and its sync failed.
             return Err(self.poison_unless_full(EngineError::io("write the manifest", source)));
         }
+        self.data_bytes.store(data_bytes(&next), Ordering::Relaxed);
         *manifest = next;
         Ok(())
     }
@@ -273,6 +277,10 @@ impl Shared {
         }
         error
     }
+}
+
+fn data_bytes(manifest: &Manifest) -> u64 {
+    manifest.data.values().map(|file| file.bytes).sum()
 }
 
 /// Which content of a tree takes the place of which.

@@ -69,7 +69,7 @@ impl SledTree {
             applied: RwLock::new(applied),
             writer: Mutex::new(Writer { counts, ..Writer::default() }),
             generation: Mutex::new(generation),
-            health: Health::new(group, Arc::clone(&shared.has_damage)),
+            health: Health::new(group, Arc::clone(&shared.suspects)),
         };
         Ok(SledTree { core: Arc::new(core) })
     }

@@ -25,12 +25,14 @@ pub struct MemTree {
     content: Mutex<Content>,
     /// Behind which keys system records were scanned for.
     pub system_scans: Mutex<Vec<Option<Bytes>>>,
+    /// How often a key was looked up.
+    pub looks: Mutex<u32>,
 }
 
 impl MemTree {
     pub fn open(disk: Arc<MemDisk>) -> MemTree {
         let content = Mutex::new(disk.0.lock().clone());
-        MemTree { disk, content, system_scans: Mutex::default() }
+        MemTree { disk, content, system_scans: Mutex::default(), looks: Mutex::default() }
     }
 }
 
@@ -71,6 +73,7 @@ impl Tree for MemTree {
     }
 
     fn meta(&self, key: &[u8]) -> Result<Option<RecordMeta>> {
+        *self.looks.lock() += 1;
         Ok(self.content.lock().rows.get(key).map(|(meta, _)| *meta))
     }
 

@@ -123,6 +123,8 @@ pub(crate) struct Memory {
     pub writes: usize,
     /// Up to where its log is to be purged.
     pub purge_index: Option<u64>,
+    /// A follower that lacks entries up to here gets no more of them.
+    pub given_up_index: Option<u64>,
     /// Somebody waits for a quorum to take a message that is sent after this.
     wanted: Option<Instant>,
     /// It told another replica to take over from this leader: that one needs no lease to end.
@@ -160,6 +162,7 @@ impl Memory {
             beat: None,
             writes: 0,
             purge_index: None,
+            given_up_index: None,
             wanted: None,
             handed_over: None,
             granted: None,

@@ -256,6 +256,15 @@ impl Client {
         }
     }
 
+    /// Ends the stream of entries to a follower that keeps the log above its cap. openraft then purges, and sends a snapshot.
+    fn refuse_laggard(&self, matched: Option<LogId>) -> Result<(), RpcError> {
+        if matched.map(|id| id.index) >= self.pulse.memory().given_up_index {
+            return Ok(());
+        }
+        tracing::warn!(group = %self.from, to = self.to, "a follower is too slow for the log that is kept: it gets a snapshot");
+        Err(unreachable("it lags behind what the log may keep"))
+    }
+
     fn own(&self) -> Result<Arc<Own>, RpcError> {
         self.own.upgrade().ok_or_else(|| unreachable("the group was closed"))
     }
@@ -293,6 +302,10 @@ impl PendingAppend {
                     if let Ok(matched) = &result {
                         acknowledge(&self.client.acked, self.vote, *matched);
                         self.client.pulse.memory().acknowledge(self.ack);
+                        // Heartbeats and questions hold nothing up.
+                        if self.last != self.prev {
+                            self.client.refuse_laggard(*matched)?;
+                        }
                     }
                     Ok(result)
                 }

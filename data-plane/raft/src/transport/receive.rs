@@ -3,7 +3,7 @@
 
 use crate::codec;
 use crate::group::Group;
-use crate::kinds::{SnapshotMeta, Vote};
+use crate::kinds::{LogId, SnapshotMeta, Vote, from_raft};
 use crate::state_machine::{Shared, SnapshotData};
 use crate::storage::on_own_thread;
 use crate::transport::Turns;
@@ -11,6 +11,7 @@ use crate::transport::rate::SnapshotRate;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::AppendEntriesRequest;
 use std::io;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
@@ -57,9 +58,24 @@ pub(super) async fn receive(
     // What the peer sends meanwhile waits on its side: the stream's window is small.
     let turn = installs.turns.take().await?;
     install(turn, &installs.rate, group.inner.shared.clone(), meta.clone(), first, rest).await?;
+    if let Some(last) = meta.last_log_id.filter(|last| is_inside_log(group, *last)) {
+        // Entries were on their way when the leader gave up on them. openraft takes a snapshot for the end of the log, and would
+        // count its writes backwards. One that it knows to be committed it leaves alone.
+        let (prev_log_id, leader_commit) = (Some(last), Some(last));
+        let commit = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit };
+        raft.append_entries(commit).await.map_err(io::Error::other)?;
+    }
     let snapshot = crate::kinds::Snapshot { meta, snapshot: SnapshotData::Installed };
     let reply = raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;
     Ok(codec::encode_snapshot_reply(&reply))
+}
+
+/// True when the log here is whole, and has this very entry and more behind it.
+fn is_inside_log(group: &Group, entry: LogId) -> bool {
+    let (log, id) = (&group.inner.log, group.id());
+    log.id_at(id, entry.index) == Some(from_raft(entry))
+        && log.state(id).last.is_some_and(|last| last.index > entry.index)
+        && !log.has_lost_entries(id)
 }
 
 async fn install(

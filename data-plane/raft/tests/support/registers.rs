@@ -25,8 +25,8 @@ impl Op {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct State {
-    applied: Option<LogId>,
-    membership: Vec<u8>,
+    pub applied: Option<LogId>,
+    pub membership: Vec<u8>,
     pub registers: BTreeMap<String, u64>,
     pub bulk: BTreeMap<String, Vec<u8>>,
 }

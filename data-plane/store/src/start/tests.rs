@@ -9,7 +9,10 @@ use support::{Cluster, PATIENCE};
 use tokio::sync::oneshot;
 use undb_engine::GcReport;
 use undb_engine::command::{Command, Mutation, Op, RequestId};
+use undb_engine::tree::EngineKind;
 use undb_proto::v1::ErrorCode;
+use undb_types::{GroupId, ReplicaId, ShardId};
+use undb_vfs::OpKind;
 
 fn submit(writer: &Writer, command: Command) -> oneshot::Receiver<Answer> {
     let (sender, receiver) = oneshot::channel();
@@ -45,4 +48,57 @@ async fn while_collection_is_behind_puts_are_told_so_but_no_delete_and_no_retry_
         deleted.await.expect("an answer").expect("a delete passes");
         return;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicas_with_fewest_bytes_to_apply_again_are_opened_first() {
+    let mut cluster = Cluster::start(1).await;
+    let first = cluster.caller();
+    (cluster.shard.shard_id, cluster.shard.table_id) = (12, 6);
+    cluster.shard.replicas[0].replica_id = 201;
+    cluster.create(0, 201, true).await.expect("created");
+    let store = &cluster.nodes[0].running.as_ref().expect("it is up").store;
+    for (caller, writes, len, order) in [(first, 10, 100, [12, 11]), (cluster.caller(), 1, 20_000, [11, 12])]
+    {
+        for seq in 1..=writes {
+            caller.put_once("key", vec![1; len], seq).await.expect("written");
+        }
+        let found = store.find_replicas().await.expect("found");
+        assert_eq!(found.here.iter().map(|d| d.shard_id).collect::<Vec<_>>(), order);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_that_is_away_keeps_no_more_log_than_the_store_may() {
+    const CAP: u64 = 4 << 20;
+    let mut cluster =
+        Cluster::start_tuned(3, |c| (c.log.retained_bytes, c.log.segment_bytes) = (CAP, 1 << 20)).await;
+    let away = (cluster.leader().await + 1) % 3;
+    cluster.down(away).await;
+    cluster.write_patiently(0..96, |n| (format!("k{n}"), vec![1; 128 << 10])).await;
+    for running in cluster.nodes.iter().filter_map(|node| node.running.as_ref()) {
+        let (log, id) = (&running.store.log, running.store.replica(11).expect("here").id);
+        cluster.control.wait("a purge", |_| (log.retained_bytes(id) <= CAP).then_some(())).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn control_hears_of_a_store_whose_manifest_hangs_in_the_disk() {
+    let cluster = Cluster::start(1).await;
+    let engine = cluster.nodes[0].running.as_ref().expect("it is up").store.engine.clone();
+    let (release, released) = tokio::sync::watch::channel(());
+    let (hangs, mut hanging) = tokio::sync::mpsc::unbounded_channel();
+    cluster.nodes[0].fs.watch(move |kind, path| {
+        if kind == OpKind::Sync && path.to_string_lossy().contains("MANIFEST") && hangs.send(()).is_ok() {
+            let _dropped = futures::executor::block_on(released.clone().changed());
+        }
+    });
+    let id = GroupId { shard: ShardId(99), replica: ReplicaId(99) };
+    let making = tokio::task::spawn_blocking(move || engine.open_tree(id, EngineKind::Lsm, 0).map(drop));
+    tokio::time::timeout(PATIENCE, hanging.recv()).await.expect("it hangs");
+    for _ in 0..5 {
+        tokio::time::timeout(PATIENCE, cluster.control.next_heartbeat()).await.expect("a heartbeat");
+    }
+    drop(release);
+    making.await.expect("no panic").expect("made");
 }
