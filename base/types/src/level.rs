@@ -21,6 +21,8 @@ pub enum Feature {
     Interception,
     /// Tenants, users, policies, and the audit log.
     Access,
+    /// Cold segments of a store's log.
+    ColdSegments,
 }
 
 impl Feature {
@@ -32,6 +34,7 @@ impl Feature {
             Self::Recovery => 2,
             Self::Interception => 2,
             Self::Access => 2,
+            Self::ColdSegments => 2,
         }
     }
 

@@ -23,8 +23,8 @@
 //! full disk does not.
 
 use crate::error::{EngineError, Result};
-use crate::gc::GcState;
 use crate::gc::data_file::{data_path, parse_data_name};
+use crate::gc::{GcState, Heat};
 use crate::manifest::{MANIFEST_FORMAT, Manifest, TreeRecord};
 pub use crate::options::EngineOptions;
 use crate::store_log::StoreLog;
@@ -43,6 +43,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use undb_index::{DamagedTable, LIST_FILE, Outline};
 use undb_log::Log;
+use undb_log::format::begun_in;
 use undb_types::GroupId;
 use undb_vfs::{Fs, copy_path, write_file_twice};
 
@@ -63,6 +64,8 @@ pub struct Engine {
     tail_checked: Mutex<(u64, usize)>,
     /// Serialises garbage collection; taken before any tree's locks.
     pub(crate) gc: Mutex<GcState>,
+    /// Leaf lock.
+    pub(crate) heat: Mutex<Heat>,
     /// What may still be written to the disk, as its owner said last.
     pub(crate) free_bytes: AtomicU64,
     /// What the log may take of a disk of its own; `u64::MAX`: it has none.
@@ -174,6 +177,7 @@ impl Engine {
             wanted: Mutex::default(),
             tail_checked: Mutex::default(),
             gc: Mutex::default(),
+            heat: Mutex::default(),
             free_bytes: AtomicU64::new(u64::MAX),
             log_room_bytes: AtomicU64::new(u64::MAX),
         }))
@@ -329,10 +333,13 @@ impl Engine {
 
     /// The second half. True: there is more to merge.
     pub fn merge_step(&self) -> Result<bool> {
-        let has_more = self.shared.maintain_index()?;
+        let has_more =
+            self.shared.log.in_background(self.are_merges_behind(), || self.shared.maintain_index()).0?;
         self.note_damage();
         // Between the steps of a long merge too, or writers would have to flush.
-        self.shared.maintain_memory()?;
+        if has_more {
+            self.shared.maintain_memory()?;
+        }
         Ok(has_more)
     }
 
@@ -358,7 +365,7 @@ impl Engine {
             self.shared.log.segment_behind(group, durable)
         });
         let Some(first) = behind.min() else { return 0 };
-        self.shared.log.segments().into_iter().filter(|s| s.id > first).map(|s| s.bytes).sum()
+        self.shared.log.segments().into_iter().filter(|s| begun_in(s.id) > first).map(|s| s.bytes).sum()
     }
 
     /// A damaged table costs the trees whose keys cannot be read there.

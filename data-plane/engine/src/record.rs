@@ -40,7 +40,7 @@ fn len_u32(len: usize) -> u32 {
     u32::try_from(len).expect("keys and values are bounded far below 4 GiB")
 }
 
-/// A record that was checked.
+/// A record in its parts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     /// The key.
@@ -53,17 +53,23 @@ pub struct Record {
 
 /// Decodes the record that `bytes` begin with.
 pub fn decode_record(bytes: &Bytes) -> Result<Record> {
+    let record = split_record(bytes)?;
+    if crc32c::crc32c(&bytes[4..record.len]).to_le_bytes() != bytes[..4] {
+        return Err(EngineError::corrupt("value record", "checksum differs"));
+    }
+    Ok(record)
+}
+
+/// The same without a look at its checksum.
+pub(crate) fn split_record(bytes: &Bytes) -> Result<Record> {
     let short = || EngineError::corrupt("value record", format!("cut off at {} bytes", bytes.len()));
     let word = |at: usize| -> Result<u32> {
         let b: [u8; 4] = bytes.get(at..at + 4).and_then(|b| b.try_into().ok()).ok_or_else(short)?;
         Ok(u32::from_le_bytes(b))
     };
-    let (crc, key_len, value_len) = (word(0)?, word(4)? as usize, word(8)? as usize);
+    let (key_len, value_len) = (word(4)? as usize, word(8)? as usize);
     let len = record_len(key_len, value_len);
-    let body = bytes.get(4..len).ok_or_else(short)?;
-    if crc32c::crc32c(body) != crc {
-        return Err(EngineError::corrupt("value record", "checksum differs"));
-    }
+    bytes.get(..len).ok_or_else(short)?;
     let value_at = RECORD_HEADER_LEN + key_len;
     Ok(Record { key: bytes.slice(RECORD_HEADER_LEN..value_at), value: bytes.slice(value_at..len), len })
 }

@@ -4,7 +4,9 @@ use crate::error::{EngineError, Result};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use undb_log::{Log, LogError, SegmentInfo};
+use std::time::Duration;
+use undb_log::format::begun_in;
+use undb_log::{IsCold, Log, LogError, SegmentInfo};
 use undb_types::{GroupId, LogId};
 use undb_vfs::File;
 
@@ -63,9 +65,21 @@ impl StoreLog {
         self.0.payloads(segment, visit).map_err(read_error)
     }
 
-    /// All segments, ascending.
+    /// What `work` gives, and for how long it let commits go first. It does not if it is urgent.
+    pub fn in_background<T>(&self, is_urgent: bool, work: impl FnOnce() -> T) -> (T, Duration) {
+        if is_urgent { (work(), Duration::ZERO) } else { self.0.foreground().in_background(work) }
+    }
+
+    /// Says which payloads will live long.
+    pub fn keep_cold_apart(&self, is_cold: IsCold) {
+        self.0.keep_cold_apart(is_cold);
+    }
+
+    /// All segments, the oldest first.
     pub fn segments(&self) -> Vec<SegmentInfo> {
-        self.0.segments()
+        let mut segments = self.0.segments();
+        segments.sort_by_key(|segment| begun_in(segment.id));
+        segments
     }
 
     /// Bytes of all entries since it was opened.
@@ -104,6 +118,6 @@ impl StoreLog {
             Some(id) => id.index + 1,
             None => self.0.state(group).purged.map_or(0, |id| id.index + 1),
         };
-        self.0.locate(group, index).map(|at| at.segment)
+        self.0.segment_of(group, index)
     }
 }

@@ -136,7 +136,7 @@ impl Home {
     /// Deletes the file of a table that nobody reads any more.
     pub(crate) fn delete_table(&self, id: u64) {
         let path = self.table_path(id);
-        match self.fs.remove_file(&path) {
+        match self.fs.remove_file_in_steps(&path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 tracing::warn!(path = %path.display(), %error, "table file stays until the index is opened again");
             }

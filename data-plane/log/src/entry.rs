@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use undb_types::LogId;
+use undb_types::{GroupId, LogId};
 
 /// Largest payload of one entry.
 pub const ENTRY_BYTES_MAX: usize = 1 << 30;
@@ -58,7 +58,7 @@ pub struct GroupState {
 /// One segment file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentInfo {
-    /// Its id; later segments have larger ones.
+    /// Its id; [`begun_in`](crate::format::begun_in) says which of two is older.
     pub id: u64,
     /// Bytes in use in the file.
     pub bytes: u64,
@@ -97,3 +97,6 @@ pub struct LogCounters {
 
 /// Called on the writer thread once durable (or failed), in the order of the calls that took them.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+
+/// Says of a group's payload whether it will be needed for long. Called once for each, by whoever appends.
+pub type IsCold = Box<dyn Fn(GroupId, &Bytes) -> bool + Send + Sync>;

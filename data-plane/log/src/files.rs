@@ -10,6 +10,7 @@ use parking_lot::RwLock;
 use undb_vfs::{Advice, File, Fs, OpenHow};
 
 use crate::LogError;
+use crate::format::is_cold;
 
 const SUFFIX: &str = ".seg";
 /// Digits of the id in a file name; names sort as ids do.
@@ -38,17 +39,24 @@ pub(crate) struct Files {
     pub fs: Arc<dyn Fs>,
     pub dir: PathBuf,
     open: RwLock<HashMap<u64, Slot>>,
-    /// The segment that is written, if its file may be read through the writer's handle only.
-    overwritten: RwLock<Option<(u64, Arc<dyn File>)>>,
     /// Read while a file is opened, written while one is renamed: no handle of a spare file gets into `open`.
     names: RwLock<()>,
     /// How many files have become spare ones.
     recycled: AtomicU64,
     clock: AtomicU64,
     open_max: usize,
-    /// The segment that is written, and how much of it is in the file: what lies behind is in memory.
-    tail_segment: AtomicU64,
-    tail_written: AtomicU64,
+    /// The main one, and the cold one.
+    tails: [Tail; 2],
+}
+
+/// A segment that is written.
+#[derive(Default)]
+struct Tail {
+    segment: AtomicU64,
+    /// How much of it is in the file: what lies behind is in memory.
+    written: AtomicU64,
+    /// If its file may be read through the writer's handle only.
+    overwritten: RwLock<Option<(u64, Arc<dyn File>)>>,
 }
 
 impl Files {
@@ -57,13 +65,11 @@ impl Files {
             fs,
             dir,
             open: RwLock::default(),
-            overwritten: RwLock::default(),
             names: RwLock::default(),
             recycled: AtomicU64::default(),
             clock: AtomicU64::default(),
             open_max: open_max.max(2),
-            tail_segment: AtomicU64::default(),
-            tail_written: AtomicU64::default(),
+            tails: Default::default(),
         }
     }
 
@@ -74,24 +80,32 @@ impl Files {
     /// The writer begins with a segment. IMPORTANT: the length is cleared first, so that a reader never
     /// takes the old length for the new segment's.
     pub fn begin_tail(&self, segment: u64, written: u64, overwritten: Option<Arc<dyn File>>) {
-        *self.overwritten.write() = overwritten.map(|file| (segment, file));
-        self.tail_written.store(0, Ordering::Release);
-        self.tail_segment.store(segment, Ordering::Release);
-        self.tail_written.store(written, Ordering::Release);
+        let tail = self.tail(segment);
+        *tail.overwritten.write() = overwritten.map(|file| (segment, file));
+        tail.written.store(0, Ordering::Release);
+        tail.segment.store(segment, Ordering::Release);
+        tail.written.store(written, Ordering::Release);
     }
 
-    pub fn tail_is_written(&self, end: u64) {
-        self.tail_written.store(end, Ordering::Release);
+    fn tail(&self, segment: u64) -> &Tail {
+        &self.tails[usize::from(is_cold(segment))]
+    }
+
+    pub fn tail_is_written(&self, segment: u64, end: u64) {
+        self.tail(segment).written.store(end, Ordering::Release);
     }
 
     /// True when bytes up to `end` of the segment are certainly in its file.
     pub fn is_written(&self, segment: u64, end: u64) -> bool {
-        let tail = self.tail_segment.load(Ordering::Acquire);
-        segment < tail || (segment == tail && end <= self.tail_written.load(Ordering::Acquire))
+        let tail = self.tail(segment);
+        let last = tail.segment.load(Ordering::Acquire);
+        segment < last || (segment == last && end <= tail.written.load(Ordering::Acquire))
     }
 
     pub fn get(&self, segment: u64) -> Result<Arc<dyn File>, LogError> {
-        if let Some((_, file)) = self.overwritten.read().as_ref().filter(|(id, _)| *id == segment) {
+        if let Some((_, file)) =
+            self.tail(segment).overwritten.read().as_ref().filter(|(id, _)| *id == segment)
+        {
             return Ok(file.clone());
         }
         let now = self.clock.fetch_add(1, Ordering::Relaxed);

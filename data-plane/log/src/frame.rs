@@ -7,9 +7,9 @@
 use bytes::Bytes;
 use undb_types::GroupId;
 
-use crate::entry::Done;
+use crate::entry::{Done, Entry, LogOffset};
 use crate::format::{
-    CLASS_HOT, EntryMeta, FRAME_HEADER_LEN, FrameHeader, Record, RunStart, put_entry, put_run_start, salt,
+    CLASS_MIXED, EntryMeta, FRAME_HEADER_LEN, FrameHeader, Record, RunStart, put_entry, put_run_start, salt,
 };
 
 /// Where a frame goes and what it is called.
@@ -73,22 +73,30 @@ impl FrameBuilder {
         record.encode(&mut self.frame.directory);
     }
 
-    pub fn begin_run(&mut self, start: &RunStart, count: usize) {
-        put_run_start(&mut self.frame.directory, start, count);
-        if self.frame.groups.last() != Some(&start.group) {
-            self.frame.groups.push(start.group);
-        }
-    }
-
-    /// Adds a payload; gives its offset in the segment file.
-    pub fn entry(&mut self, kind: u8, payload: &Bytes, crc: u32) -> u64 {
+    /// Adds entries with their payloads, unless a cold frame has those. Gives where the first lies.
+    pub fn run(
+        &mut self,
+        start: &RunStart,
+        run: &[Entry],
+        crcs: &[u32],
+        cold: Option<LogOffset>,
+    ) -> LogOffset {
         let frame = &mut self.frame;
-        let offset = frame.place.offset + (FRAME_HEADER_LEN + frame.payload_bytes) as u64;
-        frame.body.push((offset, payload.clone()));
-        frame.payload_bytes += payload.len();
-        let salted = crc ^ salt(frame.place.log_id, frame.place.segment, offset);
-        put_entry(&mut frame.directory, EntryMeta { kind, len: payload.len() as u32, crc: salted });
-        offset
+        put_run_start(&mut frame.directory, start, run.len(), cold);
+        if frame.groups.last() != Some(&start.group) {
+            frame.groups.push(start.group);
+        }
+        let first = cold.unwrap_or(LogOffset { segment: frame.place.segment, offset: frame.body_end() });
+        let mut offset = first.offset;
+        for (Entry { kind, payload, .. }, crc) in run.iter().zip(crcs) {
+            let crc = crc ^ salt(frame.place.log_id, first.segment, offset);
+            put_entry(&mut frame.directory, EntryMeta { kind: *kind, len: payload.len() as u32, crc });
+            if cold.is_none() {
+                frame.add(payload.clone());
+            }
+            offset += payload.len() as u64;
+        }
+        first
     }
 
     /// Fills the header in: the complete frame, and who waits for it.
@@ -96,7 +104,7 @@ impl FrameBuilder {
         let FrameBuilder { mut frame, dones } = self;
         let Place { log_id, segment, offset, seq, incarnation } = frame.place;
         let header = FrameHeader {
-            class: CLASS_HOT,
+            class: CLASS_MIXED,
             segment,
             offset,
             seq,
@@ -112,6 +120,16 @@ impl FrameBuilder {
 }
 
 impl Frame {
+    fn body_end(&self) -> u64 {
+        self.place.offset + (FRAME_HEADER_LEN + self.payload_bytes) as u64
+    }
+
+    fn add(&mut self, payload: Bytes) {
+        let offset = self.body_end();
+        self.payload_bytes += payload.len();
+        self.body.push((offset, payload));
+    }
+
     pub fn len(&self) -> usize {
         FRAME_HEADER_LEN + self.payload_bytes + self.directory.len()
     }
@@ -139,7 +157,7 @@ impl Frame {
     /// `len` bytes at `offset` of the segment in their pieces, if they are a part of this frame's body.
     pub fn slices(&self, segment: u64, offset: u64, len: usize) -> Option<Vec<Bytes>> {
         let (begin, end) = (self.place.offset + FRAME_HEADER_LEN as u64, offset.checked_add(len as u64)?);
-        if segment != self.place.segment || offset < begin || end > begin + self.payload_bytes as u64 {
+        if segment != self.place.segment || offset < begin || end > self.body_end() {
             return None;
         }
         let first = self.body.partition_point(|(at, payload)| at + payload.len() as u64 <= offset);
@@ -160,7 +178,7 @@ mod tests {
         let mut frame =
             FrameBuilder::new(Place { log_id: 1, segment: 2, offset: 100, seq: 3, incarnation: 4 });
         for payload in ["first", "", "second", "3"] {
-            frame.entry(0, &payload.into(), 0);
+            frame.frame.add(payload.into());
         }
         let ((frame, _), mut file) = (frame.finish(2), vec![0; 100]);
         frame.put(&mut file);

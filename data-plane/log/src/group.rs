@@ -16,7 +16,7 @@ use bytes::Bytes;
 use undb_types::LogId;
 
 use crate::entry::{GroupState, LogOffset};
-use crate::format::Checkpoint;
+use crate::format::{Checkpoint, begun_in, is_cold};
 
 /// No payload has it: the checksum of an empty one is 0.
 const LOST_CRC: u32 = 1;
@@ -32,9 +32,21 @@ pub(crate) struct Location {
     pub term: u64,
     pub leader: u64,
     pub kind: u8,
+    /// Main segments from the beginning of its own to the one whose frame names it; 0 unless it is cold.
+    pub lag: u32,
 }
 
 impl Location {
+    /// The main segment whose frame names it.
+    pub fn named_in(&self) -> u64 {
+        begun_in(self.segment) + u64::from(self.lag)
+    }
+
+    /// The one or two that it cannot do without.
+    pub fn segments(&self) -> impl Iterator<Item = u64> + use<> {
+        [self.segment].into_iter().chain(is_cold(self.segment).then(|| self.named_in()))
+    }
+
     pub fn offset(&self) -> LogOffset {
         LogOffset { segment: self.segment, offset: self.offset }
     }
@@ -46,7 +58,7 @@ impl Location {
     /// Of an entry that was in a bad frame, which began at `at`: it was there, and cannot be read.
     pub fn lost(at: LogOffset) -> Self {
         let LogOffset { segment, offset } = at;
-        Location { segment, offset, len: 0, crc: LOST_CRC, term: 0, leader: 0, kind: 0 }
+        Location { segment, offset, len: 0, crc: LOST_CRC, term: 0, leader: 0, kind: 0, lag: 0 }
     }
 
     pub fn is_lost(&self) -> bool {
@@ -217,7 +229,7 @@ mod tests {
     }
 
     fn at(offset: u64) -> Location {
-        Location { segment: 1, offset, len: 1, crc: 0, term: 1, leader: 1, kind: 0 }
+        Location { segment: 1, offset, len: 1, crc: 0, term: 1, leader: 1, kind: 0, lag: 0 }
     }
 
     fn filled(from: u64, to: u64) -> Group {

@@ -113,18 +113,24 @@ pub fn frames(fs: &dyn Fs, dir: &Path, segment: u64) -> Result<SegmentFrames, Lo
 }
 
 impl FrameReport {
-    /// The entries of this frame.
+    /// The entries of this frame, wherever their payloads lie.
     pub fn entries(&self) -> Vec<EntryReport> {
-        let mut offset = self.header.offset + FRAME_HEADER_LEN as u64;
+        let mut body =
+            LogOffset { segment: self.header.segment, offset: self.header.offset + FRAME_HEADER_LEN as u64 };
         let mut reports = Vec::new();
         for record in &self.records {
-            let Record::Entries { start, entries } = record else { continue };
-            for (i, entry) in entries.iter().enumerate() {
-                let index = start.index + i as u64;
-                let at = LogOffset { segment: self.header.segment, offset };
+            let Some((start, entries)) = record.run() else { continue };
+            let at = if let Record::ColdEntries { at, .. } = record { &mut { *at } } else { &mut body };
+            for (entry, index) in entries.iter().zip(start.index..) {
                 let id = LogId { term: start.term, leader: start.leader, index };
-                reports.push(EntryReport { group: start.group, id, kind: entry.kind, at, len: entry.len });
-                offset += u64::from(entry.len);
+                reports.push(EntryReport {
+                    group: start.group,
+                    id,
+                    kind: entry.kind,
+                    at: *at,
+                    len: entry.len,
+                });
+                at.offset += u64::from(entry.len);
             }
         }
         reports

@@ -1,7 +1,7 @@
 //! One segmented, group-committed log per store for all its Raft groups.
 //!
 //! What: entries, votes, truncations and purges of many groups in one stream of frames, made durable by one
-//! thread with one fdatasync for whatever queued while the last one ran; it never waits for more to come. The
+//! thread with one fdatasync for whatever queued while the last one ran; only a crowd is waited for (`gather.rs`). The
 //! log is also where values live: [`Log::locate`] says where an entry lies, [`Log::read_at`] reads it there,
 //! and a segment's file stays until nothing needs it.
 //!
@@ -33,6 +33,8 @@
 //! - `0000000000000042.seg`: segment 42; preallocated while it is written, cut to size when it is sealed. It
 //!   goes with [`Log::delete_segment`]: unlinked or renamed, then the directory is synced. At open a newest segment goes
 //!   whose beginning never reached the disk, and those that never held an entry.
+//! - `0000010000000042.seg`: a cold segment that began while 42 was written (`state/cold.rs`). It goes the same way. A commit with
+//!   cold payloads syncs both files.
 //! - `42.spare`: the file of a deleted segment, kept to become a new one (`spares.rs`). Deleted when fewer are wanted, on a
 //!   full disk, and at open.
 //! - `reserve`: space held back (`reserve.rs`). Removed when a write finds no room; made again when there is
@@ -50,12 +52,14 @@
 //! [`Log`]; then `state.rs` (what happens in memory), `writer.rs` (what happens to files), `recover.rs` (what
 //! is believed at open) and [`format`] (the bytes).
 
+mod active;
 mod counters;
 mod entry;
 mod error;
 mod files;
 pub mod format;
 mod frame;
+mod gather;
 mod group;
 pub mod inspect;
 mod lock;
@@ -75,7 +79,8 @@ mod unconfirmed;
 mod writer;
 
 pub use entry::{
-    Done, ENTRY_BYTES_MAX, Entry, EntryHead, GroupState, LogCounters, LogOffset, SegmentInfo, VOTE_BYTES_MAX,
+    Done, ENTRY_BYTES_MAX, Entry, EntryHead, GroupState, IsCold, LogCounters, LogOffset, SegmentInfo,
+    VOTE_BYTES_MAX,
 };
 pub use error::LogError;
 pub use log::Log;

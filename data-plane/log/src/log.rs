@@ -6,15 +6,17 @@ use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use undb_types::{GroupId, LogId};
-use undb_vfs::Fs;
+use undb_vfs::{Foreground, Fs};
 
-use crate::entry::{Done, ENTRY_BYTES_MAX, Entry, GroupState, LogCounters, LogOffset, VOTE_BYTES_MAX};
+use crate::entry::{
+    Done, ENTRY_BYTES_MAX, Entry, GroupState, IsCold, LogCounters, LogOffset, VOTE_BYTES_MAX,
+};
 use crate::files::Files;
 use crate::format::Record;
 use crate::lock::{Mutex, MutexGuard};
 use crate::shared::Shared;
 use crate::state::State;
-use crate::writer::Writer;
+use crate::writer::{Writer, Written};
 use crate::{LogError, LogOptions};
 
 /// The log of one store. Clones share it; it is closed with the last of them.
@@ -40,7 +42,11 @@ impl Log {
     /// damaged, foreign, newer or in use.
     pub fn open(fs: Arc<dyn Fs>, dir: &Path, options: LogOptions) -> Result<Log, LogError> {
         let (shared, segment, file) = Shared::open(fs, dir, options)?;
-        let writer = Writer { shared: shared.clone(), segment, file, is_recycled: false };
+        let writer = Writer {
+            shared: shared.clone(),
+            main: Written { segment, file, is_recycled: false },
+            cold: None,
+        };
         let thread = std::thread::Builder::new()
             .name("undb-log".into())
             .spawn(move || writer.run())
@@ -72,6 +78,9 @@ impl Log {
     pub fn append(&self, group: GroupId, entries: Vec<Entry>, done: Done) {
         // Outside the lock: this is most of the work.
         let crcs: Vec<u32> = entries.iter().map(|entry| crc32c::crc32c(&entry.payload)).collect();
+        let is_cold =
+            |entry: &Entry| self.0.shared.is_cold.get().is_some_and(|is_cold| is_cold(group, &entry.payload));
+        let cold: Vec<bool> = entries.iter().map(is_cold).collect();
         let mut state = self.wait_for_queue();
         if state.full {
             drop(state);
@@ -81,10 +90,15 @@ impl Log {
         match self.refuse_append(&state, group, &entries) {
             Some(error) => self.refuse(state, done, error),
             None => {
-                state.append(group, &entries, &crcs);
+                state.append(group, &entries, &crcs, &cold);
                 self.enqueue(state, done);
             }
         }
+    }
+
+    /// From the next segment on, cold payloads go to segments of their own where that pays. Only the first call counts.
+    pub fn keep_cold_apart(&self, is_cold: IsCold) {
+        self.0.shared.is_cold.get_or_init(|| is_cold);
     }
 
     /// Saves a vote.
@@ -201,6 +215,11 @@ impl Log {
         Some(self.state_mut().groups.get(&group)?.get(index)?.offset())
     }
 
+    /// The main segment that was being written when an entry came. It never falls from one entry of a group to the next.
+    pub fn segment_of(&self, group: GroupId, index: u64) -> Option<u64> {
+        Some(self.state_mut().groups.get(&group)?.get(index)?.named_in())
+    }
+
     /// The id of an entry, as far as memory knows: no file is read.
     pub fn id_at(&self, group: GroupId, index: u64) -> Option<LogId> {
         self.state_mut().groups.get(&group)?.get(index)?.known_id(index)
@@ -273,6 +292,11 @@ impl Log {
         state.evict();
     }
 
+    /// For work on the same disk that is to let commits go first.
+    pub fn foreground(&self) -> &Arc<Foreground> {
+        &self.0.shared.foreground
+    }
+
     /// Totals since the log was opened.
     pub fn counters(&self) -> LogCounters {
         self.0.shared.counters.read()
@@ -337,6 +361,9 @@ impl Log {
 
     fn enqueue(&self, mut state: MutexGuard<'_, State>, done: Done) {
         state.on_durable(done);
+        if state.gather.wants_more(state.queued_bytes) {
+            return;
+        }
         drop(state);
         self.0.shared.work.notify_one();
     }

@@ -11,6 +11,11 @@ pub struct LogOptions {
     pub frame_bytes_max: usize,
     /// Entries kept in memory for replication and apply; those not written yet come on top. Default 64 MiB.
     pub cache_bytes: usize,
+    /// Cold payloads get segments of their own while a commit has more bytes of them on average. That costs each commit a second
+    /// write and sync, and a sector that is written twice. Default 20 KiB.
+    pub cold_bytes_min: u64,
+    /// A commit waits so long at most for a crowd of callers to come again. Default 1 ms.
+    pub gather_max: Duration,
     /// Space held back so that votes, purges and deletes work on a full disk. Default 16 MiB.
     pub reserve_bytes: u64,
     /// `append` waits while more than this is queued for the writer. Default 64 MiB.
@@ -34,6 +39,8 @@ impl Default for LogOptions {
             segment_bytes: 64 << 20,
             frame_bytes_max: 4 << 20,
             cache_bytes: 64 << 20,
+            cold_bytes_min: 20 << 10,
+            gather_max: Duration::from_millis(1),
             reserve_bytes: 16 << 20,
             queue_bytes_max: 64 << 20,
             open_files_max: 256,

@@ -1,6 +1,6 @@
 //! Reading entries and bytes, and the life of segments.
 
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use undb_vfs::{Advice, File};
 use crate::LogError;
 use crate::entry::{Entry, EntryHead, SegmentInfo};
 use crate::files::Files;
-use crate::format::Record;
+use crate::format::{Record, is_cold};
 use crate::group::Location;
 use crate::log::Log;
-use crate::scan::SegmentFile;
+use crate::scan::{Bodies, SegmentFile};
 use crate::state::State;
 
 /// Entries that begin within one such part of a segment are neighbours.
@@ -116,7 +116,8 @@ impl Log {
 
     /// The entries of a group lie between those of others: all are asked of the disk at once, neighbours as one piece.
     fn read_ahead(&self, wanted: &[Wanted]) {
-        let on_disk: Vec<_> = wanted.iter().filter(|w| w.payload.is_none()).map(|w| w.at).collect();
+        let mut on_disk: Vec<_> = wanted.iter().filter(|w| w.payload.is_none()).map(|w| w.at).collect();
+        on_disk.sort_by_key(|at| at.segment);
         let window = |at: &Location| (at.segment, at.offset / WINDOW_BYTES);
         for near in on_disk.chunk_by(|a, b| window(a) == window(b)) {
             let (first, last) = (near[0], near[near.len() - 1]);
@@ -183,9 +184,19 @@ impl Log {
     pub fn groups_in(&self, segment: u64) -> Result<Vec<GroupId>, LogError> {
         let Files { fs, dir, .. } = &self.shared().files;
         let file = SegmentFile::open(&**fs, dir, segment)?;
-        let footer = file.footer(self.shared().log_id)?;
-        let footer = footer.ok_or_else(|| file.corrupt(file.len, "no footer"))?;
-        Ok(footer.groups.into_iter().map(|(group, _)| group).collect())
+        if let Some(footer) = file.footer(self.shared().log_id)? {
+            return Ok(footer.groups.into_iter().map(|(group, _)| group).collect());
+        }
+        // A cold one that was being written at a crash never gets a footer.
+        let (head, mut groups) = (file.header.map_err(|what| file.corrupt(0, what))?, Vec::new());
+        let end = file.frames(&head, file.len, Bodies::Skip, |frame| {
+            groups.extend(frame.records.iter().filter_map(Record::run).map(|(start, _)| start.group));
+            ControlFlow::Continue(())
+        })?;
+        groups.sort_unstable();
+        groups.dedup();
+        let is_whole = is_cold(segment) && file.ends_at(end.offset, head.log_id)?;
+        is_whole.then_some(groups).ok_or_else(|| file.corrupt(file.len, "no footer"))
     }
 
     /// Keeps a segment's file until [`Log::unpin`]; false: it is gone.
@@ -218,7 +229,7 @@ impl Log {
         // A short file would have to grow with every sync, which is slower than a new one.
         let is_full_size = bytes.abs_diff(self.segment_bytes()) <= self.segment_bytes() / 8;
         // Also one that will not be kept: it goes in steps, and a crash must not leave half a segment.
-        let spare = shared.spares.are_wanted().then(|| shared.spares.name_for(id));
+        let spare = shared.spares.name_for(id);
         // Without the lock: a large file takes long to go. Whoever would pin it sees `deleting`.
         let files = &shared.files;
         files.forget(id);
@@ -235,6 +246,7 @@ impl Log {
         }
         shared.state.lock().segments.remove(&id);
         shared.work.notify_one();
+        undb_vfs::yield_disk();
         files.fs.sync_dir(&files.dir).map_err(LogError::io("sync", &files.dir))?;
         match spare {
             Some(spare) if is_full_size && shared.spares.is_short() => shared.spares.add(spare),

@@ -8,6 +8,7 @@
 //!   and is removed.
 //! - In the last segment a bad frame is the tail of a crash, and is cut, unless a later frame's durable_seq says that
 //!   it had been synced: then it has rotted.
+//! - A frame whose payloads in a cold segment are not whole is a bad one (`recover/cold.rs`).
 //! - Every other segment was synced whole before its successor was begun. A bad frame there has rotted, or lies on a
 //!   bad sector.
 //! - A frame that has rotted is passed over (`salvage.rs`). It costs entries of the groups that had some in it
@@ -19,6 +20,8 @@
 //! What is believed is written again and synced before anything builds on it: after a kill -9 even a good footer may
 //! be in the page cache only, and after a failed sync the kernel takes such pages for clean.
 
+mod cold;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
@@ -26,12 +29,13 @@ use std::path::Path;
 use undb_types::GroupId;
 use undb_vfs::Fs;
 
-use crate::format::{Footer, FooterGroup, Record, SEGMENT_HEADER_LEN, SegmentHeader};
+use crate::format::{CLASS_MIXED, Footer, FooterGroup, SEGMENT_HEADER_LEN, SegmentHeader, is_cold};
 use crate::group::Group;
 use crate::replay::{Lack, Replay};
 use crate::salvage::{Salvaged, salvage};
 use crate::scan::{Bodies, FramesEnd, MISPLACED, SegmentFile, list_segments};
 use crate::{LogError, LogOffset};
+use cold::Cold;
 
 /// A frame from there on proves that the segment's header and checkpoint had been synced.
 const BEHIND_CHECKPOINT: u64 = SEGMENT_HEADER_LEN as u64 + 1;
@@ -54,6 +58,8 @@ pub(crate) struct Recovered {
     pub unsealed: Option<Footer>,
     /// The bytes of the last segment of which nothing says that a sync made them durable.
     pub unproven: Range<u64>,
+    /// The same of cold segments.
+    pub cold_unproven: cold::Parts,
     /// Segments that were never begun for good.
     pub torn: Vec<u64>,
     /// Bytes behind the last good frame that are not zero and will be cut: where, and why.
@@ -91,15 +97,26 @@ struct Listed {
 
 /// Reads a directory. Never writes.
 pub(crate) fn recover(fs: &dyn Fs, dir: &Path) -> Result<Recovered, LogError> {
-    let ids = list_segments(fs, dir)?;
+    let all = list_segments(fs, dir)?;
+    let (ids, cold_ids) = all.split_at(all.partition_point(|id| !is_cold(*id)));
     let next_segment = ids.last().map_or(1, |id| id + 1);
-    let Listed { known, torn, durable } = read_ends(fs, dir, &ids)?;
+    let Listed { known, torn, durable } = read_ends(fs, dir, ids, &all)?;
     let Some(last) = known.last() else {
+        if let Some(&segment) = cold_ids.first() {
+            return Err(LogError::Corrupt {
+                segment,
+                offset: 0,
+                what: "a cold segment, and all others are missing".into(),
+            });
+        }
         return Ok(Recovered { next_segment, next_seq: 1, torn, ..Recovered::default() });
     };
     check_order(&known)?;
-    let tail = read_last(fs, dir, last, durable)?;
-    let Replayed { groups, unconfirmed, forgotten } = replay(fs, dir, &known, &tail)?;
+    let cold_segments: Vec<_> =
+        cold_ids.iter().map(|id| cold::find(fs, dir, *id, last.header)).collect::<Result<_, _>>()?;
+    let cold = Cold { fs, dir, log_id: last.header.log_id, ids: cold_ids };
+    let (tail, cold_unproven) = read_last(fs, dir, last, durable, &cold)?;
+    let Replayed { groups, unconfirmed, forgotten } = replay(fs, dir, &known, &tail, &cold)?;
     let unsealed = (last.footer.is_none() && !tail.is_spoilt).then(|| tail.footer(&last.header, &groups));
     let segments = known.iter().map(|segment| {
         let of_last = unsealed.as_ref().filter(|footer| footer.segment == segment.id);
@@ -119,7 +136,8 @@ pub(crate) fn recover(fs: &dyn Fs, dir: &Path) -> Result<Recovered, LogError> {
         forgotten_votes: &unconfirmed - &forgotten,
         unconfirmed: if tail.cut { groups.keys().copied().collect() } else { unconfirmed },
         groups,
-        segments: segments.collect(),
+        segments: segments.chain(cold_segments).collect(),
+        cold_unproven,
         cut: tail.cut.then(|| (last.id, end.clone())),
         unproven: if last.footer.is_some() { end.offset..last.len } else { tail.unproven(&last.header) },
         unsealed,
@@ -128,13 +146,13 @@ pub(crate) fn recover(fs: &dyn Fs, dir: &Path) -> Result<Recovered, LogError> {
     })
 }
 
-/// Reads the header and the footer of every segment.
-fn read_ends(fs: &dyn Fs, dir: &Path, ids: &[u64]) -> Result<Listed, LogError> {
+/// Reads the header and the footer of every main segment.
+fn read_ends(fs: &dyn Fs, dir: &Path, ids: &[u64], all: &[u64]) -> Result<Listed, LogError> {
     let mut listed = Listed::default();
     for (i, id) in ids.iter().enumerate() {
         let mut file = SegmentFile::open_to_salvage(fs, dir, *id)?;
         if file.header.is_err_and(|what| what != MISPLACED) {
-            make_header(fs, dir, ids, listed.known.last(), &mut file)?;
+            make_header(fs, dir, all, listed.known.last(), &mut file)?;
         }
         let expected = listed.known.first().map(|first| first.header.log_id);
         if let (Ok(header), Some(expected)) = (&file.header, expected)
@@ -181,7 +199,8 @@ fn make_header(
         };
         if let Some((incarnation, first_seq)) = made {
             tracing::error!(segment = file.id, "segment header unreadable, made anew from what follows it");
-            file.header = Ok(SegmentHeader { segment: file.id, incarnation, first_seq, ..like });
+            file.header =
+                Ok(SegmentHeader { segment: file.id, incarnation, first_seq, class: CLASS_MIXED, ..like });
         }
         return Ok(());
     }
@@ -267,7 +286,7 @@ impl Tail {
     fn footer(&self, header: &SegmentHeader, groups: &BTreeMap<GroupId, Group>) -> Footer {
         let mut counted = BTreeMap::new();
         for record in self.found.frames.iter().flat_map(|frame| &frame.records) {
-            if let Record::Entries { start, entries } = record {
+            if let Some((start, entries)) = record.run() {
                 let bytes = entries.iter().map(|entry| u64::from(entry.len)).sum();
                 count_run(&mut counted, start.group, start.index, entries.len() as u64, bytes);
             }
@@ -306,20 +325,27 @@ pub(crate) fn count_run(
 }
 
 /// The frames of the last segment, and where they end.
-fn read_last(fs: &dyn Fs, dir: &Path, last: &Known, durable: Option<u64>) -> Result<Tail, LogError> {
+fn read_last(
+    fs: &dyn Fs,
+    dir: &Path,
+    last: &Known,
+    durable: Option<u64>,
+    cold: &Cold<'_>,
+) -> Result<(Tail, cold::Parts), LogError> {
     let Known { id, header, footer, .. } = last;
     let file = SegmentFile::open_to_salvage(fs, dir, *id)?;
     if let Some(footer) = footer {
         let mut found = salvage(&file, header, footer.frames_end, footer.last_seq, Bodies::Skip)?;
         (found.end.offset, found.end.next_seq) = (footer.frames_end, footer.last_seq + 1);
         file.check_steady()?;
-        return Ok(Tail { found, cut: false, is_spoilt: false });
+        return Ok((Tail { found, cut: false, is_spoilt: false }, cold::Parts::new()));
     }
     let mut found = salvage(&file, header, file.len, 0, Bodies::Verify)?;
     let evidence = file.durable_evidence(found.end.offset, Some(header.log_id))?.max(durable);
     if let Some(durable) = evidence.filter(|durable| *durable >= found.end.next_seq) {
         found = salvage(&file, header, file.len, durable, Bodies::Verify)?;
     }
+    let cold_unproven = cold.cut_torn(&mut found, evidence)?;
     // Segments are told apart by it, so it moves on also where not even the first frame can be read.
     found.end.next_seq = found.end.next_seq.max(header.first_seq + 1);
     let at = found.end.offset;
@@ -331,7 +357,7 @@ fn read_last(fs: &dyn Fs, dir: &Path, last: &Known, durable: Option<u64>) -> Res
     }
     let cut = !file.ends_at(at, header.log_id)?;
     file.check_steady()?;
-    Ok(Tail { found, cut, is_spoilt })
+    Ok((Tail { found, cut, is_spoilt }, cold_unproven))
 }
 
 #[derive(Default)]
@@ -342,7 +368,13 @@ struct Replayed {
 }
 
 /// Adds the segments up, oldest first, passing over those that no group needs.
-fn replay(fs: &dyn Fs, dir: &Path, known: &[Known], tail: &Tail) -> Result<Replayed, LogError> {
+fn replay(
+    fs: &dyn Fs,
+    dir: &Path,
+    known: &[Known],
+    tail: &Tail,
+    cold: &Cold<'_>,
+) -> Result<Replayed, LogError> {
     let Some((last, older)) = known.split_last() else { return Ok(Replayed::default()) };
     let corrupt = |segment, what: &str| LogError::Corrupt {
         segment,
@@ -376,7 +408,7 @@ fn replay(fs: &dyn Fs, dir: &Path, known: &[Known], tail: &Tail) -> Result<Repla
         }
     }
     add_tail(&mut replay, known, tail);
-    replay.settle();
+    replay.settle(|segment| !is_cold(segment) || cold.has(segment));
     let (unconfirmed, forgotten) = replay.lacking();
     let groups = replay.finish().map_err(|missing| {
         let (segment, offset) = missing.near.unwrap_or((last.id, tail.found.end.offset));

@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use undb_types::{GroupId, LogId};
 
 use crate::LogOffset;
-use crate::format::{Checkpoint, FRAME_HEADER_LEN, Record, salt};
+use crate::format::{Checkpoint, EntryMeta, FRAME_HEADER_LEN, Record, RunStart, begun_in, salt};
 use crate::group::{Group, Location};
 use crate::scan::ScannedFrame;
 
@@ -40,7 +40,8 @@ pub(crate) struct Replay {
 #[derive(Default)]
 struct Replayed {
     state: Checkpoint,
-    entries: BTreeMap<u64, Location>,
+    /// Each with an offset inside the main frame that names it.
+    entries: BTreeMap<u64, (Location, u64)>,
     /// Where the bad frames begin that may have had records of this group, ascending.
     bad: Vec<LogOffset>,
     /// One of them may have had its last vote.
@@ -95,29 +96,13 @@ impl Replay {
     }
 
     fn record(&mut self, log_id: u64, segment: u64, record: &Record, offset: &mut u64) {
+        let named = LogOffset { segment, offset: *offset };
         match record {
             Record::Entries { start, entries } => {
-                let group = self.group(start.group);
-                group.lacks_entries = false;
-                // Its term is not known here, and not asked for: an entry follows.
-                let before = LogId { index: start.index.saturating_sub(1), ..LogId::default() };
-                group.truncate_from(start.index, before);
-                for (i, entry) in entries.iter().enumerate() {
-                    let index = start.index + i as u64;
-                    let crc = entry.crc ^ salt(log_id, segment, *offset);
-                    let (term, leader) = (start.term, start.leader);
-                    let at = Location {
-                        segment,
-                        offset: *offset,
-                        len: entry.len,
-                        crc,
-                        term,
-                        leader,
-                        kind: entry.kind,
-                    };
-                    group.push(index, at);
-                    *offset += u64::from(entry.len);
-                }
+                *offset = self.group(start.group).append(log_id, (start, entries), named, named);
+            }
+            Record::ColdEntries { start, entries, at } => {
+                self.group(start.group).append(log_id, (start, entries), *at, named);
             }
             Record::Vote(group, vote) => {
                 let group = self.group(*group);
@@ -168,9 +153,12 @@ impl Replay {
             .collect()
     }
 
-    /// Decides what bad frames have cost. Comes last, before the groups are asked for.
-    pub fn settle(&mut self) {
-        self.groups.values_mut().for_each(Replayed::lose);
+    /// Decides what bad frames and missing segments have cost. Comes last, before the groups are asked for.
+    pub fn settle(&mut self, is_there: impl Fn(u64) -> bool) {
+        for group in self.groups.values_mut() {
+            group.entries.retain(|_, (at, _)| is_there(at.segment));
+            group.lose();
+        }
     }
 
     /// The groups as they are, if every entry that must be there is.
@@ -185,13 +173,30 @@ impl Replay {
 
 impl Replayed {
     fn last(&self) -> Option<LogId> {
-        self.entries.last_key_value().and_then(|(index, at)| at.known_id(*index))
+        self.entries.last_key_value().and_then(|(index, (at, _))| at.known_id(*index))
     }
 
-    fn push(&mut self, index: u64, at: Location) {
-        let first = self.state.live.map_or(index, |(first, _)| first);
-        self.state.live = Some((first, at.log_id(index)));
-        self.entries.insert(index, at);
+    /// A run whose payloads begin `at`. Gives where they end.
+    fn append(
+        &mut self,
+        log_id: u64,
+        (start, entries): (&RunStart, &[EntryMeta]),
+        at: LogOffset,
+        named: LogOffset,
+    ) -> u64 {
+        self.lacks_entries = false;
+        // Its term is not known here, and not asked for: an entry follows.
+        self.truncate_from(start.index, LogId { index: start.index.saturating_sub(1), ..LogId::default() });
+        let (RunStart { term, leader, .. }, LogOffset { segment, mut offset }) = (*start, at);
+        let lag = named.segment.saturating_sub(begun_in(segment)) as u32;
+        for (EntryMeta { kind, len, crc }, index) in entries.iter().copied().zip(start.index..) {
+            let crc = crc ^ salt(log_id, segment, offset);
+            let at = Location { segment, offset, len, crc, term, leader, kind, lag };
+            self.state.live = Some((self.state.live.map_or(index, |(first, _)| first), at.log_id(index)));
+            self.entries.insert(index, (at, named.offset));
+            offset += u64::from(len);
+        }
+        offset
     }
 
     /// `before` is the entry that is the last one then.
@@ -243,8 +248,8 @@ impl Replayed {
             let bad = self.bad.iter().rfind(|bad| (bad.segment, bad.offset) < next_at);
             // Where all come later, what is missing was purged, and that is what they said.
             let lost = Location::lost(*bad.unwrap_or(latest));
-            let entry = self.entries.entry(index).or_insert(lost);
-            let at = (entry.segment, entry.offset);
+            let (entry, named_at) = self.entries.entry(index).or_insert((lost, lost.offset));
+            let at = (entry.named_in(), *named_at);
             let is_vouched_for = (entry.term, entry.leader) == (next.term, next.leader)
                 || bad.is_none_or(|bad| (bad.segment, bad.offset) < at);
             if entry.is_lost() || !is_vouched_for {
@@ -265,9 +270,9 @@ impl Replayed {
         group.first = group.purged.map_or(0, |purged| purged.index + 1);
         let Some((first, last)) = self.state.live else { return Ok(group) };
         group.first = first;
-        let near = self.entries.first_key_value().map(|(_, at)| (at.segment, at.offset));
+        let near = self.entries.first_key_value().map(|(_, (at, _))| (at.segment, at.offset));
         let mut expected = first;
-        for (index, mut at) in self.entries {
+        for (index, (mut at, _)) in self.entries {
             if index != expected {
                 return Err(Missing { group: id, index: expected, near });
             }

@@ -10,7 +10,7 @@ use std::ops::ControlFlow;
 use undb_types::GroupId;
 
 use crate::LogError;
-use crate::format::{Footer, FooterGroup, Record, SegmentHeader};
+use crate::format::{Footer, FooterGroup, SegmentHeader};
 use crate::scan::{Bodies, FramesEnd, ScannedFrame, SegmentFile};
 
 /// A segment, as far as it can be read.
@@ -33,7 +33,7 @@ impl Salvaged {
     pub fn hit(&self, footer: &Footer) -> Vec<GroupId> {
         let mut found = BTreeMap::new();
         for record in self.frames.iter().flat_map(|frame| &frame.records) {
-            if let Record::Entries { start, entries } = record {
+            if let Some((start, entries)) = record.run() {
                 *found.entry(start.group).or_insert(0) += entries.len() as u64;
             }
         }

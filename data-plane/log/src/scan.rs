@@ -8,18 +8,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use undb_vfs::{File, Fs, OpenHow, is_unreadable};
+use undb_vfs::{Advice, File, Fs, OpenHow, is_unreadable};
 
-use crate::LogError;
 use crate::files::segment_path;
 use crate::format::{
-    FOOTER_TRAILER_LEN, FRAME_HEADER_LEN, FRAME_MAGIC, Footer, FrameHeader, HeaderError, Record,
-    SEGMENT_HEADER_LEN, SegmentHeader, durable_seq_of_plausible, end_marker, salt,
+    EntryMeta, FOOTER_TRAILER_LEN, FRAME_HEADER_LEN, FRAME_MAGIC, Footer, FrameHeader, HeaderError, Record,
+    RunStart, SEGMENT_HEADER_LEN, SegmentHeader, durable_seq_of_plausible, end_marker, salt,
 };
+use crate::{LogError, LogOffset};
 
 const READ_AHEAD: usize = 64 * 1024;
 /// Where every byte is wanted.
-const READ_AHEAD_BODIES: usize = 512 * 1024;
+const READ_AHEAD_BODIES: usize = 256 * 1024;
 const SEARCH_CHUNK: usize = 1024 * 1024;
 /// What a disk loses at once.
 const SECTOR_LEN: u64 = 4096;
@@ -150,6 +150,11 @@ impl SegmentFile {
         }
     }
 
+    /// True when something was given as zeros since the last [`SegmentFile::check_steady`].
+    pub fn has_met_bad_sector(&self) -> bool {
+        !self.zeroed.borrow().is_empty()
+    }
+
     /// Fails if something that was given as zeros can be read now. The disk was only away then, and who went on would cut off
     /// good frames.
     pub fn check_steady(&self) -> Result<(), LogError> {
@@ -237,6 +242,8 @@ impl SegmentFile {
         header: &SegmentHeader,
         mut each: impl FnMut(&[Record], Bytes),
     ) -> Result<(), LogError> {
+        // The kernel would read megabytes ahead, and commits would wait behind them.
+        self.file.advise(0..self.len, Advice::Random);
         let (mut window, mut at) = (Window::new(self, Bodies::Read), FramesEnd::start(header));
         while let Ok(frame) = read_frame(&mut window, header, &at, self.len, Bodies::Read)? {
             let from = (at.offset - window.start) as usize + FRAME_HEADER_LEN;
@@ -366,6 +373,7 @@ impl<'a> Window<'a> {
         let have = offset.checked_sub(self.start).map_or(self.bytes.len(), |skip| skip as usize);
         if have > self.bytes.len() || self.bytes.len() - have < len {
             let ahead = (len.max(self.ahead) as u64).min(file_len - offset) as usize;
+            undb_vfs::yield_disk();
             self.bytes = self.segment.read(offset, ahead)?.into();
             self.start = offset;
         }
@@ -440,20 +448,29 @@ fn body_len(records: &[Record]) -> u64 {
 
 /// Checks every payload; the index of the first bad one.
 fn verify_body(segment: &SegmentHeader, body_at: u64, records: &[Record], body: &[u8]) -> Result<(), u64> {
-    let mut at = 0;
+    let mut done = 0;
     for record in records {
         let Record::Entries { start, entries } = record else { continue };
-        for (i, entry) in entries.iter().enumerate() {
-            let index = start.index + i as u64;
-            let payload = body.get(at..at + entry.len as usize).ok_or(index)?;
-            let salt = salt(segment.log_id, segment.segment, body_at + at as u64);
-            if crc32c::crc32c(payload) ^ salt != entry.crc {
-                return Err(index);
-            }
-            at += entry.len as usize;
-        }
+        let at = LogOffset { segment: segment.segment, offset: body_at + done as u64 };
+        done += verify_run(segment.log_id, at, start, entries, &body[done..])?;
     }
     Ok(())
+}
+
+/// The same for one run, whose payloads were read from `at` on. Gives their length.
+pub(crate) fn verify_run(
+    log_id: u64,
+    at: LogOffset,
+    start: &RunStart,
+    entries: &[EntryMeta],
+    bytes: &[u8],
+) -> Result<usize, u64> {
+    entries.iter().zip(start.index..).try_fold(0, |done, (entry, index)| {
+        let payload = bytes.get(done..done + entry.len as usize).ok_or(index)?;
+        let is_whole =
+            crc32c::crc32c(payload) ^ salt(log_id, at.segment, at.offset + done as u64) == entry.crc;
+        is_whole.then_some(done + payload.len()).ok_or(index)
+    })
 }
 
 /// The segments of a directory, ascending.

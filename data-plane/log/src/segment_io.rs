@@ -17,10 +17,10 @@ use std::time::Instant;
 
 use undb_vfs::{Advice, File, OpenHow};
 
+use crate::active::Begin;
 use crate::counters::Counters;
 use crate::files::Files;
 use crate::format::{Footer, end_marker};
-use crate::state::Begin;
 
 /// Writes the footer, gives back the space behind it and syncs. All frames must be synced before, since the
 /// footer says that they are. Gives the length of the file.

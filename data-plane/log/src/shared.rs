@@ -7,19 +7,19 @@ use std::sync::{Arc, OnceLock};
 use std::thread::ThreadId;
 
 use undb_types::GroupId;
-use undb_vfs::{File, Fs, Locked, OpenHow, is_disk_full};
+use undb_vfs::{File, Foreground, Fs, Locked, OpenHow, is_disk_full};
 
 use crate::counters::Counters;
 use crate::files::Files;
-use crate::format::Footer;
+use crate::format::{COLD_IDS, Footer};
 use crate::lock::{Condvar, Mutex};
 use crate::recover::{Recovered, recover};
 use crate::reserve::Reserve;
 use crate::segment_io::{FirstBytes, footer_bytes, seal, sync, write_again};
 use crate::spares::Spares;
-use crate::state::{Limits, Segment, State};
+use crate::state::{Segment, State};
 use crate::unconfirmed::Unconfirmed;
-use crate::{LogError, LogOptions};
+use crate::{IsCold, LogError, LogOptions};
 
 /// A frame smaller than this could not hold a vote.
 const FRAME_BYTES_MIN: usize = 4 << 10;
@@ -36,6 +36,7 @@ pub(crate) struct Shared {
     pub durable: Condvar,
     /// Appends wait here for the queue to get shorter.
     pub room: Condvar,
+    pub foreground: Arc<Foreground>,
     pub files: Files,
     pub reserve: Reserve,
     pub spares: Spares,
@@ -44,6 +45,7 @@ pub(crate) struct Shared {
     /// Leaf lock; now and then held while a small file is written.
     pub unconfirmed: Mutex<Unconfirmed>,
     pub writer_thread: OnceLock<ThreadId>,
+    pub is_cold: OnceLock<IsCold>,
     _lock: Box<dyn Send + Sync>,
 }
 
@@ -74,11 +76,12 @@ impl Shared {
         let (state, segment, file) = opening.begin(found)?;
         let Opening { files, reserve, counters, options } = opening;
         let shared = Arc::new(Shared {
-            log_id: state.log_id,
+            log_id: state.active.header.log_id,
             state: Mutex::new(state),
             work: Condvar::new(),
             durable: Condvar::new(),
             room: Condvar::new(),
+            foreground: Arc::default(),
             files,
             reserve,
             spares,
@@ -86,6 +89,7 @@ impl Shared {
             options,
             unconfirmed: Mutex::new(unconfirmed),
             writer_thread: OnceLock::new(),
+            is_cold: OnceLock::new(),
             _lock: lock,
         });
         Ok((shared, segment, file))
@@ -142,17 +146,7 @@ impl Opening {
     /// Cuts the tail, begins a new segment with a raised incarnation, and removes what is left over.
     fn begin(&mut self, found: Recovered) -> Result<(State, u64, Arc<dyn File>), LogError> {
         let log_id = found.log_id.unwrap_or_else(random_id);
-        let mut state = State::new(
-            log_id,
-            found.incarnation + 1,
-            found.next_seq,
-            Limits {
-                segment_bytes: self.options.segment_bytes,
-                frame_bytes_max: self.options.frame_bytes_max,
-                cache_bytes_max: self.options.cache_bytes,
-                now_ms: self.options.now_ms,
-            },
-        );
+        let mut state = State::new(log_id, found.incarnation + 1, found.next_seq, &self.options);
         if let Some((segment, end)) = &found.cut {
             tracing::warn!(segment, offset = end.offset, why = end.why, "torn tail of the log cut");
         }
@@ -165,6 +159,10 @@ impl Opening {
             state.segments.insert(id, Segment::new(segment.bytes, true, &segment.header));
         }
         state.adopt(found.groups);
+        // IMPORTANT: before the footer of the last main segment, which says that these are durable too.
+        for (id, parts) in &found.cold_unproven {
+            self.with_room("sync", *id, |this| this.make_durable(*id, parts))?;
+        }
         self.end_last(&mut state, found.unsealed.as_ref(), &found.unproven)?;
         // IMPORTANT: a torn beginning goes before the next segment comes: it is recognized by being the last.
         self.remove(&found.torn)?;
@@ -175,6 +173,7 @@ impl Opening {
         })?;
         state.durable_seq = first.mark_seq;
         self.files.begin_tail(first.segment, first.end, None);
+        self.files.begin_tail(first.segment + COLD_IDS, 0, None);
         self.remove(&empty)?;
         state.segments.retain(|id, _| !empty.contains(id));
         let held = self.reserve.hold().map_err(LogError::io("reserve space in", &self.files.dir))?;
@@ -194,20 +193,22 @@ impl Opening {
         unsealed: Option<&Footer>,
         unproven: &Range<u64>,
     ) -> Result<(), LogError> {
-        let footer = unsealed.map(|footer| footer_bytes(footer, state.log_id));
-        let Some(mut last) = state.segments.last_entry() else { return Ok(()) };
-        let id = *last.key();
-        let len = self.with_room("seal", id, |this| {
-            let file = this.files.fs.open(&this.files.path(id), OpenHow::Write)?;
-            write_again(&*file, unproven)?;
-            sync(&*file, &this.counters)?;
+        let footer = unsealed.map(|footer| footer_bytes(footer, state.active.header.log_id));
+        let Some((&id, last)) = state.segments.range_mut(..COLD_IDS).next_back() else { return Ok(()) };
+        last.bytes = self.with_room("seal", id, |this| {
+            let file = this.make_durable(id, std::slice::from_ref(unproven))?;
             match &footer {
                 Some((bytes, at)) => seal(&*file, bytes, *at, &this.counters),
                 None => file.len(),
             }
         })?;
-        last.get_mut().bytes = len;
         Ok(())
+    }
+
+    fn make_durable(&self, segment: u64, parts: &[Range<u64>]) -> std::io::Result<Arc<dyn File>> {
+        let file = self.files.fs.open(&self.files.path(segment), OpenHow::Write)?;
+        parts.iter().try_for_each(|part| write_again(&*file, part))?;
+        sync(&*file, &self.counters).map(|()| file)
     }
 
     fn remove(&self, segments: &[u64]) -> Result<(), LogError> {

@@ -40,19 +40,14 @@ impl Spares {
         self.files.lock().len()
     }
 
-    /// The name for the file of a segment.
-    pub fn name_for(&self, segment: u64) -> PathBuf {
-        self.dir.join(format!("{segment}{SUFFIX}"))
+    /// The name for the file of a segment, if any are kept: the disk has room then, and the log is being written.
+    pub fn name_for(&self, segment: u64) -> Option<PathBuf> {
+        (self.wanted.load(Ordering::Relaxed) > 0).then(|| self.dir.join(format!("{segment}{SUFFIX}")))
     }
 
     /// True when one more may be kept.
     pub fn is_short(&self) -> bool {
         self.count() < self.wanted.load(Ordering::Relaxed)
-    }
-
-    /// True when any are kept: the disk has room then, and the log is being written.
-    pub fn are_wanted(&self) -> bool {
-        self.wanted.load(Ordering::Relaxed) > 0
     }
 
     /// IMPORTANT: only when the name is durable, or a crash could bring the old segment back with the bytes of a new one.

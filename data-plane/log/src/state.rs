@@ -8,24 +8,25 @@
 //! ## Invariants
 //! - Records are added to frames in the order in which they change the groups: a checkpoint taken when a new
 //!   frame is begun is the sum of all frames before it.
-//! - `queue` and `open` hold frames of consecutive numbers and places.
-//! - A segment's `live` is the number of locations in `groups` that point into it.
+//! - `queue` and `open` hold frames of consecutive numbers and places, with cold ones between.
+//! - A segment's `live` is the number of locations in `groups` that point into it, or that it names.
+
+mod cold;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use undb_types::GroupId;
+use undb_types::{GroupId, LogId};
 
-use crate::LogError;
-use crate::entry::{Done, Entry};
-use crate::format::{
-    CLASS_HOT, FRAME_HEADER_LEN, Footer, FooterGroup, ORIGIN_LOG, Record, RunStart, SEGMENT_HEADER_LEN,
-    SegmentHeader,
-};
-use crate::frame::{Answer, Frame, FrameBuilder, Place};
+use crate::active::{Active, Begin};
+use crate::entry::{Done, Entry, LogOffset};
+use crate::format::{CLASS_MIXED, Footer, ORIGIN_LOG, Record, RunStart, SegmentHeader, begun_in};
+use crate::frame::{Answer, Frame, FrameBuilder};
+use crate::gather::Gather;
 use crate::group::{Group, Location};
 use crate::recover::count_run;
+use crate::{LogError, LogOptions};
 
 /// Directory bytes that an entry takes at most, beyond its payload, with its share of a run's head.
 const ENTRY_OVERHEAD_MAX: usize = 80;
@@ -33,11 +34,10 @@ const ENTRY_OVERHEAD_MAX: usize = 80;
 const CACHE_OVERHEAD: usize = 64;
 
 pub(crate) struct State {
-    pub log_id: u64,
-    pub incarnation: u64,
     pub segment_bytes: u64,
     pub frame_bytes_max: usize,
     pub cache_bytes_max: usize,
+    cold_bytes_min: u64,
     pub now_ms: fn() -> u64,
 
     /// Looked into a dozen times for each entry.
@@ -46,11 +46,12 @@ pub(crate) struct State {
     pub dropped: HashSet<GroupId>,
     pub segments: BTreeMap<u64, Segment>,
     pub active: Active,
-    pub next_seq: u64,
+    cold: Option<Active>,
+    mix: cold::Mix,
     pub durable_seq: u64,
 
-    open: Option<FrameBuilder>,
     queue: VecDeque<Job>,
+    pub gather: Gather,
     /// Frames that the writer took and has not synced.
     pub in_flight: Vec<Arc<Frame>>,
     /// Payload bytes in `open`, `queue` and `in_flight`.
@@ -86,19 +87,11 @@ pub(crate) struct Segment {
     pub created_ms: u64,
 }
 
-/// The segment that frames are placed in.
-pub(crate) struct Active {
-    pub id: u64,
-    pub next_offset: u64,
-    pub first_seq: u64,
-    /// Frames behind checkpoint and mark.
-    pub frames: u64,
-    pub groups: BTreeMap<GroupId, FooterGroup>,
-}
-
 enum Job {
     Frame(FrameBuilder),
     Roll(Box<Roll>),
+    BeginCold(Box<Begin>),
+    SealCold(Footer),
     Call(Answer),
 }
 
@@ -107,6 +100,8 @@ pub(crate) enum Work {
     /// A complete frame to write, and who waits for it.
     Frame(Arc<Frame>, Vec<Answer>),
     Roll(Box<Roll>),
+    BeginCold(Box<Begin>),
+    SealCold(Footer),
     /// Somebody waits for what came before.
     Call(Answer),
 }
@@ -115,20 +110,6 @@ pub(crate) enum Work {
 pub(crate) struct Roll {
     pub seal: Footer,
     pub begin: Begin,
-}
-
-/// A segment to begin: header and checkpoint, a sync, then the mark that proves it.
-pub(crate) struct Begin {
-    pub header: SegmentHeader,
-    pub checkpoint: FrameBuilder,
-    pub mark: FrameBuilder,
-}
-
-pub(crate) struct Limits {
-    pub segment_bytes: u64,
-    pub frame_bytes_max: usize,
-    pub cache_bytes_max: usize,
-    pub now_ms: fn() -> u64,
 }
 
 impl Segment {
@@ -152,22 +133,32 @@ impl Segment {
 
 impl State {
     /// A log whose next frame begins a new segment; `begin` must be called before anything else.
-    pub fn new(log_id: u64, incarnation: u64, next_seq: u64, limits: Limits) -> Self {
-        State {
+    pub fn new(log_id: u64, incarnation: u64, next_seq: u64, options: &LogOptions) -> Self {
+        let (origin, class) = (ORIGIN_LOG, CLASS_MIXED);
+        let before = SegmentHeader {
             log_id,
+            segment: 0,
             incarnation,
-            segment_bytes: limits.segment_bytes,
-            frame_bytes_max: limits.frame_bytes_max,
-            cache_bytes_max: limits.cache_bytes_max,
-            now_ms: limits.now_ms,
+            first_seq: next_seq,
+            created_ms: 0,
+            origin,
+            class,
+        };
+        State {
+            segment_bytes: options.segment_bytes,
+            frame_bytes_max: options.frame_bytes_max,
+            cache_bytes_max: options.cache_bytes,
+            cold_bytes_min: options.cold_bytes_min,
+            now_ms: options.now_ms,
             groups: HashMap::new(),
             dropped: HashSet::new(),
             segments: BTreeMap::new(),
-            active: Active { id: 0, next_offset: 0, first_seq: 0, frames: 0, groups: BTreeMap::new() },
-            next_seq,
+            active: Active::new(before),
+            cold: None,
+            mix: cold::Mix::default(),
             durable_seq: next_seq - 1,
-            open: None,
             queue: VecDeque::new(),
+            gather: Gather::default(),
             in_flight: Vec::new(),
             queued_bytes: 0,
             unproven: false,
@@ -191,72 +182,31 @@ impl State {
     }
 
     pub fn has_work(&self) -> bool {
-        self.open.is_some() || !self.queue.is_empty()
+        self.active.open.is_some() || !self.queue.is_empty()
     }
 
     /// Every location must have been counted: for groups found at open.
     pub fn adopt(&mut self, groups: BTreeMap<GroupId, Group>) {
-        for entry in groups.values().flat_map(|group| &group.entries) {
-            if let Some(segment) = self.segments.get_mut(&entry.segment) {
-                segment.live += 1;
-            }
+        for id in groups.values().flat_map(|group| &group.entries).flat_map(Location::segments) {
+            self.segments.entry(id).and_modify(|segment| segment.live += 1);
         }
         self.groups = groups.into_iter().collect();
     }
 
-    fn place(&mut self) -> Place {
-        let seq = self.next_seq;
-        self.next_seq += 1;
-        Place {
-            log_id: self.log_id,
-            segment: self.active.id,
-            offset: self.active.next_offset,
-            seq,
-            incarnation: self.incarnation,
+    /// Begins a main segment: the next frames are placed in it.
+    pub fn begin(&mut self, segment: u64) -> Begin {
+        let (first_seq, created_ms, class) = (self.active.next_seq, (self.now_ms)(), self.next_class());
+        if class == CLASS_MIXED {
+            self.end_cold();
         }
-    }
-
-    /// Begins segment `id`: the next frames are placed in it.
-    pub fn begin(&mut self, id: u64) -> Begin {
-        let header = SegmentHeader {
-            log_id: self.log_id,
-            segment: id,
-            incarnation: self.incarnation,
-            first_seq: self.next_seq,
-            created_ms: (self.now_ms)(),
-            origin: ORIGIN_LOG,
-            class: CLASS_HOT,
-        };
-        self.active = Active {
-            id,
-            next_offset: SEGMENT_HEADER_LEN as u64,
-            first_seq: self.next_seq,
-            frames: 0,
-            groups: BTreeMap::new(),
-        };
-        let mut checkpoint = FrameBuilder::new(self.place());
-        for (group, state) in BTreeMap::from_iter(&self.groups) {
-            checkpoint.record(&Record::Checkpoint(*group, state.checkpoint()));
-        }
+        let header = SegmentHeader { segment, first_seq, created_ms, class, ..self.active.header };
+        self.active = Active::new(header);
+        let groups = BTreeMap::from_iter(&self.groups).into_iter();
+        let begin = self.active.begin(groups.map(|(id, group)| Record::Checkpoint(*id, group.checkpoint())));
         // The checkpoint has just said it.
         self.committed_dirty.clear();
-        self.active.next_offset += checkpoint.len() as u64;
-        let mark = FrameBuilder::new(self.place());
-        self.active.next_offset += mark.len() as u64;
-        self.segments.insert(id, Segment::new(self.active.next_offset, false, &header));
-        Begin { header, checkpoint, mark }
-    }
-
-    /// The footer of the active segment if it ended here.
-    pub fn footer(&self) -> Footer {
-        Footer {
-            segment: self.active.id,
-            frames_end: self.active.next_offset,
-            first_seq: self.active.first_seq,
-            last_seq: self.next_seq - 1,
-            incarnation: self.incarnation,
-            groups: self.active.groups.iter().map(|(group, range)| (*group, *range)).collect(),
-        }
+        self.segments.insert(segment, Segment::new(self.active.next_offset, false, &header));
+        begin
     }
 
     /// How long a frame that begins now may get.
@@ -268,44 +218,49 @@ impl State {
     /// The frame that takes `bytes` more, if it can; else a new one, in a new segment if need be.
     fn frame(&mut self, bytes: usize) -> &mut FrameBuilder {
         let len_max = self.frame_len_max();
-        if self.open.as_ref().is_some_and(|frame| frame.has_records() && frame.len() + bytes > len_max) {
+        if self.active.open.as_ref().is_some_and(|frame| frame.has_records() && frame.len() + bytes > len_max)
+        {
             self.close_frame();
         }
-        if self.open.is_none() {
-            let needed = bytes + FRAME_HEADER_LEN;
-            if self.active.frames > 0 && self.active.next_offset + needed as u64 > self.segment_bytes {
-                let seal = self.footer();
-                let begin = self.begin(self.active.id + 1);
-                self.queue.push_back(Job::Roll(Box::new(Roll { seal, begin })));
-            }
-            self.active.frames += 1;
-            let frame = FrameBuilder::new(self.place());
-            return self.open.insert(frame);
+        if self.active.open.is_none() && self.active.is_full(bytes, self.segment_bytes) {
+            let seal = self.active.footer();
+            let begin = self.begin(self.active.id() + 1);
+            self.queue.push_back(Job::Roll(Box::new(Roll { seal, begin })));
         }
-        self.open.as_mut().expect("it is some")
+        self.active.frame()
     }
 
     fn close_frame(&mut self) {
-        let Some(mut frame) = self.open.take() else { return };
+        let Some(frame) = &mut self.active.open else { return };
         for group in std::mem::take(&mut self.committed_dirty) {
             if let Some(state) = self.groups.get(&group) {
                 frame.record(&Record::Committed(group, state.committed));
             }
         }
-        self.active.next_offset += frame.len() as u64;
-        if let Some(segment) = self.segments.get_mut(&self.active.id) {
-            segment.bytes = self.active.next_offset;
+        // IMPORTANT: before the frame that names its payloads, so that no sync comes between them the wrong way round.
+        self.close_cold_frame();
+        if let Some(frame) = self.active.close_frame() {
+            self.queue_frame(frame);
         }
-        self.queue.push_back(Job::Frame(frame));
+    }
+
+    fn queue_frame(&mut self, builder: FrameBuilder) {
+        self.segments
+            .entry(builder.frame.place.segment)
+            .and_modify(|segment| segment.bytes = builder.frame.end());
+        self.queue.push_back(Job::Frame(builder));
     }
 
     /// Everything that is to be written, in order. The frames stay readable in `in_flight`.
     pub fn take(&mut self) -> Vec<Work> {
         self.close_frame();
+        self.gather.took();
         let mut works = Vec::with_capacity(self.queue.len());
         for job in self.queue.drain(..) {
             works.push(match job {
                 Job::Roll(roll) => Work::Roll(roll),
+                Job::BeginCold(begin) => Work::BeginCold(begin),
+                Job::SealCold(footer) => Work::SealCold(footer),
                 Job::Call(answer) => Work::Call(answer),
                 Job::Frame(frame) => {
                     self.unproven = frame.has_records();
@@ -337,14 +292,15 @@ impl State {
     }
 
     fn answer(&mut self, answer: Answer) {
-        match &mut self.open {
+        self.gather.came();
+        match &mut self.active.open {
             Some(frame) => frame.dones.push(answer),
             None => self.queue.push_back(Job::Call(answer)),
         }
     }
 
-    /// Puts entries into frames; `crcs` are of their payloads. The caller has checked that they fit on.
-    pub fn append(&mut self, id: GroupId, mut entries: &[Entry], mut crcs: &[u32]) {
+    /// Puts entries into frames; `crcs` and `cold` are of their payloads. The caller has checked that they fit on.
+    pub fn append(&mut self, id: GroupId, mut entries: &[Entry], mut crcs: &[u32], mut cold: &[bool]) {
         if let Some(first) = entries.first() {
             // What is replaced counts until the frame with the first new entry is durable: its segment must not go
             // before.
@@ -360,39 +316,44 @@ impl State {
                 bytes += next.payload.len() + ENTRY_OVERHEAD_MAX;
                 (next.id.term, next.id.leader) == (first.id.term, first.id.leader) && bytes <= len_max
             };
-            let len = 1 + others.iter().take_while(joins).count();
-            self.append_run(id, &entries[..len], crcs);
-            (entries, crcs) = (&entries[len..], &crcs[len..]);
+            let alike = others
+                .iter()
+                .zip(&cold[1..])
+                .map_while(|(next, is_cold)| (*is_cold == cold[0]).then_some(next));
+            let len = 1 + alike.take_while(joins).count();
+            self.append_run(id, &entries[..len], crcs, cold[0]);
+            (entries, crcs, cold) = (&entries[len..], &crcs[len..], &cold[len..]);
         }
         self.evict();
     }
 
-    /// Puts entries of one term into the open frame.
-    fn append_run(&mut self, id: GroupId, run: &[Entry], crcs: &[u32]) {
-        let Some(frame) = &mut self.open else { unreachable!("append begins a frame first") };
-        let Some(first) = run.first() else { return };
-        let (term, leader, index) = (first.id.term, first.id.leader, first.id.index);
-        frame.begin_run(&RunStart { group: id, term, leader, index }, run.len());
-        let (seq, segment) = (frame.frame.place.seq, frame.frame.place.segment);
-        let group = self.groups.entry(id).or_default();
-        let run_len = run.len();
-        let (mut last, mut total, count) = (index, 0, run_len as u64);
+    /// Puts entries of one term into the open frame, which has room for their payloads too.
+    fn append_run(&mut self, id: GroupId, run: &[Entry], crcs: &[u32], is_cold: bool) {
+        let Some(LogId { term, leader, index }) = run.first().map(|first| first.id) else { return };
+        let (start, count) = (RunStart { group: id, term, leader, index }, run.len() as u64);
+        let total: usize = run.iter().map(|entry| entry.payload.len()).sum();
+        *(if is_cold { &mut self.mix.cold_bytes } else { &mut self.mix.hot_bytes }) += total as u64;
+        let cold = is_cold
+            .then(|| self.put_cold(&start, run, crcs, total + run.len() * ENTRY_OVERHEAD_MAX))
+            .flatten();
+        let frame = self.active.frame();
+        let LogOffset { segment, mut offset } = frame.run(&start, run, crcs, cold);
+        let (place, group) = (frame.frame.place, self.groups.entry(id).or_default());
+        let lag = (place.segment - begun_in(segment)) as u32;
         for (entry, crc) in run.iter().zip(crcs.iter().copied()) {
-            let offset = frame.entry(entry.kind, &entry.payload, crc);
             let len = entry.payload.len();
-            last = entry.id.index;
-            total += len;
-            self.cache_order.push_back((id, last, len));
-            let at = Location { segment, offset, len: len as u32, crc, term, leader, kind: entry.kind };
-            group.push(last, at, entry.payload.clone());
+            self.cache_order.push_back((id, entry.id.index, len));
+            let at = Location { segment, offset, len: len as u32, crc, term, leader, kind: entry.kind, lag };
+            group.push(entry.id.index, at, entry.payload.clone());
+            offset += len as u64;
         }
         // One note a run: a frame is durable as a whole.
-        group.pending.push_back((seq, last));
-        self.cache_bytes += total + run_len * CACHE_OVERHEAD;
+        group.pending.push_back((place.seq, index + (count - 1)));
+        self.cache_bytes += total + run.len() * CACHE_OVERHEAD;
         self.queued_bytes += total;
         count_run(&mut self.active.groups, id, index, count, total as u64);
-        if let Some(segment) = self.segments.get_mut(&segment) {
-            segment.live += count;
+        for id in [place.segment].into_iter().chain(cold.map(|at| at.segment)) {
+            self.segments.entry(id).and_modify(|segment| segment.live += count);
         }
     }
 
@@ -405,9 +366,10 @@ impl State {
     ) -> T {
         let segments = &mut self.segments;
         let mut gone = |at: &Location| {
-            if let Some(segment) = segments.get_mut(&at.segment) {
-                segment.live -= 1;
-                segment.dead_seq = seq;
+            for id in at.segments() {
+                segments
+                    .entry(id)
+                    .and_modify(|segment| (segment.live, segment.dead_seq) = (segment.live - 1, seq));
             }
         };
         change(self.groups.entry(id).or_default(), &mut gone)
@@ -421,7 +383,7 @@ impl State {
         self.dropped.insert(id);
     }
 
-    pub fn set_committed(&mut self, id: GroupId, committed: Option<undb_types::LogId>) {
+    pub fn set_committed(&mut self, id: GroupId, committed: Option<LogId>) {
         let group = self.groups.entry(id).or_default();
         if group.committed != committed {
             group.committed = committed;
@@ -434,7 +396,7 @@ impl State {
         if !self.committed_dirty.is_empty() {
             self.frame(ENTRY_OVERHEAD_MAX);
         }
-        self.open.is_some()
+        self.active.open.is_some()
     }
 
     /// Begins a frame for what its header says: all before it is synced.
@@ -460,10 +422,11 @@ impl State {
         }
     }
 
-    /// Everything up to frame `seq` is synced; `frames` were in flight.
+    /// Everything up to main frame `seq` is synced; `frames` were the first in flight.
     pub fn synced(&mut self, seq: u64, frames: &[Arc<Frame>]) {
         self.durable_seq = self.durable_seq.max(seq);
-        self.in_flight.retain(|frame| frame.place.seq > seq);
+        self.gather.synced();
+        self.in_flight.drain(..frames.len());
         for frame in frames {
             self.queued_bytes -= frame.payload_bytes;
             for id in &frame.groups {
@@ -482,7 +445,12 @@ impl State {
             _ => None,
         });
         let in_flight = self.in_flight.iter().map(|frame| &**frame);
-        let open = self.open.iter().map(|builder| &builder.frame);
+        let open = self
+            .cold
+            .iter()
+            .chain([&self.active])
+            .flat_map(|active| &active.open)
+            .map(|builder| &builder.frame);
         in_flight.chain(queued).chain(open).find_map(|frame| frame.slices(segment, offset, len))
     }
 }

@@ -10,12 +10,13 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use undb_vfs::{File, is_disk_full, is_out_of_descriptors};
 
 use crate::LogError;
-use crate::format::end_marker;
+use crate::active::Begin;
+use crate::format::{Footer, end_marker, is_cold};
 use crate::frame::{Answer, Frame};
 use crate::lock::MutexGuard;
 use crate::segment_io::{FirstBytes, footer_bytes, seal, sync};
@@ -27,6 +28,12 @@ const FULL_RETRY: Duration = Duration::from_millis(100);
 
 pub(crate) struct Writer {
     pub shared: Arc<Shared>,
+    pub main: Written,
+    pub cold: Option<Written>,
+}
+
+/// A segment's file while it is written.
+pub(crate) struct Written {
     pub segment: u64,
     pub file: Arc<dyn File>,
     /// The file has the bytes of an older segment behind its frames.
@@ -62,7 +69,7 @@ impl Drop for EndGuard {
 fn answers_of(works: Vec<Work>) -> Vec<Answer> {
     let answers = works.into_iter().flat_map(|work| match work {
         Work::Frame(_, answers) => answers,
-        Work::Roll(_) => Vec::new(),
+        Work::Roll(_) | Work::BeginCold(_) | Work::SealCold(_) => Vec::new(),
         Work::Call(answer) => vec![answer],
     });
     answers.collect()
@@ -77,14 +84,19 @@ fn fail(answers: Vec<Answer>, error: &LogError) {
 impl Writer {
     pub fn run(mut self) {
         let _end = EndGuard(self.shared.clone());
+        let mut gather_until = Instant::now();
         loop {
             let (works, refusal) = {
                 let mut state = self.shared.state.lock();
                 while !state.has_work() && !state.closing {
                     self.wait_for_work(&mut state);
                 }
+                let queued_bytes = state.queued_bytes;
+                if let Some(wait) = state.gather.wait(gather_until, Instant::now(), queued_bytes) {
+                    self.shared.work.wait_for(&mut state, wait);
+                }
                 // At the end, what is saved lazily gets a frame of its own.
-                if !state.has_work() && !state.write_lazy() {
+                if !state.has_work() && !state.write_lazy() && !state.end_cold() {
                     break;
                 }
                 (state.take(), state.poisoned.clone())
@@ -93,7 +105,9 @@ impl Writer {
                 fail(answers_of(works), &LogError::Poisoned(why));
                 continue;
             }
+            let began = Instant::now();
             self.turn(works);
+            gather_until = Instant::now() + began.elapsed().min(self.shared.options.gather_max);
         }
         self.finish();
     }
@@ -115,6 +129,7 @@ impl Writer {
         let mut works = works.into_iter();
         let mut result = Ok(());
         for work in works.by_ref() {
+            self.shared.foreground.begin();
             result = match work {
                 Work::Frame(frame, answers) => {
                     pending.answers.extend(answers);
@@ -124,6 +139,8 @@ impl Writer {
                 }
                 // IMPORTANT: a footer says that every frame before it is synced.
                 Work::Roll(roll) => self.sync(&mut pending).and_then(|()| self.roll(*roll)),
+                Work::SealCold(footer) => self.sync(&mut pending).and_then(|()| self.seal_cold(&footer)),
+                Work::BeginCold(begin) => self.begin(*begin).map(|cold| self.cold = Some(cold)),
                 Work::Call(answer) => {
                     pending.answers.push(answer);
                     Ok(())
@@ -139,11 +156,20 @@ impl Writer {
         }
     }
 
-    fn write(&mut self, frame: &Frame) -> io::Result<()> {
-        let marker = end_marker(self.shared.log_id, self.segment, frame.end());
-        let parts: Vec<&[u8]> = frame.parts().chain(self.is_recycled.then_some(&marker[..])).collect();
-        self.with_room(|| self.file.write_parts_at(&parts, frame.place.offset))?;
-        self.shared.files.tail_is_written(frame.end());
+    fn written(&self, segment: u64) -> &Written {
+        if is_cold(segment) {
+            self.cold.as_ref().expect("its beginning was queued before")
+        } else {
+            &self.main
+        }
+    }
+
+    fn write(&self, frame: &Frame) -> io::Result<()> {
+        let Written { segment, file, is_recycled } = self.written(frame.place.segment);
+        let marker = end_marker(self.shared.log_id, *segment, frame.end());
+        let parts: Vec<&[u8]> = frame.parts().chain(is_recycled.then_some(&marker[..])).collect();
+        self.with_room(|| file.write_parts_at(&parts, frame.place.offset))?;
+        self.shared.files.tail_is_written(*segment, frame.end());
         self.shared.counters.wrote(frame.len());
         self.shared.counters.frame(frame.entries(), frame.payload_bytes);
         Ok(())
@@ -151,13 +177,17 @@ impl Writer {
 
     fn sync(&mut self, pending: &mut Pending) -> io::Result<()> {
         let frames = std::mem::take(&mut pending.frames);
-        if let Some(last) = frames.last() {
-            let seq = last.place.seq;
-            sync(&*self.file, &self.shared.counters)?;
-            self.shared.state.lock().synced(seq, &frames);
+        if !frames.is_empty() {
+            let last_of =
+                |written: &Written| frames.iter().rfind(|frame| frame.place.segment == written.segment);
+            for written in self.cold.iter().chain([&self.main]).filter(|written| last_of(written).is_some()) {
+                sync(&*written.file, &self.shared.counters)?;
+            }
+            self.shared.state.lock().synced(last_of(&self.main).map_or(0, |last| last.place.seq), &frames);
             self.shared.durable.notify_all();
             self.shared.room.notify_all();
         }
+        self.shared.foreground.end();
         for answer in pending.answers.drain(..) {
             (answer.done)(match answer.error {
                 None => Ok(()),
@@ -168,9 +198,36 @@ impl Writer {
     }
 
     fn roll(&mut self, roll: Roll) -> io::Result<()> {
-        let sealed = self.seal(&roll.seal)?;
-        let first = FirstBytes::new(roll.begin);
-        let shared = self.shared.clone();
+        let bytes = self.seal(&roll.seal)?;
+        let mark_seq = roll.begin.mark.frame.place.seq;
+        self.main = self.begin(roll.begin)?;
+        // IMPORTANT: only now may the old segment be deleted: the new one's checkpoint stands for it.
+        self.sealed(roll.seal.segment, bytes);
+        self.shared.state.lock().synced(mark_seq, &[]);
+        Ok(())
+    }
+
+    fn seal_cold(&mut self, footer: &Footer) -> io::Result<()> {
+        let bytes = self.seal(footer)?;
+        self.cold = None;
+        // IMPORTANT: readers lose the writer's handle before the file can become another segment.
+        self.shared.files.begin_tail(footer.segment + 1, 0, None);
+        self.sealed(footer.segment, bytes);
+        Ok(())
+    }
+
+    fn sealed(&self, id: u64, bytes: u64) {
+        self.shared.files.forget(id);
+        self.shared
+            .state
+            .lock()
+            .segments
+            .entry(id)
+            .and_modify(|segment| (segment.sealed, segment.bytes) = (true, bytes));
+    }
+
+    fn begin(&self, begin: Begin) -> io::Result<Written> {
+        let (first, shared) = (FirstBytes::new(begin), &self.shared);
         let preallocate = shared.preallocate_bytes();
         let (file, is_recycled) = self.with_room(|| match shared.spares.take() {
             Some(spare) => {
@@ -180,25 +237,14 @@ impl Writer {
             None => Ok((first.write(&shared.files, preallocate, &shared.counters)?, false)),
         })?;
         shared.files.begin_tail(first.segment, first.end, is_recycled.then(|| file.clone()));
-        shared.files.forget(self.segment);
-        let mut state = shared.state.lock();
-        // IMPORTANT: only now may the old segment be deleted: the new one's checkpoint stands for it.
-        if let Some(segment) = state.segments.get_mut(&self.segment) {
-            segment.sealed = true;
-            segment.bytes = sealed;
-        }
-        state.synced(first.mark_seq, &[]);
-        drop(state);
         tracing::debug!(segment = first.segment, "log segment begun");
-        (self.segment, self.file, self.is_recycled) = (first.segment, file, is_recycled);
-        Ok(())
+        Ok(Written { segment: first.segment, file, is_recycled })
     }
 
-    fn seal(&mut self, footer: &crate::format::Footer) -> io::Result<u64> {
-        let shared = self.shared.clone();
-        let (bytes, at) = footer_bytes(footer, shared.log_id);
-        let file = self.file.clone();
-        self.with_room(|| seal(&*file, &bytes, at, &shared.counters))
+    fn seal(&self, footer: &Footer) -> io::Result<u64> {
+        self.shared.foreground.begin();
+        let (bytes, at) = footer_bytes(footer, self.shared.log_id);
+        self.with_room(|| seal(&*self.written(footer.segment).file, &bytes, at, &self.shared.counters))
     }
 
     /// Runs an operation again until the disk has room for it, and the process a descriptor. When the log is
@@ -248,8 +294,8 @@ impl Writer {
     }
 
     fn poison(&self, error: &io::Error, answers: Vec<Answer>) {
-        let why = format!("segment {}: {error}", self.segment);
-        tracing::error!(segment = self.segment, error = %error, "log poisoned");
+        let why = format!("segment {}: {error}", self.main.segment);
+        tracing::error!(segment = self.main.segment, error = %error, "log poisoned");
         let mut state = self.shared.state.lock();
         let why = state.poisoned.get_or_insert(why).clone();
         drop(state);
@@ -265,7 +311,7 @@ impl Writer {
             if state.poisoned.is_some() {
                 return;
             }
-            state.footer()
+            state.active.footer()
         };
         if let Err(error) = self.seal(&footer) {
             self.poison(&error, Vec::new());

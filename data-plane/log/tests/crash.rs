@@ -6,12 +6,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use support::model::{Model, Op, recover_and_check};
-use undb_log::LogError;
+use undb_log::format::is_cold;
+use undb_log::{LogError, inspect};
 use undb_vfs::{DataKeys, DeviceFs, DeviceOptions, EncryptedFs, Fs, OpenHow, SimFs};
 
 fn script() -> Vec<Op> {
     use Op::*;
     vec![
+        KeepColdApart,
         Vote { group: 1 },
         Append { group: 1, count: 3, len: 200 },
         Flush,
@@ -39,6 +41,7 @@ fn script() -> Vec<Op> {
         Append { group: 3, count: 2, len: 10 },
         Flush,
         Reopen,
+        KeepColdApart,
         Vote { group: 1 },
         Truncate { group: 2, back: 20 },
         Purge { group: 1, count: 9 },
@@ -51,6 +54,13 @@ fn script() -> Vec<Op> {
         Append { group: 1, count: 4, len: 0 },
         Flush,
         Append { group: 2, count: 20, len: 900 },
+        Purge { group: 1, count: 20 },
+        Purge { group: 3, count: 20 },
+        Append { group: 1, count: 24, len: 1_000 },
+        Purge { group: 2, count: 20 },
+        Flush,
+        Collect,
+        Append { group: 1, count: 36, len: 1_000 },
         Vote { group: 3 },
         Flush,
     ]
@@ -97,6 +107,18 @@ fn every_acknowledged_thing_survives_a_crash_at_every_file_operation() {
     assert!(model.deleted.len() >= 2, "the script deletes segments");
     let recycles = |line: &String| line.contains("Write") && line.contains(".spare");
     assert!(fs.history().iter().any(recycles), "the script writes into recycled files");
+    let deleted = model.deleted.iter().filter(|id| is_cold(**id)).count();
+    let left = inspect::segments(&fs, &dir.path().join("log"))
+        .expect("list")
+        .iter()
+        .filter(|s| is_cold(s.id))
+        .count();
+    let created =
+        fs.history().iter().filter(|line| line.contains("Create ") && line.contains("/0000010")).count();
+    assert!(
+        deleted > 0 && (1..deleted + left).contains(&created),
+        "cold segments are deleted, new and recycled"
+    );
     let ops = fs.ops();
     assert!(ops > 80, "{ops} operations");
     drop(fs);
@@ -145,7 +167,7 @@ fn a_crash_during_recovery_is_recovered_from() {
 
 #[test]
 fn what_a_restart_found_in_the_page_cache_is_durable_once_it_is_open() {
-    for op in 5..60 {
+    for op in 5..90 {
         for seed in 0..3 {
             let dir = tempfile::tempdir().expect("tempdir");
             let root = dir.path().join("store");
@@ -206,7 +228,7 @@ fn the_state_of_many_groups_survives_a_crash_while_a_segment_is_begun() {
 /// So small that the script uses its extents more than once.
 fn device(sim: &SimFs, dir: &Path) -> std::io::Result<DeviceFs> {
     let path = dir.join("device");
-    std::fs::File::options().append(true).create(true).open(&path)?.set_len(344 << 10)?;
+    std::fs::File::options().append(true).create(true).open(&path)?.set_len(408 << 10)?;
     let options = DeviceOptions { extent_bytes: 4096, ..DeviceOptions::default() };
     DeviceFs::over(sim.open(&path, OpenHow::Write)?, dir, options)
 }

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use support::{group, id, payload};
 use undb_log::format::{
-    CLASS_HOT, Checkpoint, EntryMeta, FRAME_HEADER_LEN, Footer, FooterGroup, FrameHeader, ORIGIN_LOG, Reader,
-    Record, RunStart, SEGMENT_HEADER_LEN, SegmentHeader, salt,
+    CLASS_MIXED, Checkpoint, EntryMeta, FRAME_HEADER_LEN, Footer, FooterGroup, FrameHeader, ORIGIN_LOG,
+    Reader, Record, RunStart, SEGMENT_HEADER_LEN, SegmentHeader, salt,
 };
 use undb_log::{Log, LogOptions, inspect};
 use undb_types::GroupId;
@@ -32,7 +32,7 @@ fn header() -> SegmentHeader {
         first_seq: FIRST_SEQ,
         created_ms: 1_700_000_000_000,
         origin: ORIGIN_LOG,
-        class: CLASS_HOT,
+        class: CLASS_MIXED,
     }
 }
 
@@ -86,7 +86,7 @@ fn encode_frame(offset: u64, seq: u64, records: &mut [Record]) -> Vec<u8> {
     let mut directory = Vec::new();
     records.iter().for_each(|record| record.encode(&mut directory));
     let header = FrameHeader {
-        class: CLASS_HOT,
+        class: CLASS_MIXED,
         segment: SEGMENT,
         offset,
         seq,

@@ -18,6 +18,7 @@ fn op() -> impl Strategy<Value = Op> {
         1 => group.prop_map(|group| Op::Drop { group }),
         2 => Just(Op::Collect),
         2 => Just(Op::Flush),
+        2 => Just(Op::KeepColdApart),
         1 => Just(Op::Reopen),
     ]
 }

@@ -57,6 +57,8 @@ pub struct Batch<T> {
     pub tokens: Vec<T>,
     /// About the size of the payload.
     pub bytes: usize,
+    /// Commands of the other temperature were left for the next one.
+    pub is_parted: bool,
 }
 
 // How far `next` looks past commands that cannot join, so that one hot key does not cost a scan of
@@ -128,12 +130,12 @@ impl<T> Batcher<T> {
         out.into_iter().map(|w| w.token).collect()
     }
 
-    /// The next entry; none when nothing waits.
-    pub fn next(&mut self) -> Option<Batch<T>> {
-        let mut batch = Batch { commands: Vec::new(), tokens: Vec::new(), bytes: 0 };
+    /// The next entry; none when nothing waits. Its commands are all hot or all cold, as far as `is_cold` says.
+    pub fn next(&mut self, is_cold: impl Fn(&Command) -> Option<bool>) -> Option<Batch<T>> {
+        let mut batch = Batch { commands: Vec::new(), tokens: Vec::new(), bytes: 0, is_parted: false };
         let mut seen = Footprint::default();
         let mut left = VecDeque::new();
-        let mut full = false;
+        let (mut full, mut are_cold) = (false, None);
         while let Some(waiting) = self.queue.pop_front() {
             let fits = batch.commands.is_empty() || batch.bytes + waiting.bytes <= self.bounds.bytes;
             full |= !fits || batch.commands.len() >= self.bounds.commands || seen.everything;
@@ -142,7 +144,11 @@ impl<T> Batcher<T> {
                 break;
             }
             // What is left behind is seen too, or a later command would overtake it on its key.
-            if !seen.add(&waiting.command, batch.commands.is_empty() && left.is_empty()) {
+            let is_free = seen.add(&waiting.command, batch.commands.is_empty() && left.is_empty());
+            let differs = is_free
+                && is_cold(&waiting.command).is_some_and(|cold| *are_cold.get_or_insert(cold) != cold);
+            batch.is_parted |= differs;
+            if !is_free || differs {
                 left.push_back(waiting);
                 continue;
             }
@@ -203,7 +209,7 @@ mod tests {
         for (i, command) in commands.into_iter().enumerate() {
             assert!(!matches!(batcher.push(command, i), Pushed::Full(_)));
         }
-        std::iter::from_fn(|| batcher.next().map(|b| b.tokens)).collect()
+        std::iter::from_fn(|| batcher.next(|_| None).map(|b| b.tokens)).collect()
     }
 
     #[test]
@@ -218,6 +224,19 @@ mod tests {
     fn commands_of_one_key_enter_different_entries_in_their_order() {
         let commands = vec![put("a", 1), put("a", 2), put("b", 1), put("a", 3)];
         assert_eq!(batches(commands), vec![vec![0, 2], vec![1], vec![3]]);
+    }
+
+    #[test]
+    fn hot_and_cold_commands_enter_different_entries_and_each_key_keeps_its_order() {
+        let mut batcher = Batcher::new(bounds());
+        for (i, (key, len)) in
+            [("a", 100), ("b", 200), ("c", 1), ("b", 100), ("d", 100)].into_iter().enumerate()
+        {
+            batcher.push(put(key, len), i);
+        }
+        let is_cold = |command: &Command| (weight(command) > 100).then(|| weight(command) > 200);
+        let entries: Vec<_> = std::iter::from_fn(|| batcher.next(is_cold).map(|b| b.tokens)).collect();
+        assert_eq!(entries, [vec![0, 2, 4], vec![1], vec![3]]);
     }
 
     #[test]
@@ -236,14 +255,14 @@ mod tests {
         assert_eq!(batcher.push(with_id(1), 1), Pushed::Queued);
         assert_eq!(batcher.push(with_id(2), 2), Pushed::Queued);
         assert_eq!(batcher.push(with_id(1), 3), Pushed::Instead(1));
-        assert_eq!(batcher.next().expect("one").tokens, [3]);
+        assert_eq!(batcher.next(|_| None).expect("one").tokens, [3]);
         // It is on its way now; another attempt is for the writer to join.
         assert_eq!(batcher.push(with_id(1), 4), Pushed::Queued);
         assert_eq!(batcher.remove(|token| *token == 2), [2]);
         assert_eq!(batcher.push(with_id(2), 5), Pushed::Queued);
-        assert_eq!(batcher.next().expect("one").tokens, [4]);
-        assert_eq!(batcher.next().expect("one").tokens, [5]);
-        assert!(batcher.next().is_none() && batcher.requests.is_empty());
+        assert_eq!(batcher.next(|_| None).expect("one").tokens, [4]);
+        assert_eq!(batcher.next(|_| None).expect("one").tokens, [5]);
+        assert!(batcher.next(|_| None).is_none() && batcher.requests.is_empty());
     }
 
     #[test]
@@ -253,7 +272,7 @@ mod tests {
             let swap = Mutation::put(format!("k{i}"), "v").with_previous();
             batcher.push(Command::write(vec![swap]), i);
         }
-        assert!(batcher.next().expect("some").tokens.len() <= 8);
+        assert!(batcher.next(|_| None).expect("some").tokens.len() <= 8);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use crate::directory::Tier;
 use crate::error::StoreError;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
+use undb_log::LogOptions;
 use undb_runtime::{RoleTokens, RuntimeError, TlsFiles, Tokens};
 
 const MIB: u64 = 1024 * 1024;
@@ -228,6 +229,10 @@ pub struct LogConfig {
     pub retained_bytes: u64,
     /// Entries of a shard that stay for followers that lag a little, within these bounds.
     pub tail_entries: u64,
+    /// Cold values get segments of their own while a commit has more bytes of them on average. That costs each commit a second sync.
+    pub cold_bytes_min: u64,
+    /// After a commit of 16 appends or more, the next waits so long at most for as many, in µs; 0: never.
+    pub gather_us: u64,
 }
 
 /// Timing of the consensus groups. Raise both where disks or CPUs stall for long.
@@ -317,6 +322,8 @@ impl Default for LogConfig {
             retained_bytes_per_shard: 128 * MIB,
             retained_bytes: 2048 * MIB,
             tail_entries: 10_000,
+            cold_bytes_min: LogOptions::default().cold_bytes_min,
+            gather_us: LogOptions::default().gather_max.as_micros() as u64,
         }
     }
 }

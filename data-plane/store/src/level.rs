@@ -48,5 +48,8 @@ impl Store {
             }
         }
         self.home.level.cluster.fetch_max(answer.level, Ordering::Relaxed);
+        if self.home.level.allows(Feature::ColdSegments) {
+            self.engine.keep_cold_apart();
+        }
     }
 }

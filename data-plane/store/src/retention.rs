@@ -16,6 +16,7 @@
 
 use crate::config::LogConfig;
 use undb_log::SegmentInfo;
+use undb_log::format::begun_in;
 
 /// Fewer entries are not worth a purge.
 const PURGE_STEP_ENTRIES: u64 = 256;
@@ -85,14 +86,14 @@ pub struct Window {
 impl Window {
     /// The tails of all shards lie in a quarter of the budget for the log.
     pub fn of(mut segments: Vec<SegmentInfo>, log: &LogConfig) -> Self {
-        segments.sort_by_key(|segment| std::cmp::Reverse(segment.id));
+        segments.sort_by_key(|segment| std::cmp::Reverse(begun_in(segment.id)));
         let begin = |budget: u64| {
             let mut bytes = 0;
             let newest = segments.iter().take_while(|segment| {
                 bytes += segment.bytes;
                 bytes <= budget
             });
-            newest.last().or(segments.first()).map_or(0, |segment| segment.id)
+            newest.last().or(segments.first()).map_or(0, |segment| begun_in(segment.id))
         };
         Self {
             keep: begin(log.retained_bytes / 4),

@@ -202,6 +202,8 @@ async fn open_disk(
             // Below ours, so that a user's write is refused before it can stop a replica.
             reserve_bytes: (config.reserve_bytes(capacity) / 2).min(LogOptions::default().reserve_bytes),
             segment_bytes: config.log.segment_bytes,
+            cold_bytes_min: config.log.cold_bytes_min,
+            gather_max: Duration::from_micros(config.log.gather_us),
             cache_bytes: budgets.log_bytes as usize,
             open_files_max: open_files_max(),
             store: config.label.clone(),

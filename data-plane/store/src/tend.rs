@@ -248,7 +248,7 @@ impl Store {
     /// True when a purge was due: a leader keeps what it is just sending, so there may be a rest.
     async fn purge(&self, open: &Open, retained: Retained, window: Window, pressure: Pressure) -> bool {
         let id = open.group.id();
-        let segment_of = |index| self.log.locate(id, index).map(|at| at.segment);
+        let segment_of = |index| self.log.segment_of(id, index);
         let Some(index) = purge_target(retained, &self.config.log, window, pressure, segment_of) else {
             return false;
         };

@@ -23,6 +23,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+use undb_engine::Engine;
 use undb_engine::command::{Action, Command, EntryHeader, Op, Outcome, decode_outcomes, encode};
 use undb_engine::gc::Throttle;
 use undb_proto::v1::ErrorCode;
@@ -54,6 +55,7 @@ pub struct Writer {
 
 struct Inner {
     group: Group,
+    engine: Arc<Engine>,
     host: Host,
     tasks: Tasks,
     disk: Arc<DiskGate>,
@@ -65,7 +67,7 @@ struct Inner {
     first_ttl_ms: u64,
     options: AppliedOptions,
     in_flight_max: usize,
-    // Leaf lock.
+    // Only the engine's leaf locks are taken under it.
     state: Mutex<State>,
 }
 
@@ -81,6 +83,8 @@ struct State {
 /// What a writer needs from its store.
 #[derive(Clone)]
 pub struct WriterParts {
+    /// Which values are cold.
+    pub engine: Arc<Engine>,
     /// Time for the entries.
     pub host: Host,
     /// Where its proposals run.
@@ -148,6 +152,7 @@ impl Writer {
         Self {
             inner: Arc::new(Inner {
                 group,
+                engine: parts.engine,
                 host: parts.host,
                 tasks: parts.tasks,
                 disk: parts.disk,
@@ -214,9 +219,14 @@ impl Writer {
         if collects || state.in_flight >= self.inner.in_flight_max {
             return None;
         }
-        let batch = state.batcher.next()?;
+        let (Inner { engine, group, .. }, is_worth_two) =
+            (&*self.inner, state.batcher.bytes() >= SMALL_BYTES);
+        let batch = state
+            .batcher
+            .next(|command| is_worth_two.then(|| engine.is_cold(group.id(), command)).flatten())?;
         let requests: Vec<Option<Request>> = batch.commands.iter().map(request_of).collect();
-        let is_small = batch.bytes < SMALL_BYTES;
+        // The hot half of a large one must not keep the cold half waiting.
+        let is_small = batch.bytes < SMALL_BYTES && !batch.is_parted;
         state.in_flight += 1;
         state.small_in_flight += usize::from(is_small);
         state.joined.extend(requests.iter().flatten().map(|request| (*request, Vec::new())));

@@ -54,13 +54,42 @@ async fn assert_values(cluster: &Cluster, round: u8) {
 async fn stores_that_lose_power_while_they_recycle_and_collect_lose_nothing() {
     let mut cluster = Cluster::start_tuned(3, |config| small(config, CacheMode::Block)).await;
     let round = overwrite(&cluster).await;
+    lose_power(&mut cluster).await;
+    assert_values(&cluster, round).await;
+}
+
+async fn lose_power(cluster: &mut Cluster) {
     for i in 0..3 {
         cluster.crash(i, i as u64).await;
     }
     for i in 0..3 {
         cluster.up(i).await.expect("it recovers");
     }
-    assert_values(&cluster, round).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_and_followers_write_cold_values_apart_and_have_them_after_a_power_failure() {
+    let mut cluster = Cluster::start_tuned(3, |config| {
+        small(config, CacheMode::Block);
+        (config.log.cold_bytes_min, config.limits.entry_commands) = (0, 8);
+    })
+    .await;
+    let has_cold = |dir: &std::path::Path| {
+        let files = std::fs::read_dir(dir.join("log")).expect("list");
+        files.flatten().any(|file| file.file_name().to_string_lossy().starts_with("0000010"))
+    };
+    let (caller, mut rounds) = (cluster.caller(), 0);
+    while rounds < 20 || !cluster.nodes.iter().all(|node| has_cold(&node.dir)) {
+        let keys = ["a".into(), "b".into(), format!("k{rounds}")];
+        let put = async |key: &String| caller.put(key, value(0, rounds).repeat(3)).await.expect("written");
+        join_all(keys.iter().map(put)).await;
+        rounds = rounds.checked_add(1).expect("nothing is written apart");
+    }
+    lose_power(&mut cluster).await;
+    for round in 0..rounds {
+        let found = cluster.caller().get(&format!("k{round}")).await.expect("it was acknowledged");
+        assert!(found.value == value(0, round).repeat(3), "round {round}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

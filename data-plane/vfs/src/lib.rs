@@ -26,6 +26,7 @@
 //!
 //! Start at [`Fs`]; then `sim/mod.rs` for what a crash may do.
 
+mod background;
 mod cache;
 mod counters;
 mod device;
@@ -39,6 +40,7 @@ mod sim;
 mod twice;
 mod whole_file;
 
+pub use background::{Foreground, yield_cpu, yield_disk};
 pub use cache::{Cache, CacheCounts, CacheSize, CachedFs};
 pub use counters::{ClassCounters, Counters};
 pub use device::{DeviceAccess, DeviceFs, DeviceOptions};

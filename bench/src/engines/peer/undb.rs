@@ -85,6 +85,7 @@ impl Undb {
             ..EngineOptions::within_memory(job.cache_bytes())
         };
         let engine = undb_engine::Engine::open(fs.clone(), &job.dir.join("engine"), log.clone(), options)?;
+        engine.keep_cold_apart();
         if job.tier_bytes() > 0 {
             engine.set_log_room_bytes(job.tier_bytes());
         }
@@ -101,9 +102,10 @@ impl Undb {
             UPKEEP_EVERY.mul_f64(job.file_bytes() as f64 / LogOptions::default().segment_bytes as f64);
         let (retained_bytes, throttle) = (job.file_bytes(), Throttle::default());
         let store = Arc::new(Store { log, engine, shards, retained_bytes, throttle, is_ending });
-        let upkeep = [Store::maintain, Store::collect].map(|round| {
+        let rounds = [("undb-index", Store::maintain as fn(&Store) -> _), ("undb-gc", Store::collect)];
+        let upkeep = rounds.map(|(name, round)| {
             let store = store.clone();
-            std::thread::spawn(move || {
+            std::thread::Builder::new().name(name.into()).spawn(move || {
                 while !store.is_ending.load(Ordering::Relaxed) {
                     if !round(&store).unwrap_or_else(|error| panic!("upkeep failed: {error}")) {
                         std::thread::sleep(pause);
@@ -111,7 +113,7 @@ impl Undb {
                 }
             })
         });
-        Ok(Self { fs, store, upkeep: upkeep.into() })
+        Ok(Self { fs, store, upkeep: upkeep.into_iter().collect::<std::io::Result<_>>()? })
     }
 }
 
@@ -204,14 +206,11 @@ impl Store {
         Ok(report.has_more())
     }
 
-    /// A flush when the log holds much of a shard, and its log is cut behind it. Trees share an index: the first flush takes
-    /// the others along.
+    /// The log of a shard is cut when it is long. As in a store, only what needs a flush makes one due.
     fn release_log(&self) -> Result<()> {
         let is_long = |replica: &&Replica| self.log.retained_bytes(replica.id) > self.retained_bytes;
-        let long =
-            self.shards.iter().filter(is_long).map(|replica| (replica, replica.shard.applied().log_id));
-        for (replica, applied) in long.collect::<Vec<_>>() {
-            if replica.shard.durable() < applied {
+        for replica in self.shards.iter().filter(is_long) {
+            if replica.shard.durable() == self.log.state(replica.id).purged {
                 replica.shard.flush()?;
             }
             if let Some(durable) = replica.shard.durable() {

@@ -3,7 +3,7 @@
 use super::encode::{FORMAT_VERSION, HAS_CONDITION, HAS_REQUEST, RETURN_PREVIOUS};
 use super::wire::{FormatError, Reader};
 use super::{Action, Command, Condition, EntryHeader, Expiry, Mutation, NewExpiry, Op, RequestId};
-use crate::record::decode_record;
+use crate::record::{Record, decode_record, split_record};
 use bytes::Bytes;
 
 const WHAT: &str = "command entry";
@@ -28,16 +28,22 @@ pub struct DecodedCommand {
     pub records: Vec<Option<u32>>,
 }
 
-impl DecodedCommand {
-    /// The keys of its value records.
-    pub fn keys_with_values(&self) -> impl Iterator<Item = &Bytes> {
-        let mutations = match &self.command.action {
-            Action::Write(mutations) => &mutations[..],
-            Action::Tick | Action::Sweep { .. } => &[],
-        };
-        mutations.iter().zip(&self.records).filter_map(|(mutation, at)| at.map(|_| &mutation.key))
+/// Gives the key and the length of each value in a payload to `visit`, as far as it is a list of commands. Values are not read,
+/// so their checksums are not verified.
+pub(crate) fn puts(payload: &Bytes, mut visit: impl FnMut(&[u8], usize)) {
+    let Ok(decoder) = Decoder::new(payload) else { return };
+    let (mut decoder, mut done) = (Decoder { record: split_record, ..decoder }, None);
+    while let Ok(Some(next)) = decoder.next_command(done.take()) {
+        let Action::Write(mutations) = &done.insert(next).command.action else { continue };
+        for Mutation { key, op, .. } in mutations {
+            if let Op::Put { value, .. } = op {
+                visit(key, value.len());
+            }
+        }
     }
 }
+
+type ReadRecord = fn(&Bytes) -> crate::error::Result<Record>;
 
 /// Reads a payload; values share its memory.
 pub fn decode(payload: &Bytes) -> Result<Decoded, FormatError> {
@@ -52,6 +58,7 @@ pub fn decode(payload: &Bytes) -> Result<Decoded, FormatError> {
 /// Reads a payload command by command.
 pub(crate) struct Decoder<'a> {
     reader: Reader<'a>,
+    record: ReadRecord,
     pub header: EntryHeader,
     /// Commands that were not read yet.
     pub left: usize,
@@ -63,7 +70,7 @@ impl<'a> Decoder<'a> {
         reader.version(FORMAT_VERSION)?;
         let header = EntryHeader { now_ms: reader.u64()?, default_ttl_ms: reader.u64()? };
         let left = reader.count("command count", COMMAND_BYTES_MIN)?;
-        Ok(Decoder { reader, header, left })
+        Ok(Decoder { reader, record: decode_record, header, left })
     }
 
     /// The next command, in the memory of one that is done with. Only when there is none is the payload known to be whole.
@@ -75,12 +82,13 @@ impl<'a> Decoder<'a> {
             return self.reader.end().map(|()| None);
         }
         self.left -= 1;
-        read_command(&mut self.reader, done).map(Some)
+        read_command(&mut self.reader, self.record, done).map(Some)
     }
 }
 
 fn read_command(
     reader: &mut Reader<'_>,
+    read: ReadRecord,
     done: Option<DecodedCommand>,
 ) -> Result<DecodedCommand, FormatError> {
     let request = match reader.u8()? {
@@ -104,7 +112,7 @@ fn read_command(
             mutations.reserve_exact(count);
             records.reserve_exact(count);
             for _ in 0..count {
-                let (mutation, record) = read_mutation(reader)?;
+                let (mutation, record) = read_mutation(reader, read)?;
                 mutations.push(mutation);
                 records.push(record);
             }
@@ -117,7 +125,7 @@ fn read_command(
     Ok(DecodedCommand { command: Command { request, action }, records })
 }
 
-fn read_mutation(reader: &mut Reader<'_>) -> Result<(Mutation, Option<u32>), FormatError> {
+fn read_mutation(reader: &mut Reader<'_>, read: ReadRecord) -> Result<(Mutation, Option<u32>), FormatError> {
     let op = reader.u8()?;
     let flags = reader.u8()?;
     if flags & !(RETURN_PREVIOUS | HAS_CONDITION) != 0 {
@@ -131,7 +139,7 @@ fn read_mutation(reader: &mut Reader<'_>) -> Result<(Mutation, Option<u32>), For
             let expiry = read_expiry(reader)?;
             let kind = reader.u32()?;
             let at = reader.at();
-            let (key, value) = read_record(reader)?;
+            let (key, value) = read_record(reader, read)?;
             place = Some(at as u32);
             (key, Op::Put { value, kind, expiry })
         }
@@ -182,9 +190,9 @@ fn read_expiry(reader: &mut Reader<'_>) -> Result<Expiry, FormatError> {
     }
 }
 
-fn read_record(reader: &mut Reader<'_>) -> Result<(Bytes, Bytes), FormatError> {
+fn read_record(reader: &mut Reader<'_>, read: ReadRecord) -> Result<(Bytes, Bytes), FormatError> {
     let at = reader.at();
-    let record = decode_record(&reader.rest()).map_err(|_| reader.bad_record(at))?;
+    let record = read(&reader.rest()).map_err(|_| reader.bad_record(at))?;
     reader.take(record.len)?;
     Ok((record.key, record.value))
 }

@@ -18,6 +18,7 @@ mod wire;
 use bytes::Bytes;
 
 pub(crate) use decode::Decoder;
+pub(crate) use decode::puts;
 pub use decode::{Decoded, DecodedCommand, decode};
 pub use encode::{FORMAT_VERSION, encode, encoded_len};
 pub use outcome::{

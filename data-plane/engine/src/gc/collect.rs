@@ -13,10 +13,13 @@ use crate::tree::index::Live;
 use crate::tree::{Origin, SegmentRef};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
+use undb_log::format::{begun_in, is_cold};
 use undb_types::GroupId;
 
 /// A store is idle when it has not filled a segment of the log for so long.
 const IDLE_AFTER_MS: u64 = 30 * 60 * 1000;
+/// Values in a cold segment live about as long as those that have survived so many collections.
+const COLD_CLASS: u8 = 2;
 /// Spare files of the log. Two also above the cap, where a small store always is.
 const SPARES_MIN: u64 = 2;
 const SPARES_MAX: u64 = 8;
@@ -49,28 +52,37 @@ impl Engine {
     /// Deletes dead files; above the space budget also does one job of moving live values.
     pub fn gc_step(&self, now_ms: u64) -> Result<GcReport> {
         let mut state = self.gc.lock();
+        let (report, yielded) =
+            self.shared.log.in_background(state.is_behind, || self.collect(&mut state, now_ms));
+        let report = GcReport { yielded, ..report? };
+        state.is_behind = report.is_behind();
+        Ok(report)
+    }
+
+    fn collect(&self, state: &mut GcState, now_ms: u64) -> Result<GcReport> {
         let mut report = GcReport::default();
         self.shared.check_poison()?;
         self.shared.sweep_doomed()?;
-        let mut files = self.delete_dead(&mut state, now_ms, &mut report)?;
+        let mut files = self.delete_dead(state, now_ms, &mut report)?;
+        self.heat.lock().fit(usage(files.iter()).live_bytes);
         let waits_for_flush = files.iter().any(|f| f.is_dying() && !f.is_dead());
-        if waits_for_flush && self.budget(&state, &files, now_ms).excess_bytes() > 0 {
+        if waits_for_flush && self.budget(state, &files, now_ms).excess_bytes() > 0 {
             self.shared.flush()?;
-            files = self.delete_dead(&mut state, now_ms, &mut report)?;
+            files = self.delete_dead(state, now_ms, &mut report)?;
         }
-        let budget = self.budget(&state, &files, now_ms);
-        let victims = self.victims(&state, &files, &budget);
+        let budget = self.budget(state, &files, now_ms);
+        let victims = self.victims(state, &files, &budget);
         if !victims.is_empty() {
             // Spare files give way to the copies.
             self.keep_spares(&budget, victims.iter().map(|victim| victim.live_bytes).sum());
-            self.relocate(&mut state, &victims, now_ms, &mut report)?;
+            self.relocate(state, &victims, now_ms, &mut report)?;
             let emptied: u64 = victims.iter().map(|victim| victim.bytes).sum();
             report.freed_bytes += emptied.saturating_sub(report.moved_bytes);
             state.emptied.extend(victims.iter().map(|victim| victim.segment));
-            files = self.delete_dead(&mut state, now_ms, &mut report)?;
+            files = self.delete_dead(state, now_ms, &mut report)?;
         }
-        self.conclude(&self.budget(&state, &files, now_ms), &files, &mut report);
-        self.spill(&mut state, &files, now_ms, &mut report)?;
+        self.conclude(&self.budget(state, &files, now_ms), &files, &mut report);
+        self.spill(state, &files, now_ms, &mut report)?;
         Ok(report)
     }
 
@@ -131,7 +143,7 @@ impl Engine {
         let damaged: BTreeSet<GroupId> = self.damaged().into_iter().map(|(group, _)| group).collect();
         gc.inherited_until.retain(|group, _| damaged.contains(group));
         for group in damaged.iter().filter(|group| self.shared.may_have_inherited(**group)) {
-            let log = || self.shared.log.segments().last().map_or(0, |segment| segment.id);
+            let log = || self.shared.log.segments().last().map_or(0, |segment| begun_in(segment.id));
             gc.inherited_until.entry(*group).or_insert_with(|| (log(), self.shared.manifest().next_data_id));
         }
         for state in &mut files {
@@ -170,7 +182,8 @@ impl Engine {
             // One that is written has its whole size from the beginning.
             let bytes = if s.sealed { s.bytes } else { s.bytes.max(self.shared.log.segment_bytes()) };
             let age_ms = u64::try_from(s.age.as_millis()).unwrap_or(u64::MAX);
-            let file = Candidate { segment, bytes, record_bytes: bytes, live_bytes: 0, age_ms, class: 0 };
+            let class = if is_cold(s.id) { COLD_CLASS } else { 0 };
+            let file = Candidate { segment, bytes, record_bytes: bytes, live_bytes: 0, age_ms, class };
             FileState { file, sealed: s.sealed, collectable: s.purgeable, live_durable: 0 }
         });
         let data = data.into_iter().map(|(id, DataRecord { bytes, record_bytes, created_ms, class })| {
@@ -193,8 +206,9 @@ impl Engine {
             gc.groups_in.clear();
             return false;
         }
-        let is_older =
-            |(log, data): &(u64, u64)| segment.id <= if segment.origin == Origin::Log { *log } else { *data };
+        let is_older = |(log, data): &(u64, u64)| {
+            if segment.origin == Origin::Log { begun_in(segment.id) <= *log } else { segment.id <= *data }
+        };
         if gc.inherited_until.values().any(is_older) {
             return true;
         }

@@ -21,7 +21,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use undb_types::GroupId;
-use undb_vfs::{Advice, File, Fs, OpenHow, is_unreadable};
+use undb_vfs::{Advice, File, Fs, OpenHow, is_unreadable, yield_disk};
 
 const MAGIC: [u8; 8] = *b"UNDBDATA";
 const END_MAGIC: [u8; 8] = *b"UNDBDEND";
@@ -129,6 +129,7 @@ impl DataWriter {
     }
 
     fn write_buffer(&mut self) -> Result<()> {
+        yield_disk();
         self.file
             .write_all_at(&self.buffer, self.written_bytes)
             .map_err(|e| EngineError::io("write a data file", e))?;
@@ -146,6 +147,7 @@ impl DataWriter {
         let record_bytes = self.sections.iter().map(|s| s.bytes).sum();
         encode_footer(&mut self.buffer, self.body_crc, &self.sections);
         self.write_buffer()?;
+        yield_disk();
         self.file.sync_data().map_err(|e| EngineError::io("sync a data file", e))?;
         Ok(DataSize { bytes: self.written_bytes, record_bytes })
     }
@@ -256,6 +258,7 @@ impl DataReader {
         for section in self.sections()? {
             let (mut at, end) = (section.offset, section.offset.saturating_add(section.bytes));
             while at < end {
+                yield_disk();
                 let window = read(&*self.file, at, (end - at).min(BUFFER_BYTES as u64) as usize)?;
                 // The next window begins at the first record whose key is not in this one. Any key fits into one.
                 let mut done = 0;

@@ -14,13 +14,14 @@
 //!   asked, with those that still get pointers, so from then on their live bytes only fall.
 //!
 //! ## Known limits
-//! - Hot and cold values part when they are first moved, not when they are written.
+//! - Hot and cold values of one entry part only when they are first moved (`heat.rs`).
 //! - One stream of data files an age class and job; many small full data files are not merged.
 
 mod budget;
 pub mod codec;
 mod collect;
 pub mod data_file;
+mod heat;
 mod mend;
 pub(crate) mod output;
 pub mod pins;
@@ -29,12 +30,14 @@ mod survivors;
 mod throttle;
 pub mod victim;
 
+pub(crate) use heat::Heat;
 pub use mend::Mended;
 pub use throttle::Throttle;
 
 use crate::tree::SegmentRef;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 use undb_types::GroupId;
 
 /// What garbage collection remembers between steps; rebuilt after a restart.
@@ -58,6 +61,8 @@ pub(crate) struct GcState {
     inherited_until: BTreeMap<GroupId, (u64, u64)>,
     /// The segment that the log writes, and since when that is known.
     head: (u64, u64),
+    /// By the last step. Then the next does not let commits go first.
+    is_behind: bool,
 }
 
 /// What one step did.
@@ -89,12 +94,19 @@ pub struct GcReport {
     pub logged_bytes: u64,
     /// The log holds what is over the budget: purge groups up to their durable position.
     pub wants_purge: bool,
+    /// For how long it let commits go first.
+    pub yielded: Duration,
 }
 
 impl GcReport {
     /// True when the next step should follow at once.
     pub fn has_more(&self) -> bool {
         self.moved_bytes > 0 || !self.deleted.is_empty()
+    }
+
+    /// True when writers are slowed, or soon would be.
+    fn is_behind(&self) -> bool {
+        self.pressure > throttle::PRESSURE_EVEN / 2.0
     }
 
     fn record_deleted(&mut self, state: &mut GcState, segment: SegmentRef, bytes: u64) {

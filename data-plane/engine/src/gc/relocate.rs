@@ -27,7 +27,7 @@ const GLANCE_BYTES: usize = 128 << 10;
 const SAMPLE_BYTES: usize = 1 << 20;
 const SAMPLE_VALUE_BYTES_MAX: usize = 32 << 10;
 /// Values that are read together. The syncs of the log wait behind them at the disk.
-const BATCH_BYTES: usize = 1 << 20;
+const BATCH_BYTES: usize = 256 << 10;
 
 /// A job under way.
 struct Job<'a> {
@@ -100,6 +100,7 @@ impl Engine {
         output: &mut Output<'_>,
         job: &mut Job<'_>,
     ) -> Result<()> {
+        undb_vfs::yield_disk();
         for ((key, entry), value) in rows.iter().zip(self.shared.values.read_all(group, rows)) {
             let Some(old) = entry.pointer() else { continue };
             match value {

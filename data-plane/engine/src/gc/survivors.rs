@@ -78,11 +78,7 @@ impl Engine {
             Origin::Data => DataReader::open(&*self.shared.fs, &self.shared.data_dir(), file.id)?
                 .keys(|group, key| asking.add(group, key)),
             Origin::Log => self.shared.log.payloads(file.id, |group, payload| {
-                // What does not decode is no list of commands, or has rotted.
-                let commands = command::decode(payload).map(|entry| entry.commands).unwrap_or_default();
-                for key in commands.iter().flat_map(|command| command.keys_with_values()) {
-                    asking.add(group, key);
-                }
+                command::puts(payload, |key, _| asking.add(group, key));
             }),
         }
     }
@@ -130,6 +126,7 @@ impl Asking<'_> {
         self.keys.dedup();
         self.keys_bytes = 0;
         for (group, key) in self.keys.drain(..) {
+            undb_vfs::yield_cpu();
             let asked = match self.whose {
                 Whose::Writer => self.trees.range(group..=group),
                 Whose::Any => self.trees.range(..),

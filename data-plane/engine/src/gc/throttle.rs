@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use undb_types::RateLimit;
 
 /// With this part of the headroom used, writers are as fast as the collector. With half as much they are free.
-const PRESSURE_EVEN: f64 = 0.3;
+pub(super) const PRESSURE_EVEN: f64 = 0.3;
 /// Writers keep this share of the collector's speed however far behind it is: after a large delete that is far, and not
 /// their fault.
 const SPEED_SHARE_MIN: f64 = 0.7;
@@ -50,8 +50,8 @@ impl Throttle {
             return 0;
         }
         state.freed_bytes = state.freed_bytes * MEMORY + report.freed_bytes as f64;
-        state.seconds = state.seconds * MEMORY + took.as_secs_f64();
-        if report.pressure > PRESSURE_EVEN / 2.0 {
+        state.seconds = state.seconds * MEMORY + took.saturating_sub(report.yielded).as_secs_f64();
+        if report.is_behind() {
             let share =
                 (PRESSURE_EVEN / report.pressure).max(SPEED_SHARE_MIN) * own_share.clamp(OWN_SHARE_MIN, 1.0);
             state.limit.bytes_per_s =

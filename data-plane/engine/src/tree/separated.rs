@@ -89,7 +89,7 @@ impl IndexTree {
         self.threshold.store(threshold, Ordering::Relaxed);
     }
 
-    pub(super) fn threshold(&self) -> u32 {
+    pub(crate) fn threshold(&self) -> u32 {
         match self.kind {
             EngineKind::Separated => self.threshold.load(Ordering::Relaxed),
             EngineKind::Lsm | EngineKind::Sled => u32::MAX,
@@ -165,6 +165,7 @@ impl IndexTree {
     fn swap_unguarded(&self, moves: &[Move]) -> Result<usize> {
         const SWAPS_PER_LOCK: usize = 16;
         let swap = |some: &[Move]| {
+            undb_vfs::yield_cpu();
             // The shard's writes wait for the lock, so what memory lacks is fetched without it.
             undb_vfs::without_waiting(|| self.swap_some(some)).unwrap_or_else(|| {
                 some.iter().try_for_each(|step| self.entry(&step.key).map(drop))?;
@@ -176,7 +177,7 @@ impl IndexTree {
 
     fn swap_some(&self, moves: &[Move]) -> Result<usize> {
         self.check_usable()?;
-        let _one = self.writer.lock();
+        let one = self.writer.lock();
         let content = self.content();
         let mut changes = Vec::with_capacity(moves.len());
         for step in moves {
@@ -189,6 +190,7 @@ impl IndexTree {
         }
         self.apply(&content, &changes, &SystemChanges::default(), None)?;
         self.moves.fetch_add(1, Ordering::Release);
+        drop(one);
         for step in moves {
             self.shared.values.cache.moved(Slot::of(self.group, &step.key), step.old, step.new);
         }
@@ -224,6 +226,7 @@ impl IndexTree {
             Entry::decode(value).map_or(true, |entry| entry.pointer().is_some_and(|at| of(at.segment)))
         };
         while let Some(pair) = pairs.next_where(wants) {
+            undb_vfs::yield_cpu();
             let (key, value) = pair?;
             found.push((Bytes::copy_from_slice(super::rows::user_part(&key)?), Entry::decode(&value)?));
         }

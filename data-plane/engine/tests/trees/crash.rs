@@ -127,7 +127,12 @@ pub fn open_small(fs: &(impl Fs + Clone), root: &Path) -> Result<World, Failed> 
     let mut options = options();
     options.memtable_bytes = 12 << 10;
     options.space_amplification_max = 1.2;
-    World::open(Arc::new(fs.clone()), root, options)
+    World::open_with(
+        Arc::new(fs.clone()),
+        root,
+        options,
+        undb_log::LogOptions { segment_bytes: 20 << 10, cold_bytes_min: 0, ..log_options() },
+    )
 }
 
 /// Runs the script until the power fails at operation `n`; no loss: it was over before.
@@ -230,7 +235,15 @@ fn the_script_reaches_every_part_of_the_engine() {
     let world = open_small(&fs, dir.path()).expect("open");
     script(&world, &mut Run::default(), EngineKind::Separated).expect("script");
     let history = fs.history().join("\n");
-    for part in [".data", ".spare", "MANIFEST", "engine.flush.end", "engine.compact.end", "index/INDEX"] {
+    for part in [
+        ".data",
+        ".spare",
+        "log/0000010",
+        "MANIFEST",
+        "engine.flush.end",
+        "engine.compact.end",
+        "index/INDEX",
+    ] {
         assert!(history.contains(part), "{part} is not reached:\n{history}");
     }
     world.check();

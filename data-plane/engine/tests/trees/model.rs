@@ -54,6 +54,7 @@ fn open_anyhow(fs: &SimFs, root: &Path, rng: &mut StdRng) -> World {
         cache_bytes: one_of(rng, &[0, 1 << 20]),
         open_files_max: one_of(rng, &[2, 256]),
         preallocate: rng.random(),
+        cold_bytes_min: if rng.random() { 0 } else { u64::MAX },
         ..log_options()
     };
     World::open_with(Arc::new(fs.clone()), root, engine, log).expect("open")

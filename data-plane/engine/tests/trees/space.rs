@@ -106,6 +106,25 @@ fn log_tail_index_and_spare_files_together_stay_below_the_cap() {
 }
 
 #[test]
+fn cold_values_that_are_written_apart_are_not_copied_out_of_the_log() {
+    let [together, apart] = [u64::MAX, 1].map(|cold_bytes_min| {
+        let (dir, log) = (fast_dir(), undb_log::LogOptions { cold_bytes_min, ..log_options() });
+        let world = World::open_with(Arc::new(undb_vfs::OsFs::default()), dir.path(), options(), log);
+        let (mut store, mut moved_bytes) = (Store::new(world.expect("open")), 0);
+        store.world.engine.keep_cold_apart();
+        store.put(0..600);
+        for round in 0..30 {
+            // Three writes in four go to three keys; the others are written once.
+            (0..16).flat_map(|n| [0, 1, 2, 3 + 16 * round + n]).for_each(|key| store.put([key]));
+            moved_bytes += store.settle(0).moved_bytes;
+        }
+        store.check();
+        moved_bytes
+    });
+    assert!(apart < together / 4, "{apart} bytes were moved, and {together} without cold segments");
+}
+
+#[test]
 fn a_job_reads_its_victims_and_not_the_keys_of_the_whole_tree() {
     // A low cap: beside all the small values, which live too, the garbage is little.
     let mut store = Store::new(World::with(EngineOptions { space_amplification_max: 1.4, ..options() }));

@@ -107,7 +107,12 @@ impl World {
         fs.create_dir_all(&root.join("log"))?;
         fs.create_dir_all(&root.join("engine"))?;
         fs.sync_dir(root)?;
+        let keeps_cold_apart = log.cold_bytes_min == 0;
         let log = Log::open(Arc::clone(&fs), &root.join("log"), log)?;
+        if keeps_cold_apart {
+            // The engine cannot tell: these payloads are no commands.
+            log.keep_cold_apart(Box::new(|_, payload| payload.len() % 3 == 0));
+        }
         let engine = Engine::open(Arc::clone(&fs), &root.join("engine"), log.clone(), options)?;
         Ok(World { fs, root: root.into(), log, engine, stays_full: false, _dir: None })
     }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use undb_vfs::{File, OpenHow};
+use undb_vfs::{Advice, File, OpenHow, yield_cpu, yield_disk};
 
 use super::Table;
 use super::format::{Footer, Handle, PLAIN, Properties};
@@ -107,6 +107,7 @@ impl TableWriter {
         }
         let handle = put_block(&mut self.buffer, self.id, self.written, |out| self.data.finish(out));
         self.point_at(0, &key, &[handle]);
+        yield_cpu();
         if self.index[0].len() >= PART_BYTES || self.hashes.len() >= FILTER_KEYS {
             self.end_part()?;
         }
@@ -153,8 +154,11 @@ impl TableWriter {
     /// Writes the buffer if it has so many bytes.
     fn write_buffer(&mut self, bytes_min: usize) -> Result<()> {
         if self.buffer.len() >= bytes_min {
+            yield_disk();
             let written = self.file.write_all_at(&self.buffer, self.written);
             written.map_err(|e| IndexError::io("write", &self.path, e))?;
+            // To the disk piece by piece: a whole table at its sync would hold up the log. Pages on their way there stay cached.
+            self.file.advise(self.written..self.written + self.buffer.len() as u64, Advice::DontNeed);
             self.written += self.buffer.len() as u64;
             self.buffer.clear();
         }
@@ -185,6 +189,7 @@ impl TableWriter {
         let footer_at = self.written + self.buffer.len() as u64;
         self.buffer.extend_from_slice(&Footer { properties }.encode(self.id, footer_at));
         self.write_buffer(0)?;
+        yield_disk();
         self.file.sync_data().map_err(|e| IndexError::io("sync", &self.path, e))?;
         self.home.shared.wrote(self.written);
         let table = Table::new(&self.home, self.id, self.written, self.properties);

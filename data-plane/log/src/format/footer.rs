@@ -19,7 +19,7 @@
 use undb_types::GroupId;
 
 use super::wire::{self, Malformed, Reader};
-use super::{FORMAT_VERSION, salt};
+use super::{FIRST_VERSION, salt};
 
 /// Bytes of the trailer.
 pub const FOOTER_TRAILER_LEN: usize = 64;
@@ -71,7 +71,7 @@ impl Footer {
         }
         let body_len = out.len();
         out.extend_from_slice(&MAGIC);
-        out.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
+        out.extend_from_slice(&FIRST_VERSION.to_le_bytes());
         out.extend_from_slice(&(body_len as u32).to_le_bytes());
         for number in [self.segment, self.frames_end, self.first_seq, self.last_seq, self.incarnation] {
             out.extend_from_slice(&number.to_le_bytes());

@@ -30,7 +30,7 @@ pub const FRAME_HEADER_LEN: usize = 64;
 /// The first bytes of a frame.
 pub const FRAME_MAGIC: [u8; 4] = *b"UFRM";
 
-const VERSION: u8 = super::FORMAT_VERSION as u8;
+const VERSION: u8 = super::FIRST_VERSION as u8;
 const CRC_AT: usize = FRAME_HEADER_LEN - 4;
 /// The directory's salt differs from the header's: it is made for the place behind it.
 const DIRECTORY_SALT_AT: u64 = 1;

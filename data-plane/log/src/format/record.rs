@@ -9,6 +9,7 @@
 //! | 5 | committed | optional log id |
 //! | 6 | drop | none |
 //! | 7 | checkpoint | optional log id purged; 0, or 1 with first live index and last log id; 0, or 1 with vote; optional log id committed |
+//! | 8 | run of cold entries | segment and offset of the first payload: varints; then as 1 |
 //!
 //! A log id is term, leader, index as varints; an optional one has a byte 0 or 1 in front. The checksum of an
 //! entry is crc32c of its payload XOR the salt of the payload's place. A segment's first frame holds a
@@ -18,6 +19,7 @@ use bytes::Bytes;
 use undb_types::{GroupId, LogId};
 
 use super::wire::{self, Malformed, Reader};
+use crate::LogOffset;
 
 const ENTRIES: u8 = 1;
 const VOTE: u8 = 2;
@@ -26,6 +28,7 @@ const PURGE: u8 = 4;
 const COMMITTED: u8 = 5;
 const DROP: u8 = 6;
 const CHECKPOINT: u8 = 7;
+const COLD_ENTRIES: u8 = 8;
 
 /// Kind, length and checksum: what an entry takes at least.
 const ENTRY_LEN_MIN: usize = 6;
@@ -39,6 +42,15 @@ pub enum Record {
         start: RunStart,
         /// One for each, in order; their payloads lie back to back in the body.
         entries: Vec<EntryMeta>,
+    },
+    /// The same, with their payloads in a cold segment.
+    ColdEntries {
+        /// Whose, and from where.
+        start: RunStart,
+        /// One for each, in order.
+        entries: Vec<EntryMeta>,
+        /// From here on the payloads lie back to back.
+        at: LogOffset,
     },
     /// The group's vote.
     Vote(GroupId, Bytes),
@@ -92,9 +104,10 @@ pub struct Checkpoint {
 }
 
 /// Begins a run of `count` entries; [`put_entry`] must follow so often.
-pub fn put_run_start(out: &mut Vec<u8>, start: &RunStart, count: usize) {
-    out.push(ENTRIES);
+pub fn put_run_start(out: &mut Vec<u8>, start: &RunStart, count: usize, cold: Option<LogOffset>) {
+    out.push(if cold.is_some() { COLD_ENTRIES } else { ENTRIES });
     wire::put_group(out, start.group);
+    cold.iter().flat_map(|at| [at.segment, at.offset]).for_each(|number| wire::put_varint(out, number));
     for number in [start.term, start.leader, start.index, count as u64] {
         wire::put_varint(out, number);
     }
@@ -108,6 +121,16 @@ pub fn put_entry(out: &mut Vec<u8>, entry: EntryMeta) {
 }
 
 impl Record {
+    /// Its entries, wherever their payloads lie.
+    pub fn run(&self) -> Option<(&RunStart, &[EntryMeta])> {
+        match self {
+            Record::Entries { start, entries } | Record::ColdEntries { start, entries, .. } => {
+                Some((start, entries))
+            }
+            _ => None,
+        }
+    }
+
     /// Appends this record to a directory.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let head = |out: &mut Vec<u8>, tag: u8, group: &GroupId| {
@@ -115,8 +138,9 @@ impl Record {
             wire::put_group(out, *group);
         };
         match self {
-            Record::Entries { start, entries } => {
-                put_run_start(out, start, entries.len());
+            Record::Entries { start, entries } | Record::ColdEntries { start, entries, .. } => {
+                let cold = if let Record::ColdEntries { at, .. } = self { Some(*at) } else { None };
+                put_run_start(out, start, entries.len(), cold);
                 entries.iter().for_each(|entry| put_entry(out, *entry));
             }
             Record::Vote(group, vote) => {
@@ -148,7 +172,20 @@ impl Record {
         let tag = reader.u8("record type")?;
         let group = reader.group()?;
         match tag {
-            ENTRIES => Self::decode_entries(group, reader),
+            ENTRIES => {
+                Self::decode_run(group, reader).map(|(start, entries)| Record::Entries { start, entries })
+            }
+            COLD_ENTRIES => {
+                let at = LogOffset { segment: reader.varint("segment")?, offset: reader.varint("offset")? };
+                if !super::is_cold(at.segment) || i64::try_from(at.offset).is_err() {
+                    return Err(Malformed("place of cold entries"));
+                }
+                Self::decode_run(group, reader).map(|(start, entries)| Record::ColdEntries {
+                    start,
+                    entries,
+                    at,
+                })
+            }
             VOTE => Ok(Record::Vote(group, Bytes::copy_from_slice(reader.bytes("vote")?))),
             TRUNCATE => Ok(Record::Truncate(group, reader.option_log_id("truncation")?)),
             PURGE => Ok(Record::Purge(group, reader.log_id("purge")?)),
@@ -169,7 +206,7 @@ impl Record {
         Ok(records)
     }
 
-    fn decode_entries(group: GroupId, reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn decode_run(group: GroupId, reader: &mut Reader<'_>) -> Result<(RunStart, Vec<EntryMeta>), Malformed> {
         let (term, leader) = (reader.varint("term")?, reader.varint("leader")?);
         let index = reader.varint("first index")?;
         let count = usize::try_from(reader.varint("count")?).map_err(|_| Malformed("count"))?;
@@ -184,7 +221,7 @@ impl Record {
             let len = u32::try_from(reader.varint("entry length")?).map_err(|_| Malformed("entry length"))?;
             entries.push(EntryMeta { kind, len, crc: reader.u32("entry checksum")? });
         }
-        Ok(Record::Entries { start: RunStart { group, term, leader, index }, entries })
+        Ok((RunStart { group, term, leader, index }, entries))
     }
 }
 

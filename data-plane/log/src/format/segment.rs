@@ -15,11 +15,11 @@
 //! | 58 | 34 | zero |
 //! | 92 | 4 | crc32c of bytes 0..92, salted |
 
-use super::salt;
 use super::wire::Reader;
+use super::{CLASS_MIXED, FIRST_VERSION, salt};
 
-/// The version of segments, frames and footers that this build writes, and the newest it reads.
-pub const FORMAT_VERSION: u32 = 1;
+/// The newest version that this build reads. 2 has cold segments.
+pub const FORMAT_VERSION: u32 = 2;
 /// Bytes before the first frame.
 pub const SEGMENT_HEADER_LEN: usize = 96;
 /// Written by the log.
@@ -61,7 +61,8 @@ impl SegmentHeader {
     pub fn encode(&self) -> [u8; SEGMENT_HEADER_LEN] {
         let mut out = [0; SEGMENT_HEADER_LEN];
         out[0..8].copy_from_slice(&MAGIC);
-        out[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+        let version = if self.class == CLASS_MIXED { FIRST_VERSION } else { FORMAT_VERSION };
+        out[8..12].copy_from_slice(&version.to_le_bytes());
         out[12..16].copy_from_slice(&(SEGMENT_HEADER_LEN as u32).to_le_bytes());
         let numbers = [self.log_id, self.segment, self.incarnation, self.first_seq, self.created_ms];
         for (i, number) in numbers.iter().enumerate() {

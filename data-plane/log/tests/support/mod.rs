@@ -18,6 +18,7 @@ pub fn small() -> LogOptions {
         segment_bytes: 16 << 10,
         frame_bytes_max: 4 << 10,
         cache_bytes: 2 << 10,
+        cold_bytes_min: 0,
         reserve_bytes: 8 << 10,
         // Runs are repeated operation by operation, so nothing may depend on how fast they are.
         prove_after: std::time::Duration::MAX,

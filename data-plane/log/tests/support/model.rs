@@ -35,6 +35,8 @@ pub enum Op {
     Drop { group: u64 },
     /// Deletes every segment that may be.
     Collect,
+    /// From now until it is closed, two in five payloads are cold.
+    KeepColdApart,
     /// Waits for all before.
     Flush,
     /// Closes and opens.
@@ -196,6 +198,7 @@ impl Model {
                     }
                 }
             }
+            Op::KeepColdApart => log.keep_cold_apart(Box::new(|_, payload| crc32c::crc32c(payload) % 5 < 2)),
             Op::Flush => {
                 log.flush()?;
                 self.acked.store(self.calls, Ordering::SeqCst);

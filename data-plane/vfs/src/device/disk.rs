@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind, Seek};
 use std::ops::Range;
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, MutexGuard};
@@ -33,6 +34,9 @@ pub(super) struct Disk {
     pub locked: Option<fs::File>,
     writers: Vec<Mutex<Arc<dyn File>>>,
     access: DeviceAccess,
+    /// Writes and discards that have ended, and how many of them a flush has covered. One is that of whoever had it before.
+    changes: AtomicU64,
+    flushed: AtomicU64,
     poisoned: OnceLock<String>,
 }
 
@@ -47,6 +51,8 @@ impl Disk {
             locked: None,
             writers: vec![Mutex::new(file)],
             access,
+            changes: 1.into(),
+            flushed: 0.into(),
             poisoned: OnceLock::new(),
         })
     }
@@ -75,6 +81,8 @@ impl Disk {
             locked: Some(locked),
             writers: (0..WRITERS).map(|_| os.open(path, how).map(Mutex::new)).collect::<io::Result<_>>()?,
             access: options.access,
+            changes: 1.into(),
+            flushed: 0.into(),
             poisoned: OnceLock::new(),
         })
     }
@@ -94,13 +102,25 @@ impl Disk {
 
     /// Whole sectors.
     pub fn write(&self, parts: &[&[u8]], at: u64) -> io::Result<()> {
-        self.writer()?.write_parts_at(parts, at)
+        self.changed(self.writer()?.write_parts_at(parts, at))
     }
 
+    /// IMPORTANT: behind the change. A flush that began during it must not pass for having covered it.
+    fn changed<T>(&self, result: T) -> T {
+        self.changes.fetch_add(1, SeqCst);
+        result
+    }
+
+    /// One serves all files, so a commit to a hot and a cold segment needs no second.
     pub fn flush(&self) -> io::Result<()> {
         // IMPORTANT: held until the poison is set. The kernel tells each handle of a lost write only once.
         let writer = self.writer()?;
-        writer.sync_data().map_err(|error| self.poison(&error))
+        let changes = self.changes.load(SeqCst);
+        if self.flushed.load(SeqCst) < changes {
+            writer.sync_data().map_err(|error| self.poison(&error))?;
+            self.flushed.fetch_max(changes, SeqCst);
+        }
+        Ok(())
     }
 
     fn writer(&self) -> io::Result<MutexGuard<'_, Arc<dyn File>>> {
@@ -127,7 +147,7 @@ impl Disk {
         self.cached.advise(part.clone(), Advice::DontNeed);
         // A hole in a plain file would give its room away.
         let is_device = |file: &fs::File| file.metadata().is_ok_and(|found| !found.is_file());
-        self.locked.as_ref().is_some_and(|file| is_device(file) && punch(file, part))
+        self.locked.as_ref().is_some_and(|file| is_device(file) && self.changed(punch(file, part)))
     }
 }
 

@@ -23,6 +23,20 @@ fn a_commit_into_a_recycled_file_is_one_write_and_one_flush() {
 }
 
 #[test]
+fn a_commit_into_two_recycled_files_has_one_flush() {
+    let rig = Rig::new(128);
+    let fs = rig.open();
+    let files = ["hot", "cold"].map(|name| {
+        put(&fs, name, &noise(0, 40_000));
+        fs.open(&at(name), OpenHow::Overwrite).expect("open")
+    });
+    let before = rig.sim.ops();
+    files.iter().for_each(|file| file.write_all_at(b"new", 0).expect("written"));
+    files.iter().for_each(|file| file.sync_data().expect("synced"));
+    assert_eq!(rig.sim.ops() - before, 3);
+}
+
+#[test]
 fn in_a_new_file_small_commits_spare_the_journal_and_large_ones_the_zeros() {
     let cost = |len: u64| {
         let rig = Rig::new(2400);

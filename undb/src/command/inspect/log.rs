@@ -5,6 +5,7 @@ use crate::bytes_text::size;
 use crate::exit::{Failure, Outcome};
 use crate::output::aligned;
 use std::path::Path;
+use undb_log::format::{CLASS_COLD, CLASS_HOT};
 use undb_log::inspect::{self, FrameReport, SegmentReport};
 use undb_types::LogId;
 use undb_vfs::Fs;
@@ -53,6 +54,14 @@ pub fn print(fs: &dyn Fs, dir: &Path, out: &mut String) -> Outcome<()> {
     Ok(())
 }
 
+fn class(class: u8) -> &'static str {
+    match class {
+        CLASS_HOT => "hot",
+        CLASS_COLD => "cold",
+        _ => "mixed",
+    }
+}
+
 fn position(id: Option<LogId>) -> String {
     id.map_or("-".into(), |id| format!("{}@{}", id.index, id.term))
 }
@@ -70,7 +79,7 @@ fn segment_row(s: &SegmentReport) -> Vec<String> {
         state,
         footer(&|f| f.groups.iter().map(|(_, g)| g.entries).sum::<u64>().to_string()),
         footer(&|f| f.groups.len().to_string()),
-        s.header.as_ref().map_or("-".into(), |h| h.class.to_string()),
+        s.header.as_ref().map_or("-".into(), |h| class(h.class).into()),
     ]
 }
 
@@ -91,7 +100,7 @@ pub fn print_segment(fs: &dyn Fs, dir: &Path, path: &Path, entries: bool, out: &
         header.log_id,
         header.incarnation,
         header.first_seq,
-        header.class,
+        class(header.class),
         if segment.footer.is_some() { "sealed" } else { "open" }
     ));
     let frames = inspect::frames(fs, dir, segment.id).map_err(|e| damaged(path, e))?;
@@ -116,8 +125,10 @@ fn print_frame(frame: &FrameReport, entries: bool, out: &mut String) {
     ));
     if entries {
         for e in found {
+            let cold =
+                if e.at.segment == h.segment { String::new() } else { format!(" of {}", e.at.segment) };
             out.push_str(&format!(
-                "  {} index {} term {} leader {} kind {} at {} ({} bytes)\n",
+                "  {} index {} term {} leader {} kind {} at {}{cold} ({} bytes)\n",
                 e.group, e.id.index, e.id.term, e.id.leader, e.kind, e.at.offset, e.len
             ));
         }

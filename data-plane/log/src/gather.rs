@@ -1,0 +1,83 @@
+//! When a commit waits for more callers. Pure; time is passed in.
+//!
+//! Callers that come again as soon as they are answered fall into two halves that take turns, with a sync for each. So after a
+//! commit that had a crowd, the next waits until most of that is back, and at most as long as the last one took. The journal of ext4
+//! does the same. Few callers never wait, nor do large commits, whose cost is their bytes.
+
+use std::time::{Duration, Instant};
+
+const CROWD_MIN: usize = 16;
+const LARGE_BYTES: usize = 256 << 10;
+
+#[derive(Debug, Default)]
+pub(crate) struct Gather {
+    /// Callers that the writer has not taken yet, and those that it took last.
+    waiting: usize,
+    taken: usize,
+    /// Both together, when the last sync ended.
+    crowd: usize,
+    /// The writer has set itself a timer.
+    has_timer: bool,
+}
+
+impl Gather {
+    pub fn came(&mut self) {
+        self.waiting += 1;
+    }
+
+    pub fn took(&mut self) {
+        *self = Gather { taken: self.waiting, ..Gather::default() };
+    }
+
+    /// Before anybody is answered, so that nobody counts twice.
+    pub fn synced(&mut self) {
+        self.crowd = self.taken + self.waiting;
+    }
+
+    /// The writer could go on, and waits until then at most. Gives for how long from `now`; none: it goes on.
+    pub fn wait(&mut self, until: Instant, now: Instant, queued_bytes: usize) -> Option<Duration> {
+        self.has_timer = true;
+        until.checked_duration_since(now).filter(|_| self.wants_more(queued_bytes))
+    }
+
+    /// True while the writer need not be woken: it waits for more, and wakes by itself.
+    pub fn wants_more(&self, queued_bytes: usize) -> bool {
+        let is_back = 8 * self.waiting >= 7 * self.crowd;
+        self.has_timer && self.crowd >= CROWD_MIN && !is_back && queued_bytes < LARGE_BYTES
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    fn after(answered: usize, behind: usize) -> Gather {
+        let mut gather = Gather::default();
+        (0..answered).for_each(|_| gather.came());
+        gather.took();
+        (0..behind).for_each(|_| gather.came());
+        gather.synced();
+        gather
+    }
+
+    #[test]
+    fn a_commit_waits_until_most_of_a_crowd_is_back() {
+        let (mut gather, now) = (after(16, 16), Instant::now());
+        assert!(!gather.wants_more(0), "a writer that sleeps without a timer must be woken");
+        assert_eq!(gather.wait(now + MS, now, 0), Some(MS));
+        (0..11).for_each(|_| gather.came());
+        assert!(gather.wants_more(0));
+        gather.came();
+        assert!(!gather.wants_more(0));
+    }
+
+    #[test]
+    fn few_callers_large_commits_and_the_first_after_a_pause_do_not_wait() {
+        let now = Instant::now();
+        assert_eq!(after(8, 7).wait(now + MS, now, 0), None);
+        assert_eq!(after(16, 16).wait(now + MS, now, LARGE_BYTES), None);
+        assert_eq!(after(16, 16).wait(now, now + MS, 0), None);
+    }
+}
