@@ -333,8 +333,8 @@ impl Engine {
 
     /// The second half. True: there is more to merge.
     pub fn merge_step(&self) -> Result<bool> {
-        let has_more =
-            self.shared.log.in_background(self.are_merges_behind(), || self.shared.maintain_index()).0?;
+        let is_urgent = self.are_merges_behind() || self.is_disk_tight();
+        let has_more = self.shared.log.in_background(is_urgent, || self.shared.maintain_index()).0?;
         self.note_damage();
         // Between the steps of a long merge too, or writers would have to flush.
         if has_more {

@@ -3,10 +3,15 @@
 //! Callers that come again as soon as they are answered fall into two halves that take turns, with a sync for each. So after a
 //! commit that had a crowd, the next waits until most of that is back, and at most as long as the last one took. The journal of ext4
 //! does the same. Few callers never wait, nor do large commits, whose cost is their bytes.
+//!
+//! Callers that come at their own pace gain nothing by it. Only two thirds of their crowd arrive in time, and then waiting rests.
 
 use std::time::{Duration, Instant};
 
 const CROWD_MIN: usize = 16;
+/// After so many more waits in vain than good ones, so many commits do not wait.
+const MISSES_MAX: u32 = 16;
+const REST_COMMITS: u32 = 256;
 const LARGE_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Default)]
@@ -18,6 +23,9 @@ pub(crate) struct Gather {
     crowd: usize,
     /// The writer has set itself a timer.
     has_timer: bool,
+    misses: u32,
+    /// Commits that are left of a rest.
+    rest: u32,
 }
 
 impl Gather {
@@ -25,8 +33,12 @@ impl Gather {
         self.waiting += 1;
     }
 
-    pub fn took(&mut self) {
-        *self = Gather { taken: self.waiting, ..Gather::default() };
+    pub fn took(&mut self, queued_bytes: usize) {
+        let is_miss = self.wants_more(queued_bytes) && 4 * self.waiting < 3 * self.crowd;
+        let misses =
+            if is_miss { self.misses + 1 } else { self.misses.saturating_sub(self.has_timer.into()) };
+        let rest = if misses == MISSES_MAX { REST_COMMITS } else { self.rest.saturating_sub(1) };
+        *self = Gather { taken: self.waiting, misses: misses % MISSES_MAX, rest, ..Gather::default() };
     }
 
     /// Before anybody is answered, so that nobody counts twice.
@@ -36,14 +48,14 @@ impl Gather {
 
     /// The writer could go on, and waits until then at most. Gives for how long from `now`; none: it goes on.
     pub fn wait(&mut self, until: Instant, now: Instant, queued_bytes: usize) -> Option<Duration> {
-        self.has_timer = true;
-        until.checked_duration_since(now).filter(|_| self.wants_more(queued_bytes))
+        self.has_timer = now < until && self.rest == 0 && self.crowd >= CROWD_MIN;
+        self.wants_more(queued_bytes).then(|| until - now)
     }
 
     /// True while the writer need not be woken: it waits for more, and wakes by itself.
     pub fn wants_more(&self, queued_bytes: usize) -> bool {
         let is_back = 8 * self.waiting >= 7 * self.crowd;
-        self.has_timer && self.crowd >= CROWD_MIN && !is_back && queued_bytes < LARGE_BYTES
+        self.has_timer && !is_back && queued_bytes < LARGE_BYTES
     }
 }
 
@@ -56,7 +68,7 @@ mod tests {
     fn after(answered: usize, behind: usize) -> Gather {
         let mut gather = Gather::default();
         (0..answered).for_each(|_| gather.came());
-        gather.took();
+        gather.took(0);
         (0..behind).for_each(|_| gather.came());
         gather.synced();
         gather
@@ -71,6 +83,21 @@ mod tests {
         assert!(gather.wants_more(0));
         gather.came();
         assert!(!gather.wants_more(0));
+    }
+
+    #[test]
+    fn callers_that_come_at_their_own_pace_seldom_wait() {
+        let (mut gather, now, mut waits) = (after(20, 20), Instant::now(), 0);
+        for _ in 0..2_000 {
+            if gather.wait(now + MS, now, 0).is_some() {
+                waits += 1;
+                (0..20).for_each(|_| gather.came());
+            }
+            gather.took(0);
+            (0..20).for_each(|_| gather.came());
+            gather.synced();
+        }
+        assert!((100..200).contains(&waits), "{waits}");
     }
 
     #[test]

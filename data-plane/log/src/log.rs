@@ -101,6 +101,11 @@ impl Log {
         self.0.shared.is_cold.get_or_init(|| is_cold);
     }
 
+    /// True while commits are so large that entries should be all hot or all cold.
+    pub fn has_large_commits(&self) -> bool {
+        self.state_mut().has_large_commits
+    }
+
     /// Saves a vote.
     pub fn save_vote(&self, group: GroupId, vote: Bytes, done: Done) {
         let mut state = self.state_mut();

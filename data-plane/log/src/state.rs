@@ -48,6 +48,8 @@ pub(crate) struct State {
     pub active: Active,
     cold: Option<Active>,
     mix: cold::Mix,
+    /// Those of the last main segment would have been worth a cold one, if half of them had been cold.
+    pub has_large_commits: bool,
     pub durable_seq: u64,
 
     queue: VecDeque<Job>,
@@ -156,6 +158,7 @@ impl State {
             active: Active::new(before),
             cold: None,
             mix: cold::Mix::default(),
+            has_large_commits: false,
             durable_seq: next_seq - 1,
             queue: VecDeque::new(),
             gather: Gather::default(),
@@ -254,7 +257,7 @@ impl State {
     /// Everything that is to be written, in order. The frames stay readable in `in_flight`.
     pub fn take(&mut self) -> Vec<Work> {
         self.close_frame();
-        self.gather.took();
+        self.gather.took(self.queued_bytes);
         let mut works = Vec::with_capacity(self.queue.len());
         for job in self.queue.drain(..) {
             works.push(match job {

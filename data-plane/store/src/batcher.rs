@@ -30,6 +30,8 @@ pub struct Batcher<T> {
     requests: HashSet<(u64, u64)>,
     /// Its weight.
     bytes: usize,
+    /// The last entry left out commands only for their temperature. They have waited long enough.
+    pub has_other_half: bool,
 }
 
 /// What became of a command that was pushed.
@@ -57,8 +59,6 @@ pub struct Batch<T> {
     pub tokens: Vec<T>,
     /// About the size of the payload.
     pub bytes: usize,
-    /// Commands of the other temperature were left for the next one.
-    pub is_parted: bool,
 }
 
 // How far `next` looks past commands that cannot join, so that one hot key does not cost a scan of
@@ -85,7 +85,7 @@ fn weight(command: &Command) -> usize {
 impl<T> Batcher<T> {
     /// Nothing waits.
     pub fn new(bounds: Bounds) -> Self {
-        Self { bounds, queue: VecDeque::new(), requests: HashSet::new(), bytes: 0 }
+        Self { bounds, queue: VecDeque::new(), requests: HashSet::new(), bytes: 0, has_other_half: false }
     }
 
     /// About the size of all that waits.
@@ -132,10 +132,11 @@ impl<T> Batcher<T> {
 
     /// The next entry; none when nothing waits. Its commands are all hot or all cold, as far as `is_cold` says.
     pub fn next(&mut self, is_cold: impl Fn(&Command) -> Option<bool>) -> Option<Batch<T>> {
-        let mut batch = Batch { commands: Vec::new(), tokens: Vec::new(), bytes: 0, is_parted: false };
+        let mut batch = Batch { commands: Vec::new(), tokens: Vec::new(), bytes: 0 };
         let mut seen = Footprint::default();
         let mut left = VecDeque::new();
         let (mut full, mut are_cold) = (false, None);
+        self.has_other_half = false;
         while let Some(waiting) = self.queue.pop_front() {
             let fits = batch.commands.is_empty() || batch.bytes + waiting.bytes <= self.bounds.bytes;
             full |= !fits || batch.commands.len() >= self.bounds.commands || seen.everything;
@@ -147,7 +148,7 @@ impl<T> Batcher<T> {
             let is_free = seen.add(&waiting.command, batch.commands.is_empty() && left.is_empty());
             let differs = is_free
                 && is_cold(&waiting.command).is_some_and(|cold| *are_cold.get_or_insert(cold) != cold);
-            batch.is_parted |= differs;
+            self.has_other_half |= differs;
             if !is_free || differs {
                 left.push_back(waiting);
                 continue;

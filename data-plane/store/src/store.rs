@@ -194,6 +194,7 @@ impl Store {
         let group = self.host.open(id, machine.clone()).await.map_err(|e| e.to_string())?;
         let limits = &self.config.limits;
         let parts = WriterParts {
+            log: self.log.clone(),
             engine: self.engine.clone(),
             host: self.host.clone(),
             tasks: self.lifecycle.tasks.clone(),

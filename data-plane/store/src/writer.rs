@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use undb_engine::Engine;
 use undb_engine::command::{Action, Command, EntryHeader, Op, Outcome, decode_outcomes, encode};
 use undb_engine::gc::Throttle;
+use undb_log::Log;
 use undb_proto::v1::ErrorCode;
 use undb_proto::{v1, wire_error};
 use undb_raft::{Group, Host, RaftError};
@@ -56,6 +57,7 @@ pub struct Writer {
 struct Inner {
     group: Group,
     engine: Arc<Engine>,
+    log: Log,
     host: Host,
     tasks: Tasks,
     disk: Arc<DiskGate>,
@@ -67,7 +69,7 @@ struct Inner {
     first_ttl_ms: u64,
     options: AppliedOptions,
     in_flight_max: usize,
-    // Only the engine's leaf locks are taken under it.
+    // Only leaf locks of log and engine are taken under it.
     state: Mutex<State>,
 }
 
@@ -85,6 +87,8 @@ struct State {
 pub struct WriterParts {
     /// Which values are cold.
     pub engine: Arc<Engine>,
+    /// Whether that matters.
+    pub log: Log,
     /// Time for the entries.
     pub host: Host,
     /// Where its proposals run.
@@ -153,6 +157,7 @@ impl Writer {
             inner: Arc::new(Inner {
                 group,
                 engine: parts.engine,
+                log: parts.log,
                 host: parts.host,
                 tasks: parts.tasks,
                 disk: parts.disk,
@@ -215,18 +220,18 @@ impl Writer {
     /// collects what comes, until it is worth its own way. Nothing waits for a timer.
     fn next_entry(&self) -> Option<(Batch<Ticket>, InFlight)> {
         let mut state = self.inner.state.lock();
-        let collects = state.small_in_flight > 0 && state.batcher.bytes() < SMALL_BYTES;
+        let collects =
+            state.small_in_flight > 0 && state.batcher.bytes() < SMALL_BYTES && !state.batcher.has_other_half;
         if collects || state.in_flight >= self.inner.in_flight_max {
             return None;
         }
-        let (Inner { engine, group, .. }, is_worth_two) =
-            (&*self.inner, state.batcher.bytes() >= SMALL_BYTES);
+        let Inner { engine, group, log, .. } = &*self.inner;
+        let is_worth_two = state.batcher.bytes() >= SMALL_BYTES && log.has_large_commits();
         let batch = state
             .batcher
             .next(|command| is_worth_two.then(|| engine.is_cold(group.id(), command)).flatten())?;
         let requests: Vec<Option<Request>> = batch.commands.iter().map(request_of).collect();
-        // The hot half of a large one must not keep the cold half waiting.
-        let is_small = batch.bytes < SMALL_BYTES && !batch.is_parted;
+        let is_small = batch.bytes < SMALL_BYTES;
         state.in_flight += 1;
         state.small_in_flight += usize::from(is_small);
         state.joined.extend(requests.iter().flatten().map(|request| (*request, Vec::new())));

@@ -5,7 +5,7 @@
 //! As in `no_wait.rs` the mode belongs to the thread. Outside of it both ways to yield do nothing.
 //!
 //! ## Invariants
-//! - Work yields for half of its time at most, however busy the log is.
+//! - Work yields for half of its time at most, however busy the log is. That holds for each part of it, such as one under a lock.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -18,6 +18,9 @@ const SLICE: Duration = Duration::from_micros(300);
 /// A commit may be waiting for room that this work would free.
 const WAIT_MAX: Duration = Duration::from_millis(3);
 
+/// Time without yields counts for so long.
+const CREDIT: Duration = Duration::from_millis(20);
+
 /// Says whether the one writer of a log is at the disk.
 #[derive(Debug, Default)]
 pub struct Foreground {
@@ -27,7 +30,8 @@ pub struct Foreground {
 
 struct Work {
     behind: Arc<Foreground>,
-    began: Instant,
+    /// Then it has worked for as long as it has yielded.
+    even_at: Instant,
     running_since: Instant,
     yielded: Duration,
 }
@@ -62,7 +66,7 @@ impl Foreground {
         let (behind, began) = (Arc::clone(self), Instant::now());
         let _restore = Restore(WORK.replace(Some(Work {
             behind,
-            began,
+            even_at: began,
             running_since: began,
             yielded: Duration::ZERO,
         })));
@@ -73,9 +77,11 @@ impl Foreground {
 impl Work {
     fn pause(&mut self, wait: impl FnOnce(&Foreground)) {
         let now = Instant::now();
-        if 2 * self.yielded <= now - self.began {
+        if self.even_at <= now {
             wait(&self.behind);
-            self.yielded += now.elapsed();
+            let waited = now.elapsed();
+            self.yielded += waited;
+            self.even_at = now - (now - self.even_at).min(CREDIT) + 2 * waited;
         }
     }
 }
@@ -108,9 +114,9 @@ mod tests {
     #[test]
     fn work_that_has_yielded_for_half_of_its_time_goes_on() {
         let began = Instant::now();
-        for (yielded, may_wait) in [(Duration::ZERO, true), (Duration::from_secs(86_400), false)] {
+        for (owed, may_wait) in [(Duration::ZERO, true), (Duration::from_secs(86_400), false)] {
             let mut has_waited = false;
-            Work { behind: Arc::default(), began, running_since: began, yielded }
+            Work { behind: Arc::default(), even_at: began + owed, running_since: began, yielded: owed }
                 .pause(|_| has_waited = true);
             assert_eq!(has_waited, may_wait);
         }

@@ -52,8 +52,10 @@ impl Engine {
     /// Deletes dead files; above the space budget also does one job of moving live values.
     pub fn gc_step(&self, now_ms: u64) -> Result<GcReport> {
         let mut state = self.gc.lock();
-        let (report, yielded) =
-            self.shared.log.in_background(state.is_behind, || self.collect(&mut state, now_ms));
+        let (report, yielded) = self
+            .shared
+            .log
+            .in_background(state.is_behind || self.is_disk_tight(), || self.collect(&mut state, now_ms));
         let report = GcReport { yielded, ..report? };
         state.is_behind = report.is_behind();
         Ok(report)
@@ -89,6 +91,10 @@ impl Engine {
     /// What may still be written to the disk. The less it is, the less garbage is left there. At open: no bound.
     pub fn set_free_bytes(&self, bytes: u64) {
         self.free_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_disk_tight(&self) -> bool {
+        self.free_bytes.load(Ordering::Relaxed) < self.shared.options.relocate_bytes_max
     }
 
     fn victims(&self, state: &GcState, files: &[FileState], budget: &SpaceBudget) -> Vec<Candidate> {

@@ -75,6 +75,8 @@ impl Cold<'_> {
                 continue;
             }
             let file = SegmentFile::open_to_salvage(self.fs, self.dir, at.segment)?;
+            // Forgets a bad sector under its header, which says nothing about these payloads.
+            file.check_steady()?;
             let len: u64 = entries.iter().map(|entry| u64::from(entry.len)).sum();
             // A file that was not preallocated may end before.
             let from = at.offset.min(file.len);
