@@ -80,15 +80,16 @@ async fn leader_and_followers_write_cold_values_apart_and_have_them_after_a_powe
     };
     let (caller, mut rounds) = (cluster.caller(), 0);
     while rounds < 20 || !cluster.nodes.iter().all(|node| has_cold(&node.dir)) {
+        // Any two of these are large enough for the batcher to part them.
         let keys = ["a".into(), "b".into(), format!("k{rounds}")];
-        let put = async |key: &String| caller.put(key, value(0, rounds).repeat(3)).await.expect("written");
+        let put = async |key: &String| caller.put(key, value(0, rounds).repeat(5)).await.expect("written");
         join_all(keys.iter().map(put)).await;
         rounds = rounds.checked_add(1).expect("nothing is written apart");
     }
     lose_power(&mut cluster).await;
     for round in 0..rounds {
         let found = cluster.caller().get(&format!("k{round}")).await.expect("it was acknowledged");
-        assert!(found.value == value(0, round).repeat(3), "round {round}");
+        assert!(found.value == value(0, round).repeat(5), "round {round}");
     }
 }
 
