@@ -67,7 +67,10 @@ impl StoreLog {
 
     /// What `work` gives, and for how long it let commits go first. It does not if it is urgent.
     pub fn in_background<T>(&self, is_urgent: bool, work: impl FnOnce() -> T) -> (T, Duration) {
-        if is_urgent { (work(), Duration::ZERO) } else { self.0.foreground().in_background(work) }
+        match self.0.foreground().filter(|_| !is_urgent) {
+            Some(foreground) => foreground.in_background(work),
+            None => (work(), Duration::ZERO),
+        }
     }
 
     /// Says which payloads will live long.

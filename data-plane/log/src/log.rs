@@ -103,7 +103,7 @@ impl Log {
 
     /// True while commits are so large that entries should be all hot or all cold.
     pub fn has_large_commits(&self) -> bool {
-        self.state_mut().has_large_commits
+        self.state_mut().commit_bytes / 2 > self.0.shared.options.cold_bytes_min
     }
 
     /// Saves a vote.
@@ -297,9 +297,11 @@ impl Log {
         state.evict();
     }
 
-    /// For work on the same disk that is to let commits go first.
-    pub fn foreground(&self) -> &Arc<Foreground> {
-        &self.0.shared.foreground
+    /// For work on the same disk that is to let commits go first. None: they are so large that the disk's bandwidth is the limit, and
+    /// work that yields only falls behind.
+    pub fn foreground(&self) -> Option<&Arc<Foreground>> {
+        const SMALL_COMMIT_BYTES: u64 = 192 << 10;
+        (self.state_mut().commit_bytes < SMALL_COMMIT_BYTES).then_some(&self.0.shared.foreground)
     }
 
     /// Totals since the log was opened.

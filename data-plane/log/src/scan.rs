@@ -243,7 +243,9 @@ impl SegmentFile {
         mut each: impl FnMut(&[Record], Bytes),
     ) -> Result<(), LogError> {
         // The kernel would read megabytes ahead, and commits would wait behind them.
-        self.file.advise(0..self.len, Advice::Random);
+        if undb_vfs::is_in_background() {
+            self.file.advise(0..self.len, Advice::Random);
+        }
         let (mut window, mut at) = (Window::new(self, Bodies::Read), FramesEnd::start(header));
         while let Ok(frame) = read_frame(&mut window, header, &at, self.len, Bodies::Read)? {
             let from = (at.offset - window.start) as usize + FRAME_HEADER_LEN;

@@ -48,8 +48,8 @@ pub(crate) struct State {
     pub active: Active,
     cold: Option<Active>,
     mix: cold::Mix,
-    /// Those of the last main segment would have been worth a cold one, if half of them had been cold.
-    pub has_large_commits: bool,
+    /// Payload bytes of a commit, on average over the last main segment.
+    pub commit_bytes: u64,
     pub durable_seq: u64,
 
     queue: VecDeque<Job>,
@@ -158,7 +158,7 @@ impl State {
             active: Active::new(before),
             cold: None,
             mix: cold::Mix::default(),
-            has_large_commits: false,
+            commit_bytes: 0,
             durable_seq: next_seq - 1,
             queue: VecDeque::new(),
             gather: Gather::default(),

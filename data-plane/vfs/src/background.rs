@@ -86,6 +86,11 @@ impl Work {
     }
 }
 
+/// True while this thread yields. It should then ask the disk for little at a time; otherwise large requests are cheaper.
+pub fn is_in_background() -> bool {
+    WORK.with_borrow(Option::is_some)
+}
+
 /// To be called before a sync, a discard, or a large read or write; never under a lock that a commit needs.
 pub fn yield_disk() {
     let wait = |foreground: &Foreground| {
@@ -133,6 +138,6 @@ mod tests {
             }
         });
         foreground.in_background(yield_disk);
-        assert!(WORK.take().is_none());
+        assert!(!is_in_background());
     }
 }

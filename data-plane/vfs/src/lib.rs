@@ -40,7 +40,7 @@ mod sim;
 mod twice;
 mod whole_file;
 
-pub use background::{Foreground, yield_cpu, yield_disk};
+pub use background::{Foreground, is_in_background, yield_cpu, yield_disk};
 pub use cache::{Cache, CacheCounts, CacheSize, CachedFs};
 pub use counters::{ClassCounters, Counters};
 pub use device::{DeviceAccess, DeviceFs, DeviceOptions};

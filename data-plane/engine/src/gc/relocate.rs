@@ -27,7 +27,7 @@ const GLANCE_BYTES: usize = 128 << 10;
 const SAMPLE_BYTES: usize = 1 << 20;
 const SAMPLE_VALUE_BYTES_MAX: usize = 32 << 10;
 /// Values that are read together. The syncs of the log wait behind them at the disk.
-const BATCH_BYTES: usize = 256 << 10;
+const BATCH_BYTES: usize = 1 << 20;
 
 /// A job under way.
 struct Job<'a> {
@@ -141,10 +141,11 @@ fn by_class(victims: &[Candidate], survivors: Survivors) -> BTreeMap<u8, Survivo
 }
 
 fn batches(rows: &[(Bytes, Entry)]) -> impl Iterator<Item = &[(Bytes, Entry)]> {
+    let bytes_max = if undb_vfs::is_in_background() { BATCH_BYTES / 4 } else { BATCH_BYTES };
     let mut bytes = 0;
     rows.split_inclusive(move |(_, entry)| {
         bytes += entry.meta.value_len as usize;
-        let is_full = bytes >= BATCH_BYTES;
+        let is_full = bytes >= bytes_max;
         if is_full {
             bytes = 0;
         }

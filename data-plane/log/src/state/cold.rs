@@ -28,13 +28,13 @@ impl State {
     /// Whether the next main segment has a cold one beside it, by what came during this one.
     pub(super) fn next_class(&mut self) -> u8 {
         let Mix { hot_bytes, cold_bytes } = std::mem::take(&mut self.mix);
+        self.commit_bytes = (hot_bytes + cold_bytes) / self.active.frames.max(1);
         // It ends at two thirds of what begins it: each change leaves a short file.
         let margin = if self.active.header.class == CLASS_HOT { 3 } else { 2 };
-        let pays = |bytes: u64| bytes * margin / 2 > self.active.frames.saturating_mul(self.cold_bytes_min);
-        self.has_large_commits = pays((hot_bytes + cold_bytes) / 2);
+        let pays = cold_bytes * margin / 2 > self.active.frames.saturating_mul(self.cold_bytes_min);
         // In a load all is cold, and lies well where it is.
         let is_mixed = hot_bytes * margin >= cold_bytes;
-        if pays(cold_bytes) && is_mixed { CLASS_HOT } else { CLASS_MIXED }
+        if pays && is_mixed { CLASS_HOT } else { CLASS_MIXED }
     }
 
     /// Puts a run of `bytes` into a cold frame, if there can be one.

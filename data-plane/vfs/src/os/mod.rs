@@ -65,17 +65,18 @@ impl OsFs {
 
 fn shrink_unnamed(file: fs::File) -> io::Result<()> {
     let found = file.metadata()?;
+    let step_bytes = if crate::is_in_background() { SHRINK_BYTES / 4 } else { SHRINK_BYTES };
     // With another name it is somebody's copy.
-    let steps = if found.nlink() > 0 { 0 } else { found.len().div_ceil(SHRINK_BYTES) };
+    let steps = if found.nlink() > 0 { 0 } else { found.len().div_ceil(step_bytes) };
     (0..steps).rev().try_for_each(|left| {
         crate::yield_disk();
-        file.set_len(left * SHRINK_BYTES)
+        file.set_len(left * step_bytes)
     })
 }
 
 /// A disk that discards takes about a millisecond for each MiB, and may do nothing else meanwhile. RocksDB has the same in
 /// `bytes_max_delete_chunk`. A file system with a journal may still put the steps together.
-const SHRINK_BYTES: u64 = 1 << 20;
+const SHRINK_BYTES: u64 = 4 << 20;
 const DESCRIPTORS_AGAIN: Duration = Duration::from_millis(20);
 /// Ten seconds: idle connections, which take most descriptors, are closed within less.
 const DESCRIPTORS_TRIES: usize = 500;
