@@ -240,7 +240,8 @@ fn writers_that_outrun_the_collector_are_slowed_and_the_cap_holds_rocksdb_11603(
         let (amplification, seconds) =
             (store.amplification(), report.moved_bytes as f64 / COPY_BYTES_PER_S as f64);
         let values = ((limit.max(least) as f64 * seconds) as usize / VALUE_BYTES).max(6);
-        limit = match throttle.collected(&report, Duration::from_secs_f64(seconds)) {
+        // The throttle takes off what was yielded, which is real time.
+        limit = match throttle.collected(&report, Duration::from_secs_f64(seconds) + report.yielded) {
             0 => WRITE_BYTES_PER_S,
             limit => limit.min(WRITE_BYTES_PER_S),
         };
