@@ -187,6 +187,10 @@ impl Log {
         if let Some(footer) = file.footer(self.shared().log_id)? {
             return Ok(footer.groups.into_iter().map(|(group, _)| group).collect());
         }
+        let no_footer = || file.corrupt(file.len, "no footer");
+        if !is_cold(segment) {
+            return Err(no_footer());
+        }
         // A cold one that was being written at a crash never gets a footer.
         let (head, mut groups) = (file.header.map_err(|what| file.corrupt(0, what))?, Vec::new());
         let end = file.frames(&head, file.len, Bodies::Skip, |frame| {
@@ -195,8 +199,7 @@ impl Log {
         })?;
         groups.sort_unstable();
         groups.dedup();
-        let is_whole = is_cold(segment) && file.ends_at(end.offset, head.log_id)?;
-        is_whole.then_some(groups).ok_or_else(|| file.corrupt(file.len, "no footer"))
+        file.ends_at(end.offset, head.log_id)?.then_some(groups).ok_or_else(no_footer)
     }
 
     /// Keeps a segment's file until [`Log::unpin`]; false: it is gone.

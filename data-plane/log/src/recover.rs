@@ -273,7 +273,7 @@ impl Tail {
     /// From the first frame on that no later one calls durable. The segment's header is synced with its first frame.
     fn unproven(&self, header: &SegmentHeader) -> Range<u64> {
         let Salvaged { frames, end, .. } = &self.found;
-        let proven = frames.iter().map(|frame| frame.header.durable_seq).max();
+        let proven = self.found.proven();
         let from = match frames.iter().find(|frame| Some(frame.header.seq) > proven) {
             Some(first) if first.header.seq == header.first_seq => 0,
             Some(first) => first.header.offset,

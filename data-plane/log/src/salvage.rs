@@ -24,6 +24,11 @@ pub(crate) struct Salvaged {
 }
 
 impl Salvaged {
+    /// The highest frame that one of these calls durable.
+    pub fn proven(&self) -> Option<u64> {
+        self.frames.iter().map(|frame| frame.header.durable_seq).max()
+    }
+
     /// True when the checkpoint at the head of the segment can be read.
     pub fn has_checkpoint(&self, header: &SegmentHeader) -> bool {
         self.frames.first().is_some_and(|frame| frame.header.seq == header.first_seq)

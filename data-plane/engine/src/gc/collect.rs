@@ -52,8 +52,7 @@ impl Engine {
     /// Deletes dead files; above the space budget also does one job of moving live values.
     pub fn gc_step(&self, now_ms: u64) -> Result<GcReport> {
         let mut state = self.gc.lock();
-        let shares_disk = self.log_room_bytes.load(Ordering::Relaxed) == u64::MAX;
-        let is_urgent = state.is_behind || self.is_disk_tight() || !shares_disk;
+        let is_urgent = state.is_behind || self.is_disk_tight() || !self.log_shares_disk();
         let (report, yielded) = self.shared.log.in_background(is_urgent, || self.collect(&mut state, now_ms));
         let report = GcReport { yielded, ..report? };
         state.is_behind = report.is_behind();

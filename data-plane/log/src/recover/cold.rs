@@ -52,7 +52,7 @@ impl Cold<'_> {
     /// Ends the last main segment before its first frame behind `durable` whose cold payloads are not whole. Gives where those of
     /// the others lie: they may be in the page cache only.
     pub fn cut_torn(&self, found: &mut Salvaged, durable: Option<u64>) -> Result<Parts, LogError> {
-        let proven = found.frames.iter().map(|frame| frame.header.durable_seq).max().max(durable);
+        let proven = found.proven().max(durable);
         let mut parts = Parts::new();
         for (nth, frame) in
             found.frames.iter().enumerate().filter(|(_, frame)| Some(frame.header.seq) > proven)

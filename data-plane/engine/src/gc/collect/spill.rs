@@ -14,10 +14,14 @@ impl Engine {
         self.log_room_bytes.store(bytes, Ordering::Relaxed);
     }
 
+    pub(super) fn log_shares_disk(&self) -> bool {
+        self.log_room_bytes.load(Ordering::Relaxed) == u64::MAX
+    }
+
     /// False when the copies would go into the reserve of the values' disk, and free nothing there.
     pub(super) fn has_room_for(&self, state: &FileState) -> bool {
         !is_log(&state)
-            || self.log_room_bytes.load(Ordering::Relaxed) == u64::MAX
+            || self.log_shares_disk()
             || state.file.live_bytes <= self.free_bytes.load(Ordering::Relaxed)
     }
 
