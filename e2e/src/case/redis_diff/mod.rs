@@ -139,9 +139,10 @@ async fn work(pair: &mut Pair, run: Run) -> Result<String, Failure> {
         if commands.iter().any(script::expires_soon) {
             tokio::time::sleep(script::SOON * 4).await;
         }
-        if tally.commands >= next_state {
+        // What a known difference has stored is no second difference: the states are compared in the next round.
+        if tally.commands >= next_state && !differ {
             next_state += STATE_EVERY;
-            differ |= compare_state(pair, &mut tally).await?;
+            differ = compare_state(pair, &mut tally).await?;
         }
         if differ {
             // From different states, everything behind would differ too.
