@@ -9,6 +9,8 @@ use undb_bench::{Latencies, name};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Job {
     pub engine: Peer,
+    /// Of its row.
+    pub name: String,
     /// Where its files go; empty.
     pub dir: PathBuf,
     /// The same in memory, for tiers.
@@ -25,6 +27,8 @@ pub struct Job {
     pub limit_s: u64,
     /// The same for the mixed phase.
     pub mixed_limit_s: u64,
+    /// Seconds after which it pauses for other engines; 0: never.
+    pub turn_s: u64,
     pub seed: u64,
     /// The control group that the process enters.
     pub control_group: Option<PathBuf>,
@@ -61,6 +65,7 @@ impl Job {
     pub fn example() -> Self {
         Self {
             engine: Peer::Undb,
+            name: Peer::Undb.to_string(),
             dir: "nowhere".into(),
             fast_dir: "nowhere".into(),
             value_bytes: 4096,
@@ -70,6 +75,7 @@ impl Job {
             threads: 4,
             limit_s: 600,
             mixed_limit_s: 600,
+            turn_s: 0,
             seed: 1,
             control_group: None,
         }
@@ -79,9 +85,28 @@ impl Job {
 /// What the process says.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Line {
-    Progress { phase: String, done: u64, all: u64 },
+    Progress(Progress),
+    /// Its turn is over.
+    Pause,
     Sample(Sample),
     Done(Figures),
+}
+
+/// How far an engine has come. The one with the least has the next turn.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Progress {
+    pub phase: Phase,
+    pub per_mille: u64,
+}
+
+/// In their order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Phase {
+    #[default]
+    Open,
+    Load,
+    Mixed,
+    Scan,
 }
 
 /// A moment of the mixed phase.

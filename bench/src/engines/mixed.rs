@@ -1,5 +1,6 @@
 //! The mixed phase as its threads and its watcher share it: what is done next, and what has been measured so far.
 
+use super::clock::now;
 use super::job::{Job, Sample};
 use super::peer::Engine;
 use super::usage::written_bytes;
@@ -8,7 +9,7 @@ use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use undb_bench::{Tally, Zipf, name, value};
 
 pub struct Mixed<'a> {
@@ -29,7 +30,7 @@ impl<'a> Mixed<'a> {
     /// Begins now, with so many keys loaded.
     pub fn begin(job: &'a Job, engine: &'a dyn Engine, keys: u64) -> Result<Self> {
         let (zipf, fresh) = (Zipf::new(keys), Mutex::new(Tally::default()));
-        let (before_bytes, written, started) = (written_bytes()?, AtomicU64::new(0), Instant::now());
+        let (before_bytes, written, started) = (written_bytes()?, AtomicU64::new(0), now());
         Ok(Self { job, engine, keys, zipf, started, before_bytes, written, fresh })
     }
 
@@ -37,21 +38,28 @@ impl<'a> Mixed<'a> {
     pub fn step(&self, rng: &mut SmallRng) -> Result<bool> {
         let (key, value_bytes) = (name(self.zipf.next(rng)), self.job.value_bytes as usize);
         if rng.random_bool(0.5) {
-            let began = Instant::now();
+            let began = now();
             let found = self.engine.get(&key)?;
-            self.fresh.lock().read.saturating_record(began.elapsed().as_micros() as u64);
+            let took = now() - began;
+            self.fresh.lock().read.saturating_record(took.as_micros() as u64);
             if found != Some(value_bytes) {
                 return Err(format!("wrong answer: {key:?} has {found:?} bytes, not {value_bytes}").into());
             }
         } else {
             let value = value(value_bytes, rng);
-            let began = Instant::now();
+            let began = now();
             self.engine.put(key, value)?;
-            self.fresh.lock().write.saturating_record(began.elapsed().as_micros() as u64);
+            let took = now() - began;
+            self.fresh.lock().write.saturating_record(took.as_micros() as u64);
             self.written.fetch_add(1, Ordering::Relaxed);
         }
-        Ok(self.written() < self.wanted()
-            && self.started.elapsed() < Duration::from_secs(self.job.mixed_limit_s))
+        Ok(self.share_done() < 1.0)
+    }
+
+    /// Of its writes or of its time, whichever is more.
+    pub fn share_done(&self) -> f64 {
+        let of_time = (now() - self.started).as_secs_f64() / self.job.mixed_limit_s as f64;
+        of_time.max(self.written() as f64 / self.wanted().max(1) as f64)
     }
 
     /// Records overwritten so far.
@@ -72,7 +80,7 @@ impl<'a> Mixed<'a> {
     /// This moment, with what was measured since the last one.
     pub fn sample(&self, new: &Tally) -> Result<Sample> {
         Ok(Sample {
-            at_s: self.started.elapsed().as_secs_f64(),
+            at_s: (now() - self.started).as_secs_f64(),
             write_p99_ms: new.write.value_at_quantile(0.99) as f64 / 1e3,
             write_amplification: self.write_amplification()?,
             space_amplification: self.space_amplification(),

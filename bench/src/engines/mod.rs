@@ -1,4 +1,4 @@
-//! `engines`: the project's log and engine beside embedded engines, one after the other, in one table.
+//! `engines`: the project's log and engine beside embedded engines, in turns (turns.rs), in one table.
 //!
 //! ```text
 //! engines ── for each size of values and each engine ──> measure   (a process of its own, child.rs)
@@ -7,12 +7,14 @@
 //! ```
 
 mod child;
+mod clock;
 mod job;
 mod mixed;
 mod peer;
 mod phases;
 mod svg;
 mod table;
+mod turns;
 mod usage;
 
 pub use child::measure;
@@ -21,11 +23,11 @@ use crate::Result;
 use crate::size;
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressStyle};
-use job::{Figures, Job, Sample};
+use job::{Job, Sample};
 use peer::Peer;
 use std::path::{Path, PathBuf};
 use svg::{Axis, Series};
-use undb_bench::control_group::{self, ControlGroup};
+use turns::Found;
 
 /// What the row of the tiers is held against.
 const PUBLISHED: &str = "Published for PMEM-RocksDB, with log, values and cache in persistent memory, against RocksDB: \
@@ -49,7 +51,8 @@ The columns:
   memory           resident at most, without the page cache, which counts for --memory too
   write rate kept  how fast the last tenth of the keys was loaded, compared with the first
 Space says little when the data is small: files of 4 to 64 MiB wait to be deleted. Take 16GiB for it.
-Some disks become slower as they are written. To see whether yours does, turn round the order with --engines.";
+Engines that take turns are all on the disk at once, with up to three times --data each.
+To see how much is noise, name one twice: --engines undb,undb";
 
 /// UNDB's engine beside embedded ones: amplification, throughput, latencies
 ///
@@ -83,6 +86,12 @@ pub struct Args {
     /// Shorter limits for the other engines: seconds of their load, and of their mixed phase
     #[arg(long, value_names = ["LOAD", "MIXED"], num_args = 2)]
     peer_limits: Vec<u64>,
+    /// Seconds that an engine runs before it is stopped and another goes on; 0: one after the other
+    #[arg(long, value_name = "SECONDS", default_value_t = 2)]
+    turn: u64,
+    /// Other builds of this program; each runs the first of --engines too. Shows what a change has done
+    #[arg(long, value_name = "PROGRAMS", value_delimiter = ',')]
+    against: Vec<PathBuf>,
     /// Everything that is random comes from it
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
@@ -102,40 +111,25 @@ pub async fn run(args: Args) -> Result<()> {
     if let Some(dir) = &args.svg {
         std::fs::create_dir_all(dir)?;
     }
-    let limited = |bytes| ControlGroup::create(Path::new(control_group::ROOT), bytes);
-    if let Err(error) = limited(args.memory) {
+    if let Err(error) = turns::limited(args.memory) {
         eprintln!(
             "no control group of its own ({error}): the page cache has no limit. Run this as root, or all of it \
              in `systemd-run --user --scope -p MemoryMax={}`",
             args.memory
         );
     }
-    let home = tempfile::Builder::new().prefix("undb-bench-").tempdir_in(&args.dir)?;
-    let bar = ProgressBar::new(0);
+    let bar = ProgressBar::new(1000);
     bar.set_style(ProgressStyle::with_template("{prefix}: {msg:7} {bar:30} {percent}% {elapsed}")?);
     if !args.json {
         println!("{}", table::header());
     }
     for value_bytes in &args.values {
-        let mut drawn = Vec::new();
-        for engine in &args.engines {
-            let fast = tempfile::Builder::new().prefix("undb-bench-").tempdir_in("/dev/shm")?;
-            let mut job =
-                Job { fast_dir: fast.path().into(), ..args.job(*engine, *value_bytes, home.path()) };
-            // Files in memory count against the group of who writes them.
-            let group = limited(args.memory + 2 * job.tier_bytes()).ok();
-            job.control_group = group.as_ref().map(|group| group.path().into());
-            std::fs::create_dir(&job.dir)?;
-            bar.set_prefix(format!("{engine}, {}", size::shown(*value_bytes)));
-            bar.reset_elapsed();
-            let result = child::run(&job, &bar).await;
-            // The next one finds the disk as empty as this one did, and not at work on that.
-            std::fs::remove_dir_all(&job.dir)?;
-            std::fs::File::open(home.path())?.sync_all()?;
-            bar.suspend(|| println!("{}", args.line(&job, &result)));
+        let (jobs, mut drawn) = (args.jobs(*value_bytes)?, Vec::new());
+        for ((_, job), found) in jobs.iter().zip(turns::run(&jobs, &bar).await?) {
+            bar.suspend(|| println!("{}", args.line(job, &found)));
             // Of our own rows only the plain one: the others would lie on top of it.
-            let is_drawn = *engine == Peer::Undb || !engine.is_ours();
-            drawn.extend(result.ok().filter(|_| is_drawn).map(|(_, samples)| (engine.to_string(), samples)));
+            let is_drawn = job.engine == Peer::Undb || !job.engine.is_ours();
+            drawn.extend(found.ok().filter(|_| is_drawn).map(|(_, samples)| (job.name.clone(), samples)));
         }
         if let Some(dir) = &args.svg {
             draw(dir, *value_bytes, &drawn)?;
@@ -149,14 +143,26 @@ pub async fn run(args: Args) -> Result<()> {
 }
 
 impl Args {
-    fn job(&self, engine: Peer, value_bytes: u64, home: &Path) -> Job {
+    /// Each with the program that does it.
+    fn jobs(&self, value_bytes: u64) -> Result<Vec<(PathBuf, Job)>> {
+        let this = std::env::current_exe()?;
+        let own = self.engines.iter().map(|engine| (this.clone(), self.job(*engine, value_bytes)));
+        let others = self.against.iter().map(|program| {
+            let name = program.display().to_string();
+            (program.clone(), Job { name, ..self.job(self.engines[0], value_bytes) })
+        });
+        Ok(own.chain(others).collect())
+    }
+
+    fn job(&self, engine: Peer, value_bytes: u64) -> Job {
         let (limit_s, mixed_limit_s) = match self.peer_limits[..] {
             [load, mixed] if !engine.is_ours() => (load, mixed),
             _ => (self.limit, self.limit),
         };
         Job {
             engine,
-            dir: home.join("data"),
+            name: engine.to_string(),
+            dir: self.dir.clone(),
             value_bytes,
             data_bytes: self.data,
             overwrite: self.overwrite,
@@ -164,14 +170,15 @@ impl Args {
             threads: self.threads.into(),
             limit_s,
             mixed_limit_s,
+            turn_s: self.turn,
             seed: self.seed,
             control_group: None,
-            fast_dir: PathBuf::new(),
+            fast_dir: "/dev/shm".into(),
         }
     }
 
     /// One engine's, as it was asked for.
-    fn line(&self, job: &Job, result: &Result<(Figures, Vec<Sample>)>) -> String {
+    fn line(&self, job: &Job, result: &Found) -> String {
         match (self.json, result) {
             (false, Ok((figures, _))) => table::row(job, figures),
             (false, Err(error)) => table::failure(job, &error.to_string()),

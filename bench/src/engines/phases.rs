@@ -8,7 +8,8 @@
 //! scan    100 records with their values at a time, by one thread
 //! ```
 
-use super::job::{Figures, Job, Line};
+use super::clock::now;
+use super::job::{Figures, Job, Line, Phase, Progress};
 use super::mixed::Mixed;
 use super::peer::Engine;
 use super::usage::{memory_peak_bytes, written_bytes};
@@ -26,6 +27,7 @@ const SAMPLE_EVERY: Duration = Duration::from_millis(500);
 const SETTLE_EVERY: Duration = Duration::from_secs(2);
 const SETTLED_BYTES: u64 = 1 << 20;
 const SCAN_FOR: Duration = Duration::from_secs(3);
+const SCAN_TURNS: u32 = 4;
 const SCAN_RECORDS: usize = 100;
 
 /// Runs all phases.
@@ -48,8 +50,9 @@ struct Bench<'a> {
 }
 
 impl Bench<'_> {
-    fn progress(&self, phase: &str, done: u64, all: u64) {
-        (self.tell)(Line::Progress { phase: phase.into(), done, all });
+    /// Other engines may have their turn before this returns.
+    fn progress(&self, phase: Phase, share: f64) {
+        (self.tell)(Line::Progress(Progress { phase, per_mille: (share.min(1.0) * 1000.0) as u64 }));
     }
 
     fn rng(&self, salt: u64) -> SmallRng {
@@ -68,7 +71,7 @@ impl Bench<'_> {
         step: impl Fn(&mut SmallRng) -> Result<bool> + Sync,
         mut watch: impl FnMut() -> Result<()>,
     ) -> Result<f64> {
-        let (started, failed) = (Instant::now(), AtomicBool::new(false));
+        let (started, failed) = (now(), AtomicBool::new(false));
         let work = |mut rng: SmallRng| -> Result<()> {
             while !failed.load(Ordering::Relaxed) {
                 if !step(&mut rng)? {
@@ -92,7 +95,7 @@ impl Bench<'_> {
             while all_done.recv_timeout(SAMPLE_EVERY) == Err(RecvTimeoutError::Timeout) && watched.is_ok() {
                 watched = watch().inspect_err(|_| failed.store(true, Ordering::Relaxed));
             }
-            let took = started.elapsed().as_secs_f64();
+            let took = (now() - started).as_secs_f64();
             for thread in running {
                 thread.join().expect("a panic has ended the process")?;
             }
@@ -101,8 +104,9 @@ impl Bench<'_> {
     }
 
     fn load(&self) -> Result<Figures> {
+        self.progress(Phase::Load, 0.0);
         let keys = self.job.keys();
-        let (tenth, until) = (keys / 10, Instant::now() + self.limit());
+        let (tenth, until) = (keys / 10, now() + self.limit());
         let parts = [0..tenth, tenth..keys - tenth, keys - tenth..keys];
         let (mut loaded, mut seconds, mut rates) = (0, 0.0, Vec::new());
         for part in parts {
@@ -128,7 +132,7 @@ impl Bench<'_> {
     fn load_part(&self, keys: Range<u64>, until: Instant) -> Result<(u64, f64)> {
         let next = AtomicU64::new(keys.start);
         let step = |rng: &mut SmallRng| -> Result<bool> {
-            if Instant::now() >= until {
+            if now() >= until {
                 return Ok(false);
             }
             let key = next.fetch_add(1, Ordering::Relaxed);
@@ -139,7 +143,8 @@ impl Bench<'_> {
         };
         let done = || next.load(Ordering::Relaxed).min(keys.end);
         let watch = || -> Result<()> {
-            self.progress("load", done(), self.job.keys());
+            let of_time = 1.0 - (until - now()).div_duration_f64(self.limit());
+            self.progress(Phase::Load, of_time.max(done() as f64 / self.job.keys() as f64));
             Ok(())
         };
         let took = self.threads(keys.start, step, watch)?;
@@ -148,16 +153,15 @@ impl Bench<'_> {
 
     /// Waits until the engine writes nothing more, but not for ever.
     fn settle(&self) -> Result<()> {
-        let until = Instant::now() + self.limit();
+        let until = now() + self.limit();
         let mut before = written_bytes()?;
-        while Instant::now() < until {
-            self.progress("settle", 0, 0);
+        while now() < until {
             std::thread::sleep(self.settle_every);
-            let now = written_bytes()?;
-            if now.saturating_sub(before) < SETTLED_BYTES {
+            let after = written_bytes()?;
+            if after.saturating_sub(before) < SETTLED_BYTES {
                 break;
             }
-            before = now;
+            before = after;
         }
         Ok(())
     }
@@ -166,6 +170,7 @@ impl Bench<'_> {
         if figures.keys == 0 {
             return Err("not one record was written within the limit".into());
         }
+        self.progress(Phase::Mixed, 0.0);
         let mixed = Mixed::begin(self.job, self.engine, figures.keys)?;
         let (mut all, mut new, mut peak) = (Tally::default(), Tally::default(), 0f64);
         let mut watch = || -> Result<()> {
@@ -176,7 +181,7 @@ impl Bench<'_> {
                 (self.tell)(Line::Sample(mixed.sample(&new)?));
                 all.add(std::mem::take(&mut new));
             }
-            self.progress("mixed", mixed.written(), mixed.wanted());
+            self.progress(Phase::Mixed, mixed.share_done());
             Ok(())
         };
         let took = self.threads(figures.keys, |rng| mixed.step(rng), &mut watch)?;
@@ -196,12 +201,17 @@ impl Bench<'_> {
 
     /// Records a second.
     fn scan(&self, keys: u64) -> Result<f64> {
-        let (started, mut rng, mut read) = (Instant::now(), self.rng(keys + 1), 0);
-        self.progress("scan", 0, 0);
-        while started.elapsed() < self.scan_for {
-            read += self.engine.scan(&name(rng.random_range(0..keys)), SCAN_RECORDS)?;
+        let (started, mut rng, mut read) = (now(), self.rng(keys + 1), 0);
+        for turn in 0..SCAN_TURNS {
+            self.progress(Phase::Scan, f64::from(turn) / f64::from(SCAN_TURNS));
+            let until = now() + self.scan_for / SCAN_TURNS;
+            while now() < until {
+                read += self.engine.scan(&name(rng.random_range(0..keys)), SCAN_RECORDS)?;
+            }
         }
-        Ok(read as f64 / started.elapsed().as_secs_f64())
+        // Its files are deleted when the others are through too.
+        self.progress(Phase::Scan, 1.0);
+        Ok(read as f64 / (now() - started).as_secs_f64())
     }
 }
 

@@ -35,7 +35,7 @@ pub fn row(job: &Job, figures: &Figures) -> String {
     let known = |ratio: Option<f64>| ratio.map_or("-".into(), |ratio| format!("{ratio:.2}"));
     line([
         size::shown(job.value_bytes),
-        format!("{}{mark}", job.engine),
+        format!("{}{mark}", job.name),
         format!("{:.1}", figures.overwritten),
         known(written),
         format!("{:.2} / {:.2}", figures.space_amplification_peak, figures.space_amplification_end),
@@ -53,7 +53,7 @@ pub fn row(job: &Job, figures: &Figures) -> String {
 /// Why there are no figures of an engine.
 pub fn failure(job: &Job, why: &str) -> String {
     let [value, engine] = [0, 1].map(|column| COLUMNS[column].1);
-    let name = job.engine.to_string();
+    let name = &job.name;
     format!("| {:value$} | {name:engine$} | {why} |", size::shown(job.value_bytes))
 }
 

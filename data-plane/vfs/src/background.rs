@@ -79,7 +79,8 @@ impl Work {
         let now = Instant::now();
         if self.even_at <= now {
             wait(&self.behind);
-            let waited = now.elapsed();
+            // More than that, and the whole process was stopped. It must not go without yields for as long again.
+            let waited = now.elapsed().min(CREDIT);
             self.yielded += waited;
             self.even_at = now - (now - self.even_at).min(CREDIT) + 2 * waited;
         }

@@ -5,13 +5,14 @@
 
 use super::{Engine, Job, undb_disks};
 use crate::Result;
+use crate::engines::clock::now;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 use undb_bench::starts;
 use undb_engine::EngineOptions;
 use undb_engine::command::{Command, EntryHeader, Mutation, encode};
@@ -168,7 +169,7 @@ impl Store {
     fn write(&self, replica: &Replica, mutation: Mutation) -> Result<()> {
         let header = EntryHeader { now_ms: now_ms(), default_ttl_ms: 0 };
         let payload = encode(header, &[Command::write(vec![mutation])]);
-        std::thread::sleep(self.throttle.reserve(payload.len() as u64, Instant::now()));
+        std::thread::sleep(self.throttle.reserve(payload.len() as u64, now()));
         let mut id = LogId { term: 1, leader: replica.id.replica.0, index: 0 };
         self.durably(|log, done| {
             let mut appended = replica.appended.lock();
@@ -195,9 +196,9 @@ impl Store {
 
     /// The same for garbage collection.
     fn collect(&self) -> Result<bool> {
-        let began = Instant::now();
+        let began = now();
         let report = self.engine.gc_step(now_ms())?;
-        self.throttle.collected(&report, began.elapsed());
+        self.throttle.collected(&report, now() - began);
         for replica in self.shards.iter().filter(|_| report.wants_purge) {
             let Some(durable) = replica.shard.durable() else { continue };
             // A failure here fails the next write too.
