@@ -63,7 +63,7 @@ fn field<'a>(items: &'a [Reply], name: &str) -> Option<&'a Reply> {
 type Difference = (&'static str, fn(&str, &Reply, &Reply) -> bool);
 
 /// Differences that are meant, each with its reason. README and the proxy's help name them too.
-const KNOWN: [Difference; 3] = [
+const KNOWN: [Difference; 4] = [
     (
         "INCRBYFLOAT and HINCRBYFLOAT add in 64-bit floats, Redis in the 80-bit ones of x86: the last digits \
          differ",
@@ -72,6 +72,10 @@ const KNOWN: [Difference; 3] = [
             name.ends_with("INCRBYFLOAT") && matches!(both, (Some(a), Some(b)) if close(a, b))
         },
     ),
+    ("64-bit floats end at 1.8e308, those of Redis at 1.2e4932", |name, redis, undb| {
+        let is_beyond = number(redis).is_some_and(f64::is_infinite);
+        name.ends_with("INCRBYFLOAT") && is_beyond && matches!(undb, Reply::Error(_))
+    }),
     (
         "SELECT takes a table's name too, so a word that is no number is an unknown table",
         |name, redis, undb| name == "SELECT" && matches!((redis, undb), (Reply::Error(_), Reply::Error(_))),
