@@ -28,3 +28,23 @@ fn an_engine_is_measured_in_a_process_of_its_own_and_leaves_nothing_but_pictures
         assert!(svg.expect("drawn").contains("<polyline points=\""), "{name}");
     }
 }
+
+#[test]
+fn engines_take_turns_and_one_that_fails_costs_its_row_only() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let output = Command::new(env!("CARGO_BIN_EXE_undb-bench"))
+        .args("engines --engines undb,redb --against false --data 1MiB --turn 1 --json --dir".split(' '))
+        .arg(dir.path())
+        .output()
+        .expect("the program starts");
+    let rows: Vec<Value> =
+        serde_json::Deserializer::from_slice(&output.stdout).into_iter().flatten().collect();
+    let found: Vec<_> =
+        rows.iter().map(|row| (row["job"]["name"].as_str(), row["figures"]["keys"].as_u64())).collect();
+    assert_eq!(
+        found,
+        [(Some("UNDB"), Some(254)), (Some("redb"), Some(254)), (Some("false"), None)],
+        "{output:?}"
+    );
+    assert_eq!(dir.path().read_dir().expect("readable").count(), 0);
+}

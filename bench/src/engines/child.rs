@@ -1,6 +1,7 @@
 //! An engine in a process of its own, so that memory, files and I/O are its alone.
 //!
 //! Between its turns the process is stopped (SIGSTOP), so that its compactions get no time for free and take none from others.
+//! What the kernel writes back goes on, and so do clocks that an engine has for itself.
 //! ```text
 //! process   Progress … Pause ─ its clock stands still ───────────────────── Progress … Done
 //! bench                  └─ SIGSTOP … other engines … SIGCONT, a newline ─┘
@@ -11,7 +12,7 @@ use super::{clock, phases};
 use crate::Result;
 use indicatif::ProgressBar;
 use parking_lot::Mutex;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
@@ -43,7 +44,7 @@ impl Child {
 
     /// Lets it run until it pauses, or ends with its figures.
     pub async fn turn(&mut self, bar: &ProgressBar) -> Result<Option<Figures>> {
-        self.signal(Signal::CONT)?;
+        kill_process(self.pid()?, Signal::CONT)?;
         // Why a process has ended is said below.
         let _ = self.process.stdin.as_mut().ok_or("the process has no input")?.write_all(b"\n").await;
         let mut figures = None;
@@ -54,7 +55,7 @@ impl Child {
                     bar.set_message(format!("{:?}", progress.phase).to_lowercase());
                     bar.set_position(progress.per_mille);
                 }
-                Line::Pause => return self.signal(Signal::STOP).map(|()| None),
+                Line::Pause => return self.stop().map(|()| None),
                 Line::Sample(sample) => self.samples.push(sample),
                 Line::Done(found) => figures = Some(found),
             }
@@ -66,9 +67,18 @@ impl Child {
         }
     }
 
-    fn signal(&self, signal: Signal) -> Result<()> {
-        let pid = self.process.id().and_then(|id| Pid::from_raw(id as i32)).ok_or("the process has ended")?;
-        Ok(kill_process(pid, signal)?)
+    /// Returns when its last thread is out of its sync, which would be in the latencies of the next engine otherwise.
+    fn stop(&self) -> Result<()> {
+        kill_process(self.pid()?, Signal::STOP)?;
+        waitid(
+            WaitId::Pid(self.pid()?),
+            WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT,
+        )?;
+        Ok(())
+    }
+
+    fn pid(&self) -> Result<Pid> {
+        Ok(self.process.id().and_then(|id| Pid::from_raw(id as i32)).ok_or("the process has ended")?)
     }
 }
 

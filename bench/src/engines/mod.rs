@@ -37,8 +37,8 @@ const EXAMPLES: &str = "\
 Examples:
   undb-bench engines                                        some minutes, values of 4 KiB
   undb-bench engines --engines undb,fjall --values 1KiB,32KiB --svg pictures
-  undb-bench engines --data 16GiB --overwrite 5 --values 1KiB,4KiB,32KiB --memory 1GiB --limit 14400
-  undb-bench engines --data 2400MiB --values 100 --overwrite 0.1 --limit 3600   20 million keys
+  undb-bench engines --data 16GiB --overwrite 5 --values 1KiB,4KiB,32KiB --memory 1GiB --limit 14400 --turn 0
+  undb-bench engines --data 2400MiB --values 100 --overwrite 0.1 --limit 3600 --turn 0   20 million keys
 With RocksDB and BlobDB (half an hour to compile, needs clang):
   cargo run --release -p undb-bench --features rocksdb -- engines
 
@@ -86,6 +86,16 @@ pub struct Args {
     /// Shorter limits for the other engines: seconds of their load, and of their mixed phase
     #[arg(long, value_names = ["LOAD", "MIXED"], num_args = 2)]
     peer_limits: Vec<u64>,
+    /// Peers that these do not hold for
+    #[arg(
+        long,
+        value_enum,
+        value_name = "ENGINES",
+        value_delimiter = ',',
+        requires = "peer_limits",
+        hide_possible_values = true
+    )]
+    in_full: Vec<Peer>,
     /// Seconds that an engine runs before it is stopped and another goes on; 0: one after the other
     #[arg(long, value_name = "SECONDS", default_value_t = 2)]
     turn: u64,
@@ -114,7 +124,7 @@ pub async fn run(args: Args) -> Result<()> {
     if let Err(error) = turns::limited(args.memory) {
         eprintln!(
             "no control group of its own ({error}): the page cache has no limit. Run this as root, or all of it \
-             in `systemd-run --user --scope -p MemoryMax={}`",
+             in `systemd-run --user --scope -p MemoryMax={}` and with --turn 0",
             args.memory
         );
     }
@@ -125,11 +135,13 @@ pub async fn run(args: Args) -> Result<()> {
     }
     for value_bytes in &args.values {
         let (jobs, mut drawn) = (args.jobs(*value_bytes)?, Vec::new());
-        for ((_, job), found) in jobs.iter().zip(turns::run(&jobs, &bar).await?) {
-            bar.suspend(|| println!("{}", args.line(job, &found)));
-            // Of our own rows only the plain one: the others would lie on top of it.
-            let is_drawn = job.engine == Peer::Undb || !job.engine.is_ours();
-            drawn.extend(found.ok().filter(|_| is_drawn).map(|(_, samples)| (job.name.clone(), samples)));
+        for jobs in jobs.chunks(if args.turn == 0 { 1 } else { jobs.len() }) {
+            for ((_, job), found) in jobs.iter().zip(turns::run(jobs, &bar).await?) {
+                bar.suspend(|| println!("{}", args.line(job, &found)));
+                // Of our own rows only the plain one: the others would lie on top of it.
+                let is_drawn = job.engine == Peer::Undb || !job.engine.is_ours();
+                drawn.extend(found.ok().filter(|_| is_drawn).map(|(_, samples)| (job.name.clone(), samples)));
+            }
         }
         if let Some(dir) = &args.svg {
             draw(dir, *value_bytes, &drawn)?;
@@ -156,7 +168,7 @@ impl Args {
 
     fn job(&self, engine: Peer, value_bytes: u64) -> Job {
         let (limit_s, mixed_limit_s) = match self.peer_limits[..] {
-            [load, mixed] if !engine.is_ours() => (load, mixed),
+            [load, mixed] if !engine.is_ours() && !self.in_full.contains(&engine) => (load, mixed),
             _ => (self.limit, self.limit),
         };
         Job {

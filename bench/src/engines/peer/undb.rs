@@ -5,14 +5,14 @@
 
 use super::{Engine, Job, undb_disks};
 use crate::Result;
-use crate::engines::clock::now;
+use crate::engines::clock::{now, now_ms};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use undb_bench::starts;
 use undb_engine::EngineOptions;
 use undb_engine::command::{Command, EntryHeader, Mutation, encode};
@@ -73,6 +73,7 @@ impl Undb {
             // A quarter of a segment, as with the defaults of both.
             reserve_bytes: job.file_bytes() / 4,
             open_files_max: OPEN_FILES,
+            now_ms,
             ..LogOptions::default()
         };
         let log = Log::open(fs.clone(), &undb_disks::log_dir(job), options)?;
@@ -220,8 +221,4 @@ impl Store {
         }
         Ok(())
     }
-}
-
-fn now_ms() -> u64 {
-    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64)
 }
