@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 use undb_types::{GroupId, LogId};
 use undb_vfs::{Foreground, Fs};
 
@@ -77,10 +78,10 @@ impl Log {
     /// refused with [`LogError::DiskFull`] and nothing is changed.
     pub fn append(&self, group: GroupId, entries: Vec<Entry>, done: Done) {
         // Outside the lock: this is most of the work.
-        let crcs: Vec<u32> = entries.iter().map(|entry| crc32c::crc32c(&entry.payload)).collect();
+        let crcs: SmallVec<[u32; 8]> = entries.iter().map(|entry| crc32c::crc32c(&entry.payload)).collect();
         let is_cold =
             |entry: &Entry| self.0.shared.is_cold.get().is_some_and(|is_cold| is_cold(group, &entry.payload));
-        let cold: Vec<bool> = entries.iter().map(is_cold).collect();
+        let cold: SmallVec<[bool; 8]> = entries.iter().map(is_cold).collect();
         let mut state = self.wait_for_queue();
         if state.full {
             drop(state);

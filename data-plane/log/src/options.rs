@@ -12,7 +12,7 @@ pub struct LogOptions {
     /// Entries kept in memory for replication and apply; those not written yet come on top. Default 64 MiB.
     pub cache_bytes: usize,
     /// Cold payloads get segments of their own while a commit has more bytes of them on average. That costs each commit a second
-    /// write and sync, and a sector that is written twice. Default 20 KiB.
+    /// write, perhaps a second sync, and a sector that is written twice. Default 20 KiB.
     pub cold_bytes_min: u64,
     /// A commit waits so long at most for a crowd of callers to come again. Default 1 ms.
     pub gather_max: Duration,

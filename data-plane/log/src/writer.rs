@@ -40,6 +40,13 @@ pub(crate) struct Written {
     pub is_recycled: bool,
 }
 
+impl Written {
+    fn sync_serves(&self, other: &Written) -> io::Result<bool> {
+        let disk = other.file.lacks_only_flush_of()?;
+        Ok(disk.is_some() && disk == self.file.lacks_only_flush_of()?)
+    }
+}
+
 /// What is written and not synced, and who waits for it.
 #[derive(Default)]
 struct Pending {
@@ -60,6 +67,7 @@ impl Drop for EndGuard {
         state.ended = true;
         let error = state.refusal().unwrap_or(LogError::Closed);
         drop(state);
+        self.0.foreground.end();
         self.0.durable.notify_all();
         self.0.room.notify_all();
         fail(answers_of(left), &error);
@@ -177,13 +185,20 @@ impl Writer {
 
     fn sync(&mut self, pending: &mut Pending) -> io::Result<()> {
         let frames = std::mem::take(&mut pending.frames);
-        if !frames.is_empty() {
+        if let Some(last) = frames.last() {
             let last_of =
                 |written: &Written| frames.iter().rfind(|frame| frame.place.segment == written.segment);
-            for written in self.cold.iter().chain([&self.main]).filter(|written| last_of(written).is_some()) {
-                sync(&*written.file, &self.shared.counters)?;
+            if let Some(cold) = self.cold.as_ref().filter(|cold| last_of(cold).is_some())
+                // IMPORTANT: only a flush for a later write has surely begun after the cold one ended.
+                && (is_cold(last.place.segment) || !self.main.sync_serves(cold)?)
+            {
+                sync(&*cold.file, &self.shared.counters)?;
             }
-            self.shared.state.lock().synced(last_of(&self.main).map_or(0, |last| last.place.seq), &frames);
+            let main_seq = last_of(&self.main).map(|last| last.place.seq);
+            if main_seq.is_some() {
+                sync(&*self.main.file, &self.shared.counters)?;
+            }
+            self.shared.state.lock().synced(main_seq.unwrap_or(0), &frames);
             self.shared.durable.notify_all();
             self.shared.room.notify_all();
         }
@@ -294,11 +309,13 @@ impl Writer {
     }
 
     fn poison(&self, error: &io::Error, answers: Vec<Answer>) {
-        let why = format!("segment {}: {error}", self.main.segment);
+        let or_cold = self.cold.as_ref().map(|cold| format!(" or {}", cold.segment)).unwrap_or_default();
+        let why = format!("segment {}{or_cold}: {error}", self.main.segment);
         tracing::error!(segment = self.main.segment, error = %error, "log poisoned");
         let mut state = self.shared.state.lock();
         let why = state.poisoned.get_or_insert(why).clone();
         drop(state);
+        self.shared.foreground.end();
         self.shared.durable.notify_all();
         self.shared.room.notify_all();
         fail(answers, &LogError::Poisoned(why));

@@ -13,6 +13,7 @@ use undb_vfs::{Fault, OpKind, SimFs};
 const COLD_LEN: usize = 901;
 /// A cold entry, in the third main segment.
 const LAST: u64 = 48;
+const PURGED: u64 = 100;
 
 /// Every third is cold.
 fn entries(indexes: Range<u64>) -> Vec<Entry> {
@@ -42,6 +43,18 @@ impl Rig {
     fn new() -> Rig {
         let rig = Rig::with(small(), COLD_LEN);
         assert!(is_cold(rig.at(LAST).segment) && !is_cold(rig.at(LAST - 1).segment));
+        rig
+    }
+
+    /// With spare files for all segments to come, and no entry up to `PURGED`.
+    fn with_spares() -> Rig {
+        let rig = Rig::new();
+        append(&rig.log, LAST + 1..PURGED + 1).expect("append");
+        wait(|done| rig.log.purge(group(1), id(1, PURGED), done)).expect("purge");
+        rig.log.keep_spares(8);
+        for segment in rig.log.segments() {
+            rig.log.delete_segment(segment.id).expect("asked");
+        }
         rig
     }
 
@@ -152,6 +165,27 @@ fn a_failed_sync_of_the_cold_file_acknowledges_nothing_and_what_a_restart_finds_
         fs.crash(seed);
         let log = support::open(&SimFs::new(rig.dir.path()), rig.dir.path()).expect("open");
         assert!(found.len() as u64 >= LAST + 3 && read_all(&log, group(1)) == found);
+    }
+}
+
+#[test]
+fn a_commit_to_two_recycled_files_is_one_sync_and_survives_a_crash_at_every_step() {
+    let (rig, indexes) = (Rig::with_spares(), PURGED + 1..PURGED + 66);
+    let (first_op, mut syncs) = (rig.fs.ops(), Vec::new());
+    for index in indexes.clone() {
+        let before = rig.log.counters().syncs;
+        append(&rig.log, index..index + 1).expect("append");
+        syncs.extend(is_cold(rig.at(index).segment).then(|| rig.log.counters().syncs - before));
+    }
+    assert!(syncs[0] >= 2 && syncs.iter().filter(|syncs| **syncs == 1).count() > 5, "{syncs:?}");
+    for op in first_op..rig.fs.ops() {
+        let rig = Rig::with_spares();
+        rig.fs.crash_at(op);
+        let failed = indexes.clone().find(|index| append(&rig.log, *index..index + 1).is_err());
+        rig.fs.crash(op);
+        let log = support::open(&SimFs::new(rig.dir.path()), rig.dir.path()).expect("open");
+        let acknowledged = entries(indexes.start..failed.expect("it has crashed"));
+        assert!(read_all(&log, group(1)).starts_with(&acknowledged), "crash at {op}");
     }
 }
 

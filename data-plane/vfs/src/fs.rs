@@ -119,6 +119,12 @@ pub trait File: Send + Sync + Debug {
     fn advise(&self, _part: Range<u64>, _advice: Advice) {}
     /// Makes the contents and the length durable.
     fn sync_data(&self) -> io::Result<()>;
+
+    /// The disk that has all writes of this handle, if they need no more than a flush of its cache. They are durable then when
+    /// another file that says the same is written and synced. For a file with one writer, on one thread. An error is a failed sync.
+    fn lacks_only_flush_of(&self) -> io::Result<Option<DiskId>> {
+        Ok(None)
+    }
     /// Length in bytes.
     fn len(&self) -> io::Result<u64>;
     /// True when the length is 0.
@@ -150,3 +156,7 @@ pub fn is_unreadable(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG))
         || error.get_ref().is_some_and(|inner| inner.is::<HeaderDamaged>())
 }
+
+/// Tells one disk from another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskId(pub(crate) u64);

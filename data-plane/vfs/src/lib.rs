@@ -21,7 +21,8 @@
 //!
 //! ## Invariants
 //! - Bytes are durable only after `sync_data` returned; a new, renamed or removed name only after
-//!   `sync_dir` of its directory returned. Code that holds under [`SimFs`] relies on nothing else.
+//!   `sync_dir` of its directory returned. The one exception is [`File::lacks_only_flush_of`].
+//!   Code that holds under [`SimFs`] relies on nothing else.
 //! - After a failed `sync_data` the bytes may be lost although they can still be read: never retry.
 //!
 //! Start at [`Fs`]; then `sim/mod.rs` for what a crash may do.
@@ -45,7 +46,9 @@ pub use cache::{Cache, CacheCounts, CacheSize, CachedFs};
 pub use counters::{ClassCounters, Counters};
 pub use device::{DeviceAccess, DeviceFs, DeviceOptions};
 pub use encrypted::{DataKeys, EncryptedFs, KeyError, KeyId, MasterKeys, WrappedKeys, is_encrypted};
-pub use fs::{Advice, File, Fs, Locked, OpenHow, Space, is_disk_full, is_out_of_descriptors, is_unreadable};
+pub use fs::{
+    Advice, DiskId, File, Fs, Locked, OpenHow, Space, is_disk_full, is_out_of_descriptors, is_unreadable,
+};
 pub use many::{Located, Part, read_many};
 pub use mounted::MountedFs;
 pub use no_wait::{may_read, may_wait, read_at, was_refused, without_waiting};

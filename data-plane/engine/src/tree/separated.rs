@@ -177,7 +177,7 @@ impl IndexTree {
 
     fn swap_some(&self, moves: &[Move]) -> Result<usize> {
         self.check_usable()?;
-        let one = self.writer.lock();
+        let _one = self.writer.lock();
         let content = self.content();
         let mut changes = Vec::with_capacity(moves.len());
         for step in moves {
@@ -190,7 +190,7 @@ impl IndexTree {
         }
         self.apply(&content, &changes, &SystemChanges::default(), None)?;
         self.moves.fetch_add(1, Ordering::Release);
-        drop(one);
+        // Under the lock, or the old value could take the place of one that is written meanwhile.
         for step in moves {
             self.shared.values.cache.moved(Slot::of(self.group, &step.key), step.old, step.new);
         }

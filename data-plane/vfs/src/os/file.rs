@@ -14,8 +14,9 @@ use rustix::fs::FallocateFlags;
 use undb_types::RateLimit;
 
 use super::direct::Direct;
+use super::in_place::{InPlace, placed};
 use crate::counters::Class;
-use crate::{Advice, File, Located};
+use crate::{Advice, DiskId, File, Located};
 
 /// What the smallest read or write costs a disk.
 const REQUEST_BYTES_MIN: usize = 4096;
@@ -27,6 +28,7 @@ pub(super) struct OsFile {
     pub file: fs::File,
     pub class: Arc<Class>,
     pub direct: Option<Direct>,
+    pub in_place: InPlace,
     /// Where the last write ended, if what is synced must leave the page cache.
     pub evict_below: Option<AtomicU64>,
     /// Of all files together.
@@ -74,6 +76,7 @@ impl File for OsFile {
     fn write_parts_at(&self, parts: &[&[u8]], offset: u64) -> io::Result<()> {
         let len = parts.iter().map(|part| part.len()).sum();
         self.wait_for_disk(len);
+        self.in_place.changes_up_to(offset.saturating_add(len as u64));
         match (&self.direct, parts) {
             (Some(direct), _) => direct.write(&self.file, parts, offset)?,
             (None, [bytes]) => self.file.write_all_at(bytes, offset)?,
@@ -96,6 +99,9 @@ impl File for OsFile {
     fn sync_data(&self) -> io::Result<()> {
         self.class.synced();
         self.file.sync_data()?;
+        if self.direct.is_some() {
+            self.in_place.synced(|| placed(&self.file));
+        }
         if let Some(end) = &self.evict_below {
             // Not the page that the next append goes on in: it would be read back first.
             self.advise(0..end.load(Ordering::Relaxed), Advice::DontNeed);
@@ -103,15 +109,21 @@ impl File for OsFile {
         Ok(())
     }
 
+    fn lacks_only_flush_of(&self) -> io::Result<Option<DiskId>> {
+        self.in_place.verified(&self.file)
+    }
+
     fn len(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
+        self.in_place.changes_up_to(u64::MAX);
         self.file.set_len(len)
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
+        self.in_place.changes_up_to(u64::MAX);
         match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), 0, len) {
             Ok(()) => Ok(()),
             // Some file systems cannot reserve space; the file then grows as it is written.

@@ -2,6 +2,7 @@
 
 mod direct;
 mod file;
+pub(crate) mod in_place;
 #[cfg(target_os = "linux")]
 pub(crate) mod ring;
 
@@ -116,6 +117,7 @@ impl Fs for OsFs {
         }
         Ok(Arc::new(OsFile {
             evict_below: (self.page_cache == PageCache::Never && direct.is_none()).then(Default::default),
+            in_place: Default::default(),
             class: self.classes.of(&self.root, path),
             limit: self.limit.clone(),
             file,

@@ -15,6 +15,8 @@
 //! After a failed sync it does as Linux does: what was written stays readable, also for the next process
 //! ([`SimFs::kill`]), but counts as clean. No later sync makes it durable, unless it is written again.
 //!
+//! Files that are overwritten in place share a sync, as on ext4 ([`File::lacks_only_flush_of`]).
+//!
 //! Not simulated: files that others open by themselves (use [`Fs::step`] to place crash points between
 //! their operations), and a quota for them.
 
@@ -291,7 +293,14 @@ impl Fs for SimFs {
         let kind = if how == OpenHow::CreateNew { OpKind::Create } else { OpKind::Open };
         let node = self.run(kind, path, |shared| shared.node(path, how))?;
         let class = self.shared.classes.of(&self.shared.root, path);
-        Ok(Arc::new(SimFile { fs: self.clone(), node, class, path: path.to_owned(), how }))
+        Ok(Arc::new(SimFile {
+            fs: self.clone(),
+            node,
+            class,
+            path: path.to_owned(),
+            how,
+            in_place: Default::default(),
+        }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

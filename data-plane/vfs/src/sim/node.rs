@@ -15,7 +15,8 @@ use rustix::io::Errno;
 use super::fault::{Crashed, OpKind, Verdict};
 use super::{Loss, SimFs, prefix};
 use crate::counters::Class;
-use crate::{File, OpenHow};
+use crate::os::in_place::{InPlace, Placed};
+use crate::{DiskId, File, OpenHow};
 
 const BLOCK: u64 = 4096;
 const SECTOR: usize = 512;
@@ -35,6 +36,8 @@ struct State {
     /// Those that the disk does not give any more.
     bad: BTreeSet<u64>,
     allocated: u64,
+    /// By what its last writer said.
+    lacks_only_flush: bool,
 }
 
 #[derive(Debug)]
@@ -48,7 +51,7 @@ impl Node {
     pub(super) fn new(real: fs::File) -> io::Result<Self> {
         let len = real.metadata()?.len();
         let (blocks, bad) = (BTreeMap::new(), BTreeSet::new());
-        let state = State { len, real_visible: len, blocks, bad, allocated: len };
+        let state = State { len, real_visible: len, blocks, bad, allocated: len, lacks_only_flush: false };
         Ok(Node { real, state: Mutex::new(state) })
     }
 
@@ -273,6 +276,7 @@ pub(super) struct SimFile {
     pub(super) class: Arc<Class>,
     pub(super) path: PathBuf,
     pub(super) how: OpenHow,
+    pub(super) in_place: InPlace,
 }
 
 impl SimFile {
@@ -281,7 +285,25 @@ impl SimFile {
         if writes && self.how == OpenHow::Read {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
-        self.fs.run(kind, &self.path, |_| body(&self.node))
+        if kind == OpKind::Resize {
+            self.in_place.changes_up_to(u64::MAX);
+        }
+        self.fs.run(kind, &self.path, |_| {
+            if writes {
+                self.node.state.lock().lacks_only_flush = self.in_place.inside().is_some();
+            }
+            body(&self.node)
+        })
+    }
+
+    /// The files that its sync makes durable, or fails to.
+    fn covered(&self) -> Vec<Arc<Node>> {
+        let mut nodes = vec![self.node.clone()];
+        if self.in_place.inside().is_some() {
+            let files = self.fs.shared.disk.files.lock();
+            nodes.extend(files.nodes.values().filter(|node| node.state.lock().lacks_only_flush).cloned());
+        }
+        nodes
     }
 }
 
@@ -291,6 +313,7 @@ impl File for SimFile {
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.in_place.changes_up_to(offset.saturating_add(bytes.len() as u64));
         self.run(OpKind::Write, |node| node.write(bytes, offset, |want| self.fs.shared.take(want)))?;
         self.class.wrote(bytes.len());
         Ok(())
@@ -300,16 +323,26 @@ impl File for SimFile {
         let _running = self.fs.shared.disk.running.read();
         self.class.synced();
         match self.fs.shared.gate.enter(OpKind::Sync, &self.path) {
-            Ok(Verdict::Go) => self.node.sync(),
+            Ok(Verdict::Go) => {
+                self.covered().iter().try_for_each(|node| node.sync())?;
+                let disk = DiskId(Arc::as_ptr(&self.fs.shared.disk).addr() as u64);
+                let placed = || Placed { disk, bytes: self.node.state.lock().len, blocks: 0 };
+                self.in_place.synced(|| (self.how == OpenHow::Overwrite).then(placed));
+                Ok(())
+            }
             // Nothing is for sure; the loss decides.
             Ok(Verdict::GoAndCrash) => Err(Crashed::error()),
             Err(error) => {
                 if !self.fs.crashed() {
-                    self.node.fail_sync();
+                    self.covered().iter().for_each(|node| node.fail_sync());
                 }
                 Err(error)
             }
         }
+    }
+
+    fn lacks_only_flush_of(&self) -> io::Result<Option<DiskId>> {
+        Ok(self.in_place.inside().map(|placed| placed.disk))
     }
 
     fn len(&self) -> io::Result<u64> {
