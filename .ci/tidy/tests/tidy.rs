@@ -70,7 +70,8 @@ fn libraries_stay_where_the_architecture_puts_them() {
         ("rcgen", &["undb-operator", "undb-e2e"]),
         ("aes", &["undb-vfs"]),
         ("ring", &["undb-vfs", "undb-backup", "undb-access", "undb-keys"]),
-        ("rustix", &["undb-vfs", "undb-raft", "undb-runtime"]),
+        // The bench stops and continues the processes of engines.
+        ("rustix", &["undb-vfs", "undb-raft", "undb-runtime", "undb-bench"]),
     ];
     for package in packages() {
         let name = package["name"].as_str().expect("name");
