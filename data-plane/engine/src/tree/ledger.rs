@@ -209,11 +209,8 @@ impl Totals {
         let Sums { live, user_bytes } = &mut *self.0.lock();
         *user_bytes = (*user_bytes + after.live_bytes).saturating_sub(before.live_bytes);
         for (segment, before, after) in changes {
-            let total = live.entry(segment).or_default();
-            *total = (*total + after).saturating_sub(before);
-            if *total == 0 {
-                live.remove(&segment);
-            }
+            let total = live.get(&segment).copied().unwrap_or(0);
+            set_live(live, segment, (total + after).saturating_sub(before));
         }
     }
 }

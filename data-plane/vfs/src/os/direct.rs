@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt;
 use parking_lot::Mutex;
 
 /// Memory is aligned to this, and no sector is larger.
-const PAGE: usize = 4096;
+pub(super) const PAGE: usize = 4096;
 /// So much is read or written at once, whatever the size of a value.
 const CHUNK: usize = 1 << 20;
 

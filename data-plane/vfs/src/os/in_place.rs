@@ -70,10 +70,9 @@ mod ext4 {
     use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
 
     use super::{DiskId, Placed, fs, io};
+    use crate::os::direct::PAGE;
 
     const MAGIC: rustix::fs::FsWord = 0xEF53;
-    /// No sector is larger. Writes are filled up to the end of theirs.
-    const PAGE: u64 = 4096;
     /// What lies behind so many counts as unknown.
     const EXTENTS: usize = 256;
     const FS_IOC_FIEMAP: Opcode = opcode::read_write::<Head>(b'f', 11);
@@ -122,7 +121,8 @@ mod ext4 {
             blocks = xxhash_rust::xxh3::xxh3_64_with_seed(&extent.physical.to_le_bytes(), blocks ^ end);
         }
         let disk = DiskId(makedev(stat.stx_dev_major, stat.stx_dev_minor));
-        Some(Placed { disk, bytes: end.min(stat.stx_size) / PAGE * PAGE, blocks })
+        // Writes are filled up to the end of their sector.
+        Some(Placed { disk, bytes: end.min(stat.stx_size) / PAGE as u64 * PAGE as u64, blocks })
     }
 
     /// Where a reader keeps pages in the cache, ext4 writes through them after all, and tells only the next sync if that fails.
