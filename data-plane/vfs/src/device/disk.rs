@@ -37,6 +37,8 @@ pub(super) struct Disk {
     /// Writes and discards that have ended, and how many of them a flush has covered. One is that of whoever had it before.
     changes: AtomicU64,
     flushed: AtomicU64,
+    /// Taken before a writer.
+    flushing: Mutex<()>,
     poisoned: OnceLock<String>,
 }
 
@@ -53,6 +55,7 @@ impl Disk {
             access,
             changes: 1.into(),
             flushed: 0.into(),
+            flushing: Mutex::default(),
             poisoned: OnceLock::new(),
         })
     }
@@ -83,6 +86,7 @@ impl Disk {
             access: options.access,
             changes: 1.into(),
             flushed: 0.into(),
+            flushing: Mutex::default(),
             poisoned: OnceLock::new(),
         })
     }
@@ -111,16 +115,26 @@ impl Disk {
         result
     }
 
-    /// One serves all files, so a commit to a hot and a cold segment needs no second.
+    /// How many have ended so far.
+    pub fn changes(&self) -> u64 {
+        self.changes.load(SeqCst)
+    }
+
     pub fn flush(&self) -> io::Result<()> {
-        // IMPORTANT: held until the poison is set. The kernel tells each handle of a lost write only once.
-        let writer = self.writer()?;
-        let changes = self.changes.load(SeqCst);
-        if self.flushed.load(SeqCst) < changes {
-            writer.sync_data().map_err(|error| self.poison(&error))?;
-            self.flushed.fetch_max(changes, SeqCst);
+        self.flush_first(self.changes())
+    }
+
+    /// Makes so many changes durable. One flush serves all files, so a commit to a hot and a cold segment needs no second.
+    pub fn flush_first(&self, count: u64) -> io::Result<()> {
+        let is_due = || self.flushed.load(SeqCst) < count;
+        // IMPORTANT: one at a time, until the poison is set. One that succeeds beside a failed one may not be told of the loss.
+        let alone = is_due().then(|| self.flushing.lock());
+        if alone.is_some() && is_due() {
+            let changes = self.changes();
+            self.writer()?.sync_data().map_err(|error| self.poison(&error))?;
+            self.flushed.store(changes, SeqCst);
         }
-        Ok(())
+        self.check_writable()
     }
 
     fn writer(&self) -> io::Result<MutexGuard<'_, Arc<dyn File>>> {

@@ -42,6 +42,8 @@ struct Shape {
 struct Writer {
     /// What the catalog has: `len`, `own`, and the number of extents.
     synced: (u64, u64, usize),
+    /// Those of the disk, behind the last write.
+    changes: u64,
     /// The end of the last write: an append finds the beginning of its sector here.
     tail: Vec<u8>,
     tail_at: u64,
@@ -120,18 +122,20 @@ impl File for DeviceFile {
     fn sync_data(&self) -> io::Result<()> {
         let mut writer = self.node.writer.lock();
         self.class.synced();
-        // IMPORTANT: before the catalog hears of these bytes, or a crash shows those of the extent's last file instead.
-        self.volume.disk.flush()?;
         let shape = self.node.shape.read();
         let Layout { len, own, ref extents } = shape.layout;
         let count = extents.len().min(len.div_ceil(self.volume.label.extent_bytes) as usize);
         if writer.synced == (len, own, count) && count == extents.len() {
-            return Ok(());
+            drop(shape);
+            // Not what garbage collection has written since.
+            return self.volume.disk.flush_first(writer.changes);
         }
         let kept = writer.synced.2.min(count);
         let (layout, cut) =
             (Layout { len, own, extents: extents[kept..count].to_vec() }, extents[count..].to_vec());
         drop(shape);
+        // IMPORTANT: before the catalog hears of these bytes or zeros, or a crash shows those of the extent's last file instead.
+        self.volume.disk.flush()?;
         self.volume.change(&Change::Sync { id: self.node.id, kept: kept as u64, layout })?;
         self.volume.commit()?;
         writer.synced = (len, own, count);
@@ -238,6 +242,7 @@ impl DeviceFile {
             done += run.end - run.start;
             self.volume.disk.write(&slice(&sectors, from..done), run.start)
         });
+        writer.changes = self.volume.disk.changes();
         let Shape { layout, written, .. } = &mut *self.node.shape.write();
         // A write that has failed may have spoilt zeros.
         result.inspect_err(|_| layout.own = *written)?;

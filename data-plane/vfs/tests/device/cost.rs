@@ -23,17 +23,25 @@ fn a_commit_into_a_recycled_file_is_one_write_and_one_flush() {
 }
 
 #[test]
-fn a_commit_into_two_recycled_files_has_one_flush() {
+fn a_commit_into_two_recycled_files_has_one_flush_whatever_others_write_meanwhile() {
     let rig = Rig::new(128);
     let fs = rig.open();
-    let files = ["hot", "cold"].map(|name| {
+    let [hot, cold, other] = ["hot", "cold", "other"].map(|name| {
         put(&fs, name, &noise(0, 40_000));
         fs.open(&at(name), OpenHow::Overwrite).expect("open")
     });
-    let before = rig.sim.ops();
-    files.iter().for_each(|file| file.write_all_at(b"new", 0).expect("written"));
-    files.iter().for_each(|file| file.sync_data().expect("synced"));
-    assert_eq!(rig.sim.ops() - before, 3);
+    let write = |file: &dyn File| file.write_all_at(b"new", 0).expect("written");
+    let operations_of_sync = |file: &dyn File| {
+        let before = rig.sim.ops();
+        file.sync_data().expect("synced");
+        rig.sim.ops() - before
+    };
+    write(&*cold);
+    write(&*hot);
+    assert_eq!(operations_of_sync(&*cold), 1);
+    write(&*other);
+    assert_eq!(operations_of_sync(&*hot), 0);
+    assert_eq!(operations_of_sync(&*other), 1);
 }
 
 #[test]
