@@ -104,3 +104,13 @@ fn a_cache_whose_disk_is_dead_fails_no_read() {
     assert_blocks(&*file, 0..10);
     assert_eq!(cache.counts.faults.load(Relaxed), 20, "each is neither read nor written");
 }
+
+#[test]
+fn files_behind_a_cache_still_share_their_syncs() {
+    let (dir, cache, _) = cached();
+    let fs = CachedFs::new(Arc::new(SimFs::new(dir.path())), dir.path(), cache);
+    filled(&fs, &dir, 4);
+    let file = fs.open(&dir.path().join("f"), OpenHow::Overwrite).expect("open");
+    file.sync_data().and_then(|()| file.write_all_at(b"new", 0)).expect("overwritten");
+    assert!(file.lacks_only_flush_of().expect("asked").is_some());
+}

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::{Advice, Counters, File, Fs, Located, OpenHow, Space};
+use crate::{Advice, Counters, DiskId, File, Fs, Located, OpenHow, Space};
 use ring::Key;
 pub use ring::{Cache, CacheCounts, CacheSize};
 
@@ -198,6 +198,10 @@ impl File for CachedFile {
 
     fn sync_data(&self) -> io::Result<()> {
         self.file.sync_data()
+    }
+
+    fn lacks_only_flush_of(&self) -> io::Result<Option<DiskId>> {
+        self.file.lacks_only_flush_of()
     }
 
     fn len(&self) -> io::Result<u64> {
