@@ -121,7 +121,8 @@ pub async fn run(args: Args) -> Result<()> {
     if let Some(dir) = &args.svg {
         std::fs::create_dir_all(dir)?;
     }
-    if let Err(error) = turns::limited(args.memory) {
+    let limited = turns::limited(args.memory).map(drop);
+    if let Err(error) = &limited {
         eprintln!(
             "no control group of its own ({error}): the page cache has no limit. Run this as root, or all of it \
              in `systemd-run --user --scope -p MemoryMax={}` and with --turn 0",
@@ -136,7 +137,7 @@ pub async fn run(args: Args) -> Result<()> {
     for value_bytes in &args.values {
         let (jobs, mut drawn) = (args.jobs(*value_bytes)?, Vec::new());
         for jobs in jobs.chunks(if args.turn == 0 { 1 } else { jobs.len() }) {
-            for ((_, job), found) in jobs.iter().zip(turns::run(jobs, &bar).await?) {
+            for ((_, job), found) in jobs.iter().zip(turns::run(jobs, limited.is_ok(), &bar).await?) {
                 bar.suspend(|| println!("{}", args.line(job, &found)));
                 // Of our own rows only the plain one: the others would lie on top of it.
                 let is_drawn = job.engine == Peer::Undb || !job.engine.is_ours();

@@ -21,11 +21,12 @@ struct Running {
 }
 
 impl Running {
-    fn start(program: &Path, job: &Job) -> Result<Running> {
+    fn start(program: &Path, job: &Job, is_limited: bool) -> Result<Running> {
         let below = |dir| tempfile::Builder::new().prefix("undb-bench-").tempdir_in(dir);
         let dirs = [below(&job.dir)?, below(&job.fast_dir)?];
         // Files in memory count against the group of who writes them.
-        let group = limited(job.memory_bytes + 2 * job.tier_bytes()).ok();
+        let group = is_limited.then(|| limited(job.memory_bytes + 2 * job.tier_bytes())).transpose();
+        let group = group.map_err(|error| format!("no control group for {}: {error}", job.name))?;
         let job = Job {
             dir: dirs[0].path().into(),
             fast_dir: dirs[1].path().into(),
@@ -41,8 +42,11 @@ pub fn limited(memory_bytes: u64) -> std::io::Result<ControlGroup> {
 }
 
 /// Runs each job with its program, in directories of its own below those that it names. One that fails costs its row only.
-pub async fn run(jobs: &[(PathBuf, Job)], bar: &ProgressBar) -> Result<Vec<Found>> {
-    let start = |(nth, (program, job)): (usize, &(PathBuf, Job))| Ok((nth, Running::start(program, job)?));
+/// All have a limit of memory, or none has.
+pub async fn run(jobs: &[(PathBuf, Job)], is_limited: bool, bar: &ProgressBar) -> Result<Vec<Found>> {
+    let start = |(nth, (program, job)): (usize, &(PathBuf, Job))| {
+        Ok((nth, Running::start(program, job, is_limited)?))
+    };
     let mut running = jobs.iter().enumerate().map(start).collect::<Result<Vec<_>>>()?;
     let mut found = std::collections::BTreeMap::new();
     while let Some(next) = (0..running.len()).min_by_key(|at| running[*at].1.child.progress) {
