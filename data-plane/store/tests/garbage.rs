@@ -67,25 +67,47 @@ async fn lose_power(cluster: &mut Cluster) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leader_and_followers_write_cold_values_apart_and_have_them_after_a_power_failure() {
-    let mut cluster = Cluster::start_tuned(3, |config| {
-        small(config, CacheMode::Block);
-        (config.log.cold_bytes_min, config.limits.entry_commands) = (0, 8);
-    })
-    .await;
-    let has_cold = |dir: &std::path::Path| {
-        let files = std::fs::read_dir(dir.join("log")).expect("list");
-        files.flatten().any(|file| file.file_name().to_string_lossy().starts_with("0000010"))
-    };
+fn eager_to_part(config: &mut Config) {
+    small(config, CacheMode::Block);
+    (config.log.cold_bytes_min, config.limits.entry_commands) = (0, 8);
+}
+
+fn has_cold(dir: &std::path::Path) -> bool {
+    let files = std::fs::read_dir(dir.join("log")).expect("list");
+    files.flatten().any(|file| file.file_name().to_string_lossy().starts_with("0000010"))
+}
+
+/// Writes two hot keys and a new one in each round, until `is_enough` says so of their number, which is returned.
+async fn write_hot_and_cold(cluster: &Cluster, is_enough: impl Fn(u8) -> bool) -> u8 {
     let (caller, mut rounds) = (cluster.caller(), 0);
-    while rounds < 20 || !cluster.nodes.iter().all(|node| has_cold(&node.dir)) {
+    while !is_enough(rounds) {
         // Any two of these are large enough for the batcher to part them.
         let keys = ["a".into(), "b".into(), format!("k{rounds}")];
         let put = async |key: &String| caller.put(key, value(0, rounds).repeat(5)).await.expect("written");
         join_all(keys.iter().map(put)).await;
         rounds = rounds.checked_add(1).expect("nothing is written apart");
     }
+    rounds
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_cold_segment_is_written_while_older_builds_may_come_back() {
+    let mut cluster = Cluster::start_real(1, eager_to_part).await;
+    cluster.down(0).await;
+    cluster.control.state.lock().held_level = Some(1);
+    cluster.up_on(0, None).await.expect("it starts again");
+    let is_parted = || has_cold(&cluster.nodes[0].dir);
+    assert_eq!(write_hot_and_cold(&cluster, |rounds| rounds == u8::MAX || is_parted()).await, u8::MAX);
+    cluster.control.state.lock().held_level = None;
+    cluster.control.next_heartbeat().await;
+    write_hot_and_cold(&cluster, |_| is_parted()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_and_followers_write_cold_values_apart_and_have_them_after_a_power_failure() {
+    let mut cluster = Cluster::start_tuned(3, eager_to_part).await;
+    let is_enough = |rounds| rounds >= 20 && cluster.nodes.iter().all(|node| has_cold(&node.dir));
+    let rounds = write_hot_and_cold(&cluster, is_enough).await;
     lose_power(&mut cluster).await;
     for round in 0..rounds {
         let found = cluster.caller().get(&format!("k{round}")).await.expect("it was acknowledged");

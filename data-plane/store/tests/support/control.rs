@@ -24,6 +24,8 @@ pub struct State {
     pub is_older: bool,
     /// It answers nobody. Those who wait for heartbeats still hear each attempt.
     pub is_away: bool,
+    /// The cluster stays at this level.
+    pub held_level: Option<u32>,
     pub lease: u64,
     /// Registrations of copies: the store that they were made of is still heard from elsewhere.
     pub refused: usize,
@@ -119,14 +121,14 @@ impl Service {
         state.heartbeats.insert(whole.store_id, whole);
         self.0.changed.send_modify(|n| *n += 1);
         let (control_lease, stores) = (state.lease, state.stores.values().cloned().collect());
-        let (level, level_coming) = (undb_types::LEVEL, undb_types::LEVEL);
+        let level = state.held_level.unwrap_or(undb_types::LEVEL);
         v1::HeartbeatResponse {
             control_lease,
             stores,
             incarnation: 1,
             kept_number,
             level,
-            level_coming,
+            level_coming: level,
             trust: state.trust.clone(),
             ..Default::default()
         }
