@@ -58,13 +58,24 @@ impl Budgets {
     }
 }
 
+/// What is left of a limit beside a cache tier in memory, whose file counts against the control group of who writes it.
+pub fn beside_cache_tier(config: &Config, limit_bytes: u64) -> u64 {
+    let cache = config.storage.cache.as_deref().filter(|dir| undb_vfs::is_in_memory(dir));
+    // A cache of more is a mistake that no budget makes up for, and without any the store would refuse every request.
+    limit_bytes - cache.map_or(0, |_| config.storage.cache_bytes).min(limit_bytes / 8 * 7)
+}
+
 impl Store {
     /// Makes the budgets follow the replicas that come and go.
     pub(crate) async fn keep_within_memory(self: Arc<Self>) {
+        let limit_bytes = match self.home.cache {
+            Some(_) => beside_cache_tier(&self.config, undb_runtime::memory_bytes()),
+            None => undb_runtime::memory_bytes(),
+        };
         let mut before = None;
         loop {
             let replicas = self.shards.replicas.read().len();
-            let budgets = Budgets::fit(&self.config, undb_runtime::memory_bytes(), replicas);
+            let budgets = Budgets::fit(&self.config, limit_bytes, replicas);
             if before.replace(budgets) != Some(budgets) {
                 // A cache that shrinks may free a million values.
                 self.on_thread(move |store| store.set_budgets(budgets, replicas)).await;
@@ -129,6 +140,19 @@ mod tests {
         assert_eq!(mib_within(1 << 30), [256, 256, 64]);
         assert_eq!(mib_within(512 << 20), [78, 78, 19]);
         assert_eq!(mib_within(128 << 20), [14, 14, 3]);
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_cache_tier_in_memory_is_a_part_of_the_limit() {
+        let left_mib = |dir: &str, cache_mib: u64| {
+            let mut config = Config::new("store", Vec::new());
+            (config.storage.cache, config.storage.cache_bytes) = (Some(dir.into()), cache_mib << 20);
+            beside_cache_tier(&config, 1 << 30) >> 20
+        };
+        assert_eq!(left_mib("/dev/shm/not/made/yet", 400), 624);
+        assert_eq!(left_mib("/dev/shm", 4000), 128);
+        assert_eq!(left_mib("/proc/is/no/tmpfs", 400), 1024);
     }
 
     #[test]

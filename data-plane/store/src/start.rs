@@ -14,7 +14,7 @@ use crate::directory::{Directory, Identity, KeyFile, ReplicaState};
 use crate::error::StoreError;
 use crate::kv::{ExportServer, KvServer};
 use crate::large::Large;
-use crate::memory::Budgets;
+use crate::memory::{Budgets, beside_cache_tier};
 use crate::meters::Meters;
 use crate::parts::{Home, Intake, Lifecycle, Names, Shards};
 use crate::store::Store;
@@ -190,7 +190,7 @@ async fn open_disk(
         directory.attach(&config.storage, options)?;
         let descriptors = directory.replicas().read_all()?.whole;
         let replicas = descriptors.iter().filter(|d| d.state != ReplicaState::Destroyed).count();
-        let budgets = Budgets::fit(&config, memory_bytes, replicas);
+        let budgets = Budgets::fit(&config, beside_cache_tier(&config, memory_bytes), replicas);
         directory.attach_cache(&config, budgets.engine_bytes);
         let fs = directory.fs.clone();
         let capacity =

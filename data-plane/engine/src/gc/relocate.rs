@@ -26,8 +26,9 @@ const CLASS_MAX: u8 = 4;
 const GLANCE_BYTES: usize = 128 << 10;
 const SAMPLE_BYTES: usize = 1 << 20;
 const SAMPLE_VALUE_BYTES_MAX: usize = 32 << 10;
-/// Values that are read together. The syncs of the log wait behind them at the disk.
-const BATCH_BYTES: usize = 1 << 20;
+/// Values that are read together. Each request of a commit may wait behind them at the disk. With fewer, collection falls behind
+/// writers that fill the disk's bandwidth.
+const BATCH_BYTES: usize = 512 << 10;
 
 /// A job under way.
 struct Job<'a> {
@@ -141,7 +142,7 @@ fn by_class(victims: &[Candidate], survivors: Survivors) -> BTreeMap<u8, Survivo
 }
 
 fn batches(rows: &[(Bytes, Entry)]) -> impl Iterator<Item = &[(Bytes, Entry)]> {
-    let bytes_max = if undb_vfs::is_in_background() { BATCH_BYTES / 4 } else { BATCH_BYTES };
+    let bytes_max = if undb_vfs::is_in_background() { BATCH_BYTES / 2 } else { BATCH_BYTES };
     let mut bytes = 0;
     rows.split_inclusive(move |(_, entry)| {
         bytes += entry.meta.value_len as usize;

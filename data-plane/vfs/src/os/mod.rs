@@ -66,18 +66,17 @@ impl OsFs {
 
 fn shrink_unnamed(file: fs::File) -> io::Result<()> {
     let found = file.metadata()?;
-    let step_bytes = if crate::is_in_background() { SHRINK_BYTES / 4 } else { SHRINK_BYTES };
     // With another name it is somebody's copy.
-    let steps = if found.nlink() > 0 { 0 } else { found.len().div_ceil(step_bytes) };
+    let steps = if found.nlink() > 0 { 0 } else { found.len().div_ceil(SHRINK_BYTES) };
     (0..steps).rev().try_for_each(|left| {
         crate::yield_disk();
-        file.set_len(left * step_bytes)
+        file.set_len(left * SHRINK_BYTES)
     })
 }
 
 /// A disk that discards takes about a millisecond for each MiB, and may do nothing else meanwhile. RocksDB has the same in
 /// `bytes_max_delete_chunk`. A file system with a journal may still put the steps together.
-const SHRINK_BYTES: u64 = 4 << 20;
+const SHRINK_BYTES: u64 = 1 << 20;
 const DESCRIPTORS_AGAIN: Duration = Duration::from_millis(20);
 /// Ten seconds: idle connections, which take most descriptors, are closed within less.
 const DESCRIPTORS_TRIES: usize = 500;
@@ -193,6 +192,13 @@ impl Fs for OsFs {
 /// Takes a handle out of the page cache, and says in what units such a one writes. None: that cannot be done here.
 pub(crate) fn sector_bytes(file: &fs::File) -> Option<usize> {
     Direct::begin(file).map(|direct| direct.sector)
+}
+
+/// True when files in this directory, which need not be there yet, are memory that the kernel cannot take back (tmpfs).
+pub fn is_in_memory(dir: &Path) -> bool {
+    let found = Path::new(".").join(dir).ancestors().find_map(|dir| rustix::fs::statfs(dir).ok());
+    // TMPFS_MAGIC of linux/magic.h.
+    found.is_some_and(|found| found.f_type == 0x0102_1994)
 }
 
 pub(crate) fn list_real(dir: &Path) -> io::Result<Vec<String>> {
