@@ -36,8 +36,10 @@ fn a_commit_into_two_recycled_files_has_one_flush_whatever_others_write_meanwhil
         file.sync_data().expect("synced");
         rig.sim.ops() - before
     };
+    let before = rig.sim.ops();
     write(&*cold);
     write(&*hot);
+    assert_eq!(rig.sim.ops() - before, 2);
     assert_eq!(operations_of_sync(&*cold), 1);
     write(&*other);
     assert_eq!(operations_of_sync(&*hot), 0);
