@@ -30,18 +30,23 @@ pub struct Located<'a> {
     pub(crate) xts: Option<&'a Xts>,
 }
 
-/// Gives for each part what [`File::read_exact_at`] would. Nobody may cut these bytes off their files meanwhile.
-pub fn read_many(parts: &[Part<'_>]) -> Vec<io::Result<Bytes>> {
-    let mut found = vec![None; parts.len()];
+/// Gives `each` the number of every part and what [`File::read_exact_at`] would give, in any order, while the disk reads others.
+/// Nobody may cut these bytes off their files meanwhile.
+pub fn read_many(parts: &[Part<'_>], mut each: impl FnMut(usize, io::Result<Bytes>)) {
+    let mut is_read = vec![false; parts.len()];
     #[cfg(target_os = "linux")]
     if parts.len() > 1 {
-        crate::os::ring::read(parts, &mut found);
+        crate::os::ring::read(parts, |nth, bytes| {
+            is_read[nth] = true;
+            each(nth, Ok(bytes));
+        });
     }
     // Whatever went wrong there is met again here, so errors come from one place.
-    for (part, _) in parts.iter().zip(&found).filter(|(_, found)| found.is_none()).skip(1) {
+    let left = || parts.iter().enumerate().filter(|(nth, _)| !is_read[*nth]);
+    for (_, part) in left().skip(1) {
         part.file.advise(part.offset..part.offset.saturating_add(part.len as u64), Advice::WillNeed);
     }
-    parts.iter().zip(found).map(|(part, found)| found.map_or_else(|| read_one(part), Ok)).collect()
+    left().for_each(|(nth, part)| each(nth, read_one(part)));
 }
 
 fn read_one(part: &Part<'_>) -> io::Result<Bytes> {

@@ -35,15 +35,19 @@ fn assert_holds(file: &dyn File, model: &[u8], rng: &mut StdRng) {
         Part { file, offset: offset as u64, len: rng.random_range(0..=model.len() - offset) }
     };
     let parts: Vec<Part<'_>> = (0..3).map(part).collect();
-    for (part, many) in parts.iter().zip(read_many(&parts)) {
+    let (mut answers, mut errors) = (0, Vec::new());
+    read_many(&parts, |nth, many| {
+        answers += 1;
+        let part = parts[nth];
         let (wanted, mut bytes) = (&model[part.offset as usize..][..part.len], vec![1; part.len]);
         assert!(many.expect("read") == wanted);
         assert!(!file.read_from_memory(&mut bytes, part.offset) || bytes == wanted);
         file.read_exact_at(&mut bytes, part.offset).expect("read");
         assert!(bytes == wanted);
-    }
-    let behind = read_many(&[model.len() as u64, u64::MAX].map(|offset| Part { file, offset, len: 1 }));
-    assert!(behind.into_iter().all(|read| read.is_err_and(|e| e.kind() == ErrorKind::UnexpectedEof)));
+    });
+    let behind = [model.len() as u64, u64::MAX].map(|offset| Part { file, offset, len: 1 });
+    read_many(&behind, |_, read| errors.push(read.expect_err("behind the end").kind()));
+    assert_eq!((answers, errors), (parts.len(), vec![ErrorKind::UnexpectedEof; 2]));
 }
 
 fn follows_a_model(below: Arc<dyn Fs>, dir: &Path) {

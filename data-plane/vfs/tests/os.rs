@@ -60,13 +60,17 @@ fn every_way_to_read_gives_the_same_bytes_and_the_same_end() {
         }
         let part = |n: usize| Part { file: &*file, offset: n as u64 * 7001, len: n * 31 };
         let parts: Vec<_> = (0..310).map(part).collect();
-        for (part, found) in parts.iter().zip(read_many(&parts)) {
+        let mut answers = vec![0; parts.len()];
+        read_many(&parts, |nth, found| {
+            let part = parts[nth];
+            answers[nth] += 1;
             let expected = model.get(part.offset as usize..part.offset as usize + part.len);
             assert!(
                 found.as_deref().map_err(|e| e.kind()) == expected.ok_or(ErrorKind::UnexpectedEof),
                 "{part:?}"
             );
-        }
+        });
+        assert_eq!(answers, vec![1; parts.len()]);
         for at in [model.len() - 1, model.len(), model.len() + 10_000] {
             let error = file.read_exact_at(&mut [0; 2], at as u64).expect_err("behind the end");
             assert_eq!(error.kind(), ErrorKind::UnexpectedEof);

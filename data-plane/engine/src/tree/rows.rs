@@ -60,7 +60,7 @@ pub struct RowOrder {
 }
 
 /// Values that are fetched together: enough to keep a disk busy, and little memory beside a page.
-const AHEAD: Expected = Expected { rows: 256, bytes: 2 << 20 };
+const AHEAD: Expected = Expected { rows: 256, bytes: 4 << 20 };
 /// The same where the caller may stop at any row, as a snapshot does after each chunk: what was read ahead is lost then.
 const GUESSED_BYTES: usize = 256 << 10;
 

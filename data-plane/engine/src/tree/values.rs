@@ -15,9 +15,11 @@ use std::sync::Arc;
 use undb_types::GroupId;
 use undb_vfs::{File, Fs, Part, read_many};
 
-/// Reads at the disk at once. Each may keep a file open.
-const SPANS_AT_ONCE: usize = 64;
+const SPANS_AT_ONCE_MAX: usize = 128;
 const SPAN_BYTES_MAX: u32 = 4 << 20;
+
+/// Records that lie back to back, each with the number of its row.
+type Run = [(Pointer, usize)];
 
 /// Values by pointer.
 pub struct Values {
@@ -25,6 +27,8 @@ pub struct Values {
     log: StoreLog,
     data_dir: PathBuf,
     files: Cache<u64, Arc<DataReader>>,
+    /// Reads of one caller at the disk. Each may keep a file open.
+    spans_at_once: usize,
     pub(super) cache: ValueCache,
 }
 
@@ -36,6 +40,7 @@ impl Values {
             log,
             data_dir: data_dir.into(),
             files: Cache::new(options.data_files_open_max),
+            spans_at_once: (options.data_files_open_max / 2).clamp(1, SPANS_AT_ONCE_MAX),
             cache: ValueCache::new(options.value_cache_bytes),
         }
     }
@@ -97,35 +102,31 @@ impl Values {
     ) -> Vec<Result<Bytes>> {
         let (mut values, mut wanted) = (Vec::with_capacity(rows.len()), Vec::new());
         for (nth, (_, entry)) in rows.iter().enumerate() {
-            values.push(Ok(match &entry.place {
-                Place::Inline(value) => value.clone(),
-                Place::At(pointer) => cached(nth, *pointer).unwrap_or_else(|| {
-                    wanted.push((*pointer, nth));
-                    Bytes::new()
-                }),
-            }));
+            let found = match &entry.place {
+                Place::Inline(value) => Some(value.clone()),
+                Place::At(pointer) => cached(nth, *pointer),
+            };
+            wanted.extend(entry.pointer().filter(|_| found.is_none()).map(|pointer| (pointer, nth)));
+            values.push(found.map(Ok));
         }
         wanted.sort_unstable();
         let runs: Vec<_> = wanted.chunk_by(|(a, _), (b, _)| is_followed_by(*a, *b)).collect();
-        let spans: Vec<_> = runs.iter().map(|run| span(run)).collect();
-        let reads = spans.chunks(SPANS_AT_ONCE).flat_map(|spans| self.read_spans(spans));
-        for ((run, span), read) in runs.iter().zip(&spans).zip(reads) {
-            for (pointer, nth) in run.iter().copied() {
-                let (key, value_len) = (&rows[nth].0, rows[nth].1.meta.value_len);
-                let from = (pointer.offset - span.offset) as usize;
-                values[nth] = match &read {
-                    Some(bytes) => self.unpack(
-                        &bytes.slice(from..from + pointer.record_len as usize),
-                        key,
-                        pointer,
-                        value_len,
-                    ),
-                    // A bad sector costs the values on it, and not their neighbours.
-                    None => self.read_uncached(key, pointer, value_len),
-                };
-            }
+        for runs in runs.chunks(self.spans_at_once) {
+            self.read_runs(runs, |run, read| {
+                for (pointer, nth) in run.iter().copied() {
+                    let (key, value_len) = (&rows[nth].0, rows[nth].1.meta.value_len);
+                    let from = (pointer.offset - run[0].0.offset) as usize;
+                    let record =
+                        read.as_ref().map(|bytes| bytes.slice(from..from + pointer.record_len as usize));
+                    values[nth] = Some(match record {
+                        Some(record) => self.unpack(&record, key, pointer, value_len),
+                        // A bad sector costs the values on it, and not their neighbours.
+                        None => self.read_uncached(key, pointer, value_len),
+                    });
+                }
+            });
         }
-        values
+        values.into_iter().map(|value| value.expect("every run is answered")).collect()
     }
 
     /// As `read`, past the cache: for checks.
@@ -133,14 +134,20 @@ impl Values {
         self.unpack(&self.read_bytes(pointer)?, key, pointer, value_len)
     }
 
-    /// None for what is not in its file yet, or cannot be read.
-    fn read_spans(&self, spans: &[Pointer]) -> Vec<Option<Bytes>> {
-        let files: Vec<_> = spans.iter().map(|span| self.file_with(*span)).collect();
-        let parts = files.iter().zip(spans).filter_map(|(file, span)| {
-            Some(Part { file: file.as_deref()?, offset: span.offset, len: span.record_len as usize })
+    /// Gives `each` every run with its bytes; none for what is not in its file yet, or cannot be read.
+    fn read_runs(&self, runs: &[&Run], mut each: impl FnMut(&Run, Option<Bytes>)) {
+        let mut filed = Vec::new();
+        for run in runs {
+            match self.file_with(span(run)) {
+                Some(file) => filed.push((*run, file)),
+                None => each(run, None),
+            }
+        }
+        let parts = filed.iter().map(|(run, file)| {
+            let Pointer { offset, record_len, .. } = span(run);
+            Part { file: &**file, offset, len: record_len as usize }
         });
-        let mut read = read_many(&parts.collect::<Vec<_>>()).into_iter();
-        files.iter().map(|file| file.as_ref().and_then(|_| read.next()?.ok())).collect()
+        read_many(&parts.collect::<Vec<_>>(), |nth, read| each(filed[nth].0, read.ok()));
     }
 
     fn file_with(&self, Pointer { segment, offset, record_len }: Pointer) -> Option<Arc<dyn File>> {
@@ -197,7 +204,7 @@ fn is_followed_by(first: Pointer, next: Pointer) -> bool {
 }
 
 /// From the first of some neighbours to the end of the last.
-fn span(run: &[(Pointer, usize)]) -> Pointer {
+fn span(run: &Run) -> Pointer {
     let (first, last) = (run[0].0, run[run.len() - 1].0);
     Pointer { record_len: (last.offset - first.offset) as u32 + last.record_len, ..first }
 }

@@ -5,6 +5,7 @@
 //! - A ring that waits in the pool has nothing under way.
 
 use std::io::{self, ErrorKind};
+use std::mem::ManuallyDrop;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
 
@@ -17,6 +18,11 @@ use crate::{Located, Part};
 
 /// Reads of one caller that are under way at once.
 const DEPTH: usize = 128;
+/// The disk gets requests in such steps, and works on one while memory is found for the next. In a full control group that takes
+/// the kernel long.
+const STEP_BYTES: usize = 256 << 10;
+/// So many answers are worth waking up for.
+const WAKE_AFTER: usize = 8;
 /// Each takes a descriptor. More callers than this keep a disk busy without.
 const RINGS: usize = 8;
 
@@ -25,37 +31,30 @@ static POOL: [Mutex<Option<IoUring>>; RINGS] = [const { Mutex::new(None) }; RING
 
 /// One read: whole sectors, into memory that begins at one.
 struct Read<'a> {
-    nth: usize,
     buffer: Vec<u8>,
     /// Where in the buffer the kernel begins, and where what was asked for does.
     sectors_at: usize,
     wanted_at: usize,
     request: squeue::Entry,
-    read_bytes: usize,
     xts: Option<&'a Xts>,
 }
 
-/// Fills in the parts that it can read whole.
-pub(crate) fn read(parts: &[Part<'_>], found: &mut [Option<Bytes>]) {
+/// Gives `each` the parts that it can read whole, as they arrive.
+pub(crate) fn read(parts: &[Part<'_>], mut each: impl FnMut(usize, Bytes)) {
     let Some(mut slot) = POOL.iter().find_map(Mutex::try_lock) else { return };
     let Some(mut ring) = slot.take().or_else(|| IoUring::new(DEPTH as u32).ok()) else { return };
-    for (parts, found) in parts.chunks(DEPTH).zip(found.chunks_mut(DEPTH)) {
-        let mut reads: Vec<Read<'_>> = parts.iter().enumerate().filter_map(prepare).collect();
-        if complete(&mut ring, &mut reads).is_err() {
-            // IMPORTANT: nobody knows which are still under way. The slot stays locked, so this happens a few times at most.
-            return std::mem::forget((reads, slot));
-        }
-        for read in reads {
-            let nth = read.nth;
-            found[nth] = finish(read, &parts[nth]);
+    for (parts, first) in parts.chunks(DEPTH).zip((0..).step_by(DEPTH)) {
+        if complete(&mut ring, parts, |nth, bytes| each(first + nth, bytes)).is_err() {
+            // Its buffers are lost. The slot stays locked, so this happens a few times at most.
+            return std::mem::forget(slot);
         }
     }
     *slot = Some(ring);
 }
 
 /// None: the kernel has given less than was asked for.
-fn finish(read: Read<'_>, part: &Part<'_>) -> Option<Bytes> {
-    let Read { mut buffer, sectors_at, wanted_at, read_bytes, xts, .. } = read;
+fn finish(read: Read<'_>, read_bytes: usize, part: &Part<'_>) -> Option<Bytes> {
+    let Read { mut buffer, sectors_at, wanted_at, xts, .. } = read;
     let (wanted, filled) = (wanted_at..wanted_at + part.len, &mut buffer[..sectors_at + read_bytes]);
     if let Some(xts) = xts {
         let skip = part.offset as usize % BLOCK;
@@ -74,7 +73,7 @@ fn cut(buffer: Vec<u8>, wanted: Range<usize>) -> Bytes {
     }
 }
 
-fn prepare<'a>((nth, part): (usize, &Part<'a>)) -> Option<Read<'a>> {
+fn prepare<'a>(part: &Part<'a>) -> Option<Read<'a>> {
     let Located { descriptor, offset, sector, xts } = part.file.locate(part.offset, part.len)?;
     // To the kernel the highest offset means the position of the file.
     i64::try_from(offset).ok()?;
@@ -85,39 +84,49 @@ fn prepare<'a>((nth, part): (usize, &Part<'a>)) -> Option<Read<'a>> {
     let sectors_at = address.next_multiple_of(sector) - address;
     let to = buffer.as_mut_ptr().wrapping_add(sectors_at);
     let request = opcode::Read::new(types::Fd(descriptor.as_raw_fd()), to, len).offset(offset - skip as u64);
-    Some(Read {
-        nth,
-        buffer,
-        sectors_at,
-        wanted_at: sectors_at + skip,
-        request: request.build(),
-        read_bytes: 0,
-        xts,
-    })
+    Some(Read { buffer, sectors_at, wanted_at: sectors_at + skip, request: request.build(), xts })
 }
 
 /// Submits all, and waits for all.
 #[expect(unsafe_code, reason = "the kernel is given memory to write to")]
-fn complete(ring: &mut IoUring, reads: &mut [Read<'_>]) -> io::Result<()> {
-    for (read, tag) in reads.iter().zip(0..) {
-        // SAFETY: the request points into the buffer of its read, which is not touched before all completions are taken below,
-        // and never freed after an error. Its descriptor is borrowed from a part, which outlives this call.
-        unsafe { ring.submission().push(&read.request.clone().user_data(tag)) }.map_err(io::Error::other)?;
-    }
-    let mut left = reads.len();
-    while left > 0 {
-        match ring.submit_and_wait(left) {
-            Err(error) if !matches!(error.kind(), ErrorKind::Interrupted | ErrorKind::WouldBlock) => {
-                return Err(error);
-            }
-            _ => {}
+fn complete(ring: &mut IoUring, parts: &[Part<'_>], mut each: impl FnMut(usize, Bytes)) -> io::Result<()> {
+    // IMPORTANT: not freed behind an error or a panic. Nobody knows then which are still under way.
+    let mut reads = ManuallyDrop::new(Vec::with_capacity(parts.len()));
+    let (mut under_way, mut step_bytes) = (0, 0);
+    for (nth, part) in parts.iter().enumerate() {
+        reads.push(prepare(part));
+        let Some(read) = &reads[nth] else { continue };
+        let request = read.request.clone().user_data(nth as u64);
+        // SAFETY: the request points into the buffer of its read, which is neither touched nor freed before its completion is
+        // taken below. Its descriptor is borrowed from a part, which outlives this call.
+        unsafe { ring.submission().push(&request) }.map_err(io::Error::other)?;
+        under_way += 1;
+        step_bytes += part.len;
+        if step_bytes >= STEP_BYTES {
+            submit(ring, 0)?;
+            step_bytes = 0;
         }
+    }
+    while under_way > 0 {
+        submit(ring, under_way.min(WAKE_AFTER))?;
         for done in ring.completion() {
-            reads[done.user_data() as usize].read_bytes = usize::try_from(done.result()).unwrap_or(0);
-            left -= 1;
+            let (nth, read_bytes) = (done.user_data() as usize, usize::try_from(done.result()).unwrap_or(0));
+            under_way -= 1;
+            if let Some(bytes) = reads[nth].take().and_then(|read| finish(read, read_bytes, &parts[nth])) {
+                each(nth, bytes);
+            }
         }
     }
+    drop(ManuallyDrop::into_inner(reads));
     Ok(())
+}
+
+/// It may return early, and leave requests for the next call.
+fn submit(ring: &IoUring, wait_for: usize) -> io::Result<()> {
+    match ring.submit_and_wait(wait_for) {
+        Err(error) if !matches!(error.kind(), ErrorKind::Interrupted | ErrorKind::WouldBlock) => Err(error),
+        _ => Ok(()),
+    }
 }
 
 #[cfg(test)]
@@ -131,7 +140,9 @@ mod tests {
         let file = OsFs::default().open(&dir.path().join("file"), OpenHow::CreateNew).expect("create");
         file.write_all_at(b"abcdef", 0).expect("write");
         let mut found = [None, None, None];
-        read(&[1, 5, u64::MAX].map(|offset| Part { file: &*file, offset, len: 2 }), &mut found);
+        read(&[1, 5, u64::MAX].map(|offset| Part { file: &*file, offset, len: 2 }), |nth, bytes| {
+            found[nth] = Some(bytes)
+        });
         assert_eq!(found, [IoUring::new(1).ok().map(|_| Bytes::from("bc")), None, None]);
     }
 }
