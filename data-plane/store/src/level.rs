@@ -23,7 +23,8 @@ impl Level {
     /// True when every store can read what the feature writes into a log or a snapshot. False from a start until control
     /// has answered. An order of control needs no such check: it knows the level a heartbeat earlier.
     pub fn allows(&self, feature: Feature) -> bool {
-        self.cluster.load(Ordering::Relaxed) >= feature.level()
+        // A store that was away while the level rose may hear of it before it can write it down.
+        self.cluster.load(Ordering::Relaxed).min(self.kept()) >= feature.level()
     }
 
     /// Builds below it do not open this directory.
@@ -51,5 +52,16 @@ impl Store {
         if self.home.level.allows(Feature::ColdSegments) {
             self.engine.keep_cold_apart();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_new_is_written_to_a_directory_that_older_builds_still_open() {
+        let allows = |kept| Level { cluster: LEVEL.into(), ..Level::new(kept) }.allows(Feature::ColdSegments);
+        assert_eq!([1, LEVEL].map(allows), [false, true]);
     }
 }

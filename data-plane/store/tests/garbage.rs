@@ -74,7 +74,8 @@ fn eager_to_part(config: &mut Config) {
 
 fn has_cold(dir: &std::path::Path) -> bool {
     let files = std::fs::read_dir(dir.join("log")).expect("list");
-    files.flatten().any(|file| file.file_name().to_string_lossy().starts_with("0000010"))
+    let id = |file: std::fs::DirEntry| file.path().file_stem()?.to_str()?.parse().ok();
+    files.flatten().filter_map(id).any(undb_log::format::is_cold)
 }
 
 /// Writes two hot keys and a new one in each round, until `is_enough` says so of their number, which is returned.
