@@ -225,3 +225,34 @@ fn fill(path: &Path, bytes: u64) -> io::Result<()> {
     }
     file.sync_data()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Fault, OpKind, SimFs};
+    use std::sync::mpsc::channel;
+    use std::time::Duration;
+
+    #[test]
+    fn no_flush_succeeds_beside_one_that_fails() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let fs = SimFs::new(dir.path());
+        let file = fs.open(&dir.path().join("device"), OpenHow::CreateNew).expect("create");
+        let mut disk = Disk::over(file.clone(), DeviceAccess::FormatIfBlank).expect("a disk");
+        disk.writers.push(Mutex::new(file));
+        let (began, has_begun) = channel();
+        let first = Mutex::new(Some(fs.clone()));
+        fs.watch(move |_, _| {
+            let Some(fs) = first.lock().take() else { return };
+            began.send(()).expect("awaited");
+            // The second gets its chance to overtake.
+            std::thread::sleep(Duration::from_millis(200));
+            fs.inject(Fault::new(OpKind::Sync, ErrorKind::Other).times(1));
+        });
+        std::thread::scope(|scope| {
+            scope.spawn(|| disk.flush().expect_err("the first fails"));
+            has_begun.recv().expect("begun");
+            disk.flush().expect_err("so does the second");
+        });
+    }
+}
