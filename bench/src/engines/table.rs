@@ -40,7 +40,7 @@ pub fn row(job: &Job, figures: &Figures) -> String {
         known(written),
         format!("{:.2} / {:.2}", figures.space_amplification_peak, figures.space_amplification_end),
         format!("{:.1}", figures.load_mb_per_s),
-        format!("{:.1}", figures.mixed_kops_per_s),
+        format!("{:.2}", figures.mixed_kops_per_s),
         format!("{} / {}", ms(figures.read.p50_us), ms(figures.read.p99_us)),
         format!("{} / {}", ms(figures.write.p50_us), ms(figures.write.p99_us)),
         format!("{:.1}", figures.scan_kops_per_s),
