@@ -59,19 +59,15 @@ impl Budgets {
 }
 
 /// What is left of a limit beside a cache tier in memory, whose file counts against the control group of who writes it.
-pub fn beside_cache_tier(config: &Config, limit_bytes: u64) -> u64 {
-    let cache = config.storage.cache.as_deref().filter(|dir| undb_vfs::is_in_memory(dir));
+pub fn beside_cache_tier(tier: Option<&Cache>, limit_bytes: u64) -> u64 {
     // A cache of more is a mistake that no budget makes up for, and without any the store would refuse every request.
-    limit_bytes - cache.map_or(0, |_| config.storage.cache_bytes).min(limit_bytes / 8 * 7)
+    limit_bytes - tier.map_or(0, Cache::file_memory_bytes).min(limit_bytes / 8 * 7)
 }
 
 impl Store {
     /// Makes the budgets follow the replicas that come and go.
     pub(crate) async fn keep_within_memory(self: Arc<Self>) {
-        let limit_bytes = match self.home.cache {
-            Some(_) => beside_cache_tier(&self.config, undb_runtime::memory_bytes()),
-            None => undb_runtime::memory_bytes(),
-        };
+        let limit_bytes = beside_cache_tier(self.home.cache.as_deref(), undb_runtime::memory_bytes());
         let mut before = None;
         loop {
             let replicas = self.shards.replicas.read().len();
@@ -145,14 +141,14 @@ mod tests {
     #[test]
     #[cfg(target_os = "linux")]
     fn a_cache_tier_in_memory_is_a_part_of_the_limit() {
-        let left_mib = |dir: &str, cache_mib: u64| {
-            let mut config = Config::new("store", Vec::new());
-            (config.storage.cache, config.storage.cache_bytes) = (Some(dir.into()), cache_mib << 20);
-            beside_cache_tier(&config, 1 << 30) >> 20
+        let left_mib = |cache_mib: u64| {
+            let dir = tempfile::tempdir_in("/dev/shm").expect("a directory");
+            let size = undb_vfs::CacheSize { file_bytes: cache_mib << 20, memory_bytes_max: 0 };
+            let cache = Cache::create(&undb_vfs::OsFs::default(), dir.path(), size).expect("a cache");
+            beside_cache_tier(Some(&cache), 8 << 20) >> 20
         };
-        assert_eq!(left_mib("/dev/shm/not/made/yet", 400), 624);
-        assert_eq!(left_mib("/dev/shm", 4000), 128);
-        assert_eq!(left_mib("/proc/is/no/tmpfs", 400), 1024);
+        assert_eq!(left_mib(3), 5);
+        assert_eq!(left_mib(9), 1);
     }
 
     #[test]

@@ -190,8 +190,9 @@ async fn open_disk(
         directory.attach(&config.storage, options)?;
         let descriptors = directory.replicas().read_all()?.whole;
         let replicas = descriptors.iter().filter(|d| d.state != ReplicaState::Destroyed).count();
-        let budgets = Budgets::fit(&config, beside_cache_tier(&config, memory_bytes), replicas);
-        directory.attach_cache(&config, budgets.engine_bytes);
+        directory.attach_cache(&config, Budgets::fit(&config, memory_bytes, replicas).engine_bytes);
+        let budgets =
+            Budgets::fit(&config, beside_cache_tier(directory.cache.as_deref(), memory_bytes), replicas);
         let fs = directory.fs.clone();
         let capacity =
             config.fit_log(&*fs).map_err(|source| StoreError::Io { path: directory.log(), source })?;

@@ -52,7 +52,7 @@ pub use fs::{
 pub use many::{Located, Part, read_many};
 pub use mounted::MountedFs;
 pub use no_wait::{may_read, may_wait, read_at, was_refused, without_waiting};
-pub use os::{OsFs, OsOptions, PageCache, is_in_memory};
+pub use os::{OsFs, OsOptions, PageCache};
 pub use sim::{Crashed, Fault, Loss, OpKind, SimFs};
 pub use twice::{Found, Lacks, copy_path, read_file_twice, write_file_twice};
 pub use whole_file::{create_dir, read_file, write_file_atomic};

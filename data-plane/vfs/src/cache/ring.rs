@@ -57,6 +57,7 @@ pub struct Cache {
     /// How it does.
     pub counts: CacheCounts,
     file: Arc<dyn File>,
+    is_in_memory: bool,
     units: u64,
     next: AtomicU64,
     slots: Vec<[AtomicU64; WAYS]>,
@@ -84,6 +85,7 @@ impl Cache {
         Ok(Arc::new(Cache {
             counts: CacheCounts::default(),
             file,
+            is_in_memory: crate::os::is_in_memory(dir),
             units,
             // So an empty slot looks long overwritten.
             next: AtomicU64::new(2 * units),
@@ -94,6 +96,11 @@ impl Cache {
     /// What its table takes.
     pub fn memory_bytes(&self) -> u64 {
         size_of_val(&self.slots[..]) as u64
+    }
+
+    /// What its file takes of the memory of this process's control group: all on tmpfs, else nothing.
+    pub fn file_memory_bytes(&self) -> u64 {
+        if self.is_in_memory { self.units * UNIT_BYTES } else { 0 }
     }
 
     /// True when it has filled `buf`.

@@ -194,11 +194,10 @@ pub(crate) fn sector_bytes(file: &fs::File) -> Option<usize> {
     Direct::begin(file).map(|direct| direct.sector)
 }
 
-/// True when files in this directory, which need not be there yet, are memory that the kernel cannot take back (tmpfs).
-pub fn is_in_memory(dir: &Path) -> bool {
-    let found = Path::new(".").join(dir).ancestors().find_map(|dir| rustix::fs::statfs(dir).ok());
+/// True when files in this directory are memory that the kernel cannot take back (tmpfs).
+pub(crate) fn is_in_memory(dir: &Path) -> bool {
     // TMPFS_MAGIC of linux/magic.h.
-    found.is_some_and(|found| found.f_type == 0x0102_1994)
+    rustix::fs::statfs(dir).is_ok_and(|found| found.f_type == 0x0102_1994)
 }
 
 pub(crate) fn list_real(dir: &Path) -> io::Result<Vec<String>> {
@@ -220,6 +219,12 @@ pub(crate) fn space_real(dir: &Path) -> io::Result<Space> {
 mod tests {
     use super::*;
     use std::cell::Cell;
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn only_tmpfs_counts_as_memory() {
+        assert_eq!(["/dev/shm", "/proc"].map(|dir| is_in_memory(Path::new(dir))), [true, false]);
+    }
 
     #[test]
     fn all_files_share_one_limit() {
