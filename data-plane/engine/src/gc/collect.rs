@@ -22,8 +22,6 @@ const IDLE_AFTER_MS: u64 = 30 * 60 * 1000;
 const COLD_CLASS: u8 = 2;
 /// Spare files of the log. Two also above the cap, where a small store always is.
 const SPARES_MIN: u64 = 2;
-/// What a busy log fills while a job runs.
-const SPARES_IN_JOB: u64 = 3;
 const SPARES_MAX: u64 = 8;
 /// A headroom of fewer files says nothing about how far behind collection is: garbage comes a file at a time.
 const HEADROOM_FILES_MIN: u64 = 6;
@@ -116,9 +114,8 @@ impl Engine {
     /// As many as fit below the cap beside `more_bytes`. None where they would be of no use, or are missed.
     fn keep_spares(&self, budget: &SpaceBudget, more_bytes: u64) {
         let segment_bytes = self.shared.log.segment_bytes();
-        // New files would take their room during the job anyway. A small store has no headroom for them between jobs.
-        let least = (budget.headroom_bytes() / 3 / segment_bytes).clamp(SPARES_MIN, SPARES_IN_JOB);
-        let fit = (budget.room_bytes().saturating_sub(more_bytes) / segment_bytes).clamp(least, SPARES_MAX);
+        let fit =
+            (budget.room_bytes().saturating_sub(more_bytes) / segment_bytes).clamp(SPARES_MIN, SPARES_MAX);
         let is_tight = budget.free_bytes < 4 * SPARES_MAX * segment_bytes;
         self.shared.log.keep_spares(if budget.is_idle || is_tight { 0 } else { fit as usize });
     }
