@@ -74,7 +74,7 @@ fn eager_to_part(config: &mut Config) {
 
 fn has_cold(dir: &std::path::Path) -> bool {
     let files = std::fs::read_dir(dir.join("log")).expect("list");
-    let id = |file: std::fs::DirEntry| file.path().file_stem()?.to_str()?.parse().ok();
+    let id = |file: std::fs::DirEntry| file.file_name().to_str()?.strip_suffix(".seg")?.parse().ok();
     files.flatten().filter_map(id).any(undb_log::format::is_cold)
 }
 
