@@ -31,6 +31,7 @@ const HEADER_LEN: usize = 40;
 const TRAILER_LEN: usize = 16;
 const SECTION_LEN: usize = 40;
 const BUFFER_BYTES: usize = 256 << 10;
+const PAGE_BYTES: usize = 4096;
 
 /// Where the data file with this id lies.
 pub fn data_path(dir: &Path, id: u64) -> PathBuf {
@@ -122,22 +123,23 @@ impl DataWriter {
             None => self.sections.push(Section { group, offset, records: 1, bytes: record_len.into() }),
         }
         if self.buffer.len() >= BUFFER_BYTES {
-            self.write_buffer()?;
+            // Whole pages: one that is begun now would go to the disk again with the next piece.
+            self.write_buffer(self.buffer.len() - self.buffer.len() % PAGE_BYTES)?;
         }
         let segment = SegmentRef { origin: Origin::Data, id: self.head.id };
         Ok(Pointer { segment, offset, record_len })
     }
 
-    fn write_buffer(&mut self) -> Result<()> {
+    fn write_buffer(&mut self, len: usize) -> Result<()> {
         yield_disk();
         self.file
-            .write_all_at(&self.buffer, self.written_bytes)
+            .write_all_at(&self.buffer[..len], self.written_bytes)
             .map_err(|e| EngineError::io("write a data file", e))?;
-        self.written_bytes += self.buffer.len() as u64;
+        self.written_bytes += len as u64;
         // To the disk piece by piece: a whole file at its sync would hold up the log. And these values are cold, so they
         // should not push others out of the page cache.
         self.file.advise(0..self.written_bytes, Advice::DontNeed);
-        self.buffer.clear();
+        self.buffer.drain(..len);
         Ok(())
     }
 
@@ -146,7 +148,7 @@ impl DataWriter {
     pub fn finish(mut self) -> Result<DataSize> {
         let record_bytes = self.sections.iter().map(|s| s.bytes).sum();
         encode_footer(&mut self.buffer, self.body_crc, &self.sections);
-        self.write_buffer()?;
+        self.write_buffer(self.buffer.len())?;
         yield_disk();
         self.file.sync_data().map_err(|e| EngineError::io("sync a data file", e))?;
         Ok(DataSize { bytes: self.written_bytes, record_bytes })
