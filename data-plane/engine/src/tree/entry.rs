@@ -254,8 +254,14 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut n: u64) {
 pub(crate) struct Input<'a>(pub &'a [u8]);
 
 impl Input<'_> {
+    #[cold]
     fn short() -> EngineError {
         EngineError::corrupt("index record", "cut off")
+    }
+
+    #[cold]
+    fn too_large() -> EngineError {
+        EngineError::corrupt("index record", "number too large")
     }
 
     pub(crate) fn byte(&mut self) -> Result<u8> {
@@ -264,7 +270,8 @@ impl Input<'_> {
         Ok(*byte)
     }
 
-    #[inline]
+    /// Garbage collection decodes seven for each key of a scan. As calls they were a quarter of its time.
+    #[inline(always)]
     pub(crate) fn varint(&mut self) -> Result<u64> {
         let mut n = 0u64;
         for shift in (0..64).step_by(7) {
@@ -278,11 +285,11 @@ impl Input<'_> {
                 return Ok(n);
             }
         }
-        Err(EngineError::corrupt("index record", "number too large"))
+        Err(Self::too_large())
     }
 
     pub(crate) fn varint_u32(&mut self) -> Result<u32> {
-        u32::try_from(self.varint()?).map_err(|_| EngineError::corrupt("index record", "number too large"))
+        u32::try_from(self.varint()?).map_err(|_| Self::too_large())
     }
 
     pub(crate) fn bytes(&mut self) -> Result<Bytes> {
