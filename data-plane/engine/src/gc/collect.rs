@@ -13,18 +13,21 @@ use crate::tree::index::Live;
 use crate::tree::{Origin, SegmentRef};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
-use undb_log::format::{begun_in, is_cold};
+use std::time::Duration;
+use undb_log::format::begun_in;
 use undb_types::GroupId;
 
 /// A store is idle when it has not filled a segment of the log for so long.
 const IDLE_AFTER_MS: u64 = 30 * 60 * 1000;
-/// Values in a cold segment live about as long as those that have survived so many collections.
-const COLD_CLASS: u8 = 2;
 /// Spare files of the log. Two also above the cap, where a small store always is.
 const SPARES_MIN: u64 = 2;
 const SPARES_MAX: u64 = 8;
 /// A headroom of fewer files says nothing about how far behind collection is: garbage comes a file at a time.
 const HEADROOM_FILES_MIN: u64 = 6;
+/// One scan of the index looks for the victims of so many jobs.
+const JOBS_AHEAD: u64 = 16;
+/// While writers wait, more age than this is no reason to rewrite a file that is nearly full.
+const BEHIND_AGE_MAX: Duration = Duration::from_secs(600);
 
 /// A file of values, and what is alive in it.
 #[derive(Clone, Copy, Debug)]
@@ -95,7 +98,7 @@ impl Engine {
         self.free_bytes.load(Ordering::Relaxed) < self.shared.options.relocate_bytes_max
     }
 
-    fn victims(&self, state: &GcState, files: &[FileState], budget: &SpaceBudget) -> Vec<Candidate> {
+    fn victims(&self, state: &mut GcState, files: &[FileState], budget: &SpaceBudget) -> Vec<Candidate> {
         if budget.debt_bytes() == 0 {
             return Vec::new();
         }
@@ -107,8 +110,11 @@ impl Engine {
             return Vec::new();
         }
         let candidates = movable(state, files).filter(|f| self.has_room_for(f)).map(|f| f.file);
+        let age_max = if state.is_behind { BEHIND_AGE_MAX } else { Duration::MAX };
+        let in_line = choose(candidates.collect(), JOBS_AHEAD * job_bytes, age_max);
+        state.notes.keep_for(in_line.iter().map(|file| file.segment).collect());
         // On a full disk: one victim at a time, whose copies the reserve has room for.
-        choose(candidates.collect(), job_bytes.min(budget.free_bytes.max(1)))
+        choose(in_line, job_bytes.min(budget.free_bytes.max(1)), age_max)
     }
 
     /// As many as fit below the cap beside `more_bytes`. None where they would be of no use, or are missed.
@@ -186,8 +192,7 @@ impl Engine {
             // One that is written has its whole size from the beginning.
             let bytes = if s.sealed { s.bytes } else { s.bytes.max(self.shared.log.segment_bytes()) };
             let age_ms = u64::try_from(s.age.as_millis()).unwrap_or(u64::MAX);
-            let class = if is_cold(s.id) { COLD_CLASS } else { 0 };
-            let file = Candidate { segment, bytes, record_bytes: bytes, live_bytes: 0, age_ms, class };
+            let file = Candidate { segment, bytes, record_bytes: bytes, live_bytes: 0, age_ms, class: 0 };
             FileState { file, sealed: s.sealed, collectable: s.purgeable, live_durable: 0 }
         });
         let data = data.into_iter().map(|(id, DataRecord { bytes, record_bytes, created_ms, class })| {

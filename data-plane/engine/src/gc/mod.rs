@@ -15,7 +15,7 @@
 //!
 //! ## Known limits
 //! - Hot and cold values of one entry part only when they are first moved (`heat.rs`).
-//! - One stream of data files an age class and job; many small full data files are not merged.
+//! - One stream of data files for each age in a job; many small full data files are not merged.
 
 mod budget;
 pub mod codec;
@@ -23,6 +23,7 @@ mod collect;
 pub mod data_file;
 mod heat;
 mod mend;
+mod notes;
 pub(crate) mod output;
 pub mod pins;
 mod relocate;
@@ -59,6 +60,8 @@ pub(crate) struct GcState {
     groups_in: BTreeMap<SegmentRef, Option<BTreeSet<GroupId>>>,
     /// For each damaged tree that has come of a split: the newest segment and data file when that was first seen.
     inherited_until: BTreeMap<GroupId, (u64, u64)>,
+    /// What scans have found for the next jobs.
+    notes: notes::Notes,
     /// The segment that the log writes, and since when that is known.
     head: (u64, u64),
     /// By the last step. Then the next does not let commits go first.

@@ -14,15 +14,20 @@ use super::victim::Candidate;
 use super::{GcReport, GcState};
 use crate::engine::{Engine, Handle, unless_lost};
 use crate::error::{EngineError, Result};
-use crate::tree::SegmentRef;
 use crate::tree::entry::Entry;
 use crate::tree::separated::Move;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use undb_types::GroupId;
 
-/// Age classes of data files: 0 received or loaded, then one more per survived collection.
+/// Classes of data files: 0 received or loaded, then one more per survived collection. Only people look at them.
 const CLASS_MAX: u8 = 4;
+/// Victims share their output while the oldest is at most so many times as old as the youngest.
+const AGE_RATIO_MAX: u64 = 4;
+/// Of a job; the last takes all that is older. Each costs a sync.
+const OUTPUTS_MAX: usize = 4;
+/// Ages below it count as the same.
+const AGE_MS_MIN: u64 = 250;
 const GLANCE_BYTES: usize = 128 << 10;
 const SAMPLE_BYTES: usize = 1 << 20;
 const SAMPLE_VALUE_BYTES_MAX: usize = 32 << 10;
@@ -46,10 +51,10 @@ impl Engine {
         now_ms: u64,
         report: &mut GcReport,
     ) -> Result<()> {
-        let survivors = self.survivors(victims, report)?;
+        let survivors = self.survivors(victims, &mut state.notes, report)?;
         let mut job = Job { state, report, moves: BTreeMap::new() };
         let (mut outputs, mut files) = (Vec::new(), Vec::new());
-        for (class, survivors) in by_class(victims, survivors) {
+        for (class, survivors) in by_age(victims, survivors) {
             let mut output = Output::new(&self.shared, class, now_ms, self.choose_codec(&survivors));
             for (group, rows) in &survivors {
                 batches(rows).try_for_each(|batch| self.copy(*group, batch, &mut output, &mut job))?;
@@ -125,20 +130,29 @@ impl Engine {
     }
 }
 
-/// Values that have survived equally often go into the same files: they are likely to die at about the same time.
-fn by_class(victims: &[Candidate], survivors: Survivors) -> BTreeMap<u8, Survivors> {
-    let next: BTreeMap<SegmentRef, u8> = victims
-        .iter()
-        .map(|victim| (victim.segment, victim.class.saturating_add(1).min(CLASS_MAX)))
-        .collect();
-    let mut classes = BTreeMap::<u8, Survivors>::new();
+/// Values of files of about the same age go into the same files: they are likely to die at about the same time. Gives them with
+/// the class of their new files.
+fn by_age(victims: &[Candidate], survivors: Survivors) -> Vec<(u8, Survivors)> {
+    let mut victims = victims.to_vec();
+    victims.sort_by_key(|victim| victim.age_ms);
+    let (mut outputs, mut output_of, mut age_ms_max) = (Vec::new(), BTreeMap::new(), None);
+    for victim in victims {
+        if Some(victim.age_ms) > age_ms_max && outputs.len() < OUTPUTS_MAX {
+            age_ms_max = Some(victim.age_ms.max(AGE_MS_MIN).saturating_mul(AGE_RATIO_MAX));
+            outputs.push((0, Survivors::new()));
+        }
+        let last = outputs.len() - 1;
+        outputs[last].0 = victim.class.saturating_add(1).clamp(outputs[last].0, CLASS_MAX);
+        output_of.insert(victim.segment, last);
+    }
     for (group, rows) in survivors {
         for (key, entry) in rows {
-            let Some(class) = entry.pointer().and_then(|old| next.get(&old.segment)) else { continue };
-            classes.entry(*class).or_default().entry(group).or_default().push((key, entry));
+            let Some(nth) = entry.pointer().and_then(|old| output_of.get(&old.segment)) else { continue };
+            outputs[*nth].1.entry(group).or_default().push((key, entry));
         }
     }
-    classes
+    outputs.retain(|(_, survivors)| !survivors.is_empty());
+    outputs
 }
 
 fn batches(rows: &[(Bytes, Entry)]) -> impl Iterator<Item = &[(Bytes, Entry)]> {
@@ -158,22 +172,23 @@ fn batches(rows: &[(Bytes, Entry)]) -> impl Iterator<Item = &[(Bytes, Entry)]> {
 mod tests {
     use super::*;
     use crate::tree::entry::{Place, Pointer};
-    use crate::tree::{Origin, RecordMeta};
+    use crate::tree::{Origin, RecordMeta, SegmentRef};
     use undb_types::{ReplicaId, ShardId};
 
     #[test]
-    fn values_go_with_those_that_have_survived_as_often() {
-        let victims = [(1, 0), (2, 1), (3, 0), (4, CLASS_MAX)].map(|(id, class)| {
-            let segment = SegmentRef { origin: Origin::Data, id };
-            Candidate { segment, bytes: 9, record_bytes: 9, live_bytes: 1, age_ms: 0, class }
-        });
+    fn values_go_with_those_of_files_that_are_about_as_old() {
+        let victims =
+            [(1, 9_000, 0), (2, 2_000, 1), (3, 8_000, 0), (4, 0, CLASS_MAX)].map(|(id, age_ms, class)| {
+                let segment = SegmentRef { origin: Origin::Data, id };
+                Candidate { segment, bytes: 9, record_bytes: 9, live_bytes: 1, age_ms, class }
+            });
         let row = |Candidate { segment, .. }| {
             let meta = RecordMeta { version: 1, expire_at_ms: 0, kind: 0, value_len: 1 };
             (Bytes::new(), Entry { meta, place: Place::At(Pointer { segment, offset: 0, record_len: 1 }) })
         };
         let group = GroupId { shard: ShardId(1), replica: ReplicaId(1) };
-        let classes = by_class(&victims, Survivors::from([(group, victims.map(row).into())]));
+        let classes = by_age(&victims, Survivors::from([(group, victims.map(row).into())]));
         let counts: Vec<_> = classes.iter().map(|(class, rows)| (*class, rows[&group].len())).collect();
-        assert_eq!(counts, [(1, 2), (2, 1), (CLASS_MAX, 1)]);
+        assert_eq!(counts, [(CLASS_MAX, 1), (2, 2), (1, 1)]);
     }
 }

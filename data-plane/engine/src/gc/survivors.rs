@@ -4,11 +4,13 @@
 //! walk   read the victims, and ask the index for each key in them       costs by the size of the victims
 //! scan   read the index of each tree that has live bytes in them        costs by the keys of these trees
 //! ```
-//! So with 100 million keys a job costs what it does with one million. The exact counts say when a walk has missed something
-//! (a frame has rotted, say); that tree is scanned then.
+//! So with 100 million keys a job costs what it does with one million. A scan also notes the keys in the files that are next in
+//! line (`notes.rs`), and the following jobs ask the index for those. The exact counts say when a walk or the notes have missed
+//! something (a frame has rotted, say); that tree is scanned then.
 
 use super::GcReport;
 use super::data_file::DataReader;
+use super::notes::Notes;
 use super::victim::Candidate;
 use crate::command;
 use crate::engine::{Engine, unless_lost};
@@ -32,7 +34,12 @@ pub(super) type Survivors = BTreeMap<GroupId, Vec<(Bytes, Entry)>>;
 type Trees = BTreeMap<GroupId, Arc<IndexTree>>;
 
 impl Engine {
-    pub(super) fn survivors(&self, victims: &[Candidate], report: &mut GcReport) -> Result<Survivors> {
+    pub(super) fn survivors(
+        &self,
+        victims: &[Candidate],
+        notes: &mut Notes,
+        report: &mut GcReport,
+    ) -> Result<Survivors> {
         let files: BTreeSet<SegmentRef> = victims.iter().map(|victim| victim.segment).collect();
         let trees = self.handles().into_iter().filter_map(|(g, h)| Some((g, Arc::clone(h.index()?))));
         let trees: Trees = trees.filter(|(_, tree)| tree.live_in(&files) > 0).collect();
@@ -51,12 +58,25 @@ impl Engine {
             if is_cheaper(&heirs) {
                 self.walk_all(&files, &heirs, Whose::Any, &mut survivors);
             }
+        } else {
+            let mut asking = Asking::new(&trees, Whose::Writer, &files, &mut survivors);
+            // Not a tree that will be scanned anyway: values that die meanwhile could hide from the counts what is missing.
+            let is_noted = |(group, tree): &(&GroupId, &Arc<IndexTree>)| {
+                tree.live_in(
+                    &files.iter().copied().filter(|file| notes.keys(*file, **group).is_none()).collect(),
+                ) == 0
+            };
+            for (group, _) in trees.iter().filter(is_noted) {
+                let keys = files.iter().filter_map(|file| notes.keys(*file, *group)).flatten();
+                keys.for_each(|key| asking.add(*group, key));
+            }
+            asking.ask();
         }
         for (group, tree) in trees {
             let found = survivors.entry(group).or_default();
             if is_short(found, &tree, &files) {
                 // A tree that turns out to be damaged is asked no more, and its files are not deleted.
-                *found = unless_lost(tree.survivors(|file| files.contains(&file)))?.unwrap_or_default();
+                *found = unless_lost(scan(group, &tree, &files, notes))?.unwrap_or_default();
                 report.scanned_keys += tree.keys();
             }
         }
@@ -64,7 +84,7 @@ impl Engine {
     }
 
     fn walk_all(&self, files: &BTreeSet<SegmentRef>, trees: &Trees, whose: Whose, found: &mut Survivors) {
-        let mut asking = Asking { trees, whose, files, keys: Vec::new(), keys_bytes: 0, found };
+        let mut asking = Asking::new(trees, whose, files, found);
         for file in files {
             if let Err(error) = self.walk(*file, &mut asking) {
                 tracing::debug!(?file, %error, "file not read to its end: the index says what lives in it");
@@ -82,6 +102,22 @@ impl Engine {
             }),
         }
     }
+}
+
+/// What a tree has in these files, in the order of its keys.
+fn scan(
+    group: GroupId,
+    tree: &IndexTree,
+    files: &BTreeSet<SegmentRef>,
+    notes: &mut Notes,
+) -> Result<Vec<(Bytes, Entry)>> {
+    let wanted: BTreeSet<SegmentRef> = notes.begin(group).chain(files.iter().copied()).collect();
+    let mut found = Vec::new();
+    tree.each_in(&wanted, |key, entry| match entry.pointer() {
+        Some(at) if !files.contains(&at.segment) => notes.note(at.segment, group, key),
+        _ => found.push((key, entry)),
+    })?;
+    Ok(found)
 }
 
 /// Puts what was found in order. True when the tree has more in these files.
@@ -112,7 +148,16 @@ struct Asking<'a> {
     found: &'a mut Survivors,
 }
 
-impl Asking<'_> {
+impl<'a> Asking<'a> {
+    fn new(
+        trees: &'a Trees,
+        whose: Whose,
+        files: &'a BTreeSet<SegmentRef>,
+        found: &'a mut Survivors,
+    ) -> Self {
+        Asking { trees, whose, files, keys: Vec::new(), keys_bytes: 0, found }
+    }
+
     fn add(&mut self, group: GroupId, key: &[u8]) {
         self.keys.push((group, key.to_vec()));
         self.keys_bytes += key.len() + size_of::<(GroupId, Vec<u8>)>();

@@ -1,10 +1,13 @@
 //! Which segments to empty. Pure.
 //!
-//! Victims come by cost and benefit, `(1 - u) / u * sqrt(age)`: young segments are given time to die by themselves.
+//! Victims come by cost and benefit, `(1 - u)² / u * age`: young segments are given time to die by themselves. That is the order
+//! in which waiting gains least (Lomet and Luo, "Efficiently Reclaiming Space in a Log Structured Store", 2021), if values die
+//! the more seldom the older their file is.
 //!
 //! Files are measured by their records, so one without holes is never rewritten.
 
 use crate::tree::SegmentRef;
+use std::time::Duration;
 
 /// A segment that could be emptied.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -27,8 +30,9 @@ pub struct Candidate {
 /// Segments fuller than this are never worth moving.
 const UTILISATION_MAX: f64 = 0.95;
 
-/// Picks victims until they free `job_bytes`, or would hold more live bytes than that.
-pub fn choose(mut candidates: Vec<Candidate>, job_bytes: u64) -> Vec<Candidate> {
+/// Picks victims until they free `job_bytes`, or would hold more live bytes than that. Age counts up to `age_max`.
+pub fn choose(mut candidates: Vec<Candidate>, job_bytes: u64, age_max: Duration) -> Vec<Candidate> {
+    let score = |candidate: &Candidate| score(candidate, age_max);
     candidates.retain(|c| utilisation(c) < UTILISATION_MAX);
     candidates.sort_by(|a, b| score(b).total_cmp(&score(a)).then(a.segment.cmp(&b.segment)));
     let (mut freed_bytes, mut live_bytes) = (0u64, 0u64);
@@ -49,9 +53,9 @@ fn utilisation(candidate: &Candidate) -> f64 {
     candidate.live_bytes as f64 / candidate.record_bytes.max(1) as f64
 }
 
-fn score(candidate: &Candidate) -> f64 {
+fn score(candidate: &Candidate, age_max: Duration) -> f64 {
     let u = utilisation(candidate).max(1e-6);
-    (1.0 - u) / u * (candidate.age_ms.max(1) as f64).sqrt()
+    (1.0 - u).powi(2) / u * Duration::from_millis(candidate.age_ms.max(1)).min(age_max).as_secs_f64()
 }
 
 #[cfg(test)]
@@ -71,20 +75,28 @@ mod tests {
     #[test]
     fn the_emptier_and_the_older_come_first() {
         let candidates = vec![candidate(1, 500, 100), candidate(2, 200, 100), candidate(3, 500, 10_000)];
-        // 1/1 * 10, 4/1 * 10, 1/1 * 100
-        assert_eq!(ids(choose(candidates, 10_000)), vec![3, 2, 1]);
+        // 0.5 * 100, 3.2 * 100, 0.5 * 10,000
+        assert_eq!(ids(choose(candidates, 10_000, Duration::MAX)), vec![3, 2, 1]);
+    }
+
+    #[test]
+    fn a_file_of_last_week_that_is_nearly_full_comes_last_when_age_counts_little() {
+        let order = |age_max| {
+            ids(choose(vec![candidate(1, 940, 600_000_000), candidate(2, 200, 60_000)], 10_000, age_max))
+        };
+        assert_eq!([Duration::MAX, Duration::from_secs(600)].map(order), [[1, 2], [2, 1]]);
     }
 
     #[test]
     fn a_job_is_bounded_but_never_empty() {
         let candidates = vec![candidate(1, 500, 100), candidate(2, 500, 100)];
-        assert_eq!(ids(choose(candidates, 100)), vec![1]);
+        assert_eq!(ids(choose(candidates, 100, Duration::MAX)), vec![1]);
     }
 
     #[test]
     fn full_segments_are_never_rewritten() {
-        assert!(choose(vec![candidate(1, 1000, 1 << 40)], 10_000).is_empty());
+        assert!(choose(vec![candidate(1, 1000, 1 << 40)], 10_000, Duration::MAX).is_empty());
         let small = Candidate { record_bytes: 50, ..candidate(1, 50, 1 << 40) };
-        assert!(choose(vec![small], 10_000).is_empty(), "most of it is header");
+        assert!(choose(vec![small], 10_000, Duration::MAX).is_empty(), "most of it is header");
     }
 }

@@ -213,24 +213,25 @@ impl IndexTree {
         self.content().state(|state| state.ledger.counts.keys)
     }
 
-    /// The entries whose values lie in one of these segments, in key order.
-    pub fn survivors(&self, of: impl Fn(SegmentRef) -> bool) -> Result<Vec<(Bytes, Entry)>> {
-        self.scan_survivors(of).map_err(|e| self.health.misread(e))
+    /// Gives `visit` the entries whose values lie in one of these segments, in key order.
+    pub fn each_in(&self, segments: &BTreeSet<SegmentRef>, visit: impl FnMut(Bytes, Entry)) -> Result<()> {
+        self.scan_for(segments, visit).map_err(|e| self.health.misread(e))
     }
 
-    fn scan_survivors(&self, of: impl Fn(SegmentRef) -> bool) -> Result<Vec<(Bytes, Entry)>> {
+    fn scan_for(&self, segments: &BTreeSet<SegmentRef>, mut visit: impl FnMut(Bytes, Entry)) -> Result<()> {
         let (low, high) = user_bounds(&KeyRange::all());
-        let (mut pairs, mut found) = (self.content().range(low, high), Vec::new());
+        let mut pairs = self.content().range(low, high);
         // One that does not decode is an error below.
         let wants = |value: &[u8]| {
-            Entry::decode(value).map_or(true, |entry| entry.pointer().is_some_and(|at| of(at.segment)))
+            Entry::decode(value)
+                .map_or(true, |entry| entry.pointer().is_some_and(|at| segments.contains(&at.segment)))
         };
         while let Some(pair) = pairs.next_where(wants) {
             undb_vfs::yield_cpu();
             let (key, value) = pair?;
-            found.push((Bytes::copy_from_slice(super::rows::user_part(&key)?), Entry::decode(&value)?));
+            visit(Bytes::copy_from_slice(super::rows::user_part(&key)?), Entry::decode(&value)?);
         }
-        Ok(found)
+        Ok(())
     }
 
     /// What the counts say, and what the index says: equal, or something is broken.

@@ -109,7 +109,8 @@ pub fn script(world: &World, run: &mut Run, kind: EngineKind) -> Result<(), Fail
                 second.flush()?;
                 world.purge_to_durable(2, &*second)?;
             }
-            world.engine.gc_step(step)?;
+            // Data files age and the log does not, so a job has several outputs.
+            world.engine.gc_step(step * 1000)?;
         }
         match step {
             14 | 34 => drop(world.engine.maintain()?),
@@ -119,7 +120,7 @@ pub fn script(world: &World, run: &mut Run, kind: EngineKind) -> Result<(), Fail
             _ => {}
         }
     }
-    world.engine.gc_step(1000)?;
+    world.engine.gc_step(100_000)?;
     Ok(())
 }
 

@@ -149,6 +149,25 @@ fn a_job_reads_its_victims_and_not_the_keys_of_the_whole_tree() {
 }
 
 #[test]
+fn one_scan_of_the_index_serves_several_jobs_whatever_is_overwritten_between_them() {
+    let mut store = Store::new(World::with(EngineOptions { relocate_bytes_max: 64 << 10, ..options() }));
+    store.put(0..300);
+    store.put((0..300).filter(|n| n % 3 != 0));
+    store.put((0..300).filter(|n| n % 3 != 0));
+    store.shard.flush().expect("flush");
+    store.world.purge_to_durable(1, &**store.shard.tree()).expect("purge");
+    store.world.engine.set_free_bytes(100_000);
+    let scans = [0, 1, 2].map(|job| {
+        let report = store.world.engine.gc_step(1).expect("gc");
+        assert!(report.moved_values > 0 && report.outdated_values == 0, "{report:?}");
+        store.put((0..300).filter(|n| n % 60 == 3 * job));
+        report.scanned_keys
+    });
+    assert_eq!(scans, [300, 0, 0]);
+    store.check();
+}
+
+#[test]
 fn garbage_that_a_busy_store_keeps_goes_when_it_is_idle_or_its_disk_nearly_full() {
     for is_idle in [true, false] {
         let mut store = Store::new(World::new());
