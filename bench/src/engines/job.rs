@@ -148,3 +148,10 @@ pub struct Figures {
     /// The most that was resident, without the page cache.
     pub memory_peak_bytes: u64,
 }
+
+impl Figures {
+    /// What stands behind the engine's name.
+    pub fn mark(&self) -> &'static str {
+        if self.is_cut { "*" } else { "" }
+    }
+}

@@ -12,6 +12,7 @@ mod job;
 mod mixed;
 mod peer;
 mod phases;
+mod ratios;
 mod svg;
 mod table;
 mod turns;
@@ -134,23 +135,29 @@ pub async fn run(args: Args) -> Result<()> {
     if !args.json {
         println!("{}", table::header());
     }
+    let mut below = Vec::new();
     for value_bytes in &args.values {
-        let (jobs, mut drawn) = (args.jobs(*value_bytes)?, Vec::new());
+        let (jobs, mut rows, mut drawn) = (args.jobs(*value_bytes)?, Vec::new(), Vec::new());
         for jobs in jobs.chunks(if args.turn == 0 { 1 } else { jobs.len() }) {
             for ((_, job), found) in jobs.iter().zip(turns::run(jobs, limited.is_ok(), &bar).await?) {
                 bar.suspend(|| println!("{}", args.line(job, &found)));
+                let Ok((figures, samples)) = found else { continue };
+                rows.push((job.clone(), figures));
                 // Of our own rows only the plain one: the others would lie on top of it.
-                let is_drawn = job.engine == Peer::Undb || !job.engine.is_ours();
-                drawn.extend(found.ok().filter(|_| is_drawn).map(|(_, samples)| (job.name.clone(), samples)));
+                if job.engine == Peer::Undb || !job.engine.is_ours() {
+                    drawn.push((job.name.clone(), samples));
+                }
             }
         }
+        below.extend(ratios::lines(&rows));
         if let Some(dir) = &args.svg {
             draw(dir, *value_bytes, &drawn)?;
         }
     }
     bar.finish_and_clear();
-    if args.engines.contains(&Peer::Tiers) && !args.json {
-        println!("\n{PUBLISHED}");
+    below.extend(args.engines.contains(&Peer::Tiers).then(|| PUBLISHED.to_owned()));
+    if !args.json {
+        below.iter().for_each(|lines| println!("\n{lines}"));
     }
     Ok(())
 }

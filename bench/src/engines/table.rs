@@ -28,14 +28,13 @@ pub fn header() -> String {
 
 /// One engine.
 pub fn row(job: &Job, figures: &Figures) -> String {
-    let mark = if figures.is_cut { "*" } else { "" };
     let ms = |us: u64| format!("{:.2}", us as f64 / 1e3);
     // Where the kernel counts no writes, as on tmpfs, nothing is known.
     let written = Some(figures.write_amplification).filter(|ratio| *ratio > 0.0);
     let known = |ratio: Option<f64>| ratio.map_or("-".into(), |ratio| format!("{ratio:.2}"));
     line([
         size::shown(job.value_bytes),
-        format!("{}{mark}", job.name),
+        format!("{}{}", job.name, figures.mark()),
         format!("{:.1}", figures.overwritten),
         known(written),
         format!("{:.2} / {:.2}", figures.space_amplification_peak, figures.space_amplification_end),
