@@ -15,7 +15,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use undb_vfs::{Advice, File, OpenHow};
+use undb_vfs::{Advice, File, Fs, OpenHow};
 
 use crate::active::Begin;
 use crate::counters::Counters;
@@ -46,7 +46,9 @@ pub(crate) struct FirstBytes {
 
 /// Preallocated is only what is a small part of the free space. On a disk that is nearly full it would take
 /// the room that votes, the reserve and the other stores need, at every start anew.
-const PREALLOCATE_SHARE: u64 = 8;
+pub(crate) fn may_preallocate(fs: &dyn Fs, dir: &Path, bytes: u64) -> io::Result<bool> {
+    Ok(bytes > 0 && fs.space(dir)?.free / 8 >= bytes)
+}
 
 impl FirstBytes {
     pub fn new(begin: Begin) -> Self {
@@ -78,8 +80,7 @@ impl FirstBytes {
             files.fs.remove_file(&path)?;
         }
         let file = files.fs.open(&path, OpenHow::CreateNew)?;
-        if preallocate > 0
-            && files.fs.space(&files.dir)?.free / PREALLOCATE_SHARE >= preallocate
+        if may_preallocate(&*files.fs, &files.dir, preallocate)?
             && let Err(error) = file.allocate(preallocate)
             && !undb_vfs::is_disk_full(&error)
         {

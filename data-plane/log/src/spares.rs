@@ -4,7 +4,8 @@
 //! ```text
 //! 0007.seg ─ rename, sync of the directory ─▶ 7.spare ─ new beginning, sync ─ rename ─▶ 0019.seg
 //! ```
-//! No old frame, entry or footer in such a file validates: their checksums are salted with the id of their segment.
+//! No old frame, entry or footer in such a file validates: their checksums are salted with the id of their segment. That
+//! holds as well for a file that a device has made of the extents of any others.
 //!
 //! Known limit: that of a value record is not, since it is the same on all replicas. Where a disk drops a write that it has
 //! synced, and an older record of the same key and length began at the very same byte, that one is read.
@@ -16,6 +17,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use undb_vfs::{Advice, Fs, OpenHow};
+
+use crate::segment_io::may_preallocate;
 
 const SUFFIX: &str = ".spare";
 
@@ -59,8 +62,15 @@ impl Spares {
         self.files.lock().push(path);
     }
 
-    pub fn take(&self) -> Option<PathBuf> {
-        self.files.lock().pop()
+    /// One to become `segment`. Where none is left a device has one for nothing, and its commits are then one flush in place of two.
+    pub fn take(&self, segment: u64, bytes: u64) -> io::Result<Option<PathBuf>> {
+        let kept = self.files.lock().pop();
+        match (kept, self.name_for(segment)) {
+            (None, Some(path)) if may_preallocate(&*self.fs, &self.dir, bytes)? => {
+                Ok(self.fs.create_unwiped(&path, bytes)?.then_some(path))
+            }
+            (kept, _) => Ok(kept),
+        }
     }
 
     /// Keeps so many at most from now on. True when some were deleted.

@@ -244,13 +244,14 @@ impl Writer {
     fn begin(&self, begin: Begin) -> io::Result<Written> {
         let (first, shared) = (FirstBytes::new(begin), &self.shared);
         let preallocate = shared.preallocate_bytes();
-        let (file, is_recycled) = self.with_room(|| match shared.spares.take() {
-            Some(spare) => {
-                let written = first.write_over(&spare, &shared.files, &shared.counters);
-                Ok((written.inspect_err(|_| shared.spares.delete(&spare))?, true))
-            }
-            None => Ok((first.write(&shared.files, preallocate, &shared.counters)?, false)),
-        })?;
+        let (file, is_recycled) =
+            self.with_room(|| match shared.spares.take(first.segment, preallocate)? {
+                Some(spare) => {
+                    let written = first.write_over(&spare, &shared.files, &shared.counters);
+                    Ok((written.inspect_err(|_| shared.spares.delete(&spare))?, true))
+                }
+                None => Ok((first.write(&shared.files, preallocate, &shared.counters)?, false)),
+            })?;
         shared.files.begin_tail(first.segment, first.end, is_recycled.then(|| file.clone()));
         tracing::debug!(segment = first.segment, "log segment begun");
         Ok(Written { segment: first.segment, file, is_recycled })

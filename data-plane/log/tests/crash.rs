@@ -227,8 +227,12 @@ fn the_state_of_many_groups_survives_a_crash_while_a_segment_is_begun() {
 
 /// So small that the script uses its extents more than once.
 fn device(sim: &SimFs, dir: &Path) -> std::io::Result<DeviceFs> {
+    device_of(sim, dir, 408 << 10)
+}
+
+fn device_of(sim: &SimFs, dir: &Path, bytes: u64) -> std::io::Result<DeviceFs> {
     let path = dir.join("device");
-    std::fs::File::options().append(true).create(true).open(&path)?.set_len(408 << 10)?;
+    std::fs::File::options().append(true).create(true).open(&path)?.set_len(bytes)?;
     let options = DeviceOptions { extent_bytes: 4096, ..DeviceOptions::default() };
     DeviceFs::over(sim.open(&path, OpenHow::Write)?, dir, options)
 }
@@ -274,6 +278,50 @@ fn on_a_device_a_crash_at_rest_leaves_no_doubt_whatever_the_extents_held() {
     let log = support::open(&device(&SimFs::new(root), root).expect("device"), root).expect("open");
     assert_eq!(support::read_all(&log, group), entries);
     assert!(!log.is_unconfirmed(group));
+}
+
+#[test]
+fn segments_that_a_device_makes_of_those_of_another_log_lose_nothing_and_show_nothing_of_it() {
+    let (group, device) =
+        (support::group(1), |sim: &SimFs, dir: &Path| device_of(sim, dir, 640 << 10).expect("device"));
+    let append = |log: &undb_log::Log, entry: &undb_log::Entry| {
+        support::wait(|done| log.append(group, vec![entry.clone()], done)).is_ok()
+    };
+    let before = tempfile::tempdir().expect("tempdir");
+    let fs = device(&SimFs::new(before.path()), before.path());
+    // Until it has been in every extent.
+    for _ in 0..8 {
+        let log = support::open(&fs, before.path()).expect("open");
+        assert!(support::entries(group, 7, 0..60, 900).iter().all(|entry| append(&log, entry)));
+        drop(log);
+        fs.remove_dir_all(&before.path().join("log")).expect("removed");
+    }
+    let entries = support::entries(group, 1, 0..16, 3000);
+    for op in 0.. {
+        let dir = tempfile::tempdir().expect("tempdir");
+        support::copy(before.path(), dir.path());
+        let (root, sim, context) = (dir.path(), SimFs::new(dir.path()), Context { op, seed: 0 });
+        let fs = device(&sim, root);
+        let log = support::open(&fs, root).expect("open");
+        log.keep_spares(1);
+        sim.crash_at(sim.ops() + op);
+        let acknowledged = entries.iter().take_while(|entry| append(&log, entry)).count();
+        let has_ended = !sim.crashed();
+        if has_ended {
+            let last = inspect::segments(&fs, &root.join("log")).expect("list").pop().expect("one");
+            let bytes = undb_vfs::read_file(&fs, &last.path).expect("read");
+            assert!(bytes.windows(3).any(|bytes| bytes == b":7:"), "no segment has old bytes");
+        }
+        sim.crash(op);
+        let log = support::open(&device(&SimFs::new(root), root), root).expect("the log opens");
+        let found = support::read_all(&log, group);
+        assert!(found.len() >= acknowledged && entries.starts_with(&found));
+        std::mem::forget(context);
+        if has_ended {
+            assert!(op > 50 && !log.is_unconfirmed(group));
+            break;
+        }
+    }
 }
 
 #[test]

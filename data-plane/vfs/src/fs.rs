@@ -65,6 +65,11 @@ fn holder(pid: &Option<u32>) -> String {
 pub trait Fs: Send + Sync + Debug + 'static {
     /// Opens a file.
     fn open(&self, path: &Path, how: OpenHow) -> io::Result<Arc<dyn File>>;
+    /// Makes a file of `len` bytes for [`OpenHow::Overwrite`], if that takes no writes. It may hold what deleted files held.
+    /// False: that cannot be done here, or there is no room, and nothing has changed.
+    fn create_unwiped(&self, _path: &Path, _len: u64) -> io::Result<bool> {
+        Ok(false)
+    }
     /// Renames a file or directory, replacing a file at `to`.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file.
@@ -119,7 +124,10 @@ pub trait File: Send + Sync + Debug {
     fn advise(&self, _part: Range<u64>, _advice: Advice) {}
     /// Makes the contents and the length durable.
     fn sync_data(&self) -> io::Result<()>;
-
+    /// The same for a file that is renamed next: they need to be durable only when the new name is.
+    fn sync_before_rename(&self) -> io::Result<()> {
+        self.sync_data()
+    }
     /// The disk that has all writes of this handle, if they need no more than a flush of its cache. They are durable then when
     /// another file that says the same is written and synced. For a file with one writer, on one thread. An error is a failed sync.
     fn lacks_only_flush_of(&self) -> io::Result<Option<DiskId>> {

@@ -59,6 +59,10 @@ impl Fs for MountedFs {
         self.on(path, |fs, path| fs.remove_file(path))
     }
 
+    fn create_unwiped(&self, path: &Path, len: u64) -> io::Result<bool> {
+        self.on(path, |fs, path| fs.create_unwiped(path, len))
+    }
+
     fn remove_file_in_steps(&self, path: &Path) -> io::Result<()> {
         self.on(path, |fs, path| fs.remove_file_in_steps(path))
     }

@@ -19,7 +19,7 @@ pub fn write_file_atomic(fs: &dyn Fs, path: &Path, bytes: &[u8]) -> io::Result<(
     let file = fs.open(&temporary, OpenHow::CreateNew)?;
     file.write_all_at(bytes, 0)?;
     crate::yield_disk();
-    file.sync_data()?;
+    file.sync_before_rename()?;
     crate::yield_disk();
     // IMPORTANT: the rename comes after the sync, or a crash leaves a new name without contents.
     fs.rename(&temporary, path)?;

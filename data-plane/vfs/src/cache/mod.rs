@@ -75,6 +75,10 @@ impl Fs for CachedFs {
         Ok(Arc::new(CachedFile { file, cache: self.cache.clone(), version }))
     }
 
+    fn create_unwiped(&self, path: &Path, len: u64) -> io::Result<bool> {
+        self.fs.create_unwiped(path, len)
+    }
+
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.fs.rename(from, to)?;
         let moved = self.forget(from);
@@ -198,6 +202,10 @@ impl File for CachedFile {
 
     fn sync_data(&self) -> io::Result<()> {
         self.file.sync_data()
+    }
+
+    fn sync_before_rename(&self) -> io::Result<()> {
+        self.file.sync_before_rename()
     }
 
     fn lacks_only_flush_of(&self) -> io::Result<Option<DiskId>> {

@@ -42,6 +42,8 @@ struct Shape {
 struct Writer {
     /// What the catalog has: `len`, `own`, and the number of extents.
     synced: (u64, u64, usize),
+    /// The journal may lack that.
+    awaits_commit: bool,
     /// Those of the disk, behind the last write.
     changes: u64,
     /// The end of the last write: an append finds the beginning of its sector here.
@@ -49,6 +51,13 @@ struct Writer {
     tail_at: u64,
     /// A sliding mean.
     write_bytes: u64,
+}
+
+/// When the journal hears of a sync.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Commit {
+    Now,
+    WithNext,
 }
 
 pub(super) struct DeviceFile {
@@ -120,32 +129,11 @@ impl File for DeviceFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let mut writer = self.node.writer.lock();
-        self.class.synced();
-        let shape = self.node.shape.read();
-        let Layout { len, own, ref extents } = shape.layout;
-        let count = extents.len().min(len.div_ceil(self.volume.label.extent_bytes) as usize);
-        if writer.synced == (len, own, count) && count == extents.len() {
-            drop(shape);
-            // Not what garbage collection has written since.
-            return self.volume.disk.flush_first(writer.changes);
-        }
-        let kept = writer.synced.2.min(count);
-        let (layout, cut) =
-            (Layout { len, own, extents: extents[kept..count].to_vec() }, extents[count..].to_vec());
-        drop(shape);
-        // IMPORTANT: before the catalog hears of these bytes or zeros, or a crash shows those of the extent's last file instead.
-        self.volume.disk.flush()?;
-        self.volume.change(&Change::Sync { id: self.node.id, kept: kept as u64, layout })?;
-        self.volume.commit()?;
-        writer.synced = (len, own, count);
-        if !cut.is_empty() {
-            let mut shape = self.node.shape.write();
-            shape.layout.extents.truncate(count);
-            shape.cuts += 1;
-            self.node.pool.give_back(&cut);
-        }
-        Ok(())
+        self.sync(Commit::Now)
+    }
+
+    fn sync_before_rename(&self) -> io::Result<()> {
+        self.sync(Commit::WithNext)
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -174,6 +162,39 @@ impl File for DeviceFile {
 }
 
 impl DeviceFile {
+    fn sync(&self, commit: Commit) -> io::Result<()> {
+        let mut writer = self.node.writer.lock();
+        self.class.synced();
+        let shape = self.node.shape.read();
+        let Layout { len, own, ref extents } = shape.layout;
+        let count = extents.len().min(len.div_ceil(self.volume.label.extent_bytes) as usize);
+        if writer.synced == (len, own, count) && count == extents.len() && !writer.awaits_commit {
+            drop(shape);
+            // Not what garbage collection has written since.
+            return self.volume.disk.flush_first(writer.changes);
+        }
+        let kept = writer.synced.2.min(count);
+        let (layout, cut) =
+            (Layout { len, own, extents: extents[kept..count].to_vec() }, extents[count..].to_vec());
+        drop(shape);
+        // IMPORTANT: before the catalog hears of these bytes or zeros, or a crash shows those of the extent's last file instead.
+        self.volume.disk.flush()?;
+        self.volume.change(&Change::Sync { id: self.node.id, kept: kept as u64, layout })?;
+        // The journal keeps the order of changes. IMPORTANT: extents that were cut off are free only behind a commit.
+        let awaits_commit = commit == Commit::WithNext && cut.is_empty();
+        if !awaits_commit {
+            self.volume.commit()?;
+        }
+        (writer.synced, writer.awaits_commit) = ((len, own, count), awaits_commit);
+        if !cut.is_empty() {
+            let mut shape = self.node.shape.write();
+            shape.layout.extents.truncate(count);
+            shape.cuts += 1;
+            self.node.pool.give_back(&cut);
+        }
+        Ok(())
+    }
+
     fn writer(&self) -> io::Result<MutexGuard<'_, Writer>> {
         if self.how == OpenHow::Read {
             Err(ErrorKind::PermissionDenied.into())
@@ -303,6 +324,12 @@ impl Node {
         let writer = Writer { synced: (layout.len, layout.own, layout.extents.len()), ..Writer::default() };
         let shape = Shape { written: layout.own, layout, cuts: 0 };
         Arc::new(Node { id, pool: pool.clone(), shape: RwLock::new(shape), writer: Mutex::new(writer) })
+    }
+
+    /// Gives an empty file extents with whatever is in them. The catalog hears of it at the first sync.
+    pub fn own(&self, layout: Layout) {
+        let _writer = self.writer.lock();
+        *self.shape.write() = Shape { written: layout.own, layout, cuts: 0 };
     }
 }
 

@@ -8,7 +8,7 @@
 //!
 //! ## Invariants
 //! - The journal calls bytes a file's own only after they were flushed. Behind them a file reads as zeros, so nobody sees what
-//!   an extent held before, and nobody has to wipe it.
+//!   an extent held before, and nobody has to wipe it. The log asks for files that show it (`create_unwiped`): it can tell.
 //! - An extent is free only when the journal durably says so and its file is open nowhere.
 //! - A sync of bytes that a file already owns is one flush. One that adds bytes is a flush, the journal, and a flush.
 //! - The journal has room of its own: files can be removed on a full device.
@@ -35,7 +35,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::counters::Classes;
-use crate::{Counters, File, Fs, Locked, OpenHow, OsOptions, Space};
+use crate::{Counters, File, Fs, Locked, OpenHow, OsOptions, Space, is_disk_full};
 use catalog::{Change, DIRECTORY};
 use disk::Disk;
 use file::DeviceFile;
@@ -139,6 +139,15 @@ impl Fs for DeviceFs {
             if how == OpenHow::CreateNew { self.volume.create(name)? } else { self.volume.node(&name)? };
         let class = self.classes.of(&self.root, path);
         Ok(Arc::new(DeviceFile { node, volume: self.volume.clone(), class, how }))
+    }
+
+    fn create_unwiped(&self, path: &Path, len: u64) -> io::Result<bool> {
+        let name = self.name(path)?;
+        self.volume.disk.check_writable()?;
+        match self.volume.create_unwiped(name, len) {
+            Err(error) if is_disk_full(&error) => Ok(false),
+            made => made.map(|()| true),
+        }
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

@@ -85,6 +85,15 @@ impl Volume {
         Ok(node)
     }
 
+    /// A file that owns its extents as they are.
+    pub fn create_unwiped(&self, name: PathBuf, len: u64) -> io::Result<()> {
+        let taken = self.extents.take(len.div_ceil(self.label.extent_bytes) as usize)?;
+        let extents: Vec<u32> = taken.into_iter().map(|(extent, _)| extent).collect();
+        let node = self.create(name).inspect_err(|_| self.extents.give_back(&extents))?;
+        node.own(Layout { len, own: len, extents });
+        Ok(())
+    }
+
     /// Durable after the next commit. One that ends a file is committed at once: its caller counts on the room.
     pub fn change(&self, change: &Change) -> io::Result<()> {
         self.disk.check_writable()?;

@@ -47,6 +47,50 @@ fn a_commit_into_two_recycled_files_has_one_flush_whatever_others_write_meanwhil
 }
 
 #[test]
+fn a_commit_into_an_unwiped_file_is_one_write_and_one_flush_and_one_that_has_no_room_is_not_made() {
+    let mut rig = Rig::new(128);
+    let fs = rig.open();
+    let room = free(&fs);
+    assert!(!fs.create_unwiped(&at("large"), 129 * BLOCK).expect("no failure"));
+    assert_eq!((free(&fs), fs.list(&at("")).expect("list")), (room, vec![]));
+    assert!(fs.create_unwiped(&at("spare"), 100 * BLOCK).expect("made"));
+    let (file, frames) = (fs.open(&at("spare"), OpenHow::Overwrite).expect("open"), noise(1, 200_000));
+    for (frame, nth) in frames.chunks(50_000).zip(0..) {
+        let before = rig.sim.ops();
+        file.write_all_at(frame, nth * 50_000).and_then(|()| file.sync_data()).expect("commit");
+        assert!(nth == 0 || rig.sim.ops() - before == 2);
+    }
+    rig.lose_power(1);
+    assert!(read_file(&rig.open(), &at("spare")).expect("read").starts_with(&frames));
+}
+
+#[test]
+fn a_small_file_is_replaced_with_two_flushes_and_is_the_old_or_the_new_whenever_power_fails() {
+    for op in 0..12 {
+        let mut rig = Rig::new(16);
+        let fs = rig.open();
+        undb_vfs::write_file_atomic(&fs, &at("list"), b"old").expect("written");
+        let before = rig.sim.counters().total.syncs;
+        rig.sim.crash_at(rig.sim.ops() + op);
+        let written = undb_vfs::write_file_atomic(&fs, &at("list"), b"new");
+        assert!(written.is_err() && op < 11 || rig.sim.counters().total.syncs - before == 2);
+        rig.lose_power(op);
+        let found = read_file(&rig.open(), &at("list")).expect("read");
+        assert!(found == b"new" || (found == b"old" && written.is_err()), "operation {op}");
+    }
+}
+
+#[test]
+fn a_sync_behind_one_that_waits_for_a_rename_is_durable() {
+    let mut rig = Rig::new(16);
+    let file = put(&rig.open(), "file", b"old");
+    file.write_all_at(b"longer", 0).and_then(|()| file.sync_before_rename()).expect("written");
+    file.sync_data().expect("synced");
+    rig.lose_power(1);
+    assert_eq!(read_file(&rig.open(), &at("file")).expect("read"), b"longer");
+}
+
+#[test]
 fn in_a_new_file_small_commits_spare_the_journal_and_large_ones_the_zeros() {
     let cost = |len: u64| {
         let rig = Rig::new(2400);
