@@ -59,18 +59,7 @@ impl Engine {
                 self.walk_all(&files, &heirs, Whose::Any, &mut survivors);
             }
         } else {
-            let mut asking = Asking::new(&trees, Whose::Writer, &files, &mut survivors);
-            // Not a tree that will be scanned anyway: values that die meanwhile could hide from the counts what is missing.
-            let is_noted = |(group, tree): &(&GroupId, &Arc<IndexTree>)| {
-                tree.live_in(
-                    &files.iter().copied().filter(|file| notes.keys(*file, **group).is_none()).collect(),
-                ) == 0
-            };
-            for (group, _) in trees.iter().filter(is_noted) {
-                let keys = files.iter().filter_map(|file| notes.keys(*file, *group)).flatten();
-                keys.for_each(|key| asking.add(*group, key));
-            }
-            asking.ask();
+            ask_noted(notes, &files, &trees, &mut survivors);
         }
         for (group, tree) in trees {
             let found = survivors.entry(group).or_default();
@@ -102,6 +91,20 @@ impl Engine {
             }),
         }
     }
+}
+
+/// Asks the trees for the keys that earlier scans have noted in these files.
+fn ask_noted(notes: &Notes, files: &BTreeSet<SegmentRef>, trees: &Trees, found: &mut Survivors) {
+    let mut asking = Asking::new(trees, Whose::Writer, files, found);
+    for (group, tree) in trees {
+        let unnoted = files.iter().copied().filter(|file| notes.keys(*file, *group).is_none());
+        // Not a tree that will be scanned anyway: values that die meanwhile could hide from the counts what is missing.
+        if tree.live_in(&unnoted.collect()) == 0 {
+            let keys = files.iter().filter_map(|file| notes.keys(*file, *group)).flatten();
+            keys.for_each(|key| asking.add(*group, key));
+        }
+    }
+    asking.ask();
 }
 
 /// What a tree has in these files, in the order of its keys.
