@@ -3,10 +3,11 @@
 
 use std::fs;
 use std::io;
-use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use parking_lot::Mutex;
+
+use super::huge_page::with_huge_page;
 
 /// Memory is aligned to this, and no sector is larger.
 pub(super) const PAGE: usize = 4096;
@@ -18,14 +19,23 @@ const CHUNK: usize = 1 << 20;
 pub(super) struct Direct {
     pub sector: usize,
     /// An append begins inside a sector that was just written, and finds the beginning of it here.
-    last: Mutex<Written>,
+    last: Mutex<Tail>,
 }
 
+/// The end of the last write.
 #[derive(Debug, Default)]
-struct Written {
-    buffer: Aligned,
-    /// What the buffer has of the file.
-    span: Range<u64>,
+pub(crate) struct Tail {
+    pub bytes: Vec<u8>,
+    pub at: u64,
+}
+
+impl Tail {
+    /// The log begins a write a little before the end of its last one.
+    pub const SECTORS: usize = 2;
+
+    pub fn get(&self, at: u64, len: usize) -> Option<&[u8]> {
+        self.bytes.get(at.checked_sub(self.at)? as usize..)?.get(..len)
+    }
 }
 
 /// Memory that begins at a page.
@@ -98,17 +108,26 @@ impl Direct {
 
     /// Writes `parts` back to back, and zeros up to the end of the last sector.
     pub fn write(&self, file: &fs::File, parts: &[&[u8]], offset: u64) -> io::Result<()> {
-        let Written { buffer, span } = &mut *self.last.lock();
-        let buffer = buffer.bytes(CHUNK);
+        let tail = &mut *self.last.lock();
+        // Taken away: after a write that fails, it says nothing about the file.
+        let known = std::mem::take(tail);
+        *tail = with_huge_page(|page| self.write_from(&mut page[..CHUNK], file, parts, offset, &known))?;
+        Ok(())
+    }
+
+    fn write_from(
+        &self,
+        buffer: &mut [u8],
+        file: &fs::File,
+        parts: &[&[u8]],
+        offset: u64,
+        tail: &Tail,
+    ) -> io::Result<Tail> {
         let mut filled = (offset % self.sector as u64) as usize;
         let mut at = offset - filled as u64;
-        // Taken away: after a write that fails, the buffer says nothing about the file.
-        let known = std::mem::take(span);
-        if known.contains(&at) {
-            let from = (at - known.start) as usize;
-            buffer.copy_within(from..from + filled, 0);
-        } else {
-            self.read(file, &mut buffer[..filled], at)?;
+        match tail.get(at, filled) {
+            Some(known) => buffer[..filled].copy_from_slice(known),
+            None => self.read(file, &mut buffer[..filled], at)?,
         }
         for mut part in parts.iter().copied() {
             while !part.is_empty() {
@@ -124,7 +143,7 @@ impl Direct {
         let len = filled.next_multiple_of(self.sector);
         buffer[filled..len].fill(0);
         file.write_all_at(&buffer[..len], at)?;
-        *span = at..at + len as u64;
-        Ok(())
+        let from = len.saturating_sub(Tail::SECTORS * self.sector);
+        Ok(Tail { bytes: buffer[from..len].to_vec(), at: at + from as u64 })
     }
 }

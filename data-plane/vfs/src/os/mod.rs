@@ -2,6 +2,7 @@
 
 mod direct;
 mod file;
+mod huge_page;
 pub(crate) mod in_place;
 #[cfg(target_os = "linux")]
 pub(crate) mod ring;
@@ -19,6 +20,7 @@ use undb_types::RateLimit;
 use crate::counters::Classes;
 use crate::{Counters, File, Fs, Locked, OpenHow, Space, is_out_of_descriptors};
 use direct::Direct;
+pub(crate) use direct::Tail;
 use file::{OsFile, page_cache};
 
 /// What goes through the page cache. On a file system that cannot do without it, everything does.
@@ -236,6 +238,16 @@ mod tests {
             file.write_all_at(&vec![0; len], 0).expect("write");
         }
         assert!(fs.limit.expect("set").lock().backlog(before) >= Duration::from_millis(101));
+    }
+
+    #[test]
+    fn a_read_that_memory_cannot_answer_pays_too() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let fs = OsFs::with("", OsOptions { bytes_per_s: 100_000_000, ..OsOptions::default() });
+        let before = std::time::Instant::now();
+        let file = fs.open(file.path(), OpenHow::Read).expect("open");
+        file.read_exact_at(&mut vec![0; 10_000_000], 0).expect_err("no cache has what lies behind the end");
+        assert!(fs.limit.expect("set").lock().backlog(before) >= Duration::from_millis(100));
     }
 
     #[test]
