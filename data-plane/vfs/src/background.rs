@@ -94,6 +94,8 @@ pub fn is_in_background() -> bool {
 
 /// To be called before a sync, a discard, or a large read or write; never under a lock that a commit needs.
 pub fn yield_disk() {
+    // What memory answers is all computation.
+    yield_cpu();
     let wait = |foreground: &Foreground| {
         let mut is_busy = foreground.is_busy.lock();
         if *is_busy {

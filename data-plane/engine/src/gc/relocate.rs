@@ -108,6 +108,7 @@ impl Engine {
     ) -> Result<()> {
         undb_vfs::yield_disk();
         for ((key, entry), value) in rows.iter().zip(self.shared.values.read_all(group, rows)) {
+            undb_vfs::yield_cpu();
             let Some(old) = entry.pointer() else { continue };
             match value {
                 Ok(value) => {

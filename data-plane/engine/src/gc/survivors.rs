@@ -170,7 +170,15 @@ impl<'a> Asking<'a> {
     }
 
     fn ask(&mut self) {
-        self.keys.sort_unstable();
+        let mut compared = 0u64;
+        self.keys.sort_unstable_by(|a, b| {
+            // The whole sort takes milliseconds, and a look at the clock as long as a comparison.
+            compared += 1;
+            if compared.is_multiple_of(1024) {
+                undb_vfs::yield_cpu();
+            }
+            a.cmp(b)
+        });
         self.keys.dedup();
         self.keys_bytes = 0;
         for (group, key) in self.keys.drain(..) {
