@@ -76,7 +76,7 @@ impl<'a> Output<'a> {
         Ok(())
     }
 
-    /// Ends the last table, with the range deletes below `end`. The files are durable, their names are not.
+    /// Ends the last table, with the range deletes below `end`. The files are durable with their directory.
     pub(crate) fn finish(mut self, end: Option<&[u8]>) -> Result<Written<'a>> {
         self.end_table(end)?;
         Ok(Written(self))

@@ -256,7 +256,7 @@ impl Core {
         let shape = change(&old);
         if !written.is_empty() {
             // IMPORTANT: before the list names them, or a crash leaves a list of tables that are not there.
-            let synced = self.home.fs.sync_dir(&self.home.dir);
+            let synced = self.home.fs.order_dir(&self.home.dir);
             synced.map_err(|e| IndexError::io("sync", &self.home.dir, e))?;
         }
         let result = self.write_list(&mut list, &shape);

@@ -22,14 +22,26 @@ use crate::counters::Counters;
 use crate::files::Files;
 use crate::format::{Footer, end_marker};
 
+/// One of the two ways in which a [`File`] is synced.
+pub(crate) type HowToSync = fn(&dyn File) -> io::Result<()>;
+pub(crate) const AT_ONCE: HowToSync = |file| file.sync_data();
+/// Where a new segment gets its name next. On a device both then share their flushes.
+pub(crate) const WITH_NAME: HowToSync = |file| file.sync_with_name();
+
 /// Writes the footer, gives back the space behind it and syncs. All frames must be synced before, since the
 /// footer says that they are. Gives the length of the file.
-pub(crate) fn seal(file: &dyn File, footer: &[u8], at: u64, counters: &Counters) -> io::Result<u64> {
+pub(crate) fn seal(
+    file: &dyn File,
+    footer: &[u8],
+    at: u64,
+    how: HowToSync,
+    counters: &Counters,
+) -> io::Result<u64> {
     file.write_all_at(footer, at)?;
     counters.wrote(footer.len());
     let len = at + footer.len() as u64;
     file.set_len(len)?;
-    sync(file, counters)?;
+    counted(counters, || how(file))?;
     Ok(len)
 }
 
@@ -101,16 +113,14 @@ impl FirstBytes {
         let file = files.fs.open(spare, OpenHow::Overwrite)?;
         file.advise(0..file.len()?, Advice::DontNeed);
         file.write_parts_at(&[&self.head, &self.mark, &end_marker(self.log_id, self.segment, self.end)], 0)?;
-        sync(&*file, counters)?;
+        counted(counters, || file.sync_with_name())?;
         files.fs.rename(spare, &files.path(self.segment))?;
         self.publish(files, counters)?;
         Ok(file)
     }
 
     fn publish(&self, files: &Files, counters: &Counters) -> io::Result<()> {
-        let began = Instant::now();
-        files.fs.sync_dir(&files.dir)?;
-        counters.synced(began.elapsed());
+        counted(counters, || files.fs.sync_dir(&files.dir))?;
         counters.wrote(self.head.len() + self.mark.len());
         counters.segment();
         Ok(())
@@ -131,8 +141,12 @@ pub(crate) fn write_again(file: &dyn File, part: &Range<u64>) -> io::Result<()> 
 }
 
 pub(crate) fn sync(file: &dyn File, counters: &Counters) -> io::Result<()> {
+    counted(counters, || file.sync_data())
+}
+
+fn counted(counters: &Counters, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     let began = Instant::now();
-    file.sync_data()?;
+    sync()?;
     counters.synced(began.elapsed());
     Ok(())
 }

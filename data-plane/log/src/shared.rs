@@ -15,7 +15,7 @@ use crate::format::{COLD_IDS, Footer};
 use crate::lock::{Condvar, Mutex};
 use crate::recover::{Recovered, recover};
 use crate::reserve::Reserve;
-use crate::segment_io::{FirstBytes, footer_bytes, seal, sync, write_again};
+use crate::segment_io::{AT_ONCE, FirstBytes, footer_bytes, seal, sync, write_again};
 use crate::spares::Spares;
 use crate::state::{Segment, State};
 use crate::unconfirmed::Unconfirmed;
@@ -198,7 +198,7 @@ impl Opening {
         last.bytes = self.with_room("seal", id, |this| {
             let file = this.make_durable(id, std::slice::from_ref(unproven))?;
             match &footer {
-                Some((bytes, at)) => seal(&*file, bytes, *at, &this.counters),
+                Some((bytes, at)) => seal(&*file, bytes, *at, AT_ONCE, &this.counters),
                 None => file.len(),
             }
         })?;

@@ -18,8 +18,9 @@ use crate::LogError;
 use crate::active::Begin;
 use crate::format::{Footer, end_marker, is_cold};
 use crate::frame::{Answer, Frame};
+use crate::gather::WAIT_FACTOR;
 use crate::lock::MutexGuard;
-use crate::segment_io::{FirstBytes, footer_bytes, seal, sync};
+use crate::segment_io::{AT_ONCE, FirstBytes, HowToSync, WITH_NAME, footer_bytes, seal, sync};
 use crate::shared::Shared;
 use crate::state::{Roll, State, Work};
 
@@ -115,7 +116,8 @@ impl Writer {
             }
             let began = Instant::now();
             self.turn(works);
-            gather_until = Instant::now() + began.elapsed().min(self.shared.options.gather_max);
+            gather_until =
+                Instant::now() + (began.elapsed() * WAIT_FACTOR).min(self.shared.options.gather_max);
         }
         self.finish();
     }
@@ -213,7 +215,7 @@ impl Writer {
     }
 
     fn roll(&mut self, roll: Roll) -> io::Result<()> {
-        let bytes = self.seal(&roll.seal)?;
+        let bytes = self.seal(&roll.seal, WITH_NAME)?;
         let mark_seq = roll.begin.mark.frame.place.seq;
         self.main = self.begin(roll.begin)?;
         // IMPORTANT: only now may the old segment be deleted: the new one's checkpoint stands for it.
@@ -223,7 +225,7 @@ impl Writer {
     }
 
     fn seal_cold(&mut self, footer: &Footer) -> io::Result<()> {
-        let bytes = self.seal(footer)?;
+        let bytes = self.seal(footer, AT_ONCE)?;
         self.cold = None;
         // IMPORTANT: readers lose the writer's handle before the file can become another segment.
         self.shared.files.begin_tail(footer.segment + 1, 0, None);
@@ -257,10 +259,10 @@ impl Writer {
         Ok(Written { segment: first.segment, file, is_recycled })
     }
 
-    fn seal(&self, footer: &Footer) -> io::Result<u64> {
+    fn seal(&self, footer: &Footer, how: HowToSync) -> io::Result<u64> {
         self.shared.foreground.begin();
         let (bytes, at) = footer_bytes(footer, self.shared.log_id);
-        self.with_room(|| seal(&*self.written(footer.segment).file, &bytes, at, &self.shared.counters))
+        self.with_room(|| seal(&*self.written(footer.segment).file, &bytes, at, how, &self.shared.counters))
     }
 
     /// Runs an operation again until the disk has room for it, and the process a descriptor. When the log is
@@ -331,7 +333,7 @@ impl Writer {
             }
             state.active.footer()
         };
-        if let Err(error) = self.seal(&footer) {
+        if let Err(error) = self.seal(&footer, AT_ONCE) {
             self.poison(&error, Vec::new());
         }
     }

@@ -89,6 +89,10 @@ pub trait Fs: Send + Sync + Debug + 'static {
     fn exists(&self, path: &Path) -> io::Result<bool>;
     /// Makes the names in a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
+    /// The same, where it is soon enough that they are durable no later than any name that changes there from now on.
+    fn order_dir(&self, dir: &Path) -> io::Result<()> {
+        self.sync_dir(dir)
+    }
     /// Takes an advisory lock, held until the guard is dropped; refuses with [`Locked`] when another has it.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
     /// Room on the disk.
@@ -120,12 +124,17 @@ pub trait File: Send + Sync + Debug {
     fn write_parts_at(&self, parts: &[&[u8]], offset: u64) -> io::Result<()> {
         self.write_all_at(&parts.concat(), offset)
     }
+    /// True when each write to a new file waits for the disk, with no page cache between: large ones are cheaper then.
+    fn is_unbuffered(&self) -> bool {
+        false
+    }
     /// Says what will happen to a part, without waiting for it.
     fn advise(&self, _part: Range<u64>, _advice: Advice) {}
     /// Makes the contents and the length durable.
     fn sync_data(&self) -> io::Result<()>;
-    /// The same for a file that is renamed next: they need to be durable only when the new name is.
-    fn sync_before_rename(&self) -> io::Result<()> {
+    /// The same, where it is soon enough that they are durable with the next [`Fs::sync_dir`] of the file's directory, and no later
+    /// than any name that changes there from now on.
+    fn sync_with_name(&self) -> io::Result<()> {
         self.sync_data()
     }
     /// The disk that has all writes of this handle, if they need no more than a flush of its cache. They are durable then when

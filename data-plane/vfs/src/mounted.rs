@@ -87,6 +87,10 @@ impl Fs for MountedFs {
         self.on(dir, |fs, dir| fs.sync_dir(dir))
     }
 
+    fn order_dir(&self, dir: &Path) -> io::Result<()> {
+        self.on(dir, |fs, dir| fs.order_dir(dir))
+    }
+
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         self.on(path, |fs, path| fs.lock(path))
     }

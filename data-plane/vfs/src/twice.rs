@@ -14,6 +14,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::whole_file::replace;
 use crate::{Fs, is_disk_full, is_unreadable, read_file, write_file_atomic};
 
 /// What a file with a second copy says.
@@ -48,7 +49,7 @@ pub fn copy_path(path: &Path) -> PathBuf {
 /// Replaces a file and its second copy. Errors mean what they mean for [`write_file_atomic`].
 pub fn write_file_twice(fs: &dyn Fs, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let copy = copy_path(path);
-    write_file_atomic(fs, &copy, bytes)?;
+    replace(fs, &copy, bytes, |dir| fs.order_dir(dir))?;
     let Err(error) = write_file_atomic(fs, path, bytes) else { return Ok(()) };
     if is_disk_full(&error)
         && let Err(why) = remove(fs, &copy)

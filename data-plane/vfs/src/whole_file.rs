@@ -9,6 +9,16 @@ use crate::{Fs, OpenHow, is_disk_full};
 /// Durable when this returns. An error that says that the disk is full means that `path` is as it was; after any
 /// other it may be the old file or the new one.
 pub fn write_file_atomic(fs: &dyn Fs, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    replace(fs, path, bytes, |dir| fs.sync_dir(dir))
+}
+
+/// The same, as durable as `settle` makes the directory.
+pub(crate) fn replace(
+    fs: &dyn Fs,
+    path: &Path,
+    bytes: &[u8],
+    settle: impl FnOnce(&Path) -> io::Result<()>,
+) -> io::Result<()> {
     let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "a file needs a directory and a name"));
     };
@@ -19,11 +29,11 @@ pub fn write_file_atomic(fs: &dyn Fs, path: &Path, bytes: &[u8]) -> io::Result<(
     let file = fs.open(&temporary, OpenHow::CreateNew)?;
     file.write_all_at(bytes, 0)?;
     crate::yield_disk();
-    file.sync_before_rename()?;
+    file.sync_with_name()?;
     crate::yield_disk();
     // IMPORTANT: the rename comes after the sync, or a crash leaves a new name without contents.
     fs.rename(&temporary, path)?;
-    fs.sync_dir(dir).map_err(|error| match is_disk_full(&error) {
+    settle(dir).map_err(|error| match is_disk_full(&error) {
         true => io::Error::other(error),
         false => error,
     })

@@ -21,7 +21,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use undb_types::GroupId;
-use undb_vfs::{Advice, File, Fs, OpenHow, is_unreadable, yield_disk};
+use undb_vfs::{Advice, File, Fs, OpenHow, is_in_background, is_unreadable, yield_disk};
 
 const MAGIC: [u8; 8] = *b"UNDBDATA";
 const END_MAGIC: [u8; 8] = *b"UNDBDEND";
@@ -31,7 +31,8 @@ const HEADER_LEN: usize = 40;
 const TRAILER_LEN: usize = 16;
 const SECTION_LEN: usize = 40;
 const BUFFER_BYTES: usize = 256 << 10;
-const PAGE_BYTES: usize = 4096;
+/// Where each write waits for the disk, and so behind a flush of the log. With less, collection falls behind writers of large values.
+const UNBUFFERED_BYTES: usize = 1 << 20;
 
 /// Where the data file with this id lies.
 pub fn data_path(dir: &Path, id: u64) -> PathBuf {
@@ -122,9 +123,11 @@ impl DataWriter {
             }
             None => self.sections.push(Section { group, offset, records: 1, bytes: record_len.into() }),
         }
-        if self.buffer.len() >= BUFFER_BYTES {
-            // Whole pages: one that is begun now would go to the disk again with the next piece.
-            self.write_buffer(self.buffer.len() - self.buffer.len() % PAGE_BYTES)?;
+        let piece =
+            if self.file.is_unbuffered() && !is_in_background() { UNBUFFERED_BYTES } else { BUFFER_BYTES };
+        if self.buffer.len() >= piece {
+            // Whole pieces: a page that is begun now would go to the disk again with the next one.
+            self.write_buffer(self.buffer.len() - self.buffer.len() % piece)?;
         }
         let segment = SegmentRef { origin: Origin::Data, id: self.head.id };
         Ok(Pointer { segment, offset, record_len })
@@ -143,14 +146,13 @@ impl DataWriter {
         Ok(())
     }
 
-    /// Writes the footer and syncs the file; returns its size and that of its records. The caller syncs the
-    /// directory.
+    /// Writes the footer; returns the size of the file and that of its records. It is durable when the caller has synced the directory.
     pub fn finish(mut self) -> Result<DataSize> {
         let record_bytes = self.sections.iter().map(|s| s.bytes).sum();
         encode_footer(&mut self.buffer, self.body_crc, &self.sections);
         self.write_buffer(self.buffer.len())?;
         yield_disk();
-        self.file.sync_data().map_err(|e| EngineError::io("sync a data file", e))?;
+        self.file.sync_with_name().map_err(|e| EngineError::io("sync a data file", e))?;
         Ok(DataSize { bytes: self.written_bytes, record_bytes })
     }
 }

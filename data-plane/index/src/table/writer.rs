@@ -165,7 +165,7 @@ impl TableWriter {
         Ok(())
     }
 
-    /// Writes the rest and syncs the file; its name is durable when the directory is synced.
+    /// Writes the rest. The file is durable when the directory is synced.
     pub(crate) fn finish(mut self, deletes: RangeDeletes) -> Result<Table> {
         if !self.data.is_empty() {
             self.end_block(None)?;
@@ -190,13 +190,15 @@ impl TableWriter {
         self.buffer.extend_from_slice(&Footer { properties }.encode(self.id, footer_at));
         self.write_buffer(0)?;
         yield_disk();
-        self.file.sync_data().map_err(|e| IndexError::io("sync", &self.path, e))?;
+        self.file.sync_with_name().map_err(|e| IndexError::io("sync", &self.path, e))?;
         self.home.shared.wrote(self.written);
         let table = Table::new(&self.home, self.id, self.written, self.properties);
-        Ok(match self.all_hashes {
-            Some(hashes) => table.with_whole_filter(&hashes),
-            None => table,
-        })
+        let Some(hashes) = self.all_hashes else { return Ok(table) };
+        // Small tables have the hot keys. A device has written this one past the page cache, and would fetch it block by block.
+        if let Ok(file) = self.home.file(self.id, table.cache_id) {
+            file.advise(0..self.written, Advice::WillNeed);
+        }
+        Ok(table.with_whole_filter(&hashes))
     }
 
     /// Ends what is open of the index, from below; the highest block is the root.

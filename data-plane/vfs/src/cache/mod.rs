@@ -117,6 +117,10 @@ impl Fs for CachedFs {
         self.fs.sync_dir(dir)
     }
 
+    fn order_dir(&self, dir: &Path) -> io::Result<()> {
+        self.fs.order_dir(dir)
+    }
+
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         self.fs.lock(path)
     }
@@ -200,12 +204,16 @@ impl File for CachedFile {
         }
     }
 
+    fn is_unbuffered(&self) -> bool {
+        self.file.is_unbuffered()
+    }
+
     fn sync_data(&self) -> io::Result<()> {
         self.file.sync_data()
     }
 
-    fn sync_before_rename(&self) -> io::Result<()> {
-        self.file.sync_before_rename()
+    fn sync_with_name(&self) -> io::Result<()> {
+        self.file.sync_with_name()
     }
 
     fn lacks_only_flush_of(&self) -> io::Result<Option<DiskId>> {

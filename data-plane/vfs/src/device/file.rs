@@ -17,6 +17,7 @@ use super::disk::{BLOCK, ZEROS};
 use super::extents::{Extent, Extents};
 use super::volume::Volume;
 use crate::counters::Class;
+use crate::os::Tail;
 use crate::{Advice, File, Located, OpenHow};
 
 /// What the journal takes for a sync. Where writes are smaller, zeros ahead of them cost fewer bytes, and save a flush.
@@ -46,9 +47,8 @@ struct Writer {
     awaits_commit: bool,
     /// Those of the disk, behind the last write.
     changes: u64,
-    /// The end of the last write: an append finds the beginning of its sector here.
-    tail: Vec<u8>,
-    tail_at: u64,
+    /// An append finds the beginning of its sector here.
+    tail: Tail,
     /// A sliding mean.
     write_bytes: u64,
 }
@@ -128,11 +128,15 @@ impl File for DeviceFile {
         runs.into_iter().for_each(|run| disk.advise(run, advice));
     }
 
+    fn is_unbuffered(&self) -> bool {
+        true
+    }
+
     fn sync_data(&self) -> io::Result<()> {
         self.sync(Commit::Now)
     }
 
-    fn sync_before_rename(&self) -> io::Result<()> {
+    fn sync_with_name(&self) -> io::Result<()> {
         self.sync(Commit::WithNext)
     }
 
@@ -143,7 +147,7 @@ impl File for DeviceFile {
     /// The extents behind the end are free after the next sync.
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut writer = self.writer()?;
-        writer.tail.clear();
+        writer.tail = Tail::default();
         let Shape { layout, written, .. } = &mut *self.node.shape.write();
         (layout.len, layout.own, *written) = (len, layout.own.min(len), len.min(*written));
         Ok(())
@@ -168,8 +172,11 @@ impl DeviceFile {
         let shape = self.node.shape.read();
         let Layout { len, own, ref extents } = shape.layout;
         let count = extents.len().min(len.div_ceil(self.volume.label.extent_bytes) as usize);
-        if writer.synced == (len, own, count) && count == extents.len() && !writer.awaits_commit {
+        if writer.synced == (len, own, count) && count == extents.len() {
             drop(shape);
+            if std::mem::take(&mut writer.awaits_commit) {
+                self.volume.commit()?;
+            }
             // Not what garbage collection has written since.
             return self.volume.disk.flush_first(writer.changes);
         }
@@ -177,8 +184,6 @@ impl DeviceFile {
         let (layout, cut) =
             (Layout { len, own, extents: extents[kept..count].to_vec() }, extents[count..].to_vec());
         drop(shape);
-        // IMPORTANT: before the catalog hears of these bytes or zeros, or a crash shows those of the extent's last file instead.
-        self.volume.disk.flush()?;
         self.volume.change(&Change::Sync { id: self.node.id, kept: kept as u64, layout })?;
         // The journal keeps the order of changes. IMPORTANT: extents that were cut off are free only behind a commit.
         let awaits_commit = commit == Commit::WithNext && cut.is_empty();
@@ -238,7 +243,7 @@ impl DeviceFile {
         // Taken away: after a write that fails, it says nothing about the file.
         let tail = std::mem::take(&mut writer.tail);
         let mut before = vec![0; (place.start - start) as usize];
-        match start.checked_sub(writer.tail_at).and_then(|at| tail.get(at as usize..)?.get(..before.len())) {
+        match tail.get(start, before.len()) {
             Some(known) => before.copy_from_slice(known),
             None => self.read(&mut before, start)?,
         }
@@ -270,9 +275,8 @@ impl DeviceFile {
         *written = place.end.max(*written);
         layout.len = layout.len.max(place.end);
         layout.own = layout.own.max(end + ahead).min(layout.len);
-        // Two sectors: the log begins a write a little before the end of its last one.
-        writer.tail_at = end.saturating_sub(2 * sector).max(start);
-        writer.tail = slice(&sectors, writer.tail_at - start..end - start).concat();
+        let at = end.saturating_sub(Tail::SECTORS as u64 * sector).max(start);
+        writer.tail = Tail { bytes: slice(&sectors, at - start..end - start).concat(), at };
         Ok(())
     }
 
@@ -283,7 +287,7 @@ impl DeviceFile {
         if len <= room {
             return Ok(room..room);
         }
-        let taken = self.node.pool.take((len - room).div_ceil(extent_bytes) as usize)?;
+        let taken = self.volume.take(len - room)?;
         self.node.shape.write().layout.extents.extend(taken.iter().map(|(extent, _)| extent));
         let zeros = taken.iter().take_while(|(_, holds)| *holds == Extent::Zeros).count();
         Ok(room..room + zeros as u64 * extent_bytes)
@@ -343,7 +347,7 @@ impl Drop for DeviceFile {
     fn drop(&mut self) {
         // Most files are never written again, and there are many thousands.
         if let Ok(mut writer) = self.writer() {
-            writer.tail = Vec::new();
+            writer.tail = Tail::default();
         }
     }
 }

@@ -11,6 +11,7 @@
 //!   an extent held before, and nobody has to wipe it. The log asks for files that show it (`create_unwiped`): it can tell.
 //! - An extent is free only when the journal durably says so and its file is open nowhere.
 //! - A sync of bytes that a file already owns is one flush. One that adds bytes is a flush, the journal, and a flush.
+//!   Files that are synced with their names share these: an index table and both copies of its list cost two flushes together.
 //! - The journal has room of its own: files can be removed on a full device.
 //! - After a failed flush nothing is written or synced any more: nobody knows whose bytes were lost.
 //! - Lock order: a file's writer, the journal, the names, the extents. Only the first two are held over I/O; no reader takes them.
@@ -190,6 +191,11 @@ impl Fs for DeviceFs {
         self.volume.catalog().check_directory(&self.dir_name(dir)?)?;
         self.classes.of(&self.root, dir).synced();
         self.volume.commit()
+    }
+
+    fn order_dir(&self, dir: &Path) -> io::Result<()> {
+        // The journal keeps the order of all changes.
+        self.volume.catalog().check_directory(&self.dir_name(dir)?)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {

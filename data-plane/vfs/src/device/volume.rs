@@ -10,7 +10,7 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use super::catalog::{Catalog, Change, DIRECTORY, Layout};
 use super::disk::Disk;
-use super::extents::Extents;
+use super::extents::{Extent, Extents};
 use super::file::Node;
 use super::journal::Journal;
 use super::label::Label;
@@ -32,7 +32,11 @@ struct Names {
     catalog: Catalog,
     /// Changes that the catalog has and the journal lacks.
     batch: Vec<u8>,
-    /// Keeps the extents of every file that a crash could bring back.
+    /// So many changes of the disk must be durable before the batch.
+    batch_needs: u64,
+    /// The files that it ends. IMPORTANT: their extents are free only behind its commit.
+    batch_ends: Vec<Arc<Node>>,
+    /// Keeps the extents of every file of the catalog.
     nodes: HashMap<u64, Arc<Node>>,
     last_id: u64,
 }
@@ -62,7 +66,14 @@ impl Volume {
         let nodes =
             catalog.files.iter().map(|(&id, file)| (id, Node::new(id, file.clone(), &extents))).collect();
         let last_id = catalog.files.last_key_value().map_or(DIRECTORY, |(id, _)| *id);
-        let names = Mutex::new(Names { catalog, batch: Vec::new(), nodes, last_id });
+        let names = Mutex::new(Names {
+            catalog,
+            batch: Vec::new(),
+            batch_needs: 0,
+            batch_ends: Vec::new(),
+            nodes,
+            last_id,
+        });
         Ok(Volume { disk, label, extents, overhead, journal: Mutex::new(journal), names, discarder })
     }
 
@@ -85,26 +96,32 @@ impl Volume {
         Ok(node)
     }
 
+    /// Extents for so many bytes, or none.
+    pub fn take(&self, bytes: u64) -> io::Result<Vec<(u32, Extent)>> {
+        let take = || self.extents.take(bytes.div_ceil(self.label.extent_bytes) as usize);
+        // A file that was replaced keeps its room until the next commit.
+        take().or_else(|_| self.commit().and_then(|()| take()))
+    }
+
     /// A file that owns its extents as they are.
     pub fn create_unwiped(&self, name: PathBuf, len: u64) -> io::Result<()> {
-        let taken = self.extents.take(len.div_ceil(self.label.extent_bytes) as usize)?;
+        let taken = self.take(len)?;
         let extents: Vec<u32> = taken.into_iter().map(|(extent, _)| extent).collect();
         let node = self.create(name).inspect_err(|_| self.extents.give_back(&extents))?;
         node.own(Layout { len, own: len, extents });
         Ok(())
     }
 
-    /// Durable after the next commit. One that ends a file is committed at once: its caller counts on the room.
+    /// Durable after the next commit. A removal is committed at once: its caller counts on the room.
     pub fn change(&self, change: &Change) -> io::Result<()> {
         self.disk.check_writable()?;
-        let gone = self.names.lock().apply(change)?;
-        if !gone.is_empty() {
-            self.commit()?;
+        let mut names = self.names.lock();
+        names.apply(change)?;
+        if matches!(change, Change::Sync { .. }) {
+            names.batch_needs = self.disk.changes();
         }
-        for id in gone {
-            self.names.lock().nodes.remove(&id);
-        }
-        Ok(())
+        drop(names);
+        if matches!(change, Change::Remove { .. }) { self.commit() } else { Ok(()) }
     }
 
     /// Makes all changes so far durable.
@@ -121,16 +138,24 @@ impl Volume {
             journal.turn();
             batch = names.catalog.encode();
         }
+        let (needs, ended) = (names.batch_needs, names.batch_ends.len());
         drop(names);
+        // IMPORTANT: before the journal calls bytes or zeros a file's own, or a crash shows those of the extent's last file instead.
+        self.disk.flush_first(needs)?;
         self.overhead.wrote(journal.append(&self.disk, &batch)?);
         self.overhead.synced();
+        // IMPORTANT: not after a failure, or the extents of files that a restart brings back would be discarded.
+        self.names.lock().batch_ends.drain(..ended);
         Ok(())
     }
 }
 
 impl Names {
-    fn apply(&mut self, change: &Change) -> io::Result<Vec<u64>> {
-        self.catalog.apply(change).inspect(|_| change.encode(&mut self.batch))
+    fn apply(&mut self, change: &Change) -> io::Result<()> {
+        let gone = self.catalog.apply(change)?;
+        change.encode(&mut self.batch);
+        self.batch_ends.extend(gone.iter().filter_map(|id| self.nodes.remove(id)));
+        Ok(())
     }
 }
 

@@ -118,8 +118,16 @@ impl File for EncryptedFile {
         self.file.advise(if takes_header { 0 } else { below(span.start) }..below(span.end), advice);
     }
 
+    fn is_unbuffered(&self) -> bool {
+        self.file.is_unbuffered()
+    }
+
     fn sync_data(&self) -> io::Result<()> {
         self.file.sync_data()
+    }
+
+    fn sync_with_name(&self) -> io::Result<()> {
+        self.file.sync_with_name()
     }
 
     fn len(&self) -> io::Result<u64> {

@@ -161,6 +161,10 @@ impl Fs for EncryptedFs {
         self.fs.sync_dir(dir)
     }
 
+    fn order_dir(&self, dir: &Path) -> io::Result<()> {
+        self.fs.order_dir(dir)
+    }
+
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         self.fs.lock(path)
     }

@@ -1,6 +1,6 @@
 //! What files cost in operations, bytes and room.
 
-use undb_vfs::{Fault, OpKind, is_disk_full};
+use undb_vfs::{Fault, OpKind, is_disk_full, write_file_twice};
 
 use super::*;
 
@@ -81,10 +81,59 @@ fn a_small_file_is_replaced_with_two_flushes_and_is_the_old_or_the_new_whenever_
 }
 
 #[test]
+fn a_table_and_both_copies_of_its_list_cost_two_flushes_and_no_list_is_there_without_its_table() {
+    for seed in 0..100 {
+        let (mut rig, table) = (Rig::new(16), noise(seed, 9000));
+        let fs = rig.open();
+        write_file_twice(&fs, &at("list"), b"old").expect("written");
+        let before = rig.sim.counters().total.syncs;
+        rig.sim.crash_at(rig.sim.ops() + seed % 10);
+        let flush = || {
+            let file = fs.open(&at("table"), OpenHow::CreateNew)?;
+            file.write_all_at(&table, 0)?;
+            file.sync_with_name()?;
+            fs.order_dir(&at(""))?;
+            write_file_twice(&fs, &at("list"), b"new")
+        };
+        let has_failed = flush().is_err();
+        assert!(has_failed && seed % 10 < 9 || rig.sim.counters().total.syncs - before == 2);
+        rig.lose_power(seed);
+        let fs = rig.open();
+        let read = |name| read_file(&fs, &at(name)).expect("read");
+        for list in ["list", "list.copy"].map(read) {
+            assert!(list == b"old" && has_failed || list == b"new" && read("table") == table, "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn one_free_extent_is_enough_to_replace_both_copies_of_a_file() {
+    let rig = Rig::new(16);
+    let fs = rig.open();
+    put(&fs, "large", &noise(0, 13 * BLOCK as usize));
+    for bytes in [b"old", b"new"] {
+        write_file_twice(&fs, &at("list"), bytes).expect("written");
+        assert_eq!(free(&fs), BLOCK);
+    }
+}
+
+#[test]
+fn the_first_commit_into_a_segment_that_was_synced_with_its_name_needs_no_journal() {
+    let rig = Rig::new(16);
+    let fs = rig.open();
+    assert!(fs.create_unwiped(&at("segment"), 8 * BLOCK).expect("made"));
+    let file = fs.open(&at("segment"), OpenHow::Overwrite).expect("open");
+    file.sync_with_name().and_then(|()| fs.sync_dir(&at(""))).expect("synced");
+    let before = rig.sim.ops();
+    file.write_all_at(b"frame", 0).and_then(|()| file.sync_data()).expect("commit");
+    assert_eq!(rig.sim.ops() - before, 2);
+}
+
+#[test]
 fn a_sync_behind_one_that_waits_for_a_rename_is_durable() {
     let mut rig = Rig::new(16);
     let file = put(&rig.open(), "file", b"old");
-    file.write_all_at(b"longer", 0).and_then(|()| file.sync_before_rename()).expect("written");
+    file.write_all_at(b"longer", 0).and_then(|()| file.sync_with_name()).expect("written");
     file.sync_data().expect("synced");
     rig.lose_power(1);
     assert_eq!(read_file(&rig.open(), &at("file")).expect("read"), b"longer");

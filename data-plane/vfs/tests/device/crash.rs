@@ -8,6 +8,8 @@ use super::*;
 struct Model {
     names: Vec<BTreeMap<PathBuf, usize>>,
     files: Vec<Vec<Vec<u8>>>,
+    /// Of files that were synced with their names: so many of their states end with the next sync of the directory.
+    outdated: BTreeMap<usize, usize>,
 }
 
 fn next<T: Clone>(states: &mut Vec<T>) -> &mut T {
@@ -31,7 +33,7 @@ impl Model {
         };
         let (file, states) = (fs.open(&at(&name), OpenHow::Write)?, &mut self.files[id]);
         let [offset, len] = [(); 2].map(|()| rng.random_range(1..8000));
-        match rng.random_range(0..14) {
+        match rng.random_range(0..18) {
             0..5 => {
                 let (bytes, now) = (noise(rng.random(), len), next(states));
                 now.resize(now.len().max(offset + len), 0);
@@ -57,8 +59,20 @@ impl Model {
                 now.insert((&other).into(), id);
                 fs.rename(&at(&name), &at(&other))
             }
-            9 => fs.sync_dir(&at("")).map(|()| synced(&mut self.names)),
-            _ => file.sync_data().map(|()| synced(states)),
+            9..11 => fs.sync_dir(&at("")).map(|()| {
+                synced(&mut self.names);
+                for (id, count) in std::mem::take(&mut self.outdated) {
+                    self.files[id].drain(..count);
+                }
+            }),
+            11..14 => {
+                self.outdated.insert(id, states.len() - 1);
+                file.sync_with_name()
+            }
+            _ => {
+                self.outdated.remove(&id);
+                file.sync_data().map(|()| synced(states))
+            }
         }
     }
 
@@ -79,7 +93,7 @@ impl Model {
 /// False: the script was over before operation `op`.
 fn crash_at(seed: u64, op: u64) -> bool {
     let (mut rig, mut rng) = (Rig::new(16), rand::rngs::StdRng::seed_from_u64(seed));
-    let mut model = Model { names: vec![BTreeMap::new()], files: Vec::new() };
+    let mut model = Model { names: vec![BTreeMap::new()], files: Vec::new(), outdated: BTreeMap::new() };
     rig.sim.crash_at(op);
     let fs = rig.try_open(DeviceAccess::FormatIfBlank);
     let outcome = fs.and_then(|fs| (0..120).try_for_each(|_| model.step(&fs, &mut rng)));
