@@ -274,6 +274,20 @@ fn every_test_that_a_scenario_names_is_there() {
     assert_functions_are_there("docs/interception.md");
 }
 
+#[test]
+fn every_bug_of_another_engine_is_in_the_name_of_a_test() {
+    let read = |path: &PathBuf| std::fs::read_to_string(path).expect("a readable file");
+    let page = read(&root().join("data-plane/engine/tests/README.md"));
+    let source: String = files("rs").iter().map(read).collect();
+    let names: Vec<_> = source.lines().filter(|line| line.trim_start().starts_with("fn ")).collect();
+    let cells = page.lines().filter_map(|line| line.strip_prefix("| ")?.split('|').next());
+    let bugs: Vec<_> = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
+    assert!(bugs.len() > 30, "only {} bugs found", bugs.len());
+    for bug in bugs {
+        assert!(names.iter().any(|name| name.contains(bug)), "no test is named after {bug}");
+    }
+}
+
 /// The headings of a page as links name them.
 fn anchors(page: &str) -> Vec<String> {
     let headings =

@@ -59,6 +59,17 @@ fn a_stores_memory_fits_its_container() {
 }
 
 #[test]
+fn a_store_is_told_its_disk_budget_and_its_cache_mode() {
+    let engine = serde_json::json!({"cache": "direct", "diskBytesPerSecond": "100Mi"});
+    let (engine, storage) = (&serde_json::from_value(engine).expect("a spec"), &StorageSpec::default());
+    let settings =
+        StoreSettings { store_cluster: "a", engine, storage, encryption: None, memory_bytes: None };
+    let config = parsed(&store(&place(), &settings));
+    assert_eq!(config["engine"]["cache"].as_str(), Some("direct"));
+    assert_eq!(config["engine"]["disk_bytes_per_s"].as_integer(), Some(100 << 20));
+}
+
+#[test]
 fn a_text_has_one_name_and_another_text_another() {
     let instance = Instance { namespace: "ns".into(), name: "undb".into(), control_plane: "undb".into() };
     let name = |text: &str| config_map(&instance, Role::Access, text, None).metadata.name.expect("a name");

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use undb_sdk::{Key, Kind, Options, ScanOptions, Span, Table};
 use undb_types::VALUE_BYTES_MAX;
 
-/// The first two stay in the index.
-pub const SIZES: [usize; 7] = [100, 900, 4 << 10, 32 << 10, 256 << 10, 2 << 20, VALUE_BYTES_MAX];
+/// The first two stay in the index. The third gives a job of garbage collection the most values.
+pub const SIZES: [usize; 8] = [100, 900, 1 << 10, 4 << 10, 32 << 10, 256 << 10, 2 << 20, VALUE_BYTES_MAX];
 /// Each has connections of its own.
 const CLIENTS: usize = 4;
 /// Hash keys; each is scanned by itself, all at once.
