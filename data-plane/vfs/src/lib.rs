@@ -23,6 +23,7 @@
 //! - Bytes are durable only after `sync_data` returned; a new, renamed or removed name only after
 //!   `sync_dir` of its directory returned. The one exception is [`File::lacks_only_flush_of`].
 //!   Code that holds under [`SimFs`] relies on nothing else.
+//! - [`File::sync_with_name`] and [`Fs::order_dir`] are put off by a device only: crash their callers on one too.
 //! - After a failed `sync_data` the bytes may be lost although they can still be read: never retry.
 //!
 //! Start at [`Fs`]; then `sim/mod.rs` for what a crash may do.

@@ -9,8 +9,8 @@ use memmap2::MmapMut;
 use parking_lot::Mutex;
 
 const BYTES: usize = 2 << 20;
-/// For the log, garbage collection and the index. To clear a new one takes as long as a write.
-const KEPT_MAX: usize = 3;
+/// As many as write to a device at once: to get a new one takes longer than a write. Without a device there is one, the log's.
+const KEPT_MAX: usize = 8;
 
 /// Of the process, not of a file: segments come and go. Leaf lock.
 static KEPT: Mutex<Vec<MmapMut>> = Mutex::new(Vec::new());
