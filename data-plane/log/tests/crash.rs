@@ -296,7 +296,7 @@ fn segments_that_a_device_makes_of_those_of_another_log_lose_nothing_and_show_no
         drop(log);
         fs.remove_dir_all(&before.path().join("log")).expect("removed");
     }
-    let entries = support::entries(group, 1, 0..16, 3000);
+    let entries = support::entries(group, 1, 0..21, 3000);
     for op in 0.. {
         let dir = tempfile::tempdir().expect("tempdir");
         support::copy(before.path(), dir.path());
