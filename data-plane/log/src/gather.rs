@@ -16,7 +16,8 @@ const MISSES_MAX: u32 = 32;
 const REST_COMMITS: u32 = 512;
 /// After a rest so few are enough for the next.
 const MISSES_AGAIN: u32 = 8;
-const LARGE_BYTES: usize = 256 << 10;
+/// Measured with values of 4 KiB: 256 KiB cost 7 % of the throughput, and 64 KiB add a third to the p99.
+const LARGE_BYTES: usize = 96 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Gather {
