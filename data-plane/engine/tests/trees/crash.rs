@@ -265,7 +265,21 @@ fn sled_survives_a_crash_at_any_operation() {
     crash_everywhere(EngineKind::Sled, 5);
 }
 
-fn open_on_device(sim: &SimFs, root: &Path) -> Result<World, Failed> {
+pub fn make_device(root: &Path, n: u64) {
+    // So small that extents are used again, or so large that the log keeps spare files.
+    let bytes = if n.is_multiple_of(2) { 512 << 10 } else { 2 << 20 };
+    std::fs::File::create(root.join("device")).and_then(|file| file.set_len(bytes)).expect("made");
+}
+
+pub fn verify_on_device(root: &Path, run: &Run, kind: EngineKind, n: u64) -> Result<(), Failed> {
+    let again = SimFs::new(root);
+    again.crash_at(n % 41);
+    drop(open_on_device(&again, root));
+    again.crash(n + 1);
+    verify_world(&open_on_device(&SimFs::new(root), root)?, run, kind)
+}
+
+pub fn open_on_device(sim: &SimFs, root: &Path) -> Result<World, Failed> {
     let path = root.join("device");
     let options = DeviceOptions { extent_bytes: 4096, ..DeviceOptions::default() };
     // No such directory exists: a file that went past the device would fail.
@@ -280,20 +294,13 @@ fn separated_survives_a_crash_at_any_operation_of_a_device() {
     let stride = if std::env::var_os("UNDB_CRASH_SEEDS").is_some() { 1 } else { 7 };
     for n in (0..).step_by(stride) {
         let (dir, mut run) = (fast_dir(), Run::default());
-        // So small that extents are used again, or so large that the log keeps spare files.
-        let bytes = if n % 2 == 0 { 512 << 10 } else { 2 << 20 };
-        std::fs::File::create(dir.path().join("device")).and_then(|file| file.set_len(bytes)).expect("made");
+        make_device(dir.path(), n);
         let sim = SimFs::new(dir.path());
         sim.crash_at(n);
         let outcome = open_on_device(&sim, dir.path()).and_then(|world| script(&world, &mut run, kind));
         let crashed = sim.crashed();
         sim.crash(n);
-        let again = SimFs::new(dir.path());
-        again.crash_at(n % 41);
-        drop(open_on_device(&again, dir.path()));
-        again.crash(n + 1);
-        open_on_device(&SimFs::new(dir.path()), dir.path())
-            .and_then(|world| verify_world(&world, &run, kind))
+        verify_on_device(dir.path(), &run, kind, n)
             .unwrap_or_else(|error| panic!("crash at operation {n}: {error}"));
         if !crashed {
             outcome.expect("the script ends");

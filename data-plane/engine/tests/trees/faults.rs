@@ -1,7 +1,7 @@
 //! The disk fails, fills up or rots at one operation of the script of `crash.rs`, reads included. Whoever asks then gets a right
 //! value or a typed error, also after the store has gone on, and after it has started again.
 
-use crate::crash::{Run, open_small, script, seeds, verify};
+use crate::crash::{Run, make_device, open_on_device, open_small, script, seeds, verify, verify_on_device};
 use crate::world::*;
 use rand::{Rng, SeedableRng};
 use std::io::{self, ErrorKind};
@@ -30,39 +30,59 @@ enum Trouble {
     Flip,
 }
 
+/// What the store lies on.
+struct Disk {
+    name: &'static str,
+    make: fn(&Path, u64),
+    open: fn(&SimFs, &Path) -> Result<World, Failed>,
+    verify: fn(&Path, &Run, EngineKind, u64) -> Result<(), Failed>,
+}
+
+const FILES: Disk = Disk { name: "files", make: |_, _| {}, open: open_small, verify };
+const DEVICE: Disk =
+    Disk { name: "a device", make: make_device, open: open_on_device, verify: verify_on_device };
+
 #[test]
 fn an_io_error_gives_a_right_value_or_a_typed_error_and_loses_nothing() {
-    everywhere(Trouble::Eio);
+    everywhere(&FILES, Trouble::Eio);
 }
 
 #[test]
 fn a_disk_that_fills_up_loses_nothing_and_works_again_with_room_tikv_9886() {
-    everywhere(Trouble::Full);
-    everywhere(Trouble::Enospc);
+    everywhere(&FILES, Trouble::Full);
+    everywhere(&FILES, Trouble::Enospc);
 }
 
 #[test]
 fn a_flipped_bit_gives_a_right_value_or_a_typed_error() {
-    everywhere(Trouble::Flip);
+    everywhere(&FILES, Trouble::Flip);
 }
 
-fn everywhere(trouble: Trouble) {
+#[test]
+fn a_device_that_fails_or_rots_gives_a_right_value_or_a_typed_error() {
+    for trouble in [Trouble::Eio, Trouble::Enospc, Trouble::Flip] {
+        everywhere(&DEVICE, trouble);
+    }
+}
+
+fn everywhere(disk: &Disk, trouble: Trouble) {
     let stride = if is_long() { 1 } else { STRIDE };
-    let points = |seed| (0..).step_by(stride).map_while(move |n| suffer(trouble, seed, n));
+    let points = |seed| (0..).step_by(stride).map_while(move |n| suffer(disk, trouble, seed, n));
     let errors: Vec<usize> = (0..seeds()).flat_map(points).collect();
     let felt = errors.iter().filter(|errors| **errors > 0).count();
-    println!("{trouble:?}: at {} operations, of which {felt} led to an error", errors.len());
+    println!("{trouble:?} on {}: at {} operations, of which {felt} led to an error", disk.name, errors.len());
     assert!(felt > 0, "{trouble:?} was never felt");
 }
 
 /// How many errors that gave; none: the script has no operation `n`.
-fn suffer(trouble: Trouble, seed: u64, n: u64) -> Option<usize> {
+fn suffer(disk: &Disk, trouble: Trouble, seed: u64, n: u64) -> Option<usize> {
     let _case = Case(format!("seed {seed}, {trouble:?} at operation {n}"));
     let dir = fast_dir();
+    (disk.make)(dir.path(), n);
     let (root, fs) = (dir.path(), SimFs::new(dir.path()));
     let passed = trouble.arm(&fs, root, seed, n);
     let (mut run, mut errors) = (Run { seed, ..Run::default() }, Vec::new());
-    let mut world = open_small(&fs, root).map_err(|error| errors.push(error)).ok();
+    let mut world = (disk.open)(&fs, root).map_err(|error| errors.push(error)).ok();
     if let Some(world) = &mut world {
         world.stays_full = trouble == Trouble::Full;
         errors.extend(script(world, &mut run, KIND).err());
@@ -78,12 +98,12 @@ fn suffer(trouble: Trouble, seed: u64, n: u64) -> Option<usize> {
     // Only the process starts again. The power fails later, and shows what a failed sync has dropped.
     let fs = fs.kill();
     drop(world);
-    let restarted = open_small(&fs, root);
+    let restarted = (disk.open)(&fs, root);
     let later = restarted.map_or_else(|error| vec![error], |world| go_on(&world, &mut run));
     fs.crash(n);
     if trouble != Trouble::Flip {
         assert!(later.is_empty(), "after a restart: {later:?}");
-        verify(root, &run, KIND, n).expect("recovers");
+        (disk.verify)(root, &run, KIND, n).expect("recovers");
     }
     errors.extend(later);
     errors.iter().for_each(|error| assert!(trouble.explains(error), "{error:?}"));
