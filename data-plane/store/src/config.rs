@@ -425,7 +425,7 @@ impl Config {
                 "engine.disk_bytes_per_s: a large value would not be written in time; write 8388608 or more, or 0",
             );
         }
-        self.storage.validate(&self.dir).map_err(StoreError::Config)?;
+        self.validate_sizes().and(self.storage.validate(&self.dir)).map_err(StoreError::Config)?;
         let raft = &self.raft;
         if raft.heartbeat_ms == 0 || raft.election_min_ms < 2 * raft.heartbeat_ms {
             return refuse(
@@ -453,6 +453,23 @@ impl Config {
             return refuse(&format!("{field}: must be above 0"));
         }
         Ok(())
+    }
+
+    /// Who writes 512 has meant MiB, and would get a store that starts and cannot work.
+    fn validate_sizes(&self) -> Result<(), String> {
+        let sizes = [
+            ("capacity_bytes", self.capacity_bytes, 1..MIB),
+            ("request_memory_bytes", self.request_memory_bytes, 0..MIB),
+            ("engine.memory_bytes", self.engine.memory_bytes, 0..MIB),
+            ("log.segment_bytes", self.log.segment_bytes, 0..4096),
+        ];
+        match sizes.iter().find(|(_, bytes, too_few)| too_few.contains(bytes)) {
+            Some((field, bytes, too_few)) => Err(format!(
+                "{field}: {bytes} bytes are too few; write the size in bytes, {} or more",
+                too_few.end
+            )),
+            None => Ok(()),
+        }
     }
 
     /// What it asks for and shows.
@@ -501,6 +518,17 @@ mod tests {
         let mut config = valid();
         config.storage.log = Some(config.dir.join("log"));
         assert!(config.validate().expect_err("refused").to_string().contains("storage.log"));
+    }
+
+    #[test]
+    fn a_size_that_was_meant_in_megabytes_is_refused() {
+        for field in ["capacity_bytes", "request_memory_bytes", "engine.memory_bytes", "log.segment_bytes"] {
+            let mut json = serde_json::to_value(valid()).expect("plain fields");
+            *field.split('.').fold(&mut json, |json, name| &mut json[name]) = 512.into();
+            let config: Config = serde_json::from_value(json).expect("a configuration");
+            let message = config.validate().expect_err("refused").to_string();
+            assert!(message.contains(field) && message.contains("in bytes"), "{message}");
+        }
     }
 
     #[test]

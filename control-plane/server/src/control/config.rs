@@ -55,7 +55,7 @@ pub struct Tuning {
     pub leader_cooldown_ms: u64,
     /// Leaders that one store gets for balance in one round.
     pub leader_moves_max: u32,
-    /// A shard with more bytes is split in the middle; a record counts as 256 at least. 0: none is.
+    /// A shard with more bytes is split in the middle; a record counts as 512 at least. 0: none is.
     pub split_bytes: u64,
     /// A shard whose leader serves more requests a second is split where they part best. 0: none is.
     pub split_requests_per_s: u64,

@@ -41,7 +41,8 @@ pub fn run(parts: &[Part], path: &Path, key_file: Option<&KeyFile>) -> Outcome {
         n => Err(Failure::new(
             Exit::Corrupt,
             format!(
-                "{n} problems; keep the directory, and let the store come back empty: the others repair it"
+                "{n} problems; keep a copy of the directory and start the store: it mends values from other replicas. Let it \
+                 come back empty only if each of its shards has a majority on other stores (`undb get shards`)"
             ),
         )),
     }
