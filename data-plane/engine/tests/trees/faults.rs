@@ -59,10 +59,10 @@ fn a_flipped_bit_gives_a_right_value_or_a_typed_error() {
 }
 
 #[test]
-fn a_device_that_fails_or_rots_gives_a_right_value_or_a_typed_error() {
-    for trouble in [Trouble::Eio, Trouble::Enospc, Trouble::Flip] {
-        everywhere(&DEVICE, trouble);
-    }
+fn a_device_that_fails_gives_a_right_value_or_a_typed_error() {
+    // No flips: at random places of a device they hit nothing that is read.
+    everywhere(&DEVICE, Trouble::Eio);
+    everywhere(&DEVICE, Trouble::Enospc);
 }
 
 fn everywhere(disk: &Disk, trouble: Trouble) {
