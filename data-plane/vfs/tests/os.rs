@@ -116,3 +116,15 @@ fn a_large_file_is_removed_in_steps_but_a_hard_link_to_it_stays_whole() {
     assert!(file.len().expect("length") <= 4 << 20);
     assert_eq!(fs.remove_file_in_steps(&link).expect_err("it is gone").kind(), ErrorKind::NotFound);
 }
+
+#[test]
+fn under_a_disk_budget_a_look_into_memory_fetches_nothing() {
+    let dir = dir();
+    let fs = OsFs::with(dir.path(), OsOptions { page_cache: PageCache::Always, bytes_per_s: 1 << 40 });
+    let file = fs.open(&dir.path().join("file"), OpenHow::CreateNew).expect("create");
+    file.write_all_at(&vec![7; 4 << 20], 0).and_then(|()| file.sync_data()).expect("write");
+    file.advise(0..4 << 20, Advice::DontNeed);
+    let hits = || (0..64).filter(|nth| file.read_from_memory(&mut [0; 9000], (nth << 16) + 77)).count();
+    let at_first = hits();
+    assert!((0..200).all(|_| hits() <= at_first));
+}

@@ -60,7 +60,10 @@ impl File for OsFile {
     }
 
     fn read_from_memory(&self, buf: &mut [u8], offset: u64) -> bool {
-        self.direct.is_none() && page_cache::read(&self.file, buf, offset)
+        // IMPORTANT: a read that does not wait still makes the kernel fetch what is missing. The next would be a hit, and nobody pays.
+        self.direct.is_none()
+            && (self.limit.is_none() || page_cache::has(&self.file, offset, buf.len()))
+            && page_cache::read(&self.file, buf, offset)
     }
 
     fn locate(&self, offset: u64, _len: usize) -> Option<Located<'_>> {
@@ -155,6 +158,23 @@ pub(super) mod page_cache {
     use rustix::fs::{Advice as Kernel, fadvise};
     use rustix::io::{ReadWriteFlags, preadv2};
 
+    /// True when all of this part is in memory. Asks the disk for nothing.
+    #[expect(unsafe_code, reason = "rustix lacks this call")]
+    pub fn has(file: &fs::File, offset: u64, len: usize) -> bool {
+        // SAFETY: it takes a number only.
+        let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+        let skip = offset % page as u64;
+        let len = len + skip as usize;
+        let Ok(map) = memmap2::MmapOptions::new().offset(offset - skip).len(len).map_raw_read_only(file)
+        else {
+            return false;
+        };
+        let mut pages = vec![0u8; len.div_ceil(page)];
+        // SAFETY: the map has `len` bytes and is never touched, and `pages` has a byte for each page of it.
+        let code = unsafe { libc::mincore(map.as_mut_ptr().cast(), len, pages.as_mut_ptr()) };
+        code == 0 && pages.iter().all(|page| page & 1 == 1)
+    }
+
     /// True when all of `buf` could be filled without waiting for the disk.
     pub fn read(file: &fs::File, buf: &mut [u8], offset: u64) -> bool {
         let len = buf.len();
@@ -180,6 +200,10 @@ pub(super) mod page_cache {
 #[cfg(not(target_os = "linux"))]
 pub(super) mod page_cache {
     use super::{Advice, Range, fs};
+
+    pub fn has(_file: &fs::File, _offset: u64, _len: usize) -> bool {
+        false
+    }
 
     pub fn read(_file: &fs::File, _buf: &mut [u8], _offset: u64) -> bool {
         false
