@@ -99,6 +99,11 @@ impl Engine {
     }
 
     fn victims(&self, state: &mut GcState, files: &[FileState], budget: &SpaceBudget) -> Vec<Candidate> {
+        let mended = movable(state, files).map(|f| f.file).find(|file| state.mended.contains(&file.segment));
+        // It frees next to nothing, so it waits while space is short.
+        if let Some(file) = mended.filter(|_| !state.is_behind && !self.is_disk_tight()) {
+            return vec![file];
+        }
         if budget.debt_bytes() == 0 {
             return Vec::new();
         }

@@ -4,6 +4,7 @@ use super::codec::Codec;
 use super::output::Output;
 use crate::engine::{Engine, Handle};
 use crate::error::Result;
+use crate::tree::Origin;
 use crate::tree::separated::Move;
 use bytes::Bytes;
 use undb_types::GroupId;
@@ -40,9 +41,13 @@ impl Engine {
         self.shared.index.want_flush();
         // Their files may be collected again; what else cannot be read in them is met anew.
         let mut state = self.gc.lock();
-        moves.iter().for_each(|step| {
-            state.unreadable.remove(&step.old.segment);
-        });
+        for segment in moves.iter().map(|step| step.old.segment) {
+            state.unreadable.remove(&segment);
+            // Its checksum is wrong for as long as it is there.
+            if segment.origin == Origin::Data {
+                state.mended.insert(segment);
+            }
+        }
         Ok(mended)
     }
 }

@@ -8,12 +8,14 @@
 //!   The others are collected as ever.
 //! - Values are moved beside the user's write path: a swap changes a pointer only while the old one is
 //!   current. It never makes a key.
-//! - Nothing is moved while the space budget holds (`budget.rs`), and the log fits its disk (`collect/spill.rs`).
+//! - Nothing is moved while the space budget holds (`budget.rs`), and the log fits its disk (`collect/spill.rs`), but for
+//!   the neighbours of a value that was mended.
 //! - A file that cannot be read or deleted costs itself: it stays, is said once, and the others are collected.
 //! - One thread at a time chooses files, finds them dead and deletes them. Files are listed before trees are
 //!   asked, with those that still get pointers, so from then on their live bytes only fall.
 //!
 //! ## Known limits
+//! - A restart between a mend and the next step leaves the damaged file until it has garbage enough.
 //! - Hot and cold values of one entry part only when they are first moved (`heat.rs`).
 //! - One stream of data files for each age in a job; many small full data files are not merged.
 
@@ -54,6 +56,8 @@ pub(crate) struct GcState {
     first_seen: BTreeMap<SegmentRef, u64>,
     /// Files with a value that cannot be read.
     unreadable: BTreeSet<SegmentRef>,
+    /// Data files in which a value has been mended. They are emptied next, however full they are.
+    mended: BTreeSet<SegmentRef>,
     /// Dead files that could not be deleted; they are tried again.
     undeletable: BTreeSet<SegmentRef>,
     /// Whose records each file holds, while a tree is damaged; none: that cannot be read.
@@ -115,6 +119,7 @@ impl GcReport {
     fn record_deleted(&mut self, state: &mut GcState, segment: SegmentRef, bytes: u64) {
         state.dying.remove(&segment);
         state.unreadable.remove(&segment);
+        state.mended.remove(&segment);
         state.undeletable.remove(&segment);
         state.groups_in.remove(&segment);
         state.first_seen.remove(&segment);

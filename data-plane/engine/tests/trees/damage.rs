@@ -3,6 +3,7 @@
 use crate::world::{World, change, fast_dir, group, noise, options};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use undb_engine::gc::Mended;
 use undb_engine::tree::EngineKind;
 use undb_engine::{Engine, EngineError};
 use undb_vfs::{OsFs, copy_path};
@@ -177,6 +178,30 @@ fn a_tree_that_rots_while_it_is_open_stops_neither_flushes_nor_collection_of_the
     world.collect();
     let shared = segments_of(&world, BAD);
     assert!(before.iter().all(|id| !segments(&world).contains(id) || shared.contains(id)));
+}
+
+#[test]
+fn a_data_file_in_which_a_value_was_mended_is_replaced_however_full_it_is() {
+    let world = World::new();
+    let tree = world.tree(GOOD, EngineKind::Separated);
+    for n in 0..40u8 {
+        world.put(GOOD, &*tree, &[(vec![n], Some(noise(n.into(), 200))), change("hot", noise(99, 2000))]);
+    }
+    world.settle(GOOD, &*tree);
+    let mut files = std::fs::read_dir(world.root.join("engine/data")).expect("data files");
+    let holder = files.find_map(|entry| {
+        let path = entry.expect("entry").path();
+        let bytes = std::fs::read(&path).expect("read");
+        Some((bytes.windows(200).position(|value| value == noise(7, 200))?, bytes, path))
+    });
+    let (at, mut bytes, path) = holder.expect("the value was moved");
+    bytes[at] ^= 1;
+    std::fs::write(&path, bytes).expect("write");
+    let version = tree.meta(&[7]).expect("read").expect("there").version;
+    let value = Mended { key: vec![7].into(), version, value: noise(7, 200).into() };
+    assert_eq!(world.engine.mend(group(GOOD), &[value], 1).expect("mend"), 1);
+    world.collect();
+    world.check();
 }
 
 #[test]
