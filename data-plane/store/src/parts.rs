@@ -117,6 +117,8 @@ pub struct Shards {
     pub syncs: Semaphore,
     /// Looks into trees for what has expired: few threads at once.
     pub looks: Semaphore,
+    /// Held during the search for the middle of a shard.
+    pub searching: tokio::sync::Mutex<()>,
     /// Slices that are held for comparisons.
     pub slices: Arc<Semaphore>,
     /// Were idle and are asked now; `load` has not looked at them yet.
@@ -142,6 +144,7 @@ impl Default for Shards {
             garbage_waits: AtomicBool::new(false),
             syncs: Semaphore::new(SYNCS_MAX),
             looks: Semaphore::new(LOOKS_MAX),
+            searching: Default::default(),
             slices: Arc::new(Semaphore::new(crate::compare::SLICES_MAX)),
             asked: Mutex::default(),
             shares_changed: Notify::new(),

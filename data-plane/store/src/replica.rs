@@ -32,6 +32,7 @@ pub struct Replica {
     known: RwLock<Arc<Shape>>,
     /// The bytes that it had when no key was found to split it at. Leaf lock.
     pub unsplittable_bytes: Mutex<Option<u64>>,
+    pub middle: crate::reshape::Middle,
     /// While it waits for a split: why its parent will not apply that. Leaf lock.
     pub parents_fault: Mutex<Option<String>>,
     /// It has come of a split, and has not heard of a leader yet.
@@ -104,6 +105,7 @@ impl Replica {
             since: Instant::now(),
             known: RwLock::new(Arc::new(Shape { range, version, version_base, is_frozen: false })),
             unsplittable_bytes: Mutex::default(),
+            middle: Default::default(),
             parents_fault: Mutex::default(),
             awaits_first_leader: AtomicBool::new(matches!(serving, Serving::Unborn(_))),
             partitioning: if descriptor.hash { Partitioning::Hash } else { Partitioning::Range },

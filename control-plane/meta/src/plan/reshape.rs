@@ -27,8 +27,8 @@ const SPLIT_MS_MAX: u64 = 60_000;
 const MERGE_MS_MAX: u64 = 15_000;
 /// Splits and merges that one plan begins.
 const BEGUN_MAX: usize = 8;
-/// A record counts for so many bytes at least: writes wait while a split counts the records that change hands, and that must
-/// take less than the shortest election (`e2e/run split-pause`).
+/// A record counts for so many bytes at least: writes wait while a split copies the expiries of those that change hands, and that
+/// must take less than the shortest election (`e2e/run split-pause`).
 const RECORD_BYTES_MIN: u64 = 512;
 /// The left shard of a merge is written anew, and its writes wait for that.
 pub const MERGE_LEFT_BYTES_MAX: u64 = 4 * MERGE_BYTES_MAX;

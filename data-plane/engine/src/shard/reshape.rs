@@ -16,7 +16,7 @@
 //! - A merge needs nothing of the right shard on this store: a replica that lags, or replays the log a year later, comes to
 //!   the same state as the others.
 
-use super::expiry::index_key;
+use super::expiry::{self, index_key};
 use super::state::State;
 use super::transfer::{put_rows, read_rows};
 use super::{Result, Shape, Shard, ShardError, clients};
@@ -31,6 +31,8 @@ use undb_types::{KeyRange, LogId, VALUE_BYTES_MAX, merge_bytes};
 const EXPORT_FORMAT_VERSION: u8 = 1;
 /// Of an export. Behind it there must be versions left for all entries to come.
 const TOP_MAX: u64 = u64::MAX / 2;
+/// A pass over the index takes about as long for an entry as for so many bytes of values in it.
+const ENTRY_BYTES: u64 = 128;
 
 /// What an entry does to the shape.
 #[derive(Clone)]
@@ -109,6 +111,7 @@ impl Shard {
             }
             Change::Merge { export } => self.merge(inner.state, applied, shape, export),
             Change::Freeze | Change::Settle => {
+                self.tree.expect_split(None)?;
                 let applied = Applied { state: inner.state.encode(Some(&shape)), ..applied };
                 self.tree.write(TreeBatch { applied, ..TreeBatch::default() }).map_err(Into::into)
             }
@@ -133,8 +136,8 @@ impl Shard {
         heir: Option<&dyn Tree>,
     ) -> Result<()> {
         let (tree, leaving, timed_keys) = (self.tree.as_ref(), &heirs.1.range, Cell::new(0));
-        let rows = (state.timed_keys > 0).then(|| tree.scan(leaving, false, true)).transpose()?;
-        let timed = rows.into_iter().flatten().filter_map(|row| row.map(|row| expiry_of(&row)).transpose());
+        let all = KeyRange { start: own.1.range.start.clone(), end: leaving.end.clone() };
+        let timed = expiries(tree, state.timed_keys, &all, leaving)?;
         let timed = timed.inspect(|_| timed_keys.set(timed_keys.get() + 1));
         let applied = |keys, bytes| {
             self.shape.begin_change();
@@ -215,6 +218,33 @@ impl Shard {
         }
         Ok(best.map(|(_, key)| key))
     }
+}
+
+type Records<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes), EngineError>> + 'a>;
+
+/// What the index of expiries must have for the keys that leave, by the way that reads less. Both give the same records.
+fn expiries<'a>(
+    tree: &'a dyn Tree,
+    timed_keys: u64,
+    all: &'a KeyRange,
+    leaving: &'a KeyRange,
+) -> Result<Records<'a>> {
+    if timed_keys == 0 {
+        return Ok(Box::new(std::iter::empty()));
+    }
+    let indexed = |range: &'a KeyRange| {
+        system_records(tree, expiry::PREFIX)
+            .filter(move |record| record.as_ref().map_or(true, |(_, key)| range.contains(key)))
+    };
+    let stats = tree.stats();
+    let inline_bytes = stats.live_bytes.saturating_sub(stats.live_by_segment.values().sum());
+    let is_less = 2 * timed_keys * ENTRY_BYTES < (stats.keys * ENTRY_BYTES + inline_bytes) / 2;
+    // IMPORTANT: the index lacks none, but it may have too many: of keys that left once, and came back by a merge.
+    if is_less && indexed(all).try_fold(0, |count, record| record.map(|_| count + 1))? == timed_keys {
+        return Ok(Box::new(indexed(leaving)));
+    }
+    let rows = tree.scan(leaving, false, true)?;
+    Ok(Box::new(rows.filter_map(|row| row.map(|row| expiry_of(&row)).transpose())))
 }
 
 fn expiry_of(row: &Row) -> Option<(Bytes, Bytes)> {

@@ -107,7 +107,7 @@ pub struct Counted {
 
 impl Ledger {
     /// Counts what changes do. An error means that the counts were wrong before.
-    pub fn count(&self, changes: &[KeyChange]) -> Result<Counted> {
+    pub fn count<'a>(&self, changes: impl IntoIterator<Item = &'a KeyChange>) -> Result<Counted> {
         let mut counted = Counted { counts: self.counts, live: BTreeMap::new() };
         for KeyChange { key, old, new } in changes {
             let bytes = |entry: &Entry| key.len() as u64 + u64::from(entry.meta.value_len);
@@ -159,7 +159,7 @@ impl Ledger {
 
     /// Counts one change.
     pub fn record(&mut self, change: &KeyChange) -> Result<()> {
-        let counted = self.count(std::slice::from_ref(change))?;
+        let counted = self.count([change])?;
         self.accept(counted);
         Ok(())
     }

@@ -317,6 +317,11 @@ pub trait Tree: std::any::Any + Send + Sync {
     fn snapshot(&self) -> Result<Arc<dyn TreeSnapshot>>;
     /// Replaces the whole content, atomically and durably. Rows come in key order.
     fn install(&self, applied: Applied, items: &mut dyn Iterator<Item = Result<Item>>) -> Result<()>;
+    /// Reads now, beside the writer, what a split at this key would read while the writer waits. Blocks until that is done,
+    /// also when an earlier call does it. None: no split is expected any more.
+    fn expect_split(&self, _at: Option<&Bytes>) -> Result<()> {
+        Ok(())
+    }
     /// Gives away the keys from some key on, as one batch of the writer. The heir is durable after its next flush.
     fn split(&self, split: Split<'_>) -> Result<()> {
         split::by_copying(self, split)

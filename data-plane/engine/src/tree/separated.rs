@@ -16,6 +16,7 @@ use super::ledger::{KeyChange, Ledger, check_key, fold};
 use super::reader::{IndexReader, TreeReader};
 use super::rows::{IndexSnapshot, RowIter, RowOrder, system_bounds, system_rows, user_bounds};
 use super::shared::Shared;
+use super::split::CountAhead;
 use super::value_cache::Slot;
 use super::{
     Applied, EngineKind, Expected, Item, Old, RecordMeta, Row, Rows, SegmentRef, SystemChanges, Tree,
@@ -42,7 +43,7 @@ pub struct IndexTree {
     /// Replaced by install.
     content: RwLock<Arc<Content>>,
     /// Held by whoever changes entries, also over reads from the disk. Lock rank: before those of the index.
-    pub(super) writer: Mutex<()>,
+    pub(super) writer: Mutex<Option<CountAhead>>,
     /// How often entries were changed by others than the state machine. IMPORTANT: raised under `writer`, behind the change.
     moves: AtomicU64,
     /// The manifest does not name it any more. Changed under `writer`.
@@ -111,7 +112,8 @@ impl IndexTree {
 
     /// Replaces the content by one that the manifest names.
     pub(super) fn switch(&self, content: Arc<Content>) {
-        let _one = self.writer.lock();
+        let mut ahead = self.writer.lock();
+        *ahead = None;
         // IMPORTANT: not if it was only abandoned. Then the next start finds what the manifest names.
         let is_dropped = self.is_dropped.load(Ordering::Relaxed);
         content.set_doomed(is_dropped);
@@ -132,9 +134,10 @@ impl IndexTree {
         self.content().get_user(key)
     }
 
-    /// Counts changes, and writes them with what else belongs to the same batch. The caller holds `writer`.
+    /// Counts changes, and writes them with what else belongs to the same batch.
     fn apply(
         &self,
+        writer: &mut Option<CountAhead>,
         content: &Arc<Content>,
         changes: &[KeyChange],
         system: &SystemChanges,
@@ -142,6 +145,9 @@ impl IndexTree {
     ) -> Result<()> {
         let counted = content.state(|state| state.ledger.count(changes));
         let counted = counted.map_err(|e| self.health.failed(&self.shared, e))?;
+        if let Some(ahead) = writer {
+            ahead.follow(changes).map_err(|e| self.health.failed(&self.shared, e))?;
+        }
         content.write(content.batch_of(changes), system, |state| {
             if !self.is_dropped.load(Ordering::Relaxed) {
                 self.shared.totals.follow(&state.ledger, &counted);
@@ -177,7 +183,7 @@ impl IndexTree {
 
     fn swap_some(&self, moves: &[Move]) -> Result<usize> {
         self.check_usable()?;
-        let _one = self.writer.lock();
+        let mut writer = self.writer.lock();
         let content = self.content();
         let mut changes = Vec::with_capacity(moves.len());
         for step in moves {
@@ -188,7 +194,7 @@ impl IndexTree {
                 changes.push(KeyChange { key: step.key.clone(), old: Some(old), new: Some(new) });
             }
         }
-        self.apply(&content, &changes, &SystemChanges::default(), None)?;
+        self.apply(&mut writer, &content, &changes, &SystemChanges::default(), None)?;
         self.moves.fetch_add(1, Ordering::Release);
         // Under the lock, or the old value could take the place of one that is written meanwhile.
         for step in moves {
@@ -264,7 +270,8 @@ impl IndexTree {
     pub fn retire(&self) {
         self.health.retire();
         // A snapshot may be switched to at this moment.
-        let _one = self.writer.lock();
+        let mut ahead = self.writer.lock();
+        *ahead = None;
         self.is_dropped.store(true, Ordering::Relaxed);
         self.content().state(|state| self.shared.totals.remove(&state.ledger));
         self.content().set_doomed(true);
@@ -298,7 +305,7 @@ impl IndexTree {
         Ok(RowIter::new(pairs, order, &self.shared, Some(pin)))
     }
 
-    fn lock_writer(&self) -> Result<MutexGuard<'_, ()>> {
+    fn lock_writer(&self) -> Result<MutexGuard<'_, Option<CountAhead>>> {
         self.writer.try_lock().map_or_else(|| may_wait().map(|()| self.writer.lock()), Ok)
     }
 
@@ -447,11 +454,11 @@ impl Tree for IndexTree {
         self.check_usable()?;
         self.shared.help_out()?;
         batch.system.iter().try_for_each(|(key, _)| check_key(key))?;
-        let _one = self.lock_writer()?;
+        let mut writer = self.lock_writer()?;
         let content = self.content();
         let changes = self.changes(&content, &batch.ops, batch.old)?;
         self.note_overwritten(&changes, &batch.ops);
-        self.apply(&content, &changes, &batch.system, Some(batch.applied))
+        self.apply(&mut writer, &content, &changes, &batch.system, Some(batch.applied))
     }
 
     fn flush(&self) -> Result<Option<LogId>> {
@@ -474,6 +481,10 @@ impl Tree for IndexTree {
 
     fn install(&self, applied: Applied, items: &mut dyn Iterator<Item = Result<Item>>) -> Result<()> {
         super::install::install(self, applied, items)
+    }
+
+    fn expect_split(&self, at: Option<&Bytes>) -> Result<()> {
+        super::split::count_ahead(self, at)
     }
 
     fn split(&self, split: super::Split<'_>) -> Result<()> {

@@ -1,20 +1,22 @@
 //! A tree gives the keys from some key on to another one, its heir.
 //!
 //! Trees of the index copy nothing: the heir gets a share of the same keys (`index/share.rs`). That costs one pass over the
-//! entries that change hands, to count what lives where, and reads no value. All other trees copy both halves.
+//! entries that change hands, to count what lives where. Small values are in these entries, so the pass may read hundreds of
+//! megabytes: it is made ahead, beside the writes. All other trees copy both halves.
 //!
 //! ## Invariants
 //! - After a crash the keys are the heir's, or still the tree's, or both have them. Never neither.
 //! - Live bytes change hands and do not change: garbage collection sees the same totals before, during and after.
 
 use super::entry::Entry;
-use super::index::{Content, Filling};
+use super::index::{Content, Filling, Pair, Range};
 use super::ledger::{KeyChange, Ledger};
 use super::rows::{user_bounds, user_part};
 use super::separated::IndexTree;
 use super::{Applied, Item, Tree};
 use crate::error::{EngineError, Result};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::any::Any;
 use std::sync::Arc;
 use undb_types::KeyRange;
@@ -85,6 +87,64 @@ pub(super) fn by_copying<T: Tree + ?Sized>(tree: &T, split: Split<'_>) -> Result
     tree.install(own, &mut system.chain(rows(&staying)?))
 }
 
+/// Counts for a split to come. Only in memory: without them the split counts by itself, and comes to the same.
+pub(super) struct CountAhead {
+    at: Bytes,
+    /// The keys from `at` on, as they were when the pass began. Locked while it runs; none: it has failed.
+    right_then: Arc<Mutex<Option<Ledger>>>,
+    /// The same, plus the keys before `at` as they are now. So it can follow writes before the pass is over.
+    with_left_now: Ledger,
+    /// The pass ends when this is dropped.
+    _wanted: Arc<()>,
+}
+
+impl CountAhead {
+    /// The tree's counts take these changes.
+    pub(super) fn follow(&mut self, changes: &[KeyChange]) -> Result<()> {
+        let counted = self.with_left_now.count(changes.iter().filter(|change| change.key < self.at))?;
+        self.with_left_now.accept(counted);
+        self.with_left_now.touched.clear();
+        Ok(())
+    }
+
+    /// The counts of the keys from `at` on. Waits for the pass; none: it has failed.
+    fn right_now(self, content: &Content) -> Result<Option<Ledger>> {
+        let Some(right_then) = self.right_then.lock().take() else { return Ok(None) };
+        let (mut left, mut right) = (self.with_left_now, content.state(|state| state.ledger.clone()));
+        left.accept(left.without(&right_then)?);
+        right.accept(right.without(&left)?);
+        // IMPORTANT: the heir has written none of them down.
+        right.touched = right.live.keys().copied().collect();
+        Ok(Some(right))
+    }
+}
+
+/// See [`Tree::expect_split`].
+pub(super) fn count_ahead(tree: &IndexTree, at: Option<&Bytes>) -> Result<()> {
+    let mut ahead = tree.writer.lock();
+    if let Some(same) = ahead.as_ref().filter(|ahead| Some(&ahead.at) == at) {
+        let pass = Arc::clone(&same.right_then);
+        drop(ahead);
+        drop(pass.lock());
+        return Ok(());
+    }
+    *ahead = None;
+    let Some(at) = at else { return Ok(()) };
+    tree.check_usable()?;
+    let (content, pass) = (tree.content(), Arc::new(Mutex::new(None)));
+    let mut right_then = pass.lock();
+    // IMPORTANT: of one moment, so both under the writer's lock.
+    let (pairs, with_left_now) = (pairs_from(&content, at), content.state(|state| state.ledger.clone()));
+    let _wanted = Arc::new(());
+    let wanted = Arc::downgrade(&_wanted);
+    *ahead = Some(CountAhead { at: at.clone(), right_then: Arc::clone(&pass), with_left_now, _wanted });
+    drop(ahead);
+    // What it has counted when it breaks off is seen by nobody.
+    let pairs = pairs.take_while(|_| wanted.strong_count() > 0);
+    *right_then = Some(count(pairs).map_err(|e| tree.health.misread(e))?);
+    Ok(())
+}
+
 /// For a tree of the index.
 pub(super) fn in_place(tree: &IndexTree, split: Split<'_>) -> Result<()> {
     tree.check_usable()?;
@@ -92,7 +152,6 @@ pub(super) fn in_place(tree: &IndexTree, split: Split<'_>) -> Result<()> {
         Some(None) => return by_copying(tree, split),
         heir => heir.flatten(),
     };
-    let leaving = split.leaving();
     match heir {
         Some(heir) => prepare(heir, split.system)?,
         None => {
@@ -102,11 +161,16 @@ pub(super) fn in_place(tree: &IndexTree, split: Split<'_>) -> Result<()> {
         }
     }
     // Garbage collection must not move a value between the count and the change.
-    let _one = tree.writer.lock();
+    let mut ahead = tree.writer.lock();
     let _heirs = heir.map(|heir| heir.writer.lock());
     tree.check_usable()?;
     let content = tree.content();
-    let moved = count(&content, &leaving).map_err(|e| tree.health.misread(e))?;
+    let counted =
+        ahead.take().filter(|ahead| ahead.at == split.at).map_or(Ok(None), |a| a.right_now(&content));
+    let moved = match counted.map_err(|e| tree.health.failed(&tree.shared, e))? {
+        Some(moved) => moved,
+        None => count(pairs_from(&content, split.at)).map_err(|e| tree.health.misread(e))?,
+    };
     let left = content.state(|state| state.ledger.without(&moved));
     let left = left.map_err(|e| tree.health.failed(&tree.shared, e))?;
     let (own, heirs) = (split.applied)(moved.counts.keys, moved.counts.live_bytes);
@@ -136,12 +200,16 @@ fn prepare(heir: &IndexTree, system: &mut dyn Iterator<Item = Result<(Bytes, Byt
     filling.write()
 }
 
-fn count(content: &Arc<Content>, range: &KeyRange) -> Result<Ledger> {
+fn pairs_from(content: &Arc<Content>, at: &Bytes) -> Range {
+    let (low, high) = user_bounds(&KeyRange { start: at.clone(), end: Bytes::new() });
+    content.range(low, high)
+}
+
+fn count(pairs: impl Iterator<Item = Result<Pair>>) -> Result<Ledger> {
     // Few: an entry of `lsm` has its value in it.
     const AT_ONCE: usize = 16;
-    let (low, high) = user_bounds(range);
     let (mut ledger, mut changes) = (Ledger::default(), Vec::with_capacity(AT_ONCE));
-    for pair in content.range(low, high) {
+    for pair in pairs {
         let (key, value) = pair?;
         let key = key.slice_ref(user_part(&key)?);
         changes.push(KeyChange { key, old: None, new: Some(Entry::decode(&value)?) });

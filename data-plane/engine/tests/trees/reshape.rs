@@ -3,17 +3,19 @@
 use crate::world::{Case, Failed, THRESHOLD, World, fast_dir, group, log_id, noise, options};
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use std::sync::{Arc, mpsc};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Barrier, mpsc};
+use undb_engine::EngineOptions;
 use undb_engine::command::{
     Command, EntryHeader, Expiry, Mutation, Op, Outcome, RejectCode, RequestId, decode_outcomes, encode,
 };
 use undb_engine::shard::{
-    AppliedEntry, Change, Payload, Reshape, ScanRequest, Shard, ShardError, ShardOptions,
+    AppliedEntry, Change, Payload, Reshape, ScanRequest, Shard, ShardError, ShardOptions, ShardSnapshot,
 };
 use undb_engine::tree::EngineKind::{self, Lsm, Separated, Sled};
 use undb_log::Entry;
 use undb_types::KeyRange;
-use undb_vfs::SimFs;
+use undb_vfs::{OpKind, SimFs};
 
 const NOW_MS: u64 = 1_000_000;
 
@@ -38,6 +40,10 @@ fn once(seq: u64, mutation: Mutation) -> Command {
 
 fn increment(key: &'static str) -> Mutation {
     Mutation::new(key, Op::Increment { by: 1, initial: 0, ttl_ms: 0 })
+}
+
+fn timed(key: &'static str) -> Mutation {
+    Mutation::new(key, Op::Put { value: "v".into(), kind: 0, expiry: Expiry::TtlMs(5) })
 }
 
 impl<'a> Replica<'a> {
@@ -88,6 +94,12 @@ impl<'a> Replica<'a> {
     /// At `k20`; the heir is shard 2.
     fn split(&self, heir: Option<EngineKind>) -> Result<(), Failed> {
         self.reshape(1, range("", "k20"), split_to(self.world, heir)?)
+    }
+
+    fn install(&self, snapshot: &mut ShardSnapshot) -> Result<(), Failed> {
+        let log_id = snapshot.log_id();
+        let mut chunks = std::iter::from_fn(|| snapshot.next_chunk(999).expect("read").map(Ok));
+        Ok(self.shard.install(log_id, Bytes::new(), &mut chunks)?)
     }
 
     fn contents(&self) -> BTreeMap<Bytes, (u64, Bytes)> {
@@ -162,6 +174,68 @@ fn a_split_copies_neither_values_nor_their_entries() -> Result<(), Failed> {
 }
 
 #[test]
+fn an_expected_split_reads_no_entries_and_writes_go_on_while_they_are_counted() -> Result<(), Failed> {
+    let dir = fast_dir();
+    let (fs, world) = World::simulated(dir.path(), EngineOptions { block_cache_bytes: 0, ..options() });
+    let left = Replica::open(&world, 1, Lsm)?;
+    left.fill(0..300, 0)?;
+    world.engine.flush_all()?;
+    let (reads, first_read) = (Arc::new(AtomicU64::new(0)), Arc::new(Barrier::new(2)));
+    let watched = (Arc::clone(&reads), Arc::clone(&first_read));
+    fs.watch(move |kind, _| {
+        if kind == OpKind::Read && watched.0.fetch_add(1, Relaxed) == 0 {
+            watched.1.wait();
+            watched.1.wait();
+        }
+    });
+    let tree = Arc::clone(left.shard.tree());
+    let pass = std::thread::spawn(move || tree.expect_split(Some(&"k20".into())));
+    first_read.wait();
+    left.run(Command::write(vec![Mutation::put("k10", "short"), timed("k99"), increment("n")]));
+    first_read.wait();
+    pass.join().expect("no panic")?;
+    let ahead = reads.load(Relaxed);
+    left.shard.tree().expect_split(Some(&"k20".into()))?;
+    left.split(Some(Lsm))?;
+    let later = reads.load(Relaxed) - ahead;
+    assert!(later * 4 < ahead, "{ahead} reads ahead, {later} later");
+    assert_eq!(Replica::open(&world, 2, Lsm)?.shard.stats().timed_keys, 1);
+    world.check();
+    Ok(())
+}
+
+#[test]
+fn the_counts_of_a_split_are_exact_whatever_has_happened_since_it_was_expected() -> Result<(), Failed> {
+    for (at, heir, installs) in [
+        ("k20", Some(Separated), false),
+        ("k20", None, false),
+        ("k10", Some(Separated), false),
+        ("k20", Some(Separated), true),
+    ] {
+        let (_case, world) = (Case(format!("{at}, {heir:?}, {installs}")), World::new());
+        let left = Replica::open(&world, 1, Separated)?;
+        left.fill(5..90, 0)?;
+        left.shard.tree().expect_split(Some(&at.into()))?;
+        for n in 0..40 {
+            left.fill(15..35, n)?;
+            left.fill(n..n + 1, 0)?;
+        }
+        left.run(Command::write(vec![Mutation::new("k18", Op::DeleteRange { end: "k23".into() })]));
+        assert!(world.settle(1, left.shard.tree().as_ref()) > 0, "nothing was moved");
+        if installs {
+            left.install(&mut left.shard.snapshot()?)?;
+        }
+        left.split(heir)?;
+        assert_eq!(left.contents().len(), 18);
+        world.check();
+        world.engine.flush_all()?;
+        drop(left);
+        world.reopen(options()).check();
+    }
+    Ok(())
+}
+
+#[test]
 fn an_heir_keeps_its_keys_when_its_parent_goes_and_its_log_is_collected() -> Result<(), Failed> {
     let world = World::new();
     let left = Replica::open(&world, 1, Separated)?;
@@ -217,12 +291,7 @@ fn a_snapshot_from_before_a_split_has_both_halves_also_when_the_heir_is_dropped(
     world.engine.drop_tree(group(2))?;
     world.engine.flush_all()?;
     let copy = Replica::open(&world, 3, Lsm)?;
-    let log_id = snapshot.log_id();
-    copy.shard.install(
-        log_id,
-        Bytes::new(),
-        &mut std::iter::from_fn(|| snapshot.next_chunk(999).expect("read").map(Ok)),
-    )?;
+    copy.install(&mut snapshot)?;
     assert_eq!(copy.contents(), before);
     // It was no member then, so it has no heir.
     copy.split(None)?;
@@ -235,7 +304,6 @@ fn a_snapshot_from_before_a_split_has_both_halves_also_when_the_heir_is_dropped(
 fn versions_request_ids_and_expiries_go_on_in_the_heir() -> Result<(), Failed> {
     let world = World::new();
     let left = Replica::open(&world, 1, Separated)?;
-    let timed = |key| Mutation::new(key, Op::Put { value: "v".into(), kind: 0, expiry: Expiry::TtlMs(5) });
     left.run(Command::write(vec![timed("k10"), timed("k31")]));
     let first = left.run(once(1, increment("k30")));
     left.split(Some(Separated))?;
@@ -281,6 +349,24 @@ fn a_merge_brings_the_keys_back_and_neither_a_version_nor_a_write() -> Result<()
         assert_eq!(left.contents(), merged);
         world.check();
     }
+    Ok(())
+}
+
+#[test]
+fn an_expiry_that_ended_while_its_key_was_away_is_not_inherited() -> Result<(), Failed> {
+    let world = World::new();
+    let left = Replica::open(&world, 1, Lsm)?;
+    left.fill(0..40, 0)?;
+    left.run(Command::write(vec![timed("k10"), timed("k30"), timed("k31")]));
+    left.split(Some(Lsm))?;
+    let right = Replica::open(&world, 2, Lsm)?;
+    right.fill(30..31, 0)?;
+    right.reshape(2, range("k20", ""), Change::Freeze)?;
+    let export = right.shard.export(3, u64::MAX)?.expect("frozen");
+    left.reshape(2, KeyRange::all(), Change::Merge { export })?;
+    let heir = Some(world.tree(3, Lsm));
+    left.reshape(3, range("", "k20"), Change::Split { end: Bytes::new(), membership: Bytes::new(), heir })?;
+    assert_eq!([&left, &Replica::open(&world, 3, Lsm)?].map(|half| half.shard.stats().timed_keys), [1, 1]);
     Ok(())
 }
 

@@ -29,6 +29,8 @@ use undb_types::{GroupId, KeyRange, ReplicaId, ShardId};
 const STAND_AGAIN_AFTER: Duration = Duration::from_millis(10);
 /// A replica that is away holds up a split for so long, and no write.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// Half of the time after which cluster control gives a split up. Requests wait for what is not counted by then.
+const COUNT_WITHIN: Duration = Duration::from_secs(30);
 /// On disk sled takes up to so many times what it holds.
 const SLED_OVERHEAD: u64 = 2;
 const YES: Bytes = Bytes::from_static(b"y");
@@ -60,6 +62,8 @@ impl Store {
         let replica_id =
             ours.ok_or_else(|| conflict("the new shard has no replica on this store"))?.replica_id;
         let id = GroupId { shard: ShardId(heir.shard_id), replica: ReplicaId(replica_id) };
+        // IMPORTANT: before the heir is there, since the split is ordered then. And before the lock, which other shards share.
+        self.unless_closing(self.count_ahead(shard_id, version, heir)).await?;
         let _one_at_a_time = self.shards.changing(heir.shard_id).lock().await;
         match self.replica(heir.shard_id) {
             Some(there) if there.id == id => return Ok(()),
@@ -98,6 +102,17 @@ impl Store {
             .await?
             .fault()
             .map_or(Ok(()), |why| Err(conflict(why)))
+    }
+
+    /// Only saves time: whatever goes wrong here, the next steps meet it again.
+    async fn count_ahead(&self, shard_id: u64, version: u64, heir: &v1::Shard) {
+        let Some(parent) = self.replica(shard_id).filter(|parent| parent.shape().version == version) else {
+            return;
+        };
+        let (Ok(open), Ok(range)) = (parent.serving(), range_of(&parent.shape(), heir)) else { return };
+        let tree = Arc::clone(open.machine.shard().tree());
+        let counted = tokio::task::spawn_blocking(move || tree.expect_split(Some(&range.start)));
+        let _or_not = tokio::time::timeout(COUNT_WITHIN, counted).await;
     }
 
     /// True when a replica waits here for just this split of that parent.

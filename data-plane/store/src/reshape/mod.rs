@@ -16,9 +16,11 @@
 
 mod entry;
 mod heir;
+mod middle;
 
 pub(crate) use entry::{decode, is_reshape, to_engine};
 pub(crate) use heir::answer;
+pub(crate) use middle::Middle;
 
 use crate::chunk::Envelope;
 use crate::replica::{Open, Replica};
@@ -68,7 +70,9 @@ impl Store {
             Ok::<_, v1::Error>(Leading { shape: replica.shape(), replica, open })
         };
         let done = match step.ok_or_else(unknown)? {
-            Step::FindMiddle(_) => return leading()?.middle().await,
+            Step::FindMiddle(_) => {
+                return self.unless_closing(leading()?.middle(&self.shards.searching)).await?;
+            }
             Step::Freeze(_) => return leading()?.freeze(version).await,
             Step::Prepare(heir) => self.prepare_heir(shard_id, version, &heir).await,
             Step::Split(heir) => self.split(&leading()?, version, &heir).await,
@@ -78,6 +82,12 @@ impl Store {
         // The next step waits for what this store says.
         self.lifecycle.beat_now.notify_one();
         done.map(|()| ReshapeResponse::default())
+    }
+
+    /// For long reads, which change nothing: the store does not wait for them to end.
+    async fn unless_closing<T>(&self, read: impl Future<Output = T>) -> Answer<T> {
+        let done = self.lifecycle.closing.run_until_cancelled(read).await;
+        done.ok_or_else(|| wire_error(ErrorCode::Unavailable, "the store is stopping"))
     }
 
     async fn split(self: &Arc<Self>, parent: &Leading, version: u64, heir: &v1::Shard) -> Answer<()> {
@@ -249,14 +259,19 @@ impl Leading {
         Ok(ReshapeResponse { export: export.ok_or_else(too_large)?, range, ..Default::default() })
     }
 
-    async fn middle(&self) -> Answer {
+    async fn middle(&self, searching: &tokio::sync::Mutex<()>) -> Answer {
         let none = || {
             conflict("all its records have one hash key, or it has none; a shard is split between hash keys")
         };
         let bytes = self.open.machine.shard().stats().bytes;
         let partitioning = self.replica.partitioning;
         let boundary = move |key: &Bytes| hash_key_start(partitioning, key).map(Bytes::copy_from_slice);
-        let key = self.read(move |shard| shard.middle(boundary)).await?;
+        let search = async {
+            // The shards of a hashed table are too large all at once. This spaces their splits by what one pass takes.
+            let _one_at_a_time = searching.lock().await;
+            self.read(move |shard| shard.middle(boundary)).await
+        };
+        let key = self.replica.middle.find(self.shape.version, search).await?;
         *self.replica.unsplittable_bytes.lock() = key.is_none().then_some(bytes);
         Ok(ReshapeResponse { key: key.ok_or_else(none)?, ..Default::default() })
     }
