@@ -156,6 +156,19 @@ fn stranger_bytes_max(speaks: Speaks) -> usize {
     }
 }
 
+/// Counts the memory that `len` bytes of a stranger may take. Buffers never shrink, so it stays counted.
+fn weigh(peer: &Peer, len: usize) {
+    let each = match peer.speaks {
+        // h2 keeps 256 bytes for a frame of 10.
+        Speaks::Rpc => 26,
+        Speaks::Http => 1,
+        // The proxies read these themselves, with a bound for each stranger.
+        Speaks::Resp | Speaks::Bolt => return,
+    };
+    // The read that passes the limit may fill a whole buffer.
+    peer.held.heard(len * each, (stranger_bytes_max(peer.speaks) + len) * each);
+}
+
 /// How much a stranger has said since when, and what wakes us to go on listening.
 #[derive(Default)]
 struct ReadLimit {
@@ -317,6 +330,7 @@ impl AsyncRead for Connection {
                 this.has_spoken = true;
                 this.moved = Instant::now();
                 this.read_limit.count(buf.filled().len() - before, this.moved);
+                weigh(&this.peer, buf.filled().len() - before);
             }
             return read;
         }

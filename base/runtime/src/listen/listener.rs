@@ -200,6 +200,21 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_hundred_strangers_cannot_all_leave_us_a_second_of_tiny_frames() {
+        let (mut listener, address) = listener(Speaks::Rpc).await;
+        listener.slots = Slots::new(Limits::of_descriptors(u64::MAX));
+        let mut all = Vec::new();
+        for _ in 0..100 {
+            let (mut stream, mut connection) = connect(&mut listener, address).await;
+            stream.write_all(&[0; 15_000]).await.expect("sent");
+            connection.read_exact(&mut [0; 15_000]).await.expect("heard");
+            all.push((stream, connection));
+        }
+        let said = futures::FutureExt::now_or_never(tokio::task::unconstrained(says(&mut all[0].1)));
+        assert_eq!(said.as_deref(), Some("pushed_out"));
+    }
+
+    #[tokio::test]
     async fn a_connection_that_is_given_up_ends_though_it_was_let_in() {
         let (mut listener, address) = listener(Speaks::Rpc).await;
         let (mut ours, mut connection) = connect(&mut listener, address).await;

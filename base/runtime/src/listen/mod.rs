@@ -4,7 +4,7 @@
 //! ```text
 //! accept ──> New ── TLS handshake ── first byte ── first call that a check lets through ──> Client | Peer
 //!             │      5 s              10 s
-//!             `── room is needed: the oldest New one of the busiest source is closed
+//!             `── room or memory is needed: the oldest New one of the busiest source is closed
 //! ```
 //! Who knows the token has left `New` a moment after connecting. Who does not stays there, is heard
 //! slowly, and can only push out its like. Clients may fill three quarters of the room: the cluster's own processes

@@ -15,6 +15,8 @@ const KEPT_FOR_FILES: usize = 8_192;
 /// Beyond this the memory of connections counts more than their descriptors.
 const OPEN_MAX: usize = 32_768;
 const NEW_MAX: usize = 2_048;
+/// For what all strangers together have said. A thousand honest ones, who only greet and show a token, need half of it.
+const HEARD_BYTES_MAX: usize = 32 << 20;
 
 /// What a connection has shown so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,15 +61,20 @@ impl Limits {
 #[derive(Debug)]
 pub(super) struct Slots {
     limits: Limits,
-    // Leaf lock; taken when a connection comes, is let in and goes.
+    // Leaf lock; taken when a connection comes, is let in and goes, and when a stranger is heard.
     state: Mutex<State>,
 }
 
+/// Connections by where they come from, and by age. No entry is empty.
+type BySource<T> = HashMap<IpAddr, BTreeMap<u64, T>>;
+
 #[derive(Debug, Default)]
 struct State {
-    /// By where they come from, and by age. No entry is empty.
-    new: HashMap<IpAddr, BTreeMap<u64, CancellationToken>>,
+    new: BySource<CancellationToken>,
     new_len: usize,
+    /// Those of `new` whose words take memory, and how much.
+    heard: BySource<usize>,
+    heard_bytes: usize,
     clients: usize,
     open: usize,
     next: u64,
@@ -146,26 +153,41 @@ impl Slots {
 }
 
 impl State {
-    /// The oldest of the source that has most: whoever floods us pushes out their own.
     fn push_out(&mut self) -> bool {
-        let age = |new: &BTreeMap<u64, CancellationToken>| Reverse(new.keys().next().copied());
-        let most = self.new.iter().max_by_key(|(_, new)| (new.len(), age(new)));
-        let Some((source, id)) = most.and_then(|(source, new)| Some((*source, *new.keys().next()?))) else {
-            return false;
-        };
-        self.remove(source, id).inspect(CancellationToken::cancel).is_some()
+        self.end(first_to_go(&self.new))
+    }
+
+    fn end(&mut self, which: Option<(IpAddr, u64)>) -> bool {
+        which.and_then(|(source, id)| self.remove(source, id)).inspect(CancellationToken::cancel).is_some()
+    }
+
+    fn is_new(&self, held: &Held) -> bool {
+        self.new.get(&held.source).is_some_and(|new| new.contains_key(&held.id))
     }
 
     /// It is not new any more; none: it was not.
     fn remove(&mut self, source: IpAddr, id: u64) -> Option<CancellationToken> {
-        let new = self.new.get_mut(&source)?;
-        let removed = new.remove(&id)?;
-        if new.is_empty() {
-            self.new.remove(&source);
-        }
+        let removed = take_out(&mut self.new, source, id)?;
         self.new_len -= 1;
+        self.heard_bytes -= take_out(&mut self.heard, source, id).unwrap_or(0);
         Some(removed)
     }
+}
+
+/// The oldest of the source that has most: whoever floods us pushes out their own.
+fn first_to_go<T>(all: &BySource<T>) -> Option<(IpAddr, u64)> {
+    let (source, most) =
+        all.iter().max_by_key(|(_, its)| (its.len(), Reverse(its.keys().next().copied())))?;
+    Some((*source, *most.keys().next()?))
+}
+
+fn take_out<T>(all: &mut BySource<T>, source: IpAddr, id: u64) -> Option<T> {
+    let its = all.get_mut(&source)?;
+    let taken = its.remove(&id);
+    if its.is_empty() {
+        all.remove(&source);
+    }
+    taken
 }
 
 /// One customer of a network has many IPv6 addresses, and one network of them.
@@ -212,7 +234,7 @@ impl Held {
             return Ok(());
         }
         let mut state = self.slots.state.lock();
-        if !state.new.get(&self.source).is_some_and(|new| new.contains_key(&self.id)) {
+        if !state.is_new(self) {
             // Let in by another call, pushed out, or gone.
             return Ok(());
         }
@@ -229,6 +251,22 @@ impl Held {
         gauge(Standing::New, -1.0);
         gauge(standing, 1.0);
         Ok(())
+    }
+
+    /// Its words may take `bytes` more of memory, `bytes_max` in all. Cheap when it was let in.
+    pub fn heard(&self, bytes: usize, bytes_max: usize) {
+        if self.standing() != Standing::New {
+            return;
+        }
+        let state = &mut *self.slots.state.lock();
+        if !state.is_new(self) {
+            return;
+        }
+        let its = state.heard.entry(self.source).or_default().entry(self.id).or_default();
+        let more = bytes.min(bytes_max.saturating_sub(*its));
+        *its += more;
+        state.heard_bytes += more;
+        while state.heard_bytes > HEARD_BYTES_MAX && state.end(first_to_go(&state.heard)) {}
     }
 
     /// Cancelled when the connection has to make room, or is given up.
@@ -281,6 +319,22 @@ mod tests {
         let same = |a: &str, b: &str| source(a.parse().expect("valid")) == source(b.parse().expect("valid"));
         assert!(same("2001:db8::1", "2001:db8::ffff:2") && !same("2001:db8::1", "2001:db8:0:1::1"));
         assert!(same("::ffff:10.0.0.1", "10.0.0.1"));
+    }
+
+    #[test]
+    fn strangers_whose_words_take_too_much_memory_push_out_their_own() {
+        let slots = Slots::new(Limits::of_descriptors(1_024));
+        let [neighbour, silent, client, first, second, third] =
+            [1, 2, 2, 2, 2, 2].map(|host| slots.take([10, 0, 0, host].into()).expect("room"));
+        let talk = |slot: &Slot| slot.held().heard(usize::MAX, HEARD_BYTES_MAX / 3);
+        talk(&client);
+        client.held().let_in(Standing::Client).expect("few clients");
+        [&client, &neighbour, &first, &second, &second].into_iter().for_each(talk);
+        assert!(!is_out(&first));
+        [&third, &first].into_iter().for_each(talk);
+        assert!(is_out(&first));
+        assert_eq!([neighbour, silent, client, second, third].map(|slot| is_out(&slot)), [false; 5]);
+        assert_eq!(slots.state.lock().heard_bytes, 0);
     }
 
     #[test]
