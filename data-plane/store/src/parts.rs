@@ -87,6 +87,8 @@ pub struct Intake {
     pub budget: Budget,
     /// Bytes of large writes that have come in, and wait for a place in `budget`.
     pub waiting: Budget,
+    /// Messages that their sessions have decoded, and cannot go on with for now.
+    pub held_up: undb_runtime::rpc::Halves,
     /// Scans that read at once.
     pub scans: Semaphore,
     /// Whose turn it is, of large writes.

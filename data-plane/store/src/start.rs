@@ -325,6 +325,7 @@ fn assemble(
         intake: Intake {
             budget: Budget::new(request_bytes),
             waiting: Budget::new(request_bytes / 2),
+            held_up: crate::kv::room_for_held_up(request_bytes),
             scans: Semaphore::new(SCANS_MAX),
             large: Large::default(),
             disk: disk.clone(),

@@ -263,6 +263,39 @@ async fn a_connection_that_reads_nothing_shuts_out_nobody_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn of_too_many_sessions_that_hold_a_message_and_take_no_answers_the_oldest_is_ended() {
+    let tune = |config: &mut undb_store::Config| {
+        (config.request_memory_bytes, config.limits.session_requests) = (64 << 20, 4);
+    };
+    let cluster = Cluster::start_tuned(3, tune).await;
+    let caller = cluster.caller();
+    caller.put("large", vec![7u8; 1 << 20]).await.expect("written");
+    let leader = &cluster.nodes[cluster.leader().await];
+    let get = |key: &[u8]| {
+        let op = encoded(Op::Get(v1::GetRequest { keys: vec![key.to_vec().into()], ..Default::default() }));
+        v1::KvRequest { id: 1, header: Some(caller.header(leader.store_id)), op: Some(op) }
+    };
+    let requests = [vec![get(b"large"); 30], vec![get(&vec![1; 24 << 20])]].concat();
+    let mut sessions = Vec::new();
+    for _ in 0..5 {
+        let channel = undb_runtime::rpc::channel(&leader.address).expect("an address");
+        let client = v1::kv_client::KvClient::new(channel).max_decoding_message_size(usize::MAX);
+        let mut session = ask(&client, requests.clone()).await.expect("a session");
+        let answered = session.message().await.expect("answers").expect("some").responses.len();
+        sessions.push((session, answered));
+    }
+    for (i, is_ended) in [(0, true), (4, false)] {
+        let (session, answered) = &mut sessions[i];
+        while *answered < requests.len()
+            && let Ok(Some(answers)) = session.message().await
+        {
+            *answered += answers.responses.len();
+        }
+        assert_eq!(*answered < requests.len(), is_ended, "session {i}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_of_countless_requests_ends_its_session_and_nothing_else() {
     let cluster = Cluster::start(1).await;
     let channel = undb_runtime::rpc::channel(&cluster.nodes[0].address).expect("an address");

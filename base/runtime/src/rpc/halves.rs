@@ -1,4 +1,4 @@
-//! Room for small messages of which a part is here, while we wait for the rest.
+//! Room for messages that are half done: a part has come or is served, and the rest waits for their client.
 //!
 //! Nobody waits for it: a queue would put everyday requests behind whoever stops half way. When it is full, the oldest
 //! message goes. One that is really sent is whole long before so many bytes of others have come.
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 
 /// Those of all clients of a process.
-pub(super) struct Halves {
+pub struct Halves {
     bytes_max: usize,
     // Leaf lock; taken only by a call that has nothing to do but wait.
     state: Mutex<State>,
@@ -22,6 +22,7 @@ struct State {
 }
 
 impl Halves {
+    /// Room for so many bytes.
     pub const fn new(bytes_max: usize) -> Self {
         Self { bytes_max, state: Mutex::new(State { waiting: BTreeMap::new(), bytes: 0, tickets: 0 }) }
     }

@@ -10,6 +10,7 @@ pub mod spliced;
 mod unfinished;
 
 pub use channel::{AuthChannel, auth_channel, channel, channel_over};
+pub use halves::Halves;
 pub use leader::Leader;
 pub use serve::{bind, serve, serve_over};
 
@@ -19,5 +20,6 @@ pub use tonic::transport::Channel;
 /// Largest message in bytes; give it to each client and server with `max_decoding_message_size`
 /// and `max_encoding_message_size`.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
-const STREAM_WINDOW_BYTES: u32 = 4 << 20;
+/// What a caller can send of one call that nobody reads.
+pub const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;

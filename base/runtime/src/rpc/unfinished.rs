@@ -14,7 +14,7 @@
 //! their own, so that no client stops replication. Small ones never wait. What clients hold in small ones, and in the
 //! windows of large ones that wait, is bounded for the whole process; peers are few, and are never ended for either.
 //!
-//! Not counted here: the window of a call that its service does not read for the moment.
+//! Not counted here: the window of a call that its service does not read for the moment. A store counts those of its sessions.
 
 use super::halves::Halves;
 use super::{MESSAGE_BYTES_MAX, STREAM_WINDOW_BYTES};

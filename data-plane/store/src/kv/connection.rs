@@ -9,6 +9,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tonic::Status;
 use undb_runtime::listen::Peer;
+use undb_runtime::rpc::{Halves, STREAM_WINDOW_BYTES};
 use undb_types::VALUE_BYTES_MAX;
 
 /// Each connection has room for two of the largest values.
@@ -18,6 +19,8 @@ pub const SESSIONS_MAX: usize = 16;
 /// A message of answers that is not taken for so long is never taken: its callers gave up long ago.
 const STALLED: Duration = Duration::from_secs(60);
 const LOOKS_EVERY: Duration = Duration::from_secs(15);
+/// Short, since a client fills the window of a session in milliseconds.
+const DEAF_AFTER: Duration = Duration::from_millis(100);
 
 /// What all sessions of a connection share.
 pub struct Connection {
@@ -55,6 +58,23 @@ pub fn give_up(flow: &Weak<Flow>) {
     }
 }
 
+/// Counts the message of a session that waits, and returns when that has to make room.
+///
+/// What has come in behind it cannot be seen. While the client takes no answers, that is taken to be all that it may send.
+pub async fn pushed_out(room: &Halves, flow: &Weak<Flow>, bytes: usize) {
+    let owed = || {
+        let flow = flow.upgrade().filter(|flow| flow.untaken.load(Ordering::Relaxed) > 0)?;
+        Some(flow.moves.load(Ordering::Relaxed))
+    };
+    let (mut ticket, mut behind, mut before) = (None, 0, owed());
+    while tokio::time::timeout(DEAF_AFTER, room.hold(&mut ticket, bytes + behind)).await.is_err() {
+        let now = owed();
+        behind = if now.is_some() && now == before { STREAM_WINDOW_BYTES as usize } else { 0 };
+        before = now;
+    }
+    metrics::counter!("undb_rpc_messages_refused_total", "reason" => "pushed_out").increment(1);
+}
+
 /// Returns true when the client takes nothing of what there is for too long, false when the session has ended.
 pub async fn stalls(flow: Weak<Flow>) -> bool {
     let (mut moves, mut since) = (0, Instant::now());
@@ -84,6 +104,24 @@ mod tests {
         assert_eq!(held.len(), 64);
         assert!(other.answers.take(VALUE_BYTES_MAX as u64).is_some());
         assert!(budget.take(180 << 20).is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_session_that_waits_counts_with_its_window_only_while_its_client_takes_nothing() {
+        for (untaken, takes, is_ended) in [(0, 0, false), (1, 1, false), (1, 0, true)] {
+            let flow = Arc::new(Flow { untaken: untaken.into(), ..Flow::default() });
+            let (room, watched) = (Halves::new(1000), Arc::downgrade(&flow));
+            let client = async {
+                for _ in 0..10 {
+                    flow.moves.fetch_add(takes, Ordering::Relaxed);
+                    tokio::time::sleep(DEAF_AFTER / 2).await;
+                }
+            };
+            tokio::select! {
+                () = client => assert!(!is_ended),
+                () = pushed_out(&room, &watched, 1000) => assert!(is_ended),
+            }
+        }
     }
 
     #[tokio::test(start_paused = true)]

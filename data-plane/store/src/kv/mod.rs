@@ -11,3 +11,4 @@ mod write;
 
 pub use export::ExportServer;
 pub use server::KvServer;
+pub(crate) use server::room_for_held_up;

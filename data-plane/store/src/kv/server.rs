@@ -18,7 +18,7 @@ use undb_engine::tree::TREE_KEY_BYTES_MAX;
 use undb_guard::Caller;
 use undb_proto::v1::{KvRequest, KvRequests, Mutation, QueryPart, QueryRange, kv_server};
 use undb_runtime::listen::Peer;
-use undb_runtime::rpc::framing;
+use undb_runtime::rpc::{Halves, framing};
 use undb_types::VALUE_BYTES_MAX;
 
 const SESSION: &str = "/undb.v1.Kv/Session";
@@ -62,7 +62,13 @@ impl Service<http::Request<Body>> for KvServer {
     }
 }
 
-fn decode(message: Bytes) -> Result<KvRequests, Status> {
+/// For the largest message, beside the writes that may wait for this budget of requests.
+pub(crate) fn room_for_held_up(request_bytes: u64) -> Halves {
+    Halves::new(REQUESTS_BYTES_MAX + PARTS_BYTES_MAX + (request_bytes / 2) as usize)
+}
+
+/// With what they take in memory.
+fn decode(message: Bytes) -> Result<(KvRequests, usize), Status> {
     let bytes = parts_bytes(&message);
     if bytes > PARTS_BYTES_MAX {
         return Err(Status::resource_exhausted(format!(
@@ -70,7 +76,8 @@ fn decode(message: Bytes) -> Result<KvRequests, Status> {
              {PARTS_BYTES_MAX}: send them in several messages"
         )));
     }
-    KvRequests::decode(message).map_err(|e| Status::invalid_argument(e.to_string()))
+    let bytes = bytes + message.len();
+    Ok((KvRequests::decode(message).map_err(|e| Status::invalid_argument(e.to_string()))?, bytes))
 }
 
 /// What the requests, mutations and keys of an encoded `KvRequests` take once decoded, without what they point at.

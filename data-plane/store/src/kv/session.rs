@@ -2,9 +2,10 @@
 //!
 //! Bounds: `session_requests` in flight a session (more wait in the socket), the store's budget of bytes that
 //! requests and their answers hold (more are answered SERVER_BUSY, with a time after which to ask again), each
-//! connection's part of it, commands that wait for a shard, bytes of an answer.
+//! connection's part of it, commands that wait for a shard, bytes of an answer, and the messages of all sessions that
+//! wait (the connection of the oldest is ended).
 
-use super::connection::{Connection, Flow, SESSIONS_MAX, give_up, stalls};
+use super::connection::{Connection, Flow, SESSIONS_MAX, give_up, pushed_out, stalls};
 use super::query::{query_cost, serve_query};
 use super::read::{Reads, serve_scan};
 use super::reply::{Answers, Queue, Reply, queue};
@@ -53,7 +54,7 @@ pub(super) fn begin(
     store: &Arc<Store>,
     peer: Option<Peer>,
     caller: Caller,
-    requests: Messages<KvRequests>,
+    requests: Messages<(KvRequests, usize)>,
 ) -> Result<Messages<(KvResponses, Untaken)>, Status> {
     let new = || Connection::new(&store.intake.budget);
     let connection = peer.as_ref().and_then(|peer| peer.keep(new)).unwrap_or_else(|| Arc::new(new()));
@@ -153,7 +154,7 @@ struct Session {
 }
 
 impl Session {
-    async fn run(self, mut inbound: Messages<KvRequests>, mut shown: Shown) {
+    async fn run(self, mut inbound: Messages<(KvRequests, usize)>, mut shown: Shown) {
         let mut looks = tokio::time::interval(TICKETS_LOOK_EVERY);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut begun = Begun::default();
@@ -171,7 +172,12 @@ impl Session {
                 () = self.store.lifecycle.closing.cancelled() => return,
             };
             match message {
-                Ok(Some(requests)) => self.take(requests, &mut shown, &mut begun).await,
+                Ok(Some((requests, bytes))) => tokio::select! {
+                    // Mostly it does not wait, and then nothing is counted. Before it does, it starts all that it has queued.
+                    biased;
+                    () = self.take(requests, &mut shown, &mut begun) => {}
+                    () = pushed_out(&self.store.intake.held_up, &self.flow, bytes) => return give_up(&self.flow),
+                },
                 // The client ended it.
                 Ok(None) => return,
                 // Its connection broke, or it sent what nobody takes: then it learns why.
