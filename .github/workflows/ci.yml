@@ -1,16 +1,41 @@
-# All of it is in .ci/run, so that it is the same everywhere.
+# The gate is all in .ci/run, so that it is the same everywhere. The other jobs need what only GitHub's runners have.
 name: ci
-on: [push, pull_request]
+on:
+  push:
+  pull_request:
+  schedule:
+    - cron: "0 5 * * 1" # advisories appear without a commit
+permissions:
+  contents: read
 jobs:
   gate:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
-      - uses: dtolnay/rust-toolchain@stable
+      - uses: dtolnay/rust-toolchain@1.95.0
         with: {components: "clippy, rustfmt"}
-      - uses: actions/setup-go@v5
-        with: {go-version: "1.26"}
+      - uses: actions/setup-go@v5 # for the test of Neo4j's Go driver
+        with: {go-version: "1.26", cache: false}
       - uses: mamba-org/setup-micromamba@v2
         with: {init-shell: none}
-      - run: sudo --preserve-env=PATH,HOME .ci/run
+      - run: sudo --preserve-env=HOME env "PATH=$PATH" .ci/run --all
+
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: taiki-e/install-action@v2
+        with: {tool: cargo-deny}
+      - run: cargo deny check advisories
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - uses: dtolnay/rust-toolchain@1.95.0
+      - run: cargo build --locked --workspace --all-targets
+      - run: "cargo test --locked --package undb --test integration -- cli:: dev:: import::"

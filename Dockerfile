@@ -1,0 +1,25 @@
+# docker build --tag undb .
+# docker build --tag undb-operator --target undb-operator .
+# The images have the same content as those of images/build: a static binary, root certificates and a non-root user.
+
+FROM rust:1.95-bookworm AS build
+WORKDIR /source
+COPY . .
+RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/source/target \
+    images/program release undb /undb && images/program release undb-operator /undb-operator
+RUN mkdir -p /base/etc/ssl/certs && mkdir -m 1777 /base/tmp /base/data && \
+    echo 'undb:x:65532:65532::/:/none' >/base/etc/passwd && \
+    echo 'hosts: files dns' >/base/etc/nsswitch.conf && \
+    cp /etc/ssl/certs/ca-certificates.crt /base/etc/ssl/certs/
+
+FROM scratch AS base
+COPY --from=build /base/ /
+USER 65532:65532
+
+FROM base AS undb-operator
+COPY --from=build /undb-operator /
+ENTRYPOINT ["/undb-operator"]
+
+FROM base AS undb
+COPY --from=build /undb /
+ENTRYPOINT ["/undb"]
