@@ -1,3 +1,10 @@
+# The registry of both images, for example registry.example/team. Empty: `localhost`, where `images/build --kind` loads them.
+# It has no effect on an image whose `repository` is set to something else than the default.
+imageRegistry: ""
+# Pull Secrets for the operator and for every Pod that it creates, as in a Pod: [{name: my-registry}].
+# They must exist in each namespace that has a database. A resource's podTemplate can name others.
+imagePullSecrets: []
+
 # The image of all roles where a resource names none. A resource keeps the image that it began with:
 # changing it here, or upgrading this chart, restarts no store. Set spec.image to change a version.
 image:
@@ -10,7 +17,7 @@ operator:
     repository: localhost/undb-operator
     tag: ""                      # default: the chart's appVersion
     pullPolicy: IfNotPresent
-  imagePullSecrets: []
+  imagePullSecrets: []           # for the operator alone, in addition to those above
   replicas: 2                    # one leads, all answer evictions
   leaseSeconds: 15               # how long the others wait for a leader that has gone silent, 3 to 300
   # Namespaces to look after; empty: that of the release. Rights are given in these only, and among them is to

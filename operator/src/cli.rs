@@ -65,6 +65,9 @@ pub struct Run {
     /// The image of the roles where a resource names none; it is kept in the resource's status from then on
     #[arg(long, env = "UNDB_IMAGE", value_name = "IMAGE")]
     pub image: String,
+    /// Pull Secrets for every Pod whose podTemplate names none, separated by commas
+    #[arg(long, env = "UNDB_IMAGE_PULL_SECRETS", value_delimiter = ',', value_name = "SECRETS")]
+    pub image_pull_secrets: Vec<String>,
     /// The operator's own namespace: its Lease and the webhook's Secret lie there
     #[arg(long, env = "POD_NAMESPACE", default_value = "default", value_name = "NAMESPACE")]
     pub namespace: String,
@@ -107,6 +110,12 @@ impl Run {
         let namespaces = self.watch_namespaces.iter().map(|name| name.trim().to_owned());
         Settings {
             image: self.image.clone(),
+            image_pull_secrets: self
+                .image_pull_secrets
+                .iter()
+                .filter(|name| !name.is_empty())
+                .cloned()
+                .collect(),
             namespace: self.namespace.clone(),
             pod_name: self.pod_name.clone(),
             watch_namespaces: namespaces.filter(|name| !name.is_empty()).collect(),

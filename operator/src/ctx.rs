@@ -31,6 +31,8 @@ pub struct Ctx {
 pub struct Settings {
     /// The image of the roles where a spec names none, at the time it is first seen.
     pub image: String,
+    /// The pull Secrets of every Pod whose `podTemplate` names none.
+    pub image_pull_secrets: Vec<String>,
     /// The namespace of the operator itself.
     pub namespace: String,
     /// Its own Pod.

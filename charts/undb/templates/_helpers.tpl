@@ -12,11 +12,23 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 
 {{- define "undb.image" -}}
-{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{ include "undb.repository" (list . .Values.image.repository "undb") }}:{{ .Values.image.tag | default .Chart.AppVersion }}
 {{- end }}
 
 {{- define "undb.operatorImage" -}}
-{{ .Values.operator.image.repository }}:{{ .Values.operator.image.tag | default .Chart.AppVersion }}
+{{ include "undb.repository" (list . .Values.operator.image.repository "undb-operator") }}:{{ .Values.operator.image.tag | default .Chart.AppVersion }}
+{{- end }}
+
+{{/* Takes (list ROOT REPOSITORY NAME). `imageRegistry` replaces the registry of a repository that has its default value. */}}
+{{- define "undb.repository" -}}
+{{- $registry := (first .).Values.imageRegistry | default "localhost" | trimSuffix "/" -}}
+{{- $repository := index . 1 -}}
+{{- eq $repository (print "localhost/" (last .)) | ternary (print $registry "/" (last .)) $repository -}}
+{{- end }}
+
+{{/* The operator's pull Secrets, as a JSON list. */}}
+{{- define "undb.operatorPullSecrets" -}}
+{{- concat (.Values.imagePullSecrets | default list) (.Values.operator.imagePullSecrets | default list) | uniq | toJson -}}
 {{- end }}
 
 {{/* Cluster-wide objects carry the namespace, so that two operators do not meet. */}}

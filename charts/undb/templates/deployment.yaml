@@ -21,7 +21,7 @@ spec:
         {{- end }}
     spec:
       serviceAccountName: undb-operator
-      {{- with .Values.operator.imagePullSecrets }}
+      {{- with include "undb.operatorPullSecrets" . | fromJsonArray }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
       {{- end }}
       terminationGracePeriodSeconds: 30
@@ -38,6 +38,11 @@ spec:
           args: [run]
           env:
             - {name: UNDB_IMAGE, value: {{ include "undb.image" . | quote }}}
+            {{- with .Values.imagePullSecrets }}
+            {{- $names := list }}
+            {{- range . }}{{ $names = append $names .name }}{{ end }}
+            - {name: UNDB_IMAGE_PULL_SECRETS, value: {{ join "," $names | quote }}}
+            {{- end }}
             - {name: UNDB_WATCH_NAMESPACES, value: {{ include "undb.watched" . | fromJsonArray | join "," | quote }}}
             - {name: UNDB_LEASE_SECONDS, value: {{ .Values.operator.leaseSeconds | quote }}}
             - {name: UNDB_LOG, value: {{ .Values.operator.log | quote }}}

@@ -10,7 +10,7 @@ metadata:
   labels: {{- include "undb.labels" . | nindent 4 }}
   annotations: {helm.sh/resource-policy: keep}
 automountServiceAccountToken: false
-{{- with .Values.operator.imagePullSecrets }}
+{{- with include "undb.operatorPullSecrets" . | fromJsonArray }}
 imagePullSecrets: {{- toYaml . | nindent 2 }}
 {{- end }}
 ---

@@ -16,6 +16,7 @@ mod hash;
 mod merge;
 pub mod names;
 mod pod;
+mod pull_secrets;
 mod quantity;
 mod service;
 
@@ -24,6 +25,7 @@ pub use hash::{Restart, restart_hash};
 pub use merge::{TemplateError, merge, parse_resources};
 pub use names::{Instance, Role, labels, selector};
 pub use pod::{BEGUN, CONTAINER, DATA_DIR, DATA_VOLUME, Data, FILES_DIR, RolePod};
+pub use pull_secrets::default_pull_secrets;
 pub use quantity::{bytes, memory_limit_bytes};
 pub use service::{budget, headless_service, network_policy, service};
 

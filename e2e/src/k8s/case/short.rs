@@ -13,6 +13,8 @@ use std::time::Duration;
 const CASE: &str = "k8s-short";
 const RATE: u32 = 25;
 const TABLE: &str = "short";
+/// It need not exist: the nodes already have the images.
+const PULL_SECRET: &str = "registry";
 const STEP_WAIT: Duration = Duration::from_secs(300);
 
 /// Runs the case.
@@ -24,9 +26,11 @@ pub async fn run(run: Run) -> Result<String, Failure> {
 
 async fn play(stage: &Stage, run: Run) -> Result<String, Failure> {
     stage.steps.step("clear", stage.clear()).await?;
-    let one = ["--set", "controlPlane.spec.metadata.replicas=1"];
+    let pull_secret = format!("imagePullSecrets[0].name={PULL_SECRET}");
+    let one = ["--set", "controlPlane.spec.metadata.replicas=1", "--set", &pull_secret];
     stage.steps.step("helm install", stage.install(&one)).await?;
     stage.steps.step("ready", stage.settled(SETTLE_WAIT)).await?;
+    stage.steps.step("pull secrets", all_have_the_pull_secret(stage)).await?;
     stage.steps.step("apply a table", stage.table(TABLE, STORES, 4)).await?;
     let node = first(stage.nodes().await?)?;
     stage.steps.step("write and read from a Pod", write(stage, &node)).await?;
@@ -52,6 +56,16 @@ async fn play(stage: &Stage, run: Run) -> Result<String, Failure> {
     }
     stage.steps.step("delete the namespace", stage.clear()).await?;
     Ok(format!("{figure}; gate: {gate}; {}", stage.steps.summary()))
+}
+
+/// One value of the chart reaches the operator's Pods and those of every role.
+async fn all_have_the_pull_secret(stage: &Stage) -> Result<(), Failure> {
+    let columns = "custom-columns=:.metadata.name,:.spec.imagePullSecrets[*].name";
+    let pods = stage.kube.kubectl(&["get", "pods", "--no-headers", "--output", columns]).await?;
+    if pods.trim().is_empty() || !pods.lines().all(|pod| pod.trim_end().ends_with(PULL_SECRET)) {
+        return Err(found(format!("a Pod lacks the pull Secret {PULL_SECRET}:\n{pods}")));
+    }
+    Ok(())
 }
 
 /// Written through the SDK, read through it and through the proxy.
