@@ -3,5 +3,5 @@
 
 /// Every definition: file name and YAML.
 pub fn render() -> Vec<(String, String)> {
-    undb_spec::k8s::crds::files()
+    undb_crd::crds::files()
 }

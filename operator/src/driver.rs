@@ -28,9 +28,9 @@ use serde::Serialize;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
+use undb_crd::{Condition as ApiCondition, ControlPlane};
 use undb_runtime::Shutdown;
 use undb_spec::ControlPlaneRef;
-use undb_spec::k8s::{Condition as ApiCondition, ControlPlane};
 
 /// After a failure; the next pass reads everything anew.
 const RETRY: Duration = Duration::from_secs(3);
@@ -225,15 +225,15 @@ macro_rules! reported {
     )*};
 }
 reported!(
-    undb_spec::k8s::BackupScheduleStatus,
-    undb_spec::k8s::BackupStatus,
-    undb_spec::k8s::RestoreStatus,
-    undb_spec::k8s::ControlPlaneStatus,
-    undb_spec::k8s::DeclaredStatus,
-    undb_spec::k8s::RouterStatus,
-    undb_spec::k8s::StoreClusterStatus,
-    undb_spec::k8s::TableMigrationStatus,
-    undb_spec::k8s::TableStatus
+    undb_crd::BackupScheduleStatus,
+    undb_crd::BackupStatus,
+    undb_crd::RestoreStatus,
+    undb_crd::ControlPlaneStatus,
+    undb_crd::DeclaredStatus,
+    undb_crd::RouterStatus,
+    undb_crd::StoreClusterStatus,
+    undb_crd::TableMigrationStatus,
+    undb_crd::TableStatus
 );
 
 /// Looks after all objects of a kind until told to end.

@@ -17,7 +17,7 @@ use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
 use kube::{Api, ResourceExt};
 use serde_json::json;
-use undb_spec::k8s::ControlPlane;
+use undb_crd::ControlPlane;
 
 /// A kind whose objects get a finalizer of ours.
 pub trait Finalized: Object + Send + Sync + 'static {

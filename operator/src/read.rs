@@ -16,7 +16,7 @@ use kube::core::PartialObjectMeta;
 use kube::runtime::events::EventType;
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
-use undb_spec::k8s::{ControlPlane, crds};
+use undb_crd::{ControlPlane, crds};
 
 /// An object with nothing but its metadata, which every version reads alike.
 pub type Named<K> = PartialObjectMeta<K>;

@@ -30,7 +30,6 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use undb_runtime::admin::{self, Readiness};
 use undb_runtime::{Shutdown, Tasks, rpc};
-use undb_spec::k8s;
 
 /// How the process ended, if it did not fail.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -126,10 +125,10 @@ pub async fn run(options: Run) -> Result<End, Failure> {
 
 /// Of each kind with a finalizer: see [`finalizer::release`].
 async fn release(ctx: &Ctx) -> Result<()> {
-    finalizer::release::<k8s::AccessPolicy>(ctx).await?;
-    finalizer::release::<k8s::Tenant>(ctx).await?;
-    finalizer::release::<k8s::Router>(ctx).await?;
-    finalizer::release::<k8s::Table>(ctx).await?;
+    finalizer::release::<undb_crd::AccessPolicy>(ctx).await?;
+    finalizer::release::<undb_crd::Tenant>(ctx).await?;
+    finalizer::release::<undb_crd::Router>(ctx).await?;
+    finalizer::release::<undb_crd::Table>(ctx).await?;
     Ok(())
 }
 
@@ -232,17 +231,17 @@ fn wanted_definitions() -> Vec<(String, String)> {
         (resource.api_version, resource.kind)
     }
     vec![
-        of::<k8s::ControlPlane>(),
-        of::<k8s::StoreCluster>(),
-        of::<k8s::Store>(),
-        of::<k8s::Router>(),
-        of::<k8s::Tenant>(),
-        of::<k8s::AccessPolicy>(),
-        of::<k8s::Table>(),
-        of::<k8s::TableMigration>(),
-        of::<k8s::Backup>(),
-        of::<k8s::BackupSchedule>(),
-        of::<k8s::Restore>(),
+        of::<undb_crd::ControlPlane>(),
+        of::<undb_crd::StoreCluster>(),
+        of::<undb_crd::Store>(),
+        of::<undb_crd::Router>(),
+        of::<undb_crd::Tenant>(),
+        of::<undb_crd::AccessPolicy>(),
+        of::<undb_crd::Table>(),
+        of::<undb_crd::TableMigration>(),
+        of::<undb_crd::Backup>(),
+        of::<undb_crd::BackupSchedule>(),
+        of::<undb_crd::Restore>(),
     ]
 }
 

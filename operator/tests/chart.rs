@@ -43,7 +43,7 @@ fn values_of_the_first_database_are_checked_like_the_resources() {
     let text = std::fs::read_to_string(&path).expect("committed");
     let mut schema: Value = serde_json::from_str(&text).expect("JSON");
     for kind in KINDS {
-        let of = undb_spec::k8s::crds::schema(kind).expect("a kind of ours");
+        let of = undb_crd::crds::schema(kind).expect("a kind of ours");
         schema["definitions"][kind] = plain(&of["properties"]["spec"]);
     }
     let made = format!("{}\n", serde_json::to_string_pretty(&schema).expect("plain data"));
@@ -96,7 +96,7 @@ fn policies() -> Vec<Value> {
 
 /// What the policies say to the deletion of an object by somebody, with one Table in its namespace.
 fn refusals(user: &str, resource: &str, object: &Value, table: &Value) -> Vec<String> {
-    use kube::core::cel::{AdmissionRequest, GroupVersionResource, VapEvaluator, VapExpression};
+    use kube_cel::{AdmissionRequest, GroupVersionResource, VapEvaluator, VapExpression};
     let expressions = |list: &Value| -> Vec<VapExpression> {
         let all = list.as_array().cloned().unwrap_or_default();
         all.into_iter().map(|one| serde_json::from_value(one).expect("an expression")).collect()

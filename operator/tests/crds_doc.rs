@@ -80,7 +80,7 @@ fn rows(path: &str, of: &Value, out: &mut String) {
 fn fields() -> String {
     let mut out = String::new();
     for kind in KINDS {
-        let schema = undb_spec::k8s::crds::schema(kind).expect("a kind of ours");
+        let schema = undb_crd::crds::schema(kind).expect("a kind of ours");
         let about = schema["description"].as_str().unwrap_or_default();
         for part in ["spec", "status"] {
             let _ = writeln!(out, "\n### {kind}: {part}\n");

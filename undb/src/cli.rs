@@ -65,6 +65,7 @@ pub enum Command {
     Bench(bench::Args),
     Inspect(inspect::Args),
     Key(key::Args),
+    Completions(crate::command::completions::Args),
     /// Explain a command, or a topic: exit-codes, config
     Help(crate::command::help::Args),
     #[command(flatten)]

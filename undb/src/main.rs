@@ -1,38 +1,22 @@
-//! `undb`: one binary for every role and every tool.
-//!
-//! ```text
-//! main -> cli (what can be typed) -> command/* (one file a command) -> SDK, servers, files
-//!                                          `-> Failure { exit, message } -> stderr, exit code
-//! ```
-//! Never: logic of a role. A command composes what the crates below offer.
+//! The `undb` program. All of it is in the library, so that `images/build` can link it statically in seconds.
 
-mod allocator;
-mod bytes_text;
-mod cli;
-mod command;
-mod connect;
-mod exit;
-mod output;
+fn main() -> std::process::ExitCode {
+    #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+    resolve_names_without_plugins();
+    undb::main()
+}
 
-use clap::Parser;
-use std::process::ExitCode;
-
-fn main() -> ExitCode {
-    // Sockets and files of a whole cluster do not fit into the usual 1,024.
-    undb_runtime::listen::raise_descriptor_limit();
-    let cli = cli::Cli::parse();
-    if matches!(cli.command, cli::Command::Run(_) | cli::Command::Dev(_)) {
-        allocator::tune();
+/// A static program would load the host's name service plugins, which can crash it if they belong to another glibc.
+#[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+#[allow(unsafe_code, reason = "glibc offers this only as a C function")]
+fn resolve_names_without_plugins() {
+    use std::ffi::{c_char, c_int};
+    unsafe extern "C" {
+        fn __nss_configure_lookup(database: *const c_char, services: *const c_char) -> c_int;
     }
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return exit::report(exit::Failure::internal(format!("no runtime: {error}"))),
-    };
-    let result = runtime.block_on(command::run(cli.command));
-    // Blocking reads of stdin and the like must not hold up the end.
-    runtime.shutdown_background();
-    match result {
-        Ok(code) => ExitCode::from(code as u8),
-        Err(failure) => exit::report(failure),
+    // SAFETY: both arguments are constant C strings, and no other thread runs yet.
+    unsafe {
+        __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr());
+        __nss_configure_lookup(c"passwd".as_ptr(), c"files".as_ptr());
     }
 }

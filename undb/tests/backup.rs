@@ -4,7 +4,6 @@
 mod encrypted;
 #[path = "backup/faults.rs"]
 mod faults;
-mod harness;
 #[path = "backup/job.rs"]
 mod job;
 #[path = "backup/moments.rs"]
@@ -14,7 +13,7 @@ mod stepped;
 #[path = "backup/world.rs"]
 mod world;
 
-use harness::undb;
+use crate::harness::undb;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 use undb_backup::{Error, Place, Restore, Wanted};

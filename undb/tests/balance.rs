@@ -1,8 +1,6 @@
 //! A real store that comes later gets its share of data and of leaders by itself, and says what it has. A busy shard is split.
 
-mod harness;
-
-use harness::store::{eventually, healthy, start_cluster, start_store, start_tuned};
+use crate::harness::store::{eventually, healthy, start_cluster, start_store, start_tuned};
 use undb_sdk::{Client, Options};
 use undb_server::control::Tuning;
 

@@ -1,8 +1,6 @@
 //! `undb bench` against a cluster.
 
-mod harness;
-
-use harness::{Dev, until};
+use crate::harness::{Dev, until};
 use serde_json::Value;
 
 #[test]

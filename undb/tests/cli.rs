@@ -1,8 +1,6 @@
 //! What needs no cluster: help, exit codes, and what is said about wrong input.
 
-mod harness;
-
-use harness::{command, undb, undb_fed};
+use crate::harness::{command, undb, undb_fed};
 use std::io::{Read, Write};
 
 /// A port that nobody listens on while the listener's number is ours.

@@ -3,11 +3,11 @@
 
 #[path = "dev/access.rs"]
 mod access;
-mod harness;
 #[path = "dev/mishaps.rs"]
 mod mishaps;
 
-use harness::{Dev, undb};
+use crate::harness;
+use crate::harness::{Dev, undb};
 use std::io::{Read, Write};
 use std::path::Path;
 use undb_proto::v1;

@@ -1,8 +1,6 @@
 //! `undb dev` with a key, as a person uses it: made, rotated, forgotten, and given to the tools.
 
-mod harness;
-
-use harness::{Dev, undb, until};
+use crate::harness::{Dev, undb, until};
 use std::os::unix::fs::PermissionsExt;
 
 /// What it prints.

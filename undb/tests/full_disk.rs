@@ -3,9 +3,7 @@
 //! Needs root, mkfs.ext4 and loop devices. Without them it says aloud that it is skipped; where
 //! UNDB_REQUIRE_ALL is set (the gate) it fails instead.
 
-mod harness;
-
-use harness::Dev;
+use crate::harness::Dev;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};

@@ -1,9 +1,7 @@
 //! The availability gate over a whole cluster: three real stores, stopped and started as an orchestrator
 //! does it.
 
-mod harness;
-
-use harness::store::{eventually, healthy, start_cluster, start_store, stop};
+use crate::harness::store::{eventually, healthy, start_cluster, start_store, stop};
 use undb_proto::v1::{self, DisruptionKind, DisruptionPhase as Phase};
 use undb_sdk::Admin;
 

@@ -1,14 +1,10 @@
 //! Graphs and push-down against real stores. The tests share one `undb dev`; each has tables of its own.
 
-mod harness;
+pub mod world;
 
-mod graph {
-    pub mod world;
-
-    mod doors;
-    mod import;
-    mod pushdown;
-    mod reads;
-    mod tck;
-    mod writes;
-}
+mod doors;
+mod import;
+mod pushdown;
+mod reads;
+mod tck;
+mod writes;

@@ -1,8 +1,7 @@
 //! `undb import` while its cluster goes away, and with `--bulk`.
 
-mod harness;
-
-use harness::{Dev, command};
+use crate::harness;
+use crate::harness::{Dev, command};
 use std::io::{Read, Write};
 use std::process::Stdio;
 use std::time::{Duration, Instant};

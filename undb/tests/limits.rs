@@ -1,8 +1,6 @@
 //! Quotas and stale reads as a user meets them: the tool, Redis and HTTP.
 
-mod harness;
-
-use harness::{Dev, until};
+use crate::harness::{Dev, until};
 use std::io::{Read, Write};
 
 fn apply(dev: &Dev, quota: &str) {

@@ -2,10 +2,8 @@
 //! would not bear it, with that shard named; else its replicas are made again from the others. And a
 //! disruption lease, seen by plan and people.
 
-mod harness;
-
-use harness::roles::Roles;
-use harness::store::{eventually, healthy, start_cluster, start_store, stop};
+use crate::harness::roles::Roles;
+use crate::harness::store::{eventually, healthy, start_cluster, start_store, stop};
 use undb_proto::v1::{self, DisruptionKind, StoreAction, StoreState};
 use undb_sdk::{Admin, Options};
 

@@ -1,9 +1,7 @@
 //! A table moves by command line and by files, on real stores, and its TTL changes.
 
-mod harness;
-
-use harness::roles::Roles;
-use harness::{Dev, until};
+use crate::harness::roles::Roles;
+use crate::harness::{Dev, until};
 use serde_json::Value;
 use std::path::Path;
 

@@ -2,10 +2,9 @@
 
 #[path = "recover/all_lost.rs"]
 mod all_lost;
-mod harness;
 
-use harness::roles::Roles;
-use harness::{Ran, undb};
+use crate::harness::roles::Roles;
+use crate::harness::{Ran, undb};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 

@@ -1,8 +1,6 @@
 //! `undb dev` with tiers and on a device: killed, started again, inspected.
 
-mod harness;
-
-use harness::{Dev, undb};
+use crate::harness::{Dev, undb};
 use std::path::Path;
 
 /// Leaves a stopped store in `data`.

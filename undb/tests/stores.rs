@@ -1,9 +1,7 @@
 //! Stores that are cordoned, drained and removed, and replicas that are moved, by command line and on
 //! real stores: nothing that was written is lost, and every answer says what is next.
 
-mod harness;
-
-use harness::Dev;
+use crate::harness::Dev;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

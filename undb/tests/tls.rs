@@ -1,10 +1,9 @@
 //! A cluster of processes, all roles and three stores, with TLS and a token: it is used through the SDK, the command
 //! line and Redis over TLS; strangers learn what is missing; a tenant moves to another router group; its certificates change while it runs.
 
-mod harness;
-
-use harness::roles::Roles;
-use harness::{Ran, undb};
+use crate::harness;
+use crate::harness::roles::Roles;
+use crate::harness::{Ran, undb};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};

@@ -1,10 +1,8 @@
 //! Cluster control as three processes that share the work, over real stores: what people and clients see is whole, and when
 //! workers are killed the others go on with their tables.
 
-mod harness;
-
-use harness::roles::Roles;
-use harness::store::{eventually, healthy};
+use crate::harness::roles::Roles;
+use crate::harness::store::{eventually, healthy};
 use serde_json::{Value, json};
 use std::ops::Range;
 use undb_proto::v1::{self, StoreAction, router_client::RouterClient};

@@ -32,7 +32,8 @@ fn edges(package: &Value) -> Vec<(String, bool)> {
 
 #[test]
 fn every_crate_imports_only_lower_levels() {
-    let packages = packages();
+    // undb-features has no code, and every other crate depends on it.
+    let packages: Vec<Value> = packages().into_iter().filter(|p| p["name"] != "undb-features").collect();
     let levels: HashMap<String, u64> = packages
         .iter()
         .map(|p| {
@@ -62,7 +63,7 @@ fn libraries_stay_where_the_architecture_puts_them() {
         ("sqlx", &["undb-server"]),
         ("lsm-tree", &["undb-engine"]),
         ("sled", &["undb-engine", "undb-sdk", "undb-bench"]),
-        ("clap", &["undb", "undb-bench", "undb-e2e", "undb-operator"]),
+        ("clap", &["undb", "undb-bench", "undb-load", "undb-e2e", "undb-operator"]),
         // Others take connections from the shell; the webhook has certificates of its own, and e2e plays strangers.
         // The HTTP client of object stores must be told its provider.
         ("rustls", &["undb-runtime", "undb-operator", "undb-backup"]),
@@ -73,7 +74,7 @@ fn libraries_stay_where_the_architecture_puts_them() {
         // The bench stops and continues the processes of engines.
         ("rustix", &["undb-vfs", "undb-raft", "undb-runtime", "undb-bench"]),
     ];
-    for package in packages() {
+    for package in packages().into_iter().filter(|p| p["name"] != "undb-features") {
         let name = package["name"].as_str().expect("name");
         for (dep, dev) in edges(&package) {
             for (library, users) in owners {
@@ -96,6 +97,30 @@ fn the_sync_crates_know_no_async() {
             assert!(!["tokio", "tonic", "futures", "axum"].contains(&dep.as_str()), "{name} imports {dep}");
         }
     }
+}
+
+/// Cargo finds no test files automatically here, so one that nothing declares would never run.
+#[test]
+fn every_file_of_integration_tests_is_compiled() {
+    let mut checked = 0;
+    for package in packages() {
+        let folder = Path::new(package["manifest_path"].as_str().expect("a path")).with_file_name("tests");
+        let targets = package["targets"].as_array().expect("targets");
+        let is_program =
+            |file: &Path| targets.iter().any(|target| target["src_path"].as_str() == file.to_str());
+        let main = std::fs::read_to_string(folder.join("main.rs")).unwrap_or_default();
+        for entry in std::fs::read_dir(&folder).into_iter().flatten() {
+            let path = entry.expect("entry").path();
+            assert!(!path.join("main.rs").exists(), "{}: rename its main.rs to mod.rs", path.display());
+            if path.extension().is_some_and(|e| e == "rs") || path.join("mod.rs").exists() {
+                let line = format!("mod {};", path.file_stem().expect("a name").display());
+                let is_declared = main.lines().any(|declared| declared == line);
+                assert!(is_declared || is_program(&path), "add `{line}` to {}/main.rs", folder.display());
+                checked += 1;
+            }
+        }
+    }
+    assert!(checked > 80, "only {checked} files found");
 }
 
 /// All files of the tree whose names end so.

@@ -60,7 +60,7 @@ pub struct Subject {
     pub service_account: Option<String>,
 }
 
-pub(crate) const WHICH_KEYS: &str = "say which keys: write either prefixes, or allKeys: true";
+pub const WHICH_KEYS: &str = "say which keys: write either prefixes, or allKeys: true";
 
 /// A role on tables, or on some of their keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

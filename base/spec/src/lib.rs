@@ -19,8 +19,6 @@ mod change;
 mod check;
 mod error;
 pub mod job;
-#[cfg(feature = "kube")]
-pub mod k8s;
 mod kubernetes;
 mod manifest;
 mod migration;
@@ -34,15 +32,15 @@ mod unavailable;
 pub mod unknown;
 
 pub use access::{
-    AccessPolicy, AccessPolicySpec, AccessRole, AccessRule, Subject, Tenant, TenantSpec, check_name,
-    matches_table,
+    AccessPolicy, AccessPolicySpec, AccessRole, AccessRule, Subject, Tenant, TenantSpec, WHICH_KEYS,
+    check_name, matches_table,
 };
 pub use change::{Change, changes};
 pub use error::{Problem, SpecError, Violation};
 pub use kubernetes::{
     Amount, ControlPlaneRef, DisruptionPolicySpec, EvictionWebhook, OnTimeout, PodMetadata, PodTemplate,
     ReplacementMode, ReplacementPolicySpec, ResourcesSpec, TopologySpec, UpdateStrategySpec,
-    UpdateStrategyType, VolumeRetention, VolumeRetentionSpec,
+    UpdateStrategyType, VolumeRetention, VolumeRetentionSpec, is_default,
 };
 pub use manifest::{API_VERSION, Manifest, Metadata, Object, Parsed};
 pub use migration::{MigrationPhase, MigrationProgress, TableMigration, TableMigrationSpec, Window};

@@ -21,22 +21,6 @@ impl TableMigration {
 
 /// What is wanted of a move.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[cfg_attr(feature = "kube", derive(kube::CustomResource))]
-#[cfg_attr(
-    feature = "kube",
-    kube(
-        group = "undb.io",
-        version = "v1alpha1",
-        kind = "TableMigration",
-        root = "TableMigrationResource",
-        plural = "tablemigrations",
-        shortname = "utm",
-        category = "undb",
-        namespaced,
-        derive = "PartialEq",
-        status = "crate::k8s::TableMigrationStatus"
-    )
-)]
 #[serde(rename_all = "camelCase")]
 pub struct TableMigrationSpec {
     /// The Table that moves; it cannot be changed later.

@@ -19,22 +19,6 @@ impl StoreCluster {
 
 /// What is wanted of a class of stores.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[cfg_attr(feature = "kube", derive(kube::CustomResource))]
-#[cfg_attr(
-    feature = "kube",
-    kube(
-        group = "undb.io",
-        version = "v1alpha1",
-        kind = "StoreCluster",
-        root = "StoreClusterResource",
-        plural = "storeclusters",
-        shortname = "usc",
-        category = "undb",
-        namespaced,
-        derive = "PartialEq",
-        status = "crate::k8s::StoreClusterStatus"
-    )
-)]
 #[serde(rename_all = "camelCase")]
 pub struct StoreClusterSpec {
     /// How many stores, 1 to 1000. Outside Kubernetes nobody starts them: fewer show as

@@ -20,22 +20,6 @@ impl Table {
 
 /// What is wanted of a table.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[cfg_attr(feature = "kube", derive(kube::CustomResource))]
-#[cfg_attr(
-    feature = "kube",
-    kube(
-        group = "undb.io",
-        version = "v1alpha1",
-        kind = "Table",
-        root = "TableResource",
-        plural = "tables",
-        shortname = "utb",
-        category = "undb",
-        namespaced,
-        derive = "PartialEq",
-        status = "crate::k8s::TableStatus"
-    )
-)]
 #[serde(rename_all = "camelCase")]
 pub struct TableSpec {
     /// The class of stores that keep it.

@@ -18,7 +18,7 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{ChildStdout, Command};
-use undb_bench::control_group::ControlGroup;
+use undb_load::control_group::ControlGroup;
 
 /// The process, and what it has said. It ends when this is dropped.
 pub struct Child {

@@ -3,7 +3,7 @@
 use super::peer::Peer;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
-use undb_bench::{Latencies, name};
+use undb_load::{Latencies, name};
 
 /// One engine with values of one size.
 #[derive(Clone, Debug, Serialize, Deserialize)]

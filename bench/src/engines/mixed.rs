@@ -10,7 +10,7 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
-use undb_bench::{Tally, Zipf, name, value};
+use undb_load::{Tally, Zipf, name, value};
 
 pub struct Mixed<'a> {
     job: &'a Job,

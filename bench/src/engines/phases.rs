@@ -20,7 +20,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
-use undb_bench::{Latencies, Tally, name, value};
+use undb_load::{Latencies, Tally, name, value};
 
 const SAMPLE_EVERY: Duration = Duration::from_millis(500);
 /// An engine that writes less in this time has settled.

@@ -25,7 +25,7 @@ pub fn lines(rows: &[(Job, Figures)]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use undb_bench::Latencies;
+    use undb_load::Latencies;
 
     fn row(engine: Peer, kops_per_s: f64, p99_us: u64) -> (Job, Figures) {
         let figures = Figures {

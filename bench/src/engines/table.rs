@@ -64,7 +64,7 @@ fn line(cells: [String; COLUMNS.len()]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use undb_bench::Latencies;
+    use undb_load::Latencies;
 
     fn cells(row: &str) -> Vec<&str> {
         row.trim_matches('|').split('|').map(str::trim).collect()

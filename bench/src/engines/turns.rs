@@ -8,7 +8,7 @@ use crate::{Result, size};
 use indicatif::ProgressBar;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
-use undb_bench::control_group::{self, ControlGroup};
+use undb_load::control_group::{self, ControlGroup};
 
 /// What was found of one engine.
 pub type Found = Result<(Figures, Vec<Sample>)>;

@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use undb_bench::{Draw, Plan, Report, Target, TargetError, UndbTarget, Workload, run as run_plan};
+use undb_load::{Draw, Plan, Report, Target, TargetError, UndbTarget, Workload, run as run_plan};
 use undb_sdk::{Client, Options};
 
 const EXAMPLES: &str = "\

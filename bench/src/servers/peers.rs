@@ -10,7 +10,7 @@ use std::io;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use undb_bench::{Target, TargetError};
+use undb_load::{Target, TargetError};
 
 mod etcd {
     #![allow(clippy::all)]

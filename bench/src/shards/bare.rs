@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 use tokio::sync::{mpsc, oneshot};
-use undb_bench::{Target, TargetError};
+use undb_load::{Target, TargetError};
 
 /// Writers wait when it is full.
 const QUEUE_LEN_MAX: usize = 16_384;

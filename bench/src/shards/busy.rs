@@ -11,7 +11,7 @@ use crate::servers::peers::{Etcd, Redis};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
-use undb_bench::{Load, OPEN_SHARE, Plan, Tally, Target, UndbTarget, Workload};
+use undb_load::{Load, OPEN_SHARE, Plan, Tally, Target, UndbTarget, Workload};
 use undb_sdk::Table;
 
 /// A table or a peer, and what it reached in each round.

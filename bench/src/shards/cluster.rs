@@ -145,7 +145,7 @@ impl Cluster {
     /// A new table, each shard with a leader.
     pub async fn table(&self, shards: u32) -> Result<Table> {
         let name = format!("shards-{shards}");
-        undb_bench::make_table(&self.client.admin(), &name, shards).await?;
+        undb_load::make_table(&self.client.admin(), &name, shards).await?;
         say(format_args!("table {name} is ready"));
         Ok(self.client.table(name).await?)
     }

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
-use undb_bench::{Load, Plan, Progress, UndbTarget, Workload, key_of_each_shard};
+use undb_load::{Load, Plan, Progress, UndbTarget, Workload, key_of_each_shard};
 use undb_proto::v1::{StoreAction, StoreStats};
 use undb_sdk::Table;
 

@@ -18,7 +18,7 @@ use crate::{Result, size};
 use std::path::Path;
 use std::time::Duration;
 use table::Findings;
-use undb_bench::{Draw, Plan, Workload};
+use undb_load::{Draw, Plan, Workload};
 
 const VALUE_BYTES: usize = 1024;
 

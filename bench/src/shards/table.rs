@@ -1,7 +1,7 @@
 //! What was found, as Markdown. Pure.
 
 use std::fmt;
-use undb_bench::Tally;
+use undb_load::Tally;
 
 /// Everything that is printed.
 #[derive(Default)]

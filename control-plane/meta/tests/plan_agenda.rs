@@ -1,10 +1,8 @@
 //! Plans that look only at what has changed, beside plans that look at everything.
 
-mod world;
-
+use crate::world::run::Run;
 use undb_meta::plan::{Action, Agenda, Heard, Observations, Task, is_stale, plan};
 use undb_proto::v1::{self, StoreState};
-use world::run::Run;
 
 /// A plan for what has changed leaves nothing out. Balance is apart: it takes turns.
 fn assert_agrees(run: &Run, agenda: &mut Agenda) {

@@ -1,14 +1,12 @@
 //! Replicas, bytes, leaders and load become even, shards are spread, and then nothing moves.
 
-mod world;
-
+use crate::world::run::Run;
+use crate::world::weighed::Weighed;
 use rand::Rng;
 use std::collections::BTreeSet;
 use undb_meta::plan::{Action, Observations, View, balance_of_shard, balance_of_store, first_shards};
 use undb_meta::{RollGroup, State, roll_group};
 use undb_proto::v1::{self, DisruptionKind, DisruptionPhase, MoveCause, Role, StoreState, meta_command::Op};
-use world::run::Run;
-use world::weighed::Weighed;
 
 const MIB: u64 = 1 << 20;
 

@@ -1,11 +1,9 @@
 //! Whatever happens to stores and to cluster control, repeated planning brings every shard back to its
 //! replicas, without ever destroying a member or asking a group to lose its quorum.
 
-mod world;
-
+use crate::world::run::Run;
 use rand::Rng;
 use undb_proto::v1::{self, StoreState, TableState};
-use world::run::Run;
 
 #[test]
 fn a_new_table_gets_its_replicas_whatever_step_control_dies_at() {

@@ -1,8 +1,8 @@
 //! The real planner changes members while the real gate lets stores stop. Orders come late, and one worker plans on
 //! metadata that it has stopped hearing of. No store fails by itself, so whatever is down was allowed to be.
 
-mod world;
-
+use crate::world;
+use crate::world::run::Run;
 use rand::Rng;
 use rand::seq::IteratorRandom;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,6 @@ use undb_meta::State;
 use undb_meta::gate::{self, Decision, Inquiry, Question, Step};
 use undb_meta::plan::{Action, Task, plan};
 use undb_proto::v1::{self, DisruptionKind, DisruptionPhase as Phase, Role, meta_command::Op};
-use world::run::Run;
 
 struct Cluster {
     run: Run,

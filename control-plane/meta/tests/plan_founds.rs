@@ -1,11 +1,9 @@
 //! Who begins the group of a new shard, and when.
 
-mod world;
-
+use crate::world::run::Run;
 use std::collections::BTreeMap;
 use undb_meta::plan::{Action, plan};
 use undb_proto::v1;
-use world::run::Run;
 
 /// Stores that have reported, and a table whose replicas are placed and not made.
 fn placed(stores: usize, shards: u32) -> Run {

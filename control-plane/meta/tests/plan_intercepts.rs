@@ -3,13 +3,11 @@
 //! What would happen without a rule is shown on a twin: a cluster below the level has no mode, and a mirror takes any
 //! change unchecked.
 
-mod world;
-
+use crate::world::run::Run;
 use undb_meta::State;
 use undb_meta::intercept::{PASS_MS, TableChange, UNFORCED_MIN, begin_frozen};
 use undb_meta::plan::{Action, Agenda, Observations, Plan, plan_and_waits};
 use undb_proto::v1::{self, Mode, Rule, StoreState, intercept::Step, meta_command::Op};
-use world::run::Run;
 
 const DOWN_S: u64 = 60;
 

@@ -1,14 +1,12 @@
 //! A table moves from three stores with `sled` to four with `separated`, and arrives whatever happens at whatever step. No
 //! old copy goes before its successor was compared, and each goes to the trash.
 
-mod world;
-
+use crate::world::run::Run;
 use std::collections::BTreeSet;
 use undb_meta::migration::{TRASH_MS, class_of, under_way};
 use undb_meta::plan::{Action, Observations, Progress, Task, View, first_shards, plan, progress};
 use undb_meta::{Reject, State};
 use undb_proto::v1::{self, MigrationState, Role, meta_command::Op};
-use world::run::Run;
 
 const COPY_BYTES: u64 = 1000;
 const HOUR_MS: u64 = 3_600_000;

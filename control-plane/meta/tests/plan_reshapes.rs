@@ -1,7 +1,6 @@
 //! Splits and merges in a model of the stores, while control dies, stores go away and orders come late.
 
-mod world;
-
+use crate::world::run::Run;
 use bytes::Bytes;
 use rand::Rng;
 use rand::seq::IteratorRandom;
@@ -10,7 +9,6 @@ use undb_meta::plan::{Action, Observations, Task, plan, plan_and_waits};
 use undb_proto::v1::reshape_request::Step as Order;
 use undb_proto::v1::reshape_shard::Step;
 use undb_proto::v1::{self, meta_command::Op};
-use world::run::Run;
 
 fn cluster(seed: u64, stores: usize) -> Run {
     let mut run = Run::new(seed);

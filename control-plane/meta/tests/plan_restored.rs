@@ -2,8 +2,8 @@
 
 #[path = "plan_restored/rebuilt.rs"]
 mod rebuilt;
-mod world;
 
+use crate::world::run::Run;
 use rand::Rng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use undb_meta::plan::{Action, Observations, plan, plan_and_waits};
@@ -11,7 +11,6 @@ use undb_meta::{State, is_reshaping};
 use undb_proto::v1::reshape_request::Step as Order;
 use undb_proto::v1::reshape_shard::Step;
 use undb_proto::v1::{self, meta_command::Op};
-use world::run::Run;
 
 /// Few, so that shards are split again where they were merged.
 const KEYS: [&str; 3] = ["f", "m", "t"];

@@ -1,11 +1,9 @@
 //! What the control planes of other systems got wrong (docs/scenarios.md).
 
-mod world;
-
+use crate::world::run::Run;
 use undb_meta::gate::granted;
 use undb_meta::plan::{Action, plan};
 use undb_proto::v1::{self, DisruptionKind, DisruptionPhase as Phase, meta_command::Op};
-use world::run::Run;
 
 fn cluster(stores: usize, shards: u32) -> Run {
     let mut run = Run::new(1);

@@ -1,8 +1,7 @@
 //! Stores that are drained, cordoned, removed or under a disruption lease, and replicas that a person
 //! moves: the plan does what is wanted and nothing else.
 
-mod world;
-
+use crate::world::run::Run;
 use rand::Rng;
 use std::collections::BTreeSet;
 use undb_meta::State;
@@ -11,7 +10,6 @@ use undb_meta::plan::{Action, MoveStep, Now, Observations, View, move_step, plan
 use undb_proto::v1::{
     self, DisruptionKind, DisruptionPhase as Phase, StoreState, TableState, meta_command::Op,
 };
-use world::run::Run;
 
 fn begun(seed: u64, stores: u32, shards: u32) -> Run {
     let mut run = Run::new(seed);

@@ -3,6 +3,7 @@
 use crate::client::MetaClient;
 use crate::running::Bound;
 use crate::{Running, ServerError, access, control, meta, routing};
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -49,36 +50,38 @@ impl Default for Config {
 }
 
 /// Starts all four roles. Stores are given its `address` as that of cluster control.
-pub async fn start(config: Config, shutdown: Shutdown) -> Result<Running, ServerError> {
-    config.tuning.validate()?;
-    let tokens = [&config.token_file, &config.admin_token_file];
-    let bound = Bound::open(&config.listen, &config.advertise, tokens, &None, shutdown).await?;
-    let shell = &bound.shell;
-    let here = vec![shell.advertise.clone()];
-    // Alone it waits for nobody; after a restart it stays quiet for twice the election time.
-    let meta_config = meta::Config {
-        dir: config.dir.join("meta"),
-        cold_backup_url: config.cold_backup_url.clone(),
-        encryption_key_file: config.encryption_key_file.clone(),
-        heartbeat_ms: 100,
-        election_ms: 300,
-        ..meta::Config::default()
-    };
-    let member = meta::open(meta_config, shell, Arc::new(OsFs::default())).await?;
-    let client = MetaClient::start(&here, shell.credentials.clone(), &shell.tasks)?;
-    let control = control::open(config.tuning, shell, client.clone())?;
-    control.note_alone();
-    let routing_config = routing::Config {
-        meta: here.clone(),
-        last_good_file: Some(config.dir.join("routes")),
-        ..routing::Config::default()
-    };
-    let routing = routing::open(routing_config, shell, client.clone()).await?;
-    let access_config = access::Config { meta: here.clone(), routers: here, ..access::Config::default() };
-    let routes = member.add_to(Routes::default(), shell);
-    let routes = control::add_to(routes, &control, shell);
-    let routes = routing::add_to(routes, &routing, shell);
-    let callers = access::Callers::start("access", client, &shell.tasks);
-    let routes = access::add_to(routes, access_config, &callers, shell);
-    Ok(bound.serve(routes))
+pub fn start(config: Config, shutdown: Shutdown) -> BoxFuture<'static, Result<Running, ServerError>> {
+    Box::pin(async move {
+        config.tuning.validate()?;
+        let tokens = [&config.token_file, &config.admin_token_file];
+        let bound = Bound::open(&config.listen, &config.advertise, tokens, &None, shutdown).await?;
+        let shell = &bound.shell;
+        let here = vec![shell.advertise.clone()];
+        // Alone it waits for nobody; after a restart it stays quiet for twice the election time.
+        let meta_config = meta::Config {
+            dir: config.dir.join("meta"),
+            cold_backup_url: config.cold_backup_url.clone(),
+            encryption_key_file: config.encryption_key_file.clone(),
+            heartbeat_ms: 100,
+            election_ms: 300,
+            ..meta::Config::default()
+        };
+        let member = meta::open(meta_config, shell, Arc::new(OsFs::default())).await?;
+        let client = MetaClient::start(&here, shell.credentials.clone(), &shell.tasks)?;
+        let control = control::open(config.tuning, shell, client.clone())?;
+        control.note_alone();
+        let routing_config = routing::Config {
+            meta: here.clone(),
+            last_good_file: Some(config.dir.join("routes")),
+            ..routing::Config::default()
+        };
+        let routing = routing::open(routing_config, shell, client.clone()).await?;
+        let access_config = access::Config { meta: here.clone(), routers: here, ..access::Config::default() };
+        let routes = member.add_to(Routes::default(), shell);
+        let routes = control::add_to(routes, &control, shell);
+        let routes = routing::add_to(routes, &routing, shell);
+        let callers = access::Callers::start("access", client, &shell.tasks);
+        let routes = access::add_to(routes, access_config, &callers, shell);
+        Ok(bound.serve(routes))
+    })
 }

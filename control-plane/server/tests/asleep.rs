@@ -1,10 +1,9 @@
 //! Stores whose groups all sleep: their heartbeats name no replica, only how lately the other stores have answered.
 
-mod support;
-
+use crate::support;
+use crate::support::{FakeStore, Shared, World, admin, channel, eventually, start_stores};
 use std::collections::BTreeMap;
 use std::time::Instant;
-use support::{FakeStore, Shared, World, admin, channel, eventually, start_stores};
 use undb_proto::v1::control_client::ControlClient;
 use undb_proto::v1::{self, ErrorCode};
 use undb_server::Running;

@@ -1,8 +1,7 @@
 //! Who is answered by the availability gate when little is known.
 
-mod support;
-
-use support::{Shared, World, admin, channel, config, eventually, start_stores};
+use crate::support;
+use crate::support::{Shared, World, admin, channel, config, eventually, start_stores};
 use undb_proto::v1::meta_client::MetaClient;
 use undb_proto::v1::meta_command::Op;
 use undb_proto::v1::{self, DisruptionKind, DisruptionPhase};

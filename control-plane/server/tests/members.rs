@@ -8,11 +8,11 @@ mod cold;
 mod pushes;
 #[path = "members/recover.rs"]
 mod recover;
-mod support;
 
+use crate::support;
+use crate::support::{Shared, World, channel, eventually, shutdown, start_stores, tuning};
 use serde_json::json;
 use std::path::Path;
-use support::{Shared, World, channel, eventually, shutdown, start_stores, tuning};
 use undb_proto::v1::admin_client::AdminClient;
 use undb_proto::v1::control_client::ControlClient;
 use undb_proto::v1::meta_client::MetaClient;
@@ -75,7 +75,7 @@ async fn join_all(dir: &Path, addresses: &[String], join: &[String], control: &R
 
 async fn control_process(meta: &[String]) -> Running {
     let config = control::Config {
-        listen: "127.0.0.1:0".into(),
+        listen: undb_runtime::listen::unused_address().expect("a free port").to_string(),
         meta: meta.to_vec(),
         tuning: tuning(),
         ..Default::default()
@@ -130,14 +130,14 @@ async fn tables_are_made_and_found_after_the_leader_of_metadata_is_gone_and_rout
     let control = control_process(&addresses).await;
     let last_good_file = Some(dir.path().join("routes"));
     let routing_config = routing::Config {
-        listen: "127.0.0.1:0".into(),
+        listen: undb_runtime::listen::unused_address().expect("a free port").to_string(),
         meta: addresses.clone(),
         last_good_file: last_good_file.clone(),
         ..Default::default()
     };
     let routing = routing::start(routing_config.clone(), shutdown()).await.expect("routing starts");
     let access_config = access::Config {
-        listen: "127.0.0.1:0".into(),
+        listen: undb_runtime::listen::unused_address().expect("a free port").to_string(),
         meta: addresses.clone(),
         routers: vec![routing.address.to_string()],
         ..Default::default()
@@ -293,7 +293,7 @@ async fn an_only_member_that_lost_its_disk_begins_no_empty_group() {
     let begun = dir.path().join("begun");
     std::fs::write(&begun, "").expect("written");
     let config = meta::Config {
-        listen: "127.0.0.1:0".into(),
+        listen: undb_runtime::listen::unused_address().expect("a free port").to_string(),
         dir: dir.path().join("meta"),
         begun_file: Some(begun.clone()),
         ..Default::default()
@@ -381,7 +381,11 @@ async fn a_thousand_clients_that_start_together_ask_metadata_nothing() {
     let addresses = unused_addresses(1);
     let meta = member(dir.path(), &addresses, 1).await;
     let control = control_process(&addresses).await;
-    let config = routing::Config { listen: "127.0.0.1:0".into(), meta: addresses, ..Default::default() };
+    let config = routing::Config {
+        listen: undb_runtime::listen::unused_address().expect("a free port").to_string(),
+        meta: addresses,
+        ..Default::default()
+    };
     let routing = routing::start(config, shutdown()).await.expect("routing starts");
     let world = Shared::new(parking_lot::Mutex::new(World::default()));
     let _stores = start_stores(&world, 3, control.address.to_string()).await;
@@ -418,8 +422,11 @@ async fn processes_that_find_no_leader_of_metadata_ask_a_few_times_a_second() {
     tokio::spawn(sick.add_routes(Default::default()).serve_with_incoming(incoming));
     let (began, mut routers) = (std::time::Instant::now(), Vec::new());
     for _ in 0..PROCESSES {
-        let config =
-            routing::Config { listen: "127.0.0.1:0".into(), meta: meta.clone(), ..Default::default() };
+        let config = routing::Config {
+            listen: undb_runtime::listen::unused_address().expect("a free port").to_string(),
+            meta: meta.clone(),
+            ..Default::default()
+        };
         routers.push(routing::start(config, shutdown()).await.expect("routing starts"));
     }
     let calls = *counted.wait_for(|calls| *calls >= 16 * PROCESSES).await.expect("it serves");

@@ -1,9 +1,10 @@
 //! The control plane as a whole, over loopback: tables come, are found, are repaired, and go.
 
-mod support;
-
+use crate::support;
+use crate::support::{
+    FakeStore, Shared, World, admin, channel, eventually, start, start_store, start_stores,
+};
 use serde_json::{Value, json};
-use support::{FakeStore, Shared, World, admin, channel, eventually, start, start_store, start_stores};
 use tonic::transport::Channel;
 use undb_proto::v1::access_client::AccessClient;
 use undb_proto::v1::admin_client::AdminClient;
@@ -467,7 +468,7 @@ async fn a_directory_in_use_and_one_of_another_cluster_are_refused_in_words() {
     assert!(text.contains("in use") && text.contains("choose another directory"), "{text}");
     running.stop().await.expect("an orderly end");
     let other = undb_server::meta::Config {
-        listen: "127.0.0.1:0".into(),
+        listen: undb_runtime::listen::unused_address().expect("a free port").to_string(),
         dir: dir.path().join("meta"),
         cluster_id: Some("another".into()),
         ..undb_server::meta::Config::default()

@@ -4,17 +4,15 @@
 //! model. Random commands, flushes, restarts that apply again, purges, garbage collection, and moves by
 //! snapshot between kinds.
 
-mod support;
-
+use crate::support::engine_home::EngineHome;
+use crate::support::mem_tree::MemTree;
+use crate::support::model::Model;
+use crate::support::world::{Home, MemHome, VERSION_BASE, World};
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::sync::Arc;
 use std::time::Duration;
-use support::engine_home::EngineHome;
-use support::mem_tree::MemTree;
-use support::model::Model;
-use support::world::{Home, MemHome, VERSION_BASE, World};
 use undb_engine::command::*;
 use undb_engine::shard::*;
 use undb_engine::tree::{EngineKind, Tree};

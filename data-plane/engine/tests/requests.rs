@@ -1,8 +1,7 @@
 //! What one request may cost, and what it is answered when it comes again.
 
-mod support;
-
-use support::world::{MemHome, World};
+use crate::support;
+use crate::support::world::{MemHome, World};
 use undb_engine::command::*;
 use undb_engine::shard::*;
 use undb_types::{BATCH_LEN_MAX, KeyRange};

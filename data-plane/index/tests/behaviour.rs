@@ -1,11 +1,9 @@
 //! What callers rely on, one claim a test.
 
-mod support;
-
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use support::*;
+use crate::support::*;
 use undb_index::{Batch, FullCompaction, Index, IndexOptions, IndexShared};
 
 fn put(index: &Index, key: &[u8], value: &[u8]) {

@@ -1,15 +1,13 @@
 //! The power fails at every file operation of scripted runs, and once more while the index is opened again. Or the process is
 //! killed first, and the power fails under the next one.
 
-mod support;
-
 use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::support::*;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use support::*;
 use undb_index::{Index, IndexError};
 use undb_vfs::SimFs;
 

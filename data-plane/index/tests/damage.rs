@@ -1,11 +1,9 @@
 //! Any byte of any file is flipped: what is read is right, or an error that names the file.
 
-mod support;
-
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 
-use support::*;
+use crate::support::*;
 use undb_index::{Batch, FullCompaction, Index, IndexError, IndexOptions, IndexShared};
 
 /// Two levels, range deletes, tombstones; some 8 KB in all.

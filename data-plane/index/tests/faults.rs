@@ -1,11 +1,9 @@
 //! Full disks and failed syncs: an error, nothing lost, and nothing durable that is not.
 
-mod support;
-
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use support::*;
+use crate::support::*;
 use undb_index::{Index, IndexError};
 use undb_vfs::{Fault, OpKind, SimFs};
 

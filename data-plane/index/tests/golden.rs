@@ -2,12 +2,10 @@
 //! `UPDATE=1 cargo test` rewrites it; only a new format version may need that. `tests/golden-list/` holds the lists of the same
 //! tables in formats that are only read.
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use support::*;
+use crate::support::*;
 use undb_index::{Index, IndexOptions, IndexShared};
 
 fn golden() -> PathBuf {

@@ -1,12 +1,10 @@
 //! Random operations beside a model: batches, range deletes, views, flushes, compactions, reopens.
 
-mod support;
-
 use std::ops::Bound;
 
+use crate::support::*;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use support::*;
 use undb_index::{Index, View};
 
 /// Some fill a block alone; many are the beginning of others.

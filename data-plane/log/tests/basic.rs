@@ -1,13 +1,11 @@
 //! What the log promises when nothing fails.
 #![allow(unused_mut)]
 
-mod support;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::support::*;
 use bytes::Bytes;
-use support::*;
 use undb_log::{Entry, Log, LogError, LogOptions, inspect};
 use undb_vfs::{OsFs, SimFs};
 

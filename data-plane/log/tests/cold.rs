@@ -1,11 +1,10 @@
 //! Cold payloads in segments of their own. `crash.rs` and `model.rs` cut the power at every step of that.
 
-mod support;
-
+use crate::support;
+use crate::support::{entry, group, id, read_all, segment_files, small, wait};
 use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use support::{entry, group, id, read_all, segment_files, small, wait};
 use undb_log::format::{FRAME_HEADER_LEN, is_cold};
 use undb_log::{Entry, Log, LogError, LogOffset, LogOptions, inspect};
 use undb_vfs::{Fault, OpKind, SimFs};

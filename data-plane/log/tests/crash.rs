@@ -1,11 +1,10 @@
 //! Every file operation of a scripted run is a crash point.
 
-mod support;
-
+use crate::support;
 use std::path::Path;
 use std::sync::Arc;
 
-use support::model::{Model, Op, recover_and_check};
+use crate::support::model::{Model, Op, recover_and_check};
 use undb_log::format::is_cold;
 use undb_log::{LogError, inspect};
 use undb_vfs::{DataKeys, DeviceFs, DeviceOptions, EncryptedFs, Fs, OpenHow, SimFs};

@@ -1,12 +1,10 @@
 //! What the log does when the disk lies, fails or is full.
 
-mod support;
-
 use std::io::ErrorKind;
 use std::path::Path;
 
+use crate::support::*;
 use bytes::Bytes;
-use support::*;
 use undb_log::format::{FORMAT_VERSION, SEGMENT_HEADER_LEN, SegmentHeader, salt};
 use undb_log::{Entry, Log, LogError, LogOptions, inspect};
 use undb_types::GroupId;

@@ -1,12 +1,11 @@
 //! The bytes of format 1 never change: `tests/golden/` holds a segment that every build must read, and must
 //! write the same. `UPDATE=1 cargo test` rewrites it; only a new format version may need that.
 
-mod support;
-
+use crate::support;
 use std::path::{Path, PathBuf};
 
+use crate::support::{group, id, payload};
 use bytes::Bytes;
-use support::{group, id, payload};
 use undb_log::format::{
     CLASS_MIXED, Checkpoint, EntryMeta, FRAME_HEADER_LEN, Footer, FooterGroup, FrameHeader, ORIGIN_LOG,
     Reader, Record, RunStart, SEGMENT_HEADER_LEN, SegmentHeader, salt,

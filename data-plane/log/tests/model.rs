@@ -1,9 +1,8 @@
 //! Random calls against the model, with reopens and crashes.
 
-mod support;
-
+use crate::support;
+use crate::support::model::{Model, Op, recover_and_check};
 use proptest::prelude::*;
-use support::model::{Model, Op, recover_and_check};
 use undb_vfs::SimFs;
 
 fn op() -> impl Strategy<Value = Op> {

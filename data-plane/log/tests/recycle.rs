@@ -1,10 +1,9 @@
 //! Segments in the files of older ones. `crash.rs` cuts the power at every step of that.
 
-mod support;
-
+use crate::support;
+use crate::support::{entries, group, id, read_all, segment_files, small, wait};
 use std::path::Path;
 use std::sync::Arc;
-use support::{entries, group, id, read_all, segment_files, small, wait};
 use undb_log::format::{FRAME_HEADER_LEN, end_marker};
 use undb_log::{Log, LogError, inspect};
 use undb_vfs::{Fs, OpenHow, OsFs, SimFs};

@@ -1,10 +1,8 @@
 //! Segments of which a part cannot be read any more.
 
-mod support;
-
+use crate::support::*;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use support::*;
 use undb_log::{GroupState, LogError, inspect};
 use undb_types::GroupId;
 use undb_vfs::SimFs;

@@ -14,6 +14,7 @@ use crate::status::GroupWatch;
 use crate::transport::{LinkError, Peers, Traffic};
 use crate::{GroupStatus, Member, RaftError};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, ForwardReason, ForwardToLeader, InitializeError};
@@ -66,15 +67,17 @@ impl Group {
 
     /// Gives a new group its first voters; every one of them may be asked, with the same map. Does
     /// nothing in a group that has begun.
-    pub async fn initialize(&self, voters: BTreeMap<u64, Member>) -> Result<(), RaftError> {
-        match self.inner.raft.initialize(voters).await {
-            Ok(()) => Ok(()),
-            Err(openraft::errors::RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            Err(openraft::errors::RaftError::APIError(InitializeError::NotInMembers(e))) => {
-                Err(RaftError::Refused(format!("replica {} is not among the first voters", e.node_id)))
+    pub fn initialize(&self, voters: BTreeMap<u64, Member>) -> BoxFuture<'_, Result<(), RaftError>> {
+        Box::pin(async move {
+            match self.inner.raft.initialize(voters).await {
+                Ok(()) => Ok(()),
+                Err(openraft::errors::RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
+                Err(openraft::errors::RaftError::APIError(InitializeError::NotInMembers(e))) => {
+                    Err(RaftError::Refused(format!("replica {} is not among the first voters", e.node_id)))
+                }
+                Err(openraft::errors::RaftError::Fatal(e)) => Err(self.stopped(&e)),
             }
-            Err(openraft::errors::RaftError::Fatal(e)) => Err(self.stopped(&e)),
-        }
+        })
     }
 
     /// Proposes a command; returns its place and the machine's response once it is applied here.
@@ -141,41 +144,44 @@ impl Group {
     /// Hands the leadership to a voter and waits until it says that it leads. From the moment it is
     /// asked the old leader takes no writes; if the other fails, somebody is elected within an
     /// election timeout.
-    pub async fn transfer_leader(&self, to: u64) -> Result<(), RaftError> {
-        let mut watch = self.watch();
-        let before = watch.status();
-        if !before.is_leader {
-            return match before.leader == Some(to) {
-                true => Ok(()),
-                false => Err(before.not_leader()),
-            };
-        }
-        if to == before.replica {
-            return Ok(());
-        }
-        if !before.voters.contains_key(&to) {
-            return Err(RaftError::Refused(format!("replica {to} is not a voter")));
-        }
-        let until = Instant::now() + self.inner.timing.transfer;
-        // One that is far behind would be refused the votes.
-        let left = |until: Instant| until.saturating_duration_since(Instant::now());
-        let near = |s: &GroupStatus| !s.is_leader || s.lag(to).is_some_and(|lag| lag <= TRANSFER_LAG_MAX);
-        watch.wait_for("the next leader is not caught up", left(until), near).await?;
-        loop {
-            let status = watch.status();
-            if status.is_leader {
-                self.inner.raft.trigger().transfer_leader(to).await.map_err(|e| self.stopped(&e))?;
-            } else if let Some(leader) = status.leader.filter(|l| *l != to && status.term > before.term) {
-                tracing::info!(group = %self.inner.id, leader, "another replica was elected in a transfer");
-                return Err(status.not_leader());
+    pub fn transfer_leader(&self, to: u64) -> BoxFuture<'_, Result<(), RaftError>> {
+        Box::pin(async move {
+            let mut watch = self.watch();
+            let before = watch.status();
+            if !before.is_leader {
+                return match before.leader == Some(to) {
+                    true => Ok(()),
+                    false => Err(before.not_leader()),
+                };
             }
-            let step = left(until).min(self.inner.timing.heartbeat * 2);
-            match watch.wait_for("the new leader has not confirmed", step, |s| s.leader == Some(to)).await {
-                Ok(_) => return Ok(()),
-                Err(RaftError::Deadline(_)) if left(until) > Duration::ZERO => {}
-                Err(e) => return Err(e),
+            if to == before.replica {
+                return Ok(());
             }
-        }
+            if !before.voters.contains_key(&to) {
+                return Err(RaftError::Refused(format!("replica {to} is not a voter")));
+            }
+            let until = Instant::now() + self.inner.timing.transfer;
+            // One that is far behind would be refused the votes.
+            let left = |until: Instant| until.saturating_duration_since(Instant::now());
+            let near = |s: &GroupStatus| !s.is_leader || s.lag(to).is_some_and(|lag| lag <= TRANSFER_LAG_MAX);
+            watch.wait_for("the next leader is not caught up", left(until), near).await?;
+            loop {
+                let status = watch.status();
+                if status.is_leader {
+                    self.inner.raft.trigger().transfer_leader(to).await.map_err(|e| self.stopped(&e))?;
+                } else if let Some(leader) = status.leader.filter(|l| *l != to && status.term > before.term) {
+                    tracing::info!(group = %self.inner.id, leader, "another replica was elected in a transfer");
+                    return Err(status.not_leader());
+                }
+                let step = left(until).min(self.inner.timing.heartbeat * 2);
+                match watch.wait_for("the new leader has not confirmed", step, |s| s.leader == Some(to)).await
+                {
+                    Ok(_) => return Ok(()),
+                    Err(RaftError::Deadline(_)) if left(until) > Duration::ZERO => {}
+                    Err(e) => return Err(e),
+                }
+            }
+        })
     }
 
     /// The status now.

@@ -14,6 +14,7 @@ use crate::room::Room;
 use crate::state_machine::{Applying, Shared, StateMachine};
 use crate::storage::{GroupLog, Queue, blocking, durable};
 use crate::transport::{Installs, Network, Peers, Service, received_bytes_max};
+use futures::future::BoxFuture;
 use openraft::EntryPayload;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, HashMap};
@@ -176,44 +177,49 @@ impl Host {
 
     /// Opens a replica: it applies what was committed and not yet applied, and takes part. A new one
     /// waits for a leader's word, or for `initialize`. Opening an open group gives the same group.
-    pub async fn open(&self, group: GroupId, machine: Arc<dyn Machine>) -> Result<Group, RaftError> {
-        let _running = self.inner.running.read().await;
-        let turn = self.inner.turn(group);
-        let _one_at_a_time = turn.lock().await;
-        if self.inner.ended.is_cancelled() {
-            return Err(RaftError::Closed);
-        }
-        if let Some(open) = self.inner.find(group) {
-            return Ok(open);
-        }
-        let opened = self.start_group(group, machine).await?;
-        self.inner.groups.write().insert(group, opened.clone());
-        opened.inner.pulse.wake_by_ref();
-        metrics::gauge!("undb_raft_open_groups", "store" => self.inner.options.store.to_string())
-            .increment(1.0);
-        tracing::info!(%group, "group opened");
-        Ok(opened)
+    pub fn open(&self, group: GroupId, machine: Arc<dyn Machine>) -> BoxFuture<'_, Result<Group, RaftError>> {
+        Box::pin(async move {
+            let _running = self.inner.running.read().await;
+            let turn = self.inner.turn(group);
+            let _one_at_a_time = turn.lock().await;
+            if self.inner.ended.is_cancelled() {
+                return Err(RaftError::Closed);
+            }
+            if let Some(open) = self.inner.find(group) {
+                return Ok(open);
+            }
+            let opened = self.start_group(group, machine).await?;
+            self.inner.groups.write().insert(group, opened.clone());
+            opened.inner.pulse.wake_by_ref();
+            metrics::gauge!("undb_raft_open_groups", "store" => self.inner.options.store.to_string())
+                .increment(1.0);
+            tracing::info!(%group, "group opened");
+            Ok(opened)
+        })
     }
 
     /// As `Group::initialize`, for a replica that has voted for a founder of whom it then heard no more: openraft refuses that one.
     /// Does nothing to one that is open, or has an entry.
-    pub async fn initialize_closed(
+    pub fn initialize_closed(
         &self,
         group: GroupId,
         voters: BTreeMap<u64, Member>,
-    ) -> Result<(), RaftError> {
-        let (turn, log) = (self.inner.turn(group), &self.inner.options.log);
-        let _one_at_a_time = turn.lock().await;
-        let state = log.state(group);
-        if self.inner.find(group).is_some() || state.last.or(state.purged).is_some() {
-            return Ok(());
-        }
-        // Below the first entry of any founder, so the vote is one that it could have given with this entry too.
-        let id = undb_types::LogId { term: 0, leader: 0, index: 0 };
-        let first = Entry { log_id: to_raft(id), payload: EntryPayload::Membership(voters.into()) };
-        let (kind, payload) = codec::encode_payload(&first);
-        let appended = durable(|done| log.append(group, vec![undb_log::Entry { id, kind, payload }], done));
-        appended.await.map_err(|e| RaftError::Refused(e.to_string()))
+    ) -> BoxFuture<'_, Result<(), RaftError>> {
+        Box::pin(async move {
+            let (turn, log) = (self.inner.turn(group), &self.inner.options.log);
+            let _one_at_a_time = turn.lock().await;
+            let state = log.state(group);
+            if self.inner.find(group).is_some() || state.last.or(state.purged).is_some() {
+                return Ok(());
+            }
+            // Below the first entry of any founder, so the vote is one that it could have given with this entry too.
+            let id = undb_types::LogId { term: 0, leader: 0, index: 0 };
+            let first = Entry { log_id: to_raft(id), payload: EntryPayload::Membership(voters.into()) };
+            let (kind, payload) = codec::encode_payload(&first);
+            let appended =
+                durable(|done| log.append(group, vec![undb_log::Entry { id, kind, payload }], done));
+            appended.await.map_err(|e| RaftError::Refused(e.to_string()))
+        })
     }
 
     async fn start_group(&self, group: GroupId, machine: Arc<dyn Machine>) -> Result<Group, RaftError> {
@@ -352,17 +358,19 @@ impl Host {
     }
 
     /// Closes a group; its log stays. Closing one that is not open does nothing.
-    pub async fn close(&self, group: GroupId) -> Result<(), RaftError> {
-        let _running = self.inner.running.read().await;
-        let turn = self.inner.turn(group);
-        let _one_at_a_time = turn.lock().await;
-        let Some(open) = self.inner.groups.write().remove(&group) else { return Ok(()) };
-        metrics::gauge!("undb_raft_open_groups", "store" => self.inner.options.store.to_string())
-            .decrement(1.0);
-        open.stop().await;
-        open.inner.pulse.wake_by_ref();
-        tracing::info!(%group, "group closed");
-        Ok(())
+    pub fn close(&self, group: GroupId) -> BoxFuture<'_, Result<(), RaftError>> {
+        Box::pin(async move {
+            let _running = self.inner.running.read().await;
+            let turn = self.inner.turn(group);
+            let _one_at_a_time = turn.lock().await;
+            let Some(open) = self.inner.groups.write().remove(&group) else { return Ok(()) };
+            metrics::gauge!("undb_raft_open_groups", "store" => self.inner.options.store.to_string())
+                .decrement(1.0);
+            open.stop().await;
+            open.inner.pulse.wake_by_ref();
+            tracing::info!(%group, "group closed");
+            Ok(())
+        })
     }
 
     /// Closes all groups and hangs up on all peers. Hand leaders over before.

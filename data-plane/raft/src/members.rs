@@ -10,6 +10,7 @@
 
 use crate::group::Group;
 use crate::{GroupStatus, Member, RaftError};
+use futures::future::BoxFuture;
 use openraft::ChangeMembers;
 use openraft::errors::{ChangeMembershipError, ClientWriteError};
 use std::collections::{BTreeMap, BTreeSet};
@@ -96,26 +97,28 @@ impl Group {
     /// Makes `voters` and `learners` the members, and nobody else. Idempotent; after `Deadline`,
     /// `Busy` or a crash call it again, after `NotLeader` ask the leader. Give it a deadline: without
     /// a quorum it waits.
-    pub async fn change_members(&self, voters: Members, learners: Members) -> Result<(), RaftError> {
-        let _one_at_a_time = self.inner.changing.lock().await;
-        if !self.inner.room.is_there(self.inner.id) {
-            return Err(RaftError::DiskFull);
-        }
-        loop {
-            let status = self.status();
-            if let Some(fatal) = status.fatal {
-                return Err(RaftError::Fatal(fatal));
+    pub fn change_members(&self, voters: Members, learners: Members) -> BoxFuture<'_, Result<(), RaftError>> {
+        Box::pin(async move {
+            let _one_at_a_time = self.inner.changing.lock().await;
+            if !self.inner.room.is_there(self.inner.id) {
+                return Err(RaftError::DiskFull);
             }
-            if !status.is_leader {
-                return Err(status.not_leader());
+            loop {
+                let status = self.status();
+                if let Some(fatal) = status.fatal {
+                    return Err(RaftError::Fatal(fatal));
+                }
+                if !status.is_leader {
+                    return Err(status.not_leader());
+                }
+                let step = next_step(&status, &voters, &learners)?;
+                tracing::debug!(group = %self.inner.id, ?step, "members step");
+                if step == Step::Done {
+                    return Ok(());
+                }
+                self.take_step(step).await?;
             }
-            let step = next_step(&status, &voters, &learners)?;
-            tracing::debug!(group = %self.inner.id, ?step, "members step");
-            if step == Step::Done {
-                return Ok(());
-            }
-            self.take_step(step).await?;
-        }
+        })
     }
 
     async fn take_step(&self, step: Step) -> Result<(), RaftError> {

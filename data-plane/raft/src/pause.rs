@@ -25,8 +25,14 @@ pub(crate) struct Pauses {
     noticed_ns: AtomicI64,
 }
 
+#[cfg(target_os = "linux")]
+const COUNTS_SUSPEND: ClockId = ClockId::Boottime;
+/// On macOS, CLOCK_MONOTONIC counts the sleep, and the runtime's clock is CLOCK_UPTIME_RAW, which does not.
+#[cfg(not(target_os = "linux"))]
+const COUNTS_SUSPEND: ClockId = ClockId::Monotonic;
+
 fn boottime_ns() -> i64 {
-    let time = clock_gettime(ClockId::Boottime);
+    let time = clock_gettime(COUNTS_SUSPEND);
     time.tv_sec.saturating_mul(1_000_000_000).saturating_add(time.tv_nsec)
 }
 

@@ -2,14 +2,14 @@
 
 #[path = "disk/laggards.rs"]
 mod laggards;
-mod support;
 #[path = "disk/votes.rs"]
 mod votes;
 
+use crate::support;
+use crate::support::registers::Op;
+use crate::support::{Cluster, LONG, SHARD, group};
 use std::io::ErrorKind;
 use std::time::Duration;
-use support::registers::Op;
-use support::{Cluster, LONG, SHARD, group};
 use undb_log::inspect;
 use undb_raft::{Barrier, GroupStatus, RaftError, Timing};
 use undb_vfs::{Fault, OpKind, SimFs};

@@ -1,7 +1,8 @@
 //! Hosts on loopback: proposing, failing over, restarting, changing members, reading.
 
-mod support;
-
+use crate::support;
+use crate::support::registers::{Disk, Op, Registers, number};
+use crate::support::{Cluster, LONG, SHARD, group};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -9,8 +10,6 @@ use std::future::Future;
 use std::io;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
-use support::registers::{Disk, Op, Registers, number};
-use support::{Cluster, LONG, SHARD, group};
 use undb_raft::{Barrier, COMMAND_BYTES_MAX, Committed, Group, Machine, Member, RaftError, SnapshotSource};
 use undb_types::{LogId, ShardId};
 

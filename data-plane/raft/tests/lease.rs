@@ -1,9 +1,7 @@
 //! A leader that stood still, or handed over, reads nothing by its old lease.
 
-mod support;
-
-use support::registers::Op;
-use support::{Cluster, LONG, SHARD, group, propose, timing};
+use crate::support::registers::Op;
+use crate::support::{Cluster, LONG, SHARD, group, propose, timing};
 use tokio::runtime::{Builder, Runtime};
 use undb_raft::{Barrier, Group, RaftError};
 

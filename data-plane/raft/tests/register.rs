@@ -1,15 +1,13 @@
 //! One register, one writer, several readers, stores that restart one after another: every read lies
 //! between the newest write acknowledged before it began and the newest begun before it ended.
 
-mod support;
-
+use crate::support::registers::{Op, Registers};
+use crate::support::{Cluster, LONG, SHARD, group};
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
-use support::registers::{Op, Registers};
-use support::{Cluster, LONG, SHARD, group};
 use tokio::sync::watch;
 use undb_raft::{Barrier, Group};
 

@@ -1,11 +1,10 @@
 //! Groups without work sleep, and wake for what concerns them.
 
-mod support;
-
+use crate::support;
+use crate::support::registers::Op;
+use crate::support::{Cluster, LONG, SHARD, group, leader_of, timing};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use support::registers::Op;
-use support::{Cluster, LONG, SHARD, group, leader_of, timing};
 use undb_raft::{Barrier, GroupStatus, Timing};
 use undb_types::ShardId;
 

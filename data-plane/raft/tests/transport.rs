@@ -1,13 +1,11 @@
 //! The wire: what shares a stream, and what is refused.
 
-mod support;
-
+use crate::support::registers::{Op, State};
+use crate::support::{Cluster, LONG, SHARD, group};
 use bytes::Bytes;
 use futures::StreamExt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use support::registers::{Op, State};
-use support::{Cluster, LONG, SHARD, group};
 use undb_proto::v1::raft_message::Body;
 use undb_proto::v1::raft_transport_client::RaftTransportClient;
 use undb_proto::v1::{

@@ -96,66 +96,73 @@ pub async fn start(config: Config, shutdown: Shutdown) -> Result<Running, StoreE
 }
 
 /// The same with files and time of the caller's.
-pub async fn start_with(mut config: Config, env: Env, shutdown: Shutdown) -> Result<Running, StoreError> {
-    config.validate()?;
-    if let Some(file) = &config.zone_file {
-        config.zone = crate::zone::wait_for(file).await?;
-    }
-    let refuse = |e: RuntimeError| StoreError::Config(e.to_string());
-    let tokens = config.tokens().map_err(refuse)?;
-    let tls = config.tls.as_ref().map(Tls::open_server).transpose().map_err(refuse)?;
-    let checks = Checks::new(&tokens, tls.as_ref());
-    let credentials = Credentials::new(tokens.shown(), tls.clone());
-    let shutdown = shutdown.child();
-    let (config, budgets, mut directory, log, engine) = open_disk(config, &env).await?;
-    let listener = listen(&config.listen).await?;
-    checks.refuse_open(&listener, "listen").map_err(refuse)?;
-    let address = advertised(&config, &listener)?;
-    let control = Arc::new(Control::new(&config.control, credentials.clone()).map_err(refuse)?);
-    let (fs, dir) = (directory.fs.clone(), directory.path.clone());
-    let addresses = tokio::task::spawn_blocking(move || Addresses::read(&*fs, &dir)).await;
-    let addresses = Arc::new(addresses.map_err(|e| StoreError::Internal(e.to_string()))?);
-    // IMPORTANT: before a replica is opened. A copy of a directory has the votes of another store, which control asks.
-    if !directory.identity.registered() || directory.identity.has_moved(&address) {
-        directory = register_first(&config, directory, &control, &address, &shutdown).await?;
-    }
-    let identity = directory.identity.clone();
-    let raft = &config.raft;
-    let ms = Duration::from_millis;
-    let host_options = HostOptions {
-        cluster_id: identity.cluster_id.clone(),
-        store: identity.store_id,
-        log: log.clone(),
-        addresses: addresses.clone(),
-        timing: Timing {
-            heartbeat: ms(raft.heartbeat_ms),
-            election_min: ms(raft.election_min_ms),
-            election_max: ms(raft.election_max_ms),
-            sleeps: true,
-            ..Timing::default()
-        },
-        snapshot_bytes_per_s: raft.snapshot_bytes_per_s,
-        credentials,
-    };
-    let host =
-        Host::start_with(host_options, env.clock.clone()).map_err(|e| StoreError::Raft(e.to_string()))?;
-    let store =
-        Arc::new(assemble(config, budgets, env, directory, log, engine, host, addresses, address, shutdown)?);
-    let found = store.find_replicas().await?;
-    let ended = serve(&store, listener, tls, checks);
-    if let Err(error) = store.open_found(found).await {
-        store.lifecycle.shutdown.begin();
-        store.stop_in_order(ended).await;
-        return Err(error);
-    }
-    look_after(&store, control, identity, ended);
-    tracing::info!(
-        store = store.names.store_id,
-        address = store.names.address,
-        replicas = store.shards.replicas.read().len(),
-        "store serves"
-    );
-    Ok(running(store))
+pub fn start_with(
+    mut config: Config,
+    env: Env,
+    shutdown: Shutdown,
+) -> BoxFuture<'static, Result<Running, StoreError>> {
+    Box::pin(async move {
+        config.validate()?;
+        if let Some(file) = &config.zone_file {
+            config.zone = crate::zone::wait_for(file).await?;
+        }
+        let refuse = |e: RuntimeError| StoreError::Config(e.to_string());
+        let tokens = config.tokens().map_err(refuse)?;
+        let tls = config.tls.as_ref().map(Tls::open_server).transpose().map_err(refuse)?;
+        let checks = Checks::new(&tokens, tls.as_ref());
+        let credentials = Credentials::new(tokens.shown(), tls.clone());
+        let shutdown = shutdown.child();
+        let (config, budgets, mut directory, log, engine) = open_disk(config, &env).await?;
+        let listener = listen(&config.listen).await?;
+        checks.refuse_open(&listener, "listen").map_err(refuse)?;
+        let address = advertised(&config, &listener)?;
+        let control = Arc::new(Control::new(&config.control, credentials.clone()).map_err(refuse)?);
+        let (fs, dir) = (directory.fs.clone(), directory.path.clone());
+        let addresses = tokio::task::spawn_blocking(move || Addresses::read(&*fs, &dir)).await;
+        let addresses = Arc::new(addresses.map_err(|e| StoreError::Internal(e.to_string()))?);
+        // IMPORTANT: before a replica is opened. A copy of a directory has the votes of another store, which control asks.
+        if !directory.identity.registered() || directory.identity.has_moved(&address) {
+            directory = register_first(&config, directory, &control, &address, &shutdown).await?;
+        }
+        let identity = directory.identity.clone();
+        let raft = &config.raft;
+        let ms = Duration::from_millis;
+        let host_options = HostOptions {
+            cluster_id: identity.cluster_id.clone(),
+            store: identity.store_id,
+            log: log.clone(),
+            addresses: addresses.clone(),
+            timing: Timing {
+                heartbeat: ms(raft.heartbeat_ms),
+                election_min: ms(raft.election_min_ms),
+                election_max: ms(raft.election_max_ms),
+                sleeps: true,
+                ..Timing::default()
+            },
+            snapshot_bytes_per_s: raft.snapshot_bytes_per_s,
+            credentials,
+        };
+        let host =
+            Host::start_with(host_options, env.clock.clone()).map_err(|e| StoreError::Raft(e.to_string()))?;
+        let store = Arc::new(assemble(
+            config, budgets, env, directory, log, engine, host, addresses, address, shutdown,
+        )?);
+        let found = store.find_replicas().await?;
+        let ended = serve(&store, listener, tls, checks);
+        if let Err(error) = store.open_found(found).await {
+            store.lifecycle.shutdown.begin();
+            store.stop_in_order(ended).await;
+            return Err(error);
+        }
+        look_after(&store, control, identity, ended);
+        tracing::info!(
+            store = store.names.store_id,
+            address = store.names.address,
+            replicas = store.shards.replicas.read().len(),
+            "store serves"
+        );
+        Ok(running(store))
+    })
 }
 
 fn running(store: Arc<Store>) -> Running {

@@ -2,12 +2,12 @@
 
 #[path = "bulk/bounds.rs"]
 mod bounds;
-mod support;
 
+use crate::support;
+use crate::support::control::State;
+use crate::support::{Cluster, PATIENCE, START_MS};
 use bytes::Bytes;
 use prost::Message;
-use support::control::State;
-use support::{Cluster, PATIENCE, START_MS};
 use undb_proto::v1::bulk_client::BulkClient;
 use undb_proto::v1::kv_request::Op;
 use undb_proto::v1::kv_response::Result as Answer;

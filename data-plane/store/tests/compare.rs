@@ -1,12 +1,11 @@
 //! Three stores compare their replicas. Their clock stands still, so a shard is due only when a test says so.
 
-mod support;
-
+use crate::support;
+use crate::support::caller::mutation;
+use crate::support::{Cluster, PATIENCE};
 use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
-use support::caller::mutation;
-use support::{Cluster, PATIENCE};
 use undb_engine::Engine;
 use undb_engine::tree::{EngineKind, Row, TreeBatch, TreeOp};
 use undb_log::Log;

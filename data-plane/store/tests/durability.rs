@@ -1,10 +1,9 @@
 //! What survives restarts, power failures and full disks, and what is refused at start.
 
-mod support;
-
+use crate::support;
+use crate::support::Cluster;
 use std::path::Path;
 use std::time::Duration;
-use support::Cluster;
 use undb_proto::v1::{self, ErrorCode};
 use undb_runtime::Shutdown;
 use undb_store::{Config, Env, StoreError, start_with};

@@ -1,14 +1,12 @@
 //! Whole stores that are encrypted: what their disks show, keys that are wrong, and keys that change.
 
-mod support;
-
+use crate::support::Cluster;
 use prost::Message;
 use rand::{RngCore, SeedableRng};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use support::Cluster;
 use undb_proto::v1::{self, bulk_client::BulkClient};
 use undb_store::directory::{Directory, KeyFile, read_identity};
 use undb_store::{CacheMode, Config, StorageConfig, StoreError};

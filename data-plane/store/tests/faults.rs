@@ -1,15 +1,14 @@
 //! Faults cost what is faulty, and no more: clocks, panics, memory.
 
-mod support;
-
+use crate::support;
+use crate::support::caller::{encoded, mutation, put};
+use crate::support::{Cluster, START_MS};
 use futures::StreamExt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use support::caller::{encoded, mutation, put};
-use support::{Cluster, START_MS};
 use undb_proto::v1::reshape_request::Step;
 use undb_proto::v1::{self, ErrorCode};
 use undb_store::StoreError;

@@ -1,9 +1,7 @@
 //! Whole stores while garbage is collected and files of the log are recycled.
 
-mod support;
-
+use crate::support::Cluster;
 use futures::future::join_all;
-use support::Cluster;
 use undb_store::{CacheMode, Config};
 
 const KEYS: u8 = 60;

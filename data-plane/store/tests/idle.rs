@@ -1,13 +1,11 @@
 //! Stores with many shards of which nearly all sleep: nothing is said of those, and nothing is forgotten of them.
 
-mod support;
-
+use crate::support::caller::mutation;
+use crate::support::control::State;
+use crate::support::{Caller, Cluster};
 use futures::future::join_all;
 use std::ops::Range;
 use std::time::Duration;
-use support::caller::mutation;
-use support::control::State;
-use support::{Caller, Cluster};
 use undb_proto::v1;
 
 const SHARDS: Range<u64> = 20..44;

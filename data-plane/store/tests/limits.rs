@@ -2,14 +2,14 @@
 
 #[path = "limits/queries.rs"]
 mod queries;
-mod support;
 #[path = "limits/tickets.rs"]
 mod tickets;
 
+use crate::support;
+use crate::support::caller::mutation;
+use crate::support::control::State;
+use crate::support::{Cluster, PATIENCE};
 use bytes::Bytes;
-use support::caller::mutation;
-use support::control::State;
-use support::{Cluster, PATIENCE};
 use undb_proto::v1::Consistency::{Any, BoundedStale, Linearizable};
 use undb_proto::v1::kv_request::Op;
 use undb_proto::v1::kv_response::Result as Answer;

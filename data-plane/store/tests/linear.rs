@@ -1,8 +1,6 @@
 //! The checker itself: it must find what is wrong.
 
-mod support;
-
-use support::linear::{Event, Op, is_linearizable};
+use crate::support::linear::{Event, Op, is_linearizable};
 
 fn event(op: Op, called: u64, answered: u64) -> Event {
     Event { op, called, answered: Some(answered) }

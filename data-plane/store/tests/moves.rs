@@ -1,11 +1,10 @@
 //! What stores do for a table that moves or changes: they compare a learner of another engine, keep an old copy in the trash,
 //! and replicate options.
 
-mod support;
-
+use crate::support;
+use crate::support::{Cluster, START_MS};
 use std::sync::Arc;
 use std::time::Duration;
-use support::{Cluster, START_MS};
 use undb_engine::Engine;
 use undb_engine::tree::EngineKind;
 use undb_log::Log;

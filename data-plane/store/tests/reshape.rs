@@ -1,10 +1,9 @@
 //! Splits and merges on real stores, ordered as cluster control orders them.
 
-mod support;
-
+use crate::support;
+use crate::support::caller::{mutation, put};
+use crate::support::{Caller, Cluster};
 use bytes::Bytes;
-use support::caller::{mutation, put};
-use support::{Caller, Cluster};
 use undb_proto::v1::reshape_request::Step;
 use undb_proto::v1::{self, ErrorCode};
 use undb_types::{Partitioning, encode_key};

@@ -2,11 +2,11 @@
 
 #[path = "three_stores/rules.rs"]
 mod rules;
-mod support;
 
+use crate::support;
+use crate::support::{Caller, Cluster, linear};
 use bytes::Bytes;
 use futures::StreamExt;
-use support::{Caller, Cluster, linear};
 use undb_proto::v1;
 use undb_proto::v1::ErrorCode;
 use v1::kv_request::Op;

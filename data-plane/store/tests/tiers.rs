@@ -1,13 +1,11 @@
 //! Whole stores with tiers and on a device, and tiers that are not theirs.
 
-mod support;
-
+use crate::support::Cluster;
+use crate::support::caller::mutation;
 use rand::{RngCore, SeedableRng};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
-use support::Cluster;
-use support::caller::mutation;
 use undb_proto::v1::{self, ErrorCode};
 use undb_store::directory::Directory;
 use undb_store::{CacheMode, Config, StorageConfig, StoreError};

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
-use undb_bench::graph::{Bolt, BoltOptions};
+use undb_load::graph::{Bolt, BoltOptions};
 
 const CASE: &str = "graph-crash";
 const SHAPE: Shape = Shape { members: 1, stores: 3, tokens: None, descriptors: None };

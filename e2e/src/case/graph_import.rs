@@ -12,8 +12,8 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 use tokio::process::Command;
-use undb_bench::graph::{Mix, Social, Written};
 use undb_graph::layout;
+use undb_load::graph::{Mix, Social, Written};
 use undb_sdk::{Options, ScanOptions, Table};
 
 const CASE: &str = "graph-import";

@@ -11,10 +11,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::process::Command;
-use undb_bench::graph::{
+use undb_graph_model::{Fields, Value, VertexId};
+use undb_load::graph::{
     Bolt, BoltOptions, INDEXED, Mix, Plan, Query, Question, Report, Returns, Social, measure,
 };
-use undb_graph_model::{Fields, Value, VertexId};
 use undb_sdk::Options;
 
 const CASE: &str = "graph-neo4j";

@@ -26,7 +26,7 @@ pub async fn hash_table(options: &Options, name: &str, shards: u32) -> Result<Ta
     // By then the control plane is there, and knows the stores.
     wait_for_table(options, "default").await?;
     let admin = Admin::new(options).map_err(HarnessError::client("reaching the admin API"))?;
-    let made = undb_bench::make_table(&admin, name, shards).await;
+    let made = undb_load::make_table(&admin, name, shards).await;
     made.map_err(HarnessError::client(format!("making table {name}")))?;
     wait_for_table(options, name).await
 }

@@ -15,7 +15,7 @@ use crate::workload::{FIELD_MANAGER, LABEL_MANAGED_BY};
 use kube::ResourceExt;
 use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
-use undb_spec::k8s::{AccessPolicy, Tenant};
+use undb_crd::{AccessPolicy, Tenant};
 use undb_spec::{ControlPlaneRef, Manifest, Object};
 
 impl Finalized for Tenant {

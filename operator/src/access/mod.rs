@@ -20,6 +20,6 @@ pub use reconcile::Declarations;
 pub use sweep::{Swept, sweep};
 
 /// The controller of this kind.
-pub type Tenants = Declarations<undb_spec::k8s::Tenant>;
+pub type Tenants = Declarations<undb_crd::Tenant>;
 /// The controller of this kind.
-pub type AccessPolicies = Declarations<undb_spec::k8s::AccessPolicy>;
+pub type AccessPolicies = Declarations<undb_crd::AccessPolicy>;

@@ -18,8 +18,8 @@ use std::collections::HashMap;
 use std::future::Future;
 use std::marker::PhantomData;
 use std::time::Duration;
+use undb_crd::{ControlPlane, DeclaredStatus};
 use undb_spec::ControlPlaneRef;
-use undb_spec::k8s::{ControlPlane, DeclaredStatus};
 
 /// What is a kind's own.
 pub trait Declared: Finalized + HasStatus<Status = DeclaredStatus> {

@@ -20,8 +20,8 @@ use kube::api::PostParams;
 use kube::runtime::events::EventType;
 use std::collections::BTreeMap;
 use undb_access::{new_token, token_hash, token_id};
+use undb_crd::AccessPolicy;
 use undb_proto::v1::{self, change_access_request::Change};
-use undb_spec::k8s::AccessPolicy;
 
 /// Who shows the token of a policy's Secret.
 pub(super) fn user_of(policy: &str) -> String {

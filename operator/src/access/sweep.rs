@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use undb_spec::k8s::{AccessPolicy, ControlPlane, Router, Tenant};
+use undb_crd::{AccessPolicy, ControlPlane, Router, Tenant};
 
 /// A sweep lists everything on both sides, and nearly always finds nothing.
 const EVERY_MS: u64 = 5 * 60 * 1000;

@@ -12,7 +12,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use std::sync::Arc;
-use undb_spec::k8s::{AccessPolicy, ControlPlane, Tenant};
+use undb_crd::{AccessPolicy, ControlPlane, Tenant};
 
 const NS: &str = "ns";
 const POLICY: &str = "accesspolicies.undb.io";
@@ -234,7 +234,7 @@ async fn a_policy_that_a_recovery_brings_back_is_withdrawn_without_waiting_for_t
     let mut revived = object("AccessPolicy", "old", json!({}));
     revived["metadata"]["labels"][crate::workload::LABEL_MANAGED_BY] = json!(crate::workload::FIELD_MANAGER);
     world.control.with(|state| state.declared.apply(&revived.to_string()));
-    let recovery = undb_spec::k8s::RecoveryStatus { id: Some("1".into()), ..Default::default() };
+    let recovery = undb_crd::RecoveryStatus { id: Some("1".into()), ..Default::default() };
     parent.status.get_or_insert_default().recovery = Some(recovery);
     sweep(&world.ctx, &parent, &world.control).await.expect("swept");
     assert_eq!(world.shown(POLICIES, "old"), None);

@@ -16,7 +16,7 @@ use kube::api::ListParams;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use undb_spec::k8s::Backup;
+use undb_crd::Backup;
 
 const TRUSTED_MS: u64 = 15_000;
 const FRESH_SECONDS: u64 = 2 * 86_400;

@@ -16,13 +16,13 @@ use crate::workload::{
     kubelet_trouble, merge, names,
 };
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::{ContainerStateTerminated, Pod, PodTemplateSpec, ResourceRequirements};
+use k8s_openapi::api::core::v1::{ContainerStateTerminated, Pod, PodTemplateSpec};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, ListParams, PostParams};
 use kube::runtime::watcher;
 use serde_json::{Value, json};
+use undb_crd::{ControlPlane, PlaceSpec};
 use undb_spec::job::{Order, Report};
-use undb_spec::k8s::{ControlPlane, PlaceSpec};
 use undb_spec::{ByteSize, PodTemplate, ResourcesSpec};
 
 const COMPONENT: &str = "backup";
@@ -142,7 +142,8 @@ pub(super) fn build<K: Object>(
     let own = pod(wanted, control_plane, &image(None, control_plane, &settings.image)?);
     let own: PodTemplateSpec = serde_json::from_value(own).map_err(kube::Error::SerdeError)?;
     wanted.pod_template.map_or(Ok(()), check_template)?;
-    let theirs = wanted.pod_template.map(|template| json!(template));
+    let mut theirs = wanted.pod_template.map(|template| json!(template));
+    crate::workload::default_pull_secrets(&mut theirs, &settings.image_pull_secrets);
     let mut template =
         merge(own, theirs.as_ref()).map_err(|error| Error::invalid(error.path, error.problem))?;
     if let (Some(encryption), Some(pod)) = (&wanted.place.encryption, &mut template.spec) {
@@ -229,7 +230,7 @@ fn pod(wanted: &Wanted<'_>, control_plane: &ControlPlane, image: &str) -> Value 
             },
             "containers": [{
                 "name": CONTAINER, "image": image, "args": args, "env": env, "envFrom": env_from, "volumeMounts": mounts,
-                "resources": wanted.resources.map(ResourceRequirements::from),
+                "resources": wanted.resources.map(undb_crd::resource_requirements),
                 // A panic, or an image that is too old to know the command, writes no report.
                 "terminationMessagePolicy": "FallbackToLogsOnError",
                 "securityContext": {

@@ -15,9 +15,9 @@ use kube::api::{ApiResource, DynamicObject, ListParams, PostParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 use std::time::Duration;
+use undb_crd::{Backup, PlaceSpec, Restore, RestoreStatus, RunStatus, Table};
 use undb_spec::ControlPlaneRef;
 use undb_spec::job::{Order, RESTORED_BY, Target, Work};
-use undb_spec::k8s::{Backup, PlaceSpec, Restore, RestoreStatus, RunStatus, Table};
 
 const CHECK: &str = "check";
 const FILL: &str = "fill";

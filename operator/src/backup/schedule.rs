@@ -19,7 +19,7 @@ use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use undb_spec::k8s::{Backup, BackupSchedule, BackupScheduleStatus, BackupSpec, PlaceSpec};
+use undb_crd::{Backup, BackupSchedule, BackupScheduleStatus, BackupSpec, PlaceSpec};
 
 /// Objects of failures that stay, until a backup succeeds.
 const FAILED_KEPT: usize = 3;

@@ -3,8 +3,8 @@
 use super::job::{Found, Progress};
 use crate::conditions::{Condition, time};
 use crate::driver::Event;
+use undb_crd::RunStatus;
 use undb_spec::job::Report;
-use undb_spec::k8s::RunStatus;
 
 pub(super) const PENDING: &str = "Pending";
 pub(super) const CHECKING: &str = "Checking";

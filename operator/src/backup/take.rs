@@ -11,9 +11,9 @@ use crate::scope::Scope;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use std::time::Duration;
+use undb_crd::{Backup, BackupSchedule, BackupStatus, RunStatus};
 use undb_spec::ControlPlaneRef;
 use undb_spec::job::{Order, Take, Work};
-use undb_spec::k8s::{Backup, BackupSchedule, BackupStatus, RunStatus};
 
 const AFTER_FAILURE: &str = "It cannot be restored; when that is mended, apply another Backup";
 /// So that the order fits one argument.

@@ -168,7 +168,7 @@ async fn a_backup_is_a_job_whose_report_becomes_its_status_and_outlives_its_cont
     assert_eq!(json!(columns), json!(["Completed", "3.0MiB", "2.0KiB", "1.5MiB/s", 2]));
     assert_eq!(condition(&status, "Ready"), "True Completed");
 
-    let control_planes = crate::apply::api::<undb_spec::k8s::ControlPlane>(&world.ctx, NS);
+    let control_planes = crate::apply::api::<undb_crd::ControlPlane>(&world.ctx, NS);
     control_planes.delete("undb", &Default::default()).await.expect("deleted");
     assert_eq!(world.pass::<Backups>("b").await, status);
     assert!(world.job("b").is_none() && world.server.names("pods", NS).is_empty());

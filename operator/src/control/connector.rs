@@ -12,10 +12,10 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
+use undb_crd::ControlPlane;
 use undb_proto::v1;
 use undb_runtime::{Bearer, Credentials, Tls, TlsOptions, TlsPem};
 use undb_sdk::{Admin, ApplyOutcome, Options, Timeouts};
-use undb_spec::k8s::ControlPlane;
 
 /// How long the control plane may think. A reconcile comes again, so waiting for long wins nothing.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);

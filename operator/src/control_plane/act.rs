@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, EvictParams, PostParams, Preconditions};
 use kube::runtime::events::EventType;
-use undb_spec::k8s::ControlPlane;
+use undb_crd::ControlPlane;
 
 /// What is reported while a member is replaced.
 pub(super) const REPLACING: &str = "ReplacingMember";

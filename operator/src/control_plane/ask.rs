@@ -7,8 +7,8 @@ use crate::ctx::Ctx;
 use crate::driver::Subject;
 use crate::error::Result;
 use std::sync::Arc;
+use undb_crd::ControlPlane;
 use undb_proto::v1::{MetaStatusResponse, Mode};
-use undb_spec::k8s::ControlPlane;
 
 /// What the control plane says of itself.
 pub(super) struct Asked {

@@ -21,7 +21,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference};
 use std::collections::BTreeMap;
-use undb_spec::k8s::ControlPlane;
+use undb_crd::ControlPlane;
 
 /// The key of the id in the identity's ConfigMap.
 pub const CLUSTER_ID: &str = "cluster-id";

@@ -9,7 +9,7 @@ use crate::workload::{FIELD_MANAGER, LABEL_MANAGED_BY};
 use kube::ResourceExt;
 use kube::runtime::events::EventType;
 use serde_json::Value;
-use undb_spec::k8s::{ControlPlane, StoreCluster};
+use undb_crd::{ControlPlane, StoreCluster};
 
 /// One pass. A class that a table or a store uses stays, and an event says so.
 pub(super) async fn forget(

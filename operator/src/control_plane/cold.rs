@@ -18,8 +18,8 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{PodTemplateSpec, Secret, SecretVolumeSource, Volume, VolumeMount};
 use kube::api::PostParams;
 use std::collections::BTreeMap;
+use undb_crd::{ColdBackupSpec, ControlPlane, ControlPlaneStatus};
 use undb_proto::v1;
-use undb_spec::k8s::{ColdBackupSpec, ControlPlane, ControlPlaneStatus};
 
 pub(super) const CONDITION: &str = "ColdBackupCurrent";
 const URL: &str = "url";

@@ -9,7 +9,7 @@ use crate::workload::{Instance, Restart, Role, names, restart_hash};
 use kube::ResourceExt;
 use serde::Serialize;
 use serde_json::Value;
-use undb_spec::k8s::ControlPlane;
+use undb_crd::ControlPlane;
 use undb_spec::{EncryptionSpec, ResourcesSpec, VolumeRetention};
 
 /// Annotation of a ControlPlane: another text asks for another certificate authority.

@@ -3,8 +3,8 @@
 use super::desired::Desired;
 use crate::conditions::{self, Condition, Status};
 use crate::workload::{FILES_DIR, Role, names};
+use undb_crd::{ControlPlaneStatus, RecoveryStatus};
 use undb_proto::v1;
-use undb_spec::k8s::{ControlPlaneStatus, RecoveryStatus};
 
 /// Annotation of a ControlPlane: the id of the report that a person has read and agrees with.
 pub const APPROVAL: &str = "undb.io/recover";

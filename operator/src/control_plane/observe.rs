@@ -13,7 +13,7 @@ use crate::workload::{
 use k8s_openapi::api::core::v1::{Node, NodeSelectorTerm, PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
-use undb_spec::k8s::ControlPlane;
+use undb_crd::ControlPlane;
 
 /// Of metadata, cluster control and access.
 pub(super) async fn pods(ctx: &Ctx, namespace: &str, parent: &ControlPlane) -> Result<Vec<Pod>> {

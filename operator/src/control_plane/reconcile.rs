@@ -32,8 +32,8 @@ use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
 use std::sync::Arc;
 use std::time::Duration;
+use undb_crd::{ControlPlane, ControlPlaneStatus, Router, StoreCluster};
 use undb_proto::v1::RecoverMetaRequest;
-use undb_spec::k8s::{ControlPlane, ControlPlaneStatus, Router, StoreCluster};
 
 /// What there is.
 pub struct Observed {
@@ -108,7 +108,9 @@ impl Reconcile for ControlPlanes {
 
     fn resolve(subject: &Subject<ControlPlane>, settings: &Settings) -> Result<Desired> {
         let gate = if settings.unsafe_gate_off { GateOff::Yes } else { GateOff::No };
-        resolve(&subject.object, &settings.image, gate)
+        let mut desired = resolve(&subject.object, &settings.image, gate)?;
+        crate::workload::default_pull_secrets(&mut desired.pod_template, &settings.image_pull_secrets);
+        Ok(desired)
     }
 
     async fn observe(ctx: &Ctx, subject: &Subject<ControlPlane>, desired: &Desired) -> Result<Observed> {

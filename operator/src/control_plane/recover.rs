@@ -26,8 +26,8 @@ use kube::api::{ApiResource, DynamicObject, ListParams};
 use kube::runtime::events::EventType;
 use kube::{Api, ResourceExt};
 use std::sync::Arc;
+use undb_crd::{ControlPlane, ControlPlaneStatus, RecoveryStatus, Store, Table};
 use undb_proto::v1;
-use undb_spec::k8s::{ControlPlane, ControlPlaneStatus, RecoveryStatus, Store, Table};
 
 /// A dry run asks every store for all that it has.
 const REPORT_EVERY_MS: u64 = 30_000;

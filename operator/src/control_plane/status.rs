@@ -7,7 +7,7 @@ use super::roll::{Member, Step};
 use crate::conditions::{self, Condition};
 use crate::control::MetaMember;
 use crate::workload::{DATA_VOLUME, KUBELET_STALLING, Progress, Role, names};
-use undb_spec::k8s::{ControlPlaneStatus, MemberStatus};
+use undb_crd::{ControlPlaneStatus, MemberStatus};
 
 /// What a pass came to.
 #[derive(Debug)]

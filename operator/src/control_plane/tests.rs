@@ -16,8 +16,8 @@ use crate::workload::{ANNOTATION_TEMPLATE_HASH, Role};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use undb_crd::ControlPlane;
 use undb_proto::v1;
-use undb_spec::k8s::ControlPlane;
 
 const NS: &str = "ns";
 const CRD: &str = "controlplanes.undb.io";

@@ -2,7 +2,7 @@
 
 use crate::table::place;
 use kube::ResourceExt;
-use undb_spec::k8s::{Table, TableMigration, TablePlace};
+use undb_crd::{Table, TableMigration, TablePlace};
 use undb_spec::{MigrationPhase, MigrationProgress, TableMigrationSpec};
 
 /// What a pass looks at.

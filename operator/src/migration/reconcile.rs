@@ -13,8 +13,8 @@ use crate::table::place;
 use kube::ResourceExt;
 use std::sync::Arc;
 use std::time::Duration;
+use undb_crd::{Table, TableMigration, TableMigrationStatus};
 use undb_sdk::ErrorCode;
-use undb_spec::k8s::{Table, TableMigration, TableMigrationStatus};
 use undb_spec::{MigrationProgress, TableMigrationSpec};
 
 /// What was read, and whom to tell.

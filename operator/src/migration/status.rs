@@ -5,7 +5,7 @@
 use super::plan::Step;
 use crate::conditions::Condition;
 use crate::driver::Reported;
-use undb_spec::k8s::TableMigrationStatus;
+use undb_crd::TableMigrationStatus;
 use undb_spec::{MigrationPhase, MigrationProgress};
 
 /// Of Ready, while the Table has the edit and the control plane has not.

@@ -10,7 +10,7 @@ use crate::table::place::MARK;
 use crate::testing::ApiServer;
 use serde_json::{Value, json};
 use std::sync::Arc;
-use undb_spec::k8s::{Table, TableMigration};
+use undb_crd::{Table, TableMigration};
 
 const NS: &str = "ns";
 const TABLES: &str = "tables.undb.io";

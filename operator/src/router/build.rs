@@ -19,8 +19,8 @@ use kube::ResourceExt;
 use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use undb_crd::{ControlPlane, ProxySpec, Router, ServiceType};
 use undb_spec::ResourcesSpec;
-use undb_spec::k8s::{ControlPlane, ProxySpec, Router, ServiceType};
 
 /// Resolved.
 #[derive(Clone, Debug, PartialEq)]
@@ -36,7 +36,7 @@ pub struct Desired {
     graph: Option<Proxies>,
     /// With tenants, one that the Service of everybody else leaves out.
     pub routing: Role,
-    pod_template: Option<Value>,
+    pub(super) pod_template: Option<Value>,
     routing_resources: Option<Value>,
 }
 

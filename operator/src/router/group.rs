@@ -18,7 +18,7 @@ use crate::workload::{Progress, Role, names};
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use std::time::Duration;
-use undb_spec::k8s::Router;
+use undb_crd::Router;
 use undb_spec::{Object, RouterGroup, RouterGroupSpec};
 
 const SERVED: &str = "TenantsServed";

@@ -24,8 +24,8 @@ use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use undb_crd::{ControlPlane, Router, RouterStatus};
 use undb_spec::ControlPlaneRef;
-use undb_spec::k8s::{ControlPlane, Router, RouterStatus};
 
 /// What there is of it.
 pub struct Observed {
@@ -105,7 +105,9 @@ impl Reconcile for Routers {
     }
 
     fn resolve(subject: &Subject<Router>, settings: &Settings) -> Result<Desired> {
-        build::resolve(&subject.object, subject.control_plane()?, &settings.image)
+        let mut desired = build::resolve(&subject.object, subject.control_plane()?, &settings.image)?;
+        crate::workload::default_pull_secrets(&mut desired.pod_template, &settings.image_pull_secrets);
+        Ok(desired)
     }
 
     async fn observe(ctx: &Ctx, subject: &Subject<Router>, desired: &Desired) -> Result<Observed> {

@@ -9,8 +9,8 @@ use crate::testing::{ApiServer, Link};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
+use undb_crd::Router;
 use undb_runtime::Clock;
-use undb_spec::k8s::Router;
 
 const NS: &str = "ns";
 const CRD: &str = "routers.undb.io";
@@ -262,7 +262,7 @@ async fn pods_of_a_deleted_router_stay_until_its_tenants_are_sent_on() {
 #[tokio::test]
 async fn a_router_of_tenants_does_not_wait_for_a_control_plane_that_is_gone() {
     let world = serving_a_tenant().await;
-    world.delete::<undb_spec::k8s::ControlPlane>("undb").await;
+    world.delete::<undb_crd::ControlPlane>("undb").await;
     world.delete::<Router>("edge").await;
     world.pass().await;
     assert_eq!(world.server.get(CRD, NS, "edge"), None);

@@ -18,8 +18,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::ResourceExt;
 use kube::api::ObjectMeta;
 use std::collections::BTreeMap;
+use undb_crd::{Store, StoreCluster, StoreSpec};
 use undb_spec::VolumeRetention;
-use undb_spec::k8s::{Store, StoreCluster, StoreSpec};
 
 /// The container of every role.
 pub const CONTAINER: &str = "undb";

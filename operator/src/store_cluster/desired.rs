@@ -6,7 +6,7 @@ use crate::workload::{Instance, Restart, names, restart_hash};
 use kube::ResourceExt;
 use serde::Serialize;
 use serde_json::Value;
-use undb_spec::k8s::{ControlPlane, StoreCluster};
+use undb_crd::{ControlPlane, StoreCluster};
 use undb_spec::{CacheTierSpec, EncryptionSpec, EngineSpec, StorageSpec};
 
 /// Resolved.

@@ -18,7 +18,7 @@ use kube::api::{DeleteParams, EvictParams, Patch, PatchParams, PostParams, Preco
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
-use undb_spec::k8s::{Store, StoreCluster};
+use undb_crd::{Store, StoreCluster};
 
 /// A fence that was just opened refuses until a controller has counted it anew, which takes moments. The
 /// gate's yes is good for seconds; after these tries it is asked again.

@@ -20,8 +20,8 @@ use kube::api::{Api, ListParams};
 use kube::{Resource, ResourceExt};
 use std::collections::HashMap;
 use std::sync::Arc;
+use undb_crd::{Store, StoreCluster, Table};
 use undb_proto::v1::{self, StoreState};
-use undb_spec::k8s::{Store, StoreCluster, Table};
 use undb_spec::{ReplacementMode, UpdateStrategyType, VolumeRetention};
 
 /// On a Store: why it is offline.

@@ -33,7 +33,7 @@ use kube::runtime::watcher;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
-use undb_spec::k8s::{Store, StoreCluster, StoreClusterStatus};
+use undb_crd::{Store, StoreCluster, StoreClusterStatus};
 use undb_spec::{ControlPlaneRef, StorageSpec, StoreClusterSpec};
 
 /// What there is: as it was read, and as the plan sees it.
@@ -79,7 +79,9 @@ impl Reconcile for StoreClusters {
     }
 
     fn resolve(subject: &Subject<StoreCluster>, settings: &Settings) -> Result<Desired> {
-        desired::resolve(&subject.object, subject.control_plane()?, &settings.image)
+        let mut desired = desired::resolve(&subject.object, subject.control_plane()?, &settings.image)?;
+        crate::workload::default_pull_secrets(&mut desired.pod_template, &settings.image_pull_secrets);
+        Ok(desired)
     }
 
     async fn observe(ctx: &Ctx, subject: &Subject<StoreCluster>, desired: &Desired) -> Result<Scene> {
@@ -359,7 +361,7 @@ async fn report_stores(ctx: &Ctx, seen: &Seen<'_, StoreClusters>, pass: &Pass<'_
 }
 
 /// For how long it has been refused, and for how long nobody has answered.
-fn measure(seen: &Seen<'_, StoreClusters>, conditions: &[undb_spec::k8s::Condition]) {
+fn measure(seen: &Seen<'_, StoreClusters>, conditions: &[undb_crd::Condition]) {
     let (Subject { namespace, name, .. }, now_ms) = (seen.subject, seen.now_ms);
     let since = |type_: &str, status: &str| {
         let found = conditions::find(conditions, type_).filter(|c| c.status == status);

@@ -21,8 +21,8 @@ use crate::conditions::{self, Condition, Status};
 use crate::fence::{TWO_BUDGETS, two_budgets};
 use crate::gate::Denial;
 use crate::workload::KUBELET_STALLING;
+use undb_crd::{BlockedBy, Condition as ApiCondition, LeaseStatus, ShardCounts, StoreClusterStatus};
 use undb_proto::v1;
-use undb_spec::k8s::{BlockedBy, Condition as ApiCondition, LeaseStatus, ShardCounts, StoreClusterStatus};
 
 const BLOCKED_MAX: usize = 10;
 

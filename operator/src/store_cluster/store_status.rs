@@ -3,7 +3,7 @@
 use super::model::{Observed, Record, State, StoreSeen};
 use super::status::{Pass, needs_a_person, phase, wait_of, write};
 use crate::conditions::{Condition, Status};
-use undb_spec::k8s::StoreStatus;
+use undb_crd::StoreStatus;
 
 /// Its status; `before`: as it was read.
 pub fn of_store(

@@ -17,7 +17,7 @@ use crate::error::Result;
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
-use undb_spec::k8s::{LastPlace, Table, TablePlace, TableSpec};
+use undb_crd::{LastPlace, Table, TablePlace, TableSpec};
 
 /// On a Table: the TableMigration that has edited it, until the control plane has that one.
 pub const MARK: &str = "undb.io/migration";

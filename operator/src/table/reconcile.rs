@@ -19,8 +19,8 @@ use kube::runtime::events::EventType;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
+use undb_crd::{Table, TableSpec, TableStatus};
 use undb_sdk::ErrorCode;
-use undb_spec::k8s::{Table, TableSpec, TableStatus};
 use undb_spec::{ControlPlaneRef, DeletionPolicy};
 
 /// What a pass has learnt.
@@ -247,7 +247,7 @@ async fn keep(ctx: &Ctx, seen: &Seen<'_, Tables>, control: &dyn ControlApi) -> R
 }
 
 /// It had become a table, and all metadata was lost since it was made.
-fn is_from_before_loss(table: &Table, control_plane: &undb_spec::k8s::ControlPlane) -> bool {
+fn is_from_before_loss(table: &Table, control_plane: &undb_crd::ControlPlane) -> bool {
     let recovery = control_plane.status.as_ref().and_then(|status| status.recovery.as_ref());
     let lost_at = recovery.and_then(|recovery| recovery.reported_at.as_ref());
     let was_table = table.status.as_ref().is_some_and(|status| status.table_id.is_some());

@@ -3,7 +3,7 @@
 use crate::conditions::{Condition, Status};
 use crate::driver::Reported;
 use serde_json::Value;
-use undb_spec::k8s::{LastPlace, ShardCounts, TableMove, TablePlace, TableStatus};
+use undb_crd::{LastPlace, ShardCounts, TableMove, TablePlace, TableStatus};
 
 /// What the control plane says of a table: its object with a `status`, as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -12,8 +12,8 @@ use crate::read::by_name;
 use crate::testing::{ApiServer, Link};
 use serde_json::{Value, json};
 use std::sync::Arc;
+use undb_crd::{Table, TableStatus};
 use undb_sdk::ErrorCode;
-use undb_spec::k8s::{Table, TableStatus};
 
 const NS: &str = "ns";
 const CRD: &str = "tables.undb.io";
@@ -171,7 +171,7 @@ async fn a_table_stays_while_its_control_plane_does_not_answer_and_goes_when_tha
     world.control.with(|state| state.down = true);
     assert!(world.pass().await.is_err());
     assert!(world.table().is_some());
-    let api: kube::Api<undb_spec::k8s::ControlPlane> = kube::Api::namespaced(world.ctx.client.clone(), NS);
+    let api: kube::Api<undb_crd::ControlPlane> = kube::Api::namespaced(world.ctx.client.clone(), NS);
     api.delete("undb", &Default::default()).await.expect("deleted");
     world.pass().await.expect("a pass");
     assert!(world.table().is_none());

@@ -15,11 +15,11 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::{Api, ResourceExt};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use undb_crd::StoreCluster;
 use undb_proto::v1::{
     DisruptionKind, DisruptionLease, DisruptionPhase, DisruptionStatusRequest, StatusResponse, StoreState,
 };
 use undb_spec::EvictionWebhook;
-use undb_spec::k8s::StoreCluster;
 
 /// The whole conversation with the control plane. One that is cut off has left its lease, and the next goes on.
 const CONTROL_PLANE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -47,7 +47,7 @@ fn store_labels() -> BTreeMap<String, String> {
 fn world() -> World {
     let server = ApiServer::default();
     server.put("pods", pod(NS, POD, &store_labels(), true));
-    let spec = undb_spec::k8s::StoreClusterSpec::default();
+    let spec = undb_crd::StoreClusterSpec::default();
     server.put(
         "storeclusters.undb.io",
         json!({

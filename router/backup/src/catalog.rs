@@ -7,6 +7,7 @@
 use crate::format::{Done, Head, is_id};
 use crate::place::{deleted_path, done_path, head_path};
 use crate::{Error, Place, Result};
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::path::Path;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,23 +38,26 @@ pub enum State {
 }
 
 /// All backups, oldest first. One that is not among them began after all of these had been looked at: pruning rests on that.
-pub async fn list(place: &Place) -> Result<Vec<Backup>> {
-    let mut known: BTreeMap<String, State> = BTreeMap::new();
-    let mut seen: BTreeSet<String> = BTreeSet::new();
-    loop {
-        let mut ids = place.ids().await?;
-        ids.retain(|id| !known.contains_key(id));
-        // IMPORTANT: also one that has gone before it is looked at. Another may have built on it, and on its parents, meanwhile.
-        let has_new = ids.iter().any(|id| !seen.contains(id));
-        seen.extend(ids.iter().cloned());
-        let look =
-            |id: String| async move { state(place, &id).await.map(|state| state.map(|state| (id, state))) };
-        let found: Vec<_> = stream::iter(ids).map(look).buffered(READS_MAX).try_collect().await?;
-        if !has_new && found.iter().all(Option::is_none) {
-            return Ok(known.into_iter().map(|(id, state)| Backup { id, state }).collect());
+pub fn list(place: &Place) -> BoxFuture<'_, Result<Vec<Backup>>> {
+    Box::pin(async move {
+        let mut known: BTreeMap<String, State> = BTreeMap::new();
+        let mut seen: BTreeSet<String> = BTreeSet::new();
+        loop {
+            let mut ids = place.ids().await?;
+            ids.retain(|id| !known.contains_key(id));
+            // IMPORTANT: also one that has gone before it is looked at. Another may have built on it, and on its parents, meanwhile.
+            let has_new = ids.iter().any(|id| !seen.contains(id));
+            seen.extend(ids.iter().cloned());
+            let look = |id: String| async move {
+                state(place, &id).await.map(|state| state.map(|state| (id, state)))
+            };
+            let found: Vec<_> = stream::iter(ids).map(look).buffered(READS_MAX).try_collect().await?;
+            if !has_new && found.iter().all(Option::is_none) {
+                return Ok(known.into_iter().map(|(id, state)| Backup { id, state }).collect());
+            }
+            known.extend(found.into_iter().flatten());
         }
-        known.extend(found.into_iter().flatten());
-    }
+    })
 }
 
 /// None: nothing has this name.
@@ -112,9 +116,11 @@ pub(crate) async fn find(place: &Place, id: &str) -> Result<(Head, Option<Done>)
 }
 
 /// The head and the end of a backup that must have ended.
-pub async fn find_whole(place: &Place, id: &str) -> Result<(Head, Done)> {
-    let (head, done) = find(place, id).await?;
-    Ok((head, done.ok_or_else(|| Error::Unfinished { id: id.into() })?))
+pub fn find_whole<'a>(place: &'a Place, id: &'a str) -> BoxFuture<'a, Result<(Head, Done)>> {
+    Box::pin(async move {
+        let (head, done) = find(place, id).await?;
+        Ok((head, done.ok_or_else(|| Error::Unfinished { id: id.into() })?))
+    })
 }
 
 pub(crate) fn no_such(place: &Place, id: &str) -> Error {

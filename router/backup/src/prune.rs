@@ -13,6 +13,7 @@ use crate::catalog::{self, Backup, READS_MAX, State};
 use crate::format::{Done, Head, Index, Link, List};
 use crate::place::{deleted_path, object_path, objects_path};
 use crate::{Error, Place, Policy, Result};
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::ObjectMeta;
 use object_store::path::Path;
@@ -36,28 +37,31 @@ pub struct Freed {
 
 /// The ids of the whole backups that a policy does not keep. Changes nothing, and refuses while a file of those that it keeps is
 /// missing: good ones must not go for them.
-pub async fn unwanted(place: &Place, policy: &Policy) -> Result<Vec<String>> {
-    let mut backups = catalog::list(place).await?;
-    backups.iter().try_for_each(refuse_locked)?;
-    let unwanted = not_kept(&backups, policy, Clock::real().now_ms());
-    if unwanted.is_empty() {
-        return Ok(Vec::new());
-    }
-    let folders: BTreeSet<String> = backups.iter().map(|backup| backup.id.clone()).collect();
-    backups.retain(|backup| !unwanted.contains(&backup.id) && !matches!(backup.state, State::Unfinished(_)));
-    let mut missing = needed(place, &backups).await?;
-    for id in &folders {
-        let mut files = place.files(&objects_path(id));
-        while let Some(file) = files.try_next().await? {
-            missing.remove(&file.location);
+pub fn unwanted<'a>(place: &'a Place, policy: &'a Policy) -> BoxFuture<'a, Result<Vec<String>>> {
+    Box::pin(async move {
+        let mut backups = catalog::list(place).await?;
+        backups.iter().try_for_each(refuse_locked)?;
+        let unwanted = not_kept(&backups, policy, Clock::real().now_ms());
+        if unwanted.is_empty() {
+            return Ok(Vec::new());
         }
-    }
-    match missing.iter().min() {
-        None => Ok(unwanted.into_iter().collect()),
-        Some(path) => Err(Error::Damaged(format!(
-            "{path} is missing, and a backup that would stay needs it; nothing was deleted. `undb backup verify` says which"
-        ))),
-    }
+        let folders: BTreeSet<String> = backups.iter().map(|backup| backup.id.clone()).collect();
+        backups
+            .retain(|backup| !unwanted.contains(&backup.id) && !matches!(backup.state, State::Unfinished(_)));
+        let mut missing = needed(place, &backups).await?;
+        for id in &folders {
+            let mut files = place.files(&objects_path(id));
+            while let Some(file) = files.try_next().await? {
+                missing.remove(&file.location);
+            }
+        }
+        match missing.iter().min() {
+            None => Ok(unwanted.into_iter().collect()),
+            Some(path) => Err(Error::Damaged(format!(
+                "{path} is missing, and a backup that would stay needs it; nothing was deleted. `undb backup verify` says which"
+            ))),
+        }
+    })
 }
 
 fn not_kept(backups: &[Backup], policy: &Policy, now_ms: u64) -> BTreeSet<String> {
@@ -107,11 +111,13 @@ pub async fn prune(place: &Place, policy: &Policy) -> Result<Freed> {
 }
 
 /// Deletes these, whatever their state. One that is running fails at its end.
-pub async fn delete(place: &Place, ids: &[String]) -> Result<Freed> {
-    for id in ids {
-        catalog::state(place, id).await?.ok_or_else(|| catalog::no_such(place, id))?;
-    }
-    remove(place, ids.to_vec()).await
+pub fn delete<'a>(place: &'a Place, ids: &'a [String]) -> BoxFuture<'a, Result<Freed>> {
+    Box::pin(async move {
+        for id in ids {
+            catalog::state(place, id).await?.ok_or_else(|| catalog::no_such(place, id))?;
+        }
+        remove(place, ids.to_vec()).await
+    })
 }
 
 async fn remove(place: &Place, ids: Vec<String>) -> Result<Freed> {

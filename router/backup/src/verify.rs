@@ -4,6 +4,7 @@ use crate::catalog::find_whole;
 use crate::format::{Done, Part, TableDone};
 use crate::pace::Pacer;
 use crate::{Error, Pace, Place, Result, read};
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::pin::pin;
 
@@ -11,10 +12,12 @@ use std::pin::pin;
 const NAMED_MAX: usize = 10;
 
 /// Gives its end, if every record of it can be restored.
-pub async fn verify(place: &Place, id: &str, pace: &Pace) -> Result<Done> {
-    let (_, done) = find_whole(place, id).await?;
-    verify_tables(place, id, &done.tables, &Pacer::new(pace)).await?;
-    Ok(done)
+pub fn verify<'a>(place: &'a Place, id: &'a str, pace: &'a Pace) -> BoxFuture<'a, Result<Done>> {
+    Box::pin(async move {
+        let (_, done) = find_whole(place, id).await?;
+        verify_tables(place, id, &done.tables, &Pacer::new(pace)).await?;
+        Ok(done)
+    })
 }
 
 /// Goes on behind damage, so that one run says which tables are lost and which are not.

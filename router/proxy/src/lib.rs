@@ -50,6 +50,7 @@ mod writes;
 pub use config::Config;
 use cursors::Cursors;
 use error::Failure;
+use futures::future::BoxFuture;
 pub use tables::ALL as ALL_TABLES;
 pub use undb_front::StartError;
 
@@ -82,39 +83,46 @@ impl Role for ProxyRole {
 }
 
 /// Binds both ports, finds the cluster (for as long as that takes) and serves.
-pub async fn start(config: Config, readiness: Readiness, shutdown: Shutdown) -> Result<Running, StartError> {
-    let resp = rpc::bind(&config.resp, "the Redis protocol").await?;
-    let http = rpc::bind(&config.http, "HTTP").await?;
-    let tokens = config.token_file.as_ref().map(Tokens::open).transpose()?;
-    let address = |listener: &TcpListener| listener.local_addr().map(|a| a.to_string()).unwrap_or_default();
-    let (resp_address, http_address) = (address(&resp), address(&http));
-    let tls = serving_tls(&config)?;
-    let check = TokenCheck::any(tokens);
-    undb_front::refuse_open(&check, &[&resp, &http])?;
+pub fn start(
+    config: Config,
+    readiness: Readiness,
+    shutdown: Shutdown,
+) -> BoxFuture<'static, Result<Running, StartError>> {
+    Box::pin(async move {
+        let resp = rpc::bind(&config.resp, "the Redis protocol").await?;
+        let http = rpc::bind(&config.http, "HTTP").await?;
+        let tokens = config.token_file.as_ref().map(Tokens::open).transpose()?;
+        let address =
+            |listener: &TcpListener| listener.local_addr().map(|a| a.to_string()).unwrap_or_default();
+        let (resp_address, http_address) = (address(&resp), address(&http));
+        let tls = serving_tls(&config)?;
+        let check = TokenCheck::any(tokens);
+        undb_front::refuse_open(&check, &[&resp, &http])?;
 
-    let mut options = Options::new(config.endpoints.clone());
-    options.token_file = config.token_file.clone();
-    options.tls = config.tls.clone().map(TlsOptions::Files);
-    options.cache_dir = config.cache_dir.clone();
-    options.zone = config.zone.clone();
-    let door = Door::new(Host::Proxy(config.group.clone()));
-    options.door = Some(door.clone());
-    let client = undb_front::connect(options, &shutdown).await?;
-    let deputy = client.deputy();
-    let tables = tables::Tables::new(&config.tables);
-    let room = room::Room::new(undb_runtime::memory_bytes());
-    let shared = Arc::new(
-        server::Shared::new(check, tables, config.connections_max, room, opener(client)).behind(door),
-    );
+        let mut options = Options::new(config.endpoints.clone());
+        options.token_file = config.token_file.clone();
+        options.tls = config.tls.clone().map(TlsOptions::Files);
+        options.cache_dir = config.cache_dir.clone();
+        options.zone = config.zone.clone();
+        let door = Door::new(Host::Proxy(config.group.clone()));
+        options.door = Some(door.clone());
+        let client = undb_front::connect(options, &shutdown).await?;
+        let deputy = client.deputy();
+        let tables = tables::Tables::new(&config.tables);
+        let room = room::Room::new(undb_runtime::memory_bytes());
+        let shared = Arc::new(
+            server::Shared::new(check, tables, config.connections_max, room, opener(client)).behind(door),
+        );
 
-    let tasks = Tasks::new(shutdown.clone());
-    shared.users.get_or_init(|| users::Users::start(deputy, &tasks));
-    let router = http::router(shared.clone(), admin::router(readiness.clone()));
-    let resp = Listener::new(resp, tls.clone(), Speaks::Resp);
-    let http = Listener::new(http, tls, Speaks::Http);
-    tasks.spawn_lasting("proxy resp", server::serve(resp, shared, tasks.clone()));
-    tasks.spawn_critical("proxy http", listen::http::serve(http, router, shutdown));
-    Ok(Running::new(ProxyRole { resp: resp_address, http: http_address }, tasks, readiness))
+        let tasks = Tasks::new(shutdown.clone());
+        shared.users.get_or_init(|| users::Users::start(deputy, &tasks));
+        let router = http::router(shared.clone(), admin::router(readiness.clone()));
+        let resp = Listener::new(resp, tls.clone(), Speaks::Resp);
+        let http = Listener::new(http, tls, Speaks::Http);
+        tasks.spawn_lasting("proxy resp", server::serve(resp, shared, tasks.clone()));
+        tasks.spawn_critical("proxy http", listen::http::serve(http, router, shutdown));
+        Ok(Running::new(ProxyRole { resp: resp_address, http: http_address }, tasks, readiness))
+    })
 }
 
 /// What clients of the proxy are shown; none: they speak plain.

@@ -1,9 +1,11 @@
 //! Calls that change or show what exists: for tools, not for the path of data.
 
+mod calls;
+
 use futures::future::BoxFuture;
 use std::time::Duration;
 use tokio::time::Instant;
-use undb_proto::v1::{self, admin_client::AdminClient, tickets_client::TicketsClient};
+use undb_proto::v1::{self, tickets_client::TicketsClient};
 use undb_runtime::{Clock, Credentials, rpc};
 
 use crate::error::has_no_answer;
@@ -29,19 +31,9 @@ pub struct ApplyOutcome {
 type Answered<T> = Result<(Option<v1::Error>, T), tonic::Status>;
 
 macro_rules! call {
-    ($self:ident, $method:ident, $request:expr) => {{
-        let request = $request;
-        $self
-            .on_any(|channel: rpc::AuthChannel| {
-                let mut client = AdminClient::new(channel).max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
-                let request = request.clone();
-                Box::pin(async move {
-                    let response = client.$method(request).await?.into_inner();
-                    Ok((response.error.clone(), response))
-                })
-            })
-            .await
-    }};
+    ($self:ident, $method:ident, $request:expr) => {
+        calls::$method($self, $request).await
+    };
 }
 
 impl Admin {

@@ -4,6 +4,7 @@
 //! caller begins another, which finds out by [`Loader::found`] what has become of the one before.
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::future::try_join_all;
 use prost::Message;
 use std::sync::Arc;
@@ -104,13 +105,16 @@ impl Loader {
         if self.part.len() >= PART_BYTES { self.send().await } else { Ok(()) }
     }
 
-    async fn send(&mut self) -> Result<()> {
-        let part = Bytes::from(std::mem::take(&mut self.part));
-        let sent: Vec<_> = self.replicas.iter().map(|replica| self.stage(replica, part.clone())).collect();
-        try_join_all(sent).await?;
-        self.parts += 1;
-        self.sent_bytes += part.len() as u64;
-        Ok(())
+    fn send(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let part = Bytes::from(std::mem::take(&mut self.part));
+            let sent: Vec<_> =
+                self.replicas.iter().map(|replica| self.stage(replica, part.clone())).collect();
+            try_join_all(sent).await?;
+            self.parts += 1;
+            self.sent_bytes += part.len() as u64;
+            Ok(())
+        })
     }
 
     async fn stage(

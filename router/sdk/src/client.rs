@@ -1,6 +1,7 @@
 //! A connected client and what its tables share.
 
 use arc_swap::ArcSwap;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -59,63 +60,69 @@ impl Drop for Core {
 impl Client {
     /// Finds the cluster at any of the endpoints. With a route cache it also starts while none answers.
     pub async fn connect(options: Options) -> Result<Client> {
-        let credentials = options.credentials()?;
-        let cache = Cache::open(options.cache_dir.as_deref()).await;
-        let found = discover(&options, &credentials, Instant::now() + options.timeouts.connect).await;
-        let response = match (found, cache.discovery()) {
-            (Ok(response), known) => {
-                if let Some(known) = known.filter(|k| k.cluster_id != response.cluster_id) {
-                    return Err(Error::invalid(format!(
-                        "the route cache belongs to cluster {}, not to {}: use another cache directory",
-                        known.cluster_id, response.cluster_id
-                    )));
+        Self::start(options).await
+    }
+
+    fn start(options: Options) -> BoxFuture<'static, Result<Client>> {
+        Box::pin(async move {
+            let credentials = options.credentials()?;
+            let cache = Cache::open(options.cache_dir.as_deref()).await;
+            let found = discover(&options, &credentials, Instant::now() + options.timeouts.connect).await;
+            let response = match (found, cache.discovery()) {
+                (Ok(response), known) => {
+                    if let Some(known) = known.filter(|k| k.cluster_id != response.cluster_id) {
+                        return Err(Error::invalid(format!(
+                            "the route cache belongs to cluster {}, not to {}: use another cache directory",
+                            known.cluster_id, response.cluster_id
+                        )));
+                    }
+                    cache.save_discovery(&response);
+                    response
                 }
-                cache.save_discovery(&response);
-                response
+                (Err(error @ Error::Unreachable { .. }), Some(known)) => {
+                    tracing::warn!(%error, "starting from the route cache");
+                    known
+                }
+                (Err(error), _) => return Err(error),
+            };
+            for groups in [cache.groups(), response.groups.clone()] {
+                crate::route::take_groups(&options, &cache, groups);
             }
-            (Err(error @ Error::Unreachable { .. }), Some(known)) => {
-                tracing::warn!(%error, "starting from the route cache");
-                known
-            }
-            (Err(error), _) => return Err(error),
-        };
-        for groups in [cache.groups(), response.groups.clone()] {
-            crate::route::take_groups(&options, &cache, groups);
-        }
-        let access = Arc::new(Access::new(options.endpoints.clone(), credentials.clone(), cache.clone()));
-        let log_in = |user| Login::new(access.clone(), Default::default(), user);
-        let login = options.user(&response)?.map(log_in);
-        let core = Arc::new(Core {
-            options,
-            credentials: match login {
-                Some(_) => Credentials::new(Default::default(), credentials.tls),
-                None => credentials,
-            },
-            access,
-            login,
-            time: Arc::new(ClusterTime::new(Clock::real())),
-            cache,
-            discovery: ArcSwap::from_pointee(Discovery::from(&response)),
-            tables_changed: Arc::new(Notify::new()),
-            budget: Mutex::new(Budget::new(std::time::Instant::now())),
-            sessions: Mutex::default(),
-            tables: Mutex::default(),
-            routers: Mutex::default(),
-            breakers: Mutex::default(),
-            intercepts: Arc::default(),
-            tasks: Mutex::default(),
-            rediscovering: tokio::sync::Mutex::default(),
-        });
-        core.turn_to_own_group();
-        // Detached: the core aborts it when the last client is dropped.
-        let task = tokio::spawn(subscribe(Arc::downgrade(&core)));
-        core.tasks.lock().push(task.abort_handle());
-        if let Some(login) = core.login.clone() {
-            // Detached: likewise.
-            let task = tokio::spawn(login.keep_fresh(core.tables_changed.clone()));
+            let access = Arc::new(Access::new(options.endpoints.clone(), credentials.clone(), cache.clone()));
+            let log_in = |user| Login::new(access.clone(), Default::default(), user);
+            let login = options.user(&response)?.map(log_in);
+            let core = Arc::new(Core {
+                options,
+                credentials: match login {
+                    Some(_) => Credentials::new(Default::default(), credentials.tls),
+                    None => credentials,
+                },
+                access,
+                login,
+                time: Arc::new(ClusterTime::new(Clock::real())),
+                cache,
+                discovery: ArcSwap::from_pointee(Discovery::from(&response)),
+                tables_changed: Arc::new(Notify::new()),
+                budget: Mutex::new(Budget::new(std::time::Instant::now())),
+                sessions: Mutex::default(),
+                tables: Mutex::default(),
+                routers: Mutex::default(),
+                breakers: Mutex::default(),
+                intercepts: Arc::default(),
+                tasks: Mutex::default(),
+                rediscovering: tokio::sync::Mutex::default(),
+            });
+            core.turn_to_own_group();
+            // Detached: the core aborts it when the last client is dropped.
+            let task = tokio::spawn(subscribe(Arc::downgrade(&core)));
             core.tasks.lock().push(task.abort_handle());
-        }
-        Ok(Client { core })
+            if let Some(login) = core.login.clone() {
+                // Detached: likewise.
+                let task = tokio::spawn(login.keep_fresh(core.tables_changed.clone()));
+                core.tasks.lock().push(task.abort_handle());
+            }
+            Ok(Client { core })
+        })
     }
 
     /// The cluster's id.
@@ -173,51 +180,57 @@ impl Core {
         }
     }
 
-    async fn open(&self, name: &str) -> Result<Arc<LiveRoute>> {
-        let deadline = Instant::now() + self.options.timeouts.connect;
-        let mut round = 0;
-        let route = loop {
-            // Many who ask for a large route share the router's line. Were each to give up after the same time and ask again,
-            // none would ever get it.
-            let longest = std::time::Duration::from_secs(1 << (2 * u32::min(round, 3)));
-            let patience = move || longest.min(deadline.saturating_duration_since(Instant::now()));
-            let error = match resolve(self, name, None, patience).await {
-                Ok(Resolved::Route(route)) => break route,
-                Ok(Resolved::Absent) => Error::TableNotFound { table: name.to_owned() },
-                Ok(Resolved::Same) => Error::invalid("a router says not modified to one who knows nothing"),
-                Err(error) => error,
+    fn open<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Arc<LiveRoute>>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + self.options.timeouts.connect;
+            let mut round = 0;
+            let route = loop {
+                // Many who ask for a large route share the router's line. Were each to give up after the same time and ask again,
+                // none would ever get it.
+                let longest = std::time::Duration::from_secs(1 << (2 * u32::min(round, 3)));
+                let patience = move || longest.min(deadline.saturating_duration_since(Instant::now()));
+                let error = match resolve(self, name, None, patience).await {
+                    Ok(Resolved::Route(route)) => break route,
+                    Ok(Resolved::Absent) => Error::TableNotFound { table: name.to_owned() },
+                    Ok(Resolved::Same) => {
+                        Error::invalid("a router says not modified to one who knows nothing")
+                    }
+                    Err(error) => error,
+                };
+                if error.kind() != undb_proto::ErrorKind::Retry {
+                    return Err(error);
+                }
+                if let Some(known) = self.cache.route(name) {
+                    self.intercepts.note(
+                        Rule::NoRouter,
+                        &format!("the route of table {name} is from the cache: {error}"),
+                    );
+                    tracing::warn!(table = name, %error, "route from the cache");
+                    break known;
+                }
+                let pause = crate::retry::backoff(round + 4, rand::random());
+                round += 1;
+                if Instant::now() + pause >= deadline {
+                    return Err(error);
+                }
+                tokio::time::sleep(pause).await;
             };
-            if error.kind() != undb_proto::ErrorKind::Retry {
-                return Err(error);
-            }
-            if let Some(known) = self.cache.route(name) {
-                self.intercepts
-                    .note(Rule::NoRouter, &format!("the route of table {name} is from the cache: {error}"));
-                tracing::warn!(table = name, %error, "route from the cache");
-                break known;
-            }
-            let pause = crate::retry::backoff(round + 4, rand::random());
-            round += 1;
-            if Instant::now() + pause >= deadline {
-                return Err(error);
-            }
-            tokio::time::sleep(pause).await;
-        };
-        let table = RouteTable::from_snapshot(route)
-            .map_err(|refused| Error::invalid(format!("the route of table {name:?}: {refused}")))?;
-        self.cache.save_route(|| table.to_snapshot());
-        let route = Arc::new(LiveRoute::new(table));
-        let route = {
-            // Two calls may open a table at once. All its handles share the first route, and what it learns.
-            let mut tables = self.tables.lock();
-            let slot = tables.entry(name.to_owned()).or_insert_with(|| route.clone());
-            if slot.is_gone() {
-                *slot = route;
-            }
-            slot.clone()
-        };
-        self.tables_changed.notify_one();
-        Ok(route)
+            let table = RouteTable::from_snapshot(route)
+                .map_err(|refused| Error::invalid(format!("the route of table {name:?}: {refused}")))?;
+            self.cache.save_route(|| table.to_snapshot());
+            let route = Arc::new(LiveRoute::new(table));
+            let route = {
+                // Two calls may open a table at once. All its handles share the first route, and what it learns.
+                let mut tables = self.tables.lock();
+                let slot = tables.entry(name.to_owned()).or_insert_with(|| route.clone());
+                if slot.is_gone() {
+                    *slot = route;
+                }
+                slot.clone()
+            };
+            self.tables_changed.notify_one();
+            Ok(route)
+        })
     }
 
     pub fn open_table(&self, name: &str) -> Option<Arc<LiveRoute>> {
@@ -295,29 +308,35 @@ impl Core {
     }
 
     /// Finds out anew who routes; at most one caller asks, and not more than once a second.
-    pub async fn rediscover(&self, deadline: Instant) -> Result<()> {
-        let mut last = self.rediscovering.lock().await;
-        if last.is_some_and(|at| at.elapsed() < std::time::Duration::from_secs(1)) {
-            return Ok(());
-        }
-        let found = discover(&self.options, &self.access.secret, deadline).await;
-        *last = Some(Instant::now());
-        let response = found?;
-        let next = Discovery::from(&response);
-        let known = self.discovery.load_full();
-        let same_cluster = next.cluster_id == known.cluster_id;
-        if same_cluster && next.incarnation >= known.incarnation {
-            self.cache.save_discovery(&response);
-            self.discovery.store(Arc::new(next));
-            crate::route::take_groups(&self.options, &self.cache, response.groups);
-            self.turn_to_own_group();
-            self.leave_other_routers();
-        } else {
-            let what =
-                format!("access names cluster {} in incarnation {}", next.cluster_id, next.incarnation);
-            self.intercepts.note(if same_cluster { Rule::GoesBack } else { Rule::OtherCluster }, &what);
-            tracing::warn!(cluster = next.cluster_id, incarnation = next.incarnation, "discovery refused");
-        }
-        Ok(())
+    pub fn rediscover(&self, deadline: Instant) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let mut last = self.rediscovering.lock().await;
+            if last.is_some_and(|at| at.elapsed() < std::time::Duration::from_secs(1)) {
+                return Ok(());
+            }
+            let found = discover(&self.options, &self.access.secret, deadline).await;
+            *last = Some(Instant::now());
+            let response = found?;
+            let next = Discovery::from(&response);
+            let known = self.discovery.load_full();
+            let same_cluster = next.cluster_id == known.cluster_id;
+            if same_cluster && next.incarnation >= known.incarnation {
+                self.cache.save_discovery(&response);
+                self.discovery.store(Arc::new(next));
+                crate::route::take_groups(&self.options, &self.cache, response.groups);
+                self.turn_to_own_group();
+                self.leave_other_routers();
+            } else {
+                let what =
+                    format!("access names cluster {} in incarnation {}", next.cluster_id, next.incarnation);
+                self.intercepts.note(if same_cluster { Rule::GoesBack } else { Rule::OtherCluster }, &what);
+                tracing::warn!(
+                    cluster = next.cluster_id,
+                    incarnation = next.incarnation,
+                    "discovery refused"
+                );
+            }
+            Ok(())
+        })
     }
 }

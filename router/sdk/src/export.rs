@@ -67,7 +67,7 @@ impl Table {
             }))
         };
         let (table, anchor) = (self.reading(Consistency::Linearizable), Anchor::At(wanted.start.clone()));
-        table.read("scan").run(&anchor, probe).await.map_err(Unanswered::into_error)?;
+        table.read("scan").run(&anchor, &probe).await.map_err(Unanswered::into_error)?;
         let (routes, discovery) = (self.route.current(), self.core.discovery.load_full());
         let shard = routes.locate(&wanted.start);
         let store = shard.leader_store().ok_or_else(|| again(format!("shard {} has no leader", shard.id)))?;

@@ -29,6 +29,7 @@ mod query;
 mod user;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,6 +90,9 @@ impl From<Error> for Unanswered {
     }
 }
 
+/// Builds the request of a call for one shard.
+type BuildRequest<'a> = dyn Fn(&ShardRoute) -> Option<kv_request::Op> + Sync + 'a;
+
 /// One call with all its attempts.
 pub(crate) struct Call<'a> {
     pub core: &'a Arc<Core>,
@@ -127,26 +131,30 @@ impl Progress {
 impl Call<'_> {
     /// Runs it. `build` makes the request for the shard as it is known at that moment, or `None` when the
     /// shard no longer has all of its keys.
-    pub async fn run(
-        &self,
-        anchor: &Anchor,
-        build: impl Fn(&ShardRoute) -> Option<kv_request::Op>,
-    ) -> Result<(kv_response::Result, Arc<ShardRoute>), Unanswered> {
-        let result = self.attempts(anchor, build).await;
-        let label = match &result {
-            Ok(_) | Err(Unanswered::Regroup) => "ok",
-            Err(Unanswered::Error(error) | Unanswered::WrongTime { error, .. }) => error.code_name(),
-        };
-        let (calls, seconds) = meters(self.name, label);
-        calls.increment(1);
-        seconds.record(self.started.elapsed().as_secs_f64());
-        result
+    ///
+    /// The future is boxed, so that the loop is compiled once here and not in each crate that awaits a call.
+    pub fn run<'a>(
+        &'a self,
+        anchor: &'a Anchor,
+        build: &'a BuildRequest<'a>,
+    ) -> BoxFuture<'a, Result<(kv_response::Result, Arc<ShardRoute>), Unanswered>> {
+        Box::pin(async move {
+            let result = self.attempts(anchor, build).await;
+            let label = match &result {
+                Ok(_) | Err(Unanswered::Regroup) => "ok",
+                Err(Unanswered::Error(error) | Unanswered::WrongTime { error, .. }) => error.code_name(),
+            };
+            let (calls, seconds) = meters(self.name, label);
+            calls.increment(1);
+            seconds.record(self.started.elapsed().as_secs_f64());
+            result
+        })
     }
 
     async fn attempts(
         &self,
         anchor: &Anchor,
-        build: impl Fn(&ShardRoute) -> Option<kv_request::Op>,
+        build: &BuildRequest<'_>,
     ) -> Result<(kv_response::Result, Arc<ShardRoute>), Unanswered> {
         let mut progress = Progress { consistency: self.consistency, ..Progress::default() };
         loop {

@@ -91,7 +91,7 @@ impl Table {
         let anchor = Anchor::At(ours[0].clone());
         let result = self
             .read("get")
-            .run(&anchor, |shard| {
+            .run(&anchor, &|shard| {
                 ours.iter().all(|k| shard.range.contains(k)).then(|| get_op(ours.clone(), wanted))
             })
             .await;

@@ -166,7 +166,7 @@ impl Scan {
                 ..Default::default()
             }))
         };
-        let answer = self.table.read("scan").run(&anchor, op).await.map_err(Unanswered::into_error)?;
+        let answer = self.table.read("scan").run(&anchor, &op).await.map_err(Unanswered::into_error)?;
         let (kv_response::Result::Scan(page), shard) = answer else { return Err(unfit()) };
         // By the shard that answered: after a split it is not the one that was asked first.
         self.left = after(&left, &shard.range, &page.next, self.options.reverse);

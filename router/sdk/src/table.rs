@@ -104,7 +104,7 @@ impl Table {
         let key = key.encode(self.partitioning())?;
         let anchor = Anchor::At(key.clone());
         let op = |_: &_| Some(get_op(vec![key.clone()], wanted));
-        match self.read("get").run(&anchor, op).await {
+        match self.read("get").run(&anchor, &op).await {
             Ok((kv_response::Result::Get(get), _)) => {
                 Ok(get.records.into_iter().next().and_then(|r| r.record).map(Into::into))
             }
@@ -220,7 +220,7 @@ impl Table {
             let ticket = self.route.request_ids.take(shard, self.core.time.stamp_ms());
             let mut call = self.call("write", self.core.options.timeouts.write);
             (call.ticket, call.repeatable) = (Some(&ticket), false);
-            return match call.run(&anchor, op).await {
+            return match call.run(&anchor, &op).await {
                 Ok((kv_response::Result::Write(write), _)) => {
                     WriteOutcome::from_wire(write, mutations.len()).ok_or_else(unfit)
                 }
@@ -256,7 +256,7 @@ impl Table {
                 let mutation = v1::Mutation { key: start.clone(), op: Some(op), ..Default::default() };
                 Some(kv_request::Op::Write(v1::WriteRequest { mutations: vec![mutation] }))
             };
-            let (answer, shard) = call.run(&anchor, op).await.map_err(Unanswered::into_error)?;
+            let (answer, shard) = call.run(&anchor, &op).await.map_err(Unanswered::into_error)?;
             if let kv_response::Result::Write(write) = answer {
                 removed += write.results.first().map_or(0, |r| u64::try_from(r.number).unwrap_or(0));
             }

@@ -1,9 +1,7 @@
 //! What the client does about each fault, against three stores and a router on loopback.
 
-mod cluster;
-
+use crate::cluster::{Cluster, Fault, shard};
 use bytes::Bytes;
-use cluster::{Cluster, Fault, shard};
 use std::collections::HashSet;
 use std::time::Duration;
 use undb_proto::v1::route_update::Update;
@@ -439,9 +437,7 @@ async fn the_control_plane_may_be_away() {
 
 #[tokio::test]
 async fn nobody_at_the_endpoints_is_unreachable() {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("bound").to_string();
-    drop(listener);
+    let address = undb_runtime::listen::unused_address().expect("a free port").to_string();
     let timeouts = Timeouts { connect: Duration::from_millis(100), ..Timeouts::default() };
     let options = undb_sdk::Options::new([address]).timeouts(timeouts);
     let error = Client::connect(options).await.expect_err("nobody");

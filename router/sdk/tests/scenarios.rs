@@ -1,9 +1,7 @@
 //! What clients of other systems got wrong (docs/scenarios.md). Bounds grow with the time that a slow machine takes.
 
 #[allow(dead_code)] // Each test binary uses a part.
-mod cluster;
-
-use cluster::{Cluster, World, shard};
+use crate::cluster::{Cluster, World, shard};
 use std::time::{Duration, Instant};
 use undb_proto::v1::{self, route_update::Update};
 use undb_sdk::probe::{Doubt, Outline};

@@ -5,6 +5,7 @@ pub mod apply;
 pub mod backup;
 pub mod bench;
 pub mod compact;
+pub mod completions;
 pub mod cordon;
 pub mod delete;
 pub mod describe;
@@ -72,6 +73,7 @@ pub async fn run(command: Command) -> Outcome {
         Command::Bench(args) => bench::run(args).await,
         Command::Inspect(args) => inspect::run(args),
         Command::Key(args) => key::run(args),
+        Command::Completions(args) => completions::run(&args),
         Command::Help(args) => help::run(args),
         Command::Unsupported(command) => unsupported::run(&command),
     }

@@ -1,8 +1,8 @@
 //! Backups with a key file: rotated, forgotten, lost, and with damage to each file.
 
+use crate::backup::listed;
+use crate::backup::world::{World, copy_of, files, memory, put, verify};
 use crate::harness::undb;
-use crate::listed;
-use crate::world::{World, copy_of, files, memory, put, verify};
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
 use undb_backup::cipher::DataKey;

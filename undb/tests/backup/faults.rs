@@ -1,7 +1,7 @@
 //! Backups, prunes and restores that are cut off or stand still at each of their steps, and each file damaged.
 
-use crate::stepped::{Stepped, Stop};
-use crate::world::{World, copy_of, files, key, memory, named, put, verify};
+use crate::backup::stepped::{Stepped, Stop};
+use crate::backup::world::{World, copy_of, files, key, memory, named, put, verify};
 use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
 use object_store::path::Path;

@@ -1,6 +1,6 @@
 //! `undb backup job`, as the Pods of Backups and Restores run it.
 
-use crate::world::{World, key};
+use crate::backup::world::{World, key};
 use undb_backup::Place;
 use undb_spec::job::{KeepSpec, Order, RESTORED_BY, Report, Take, Target, Work};
 

@@ -1,7 +1,7 @@
 //! One moment for each shard, whatever is written, split, merged or restarted meanwhile (scenario 25).
 
-use crate::stepped::{Stepped, Stop};
-use crate::world::{PATIENCE, World, copy_of, key, memory, put, verify};
+use crate::backup::stepped::{Stepped, Stop};
+use crate::backup::world::{PATIENCE, World, copy_of, key, memory, put, verify};
 use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -139,7 +139,7 @@ async fn a_shard_whose_leader_dies_half_way_is_read_again_and_not_pieced_togethe
         stepped.around(undb_backup::finish(&client, &slow, &id, &pace), restart).await.expect("stopped");
     world.dev = dev;
     assert!(taken.expect("taken").tables.len() == 2 && retries.load(Ordering::Relaxed) > 0);
-    let wanted = undb_backup::Restore { tables: vec!["t".into()], ..crate::world::named("again") };
+    let wanted = undb_backup::Restore { tables: vec!["t".into()], ..crate::backup::world::named("again") };
     world.restore(&place, &id, &wanted).await.expect("restored");
     assert!(world.content("again").await == world.content("t").await);
 }

@@ -103,11 +103,16 @@ impl Dev {
 
     /// Starts and waits for the ready line.
     pub fn start_at(dir: &Path, addresses: [&str; 3], more: &[&str]) -> Self {
+        // A port that the kernel chose could be taken by something else before a restart.
+        let addresses = addresses.map(|address| match address {
+            "127.0.0.1:0" => undb_runtime::listen::unused_address().expect("a free port").to_string(),
+            given => given.to_owned(),
+        });
         let mut child = command()
             .arg("dev")
             .arg("--dir")
             .arg(dir)
-            .args(["--api", addresses[0], "--resp", addresses[1], "--http", addresses[2]])
+            .args(["--api", &addresses[0], "--resp", &addresses[1], "--http", &addresses[2]])
             .args(more)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())

@@ -31,7 +31,7 @@ pub async fn start_tuned(
 ) -> (undb_server::Running, Admin, Vec<undb_store::Running>) {
     let tuning = control::Tuning { lease_ttl_ms: 3_000, suspect_ms: 0, plan_interval_ms: 100, ..tuning };
     let config = embedded::Config {
-        listen: "127.0.0.1:0".into(),
+        listen: undb_runtime::listen::unused_address().expect("a free port").to_string(),
         dir: dir.join("control"),
         tuning,
         ..embedded::Config::default()
@@ -49,7 +49,7 @@ pub async fn start_tuned(
 /// A store with short times, on a free port.
 pub async fn start_store(dir: &Path, api: &str) -> undb_store::Running {
     let mut config = undb_store::Config::new(dir, vec![api.to_owned()]);
-    config.listen = "127.0.0.1:0".into();
+    config.listen = undb_runtime::listen::unused_address().expect("a free port").to_string();
     config.heartbeat_ms = 200;
     config.stop_deadline_ms = 5_000;
     config.raft.heartbeat_ms = 200;

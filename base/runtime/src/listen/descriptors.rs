@@ -3,8 +3,8 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::sync::OnceLock;
 
-/// What Linux allows a process where nobody set a limit.
-const WITHOUT_LIMIT: u64 = 1 << 20;
+/// What the system allows a process where nobody set a limit. macOS can refuse more than OPEN_MAX.
+const WITHOUT_LIMIT: u64 = if cfg!(target_os = "macos") { 10_240 } else { 1 << 20 };
 
 /// Raises the soft limit of open files to the hard one, and says what it is now. The soft limit is 1,024 in
 /// many places for the sake of programs that use `select`; none of ours does. The first call counts.

@@ -8,6 +8,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router};
+use futures::future::BoxFuture;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
@@ -26,22 +27,28 @@ const DRAIN: Duration = Duration::from_secs(1);
 
 /// Serves until the end begins; calls under way have a moment more. Each call has its `Peer` in its
 /// extensions.
-pub async fn serve(mut listener: Listener, router: Router, shutdown: Shutdown) -> Result<(), RuntimeError> {
-    let mut connections = JoinSet::new();
-    loop {
-        let busy = !connections.is_empty();
-        tokio::select! {
-            connection = listener.accept() => {
-                connections.spawn(answer(connection, router.clone(), shutdown.clone()));
+pub fn serve(
+    mut listener: Listener,
+    router: Router,
+    shutdown: Shutdown,
+) -> BoxFuture<'static, Result<(), RuntimeError>> {
+    Box::pin(async move {
+        let mut connections = JoinSet::new();
+        loop {
+            let busy = !connections.is_empty();
+            tokio::select! {
+                connection = listener.accept() => {
+                    connections.spawn(answer(connection, router.clone(), shutdown.clone()));
+                }
+                Some(_ended) = connections.join_next(), if busy => {}
+                () = shutdown.begun() => break,
             }
-            Some(_ended) = connections.join_next(), if busy => {}
-            () = shutdown.begun() => break,
         }
-    }
-    drop(listener);
-    let all = async { while connections.join_next().await.is_some() {} };
-    let _late_ones_are_cut = tokio::time::timeout(DRAIN.min(shutdown.remaining()), all).await;
-    Ok(())
+        drop(listener);
+        let all = async { while connections.join_next().await.is_some() {} };
+        let _late_ones_are_cut = tokio::time::timeout(DRAIN.min(shutdown.remaining()), all).await;
+        Ok(())
+    })
 }
 
 async fn answer(connection: Connection, router: Router, shutdown: Shutdown) {

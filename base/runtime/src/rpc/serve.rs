@@ -3,6 +3,7 @@
 use super::{CONNECTION_WINDOW_BYTES, Routes, STREAM_WINDOW_BYTES, unfinished};
 use crate::listen::{Listener, Speaks};
 use crate::{RuntimeError, Shutdown, Tls};
+use futures::future::BoxFuture;
 use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -36,37 +37,39 @@ pub async fn serve(listener: TcpListener, routes: Routes, shutdown: Shutdown) ->
 }
 
 /// The same over TLS, if there is one: then only connections with it reach the services.
-pub async fn serve_over(
+pub fn serve_over(
     listener: TcpListener,
     tls: Option<Tls>,
     routes: Routes,
     shutdown: Shutdown,
-) -> Result<(), RuntimeError> {
-    unfinished::show_metrics();
-    let mut server = Server::builder()
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_frame_size(FRAME_BYTES_MAX)
-        .max_concurrent_streams(STREAMS_MAX_PER_CONNECTION)
-        .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
-        .layer(MapRequestLayer::new(unfinished::bounded));
-    let begun = shutdown.token().cancelled_owned();
-    let server = server.add_routes(routes);
-    let listener = Listener::new(listener, tls, Speaks::Rpc);
-    let incoming = futures::stream::unfold(listener, |mut listener| async move {
-        let connection = listener.accept().await;
-        Some((Ok::<_, std::io::Error>(connection), listener))
-    });
-    let serving = server.serve_with_incoming_shutdown(incoming, begun);
-    let drained = async {
-        shutdown.begun().await;
-        tokio::time::sleep(DRAIN.min(shutdown.remaining())).await;
-    };
-    tokio::select! {
-        result = serving => result.map_err(|e| RuntimeError::Serve(e.to_string())),
-        () = drained => Ok(()),
-    }
+) -> BoxFuture<'static, Result<(), RuntimeError>> {
+    Box::pin(async move {
+        unfinished::show_metrics();
+        let mut server = Server::builder()
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .max_frame_size(FRAME_BYTES_MAX)
+            .max_concurrent_streams(STREAMS_MAX_PER_CONNECTION)
+            .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
+            .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
+            .layer(MapRequestLayer::new(unfinished::bounded));
+        let begun = shutdown.token().cancelled_owned();
+        let server = server.add_routes(routes);
+        let listener = Listener::new(listener, tls, Speaks::Rpc);
+        let incoming = futures::stream::unfold(listener, |mut listener| async move {
+            let connection = listener.accept().await;
+            Some((Ok::<_, std::io::Error>(connection), listener))
+        });
+        let serving = server.serve_with_incoming_shutdown(incoming, begun);
+        let drained = async {
+            shutdown.begun().await;
+            tokio::time::sleep(DRAIN.min(shutdown.remaining())).await;
+        };
+        tokio::select! {
+            result = serving => result.map_err(|e| RuntimeError::Serve(e.to_string())),
+            () = drained => Ok(()),
+        }
+    })
 }
 
 #[cfg(test)]

@@ -98,7 +98,7 @@ impl std::fmt::Display for Peer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use undb_bench::{name, starts};
+    use undb_load::{name, starts};
 
     #[test]
     fn every_engine_finds_what_several_threads_wrote_to_it() {

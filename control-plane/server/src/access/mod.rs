@@ -55,6 +55,7 @@ use crate::{Running, ServerError};
 use caller::Caller;
 use discover::Discover;
 use forward::Forward;
+use futures::future::BoxFuture;
 use login::{Login, WithTicket};
 use review::Reviewer;
 use std::sync::Arc;
@@ -68,21 +69,23 @@ use undb_runtime::listen::Peer;
 use undb_runtime::rpc::{MESSAGE_BYTES_MAX, Routes};
 
 /// Starts access on its own listener.
-pub async fn start(config: Config, shutdown: Shutdown) -> Result<Running, ServerError> {
-    config.validate()?;
-    let tokens = [&config.token_file, &config.admin_token_file];
-    let bound = Bound::open(&config.listen, &None, tokens, &config.tls, shutdown).await?;
-    let shell = &bound.shell;
-    let meta = MetaClient::start(&config.meta, shell.credentials.clone(), &shell.tasks)?;
-    let reviewer = config.kubernetes.as_ref().map(Reviewer::open).transpose()?.map(Arc::new);
-    let callers = Callers { reviewer, ..Callers::start("access", meta, &shell.tasks) };
-    let admin =
-        AdminServer::new(Guard::passing_on(&callers, Forward::new(&callers, shell.credentials.clone())))
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let routes =
-        add_to(Routes::default(), config, &callers, shell).add_service(callers.before(admin, &shell.admin));
-    Ok(bound.serve(routes))
+pub fn start(config: Config, shutdown: Shutdown) -> BoxFuture<'static, Result<Running, ServerError>> {
+    Box::pin(async move {
+        config.validate()?;
+        let tokens = [&config.token_file, &config.admin_token_file];
+        let bound = Bound::open(&config.listen, &None, tokens, &config.tls, shutdown).await?;
+        let shell = &bound.shell;
+        let meta = MetaClient::start(&config.meta, shell.credentials.clone(), &shell.tasks)?;
+        let reviewer = config.kubernetes.as_ref().map(Reviewer::open).transpose()?.map(Arc::new);
+        let callers = Callers { reviewer, ..Callers::start("access", meta, &shell.tasks) };
+        let admin =
+            AdminServer::new(Guard::passing_on(&callers, Forward::new(&callers, shell.credentials.clone())))
+                .max_decoding_message_size(MESSAGE_BYTES_MAX)
+                .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        let routes = add_to(Routes::default(), config, &callers, shell)
+            .add_service(callers.before(admin, &shell.admin));
+        Ok(bound.serve(routes))
+    })
 }
 
 /// Adds Discover and Login. Admin is added by whoever knows where it is.

@@ -60,6 +60,7 @@ use crate::running::{Bound, Shell, refuse_wildcard};
 use crate::{Running, ServerError};
 pub(crate) use shared::Control;
 
+use futures::future::BoxFuture;
 use lease::Lease;
 use reports::Reports;
 use shared::{Inner, monotonic_ms};
@@ -73,18 +74,20 @@ use undb_runtime::rpc::{MESSAGE_BYTES_MAX, Routes};
 use undb_runtime::{Clock, Shutdown};
 
 /// Starts cluster control on its own listener.
-pub async fn start(config: Config, shutdown: Shutdown) -> Result<Running, ServerError> {
-    config.validate()?;
-    let tokens = [&config.token_file, &config.admin_token_file];
-    let bound = Bound::open(&config.listen, &config.advertise, tokens, &config.tls, shutdown).await?;
-    let shell = &bound.shell;
-    refuse_wildcard(&shell.advertise)?;
-    let meta = MetaClient::start(&config.meta, shell.credentials.clone(), &shell.tasks)?;
-    let control = open(config.tuning, shell, meta)?;
-    let offers = mirror::keep_offering(control.clone(), config.meta, shell.credentials.clone());
-    shell.tasks.spawn_until_end("control-mirror", offers);
-    let routes = add_to(Routes::default(), &control, shell);
-    Ok(bound.serve(routes))
+pub fn start(config: Config, shutdown: Shutdown) -> BoxFuture<'static, Result<Running, ServerError>> {
+    Box::pin(async move {
+        config.validate()?;
+        let tokens = [&config.token_file, &config.admin_token_file];
+        let bound = Bound::open(&config.listen, &config.advertise, tokens, &config.tls, shutdown).await?;
+        let shell = &bound.shell;
+        refuse_wildcard(&shell.advertise)?;
+        let meta = MetaClient::start(&config.meta, shell.credentials.clone(), &shell.tasks)?;
+        let control = open(config.tuning, shell, meta)?;
+        let offers = mirror::keep_offering(control.clone(), config.meta, shell.credentials.clone());
+        shell.tasks.spawn_until_end("control-mirror", offers);
+        let routes = add_to(Routes::default(), &control, shell);
+        Ok(bound.serve(routes))
+    })
 }
 
 /// Control without its listener; begins to ask for the lease.

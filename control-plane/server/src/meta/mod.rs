@@ -42,6 +42,7 @@ use crate::running::{Bound, Shell, refuse_wildcard};
 use crate::{Running, ServerError};
 use directory::{Directory, Identity, IdentityFile};
 use disk::Disk;
+use futures::future::BoxFuture;
 use join::Seat;
 use machine::MetaMachine;
 use parking_lot::{Mutex, RwLock};
@@ -74,13 +75,15 @@ pub fn read_image(
 }
 
 /// Starts a member on its own listener.
-pub async fn start(config: Config, shutdown: Shutdown) -> Result<Running, ServerError> {
-    config.validate()?;
-    let tokens = [&config.token_file, &config.admin_token_file];
-    let bound = Bound::open(&config.listen, &config.advertise, tokens, &config.tls, shutdown).await?;
-    let part = open(config, &bound.shell, Arc::new(OsFs::default())).await?;
-    let routes = part.add_to(Routes::default(), &bound.shell);
-    Ok(bound.serve(routes))
+pub fn start(config: Config, shutdown: Shutdown) -> BoxFuture<'static, Result<Running, ServerError>> {
+    Box::pin(async move {
+        config.validate()?;
+        let tokens = [&config.token_file, &config.admin_token_file];
+        let bound = Bound::open(&config.listen, &config.advertise, tokens, &config.tls, shutdown).await?;
+        let part = open(config, &bound.shell, Arc::new(OsFs::default())).await?;
+        let routes = part.add_to(Routes::default(), &bound.shell);
+        Ok(bound.serve(routes))
+    })
 }
 
 /// A member without its listener.

@@ -30,6 +30,7 @@ pub use last_good::read_routes;
 use crate::client::MetaClient;
 use crate::running::{Bound, QUESTION_BYTES_MAX, Shell};
 use crate::{Running, ServerError};
+use futures::future::BoxFuture;
 use last_good::LastGood;
 use leaders::Leaders;
 use publish::Publisher;
@@ -42,15 +43,17 @@ use undb_runtime::rpc::{MESSAGE_BYTES_MAX, Routes};
 use undb_sdk::groups::{Door, Host};
 
 /// Starts routing on its own listener.
-pub async fn start(config: Config, shutdown: Shutdown) -> Result<Running, ServerError> {
-    config.validate()?;
-    let tokens = [&config.token_file, &config.admin_token_file];
-    let bound = Bound::open(&config.listen, &config.advertise, tokens, &config.tls, shutdown).await?;
-    let shell = &bound.shell;
-    let meta = MetaClient::start(&config.meta, shell.credentials.clone(), &shell.tasks)?;
-    let routing = open(config, shell, meta).await?;
-    let routes = add_to(Routes::default(), &routing, shell);
-    Ok(bound.serve(routes))
+pub fn start(config: Config, shutdown: Shutdown) -> BoxFuture<'static, Result<Running, ServerError>> {
+    Box::pin(async move {
+        config.validate()?;
+        let tokens = [&config.token_file, &config.admin_token_file];
+        let bound = Bound::open(&config.listen, &config.advertise, tokens, &config.tls, shutdown).await?;
+        let shell = &bound.shell;
+        let meta = MetaClient::start(&config.meta, shell.credentials.clone(), &shell.tasks)?;
+        let routing = open(config, shell, meta).await?;
+        let routes = add_to(Routes::default(), &routing, shell);
+        Ok(bound.serve(routes))
+    })
 }
 
 /// What routing's parts share. Clones are the same.

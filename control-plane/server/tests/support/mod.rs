@@ -45,7 +45,7 @@ pub fn tuning() -> control::Tuning {
 
 pub fn config(dir: &Path) -> embedded::Config {
     embedded::Config {
-        listen: "127.0.0.1:0".into(),
+        listen: undb_runtime::listen::unused_address().expect("a free port").to_string(),
         dir: dir.to_path_buf(),
         tuning: tuning(),
         ..embedded::Config::default()
@@ -108,7 +108,8 @@ pub async fn start_stores(world: &Shared, count: usize, address: String) -> Vec<
 
 /// Starts a store with an empty disk; at `listen`, or anywhere.
 pub async fn start_store(world: &Shared, control: &str, listen: &str) -> FakeStore {
-    let listen = if listen.is_empty() { "127.0.0.1:0" } else { listen };
+    let unused = undb_runtime::listen::unused_address().expect("a free port").to_string();
+    let listen = if listen.is_empty() { &unused } else { listen };
     let bind = || async { TcpListener::bind(listen).await.map_err(|e| e.to_string()) };
     let listener = eventually("a port", bind).await;
     let address = listener.local_addr().expect("bound").to_string();

@@ -1,6 +1,6 @@
 //! What a tree holds, on all three kinds.
 
-use crate::world::*;
+use crate::trees::world::*;
 use bytes::Bytes;
 use undb_engine::EngineError;
 use undb_engine::tree::{Applied, EngineKind, Item, RecordMeta, TREE_KEY_BYTES_MAX, TreeBatch, TreeOp};

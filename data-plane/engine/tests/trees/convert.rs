@@ -1,6 +1,6 @@
 //! Stores of older builds, which had an index for each tree, are converted at their first start.
 
-use crate::world::*;
+use crate::trees::world::*;
 use lsm_tree::{AbstractTree, Config, SequenceNumberCounter};
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -3,7 +3,7 @@
 //!
 //! The long form (`../README.md`) has other scripts and other losses of what was not synced.
 
-use crate::world::*;
+use crate::trees::world::*;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! Damage on disk is met once, said once, and stays within its tree.
 
-use crate::world::{World, change, fast_dir, group, noise, options};
+use crate::trees::world::{World, change, fast_dir, group, noise, options};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use undb_engine::gc::Mended;

@@ -1,8 +1,10 @@
 //! The disk fails, fills up or rots at one operation of the script of `crash.rs`, reads included. Whoever asks then gets a right
 //! value or a typed error, also after the store has gone on, and after it has started again.
 
-use crate::crash::{Run, make_device, open_on_device, open_small, script, seeds, verify, verify_on_device};
-use crate::world::*;
+use crate::trees::crash::{
+    Run, make_device, open_on_device, open_small, script, seeds, verify, verify_on_device,
+};
+use crate::trees::world::*;
 use rand::{Rng, SeedableRng};
 use std::io::{self, ErrorKind};
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! Garbage collection. Each test names the public bug whose like it must not have (scenarios of the engine).
 
-use crate::world::*;
+use crate::trees::world::*;
 use rand::{Rng, SeedableRng};
 use std::sync::Arc;
 use undb_engine::tree::{EngineKind, Origin, Tree};

@@ -1,6 +1,6 @@
 //! Snapshots that arrive while other work goes on, or do not arrive.
 
-use crate::world::*;
+use crate::trees::world::*;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

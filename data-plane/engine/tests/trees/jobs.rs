@@ -1,8 +1,8 @@
 //! What happens in the midst of a job of garbage collection: deletes, drops, a flush that fails, a crash.
 
-use crate::crash::Run;
-use crate::space::Store;
-use crate::world::*;
+use crate::trees::crash::Run;
+use crate::trees::space::Store;
+use crate::trees::world::*;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::mpsc;

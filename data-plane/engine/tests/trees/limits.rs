@@ -1,6 +1,6 @@
 //! Very many files, and very large ones.
 
-use crate::world::*;
+use crate::trees::world::*;
 use rand::{Rng, SeedableRng};
 use std::path::Path;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! What a tree costs among a thousand: no syncs and no memory of its own.
 
-use crate::world::*;
+use crate::trees::world::*;
 use bytes::Bytes;
 use std::sync::Arc;
 use undb_engine::EngineOptions;

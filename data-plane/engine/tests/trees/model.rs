@@ -1,7 +1,7 @@
 //! Random operations beside a model.
 
-use crate::crash::{Run, seeds};
-use crate::world::*;
+use crate::trees::crash::{Run, seeds};
+use crate::trees::world::*;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;

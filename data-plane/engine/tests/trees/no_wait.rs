@@ -1,6 +1,6 @@
 //! Calls of a shard that never wait: they touch no file, and answer as the others do or change nothing.
 
-use crate::world::*;
+use crate::trees::world::*;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};

@@ -1,8 +1,8 @@
 //! What a start finds after the log has failed or was torn, and what a start that fails leaves behind.
 
-use crate::crash::{Run, open_small, script, verify};
-use crate::space::Store;
-use crate::world::*;
+use crate::trees::crash::{Run, open_small, script, verify};
+use crate::trees::space::Store;
+use crate::trees::world::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

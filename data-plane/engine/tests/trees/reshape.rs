@@ -1,6 +1,6 @@
 //! Splits and merges of shards on every kind of tree, with crashes.
 
-use crate::world::{Case, Failed, THRESHOLD, World, fast_dir, group, log_id, noise, options};
+use crate::trees::world::{Case, Failed, THRESHOLD, World, fast_dir, group, log_id, noise, options};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -1,6 +1,6 @@
 //! Trees share one index, one memtable and one flush: each is whole all the same, whatever happens to the others.
 
-use crate::world::*;
+use crate::trees::world::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! What a store takes of its disk, and what it costs to keep it so. Entries are real commands here, as a store writes them.
 
-use crate::world::*;
+use crate::trees::world::*;
 use bytes::Bytes;
 use rand::{Rng, SeedableRng};
 use std::sync::Arc;

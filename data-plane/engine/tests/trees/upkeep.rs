@@ -1,6 +1,6 @@
 //! Background work, what happens where it does not keep up, and what a start costs.
 
-use crate::world::*;
+use crate::trees::world::*;
 use std::sync::Arc;
 use undb_engine::tree::EngineKind;
 use undb_engine::{EngineError, EngineOptions};

@@ -156,7 +156,7 @@ async fn a_replica_whose_log_has_rotted_does_not_wait_for_a_voter_that_was_repla
     let (goes, rots) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let (last, _) = cluster.put(SHARD, Op::Put("kept".into(), 7)).await;
     cluster.applied(rots, SHARD, last).await;
-    crate::rot_synced_entry(&mut cluster, rots, last.index).await;
+    crate::disk::rot_synced_entry(&mut cluster, rots, last.index).await;
     start(&mut cluster, 4).await;
     let voters = BTreeMap::from([leader, rots, 4].map(|store| (store, cluster.member(store))));
     cluster.group(leader, SHARD).change_members(voters, BTreeMap::new()).await.expect("replaced");

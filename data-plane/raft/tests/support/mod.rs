@@ -146,7 +146,8 @@ impl Cluster {
             credentials: Credentials::default(),
         })
         .expect("the host starts");
-        let listener = rpc::bind("127.0.0.1:0", "listen").await.expect("a free port");
+        let unused = undb_runtime::listen::unused_address().expect("a free port").to_string();
+        let listener = rpc::bind(&unused, "listen").await.expect("a free port");
         let address = listener.local_addr().expect("bound").to_string();
         self.book.addresses.lock().insert(id, address.clone());
         let tasks = Tasks::new(Shutdown::new(Duration::from_millis(10)));

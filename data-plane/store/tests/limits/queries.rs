@@ -1,6 +1,6 @@
 //! Queries at a real store, from a client that keeps to no rule.
 
-use crate::share;
+use crate::limits::share;
 use crate::support::caller::mutation;
 use crate::support::{Cluster, START_MS};
 use undb_proto::v1::kv_request::Op;

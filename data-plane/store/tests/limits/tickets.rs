@@ -132,7 +132,11 @@ async fn no_request_shows_or_touches_a_key_outside_the_prefixes() {
             is_point,
             ..Default::default()
         };
-        Op::Query(crate::queries::query(&cluster, Default::default(), ranges.iter().map(range).collect()))
+        Op::Query(crate::limits::queries::query(
+            &cluster,
+            Default::default(),
+            ranges.iter().map(range).collect(),
+        ))
     };
     let peek = mutation("secret", v1::mutation::Op::Check(v1::Empty {}));
     for (op, wanted) in [

@@ -60,7 +60,8 @@ pub struct FakeControl {
 
 impl FakeControl {
     pub async fn start() -> Arc<FakeControl> {
-        let listener = rpc::bind("127.0.0.1:0", "listen").await.expect("a free port");
+        let unused = undb_runtime::listen::unused_address().expect("a free port").to_string();
+        let listener = rpc::bind(&unused, "listen").await.expect("a free port");
         let address = listener.local_addr().expect("bound").to_string();
         let state = Mutex::new(State { lease: 1, ..State::default() });
         let control = Arc::new(FakeControl { address, state, changed: watch::channel(0).0 });

@@ -124,7 +124,11 @@ impl Cluster {
         let mut config = Config::new(&self.nodes[i].dir, vec![self.control.address.clone()]);
         // At another address a store waits for control.
         let is_alone = self.control.state.lock().is_away;
-        config.listen = if is_alone { self.nodes[i].address.clone() } else { "127.0.0.1:0".into() };
+        config.listen = if is_alone {
+            self.nodes[i].address.clone()
+        } else {
+            undb_runtime::listen::unused_address().expect("a free port").to_string()
+        };
         config.heartbeat_ms = 40;
         config.raft.heartbeat_ms = 100;
         config.raft.election_min_ms = 500;

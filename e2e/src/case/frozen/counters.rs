@@ -50,7 +50,7 @@ impl Asked {
 impl Counters {
     /// The clients end when the set is dropped.
     pub fn start(table: &Table) -> (Arc<Self>, JoinSet<()>) {
-        let keys = undb_bench::key_of_each_shard(table, "counter-");
+        let keys = undb_load::key_of_each_shard(table, "counter-");
         let counters = Arc::new(Self {
             acknowledged: keys.iter().map(|_| AtomicI64::new(0)).collect(),
             increments: keys.iter().map(|_| AtomicU64::new(0)).collect(),

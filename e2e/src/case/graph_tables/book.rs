@@ -7,7 +7,7 @@ use crate::harness::HarnessError;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use undb_bench::graph::{Mix, Question, Report};
+use undb_load::graph::{Mix, Question, Report};
 
 /// What a row is about.
 #[derive(Clone, Copy, Debug, PartialEq)]

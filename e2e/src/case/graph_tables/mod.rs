@@ -20,7 +20,7 @@ use self::mode::Mode;
 use self::stage::Stage;
 use super::{Failure, Run, say};
 use std::time::{Duration, Instant};
-use undb_bench::graph::{Mix, Over, Query, Question, Returns};
+use undb_load::graph::{Mix, Over, Query, Question, Returns};
 
 const CASE: &str = "graph-tables";
 const PERSONS_PER_SECOND: u64 = 5;

@@ -5,7 +5,7 @@ use super::book::{Cell, Row, Topic};
 use super::stage::{SIDES, Side, Stage};
 use crate::case::Failure;
 use std::time::{Duration, Instant};
-use undb_bench::graph::{Answer, Asked, Measured, Over, Plan, Query, measure};
+use undb_load::graph::{Answer, Asked, Measured, Over, Plan, Query, measure};
 
 /// As the source has.
 const REPETITIONS: usize = 5;

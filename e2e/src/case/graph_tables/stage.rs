@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use undb_bench::graph::{Direct, Doubt, Mix, Plan, Query, Question, Returns, Social, check, measure};
+use undb_load::graph::{Direct, Doubt, Mix, Plan, Query, Question, Returns, Social, check, measure};
 use undb_proto::v1::{CompactionPhase, IndexOutline, StoreStats, StoreStatus};
 use undb_sdk::{Admin, Client, Options, Timeouts};
 

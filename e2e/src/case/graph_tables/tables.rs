@@ -5,7 +5,7 @@ use super::mode::Mode;
 use super::sentences::{self, Compared};
 use super::stage::{BASE, CONTROL, Files, SEPARATIONS, Shape};
 use std::time::Duration;
-use undb_bench::graph::{Mix, Over, Query, Question, Report, Returns};
+use undb_load::graph::{Mix, Over, Query, Question, Report, Returns};
 
 const QUERIES: [(Query, &str); 5] = [
     (Query::Go1, "1 hop"),

@@ -7,7 +7,7 @@ use crate::harness::{Cluster, HarnessError, hash_table, unused_address};
 use std::path::Path;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use undb_bench::graph::{Bolt, BoltOptions};
+use undb_load::graph::{Bolt, BoltOptions};
 use undb_sdk::{Admin, Client, ErrorCode, Options, Table};
 
 const CONTROL_PLANE: [&str; 4] = ["meta-1", "control", "router", "access"];

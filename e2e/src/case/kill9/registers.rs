@@ -34,7 +34,7 @@ pub(super) enum Pace {
 /// The contended ones, then one in each shard.
 pub(super) fn keys(table: &Table) -> Vec<String> {
     let contended = (0..CONTENDED_KEYS).map(|number| format!("register-{number}"));
-    contended.chain(undb_bench::key_of_each_shard(table, "sparse-")).collect()
+    contended.chain(undb_load::key_of_each_shard(table, "sparse-")).collect()
 }
 
 impl Shared {

@@ -12,7 +12,7 @@ use crate::harness::{Cluster, HarnessError, Role, Shape, apply};
 use records::{Records, SIZES};
 use std::path::Path;
 use std::time::Duration;
-use undb_bench::control_group::{self, ControlGroup};
+use undb_load::control_group::{self, ControlGroup};
 use undb_proto::v1::StoreAction;
 use undb_sdk::{Admin, Options};
 use watch::Watch;

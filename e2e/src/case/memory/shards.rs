@@ -32,7 +32,7 @@ async fn phases(watch: &mut Watch<'_>, options: &Options, run: Run) -> Result<St
     let admin = Admin::new(options).map_err(HarnessError::client("reaching the admin API"))?;
     let before = ask_until("the budgets", PATIENCE, POLL, async || sum(watch, BUDGET).await).await?;
     let make = async {
-        let made = undb_bench::make_table(&admin, "many", run.shards).await;
+        let made = undb_load::make_table(&admin, "many", run.shards).await;
         Ok(made.map_err(HarnessError::client("making the table"))?)
     };
     watch.phase("new shards", make).await?;
@@ -43,7 +43,7 @@ async fn phases(watch: &mut Watch<'_>, options: &Options, run: Run) -> Result<St
     .await?;
 
     let table = wait_for_table(options, "many").await?;
-    let keys = undb_bench::key_of_each_shard(&table, "key-");
+    let keys = undb_load::key_of_each_shard(&table, "key-");
     let (began, rounds) = (Instant::now(), Cell::new(0));
     let value = || format!("{:1024}", rounds.get());
     let write = async {

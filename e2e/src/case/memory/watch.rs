@@ -4,7 +4,7 @@ use super::{CASE, Failure, Run, STORES};
 use crate::case::say;
 use crate::harness::{Cluster, HarnessError, Process};
 use std::time::{Duration, Instant};
-use undb_bench::control_group::ControlGroup;
+use undb_load::control_group::ControlGroup;
 
 const LOOKS_EVERY: Duration = Duration::from_millis(250);
 /// For one phase, beside the time that the whole case is given.

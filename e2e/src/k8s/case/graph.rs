@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader};
-use undb_bench::graph::{Bolt, BoltOptions};
+use undb_load::graph::{Bolt, BoltOptions};
 
 const WAIT: Duration = Duration::from_secs(180);
 
@@ -54,7 +54,7 @@ async fn ask(stage: &Stage) -> Result<(), Failure> {
         let user = Some(("neo4j".into(), password.trim().into()));
         Bolt::new(BoltOptions { address: address.into(), database: None, user })
     };
-    let (bolt, failed) = (client(&token), |error: undb_bench::TargetError| found(error.0));
+    let (bolt, failed) = (client(&token), |error: undb_load::TargetError| found(error.0));
     bolt.execute("MERGE (:Pod {name: 'a'})-[:CALLS]->(:Pod {name: 'b'})").await.map_err(failed)?;
     let rows =
         bolt.run("MATCH (:Pod {name: 'a'})-->(b) RETURN b.name", HashMap::new()).await.map_err(failed)?;

@@ -48,7 +48,7 @@ async fn a_pass_that_is_cut_off_makes_no_second_backup_and_one_that_was_deleted_
     world.link.fail_once(Fault::AnswerLost, |call| call.is(Verb::Create, "backups.undb.io"));
     assert_eq!(world.after(Duration::ZERO).await, [FIRST]);
     assert_eq!(world.after(Duration::ZERO).await, [FIRST]);
-    let backups = crate::apply::api::<undb_spec::k8s::Backup>(&world.ctx, NS);
+    let backups = crate::apply::api::<undb_crd::Backup>(&world.ctx, NS);
     backups.delete(FIRST, &Default::default()).await.expect("deleted");
     assert!(world.after(HOUR / 4).await.is_empty());
 }

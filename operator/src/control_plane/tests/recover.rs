@@ -6,7 +6,7 @@ use crate::control::{MembersApi, MetaMember};
 use crate::testing::Fault;
 use crate::workload::names;
 use parking_lot::Mutex;
-use undb_spec::k8s::RecoveryStatus;
+use undb_crd::RecoveryStatus;
 
 /// As the real ones answer.
 #[derive(Default)]

@@ -11,8 +11,8 @@ use crate::store_cluster::plan::plan;
 use crate::store_cluster::status::{Pass, of_cluster};
 use crate::store_cluster::store_status::of_store;
 use crate::workload::Instance;
+use undb_crd::{Condition, StoreClusterStatus, StoreStatus};
 use undb_proto::v1;
-use undb_spec::k8s::{Condition, StoreClusterStatus, StoreStatus};
 
 const NOW_MS: u64 = 10_000_000;
 

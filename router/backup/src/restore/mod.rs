@@ -19,6 +19,7 @@ use crate::pace::Pacer;
 use crate::verify::verify_tables;
 use crate::{Error, Pace, Place, Result, read};
 use fill::{Filling, Left};
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use undb_sdk::{Client, Table};
 use undb_spec::{Object, RESTORING, Table as TableObject};
@@ -59,31 +60,33 @@ pub struct Restored {
 
 /// Ends well only when every record of these tables is in the cluster, or has expired. After an error the same call with `resumes`
 /// goes on.
-pub async fn restore(
-    client: &Client,
-    place: &Place,
-    id: &str,
-    wanted: &Restore,
-    pace: &Pace,
-) -> Result<Vec<Restored>> {
-    let (head, done) = find_whole(place, id).await?;
-    place.refuse_plain(&head)?;
-    let tables = chosen(&done, wanted)?;
-    let restoring = Restoring { client, place, wanted, pacer: Pacer::new(pace) };
-    let (parallel, damaged) = (restoring.pacer.parallel, format!("backup {id} is damaged"));
-    let plans = stream::iter(&tables).map(|table| restoring.plan(&head, table)).buffered(parallel);
-    let plans: Vec<Plan<'_>> = plans.try_collect().await.map_err(|error| error.within(&damaged))?;
-    if !wanted.skips_verify {
-        restoring.pacer.say(format!("reading backup {id} before anything is changed"));
-        verify_tables(place, id, &tables, &restoring.pacer).await?;
-    }
-    // All at first: else one whose turn never came would look like a table that is empty by right.
-    for Found { table, table_id, .. } in plans.iter().flat_map(|plan| &plan.found) {
-        restoring.pacer.patiently(|| target::mark(client, table.name(), *table_id, id)).await?;
-    }
-    let restored = stream::iter(plans).map(|plan| restoring.carry_out(plan)).buffered(parallel);
-    let restored: Result<Vec<Restored>> = restored.try_collect().await;
-    restored.map_err(|error| error.within(&format!("{damaged}, and its tables are NOT restored whole")))
+pub fn restore<'a>(
+    client: &'a Client,
+    place: &'a Place,
+    id: &'a str,
+    wanted: &'a Restore,
+    pace: &'a Pace,
+) -> BoxFuture<'a, Result<Vec<Restored>>> {
+    Box::pin(async move {
+        let (head, done) = find_whole(place, id).await?;
+        place.refuse_plain(&head)?;
+        let tables = chosen(&done, wanted)?;
+        let restoring = Restoring { client, place, wanted, pacer: Pacer::new(pace) };
+        let (parallel, damaged) = (restoring.pacer.parallel, format!("backup {id} is damaged"));
+        let plans = stream::iter(&tables).map(|table| restoring.plan(&head, table)).buffered(parallel);
+        let plans: Vec<Plan<'_>> = plans.try_collect().await.map_err(|error| error.within(&damaged))?;
+        if !wanted.skips_verify {
+            restoring.pacer.say(format!("reading backup {id} before anything is changed"));
+            verify_tables(place, id, &tables, &restoring.pacer).await?;
+        }
+        // All at first: else one whose turn never came would look like a table that is empty by right.
+        for Found { table, table_id, .. } in plans.iter().flat_map(|plan| &plan.found) {
+            restoring.pacer.patiently(|| target::mark(client, table.name(), *table_id, id)).await?;
+        }
+        let restored = stream::iter(plans).map(|plan| restoring.carry_out(plan)).buffered(parallel);
+        let restored: Result<Vec<Restored>> = restored.try_collect().await;
+        restored.map_err(|error| error.within(&format!("{damaged}, and its tables are NOT restored whole")))
+    })
 }
 
 fn chosen(done: &Done, wanted: &Restore) -> Result<Vec<TableDone>> {

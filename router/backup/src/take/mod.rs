@@ -11,6 +11,7 @@ use crate::format::{Body, Done, Head, Index, Lacking, Link, Part, Size, TableDon
 use crate::pace::Pacer;
 use crate::place::{head_path, parts_path};
 use crate::{Error, Pace, Place, Result, cover, read};
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::ObjectMeta;
 use part::Reading;
@@ -42,17 +43,24 @@ pub async fn begin(client: &Client, place: &Place, wanted: &Wanted) -> Result<St
 }
 
 /// The same under an id of the caller's, unless that backup has begun: who is cut off calls this again, and need remember nothing.
-pub async fn begin_as(client: &Client, place: &Place, wanted: &Wanted, id: &str) -> Result<()> {
-    if !crate::format::is_id(id) {
-        return Err(Error::Invalid(format!(
-            "{id} is no id of a backup; write one like 20270131-235959-0a1b2c3d"
-        )));
-    }
-    // Not by its folder: a head that was cut off may have left a file there.
-    if !place.has(&head_path(id)).await? {
-        write_head(client, place, wanted, Some(id)).await?;
-    }
-    Ok(())
+pub fn begin_as<'a>(
+    client: &'a Client,
+    place: &'a Place,
+    wanted: &'a Wanted,
+    id: &'a str,
+) -> BoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        if !crate::format::is_id(id) {
+            return Err(Error::Invalid(format!(
+                "{id} is no id of a backup; write one like 20270131-235959-0a1b2c3d"
+            )));
+        }
+        // Not by its folder: a head that was cut off may have left a file there.
+        if !place.has(&head_path(id)).await? {
+            write_head(client, place, wanted, Some(id)).await?;
+        }
+        Ok(())
+    })
 }
 
 async fn write_head(client: &Client, place: &Place, wanted: &Wanted, id: Option<&str>) -> Result<String> {
@@ -100,28 +108,37 @@ async fn write_head(client: &Client, place: &Place, wanted: &Wanted, id: Option<
 /// Makes a backup whole, from wherever it is. It may be called again, also while an earlier call still runs.
 ///
 /// One of all tables also ends well without some that cannot be read: look at [`Done::lacking`].
-pub async fn finish(client: &Client, place: &Place, id: &str, pace: &Pace) -> Result<Done> {
-    let head = match catalog::find(place, id).await? {
-        (_, Some(done)) => return Ok(done),
-        (head, None) => head,
-    };
-    if head.cluster_id != client.cluster_id() {
-        let (begun, here) = (&head.cluster_id, client.cluster_id());
-        return Err(Error::Invalid(format!("backup {id} was begun in cluster {begun}, and this is {here}")));
-    }
-    if head.key.is_none() && place.key_id().is_some() {
-        return Err(Error::Invalid(format!(
-            "backup {id} was begun without a key, and would go on in the clear; take a new one, or leave the key file out"
-        )));
-    }
-    let taking = Taking { client, place, head: &head, pacer: Pacer::new(pace) };
-    let tables = stream::iter(&head.tables).map(|table| taking.if_possible(table));
-    let ended: Vec<Ended> = tables.buffered(taking.pacer.parallel).try_collect().await?;
-    let done = end_of(&head, ended, Clock::real().now_ms())?;
-    // IMPORTANT: the first end stays. A prune may have removed what only a second one names.
-    place.write_done(&head, &done).await?;
-    // Somebody may have deleted it meanwhile.
-    Ok(catalog::find_whole(place, id).await?.1)
+pub fn finish<'a>(
+    client: &'a Client,
+    place: &'a Place,
+    id: &'a str,
+    pace: &'a Pace,
+) -> BoxFuture<'a, Result<Done>> {
+    Box::pin(async move {
+        let head = match catalog::find(place, id).await? {
+            (_, Some(done)) => return Ok(done),
+            (head, None) => head,
+        };
+        if head.cluster_id != client.cluster_id() {
+            let (begun, here) = (&head.cluster_id, client.cluster_id());
+            return Err(Error::Invalid(format!(
+                "backup {id} was begun in cluster {begun}, and this is {here}"
+            )));
+        }
+        if head.key.is_none() && place.key_id().is_some() {
+            return Err(Error::Invalid(format!(
+                "backup {id} was begun without a key, and would go on in the clear; take a new one, or leave the key file out"
+            )));
+        }
+        let taking = Taking { client, place, head: &head, pacer: Pacer::new(pace) };
+        let tables = stream::iter(&head.tables).map(|table| taking.if_possible(table));
+        let ended: Vec<Ended> = tables.buffered(taking.pacer.parallel).try_collect().await?;
+        let done = end_of(&head, ended, Clock::real().now_ms())?;
+        // IMPORTANT: the first end stays. A prune may have removed what only a second one names.
+        place.write_done(&head, &done).await?;
+        // Somebody may have deleted it meanwhile.
+        Ok(catalog::find_whole(place, id).await?.1)
+    })
 }
 
 /// What has become of a table.

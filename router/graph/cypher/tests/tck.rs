@@ -1,7 +1,6 @@
 //! All of openCypher's Technology Compatibility Kit, on a graph in memory.
 
-mod kit;
-
+use crate::kit;
 use futures::executor::block_on;
 use undb_graph_model::{Changes, Graph, MemoryGraph, Result};
 

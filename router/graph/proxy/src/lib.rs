@@ -24,6 +24,7 @@ pub use config::{BudgetConfig, Config};
 pub use service::Maker;
 pub use undb_front::StartError;
 
+use futures::future::BoxFuture;
 use service::Service;
 use tokio::net::TcpListener;
 use undb_runtime::admin::{self, Readiness};
@@ -53,37 +54,43 @@ impl Role for GraphRole {
 }
 
 /// Binds both ports, finds the cluster (for as long as that takes) and serves.
-pub async fn start(
+pub fn start(
     config: Config,
     maker: Option<Maker>,
     readiness: Readiness,
     shutdown: Shutdown,
-) -> Result<Running, StartError> {
-    let bolt = rpc::bind(&config.bolt, "Bolt").await?;
-    let http = rpc::bind(&config.http, "HTTP").await?;
-    let address = |listener: &TcpListener| listener.local_addr().map(|a| a.to_string()).unwrap_or_default();
-    let role = GraphRole { bolt: address(&bolt), http: address(&http) };
-    let tls = match (&config.tls, config.client_tls) {
-        (_, false) => None,
-        (Some(files), true) => Some(Tls::open_server(files)?),
-        (None, true) => return Err(StartError::NoCertificate("client_tls")),
-    };
-    let token = TokenCheck::any(config.token_file.as_ref().map(Tokens::open).transpose()?);
-    undb_front::refuse_open(&token, &[&bolt, &http])?;
+) -> BoxFuture<'static, Result<Running, StartError>> {
+    Box::pin(async move {
+        let bolt = rpc::bind(&config.bolt, "Bolt").await?;
+        let http = rpc::bind(&config.http, "HTTP").await?;
+        let address =
+            |listener: &TcpListener| listener.local_addr().map(|a| a.to_string()).unwrap_or_default();
+        let role = GraphRole { bolt: address(&bolt), http: address(&http) };
+        let tls = match (&config.tls, config.client_tls) {
+            (_, false) => None,
+            (Some(files), true) => Some(Tls::open_server(files)?),
+            (None, true) => return Err(StartError::NoCertificate("client_tls")),
+        };
+        let token = TokenCheck::any(config.token_file.as_ref().map(Tokens::open).transpose()?);
+        undb_front::refuse_open(&token, &[&bolt, &http])?;
 
-    let door = Door::new(Host::Proxy(config.group.clone()));
-    let mut options = Options::new(config.endpoints.clone());
-    options.token_file = config.token_file.clone();
-    options.tls = config.tls.clone().map(TlsOptions::Files);
-    options.cache_dir = config.cache_dir.clone();
-    options.door = Some(door.clone());
-    let client = undb_front::connect(options, &shutdown).await?;
+        let door = Door::new(Host::Proxy(config.group.clone()));
+        let mut options = Options::new(config.endpoints.clone());
+        options.token_file = config.token_file.clone();
+        options.tls = config.tls.clone().map(TlsOptions::Files);
+        options.cache_dir = config.cache_dir.clone();
+        options.door = Some(door.clone());
+        let client = undb_front::connect(options, &shutdown).await?;
 
-    let tasks = Tasks::new(shutdown.clone());
-    let service = Service::start(config, client, token, door, maker, &tasks);
-    let router = http::router(service.clone(), admin::router(readiness.clone()));
-    tasks.spawn_lasting("graph bolt", bolt::serve(Listener::new(bolt, tls.clone(), Speaks::Bolt), service));
-    let http = Listener::new(http, tls, Speaks::Http);
-    tasks.spawn_critical("graph http", listen::http::serve(http, router, shutdown));
-    Ok(Running::new(role, tasks, readiness))
+        let tasks = Tasks::new(shutdown.clone());
+        let service = Service::start(config, client, token, door, maker, &tasks);
+        let router = http::router(service.clone(), admin::router(readiness.clone()));
+        tasks.spawn_lasting(
+            "graph bolt",
+            bolt::serve(Listener::new(bolt, tls.clone(), Speaks::Bolt), service),
+        );
+        let http = Listener::new(http, tls, Speaks::Http);
+        tasks.spawn_critical("graph http", listen::http::serve(http, router, shutdown));
+        Ok(Running::new(role, tasks, readiness))
+    })
 }

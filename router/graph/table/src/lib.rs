@@ -18,6 +18,7 @@ mod error;
 mod read;
 mod write;
 
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,12 +71,14 @@ pub struct GraphTable {
 
 impl GraphTable {
     /// Only reads. An empty table is an empty graph; one that holds something else is refused.
-    pub async fn open(table: Table, settings: Settings) -> Result<Self> {
-        let table = table.reading(Consistency::Linearizable);
-        let graph =
-            Self { table, shared: Shared::default(), settings, known: Arc::default(), transport: None };
-        graph.check_table().await?;
-        Ok(graph)
+    pub fn open(table: Table, settings: Settings) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            let table = table.reading(Consistency::Linearizable);
+            let graph =
+                Self { table, shared: Shared::default(), settings, known: Arc::default(), transport: None };
+            graph.check_table().await?;
+            Ok(graph)
+        })
     }
 
     /// The same graph by another client of the same table, such as a user's.

@@ -2,6 +2,7 @@
 //! only what has no answer yet is asked again.
 
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::future::try_join_all;
 use futures::stream::FuturesUnordered;
 use std::collections::HashMap;
@@ -37,17 +38,19 @@ impl Table {
     }
 
     /// Cancel safe: `work` has each answer wholly or not at all.
-    async fn rounds(&self, work: &mut Work<'_>) -> Result<Option<Cut>> {
-        let (mut call, mut tries) = (self.read("query"), Tries::default());
-        while !work.is_done() {
-            if let Some(cut) = work.cut() {
-                return Ok(Some(cut));
+    fn rounds<'a>(&'a self, work: &'a mut Work<'_>) -> BoxFuture<'a, Result<Option<Cut>>> {
+        Box::pin(async move {
+            let (mut call, mut tries) = (self.read("query"), Tries::default());
+            while !work.is_done() {
+                if let Some(cut) = work.cut() {
+                    return Ok(Some(cut));
+                }
+                if call.round(work, &mut tries).await? {
+                    call = self.read("query");
+                }
             }
-            if call.round(work, &mut tries).await? {
-                call = self.read("query");
-            }
-        }
-        Ok(None)
+            Ok(None)
+        })
     }
 }
 

@@ -18,6 +18,7 @@ pub use deputy::Deputy;
 use access::Asker;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -123,15 +124,23 @@ impl Login {
     }
 
     /// Another ticket than `old`; `old` again if access has given it a moment ago.
-    pub async fn renew(self: &Arc<Self>, table: &str, old: Option<Arc<Issued>>) -> Result<Arc<Issued>> {
-        if table.len() > NAME_BYTES_MAX {
-            return Err(Error::invalid(format!("no table has a name of more than {NAME_BYTES_MAX} bytes")));
-        }
-        let slot = self.slots.lock().entry(table.to_owned()).or_default().clone();
-        let (login, table) = (self.clone(), table.to_owned());
-        // Detached: callers in a hurry must not end it for all, or none would ever get a ticket.
-        let renewing = tokio::spawn(async move { login.renew_slot(&slot, &table, old).await });
-        renewing.await.unwrap_or_else(|_| Err(again("the login broke off".into())))
+    pub fn renew<'a>(
+        self: &'a Arc<Self>,
+        table: &'a str,
+        old: Option<Arc<Issued>>,
+    ) -> BoxFuture<'a, Result<Arc<Issued>>> {
+        Box::pin(async move {
+            if table.len() > NAME_BYTES_MAX {
+                return Err(Error::invalid(format!(
+                    "no table has a name of more than {NAME_BYTES_MAX} bytes"
+                )));
+            }
+            let slot = self.slots.lock().entry(table.to_owned()).or_default().clone();
+            let (login, table) = (self.clone(), table.to_owned());
+            // Detached: callers in a hurry must not end it for all, or none would ever get a ticket.
+            let renewing = tokio::spawn(async move { login.renew_slot(&slot, &table, old).await });
+            renewing.await.unwrap_or_else(|_| Err(again("the login broke off".into())))
+        })
     }
 
     async fn renew_slot(&self, slot: &Slot, table: &str, old: Option<Arc<Issued>>) -> Result<Arc<Issued>> {

@@ -4,6 +4,7 @@
 //! What a router says is held while it is in doubt (`probe`); calls go on by the route that there is.
 
 use arc_swap::ArcSwap;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -228,34 +229,40 @@ impl LiveRoute {
 
     /// Asks a router, unless somebody did since `since`. A router that is away is no error: what is known
     /// goes on being used.
-    pub async fn refresh(self: &Arc<Self>, core: &Arc<Core>, since: Instant) -> Result<()> {
-        let mut last = self.refreshing.lock().await;
-        if let Some(ended) = *last {
-            if ended >= since {
-                return self.check();
+    pub fn refresh<'a>(
+        self: &'a Arc<Self>,
+        core: &'a Arc<Core>,
+        since: Instant,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let mut last = self.refreshing.lock().await;
+            if let Some(ended) = *last {
+                if ended >= since {
+                    return self.check();
+                }
+                // One call at a time is not enough. While leaders move, calls without a pause between them would
+                // overload the routers (tikv/pd#6556).
+                let spread = 0.5 + rand::random::<f64>();
+                tokio::time::sleep_until(ended + REFRESH_INTERVAL.mul_f64(spread)).await;
             }
-            // One call at a time is not enough. While leaders move, calls without a pause between them would
-            // overload the routers (tikv/pd#6556).
-            let spread = 0.5 + rand::random::<f64>();
-            tokio::time::sleep_until(ended + REFRESH_INTERVAL.mul_f64(spread)).await;
-        }
-        match resolve(core, &self.name, Some(self.current().version), Duration::default).await {
-            Ok(Resolved::Route(route)) => {
-                if let Err(refused) = self.take_snapshot(route, core) {
-                    tracing::debug!(table = self.name, %refused, "route not taken");
+            match resolve(core, &self.name, Some(self.current().version), Duration::default).await {
+                Ok(Resolved::Route(route)) => {
+                    if let Err(refused) = self.take_snapshot(route, core) {
+                        tracing::debug!(table = self.name, %refused, "route not taken");
+                    }
+                }
+                Ok(Resolved::Absent) => self.take_absence(core),
+                Ok(Resolved::Same) => self.gone.store(false, Ordering::Relaxed),
+                Err(error) if error.code() == ErrorCode::TableNotFound => self.set_gone(),
+                Err(error) => {
+                    self.note(core, Rule::NoRouter);
+                    tracing::debug!(table = self.name, %error, "route refresh failed");
                 }
             }
-            Ok(Resolved::Absent) => self.take_absence(core),
-            Ok(Resolved::Same) => self.gone.store(false, Ordering::Relaxed),
-            Err(error) if error.code() == ErrorCode::TableNotFound => self.set_gone(),
-            Err(error) => {
-                self.note(core, Rule::NoRouter);
-                tracing::debug!(table = self.name, %error, "route refresh failed");
-            }
-        }
-        *last = Some(Instant::now());
-        drop(last);
-        self.check()
+            *last = Some(Instant::now());
+            drop(last);
+            self.check()
+        })
     }
 
     /// The same in the background, once at a time.

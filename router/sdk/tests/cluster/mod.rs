@@ -182,7 +182,8 @@ impl Cluster {
 }
 
 async fn serve(routes: rpc::Routes) -> (String, Shutdown) {
-    let listener = rpc::bind("127.0.0.1:0", "test").await.expect("a free port");
+    let unused = undb_runtime::listen::unused_address().expect("a free port").to_string();
+    let listener = rpc::bind(&unused, "test").await.expect("a free port");
     let address = listener.local_addr().expect("bound").to_string();
     let shutdown = Shutdown::new(Duration::ZERO);
     tokio::spawn(rpc::serve(listener, routes, shutdown.clone()));

@@ -6,8 +6,8 @@ use crate::output;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use undb_bench::TargetError;
-use undb_bench::graph::{
+use undb_load::TargetError;
+use undb_load::graph::{
     Asked, Bolt, BoltOptions, Direct, Mix, Over, Plan, Query, Question, Report, Returns, Social, check,
     measure,
 };
@@ -138,7 +138,7 @@ async fn load(args: &Args, social: Social) -> Outcome<()> {
     let client = args.connect.client().await?;
     match client.table(&args.table).await.map_err(Failure::from) {
         Err(failure) if failure.exit == Exit::NotFound => {
-            undb_bench::make_table(&client.admin(), &args.table, args.shards.unwrap_or(SHARDS)).await?;
+            undb_load::make_table(&client.admin(), &args.table, args.shards.unwrap_or(SHARDS)).await?;
         }
         there => drop(there?),
     }

@@ -9,7 +9,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
-use undb_bench::{Draw, Plan, Progress, Report, UndbTarget, Workload};
+use undb_load::{Draw, Plan, Progress, Report, UndbTarget, Workload};
 
 const DURATION: Duration = Duration::from_secs(30);
 
@@ -109,7 +109,7 @@ async fn kv(args: KvArgs) -> Outcome {
     let client = args.on.connect.client().await?;
     let name = table_name(&args.on.table, args.shards);
     if let Some(shards) = args.shards {
-        undb_bench::make_table(&client.admin(), &name, shards).await?;
+        undb_load::make_table(&client.admin(), &name, shards).await?;
         output::note(format_args!(
             "table {name} has {shards} shards; `undb delete table {name} --now` removes it"
         ));
@@ -130,7 +130,7 @@ async fn kv(args: KvArgs) -> Outcome {
     };
     let (bar, progress) = progress();
     let target = Arc::new(UndbTarget::new(client, table));
-    let report = undb_bench::run(target, "undb", &plan, progress).await;
+    let report = undb_load::run(target, "undb", &plan, progress).await;
     bar.finish_and_clear();
     let report = report.map_err(|e| Failure::new(Exit::Unavailable, e))?;
     let tried = report.write.count + report.errors;

@@ -1,5 +1,6 @@
 //! The catalog as a process knows it, how an empty table becomes a graph, and fresh ids.
 
+use futures::future::BoxFuture;
 use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::Arc;
@@ -133,22 +134,26 @@ impl GraphTable {
     }
 
     /// One read, unless the catalog has changed. `None`: nothing has been written yet.
-    pub(super) async fn view_now(&self) -> Result<Option<Arc<View>>> {
-        let known = self.known.view.lock().clone();
-        let view = match (self.table.get(catalog_key()).await.map_err(from_sdk)?, known) {
-            (None, _) => None,
-            (Some(record), Some(known)) if record.version == known.version && record.value == known.value => {
-                return Ok(Some(known));
-            }
-            (Some(record), known) => {
-                let catalog = Catalog::decode(&record.value)?;
-                let spread = self.spread_of(&catalog, known).await?;
-                Some(Arc::new(View { catalog, version: record.version, spread, value: record.value }))
-            }
-        };
-        // This may replace a newer one. No harm: nothing is committed by a view that was not read under its claims.
-        self.known.view.lock().clone_from(&view);
-        Ok(view)
+    pub(super) fn view_now(&self) -> BoxFuture<'_, Result<Option<Arc<View>>>> {
+        Box::pin(async move {
+            let known = self.known.view.lock().clone();
+            let view = match (self.table.get(catalog_key()).await.map_err(from_sdk)?, known) {
+                (None, _) => None,
+                (Some(record), Some(known))
+                    if record.version == known.version && record.value == known.value =>
+                {
+                    return Ok(Some(known));
+                }
+                (Some(record), known) => {
+                    let catalog = Catalog::decode(&record.value)?;
+                    let spread = self.spread_of(&catalog, known).await?;
+                    Some(Arc::new(View { catalog, version: record.version, spread, value: record.value }))
+                }
+            };
+            // This may replace a newer one. No harm: nothing is committed by a view that was not read under its claims.
+            self.known.view.lock().clone_from(&view);
+            Ok(view)
+        })
     }
 
     /// Reads only those that `known` lacks.

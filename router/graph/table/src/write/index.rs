@@ -7,6 +7,7 @@
 //! knows the index.
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use undb_graph_model::{Error, Name, Result, VertexId};
 use undb_sdk::{Batch, Key, Mutation, Record, ScanOptions, Span};
 
@@ -23,39 +24,51 @@ const PAGE_LEN: usize = 2000;
 const SPANS_AT_ONCE: usize = 16;
 
 impl GraphTable {
-    pub async fn indexes(&self) -> Result<Vec<Index>> {
-        Ok(self.view_now().await?.map(|view| view.catalog.indexes.clone()).unwrap_or_default())
+    pub fn indexes(&self) -> BoxFuture<'_, Result<Vec<Index>>> {
+        Box::pin(async move {
+            Ok(self.view_now().await?.map(|view| view.catalog.indexes.clone()).unwrap_or_default())
+        })
     }
 
     /// Returns when the index is ready. False: it was before. If it ends early, the same call goes on from there.
-    pub async fn create_index(&self, name: Option<Name>, label: Name, property: Name) -> Result<bool> {
-        check::name("a label", &label)?;
-        check::name("the name of a property", &property)?;
-        let name = name.unwrap_or_else(|| format!("{label}_{property}").into());
-        check::name("the name of an index", &name)?;
-        let index = self.declare(Index { id: 0, name, label, property, state: IndexState::Building }).await?;
-        if index.state == IndexState::Ready {
-            return Ok(false);
-        }
-        self.settle_all().await?;
-        self.backfill(&index).await?;
-        if self.advance(&index, Some(IndexState::Ready)).await? { Ok(true) } else { Err(dropped(&index)) }
+    pub fn create_index(
+        &self,
+        name: Option<Name>,
+        label: Name,
+        property: Name,
+    ) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move {
+            check::name("a label", &label)?;
+            check::name("the name of a property", &property)?;
+            let name = name.unwrap_or_else(|| format!("{label}_{property}").into());
+            check::name("the name of an index", &name)?;
+            let index =
+                self.declare(Index { id: 0, name, label, property, state: IndexState::Building }).await?;
+            if index.state == IndexState::Ready {
+                return Ok(false);
+            }
+            self.settle_all().await?;
+            self.backfill(&index).await?;
+            if self.advance(&index, Some(IndexState::Ready)).await? { Ok(true) } else { Err(dropped(&index)) }
+        })
     }
 
     /// False: there is none of this name. If it ends early, the same call goes on from there.
-    pub async fn drop_index(&self, name: &str) -> Result<bool> {
-        let Some(index) = self.indexes().await?.into_iter().find(|index| &*index.name == name) else {
-            return Ok(false);
-        };
-        self.advance(&index, Some(IndexState::Dropping)).await?;
-        self.settle_all().await?;
-        let mut removals = Vec::new();
-        for (_, span) in self.occupied(layout::index_spans(&index)).await? {
-            removals.push(self.remove_span(span));
-        }
-        side_by_side(removals, SPANS_AT_ONCE).await?;
-        self.advance(&index, None).await?;
-        Ok(true)
+    pub fn drop_index<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            let Some(index) = self.indexes().await?.into_iter().find(|index| &*index.name == name) else {
+                return Ok(false);
+            };
+            self.advance(&index, Some(IndexState::Dropping)).await?;
+            self.settle_all().await?;
+            let mut removals = Vec::new();
+            for (_, span) in self.occupied(layout::index_spans(&index)).await? {
+                removals.push(self.remove_span(span));
+            }
+            side_by_side(removals, SPANS_AT_ONCE).await?;
+            self.advance(&index, None).await?;
+            Ok(true)
+        })
     }
 
     /// Some vertices that have the label; with `None`, any. For tools that need somewhere to begin.

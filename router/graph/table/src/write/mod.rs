@@ -42,6 +42,7 @@ mod resolve;
 mod settle;
 mod spread;
 
+use futures::future::BoxFuture;
 use undb_graph_model::{Changes, Edge, EdgeChange, Error, Result, Vertex, VertexChange};
 
 use crate::GraphTable;
@@ -57,27 +58,34 @@ const PUTS_BYTES_MAX: usize = 4 << 20;
 impl GraphTable {
     /// After `Ok` all of the changes can be read; after [`Error::Ambiguous`] all or none will be; after any other error,
     /// none. If the future is dropped, writers of the same elements may wait for [`crate::Settings::replay_after`].
-    pub async fn commit(&self, changes: &Changes) -> Result<()> {
-        check::changes(changes)?;
-        self.commit_checked(changes).await
+    pub fn commit<'a>(&'a self, changes: &'a Changes) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            check::changes(changes)?;
+            self.commit_checked(changes).await
+        })
     }
 
     /// Makes or replaces all of these, in as few commits as their size allows. Repeating it changes nothing more.
-    pub async fn put_all(&self, vertices: &[Vertex], edges: &[Edge]) -> Result<()> {
-        let mut puts = Puts::default();
-        for vertex in vertices {
-            let (labels, properties) = (vertex.labels.iter().cloned().collect(), vertex.properties.clone());
-            let change = VertexChange::Put { labels, properties, is_new: false };
-            puts.with_room(check::vertex(&vertex.id, &change)?).vertices.insert(vertex.id.clone(), change);
-        }
-        for edge in edges {
-            let change = EdgeChange::Put { properties: edge.properties.clone(), is_new: false };
-            puts.with_room(check::edge(&edge.id, &change)?).edges.insert(edge.id.clone(), change);
-        }
-        for changes in &puts.full {
-            self.commit_checked(changes).await?;
-        }
-        self.commit_checked(&puts.last).await
+    pub fn put_all<'a>(&'a self, vertices: &'a [Vertex], edges: &'a [Edge]) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let mut puts = Puts::default();
+            for vertex in vertices {
+                let (labels, properties) =
+                    (vertex.labels.iter().cloned().collect(), vertex.properties.clone());
+                let change = VertexChange::Put { labels, properties, is_new: false };
+                puts.with_room(check::vertex(&vertex.id, &change)?)
+                    .vertices
+                    .insert(vertex.id.clone(), change);
+            }
+            for edge in edges {
+                let change = EdgeChange::Put { properties: edge.properties.clone(), is_new: false };
+                puts.with_room(check::edge(&edge.id, &change)?).edges.insert(edge.id.clone(), change);
+            }
+            for changes in &puts.full {
+                self.commit_checked(changes).await?;
+            }
+            self.commit_checked(&puts.last).await
+        })
     }
 
     async fn commit_checked(&self, changes: &Changes) -> Result<()> {

@@ -3,6 +3,7 @@
 
 mod repair;
 
+use futures::future::BoxFuture;
 use std::collections::{BTreeMap, HashSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -25,21 +26,23 @@ const BYTES_PER_PATIENCE: u32 = 64 << 10;
 impl GraphTable {
     /// Finishes or undoes the commits that are older than [`crate::Settings::replay_after`], and says how many. One that
     /// cannot be finished now keeps no other from it, and gives the error.
-    pub async fn sweep(&self) -> Result<usize> {
-        let intents = self.intents().await?;
-        let (now_ms, mut due) = (self.now_ms(), Vec::new());
-        for (key, record) in intents {
-            let after_ms = self.settings.replay_after.saturating_mul(patience(&record)).as_millis();
-            // A time in the future is that of a wrong clock.
-            if !IntentId::decode(&key.sort)
-                .is_ok_and(|id| u128::from(now_ms.abs_diff(id.began_ms)) < after_ms)
-            {
-                due.push(self.settle(key));
+    pub fn sweep(&self) -> BoxFuture<'_, Result<usize>> {
+        Box::pin(async move {
+            let intents = self.intents().await?;
+            let (now_ms, mut due) = (self.now_ms(), Vec::new());
+            for (key, record) in intents {
+                let after_ms = self.settings.replay_after.saturating_mul(patience(&record)).as_millis();
+                // A time in the future is that of a wrong clock.
+                if !IntentId::decode(&key.sort)
+                    .is_ok_and(|id| u128::from(now_ms.abs_diff(id.began_ms)) < after_ms)
+                {
+                    due.push(self.settle(key));
+                }
             }
-        }
-        let swept = side_by_side(due, INTENTS_AT_ONCE).await?.len();
-        metrics::counter!("undb_graph_intents_swept_total").increment(swept as u64);
-        Ok(swept)
+            let swept = side_by_side(due, INTENTS_AT_ONCE).await?.len();
+            metrics::counter!("undb_graph_intents_swept_total").increment(swept as u64);
+            Ok(swept)
+        })
     }
 
     /// When this returns, each commit that had an intent at the call is wholly applied, or never will be.

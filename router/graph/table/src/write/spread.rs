@@ -6,6 +6,7 @@
 //!
 //! Nobody keeps a count, which would cost a write for each edge. Now and then an edge has its vertices counted.
 
+use futures::future::BoxFuture;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -25,27 +26,30 @@ const COUNTS: u64 = 16;
 impl GraphTable {
     /// Deletes up to `len_max` edges of a vertex in one commit, and says how many; 0: it has none. For vertices with
     /// more edges than one transaction may delete.
-    pub async fn detach(&self, id: &VertexId, len_max: usize) -> Result<usize> {
-        let len_max = len_max.clamp(1, CHANGES_LEN_MAX);
-        let mut hashes = vec![layout::home(id)];
-        if self.view_now().await?.is_some_and(|view| view.spread.contains(&hashes[0])) {
-            hashes.extend(layout::parts(id));
-        }
-        let mut changes = Changes::default();
-        for hash in hashes {
-            if changes.edges.len() == len_max {
-                break;
+    pub fn detach<'a>(&'a self, id: &'a VertexId, len_max: usize) -> BoxFuture<'a, Result<usize>> {
+        Box::pin(async move {
+            let len_max = len_max.clamp(1, CHANGES_LEN_MAX);
+            let mut hashes = vec![layout::home(id)];
+            if self.view_now().await?.is_some_and(|view| view.spread.contains(&hashes[0])) {
+                hashes.extend(layout::parts(id));
             }
-            // Two may be the markers.
-            for (key, _) in self.first_of(layout::edges_span(hash), len_max - changes.edges.len() + 2).await?
-            {
-                if key.sort.len() > 1 && changes.edges.len() < len_max {
-                    changes.edges.insert(layout::edge_of(id, &key.sort)?, EdgeChange::Delete);
+            let mut changes = Changes::default();
+            for hash in hashes {
+                if changes.edges.len() == len_max {
+                    break;
+                }
+                // Two may be the markers.
+                for (key, _) in
+                    self.first_of(layout::edges_span(hash), len_max - changes.edges.len() + 2).await?
+                {
+                    if key.sort.len() > 1 && changes.edges.len() < len_max {
+                        changes.edges.insert(layout::edge_of(id, &key.sort)?, EdgeChange::Delete);
+                    }
                 }
             }
-        }
-        self.commit(&changes).await?;
-        Ok(changes.edges.len())
+            self.commit(&changes).await?;
+            Ok(changes.edges.len())
+        })
     }
 
     /// After a commit of these changes.

@@ -137,7 +137,7 @@ pub async fn run(args: Args) -> Outcome {
     let table = match found {
         Some(table) => table,
         None => {
-            undb_bench::make_table(&client.admin(), &args.table, args.shards).await?;
+            undb_load::make_table(&client.admin(), &args.table, args.shards).await?;
             client.table(&args.table).await?
         }
     };

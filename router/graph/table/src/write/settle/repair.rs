@@ -6,6 +6,7 @@
 //!   writes the entry again, and it is removed only in the version that was read.
 //! - An edge is mended by a commit like any other, which makes both halves what the one at its source is.
 
+use futures::future::BoxFuture;
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use bytes::Bytes;
@@ -24,19 +25,21 @@ const PAGE_LEN: u32 = 2000;
 impl GraphTable {
     /// Makes entries fit their vertices, the halves of each edge agree, and readers find all edges of supernodes. It reads
     /// the whole table twice, and may be cut off and repeated.
-    pub async fn repair(&self) -> Result<Repaired> {
-        let mut repaired = Repaired::default();
-        self.sweep().await?;
-        // First: a half in a part that the catalog does not know would be taken for missing, and be written a second time.
-        self.repair_supernodes().await?;
-        let mut scan = self.table.scan(ScanOptions::all().page_len(PAGE_LEN)).map_err(from_sdk)?;
-        while let Some(page) = scan.next_page().await.map_err(from_sdk)? {
-            let Some(view) = self.view_now().await? else { break };
-            repaired.entries_added += self.add_missing_entries(&page, &view).await?;
-            repaired.entries_removed += self.remove_unfit_entries(&page, &view).await?;
-            repaired.edges += self.match_halves(&page, &view).await?;
-        }
-        Ok(repaired)
+    pub fn repair(&self) -> BoxFuture<'_, Result<Repaired>> {
+        Box::pin(async move {
+            let mut repaired = Repaired::default();
+            self.sweep().await?;
+            // First: a half in a part that the catalog does not know would be taken for missing, and be written a second time.
+            self.repair_supernodes().await?;
+            let mut scan = self.table.scan(ScanOptions::all().page_len(PAGE_LEN)).map_err(from_sdk)?;
+            while let Some(page) = scan.next_page().await.map_err(from_sdk)? {
+                let Some(view) = self.view_now().await? else { break };
+                repaired.entries_added += self.add_missing_entries(&page, &view).await?;
+                repaired.entries_removed += self.remove_unfit_entries(&page, &view).await?;
+                repaired.edges += self.match_halves(&page, &view).await?;
+            }
+            Ok(repaired)
+        })
     }
 
     async fn repair_supernodes(&self) -> Result<()> {

@@ -1,0 +1,8 @@
+//! The integration tests of this crate. They form one program, so that they are compiled and linked once.
+
+mod support;
+
+mod asleep;
+mod gate;
+mod members;
+mod whole;

@@ -1,0 +1,8 @@
+//! The integration tests of this crate. They form one program, so that they are compiled and linked once.
+
+mod support;
+
+mod conformance;
+mod golden;
+mod requests;
+mod trees;

@@ -1,0 +1,12 @@
+//! The integration tests of this crate. They form one program, so that they are compiled and linked once.
+
+mod support;
+
+mod basic;
+mod cold;
+mod crash;
+mod faults;
+mod golden;
+mod model;
+mod recycle;
+mod salvage;

@@ -1,0 +1,10 @@
+//! The integration tests of this crate. They form one program, so that they are compiled and linked once.
+
+mod support;
+
+mod disk;
+mod groups;
+mod lease;
+mod register;
+mod sleep;
+mod transport;

@@ -1,0 +1,17 @@
+//! The integration tests of this crate. They form one program, so that they are compiled and linked once.
+
+mod support;
+
+mod bulk;
+mod compare;
+mod durability;
+mod encryption;
+mod faults;
+mod garbage;
+mod idle;
+mod limits;
+mod linear;
+mod moves;
+mod reshape;
+mod three_stores;
+mod tiers;

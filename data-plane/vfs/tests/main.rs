@@ -1,0 +1,8 @@
+//! The integration tests of this crate. They form one program, so that they are compiled and linked once.
+
+mod cache;
+mod device;
+mod encrypted;
+mod ext4;
+mod os;
+mod sim;

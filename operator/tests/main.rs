@@ -1,0 +1,5 @@
+//! The integration tests of this crate. They form one program, so that they are compiled and linked once.
+
+mod chart;
+mod crds;
+mod crds_doc;

@@ -1,0 +1,6 @@
+//! The integration tests of this crate. They form one program, so that they are compiled and linked once.
+
+mod kit;
+
+mod expressions;
+mod tck;

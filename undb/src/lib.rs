@@ -1,0 +1,39 @@
+//! `undb`: one binary for every role and every tool.
+//!
+//! ```text
+//! main -> cli (what can be typed) -> command/* (one file a command) -> SDK, servers, files
+//!                                          `-> Failure { exit, message } -> stderr, exit code
+//! ```
+//! Never: logic of a role. A command composes what the crates below offer.
+
+mod allocator;
+mod bytes_text;
+mod cli;
+mod command;
+mod connect;
+mod exit;
+mod output;
+
+use clap::Parser;
+use std::process::ExitCode;
+
+/// Runs the command that the arguments of the process name.
+pub fn main() -> ExitCode {
+    // Sockets and files of a whole cluster do not fit into the usual 1,024.
+    undb_runtime::listen::raise_descriptor_limit();
+    let cli = cli::Cli::parse();
+    if matches!(cli.command, cli::Command::Run(_) | cli::Command::Dev(_)) {
+        allocator::tune();
+    }
+    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return exit::report(exit::Failure::internal(format!("no runtime: {error}"))),
+    };
+    let result = runtime.block_on(command::run(cli.command));
+    // Blocking reads of stdin and the like must not hold up the end.
+    runtime.shutdown_background();
+    match result {
+        Ok(code) => ExitCode::from(code as u8),
+        Err(failure) => exit::report(failure),
+    }
+}

@@ -1,0 +1,23 @@
+//! The integration tests of this crate. They form one program, so that they are compiled and linked once.
+
+mod harness;
+
+mod backup;
+mod balance;
+mod bench;
+mod cli;
+mod completions;
+mod dev;
+mod encryption;
+mod full_disk;
+mod gate;
+mod graph;
+mod import;
+mod limits;
+mod lost_store;
+mod moving;
+mod recover;
+mod storage;
+mod stores;
+mod tls;
+mod workers;
