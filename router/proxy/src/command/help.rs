@@ -1,5 +1,5 @@
-//! What each command takes and how it differs from redis-server's. docs/redis.md is made from this; a
-//! test keeps the two alike: `UPDATE=1 cargo test -p undb-proxy docs` writes the file's tables anew.
+//! What each command takes and how it differs from redis-server's. docs/reference/redis-commands.md is made
+//! from this; a test keeps the two alike: `UPDATE=1 cargo test -p undb-proxy docs` writes its tables anew.
 
 use super::hash::PART_BYTES_MAX;
 use super::{ANSWER_BYTES_MAX, FIELDS_MAX, commands};
@@ -8,8 +8,8 @@ use undb_types::{BATCH_BYTES_MAX, BATCH_LEN_MAX, VALUE_BYTES_MAX};
 /// A group of commands: name, words, and what differs; empty: nothing.
 type Group = (&'static str, &'static [(&'static str, &'static str, &'static str)]);
 
-const WALKS: &str = "reads all keys, so it takes as long as there are many";
-const ONE_TAG: &str = "both keys need one hash tag; a hash of more than 490 fields is refused";
+const WALKS: &str = "Reads every key in the table.";
+const ONE_TAG: &str = "Both keys need the same hash tag. A hash can have at most 490 fields.";
 
 const GROUPS: &[Group] = &[
     (
@@ -23,9 +23,9 @@ const GROUPS: &[Group] = &[
             ("getset", "key value", ""),
             ("getdel", "key", ""),
             ("getex", "key [EX s|PX ms|EXAT s|PXAT ms|PERSIST]", ""),
-            ("mget", "key ...", "one moment's view with one hash tag, else each key by itself"),
-            ("mset", "key value ...", "at one moment with one hash tag, else each key by itself"),
-            ("msetnx", "key value ...", "all keys must lie in one shard; those with one hash tag do"),
+            ("mget", "key ...", "A snapshot only if all keys have the same hash tag."),
+            ("mset", "key value ...", "Atomic only if all keys have the same hash tag."),
+            ("msetnx", "key value ...", "All keys must be in one shard. Use a hash tag."),
             ("append", "key value", ""),
             ("strlen", "key", ""),
             ("getrange", "key start end", ""),
@@ -37,52 +37,56 @@ const GROUPS: &[Group] = &[
             ("decr", "key", ""),
             ("incrby", "key amount", ""),
             ("decrby", "key amount", ""),
-            ("incrbyfloat", "key amount", "64-bit floats: the last digits may differ"),
+            ("incrbyfloat", "key amount", "Uses 64-bit floats, so the last digits can differ."),
         ],
     ),
     (
         "Hashes",
         &[
-            ("hset", "key field value ...", "more than 900 fields, or 4 MiB: in parts, one after the other"),
-            ("hmset", "key field value ...", "as HSET"),
+            ("hset", "key field value ...", "Not atomic above 900 fields or 4 MiB."),
+            ("hmset", "key field value ...", "See `HSET`."),
             ("hsetnx", "key field value", ""),
             ("hget", "key field", ""),
             ("hmget", "key field ...", ""),
-            ("hgetall", "key", "in the order of names"),
-            ("hkeys", "key", "as HGETALL"),
-            ("hvals", "key", "as HGETALL"),
-            ("hdel", "key field ...", "as HSET"),
+            ("hgetall", "key", "Fields are sorted by name."),
+            ("hkeys", "key", "See `HGETALL`."),
+            ("hvals", "key", "See `HGETALL`."),
+            ("hdel", "key field ...", "See `HSET`."),
             ("hexists", "key field", ""),
             ("hlen", "key", ""),
             ("hstrlen", "key field", ""),
             ("hincrby", "key field amount", ""),
-            ("hincrbyfloat", "key field amount", "64-bit floats: the last digits may differ"),
-            ("hrandfield", "key [count [WITHVALUES]]", "reads the whole hash"),
-            ("hscan", "key cursor [MATCH pattern] [COUNT n]", "a cursor is valid as one of SCAN"),
+            ("hincrbyfloat", "key field amount", "Uses 64-bit floats, so the last digits can differ."),
+            ("hrandfield", "key [count [WITHVALUES]]", "Reads the whole hash."),
+            ("hscan", "key cursor [MATCH pattern] [COUNT n]", "Cursors are limited as for `SCAN`."),
         ],
     ),
     (
         "Keys",
         &[
-            ("del", "key ...", "each key by itself"),
-            ("unlink", "key ...", "as DEL"),
-            ("exists", "key ...", "each key by itself"),
-            ("touch", "key ...", "as EXISTS"),
+            ("del", "key ...", "Not atomic across keys."),
+            ("unlink", "key ...", "See `DEL`."),
+            ("exists", "key ...", "Not atomic across keys."),
+            ("touch", "key ...", "See `EXISTS`."),
             ("type", "key", ""),
-            ("expire", "key seconds [NX|XX|GT|LT]", "the more fields a hash has, the longer it takes"),
-            ("pexpire", "key ms [NX|XX|GT|LT]", "as EXPIRE"),
-            ("expireat", "key seconds [NX|XX|GT|LT]", "as EXPIRE"),
-            ("pexpireat", "key ms [NX|XX|GT|LT]", "as EXPIRE"),
+            ("expire", "key seconds [NX|XX|GT|LT]", "On a hash, the time grows with the number of fields."),
+            ("pexpire", "key ms [NX|XX|GT|LT]", "See `EXPIRE`."),
+            ("expireat", "key seconds [NX|XX|GT|LT]", "See `EXPIRE`."),
+            ("pexpireat", "key ms [NX|XX|GT|LT]", "See `EXPIRE`."),
             ("ttl", "key", ""),
             ("pttl", "key", ""),
             ("expiretime", "key", ""),
             ("pexpiretime", "key", ""),
-            ("persist", "key", "as EXPIRE"),
+            ("persist", "key", "See `EXPIRE`."),
             ("rename", "key newkey", ONE_TAG),
             ("renamenx", "key newkey", ONE_TAG),
-            ("copy", "key newkey [REPLACE]", "within one table (no DB); otherwise as RENAME"),
-            ("object", "ENCODING key", "no other subcommand; int, raw or hashtable"),
-            ("memory", "USAGE key [SAMPLES n]", "no other subcommand; bytes of key and value, of one copy"),
+            ("copy", "key newkey [REPLACE]", "No `DB` option. The limits of `RENAME` apply."),
+            ("object", "ENCODING key", "No other subcommands. Returns `int`, `raw` or `hashtable`."),
+            (
+                "memory",
+                "USAGE key [SAMPLES n]",
+                "No other subcommands. Returns the key and value size of one replica.",
+            ),
         ],
     ),
     (
@@ -91,29 +95,27 @@ const GROUPS: &[Group] = &[
             (
                 "scan",
                 "cursor [MATCH pattern] [COUNT n] [TYPE name]",
-                "in the table's order; a cursor is valid in the proxy that gave it; it keeps 10,000, and the connection with most loses its oldest",
+                "Returns keys in table order. A cursor works only at the proxy that issued it. \
+                 A proxy keeps 10,000 cursors, then drops the oldest of the connection that has the most.",
             ),
             ("keys", "pattern", WALKS),
-            ("dbsize", "", "reads all keys; expired ones are not counted"),
-            ("randomkey", "", "one of the first 1,000"),
-            (
-                "flushdb",
-                "[ASYNC|SYNC]",
-                "shard by shard, not at one moment; removes what came over other ways too",
-            ),
-            ("flushall", "[ASYNC|SYNC]", "FLUSHDB of every table that has a number in this proxy"),
+            ("dbsize", "", "Reads every key. Expired keys are not counted."),
+            ("randomkey", "", "Picks one of the first 1,000 keys."),
+            ("flushdb", "[ASYNC|SYNC]", "Not atomic. Also deletes records written through other APIs."),
+            ("flushall", "[ASYNC|SYNC]", "Runs `FLUSHDB` on every numbered table of this proxy."),
         ],
     ),
     (
         "Transactions",
         &[
-            ("multi", "", "the commands up to EXEC need keys with one hash tag, see above"),
+            ("multi", "", "All keys in the transaction need the same hash tag."),
             ("exec", "", ""),
             ("discard", "", ""),
             (
                 "watch",
                 "key ...",
-                "as MULTI, and in one table; a key that came and went in between counts as unchanged",
+                "Keys need the transaction's hash tag and table. \
+                 A key that was created and deleted again counts as unchanged.",
             ),
             ("unwatch", "", ""),
         ],
@@ -124,39 +126,46 @@ const GROUPS: &[Group] = &[
             (
                 "auth",
                 "[user] token",
-                "the proxy's token, or that of a user or a ServiceAccount; a wrong one is answered late, and ten end the connection",
+                "Takes the token of the proxy, a user or a ServiceAccount. \
+                 A wrong token delays the reply, and ten close the connection.",
             ),
-            ("acl", "WHOAMI", "rights are given with `undb access`"),
+            ("acl", "WHOAMI", "No other subcommands. Manage permissions with `undb access`."),
             ("hello", "[2|3 [AUTH user token] [SETNAME name]]", ""),
-            ("select", "number|table", "a table of the proxy's setting `tables`, by its place or its name"),
+            (
+                "select",
+                "number|table",
+                "Selects a table from the proxy's `tables` setting, by position or name.",
+            ),
             (
                 "readonly",
                 "[milliseconds|any]",
-                "any replica may answer GET, MGET, EXISTS, STRLEN, GETRANGE, TTL, PTTL, TYPE and HLEN outside MULTI, with what is at most so old (1000); writes go on as before",
+                "Allows stale reads from any replica, up to the given age (default 1000 ms). Applies to \
+                 `GET`, `MGET`, `EXISTS`, `STRLEN`, `GETRANGE`, `TTL`, `PTTL`, `TYPE` and `HLEN` outside \
+                 `MULTI`. Writes still work.",
             ),
-            ("readwrite", "", "ends that"),
+            ("readwrite", "", "Turns stale reads off."),
             ("ping", "[text]", ""),
             ("echo", "text", ""),
             ("quit", "", ""),
             ("reset", "", ""),
-            ("time", "", "the stores' time, by which keys expire; in milliseconds"),
+            ("time", "", "Returns the stores' time, by which keys expire, with millisecond precision."),
             (
                 "client",
                 "SETNAME|GETNAME|ID|INFO|LIST|SETINFO|NO-EVICT|NO-TOUCH",
-                "LIST shows the own connection only",
+                "`LIST` shows only the current connection.",
             ),
-            ("command", "[COUNT|LIST|INFO|DOCS]", "DOCS is empty"),
-            ("config", "GET name", "save, appendonly, appendfsync and databases"),
-            ("info", "[section]", "always the same sections"),
+            ("command", "[COUNT|LIST|INFO|DOCS]", "`DOCS` returns an empty reply."),
+            ("config", "GET name", "Supports `save`, `appendonly`, `appendfsync` and `databases`."),
+            ("info", "[section]", "Always returns the same sections."),
         ],
     ),
 ];
 
-/// The tables of docs/redis.md.
+/// The tables of docs/reference/redis-commands.md.
 fn tables() -> String {
     let mut text = String::new();
     for (group, entries) in GROUPS {
-        text += &format!("### {group}\n\n| command | differs from Redis |\n|---|---|\n");
+        text += &format!("## {group}\n\n| Command | Difference from Redis |\n|---|---|\n");
         for (name, words, differs) in *entries {
             let name = name.to_uppercase();
             let shown = format!("{name} {}", words.replace('|', "\\|"));
@@ -164,46 +173,41 @@ fn tables() -> String {
         }
         text.push('\n');
     }
-    text += "### Limits\n\n| what | at most |\n|---|---|\n";
+    text += "## Limits\n\n| Item | Maximum |\n|---|---|\n";
     let kib = |bytes: usize| format!("{} KiB", bytes >> 10);
     let mib = |bytes: usize| format!("{} MiB", bytes >> 20);
     for (what, max) in [
         (
-            "a key, with a field's name where there is one; zero bytes and the hash tag count twice",
+            "Key, plus the field name in a hash (zero bytes and the hash tag count twice)",
             "65,500 bytes".to_owned(),
         ),
-        ("a value", mib(VALUE_BYTES_MAX)),
-        ("a value in a hash, with its key and its field's name", mib(BATCH_BYTES_MAX)),
+        ("Value", mib(VALUE_BYTES_MAX)),
+        ("Value in a hash, including its key and field name", mib(BATCH_BYTES_MAX)),
         (
-            "fields that one command changes at one moment; more are changed in parts",
-            format!("{FIELDS_MAX}, of {} together", mib(PART_BYTES_MAX)),
+            "Fields changed atomically by one command (more are changed in parts)",
+            format!("{FIELDS_MAX}, with {} in total", mib(PART_BYTES_MAX)),
         ),
-        ("what one answer holds; more is asked for in parts", mib(ANSWER_BYTES_MAX)),
+        ("One reply (request more data in parts)", mib(ANSWER_BYTES_MAX)),
         (
-            "records that a transaction watches, reads and writes, those of its hashes and fields counted",
+            "Records that a transaction watches, reads and writes, counting each hash and each field",
             BATCH_LEN_MAX.to_string(),
         ),
-        ("what a transaction or MSETNX writes, if it is more than one value", mib(BATCH_BYTES_MAX)),
+        ("Data written by a transaction or `MSETNX` with several values", mib(BATCH_BYTES_MAX)),
+        ("Time from connecting to the first command", "60 s, then the connection is closed".to_owned()),
+        ("Pattern in `KEYS`, `SCAN` or `HSCAN`", kib(super::glob::PATTERN_BYTES_MAX)),
         (
-            "from connecting to the first command; a pool that connects ahead sends PING",
-            "60 s; then the connection ends".to_owned(),
-        ),
-        ("a pattern of KEYS, SCAN and HSCAN", kib(super::glob::PATTERN_BYTES_MAX)),
-        (
-            "a command",
-            "64 MiB, 32 MiB a word, and 1,048,576 words; before AUTH 64 KiB and 10 words".to_owned(),
+            "One command",
+            "64 MiB, 1,048,576 arguments and 32 MiB per argument; before `AUTH`, 64 KiB and 10 arguments"
+                .to_owned(),
         ),
         (
-            "the time for a command of over 1 MiB, while the proxy is short of memory",
-            format!("what it takes at {}; then the connection ends", undb_runtime::listen::Pace::RULE),
+            "Time to send a command above 1 MiB while the proxy is short of memory",
+            format!("The time needed at {}; then the connection is closed", undb_runtime::listen::Pace::RULE),
         ),
+        ("Unread replies of one client", "64 MiB; the connection is closed after 60 s".to_owned()),
         (
-            "answers that wait for a client that does not read",
-            "64 MiB; after 60 s the connection ends".to_owned(),
-        ),
-        (
-            "such answers and open transactions, of all clients together",
-            "256 MiB, or an eighth of the proxy's memory; then answers of over 1 MiB are refused with `OOM`"
+            "Unread replies and open transactions of all clients",
+            "256 MiB, or an eighth of the proxy's memory; then replies above 1 MiB fail with `OOM`"
                 .to_owned(),
         ),
     ] {
@@ -238,14 +242,17 @@ fn docs_name_every_command() {
     known.sort_unstable();
     assert_eq!(documented, known);
 
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/redis.md");
-    let text = std::fs::read_to_string(path).expect("docs/redis.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/redis-commands.md");
+    let text = std::fs::read_to_string(path).expect("docs/reference/redis-commands.md");
     let mark = "<!-- made from router/proxy/src/command/help.rs -->\n";
     let (head, _) = text.split_once(mark).expect("the mark");
     let want = format!("{head}{mark}\n{}", tables());
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(path, want).expect("written");
     } else {
-        assert!(text == want, "docs/redis.md is not what help.rs says; run this test with UPDATE=1");
+        assert!(
+            text == want,
+            "docs/reference/redis-commands.md is not what help.rs says; run this test with UPDATE=1"
+        );
     }
 }
