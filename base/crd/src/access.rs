@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use undb_spec::{AccessRule, ControlPlaneRef, Subject};
 
-/// A team or a business with tables of its own.
+/// Desired state of the Tenant.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "undb.io",
@@ -21,14 +21,14 @@ use undb_spec::{AccessRule, ControlPlaneRef, Subject};
 )]
 #[serde(rename_all = "camelCase")]
 pub struct TenantSpec {
-    /// Which ControlPlane; unset: the oldest of the namespace.
+    /// The ControlPlane to use. Default: the oldest in the namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub control_plane_ref: Option<ControlPlaneRef>,
-    /// Its tables: names, or beginnings such as `shop-*`. No policy of the tenant reaches beyond them.
+    /// Table names, or prefixes such as `shop-*`. The tenant's policies apply only to these tables.
     pub tables: Vec<String>,
 }
 
-/// Who may do what. Policies only add to one another.
+/// Desired state of the AccessPolicy. Policies are additive: none takes a right away.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "undb.io",
@@ -43,29 +43,30 @@ pub struct TenantSpec {
 )]
 #[serde(rename_all = "camelCase")]
 pub struct AccessPolicySpec {
-    /// Which ControlPlane; unset: the oldest of the namespace.
+    /// The ControlPlane to use. Default: the oldest in the namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub control_plane_ref: Option<ControlPlaneRef>,
-    /// The tenant of the subjects and the tables; it cannot be changed later.
+    /// The tenant that owns the subjects and the tables. Immutable.
     pub tenant: String,
-    /// Who gets the rights. Each is of one tenant.
+    /// The identities that get the rights. Each belongs to one tenant.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub subjects: Vec<Subject>,
-    /// A Secret to make, with `endpoint`, `ca.crt`, `user` and a `token` that has the rights too. It goes with the policy.
+    /// A Secret to create, with `endpoint`, `ca.crt`, `user` and a `token` that has these rights. It is deleted with
+    /// the policy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_name: Option<String>,
-    /// What they may do.
+    /// The rights to grant.
     pub rules: Vec<AccessRule>,
 }
 
-/// What is, of an object that the control plane only has to know.
+/// Observed state of the object.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct DeclaredStatus {
-    /// The generation of the spec that this status is about.
+    /// The spec generation that this status describes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// The last generation that was taken as a whole. If a later one is refused, this one stays in force.
+    /// The last generation that was fully applied. It stays in effect if a later one is rejected.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub applied_generation: Option<i64>,
     /// Ready, Reconciling, Stalled.

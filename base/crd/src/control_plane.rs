@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use undb_spec::is_default;
 use undb_spec::{ByteSize, EncryptionSpec, PodTemplate, ResourcesSpec, VolumeRetention};
 
-/// What is wanted of a control plane.
+/// Desired state of the ControlPlane.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "undb.io",
@@ -22,34 +22,35 @@ use undb_spec::{ByteSize, EncryptionSpec, PodTemplate, ResourcesSpec, VolumeRete
 )]
 #[serde(rename_all = "camelCase")]
 pub struct ControlPlaneSpec {
-    /// The container image; unset: what the operator had when the first Pod began.
+    /// Container image. Default: the operator's default image when the first Pod started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
-    /// The members that keep metadata.
+    /// The members of the metadata service.
     #[serde(default)]
     pub metadata: MetadataSpec,
-    /// The processes that place and repair shards; one of them leads, and three or more share the tables.
+    /// Cluster control, which places and repairs shards. One process leads; three or more divide the tables among
+    /// them.
     #[serde(default)]
     pub control: ComponentSpec,
-    /// The processes that clients and the operator ask.
+    /// The access service, which clients and the operator call.
     #[serde(default)]
     pub access: ComponentSpec,
-    /// Lets Pods log in with tokens of their ServiceAccounts, for the audience `NAME-access.NAMESPACE.svc`; unset: they cannot.
+    /// Lets Pods log in with ServiceAccount tokens for the audience `NAME-access.NAMESPACE.svc`. Default: disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token_review: Option<TokenReviewSpec>,
-    /// Certificates between all processes and for clients.
+    /// TLS between all processes and for clients.
     #[serde(default)]
     pub tls: TlsSpec,
-    /// What else the Pods should have.
+    /// Additions to the Pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_template: Option<PodTemplate>,
-    /// What happens to the volumes of the members.
+    /// Retention of the metadata volumes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub persistent_volume_claim_retention_policy: ControlPlaneVolumeRetentionSpec,
-    /// What cluster control decides by.
+    /// Settings of cluster control.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tuning: TuningSpec,
-    /// The operator changes nothing while it is true; unset: false.
+    /// Stops the operator from making changes. Default: false.
     #[serde(default, skip_serializing_if = "is_default")]
     pub paused: bool,
 }
@@ -58,19 +59,20 @@ pub struct ControlPlaneSpec {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MetadataSpec {
-    /// 1, 3 or 5; it cannot be changed later yet.
+    /// Number of members: 1, 3 or 5. Immutable.
     #[serde(default = "default_members")]
     pub replicas: u32,
-    /// The volume of each.
+    /// The volume of each member.
     #[serde(default)]
     pub storage: MetadataStorageSpec,
-    /// CPU and memory of each.
+    /// CPU and memory of each member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourcesSpec>,
-    /// Where what people have declared is kept too, for the day when all volumes are lost; unset: nowhere.
+    /// Keeps an SQL copy of the declared objects in PostgreSQL, for recovery after all volumes are lost. Default:
+    /// none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cold_backup: Option<ColdBackupSpec>,
-    /// Encrypts what the members keep on their volumes; it cannot be added or taken away later; unset: nothing is.
+    /// Encrypts the members' volumes. Cannot be added or removed later. Default: no encryption.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<EncryptionSpec>,
 }
@@ -79,10 +81,10 @@ pub struct MetadataSpec {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ColdBackupSpec {
-    /// A Secret of this namespace with `postgres://USER@HOST:PORT/DATABASE`. The password is in the URL, or in the entry
-    /// `password`. Another URL restarts the members one by one, another password none.
+    /// A Secret in this namespace with a URL, `postgres://USER@HOST:PORT/DATABASE`. The password is in the URL or in
+    /// the entry `password`. Changing the URL restarts the members one at a time; changing the password does not.
     pub secret_name: String,
-    /// The entry with the URL.
+    /// The Secret's entry that holds the URL.
     #[serde(default = "default_url_key")]
     pub key: String,
 }
@@ -106,10 +108,10 @@ impl Default for MetadataSpec {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MetadataStorageSpec {
-    /// Its size; it cannot be changed later yet.
+    /// Volume size. Immutable.
     #[serde(default = "default_member_size")]
     pub size: ByteSize,
-    /// The StorageClass; unset: the cluster's default.
+    /// StorageClass. Default: the cluster's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class: Option<String>,
 }
@@ -128,10 +130,10 @@ impl Default for MetadataStorageSpec {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ComponentSpec {
-    /// How many.
+    /// Number of Pods.
     #[serde(default = "default_component_replicas")]
     pub replicas: u32,
-    /// CPU and memory of each.
+    /// CPU and memory of each Pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourcesSpec>,
 }
@@ -150,7 +152,7 @@ impl Default for ComponentSpec {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TokenReviewSpec {
-    /// The ServiceAccount of the access Pods; it must be allowed to create TokenReviews.
+    /// The ServiceAccount of the access Pods. It must be allowed to create TokenReviews.
     #[schemars(length(min = 1, max = 253))]
     pub service_account_name: String,
 }
@@ -159,7 +161,7 @@ pub struct TokenReviewSpec {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TlsSpec {
-    /// Whether processes speak TLS, with certificates that the operator makes and renews.
+    /// Enables TLS, with certificates that the operator issues and renews. Immutable.
     #[serde(default = "yes")]
     pub enabled: bool,
 }
@@ -178,7 +180,7 @@ impl Default for TlsSpec {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ControlPlaneVolumeRetentionSpec {
-    /// Whether they stay when the ControlPlane is deleted.
+    /// Whether volumes are kept when the ControlPlane is deleted.
     #[serde(default)]
     pub when_deleted: VolumeRetention,
 }
@@ -187,61 +189,61 @@ pub struct ControlPlaneVolumeRetentionSpec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TuningSpec {
-    /// Whether replicas move by themselves for balance, zones and roll groups; unset: they do.
+    /// Whether replicas are rebalanced automatically across stores, zones and roll groups. Default: true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub balance_replicas: Option<bool>,
-    /// Seconds of silence until nothing new is placed on it; unset: 20.
+    /// How long a store may be unresponsive before it gets no new replicas. Default: 20.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disconnected_seconds: Option<u32>,
-    /// Seconds of silence until its replicas are made again elsewhere; unset: 1800.
+    /// How long a store may be unresponsive before its replicas are rebuilt elsewhere. Default: 1800.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub down_seconds: Option<u32>,
-    /// Whether the processes of control share the tables, or one does everything and the others stand by; unset: three or
-    /// more share them.
+    /// Whether control processes divide the tables among them, instead of standing by for one leader. Default: true
+    /// with three or more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shares_work: Option<bool>,
 }
 
-/// What is.
+/// Observed state of the ControlPlane.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ControlPlaneStatus {
-    /// The generation of the spec that this status is about.
+    /// The spec generation that this status describes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// The image in use.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
-    /// The tag of the image, once every process runs it.
+    /// The image tag, once every process runs it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// Identity of this UNDB; stores of another one are refused.
+    /// Identity of this cluster. Stores of other clusters are rejected.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
-    /// Where clients ask: HOST:PORT inside the cluster.
+    /// HOST:PORT for clients inside Kubernetes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
-    /// The Secret with what a client needs: endpoint, token, ca.crt.
+    /// The Secret with `endpoint`, `token` and `ca.crt` for clients.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_secret: Option<String>,
-    /// Members of metadata that are caught up.
+    /// Metadata members that are caught up.
     pub ready_members: u32,
-    /// All members of metadata.
+    /// All metadata members.
     pub members: Vec<MemberStatus>,
-    /// Control processes that are ready.
+    /// Ready control processes.
     pub control_ready_replicas: u32,
-    /// Access processes that are ready.
+    /// Ready access processes.
     pub access_ready_replicas: u32,
-    /// How much cluster control does by itself: lively, steady or frozen; unset: nobody can tell.
+    /// Mode of cluster control: lively (normal), steady (no rebalancing) or frozen (repair only). Unset if unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mode: Option<String>,
-    /// For how long the cold backup has been behind, in steps of ten; unset: there is none, or nobody can tell.
+    /// Lag of the SQL copy, in steps of ten seconds. Unset if there is no copy or the lag is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cold_backup_lag_seconds: Option<u64>,
-    /// Of the last time that all volumes of metadata were lost.
+    /// The recovery report for the last loss of all metadata volumes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recovery: Option<RecoveryStatus>,
-    /// Ready, Reconciling, Stalled, Degraded; ColdBackupCurrent if there is one; MetadataLost once it was.
+    /// Ready, Reconciling, Stalled, Degraded; ColdBackupCurrent with an SQL copy; MetadataLost after a loss.
     pub conditions: Vec<Condition>,
 }
 
@@ -249,32 +251,33 @@ pub struct ControlPlaneStatus {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RecoveryStatus {
-    /// When the report was made, the last time that metadata was seen lost. An older Table is never made anew, empty.
+    /// When metadata was last seen lost and the report was made. An older Table is never recreated empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reported_at: Option<Time>,
-    /// What the annotation `undb.io/recover` must say. It is of this loss and this report; unset: there is nothing to approve.
+    /// Set the annotation `undb.io/recover` to this value to approve this report. Unset if there is nothing to
+    /// approve.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// What speaks against a recovery now. Who approves it accepts that.
+    /// Risks of recovering now. Approving the report accepts them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub doubts: Vec<String>,
-    /// Ranges of keys that no store had.
+    /// Number of key ranges that no store has.
     pub holes: u32,
-    /// What the dry run has found, for a person.
+    /// Human-readable findings of the dry run.
     pub report: Vec<String>,
 }
 
-/// A member of metadata.
+/// A metadata member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct MemberStatus {
-    /// Its Pod.
+    /// The member's Pod.
     pub name: String,
-    /// Its id in the group.
+    /// Its id in the Raft group.
     pub member_id: u64,
     /// Whether it is caught up.
     pub ready: bool,
-    /// Whether it leads.
+    /// Whether it is the leader.
     pub leader: bool,
     /// The image that it runs.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -66,23 +66,39 @@ pub fn unknown(kind: &str, object: &Value) -> Vec<Unknown> {
 
 fn about(kind: &str) -> &'static str {
     match kind {
-        "Backup" => "One backup of tables, taken by a Job. Deleting the object deletes no data.",
+        "Backup" => {
+            "A single backup of tables, taken by a Job. Deleting the object does not delete the \
+             backup data."
+        }
         "BackupSchedule" => {
-            "Makes Backups at its times, one at a time, and deletes those that its policy does not keep."
+            "Creates Backups on a schedule, one at a time, and deletes those that its retention \
+             policy does not keep."
         }
         "Restore" => {
-            "Brings tables of a backup back, by a Job, and gives each a Table. It overwrites nothing."
+            "Restores tables from a backup with a Job, and creates a Table for each. It never \
+             overwrites data."
         }
-        "ControlPlane" => "Metadata, cluster control and access of one UNDB.",
-        "Tenant" => "A team or a business with tables of its own, which bound all its policies.",
-        "AccessPolicy" => "Who may do what with the tables of a Tenant, and the Secret of an application.",
-        "Router" => "Processes that hand out routes, and proxies that speak Redis and HTTP.",
-        "Store" => "One store of a StoreCluster, made by the operator. Only spec.offline may be changed.",
-        "StoreCluster" => "A class of stores: how many, which engine, which volumes.",
+        "ControlPlane" => "The metadata service, cluster control and access service of one UNDB cluster.",
+        "Tenant" => {
+            "A team or business that owns a set of tables. Its AccessPolicies apply only to those tables."
+        }
+        "AccessPolicy" => {
+            "Grants roles on the tables of a Tenant, and can create a Secret with credentials for an \
+             application."
+        }
+        "Router" => {
+            "Routing processes that serve shard routes, and proxies for Redis, HTTP and graph clients."
+        }
+        "Store" => "One store of a StoreCluster, created by the operator. Only spec.offline may be changed.",
+        "StoreCluster" => "A group of stores that have the same storage engine and volumes.",
         "TableMigration" => {
-            "A move of a Table to another StoreCluster: it edits the Table, sets the pace, and says how far it is."
+            "Moves a Table to another StoreCluster: it updates the Table, limits the pace of the \
+             move, and reports progress."
         }
-        _ => "Records under (hash key, sort key), cut into shards that are replicated over stores.",
+        _ => {
+            "A table of records addressed by hash key and sort key, divided into shards that are \
+             replicated across stores."
+        }
     }
 }
 
@@ -98,7 +114,7 @@ fn finish(derived: &CustomResourceDefinition) -> CustomResourceDefinition {
     }
     if let Some(conditions) = find(schema, "status.conditions") {
         conditions["items"]["properties"].as_object_mut().into_iter().for_each(describe_condition);
-        conditions["items"]["description"] = json!("One aspect of the state.");
+        conditions["items"]["description"] = json!("One aspect of the object's state.");
         conditions["maxItems"] = json!(16);
         conditions["x-kubernetes-list-type"] = json!("map");
         conditions["x-kubernetes-list-map-keys"] = json!(["type"]);
@@ -207,12 +223,12 @@ fn without_defaults(node: &mut Value) {
 
 fn describe_condition(fields: &mut Map<String, Value>) {
     let texts = [
-        ("type", "Which aspect."),
+        ("type", "Type of the condition."),
         ("status", "True, False or Unknown."),
-        ("reason", "One word on why."),
-        ("message", "A sentence on why, and what to do."),
-        ("lastTransitionTime", "Since when it has this status."),
-        ("observedGeneration", "The generation of the spec that it is about."),
+        ("reason", "Machine-readable reason for the status."),
+        ("message", "Human-readable explanation, with any action to take."),
+        ("lastTransitionTime", "When the status last changed."),
+        ("observedGeneration", "The spec generation that the condition describes."),
     ];
     for (name, text) in texts {
         if let Some(field) = fields.get_mut(name) {

@@ -5,23 +5,23 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use undb_spec::MigrationProgress;
 
-/// What is.
+/// Observed state of the TableMigration.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TableMigrationStatus {
-    /// The generation of the spec that this status is about.
+    /// The spec generation that this status describes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// Pending, Moving, Paused, Halted, Returning; at its end Done, Cancelled or Superseded.
+    /// Pending, Moving, Paused, Halted or Returning; finally Done, Cancelled or Superseded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub phase: Option<String>,
-    /// What the Table said before it was edited.
+    /// The Table's spec before the migration changed it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub before: Option<TablePlace>,
-    /// How far it is, once the control plane has it.
+    /// Progress as reported by the control plane.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progress: Option<MigrationProgress>,
-    /// Ready (it has ended), Reconciling, Stalled.
+    /// Ready (the migration has ended), Reconciling, Stalled.
     pub conditions: Vec<Condition>,
 }
 
@@ -29,11 +29,11 @@ pub struct TableMigrationStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TablePlace {
-    /// Its `spec.storeCluster`.
+    /// The previous `spec.storeCluster`.
     pub store_cluster: String,
-    /// Its `spec.replication.factor`.
+    /// The previous `spec.replication.factor`.
     pub factor: u32,
-    /// Its `spec.replication.minAvailable`.
+    /// The previous `spec.replication.minAvailable`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub min_available: Option<u32>,
 }

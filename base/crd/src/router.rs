@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use undb_spec::is_default;
 use undb_spec::{ControlPlaneRef, PodTemplate, ResourcesSpec, TenantLimits};
 
-/// What is wanted of a router group.
+/// Desired state of the Router.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "undb.io",
@@ -24,36 +24,36 @@ use undb_spec::{ControlPlaneRef, PodTemplate, ResourcesSpec, TenantLimits};
 )]
 #[serde(rename_all = "camelCase")]
 pub struct RouterSpec {
-    /// Which ControlPlane; unset: the oldest of the namespace.
+    /// The ControlPlane to use. Default: the oldest in the namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub control_plane_ref: Option<ControlPlaneRef>,
-    /// The container image; unset: that of the ControlPlane when the first Pod began.
+    /// Container image. Default: the ControlPlane's image when the first Pod started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
-    /// The tenants that it serves, and no other Router does; unset: all that no Router names. The list may change, but cannot be
-    /// added or left out later.
+    /// Tenants that only this Router serves. The list may change, but the field cannot be added or removed later.
+    /// Default: all tenants that no Router lists.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tenants: Vec<String>,
-    /// What each of these tenants may take of each process.
+    /// Limits for each listed tenant, per process.
     #[serde(default, skip_serializing_if = "is_default")]
     pub limits: TenantLimits,
-    /// A tenant that was struck from `tenants` is refused so many seconds after its move, or after this was changed. Unset: it
-    /// is served on, since its Redis, HTTP and Bolt clients may know no other proxies.
+    /// A tenant removed from `tenants` is rejected this long after its move, or after this field changed. Default: it
+    /// is still served, because its Redis, HTTP and Bolt clients may know no other proxies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grace_seconds: Option<u32>,
-    /// The processes that hand out routes to SDKs and proxies.
+    /// The processes that serve routes to SDKs and proxies.
     #[serde(default)]
     pub routing: RoutingSpec,
-    /// The proxies, which speak the Redis protocol and HTTP.
+    /// The Redis and HTTP proxies.
     #[serde(default)]
     pub proxy: ProxySpec,
-    /// The graph proxies, which speak openCypher over Bolt, and HTTP; unset: none.
+    /// The graph proxies, which serve openCypher over Bolt, and HTTP. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub graph: Option<ProxySpec>,
-    /// What else the Pods should have.
+    /// Additions to the Pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_template: Option<PodTemplate>,
-    /// The operator changes nothing while it is true; unset: false.
+    /// Stops the operator from making changes. Default: false.
     #[serde(default, skip_serializing_if = "is_default")]
     pub paused: bool,
 }
@@ -62,10 +62,10 @@ pub struct RouterSpec {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RoutingSpec {
-    /// How many.
+    /// Number of Pods.
     #[serde(default = "default_component_replicas")]
     pub replicas: u32,
-    /// CPU and memory of each.
+    /// CPU and memory of each Pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourcesSpec>,
 }
@@ -80,20 +80,20 @@ impl Default for RoutingSpec {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ProxySpec {
-    /// How many.
+    /// Number of Pods.
     #[serde(default = "default_component_replicas")]
     pub replicas: u32,
-    /// CPU and memory of each.
+    /// CPU and memory of each Pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourcesSpec>,
-    /// The Tables that are served; the first is that of `SELECT 0`, or of a Bolt client that names no database. Unset:
-    /// `default`, and for graph proxies `graph`.
+    /// The Tables to serve. The first is used for `SELECT 0` and for Bolt clients that name no database. Default:
+    /// `default`, or `graph` for graph proxies.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tables: Vec<String>,
-    /// TLS towards their clients.
+    /// TLS for client connections.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tls: ProxyTlsSpec,
-    /// How the Service of the proxies is reached; unset: ClusterIP.
+    /// Type of the proxies' Service. Default: ClusterIP.
     #[serde(default, skip_serializing_if = "is_default")]
     pub service_type: ServiceType,
     /// Annotations of the Service, for example for a load balancer.
@@ -118,7 +118,7 @@ impl Default for ProxySpec {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ProxyTlsSpec {
-    /// Whether these clients must speak TLS.
+    /// Whether clients must use TLS.
     #[serde(default)]
     pub enabled: bool,
 }
@@ -147,32 +147,32 @@ impl ServiceType {
     }
 }
 
-/// What is.
+/// Observed state of the Router.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RouterStatus {
-    /// The generation of the spec that this status is about.
+    /// The spec generation that this status describes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// The image in use.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
-    /// Where Redis clients connect: HOST:PORT inside the cluster.
+    /// HOST:PORT for Redis clients inside Kubernetes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
-    /// Where Bolt clients connect: HOST:PORT inside the cluster.
+    /// HOST:PORT for Bolt clients inside Kubernetes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub graph_endpoint: Option<String>,
-    /// Routing and proxy processes that are ready.
+    /// Ready routing and proxy processes.
     pub ready_replicas: u32,
-    /// Of them, routing.
+    /// Ready routing processes.
     pub routing_ready_replicas: u32,
-    /// Of them, proxies.
+    /// Ready proxies.
     pub proxy_ready_replicas: u32,
-    /// Of them, graph proxies; unset without `spec.graph`.
+    /// Ready graph proxies. Unset without `spec.graph`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub graph_ready_replicas: Option<u32>,
-    /// Labels of the proxies' Pods, as one selector.
+    /// Label selector of the proxy Pods.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub selector: Option<String>,
     /// Ready, Reconciling, Stalled; with tenants also TenantsServed.

@@ -51,73 +51,75 @@ const TN: &str = "Tenant";
 // Pods, Services and claims add to the name, and a host name has 63 characters.
 const SHORT_NAME: &str =
     "self.metadata.name.size() <= 40 && self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')";
-const SHORT_NAME_MESSAGE: &str = "metadata.name must have 1 to 40 of a-z, 0-9 and -, begin with a letter and end with a letter or digit; names of Pods and Services are made from it";
+const SHORT_NAME_MESSAGE: &str = "metadata.name must be 1 to 40 characters from a-z, 0-9 and -, begin with a letter and end with a letter or digit; Pod and Service names are derived from it";
 const RESOURCES: &str = "!has(self.requests) || !has(self.limits) || self.requests.all(k, !(k in self.limits) || quantity(string(self.requests[k])).compareTo(quantity(string(self.limits[k]))) <= 0)";
 const RESOURCES_MESSAGE: &str =
     "a request must not be greater than its limit; raise the limit or lower the request";
 const OUR_LABELS: &str = "self.all(k, !k.startsWith('undb.io/'))";
-const OUR_LABELS_MESSAGE: &str = "labels that begin with undb.io/ belong to the operator; use another prefix";
+const OUR_LABELS_MESSAGE: &str =
+    "labels that begin with undb.io/ are reserved for the operator; use another prefix";
 const KEPT_REF: &str = "!has(oldSelf.controlPlaneRef) || (has(self.controlPlaneRef) && self.controlPlaneRef.name == oldSelf.controlPlaneRef.name)";
 const KEPT_CLASS: &str =
     "has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class == oldSelf.class)";
 const NOT_GROWN: &str = "quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) <= 0";
 const NOT_SHRUNK: &str = "quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) >= 0";
 const KEPT_TIER: &str = "quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) == 0 && has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class == oldSelf.class)";
-const KEPT_TIER_MESSAGE: &str = "log, values and device stay as they were created: stores keep their volumes; create another StoreCluster";
+const KEPT_TIER_MESSAGE: &str =
+    "the log, values and device volumes cannot be added, removed or changed; create another StoreCluster";
 const TIER_SIZE: &str = "quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0";
-const TIER_SIZE_MESSAGE: &str = "this volume is too small for a store; write 256Mi or more";
+const TIER_SIZE_MESSAGE: &str = "this volume is too small for a store; use 256Mi or more";
 
 pub(super) const RULES: &[Rule] = &[
     rule(CP, "", SHORT_NAME, SHORT_NAME_MESSAGE),
-    rule(CP, "spec.metadata.replicas", "self in [1, 3, 5]", "metadata needs an odd number of members: write 1, 3 or 5 (an even number survives no more failures than the odd one below)"),
-    rule(CP, "spec.metadata.replicas", "self == oldSelf", "changing the number of metadata members is not supported yet; it stays as it was created"),
-    rule(CP, "spec.metadata.storage", "quantity(string(self.size)).compareTo(quantity('64Mi')) >= 0", "the volume is too small for metadata; write 64Mi or more").field(".size"),
-    rule(CP, "spec.metadata.storage", NOT_GROWN, "volume growth is not supported yet; leave the size as it was created").field(".size"),
-    rule(CP, "spec.metadata.storage", NOT_SHRUNK, "a volume cannot shrink; leave the size as it was created").field(".size"),
-    rule(CP, "spec.metadata.storage", KEPT_CLASS, "the StorageClass cannot be changed; members keep their volumes").field(".class"),
-    rule(CP, "spec.metadata", "has(self.encryption) == has(oldSelf.encryption)", "encryption of metadata cannot be switched on or off later; create another ControlPlane, and restore a backup there").field(".encryption"),
-    rule(CP, "spec.tls.enabled", "self == oldSelf", "TLS cannot be switched on or off later: processes of both kinds would not understand each other; create another ControlPlane"),
-    rule(CP, "spec.tuning", "(has(self.disconnectedSeconds) ? self.disconnectedSeconds : 20) < (has(self.downSeconds) ? self.downSeconds : 1800)", "a store is disconnected before it is down; write downSeconds (1800 if unset) greater than disconnectedSeconds (20 if unset)").field(".downSeconds"),
+    rule(CP, "spec.metadata.replicas", "self in [1, 3, 5]", "the number of metadata members must be 1, 3 or 5 (an even number tolerates no more failures than the odd number below it)"),
+    rule(CP, "spec.metadata.replicas", "self == oldSelf", "changing the number of metadata members is not supported yet; keep the original number"),
+    rule(CP, "spec.metadata.storage", "quantity(string(self.size)).compareTo(quantity('64Mi')) >= 0", "the volume is too small for metadata; use 64Mi or more").field(".size"),
+    rule(CP, "spec.metadata.storage", NOT_GROWN, "volume growth is not supported yet; keep the original size").field(".size"),
+    rule(CP, "spec.metadata.storage", NOT_SHRUNK, "a volume cannot shrink; keep the original size").field(".size"),
+    rule(CP, "spec.metadata.storage", KEPT_CLASS, "the StorageClass cannot be changed, because members keep their volumes").field(".class"),
+    rule(CP, "spec.metadata", "has(self.encryption) == has(oldSelf.encryption)", "metadata encryption cannot be enabled or disabled after creation; create another ControlPlane and restore a backup there").field(".encryption"),
+    rule(CP, "spec.tls.enabled", "self == oldSelf", "TLS cannot be enabled or disabled after creation, because old and new processes could not communicate; create another ControlPlane"),
+    rule(CP, "spec.tuning", "(has(self.disconnectedSeconds) ? self.disconnectedSeconds : 20) < (has(self.downSeconds) ? self.downSeconds : 1800)", "downSeconds (default 1800) must be greater than disconnectedSeconds (default 20)").field(".downSeconds"),
     rule(CP, "spec.metadata.resources", RESOURCES, RESOURCES_MESSAGE),
     rule(CP, "spec.control.resources", RESOURCES, RESOURCES_MESSAGE),
     rule(CP, "spec.access.resources", RESOURCES, RESOURCES_MESSAGE),
     rule(CP, "spec.podTemplate.metadata.labels", OUR_LABELS, OUR_LABELS_MESSAGE),
     //
     rule(RT, "", SHORT_NAME, SHORT_NAME_MESSAGE),
-    rule(RT, "spec", KEPT_REF, "a Router cannot go over to another ControlPlane; create another Router").field(".controlPlaneRef"),
-    rule(RT, "spec.proxy.tables", "self.all(t, t.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'))", "these are names of Tables: a-z, 0-9 and -, with a letter or digit at both ends"),
+    rule(RT, "spec", KEPT_REF, "a Router cannot move to another ControlPlane; create another Router").field(".controlPlaneRef"),
+    rule(RT, "spec.proxy.tables", "self.all(t, t.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'))", "each entry must be a Table name: a-z, 0-9 and -, with a letter or digit at both ends"),
     rule(RT, "spec.routing.resources", RESOURCES, RESOURCES_MESSAGE),
     rule(RT, "spec.proxy.resources", RESOURCES, RESOURCES_MESSAGE),
-    rule(RT, "spec.graph.tables", "self.all(t, t.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'))", "these are names of Tables: a-z, 0-9 and -, with a letter or digit at both ends"),
+    rule(RT, "spec.graph.tables", "self.all(t, t.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'))", "each entry must be a Table name: a-z, 0-9 and -, with a letter or digit at both ends"),
     rule(RT, "spec.graph.resources", RESOURCES, RESOURCES_MESSAGE),
     rule(RT, "spec.podTemplate.metadata.labels", OUR_LABELS, OUR_LABELS_MESSAGE),
-    rule(RT, "spec", "has(self.tenants) == has(oldSelf.tenants)", "a Router serves some tenants or everybody else from its start; create another Router").field(".tenants"),
-    rule(RT, "spec", "!has(self.limits) || has(self.tenants)", "limits are those of the tenants of this Router; name them in tenants, or leave limits out").field(".limits"),
-    rule(RT, "spec", "!has(self.graceSeconds) || has(self.tenants)", "graceSeconds is for tenants that leave this Router; for those that no Router named, set it in the RouterGroup default with undb apply").field(".graceSeconds"),
-    rule(RT, "", "self.metadata.name != 'default' || !has(self.spec.tenants)", "default is the group of all tenants that no Router names; give a Router with tenants another name"),
+    rule(RT, "spec", "has(self.tenants) == has(oldSelf.tenants)", "the tenants field cannot be added or removed after creation; create another Router").field(".tenants"),
+    rule(RT, "spec", "!has(self.limits) || has(self.tenants)", "limits requires tenants; list this Router's tenants, or remove limits").field(".limits"),
+    rule(RT, "spec", "!has(self.graceSeconds) || has(self.tenants)", "graceSeconds requires tenants; for tenants that no Router lists, set it in the RouterGroup named default with undb apply").field(".graceSeconds"),
+    rule(RT, "", "self.metadata.name != 'default' || !has(self.spec.tenants)", "the name default is reserved for the group of tenants that no Router lists; give a Router with tenants another name"),
     //
-    rule(TN, "", "self.metadata.name.size() <= 63 && self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')", "metadata.name must have 1 to 63 of a-z, 0-9 and -, with a letter or digit at both ends"),
-    rule(TN, "spec", KEPT_REF, "a Tenant cannot go over to another ControlPlane; create another Tenant there").field(".controlPlaneRef"),
+    rule(TN, "", "self.metadata.name.size() <= 63 && self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')", "metadata.name must be 1 to 63 characters from a-z, 0-9 and -, with a letter or digit at both ends"),
+    rule(TN, "spec", KEPT_REF, "a Tenant cannot move to another ControlPlane; create another Tenant there").field(".controlPlaneRef"),
     //
-    rule(AP, "", "self.metadata.name.size() <= 56 && self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')", "metadata.name must have 1 to 56 of a-z, 0-9 and -, with a letter or digit at both ends; the name of a user is made from it"),
-    rule(AP, "spec", KEPT_REF, "an AccessPolicy cannot go over to another ControlPlane, where it would be withdrawn instead; create another AccessPolicy").field(".controlPlaneRef"),
-    rule(AP, "spec.tenant", "self == oldSelf", "a policy stays with its tenant; create another AccessPolicy"),
-    rule(AP, "spec", "has(self.subjects) || has(self.secretName)", "nobody gets these rights; write subjects, or a secretName").field(".subjects"),
-    rule(AP, "spec", "!has(oldSelf.secretName) || (has(self.secretName) && self.secretName == oldSelf.secretName)", "a Secret stays as long as its policy; create another AccessPolicy, and delete this one").field(".secretName"),
-    rule(AP, "spec.subjects[]", "(has(self.user) ? 1 : 0) + (has(self.certificate) ? 1 : 0) + (has(self.serviceAccount) ? 1 : 0) == 1", "write exactly one of user, certificate, serviceAccount"),
+    rule(AP, "", "self.metadata.name.size() <= 56 && self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')", "metadata.name must be 1 to 56 characters from a-z, 0-9 and -, with a letter or digit at both ends; a user name is derived from it"),
+    rule(AP, "spec", KEPT_REF, "an AccessPolicy cannot move to another ControlPlane; create another AccessPolicy").field(".controlPlaneRef"),
+    rule(AP, "spec.tenant", "self == oldSelf", "the tenant of a policy cannot be changed; create another AccessPolicy"),
+    rule(AP, "spec", "has(self.subjects) || has(self.secretName)", "the policy grants access to nobody; set subjects or secretName").field(".subjects"),
+    rule(AP, "spec", "!has(oldSelf.secretName) || (has(self.secretName) && self.secretName == oldSelf.secretName)", "secretName cannot be changed or removed once set; create another AccessPolicy and delete this one").field(".secretName"),
+    rule(AP, "spec.subjects[]", "(has(self.user) ? 1 : 0) + (has(self.certificate) ? 1 : 0) + (has(self.serviceAccount) ? 1 : 0) == 1", "set exactly one of user, certificate, serviceAccount"),
     rule(AP, "spec.rules[]", "self.role == 'admin' || has(self.prefixes) != (has(self.allKeys) && self.allKeys)", undb_spec::WHICH_KEYS).field(".prefixes"),
-    rule(AP, "spec.rules[]", "self.role != 'admin' || !has(self.prefixes)", "who may delete a table is not confined to keys; write role: write, or leave prefixes out").field(".prefixes"),
+    rule(AP, "spec.rules[]", "self.role != 'admin' || !has(self.prefixes)", "the admin role cannot be limited to key prefixes; use role: write, or remove prefixes").field(".prefixes"),
     //
     rule(SC, "", SHORT_NAME, SHORT_NAME_MESSAGE),
-    rule(SC, "spec", KEPT_REF, "stores cannot go over to another ControlPlane: their data belongs to this one; create another StoreCluster").field(".controlPlaneRef"),
-    rule(SC, "spec.engine.type", "self == oldSelf", "the engine cannot be changed; create another StoreCluster and tables there"),
-    rule(SC, "spec.engine", "!has(self.memory) || quantity(string(self.memory)).compareTo(quantity('16Mi')) >= 0", "this is too little for a store to run; write 16Mi or more").field(".memory"),
-    rule(SC, "spec.engine", "!has(self.diskBytesPerSecond) || quantity(string(self.diskBytesPerSecond)).compareTo(quantity('8Mi')) >= 0", "a large value would not be written in time; write 8Mi or more").field(".diskBytesPerSecond"),
-    rule(SC, "spec.engine.separation", "quantity(string(self.threshold)).compareTo(quantity('1Mi')) <= 0", "this is too large; write at most 1Mi, or engine type lsm to keep every value in the index").field(".threshold"),
-    rule(SC, "spec.storage", "quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0", "this is too little for a log of several segments; write 256Mi or more").field(".size"),
+    rule(SC, "spec", KEPT_REF, "stores cannot move to another ControlPlane, because their data belongs to this one; create another StoreCluster").field(".controlPlaneRef"),
+    rule(SC, "spec.engine.type", "self == oldSelf", "the engine cannot be changed; create another StoreCluster and move the tables there"),
+    rule(SC, "spec.engine", "!has(self.memory) || quantity(string(self.memory)).compareTo(quantity('16Mi')) >= 0", "this is too little memory for a store to run; use 16Mi or more").field(".memory"),
+    rule(SC, "spec.engine", "!has(self.diskBytesPerSecond) || quantity(string(self.diskBytesPerSecond)).compareTo(quantity('8Mi')) >= 0", "this rate is too slow to write a large value in time; use 8Mi or more").field(".diskBytesPerSecond"),
+    rule(SC, "spec.engine.separation", "quantity(string(self.threshold)).compareTo(quantity('1Mi')) <= 0", "the threshold is too large; use at most 1Mi, or engine type lsm to keep every value in the index").field(".threshold"),
+    rule(SC, "spec.storage", "quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0", "the volume is too small for a log of several segments; use 256Mi or more").field(".size"),
     rule(SC, "spec.storage", NOT_GROWN, "volume growth is not supported yet; create another StoreCluster with larger volumes, or more stores").field(".size"),
     rule(SC, "spec.storage", NOT_SHRUNK, "a volume cannot shrink; create another StoreCluster with smaller volumes").field(".size"),
-    rule(SC, "spec.storage", KEPT_CLASS, "the StorageClass cannot be changed: stores keep their volumes; create another StoreCluster").field(".class"),
+    rule(SC, "spec.storage", KEPT_CLASS, "the StorageClass cannot be changed, because stores keep their volumes; create another StoreCluster").field(".class"),
     rule(SC, "spec.storage", "has(self.log) == has(oldSelf.log) && has(self.values) == has(oldSelf.values)", KEPT_TIER_MESSAGE),
     rule(SC, "spec.storage.log", KEPT_TIER, KEPT_TIER_MESSAGE),
     rule(SC, "spec.storage.log", TIER_SIZE, TIER_SIZE_MESSAGE).field(".size"),
@@ -125,42 +127,42 @@ pub(super) const RULES: &[Rule] = &[
     rule(SC, "spec.storage.values", TIER_SIZE, TIER_SIZE_MESSAGE).field(".size"),
     rule(SC, "spec.storage.device", KEPT_TIER, KEPT_TIER_MESSAGE),
     rule(SC, "spec.storage.device", TIER_SIZE, TIER_SIZE_MESSAGE).field(".size"),
-    rule(SC, "spec", "(self.engine.type == 'device') == has(self.storage.device)", "engine type device needs storage.device, and no other engine takes it; write both or neither").field(".storage.device"),
-    rule(SC, "spec.storage", "!has(self.device) || (!has(self.log) && !has(self.values))", "a device holds log and values too; leave storage.log and storage.values out"),
-    rule(SC, "spec.storage.cache", "quantity(string(self.size)).compareTo(quantity('16Mi')) >= 0", "this is too little for a cache; write 16Mi or more").field(".size"),
-    rule(SC, "spec", "!has(self.storage.cache) || !has(self.storage.cache.inMemory) || !self.storage.cache.inMemory || !has(self.resources) || !has(self.resources.limits) || !('memory' in self.resources.limits) || quantity(string(self.storage.cache.size)).add(quantity(string(self.storage.cache.size))).compareTo(quantity(string(self.resources.limits['memory']))) <= 0", "a cache in memory is a part of the container's limit; give it half of that at most").field(".storage.cache.size"),
-    rule(SC, "spec", "!has(self.engine.memory) || !has(self.resources) || !has(self.resources.limits) || !('memory' in self.resources.limits) || quantity(string(self.engine.memory)).isLessThan(quantity(string(self.resources.limits['memory'])))", "the engine's memory must be less than the container's limit, or the store is killed; leave about half of it to connections and the log").field(".engine.memory"),
-    rule(SC, "spec", "has(self.encryption) == has(oldSelf.encryption)", "encryption cannot be switched on or off later; create another StoreCluster, and move the tables there").field(".encryption"),
-    rule(SC, "spec", "!has(self.encryption) || self.engine.type != 'sled'", "engine type sled writes its files by itself, and they would not be encrypted; take another engine").field(".engine.type"),
+    rule(SC, "spec", "(self.engine.type == 'device') == has(self.storage.device)", "engine type device and storage.device require each other; set both or neither").field(".storage.device"),
+    rule(SC, "spec.storage", "!has(self.device) || (!has(self.log) && !has(self.values))", "a device also holds the log and values; remove storage.log and storage.values"),
+    rule(SC, "spec.storage.cache", "quantity(string(self.size)).compareTo(quantity('16Mi')) >= 0", "the cache is too small; use 16Mi or more").field(".size"),
+    rule(SC, "spec", "!has(self.storage.cache) || !has(self.storage.cache.inMemory) || !self.storage.cache.inMemory || !has(self.resources) || !has(self.resources.limits) || !('memory' in self.resources.limits) || quantity(string(self.storage.cache.size)).add(quantity(string(self.storage.cache.size))).compareTo(quantity(string(self.resources.limits['memory']))) <= 0", "an in-memory cache counts toward the container's memory limit; use at most half of the limit").field(".storage.cache.size"),
+    rule(SC, "spec", "!has(self.engine.memory) || !has(self.resources) || !has(self.resources.limits) || !('memory' in self.resources.limits) || quantity(string(self.engine.memory)).isLessThan(quantity(string(self.resources.limits['memory'])))", "engine.memory must be less than the container's memory limit, or the store is OOM-killed; leave about half of the limit for connections and the log").field(".engine.memory"),
+    rule(SC, "spec", "has(self.encryption) == has(oldSelf.encryption)", "encryption cannot be enabled or disabled after creation; create another StoreCluster and move the tables there").field(".encryption"),
+    rule(SC, "spec", "!has(self.encryption) || self.engine.type != 'sled'", "engine type sled does not support encryption; use another engine").field(".engine.type"),
     rule(SC, "spec.resources", RESOURCES, RESOURCES_MESSAGE),
-    rule(SC, "spec.topology.spread", "self.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?$')", "this is the key of a node label, for example topology.kubernetes.io/zone or kubernetes.io/hostname"),
-    rule(SC, "spec.updateStrategy.maxUnavailable", "string(self).matches('^([1-9][0-9]{0,5}|([1-9][0-9]?|100)%)$')", "write a number of stores, 1 or more, or a share of them, 1% to 100%"),
+    rule(SC, "spec.topology.spread", "self.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?$')", "must be a node label key, for example topology.kubernetes.io/zone or kubernetes.io/hostname"),
+    rule(SC, "spec.updateStrategy.maxUnavailable", "string(self).matches('^([1-9][0-9]{0,5}|([1-9][0-9]?|100)%)$')", "use a number of stores (1 or more) or a percentage (1% to 100%)"),
     rule(SC, "spec.podTemplate.metadata.labels", OUR_LABELS, OUR_LABELS_MESSAGE),
     //
-    rule(ST, "", "self.metadata.name.startsWith(self.spec.storeCluster + '-') && self.metadata.name.matches('-(0|[1-9][0-9]*)$')", "Stores are made by the operator, with metadata.name <storeCluster>-<ordinal>; raise replicas of the StoreCluster to get another one"),
-    rule(ST, "spec.storeCluster", "self == oldSelf", "a Store stays in its StoreCluster; only offline may be changed"),
-    rule(ST, "spec.ordinal", "self == oldSelf", "a Store keeps its number; only offline may be changed"),
-    rule(ST, "spec.replicas", "self == 1", "a Store is one Pod; change replicas of its StoreCluster"),
+    rule(ST, "", "self.metadata.name.startsWith(self.spec.storeCluster + '-') && self.metadata.name.matches('-(0|[1-9][0-9]*)$')", "the operator creates Stores and names them <storeCluster>-<ordinal>; to add a store, raise replicas of the StoreCluster"),
+    rule(ST, "spec.storeCluster", "self == oldSelf", "a Store cannot move to another StoreCluster; only offline may be changed"),
+    rule(ST, "spec.ordinal", "self == oldSelf", "the ordinal of a Store is fixed; only offline may be changed"),
+    rule(ST, "spec.replicas", "self == 1", "a Store always has one Pod; change replicas of its StoreCluster instead"),
     //
-    rule(TB, "", "self.metadata.name.size() <= 63 && self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')", "metadata.name must have 1 to 63 of a-z, 0-9 and -, with a letter or digit at both ends"),
-    rule(TB, "spec", KEPT_REF, "a Table cannot go over to another ControlPlane; create another Table and import into it").field(".controlPlaneRef"),
-    rule(TB, "spec.storeCluster", "self.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')", "this is the name of a StoreCluster: 1 to 40 of a-z, 0-9 and -"),
-    rule(TB, "spec.replication.factor", "self in [1, 3, 5, 7]", "write 1, 3, 5 or 7 (an even number survives no more failures than the odd one below)"),
-    rule(TB, "spec.replication", "!has(self.minAvailable) || ((self.minAvailable >= 1 || self.factor == 1) && self.minAvailable <= self.factor)", "write 1 to the factor, or leave it out for the majority").field(".minAvailable"),
-    rule(TB, "spec.partitioning", "self.type == oldSelf.type && (has(self.splitKeys) ? self.splitKeys : []) == (has(oldSelf.splitKeys) ? oldSelf.splitKeys : []) && (has(self.shards) ? self.shards : 8) == (has(oldSelf.shards) ? oldSelf.shards : 8)", "the layout of a Table cannot be changed; create another Table and import into it"),
-    rule(TB, "spec.partitioning", "self.type != 'hash' || !has(self.splitKeys) || self.splitKeys.size() == 0", "a hash Table has no split keys; write shards: 8, or type: range").field(".splitKeys"),
-    rule(TB, "spec.partitioning", "self.type != 'range' || !has(self.shards)", "a range Table has no number of shards; write splitKeys, or type: hash").field(".shards"),
+    rule(TB, "", "self.metadata.name.size() <= 63 && self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')", "metadata.name must be 1 to 63 characters from a-z, 0-9 and -, with a letter or digit at both ends"),
+    rule(TB, "spec", KEPT_REF, "a Table cannot move to another ControlPlane; create another Table and import into it").field(".controlPlaneRef"),
+    rule(TB, "spec.storeCluster", "self.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')", "must be a StoreCluster name: 1 to 40 characters from a-z, 0-9 and -"),
+    rule(TB, "spec.replication.factor", "self in [1, 3, 5, 7]", "use 1, 3, 5 or 7 (an even number tolerates no more failures than the odd number below it)"),
+    rule(TB, "spec.replication", "!has(self.minAvailable) || ((self.minAvailable >= 1 || self.factor == 1) && self.minAvailable <= self.factor)", "use a value from 1 to factor, or omit the field for a majority").field(".minAvailable"),
+    rule(TB, "spec.partitioning", "self.type == oldSelf.type && (has(self.splitKeys) ? self.splitKeys : []) == (has(oldSelf.splitKeys) ? oldSelf.splitKeys : []) && (has(self.shards) ? self.shards : 8) == (has(oldSelf.shards) ? oldSelf.shards : 8)", "the partitioning of a Table cannot be changed; create another Table and import into it"),
+    rule(TB, "spec.partitioning", "self.type != 'hash' || !has(self.splitKeys) || self.splitKeys.size() == 0", "splitKeys applies only to range partitioning; set shards, or type: range").field(".splitKeys"),
+    rule(TB, "spec.partitioning", "self.type != 'range' || !has(self.shards)", "shards applies only to hash partitioning; set splitKeys, or type: hash").field(".shards"),
     rule(TB, "spec.partitioning.splitKeys", "self.isSorted()", "the keys are not in byte order; sort them"),
-    rule(TB, "spec.quota", "!has(self.bytes) || quantity(string(self.bytes)).compareTo(quantity('1')) >= 0", "0 would refuse every write; leave it out for no bound").field(".bytes"),
-    rule(TB, "spec.quota", "!has(self.bytesPerSecond) || quantity(string(self.bytesPerSecond)).compareTo(quantity('1')) >= 0", "0 would refuse every request; leave it out for no bound").field(".bytesPerSecond"),
-    rule(TB, "spec.quota", "!has(self.softBytes) || !has(self.bytes) || quantity(string(self.softBytes)).compareTo(quantity(string(self.bytes))) <= 0", "the warning would come after writes are refused; write at most as much as bytes").field(".softBytes"),
+    rule(TB, "spec.quota", "!has(self.bytes) || quantity(string(self.bytes)).compareTo(quantity('1')) >= 0", "0 would reject every write; omit the field for no limit").field(".bytes"),
+    rule(TB, "spec.quota", "!has(self.bytesPerSecond) || quantity(string(self.bytesPerSecond)).compareTo(quantity('1')) >= 0", "0 would reject every request; omit the field for no limit").field(".bytesPerSecond"),
+    rule(TB, "spec.quota", "!has(self.softBytes) || !has(self.bytes) || quantity(string(self.softBytes)).compareTo(quantity(string(self.bytes))) <= 0", "softBytes must not exceed bytes, or the warning would come after writes are rejected").field(".softBytes"),
     //
-    rule(TM, "", "self.metadata.name.size() <= 63 && self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')", "metadata.name must have 1 to 63 of a-z, 0-9 and -, with a letter or digit at both ends"),
-    rule(TM, "spec", "self.table == oldSelf.table && self.to == oldSelf.to && (has(self.replicationFactor) ? self.replicationFactor : 0) == (has(oldSelf.replicationFactor) ? oldSelf.replicationFactor : 0)", "table, to and replicationFactor cannot be changed; apply another TableMigration, under another name"),
-    rule(TM, "spec", "!has(oldSelf.cancel) || !oldSelf.cancel || (has(self.cancel) && self.cancel)", "a cancel cannot be undone; apply another TableMigration, under another name").field(".cancel"),
-    rule(TM, "spec.replicationFactor", "self in [1, 3, 5, 7]", "write 1, 3, 5 or 7 (an even number survives no more failures than the odd one below)"),
-    rule(TM, "spec", "!has(self.bytesPerSecond) || quantity(string(self.bytesPerSecond)).compareTo(quantity('1')) >= 0", "0 would move nothing; leave it out for no limit, or write paused: true").field(".bytesPerSecond"),
-    rule(TM, "spec.window", "self.matches('^([01][0-9]|2[0-3]):[0-5][0-9]-([01][0-9]|2[0-3]):[0-5][0-9]$') && self.split('-')[0] != self.split('-')[1]", "write two different times of the day in UTC, for example 22:00-06:00"),
+    rule(TM, "", "self.metadata.name.size() <= 63 && self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')", "metadata.name must be 1 to 63 characters from a-z, 0-9 and -, with a letter or digit at both ends"),
+    rule(TM, "spec", "self.table == oldSelf.table && self.to == oldSelf.to && (has(self.replicationFactor) ? self.replicationFactor : 0) == (has(oldSelf.replicationFactor) ? oldSelf.replicationFactor : 0)", "table, to and replicationFactor cannot be changed; apply a new TableMigration with a different name"),
+    rule(TM, "spec", "!has(oldSelf.cancel) || !oldSelf.cancel || (has(self.cancel) && self.cancel)", "a cancellation cannot be undone; apply a new TableMigration with a different name").field(".cancel"),
+    rule(TM, "spec.replicationFactor", "self in [1, 3, 5, 7]", "use 1, 3, 5 or 7 (an even number tolerates no more failures than the odd number below it)"),
+    rule(TM, "spec", "!has(self.bytesPerSecond) || quantity(string(self.bytesPerSecond)).compareTo(quantity('1')) >= 0", "0 would move nothing; omit the field for no limit, or set paused: true").field(".bytesPerSecond"),
+    rule(TM, "spec.window", "self.matches('^([01][0-9]|2[0-3]):[0-5][0-9]-([01][0-9]|2[0-3]):[0-5][0-9]$') && self.split('-')[0] != self.split('-')[1]", "use two different times of day in UTC, for example 22:00-06:00"),
 ];
 
 /// Bounds, and defaults that hold on Kubernetes only: kind (empty: all that have the place), place, what

@@ -5,7 +5,7 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What is wanted of a store.
+/// Desired state of the Store.
 #[derive(CustomResource, Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "undb.io",
@@ -20,17 +20,17 @@ use serde::{Deserialize, Serialize};
 )]
 #[serde(rename_all = "camelCase")]
 pub struct StoreSpec {
-    /// The StoreCluster that it belongs to.
+    /// The StoreCluster that owns the store.
     pub store_cluster: String,
-    /// Its number there, never used again.
+    /// The store's number in its StoreCluster. Never reused.
     pub ordinal: u32,
-    /// Hash of what its Pod is to look like; a Pod with another one is restarted in order.
+    /// Hash of the desired Pod template. A Pod with another hash is restarted gracefully.
     #[serde(default)]
     pub template_hash: String,
-    /// True: its data moves to other stores, then it goes and another takes its place.
+    /// Set to true to drain the store, remove it and replace it with a new one.
     #[serde(default)]
     pub offline: bool,
-    /// Always 1: lets a PodDisruptionBudget count its Pod.
+    /// Always 1, so that a PodDisruptionBudget can count the Pod.
     #[serde(default = "one")]
     pub replicas: u32,
 }
@@ -51,43 +51,43 @@ impl Default for StoreSpec {
     }
 }
 
-/// What is.
+/// Observed state of the Store.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct StoreStatus {
-    /// The generation of the spec that this status is about.
+    /// The spec generation that this status describes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// Its id in the control plane, written on its disk.
+    /// The store's id in the control plane, also stored on its disk.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub store_id: Option<u64>,
     /// Pending, Starting, Serving, Stopping, Draining, Drained, Lost or Unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub phase: Option<String>,
-    /// One word on why it is not Serving.
+    /// Machine-readable reason why the store is not Serving.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// A sentence on it.
+    /// Human-readable explanation of the reason.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// Its Pod.
+    /// UID of the store's Pod.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_uid: Option<String>,
-    /// The node of its Pod.
+    /// The node that runs the Pod.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_name: Option<String>,
-    /// Shards that it leads.
+    /// Shards that the store leads.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leaders: Option<u32>,
-    /// Shards that it keeps a copy of.
+    /// Shards with a replica on the store.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shards: Option<u32>,
-    /// While it drains: 0 to 100.
+    /// Progress of a drain, 0 to 100.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain_progress_percent: Option<u32>,
-    /// Pods that it has: 0 or 1.
+    /// Number of Pods: 0 or 1.
     pub replicas: u32,
-    /// Labels of its Pod, as one selector.
+    /// Label selector of the Pod.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub selector: Option<String>,
     /// Ready, Serving, Drained, Reconciling, Stalled.

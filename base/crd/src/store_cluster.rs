@@ -4,45 +4,45 @@ use super::{Condition, Time};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What is.
+/// Observed state of the StoreCluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct StoreClusterStatus {
-    /// The generation of the spec that this status is about.
+    /// The spec generation that this status describes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// The image in use.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
-    /// Stores that exist.
+    /// Number of stores.
     pub replicas: u32,
-    /// Of them, those whose Pod is Ready: every shard was caught up once since it began.
+    /// Stores whose Pod is Ready: every shard has caught up since it started.
     pub ready_replicas: u32,
-    /// Of them, those whose Pod is as the spec wants it.
+    /// Stores whose Pod matches the spec.
     pub updated_replicas: u32,
-    /// Of them, those that serve and are not being drained.
+    /// Stores that are serving and not being drained.
     pub available_replicas: u32,
-    /// Of them, those that are leaving.
+    /// Stores that are being removed.
     pub offline_replicas: u32,
-    /// The number of the next store; numbers are never used again.
+    /// The ordinal of the next new store.
     pub next_ordinal: u32,
-    /// Labels of the stores' Pods, as one selector.
+    /// Label selector of the store Pods.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub selector: Option<String>,
-    /// The template that stores ran before the change in progress.
+    /// The Pod template before the current rolling update.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub current_revision: Option<String>,
-    /// The template that stores get.
+    /// The Pod template that stores are updated to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub update_revision: Option<String>,
-    /// The shards that these stores keep.
+    /// Counts of the shards on these stores.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shards: Option<ShardCounts>,
-    /// What forbids the next step, the first ten.
+    /// The first ten reasons that block the next step.
     pub blocked_by: Vec<BlockedBy>,
-    /// Permissions to stop stores that are held now.
+    /// Disruption leases (permissions to stop stores) that are currently held.
     pub active_leases: Vec<LeaseStatus>,
-    /// One sentence on what happens now.
+    /// Summary of the current state.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
     /// Ready, Available, Progressing, Degraded, DisruptionAllowed, InUse, Reconciling, Stalled.
@@ -53,54 +53,54 @@ pub struct StoreClusterStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ShardCounts {
-    /// All.
+    /// All shards.
     pub total: u32,
-    /// Those with a majority of copies that are caught up.
+    /// Shards with a majority of replicas caught up.
     pub available: u32,
-    /// Those that lack a copy.
+    /// Shards that are missing a replica.
     pub degraded: u32,
-    /// Those that no majority serves.
+    /// Shards without a quorum.
     pub unavailable: u32,
 }
 
-/// One thing that forbids the next step.
+/// One reason that blocks the next step.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct BlockedBy {
-    /// The shard, if it is one.
+    /// The blocking shard, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard: Option<u64>,
-    /// Its table.
+    /// The shard's table.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub table: Option<String>,
-    /// Its keys.
+    /// The shard's key range.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub range: Option<String>,
-    /// One word, for example TooFewVoters.
+    /// Machine-readable reason, such as TooFewVoters.
     pub reason: String,
-    /// A sentence with what is there and what is needed.
+    /// The current state and what is required.
     pub message: String,
-    /// Since when.
+    /// When the block started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<Time>,
 }
 
-/// A permission to stop stores.
+/// A disruption lease: a permission to stop stores.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct LeaseStatus {
-    /// Its number in the control plane.
+    /// The lease's id in the control plane.
     pub lease_id: u64,
     /// RESTART, REMOVE or REPLACE.
     pub kind: String,
     /// Names of the Stores.
     pub stores: Vec<String>,
-    /// Who holds it.
+    /// The holder of the lease.
     pub holder: String,
-    /// How far the disruption is.
+    /// Phase of the disruption.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub phase: Option<String>,
-    /// When it ends without a heartbeat.
+    /// When the lease expires unless renewed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Time>,
 }

@@ -25,42 +25,42 @@ impl AccessPolicy {
     pub const KIND: &'static str = "AccessPolicy";
 }
 
-/// A team or a business with tables of its own.
+/// Desired state of the Tenant.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TenantSpec {
-    /// Its tables: names, or beginnings such as `shop-*`. No policy of the tenant reaches beyond them.
+    /// Table names, or prefixes such as `shop-*`. The tenant's policies apply only to these tables.
     pub tables: Vec<String>,
 }
 
-/// Who may do what. Policies only add to one another.
+/// Desired state of the AccessPolicy. Policies are additive: none takes a right away.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AccessPolicySpec {
-    /// The tenant of the subjects and the tables; it cannot be changed later.
+    /// The tenant that owns the subjects and the tables. Immutable.
     pub tenant: String,
-    /// Who gets the rights. Each is of one tenant.
+    /// The identities that get the rights. Each belongs to one tenant.
     pub subjects: Vec<Subject>,
-    /// What they may do.
+    /// The rights to grant.
     pub rules: Vec<AccessRule>,
 }
 
-/// Somebody who gets rights: exactly one of the fields.
+/// An identity that gets rights. Set exactly one field.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Subject {
-    /// A user, who shows one of its tokens.
+    /// A user who authenticates with a token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// The common name of a client certificate of the cluster's CA.
+    /// The common name of a client certificate issued by the cluster's CA.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<String>,
-    /// A ServiceAccount of Kubernetes, as `NAMESPACE/NAME`.
+    /// A Kubernetes ServiceAccount, as `NAMESPACE/NAME`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_account: Option<String>,
 }
 
-pub const WHICH_KEYS: &str = "say which keys: write either prefixes, or allKeys: true";
+pub const WHICH_KEYS: &str = "the rule must specify its keys: set either prefixes or allKeys: true";
 
 /// A role on tables, or on some of their keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -68,15 +68,15 @@ pub const WHICH_KEYS: &str = "say which keys: write either prefixes, or allKeys:
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(!deny_unknown_fields)]
 pub struct AccessRule {
-    /// Names, or beginnings such as `shop-*`; `*`: all of the tenant.
+    /// Table names, or prefixes such as `shop-*`. `*` means all of the tenant's tables.
     pub tables: Vec<String>,
-    /// Only keys that begin with one of these. A rule that reads or writes has either this or `allKeys`.
+    /// Limits the rule to keys with these prefixes. A `read` or `write` rule needs either this or `allKeys`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefixes: Option<Vec<String>>,
-    /// Every key of these tables, which the role `admin` always has.
+    /// Applies the rule to every key. The `admin` role always does.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub all_keys: bool,
-    /// `read`; `write`, which also reads; `admin`, which also applies and deletes the tables.
+    /// `write` includes `read`. `admin` can also apply and delete the tables.
     pub role: AccessRole,
 }
 
@@ -146,32 +146,34 @@ pub(crate) fn policy(rules: &mut Rules, spec: &AccessPolicySpec) {
         list(rules, &path, prefixes.len());
         let fit = prefixes.iter().all(|prefix| (1..=PREFIX_BYTES_MAX).contains(&prefix.len()));
         rules.require(fit, &path, || {
-            format!("a prefix has 1 to {PREFIX_BYTES_MAX} bytes; for all keys write allKeys: true instead")
+            format!(
+                "a prefix must be 1 to {PREFIX_BYTES_MAX} bytes long; to allow all keys, set \
+                 allKeys: true instead"
+            )
         });
         rules.require(rule.role != AccessRole::Admin, &path, || {
-            "who may delete a table is not confined to keys; write role: write, or leave prefixes out".into()
+            "the admin role cannot be limited to key prefixes; use role: write, or remove prefixes".into()
         });
     }
 }
 
 fn subject(rules: &mut Rules, path: &str, subject: &Subject) {
     let written = subject.written();
-    rules
-        .require(written.is_some(), path, || "write exactly one of user, certificate, serviceAccount".into());
+    rules.require(written.is_some(), path, || "set exactly one of user, certificate, serviceAccount".into());
     let fits = |text: String| text.len() <= SUBJECT_BYTES_MAX && !text.contains(char::is_control);
     rules.require(written.is_none_or(fits), path, || {
-        format!("is too long or not printable; write at most {SUBJECT_BYTES_MAX} bytes")
+        format!("is too long or not printable; use at most {SUBJECT_BYTES_MAX} bytes")
     });
     if let Some(user) = &subject.user {
         name(rules, &format!("{path}.user"), user);
     }
     rules.require(subject.certificate.as_deref() != Some(""), &format!("{path}.certificate"), || {
-        "is empty; write the common name of the certificate".into()
+        "is empty; specify the common name of the certificate".into()
     });
     if let Some(account) = &subject.service_account {
         let parts: Vec<&str> = account.split('/').collect();
         rules.require(parts.len() == 2 && !parts.contains(&""), &format!("{path}.serviceAccount"), || {
-            format!("`{account:.80}` names no ServiceAccount; write NAMESPACE/NAME")
+            format!("`{account:.80}` is not a ServiceAccount name; use NAMESPACE/NAME")
         });
     }
 }
@@ -182,13 +184,13 @@ fn patterns(rules: &mut Rules, path: &str, patterns: &[String]) {
         let beginning = pattern.strip_suffix('*').unwrap_or(pattern);
         let fits = beginning.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');
         rules.require(fits && (1..=64).contains(&pattern.len()), &format!("{path}[{i}]"), || {
-            format!("`{pattern:.80}` names no table; write a name, or its beginning and `*`")
+            format!("`{pattern:.80}` is not a table pattern; use a table name, or a prefix followed by `*`")
         });
     }
 }
 
 fn list(rules: &mut Rules, path: &str, len: usize) {
     rules.require((1..=LIST_LEN_MAX).contains(&len), path, || {
-        format!("has {len} entries; write 1 to {LIST_LEN_MAX}")
+        format!("has {len} entries; it must have 1 to {LIST_LEN_MAX}")
     });
 }

@@ -7,22 +7,23 @@ const ADVICE: [(&str, &str); 12] = [
     ("tab", "indent with spaces"),
     (
         "mapping values are not allowed",
-        "indent the fields of one object alike, write a blank behind every `:`, and quote text that holds `: `",
+        "indent the fields of one object equally, put a space after every `:`, and quote text that \
+         contains `: `",
     ),
     ("did not find expected key", ALIKE),
     ("did not find expected <document start>", ALIKE),
     ("indent", ALIKE),
     ("did not find expected ','", CLOSE),
     ("mismatched bracket", CLOSE),
-    ("unclosed quote", "close it, or leave the quotes away"),
+    ("unclosed quote", "close the quote, or remove it"),
     ("unexpected character", "put the text in quotes"),
     ("unknown anchor", "put text that begins with `*` in quotes"),
-    ("expected mapping start", "write fields here, each as `name: value` with a blank behind the `:`"),
+    ("expected mapping start", "write fields here, each as `name: value` with a space after the `:`"),
     ("expected string scalar", "write text here, in quotes if it begins with `{` or `[`"),
 ];
 
-const ALIKE: &str = "indent the fields of one object alike";
-const CLOSE: &str = "close every `{` and `[`, and put commas between what is in them";
+const ALIKE: &str = "indent the fields of one object equally";
+const CLOSE: &str = "close every `{` and `[`, and separate their items with commas";
 
 /// The field that is missing by the library's words, and what to write. None: they say something else.
 pub(crate) fn missing(words: &str) -> Option<(&str, String)> {

@@ -31,7 +31,7 @@ pub fn changes(old: &Object, new: &Object) -> Result<Vec<Change>, Vec<Violation>
             diff.allow("spec.tables", json(&a.spec.tables), json(&b.spec.tables));
         }
         (Object::AccessPolicy(a), Object::AccessPolicy(b)) => {
-            diff.fixed("spec.tenant", &a.spec.tenant, &b.spec.tenant, "delete the policy, and apply it anew");
+            diff.fixed("spec.tenant", &a.spec.tenant, &b.spec.tenant, "delete the policy and apply it again");
             diff.allow("spec.subjects", json(&a.spec.subjects), json(&b.spec.subjects));
             diff.allow("spec.rules", json(&a.spec.rules), json(&b.spec.rules));
         }
@@ -43,7 +43,7 @@ pub fn changes(old: &Object, new: &Object) -> Result<Vec<Change>, Vec<Violation>
     if old.name() != new.name() {
         diff.refuse(
             "metadata.name",
-            format!("`{}` cannot be renamed; create `{}` beside it", old.name(), new.name()),
+            format!("`{}` cannot be renamed; create `{}` as a separate object", old.name(), new.name()),
         );
     }
     if diff.refused.is_empty() { Ok(diff.changes) } else { Err(diff.refused) }
@@ -102,7 +102,7 @@ fn store_cluster(diff: &mut Diff, old: &StoreClusterSpec, new: &StoreClusterSpec
         "spec.engine.type",
         old.engine.kind.as_str(),
         new.engine.kind.as_str(),
-        "create another StoreCluster, and `undb move table` moves tables there",
+        "create another StoreCluster and move the tables there with `undb move table`",
     );
     let threshold = |spec: &StoreClusterSpec| spec.engine.separation.threshold;
     diff.allow("spec.engine.separation.threshold", threshold(old), threshold(new));
@@ -141,7 +141,7 @@ fn table(diff: &mut Diff, old: &TableSpec, new: &TableSpec) {
         "spec.partitioning",
         layout(old),
         layout(new),
-        "the layout of a table stays; create another table and import into it",
+        "a table's partitioning is fixed; create another table and import into it",
     );
     diff.allow("spec.ttlSeconds", old.ttl_seconds, new.ttl_seconds);
     let quota = |spec: &TableSpec| spec.quota.clone().unwrap_or_default();
@@ -159,7 +159,7 @@ fn table(diff: &mut Diff, old: &TableSpec, new: &TableSpec) {
 }
 
 fn migration(diff: &mut Diff, old: &TableMigrationSpec, new: &TableMigrationSpec) {
-    let instead = "apply another TableMigration, under another name";
+    let instead = "apply a new TableMigration with a different name";
     diff.fixed("spec.table", &old.table, &new.table, instead);
     diff.fixed("spec.to", &old.to, &new.to, instead);
     let factors = (or_unset(old.replication_factor), or_unset(new.replication_factor));

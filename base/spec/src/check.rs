@@ -60,7 +60,9 @@ pub(crate) fn violations(object: &Object) -> Vec<Violation> {
             // Kept and without effect, a field that narrows a rule would leave it wide.
             for (path, _) in &o.newer {
                 rules.require(!path.starts_with(&["spec".to_owned()]), &path.join("."), || {
-                    "this version does not know the field, and would allow more than is meant; upgrade first".into()
+                    "this version does not know the field, and ignoring it could grant more access \
+                     than intended; upgrade first"
+                        .into()
                 });
             }
         }
@@ -70,7 +72,7 @@ pub(crate) fn violations(object: &Object) -> Vec<Violation> {
 
 fn envelope(rules: &mut Rules, api_version: &str, metadata: &Metadata) {
     rules.require(api_version == API_VERSION, "apiVersion", || {
-        format!("`{api_version}` is not known to this version; write {API_VERSION}")
+        format!("`{api_version}` is not known to this version; use {API_VERSION}")
     });
     name(rules, "metadata.name", &metadata.name);
 }
@@ -84,7 +86,8 @@ pub(crate) fn name(rules: &mut Rules, path: &str, name: &str) {
         && bytes.len() <= NAME_LEN_MAX;
     rules.require(fits, path, || {
         format!(
-            "`{}` is not a name; write 1 to {NAME_LEN_MAX} of a-z, 0-9 and `-`, with a letter or digit at both ends",
+            "`{}` is not a valid name; use 1 to {NAME_LEN_MAX} characters from a-z, 0-9 and `-`, \
+             with a letter or digit at both ends",
             name.chars().take(80).collect::<String>()
         )
     });
@@ -92,27 +95,27 @@ pub(crate) fn name(rules: &mut Rules, path: &str, name: &str) {
 
 fn store_cluster(rules: &mut Rules, spec: &StoreClusterSpec) {
     rules.require((1..=REPLICAS_MAX).contains(&spec.replicas), "spec.replicas", || {
-        format!("{} is not possible; write 1 to {REPLICAS_MAX}", spec.replicas)
+        format!("{} is not valid; use 1 to {REPLICAS_MAX}", spec.replicas)
     });
     let threshold = spec.engine.separation.threshold;
     rules.require(threshold.0 <= THRESHOLD_BYTES_MAX, "spec.engine.separation.threshold", || {
         format!(
-            "{threshold} is too large; write at most 1Mi, or engine type lsm to keep every value in the index"
+            "{threshold} is too large; use at most 1Mi, or engine type lsm to keep every value in the index"
         )
     });
     if let Some(memory) = spec.engine.memory {
         rules.require(memory.0 >= MEMORY_BYTES_MIN, "spec.engine.memory", || {
-            format!("{memory} is too little for a store to run; write 16Mi or more")
+            format!("{memory} is too little for a store to run; use 16Mi or more")
         });
     }
     if let Some(rate) = spec.engine.disk_bytes_per_second {
         rules.require(rate.0 >= DISK_BYTES_PER_S_MIN, "spec.engine.diskBytesPerSecond", || {
-            format!("at {rate} a large value would not be written in time; write 8Mi or more")
+            format!("{rate} is too slow to write a large value in time; use 8Mi or more")
         });
     }
     if let Some(size) = spec.storage.as_ref().and_then(|s| s.size) {
         rules.require(size.0 >= STORAGE_BYTES_MIN, "spec.storage.size", || {
-            format!("{size} is too little for a log of several segments; write 256Mi or more")
+            format!("{size} is too small for a log of several segments; use 256Mi or more")
         });
     }
 }
@@ -122,21 +125,21 @@ fn table(rules: &mut Rules, spec: &TableSpec) {
     replication(rules, &spec.replication);
     partitioning(rules, &spec.partitioning);
     rules.require(spec.ttl_seconds <= TTL_SECONDS_MAX, "spec.ttlSeconds", || {
-        format!("{} is more than a hundred years; write 0 for records that never expire", spec.ttl_seconds)
+        format!("{} is more than a hundred years; use 0 for records that never expire", spec.ttl_seconds)
     });
     if let Some(quota) = &spec.quota {
         rules.require(quota.bytes.is_none_or(|b| b.0 > 0), "spec.quota.bytes", || {
-            "0 would refuse every write; leave it out for no bound".into()
+            "0 would reject every write; omit the field for no limit".into()
         });
         rules.require(quota.requests_per_second != Some(0), "spec.quota.requestsPerSecond", || {
-            "0 would refuse every request; leave it out for no bound".into()
+            "0 would reject every request; omit the field for no limit".into()
         });
         rules.require(quota.bytes_per_second.is_none_or(|b| b.0 > 0), "spec.quota.bytesPerSecond", || {
-            "0 would refuse every request; leave it out for no bound".into()
+            "0 would reject every request; omit the field for no limit".into()
         });
         let is_earlier = quota.soft_bytes.zip(quota.bytes).is_none_or(|(soft, hard)| soft <= hard);
         rules.require(is_earlier, "spec.quota.softBytes", || {
-            "the warning would come after writes are refused; write at most as much as bytes".into()
+            "softBytes must not exceed bytes, or the warning would come after writes are rejected".into()
         });
     }
 }
@@ -146,15 +149,15 @@ fn migration(rules: &mut Rules, spec: &TableMigrationSpec) {
     name(rules, "spec.to", &spec.to);
     if let Some(factor) = spec.replication_factor {
         rules.require(matches!(factor, 1 | 3 | 5 | 7), "spec.replicationFactor", || {
-            format!("{factor} is not possible; write 1, 3, 5 or 7")
+            format!("{factor} is not valid; use 1, 3, 5 or 7")
         });
     }
     rules.require(spec.bytes_per_second.is_none_or(|rate| rate.0 > 0), "spec.bytesPerSecond", || {
-        "0 would move nothing; leave it out for no limit, or write paused: true".into()
+        "0 would move nothing; omit the field for no limit, or set paused: true".into()
     });
     if let Some(count) = spec.concurrency {
         rules.require((1..=CONCURRENCY_MAX).contains(&count), "spec.concurrency", || {
-            format!("{count} is not possible; write 1 to {CONCURRENCY_MAX}")
+            format!("{count} is not valid; use 1 to {CONCURRENCY_MAX}")
         });
     }
     if let Some(Err(why)) = spec.window.as_deref().map(str::parse::<Window>) {
@@ -166,16 +169,19 @@ fn replication(rules: &mut Rules, spec: &ReplicationSpec) {
     let factor = spec.factor;
     rules.require(matches!(factor, 1 | 3 | 5 | 7), "spec.replication.factor", || {
         let why = if factor > 0 && factor.is_multiple_of(2) {
-            " (an even number survives no more failures than the odd one below)"
+            " (an even number tolerates no more failures than the odd number below it)"
         } else {
             ""
         };
-        format!("{factor} is not possible{why}; write 1, 3, 5 or 7")
+        format!("{factor} is not valid{why}; use 1, 3, 5 or 7")
     });
     if let Some(min) = spec.min_available {
         let least = u32::from(factor > 1);
         rules.require((least..=factor.max(1)).contains(&min), "spec.replication.minAvailable", || {
-            format!("{min} is not possible with factor {factor}; write {least} to {factor}, or leave it out for the majority")
+            format!(
+                "{min} is not valid with factor {factor}; use {least} to {factor}, or omit the field \
+                 for a majority"
+            )
         });
     }
 }
@@ -184,17 +190,17 @@ fn partitioning(rules: &mut Rules, spec: &PartitioningSpec) {
     match spec.kind {
         PartitioningType::Range => {
             rules.require(spec.shards.is_none(), "spec.partitioning.shards", || {
-                "a range table has no number of shards; write splitKeys, or type: hash".into()
+                "shards applies only to hash partitioning; set splitKeys, or type: hash".into()
             });
             split_keys(rules, &spec.split_keys);
         }
         PartitioningType::Hash => {
             rules.require(spec.split_keys.is_empty(), "spec.partitioning.splitKeys", || {
-                "a hash table has no split keys; write shards: 8, or type: range".into()
+                "splitKeys applies only to range partitioning; set shards, or type: range".into()
             });
             let shards = spec.shard_count();
             rules.require((1..=SHARDS_MAX).contains(&shards), "spec.partitioning.shards", || {
-                format!("{shards} is not possible; write 1 to {SHARDS_MAX}")
+                format!("{shards} is not valid; use 1 to {SHARDS_MAX}")
             });
         }
     }
@@ -203,7 +209,7 @@ fn partitioning(rules: &mut Rules, spec: &PartitioningSpec) {
 fn split_keys(rules: &mut Rules, keys: &[String]) {
     let path = "spec.partitioning.splitKeys";
     rules.require(keys.len() < SHARDS_MAX as usize, path, || {
-        format!("{} keys are too many; write at most {}", keys.len(), SHARDS_MAX - 1)
+        format!("{} keys are too many; use at most {}", keys.len(), SHARDS_MAX - 1)
     });
     for (i, key) in keys.iter().enumerate() {
         let path = format!("{path}[{i}]");
@@ -211,13 +217,13 @@ fn split_keys(rules: &mut Rules, keys: &[String]) {
             "an empty key would leave the first shard without keys; remove it".into()
         });
         rules.require(key.len() <= SPLIT_KEY_BYTES_MAX, &path, || {
-            format!("{} bytes are too many for a key; write at most {SPLIT_KEY_BYTES_MAX}", key.len())
+            format!("a key of {} bytes is too long; use at most {SPLIT_KEY_BYTES_MAX}", key.len())
         });
         if let Some(before) = i.checked_sub(1).and_then(|b| keys.get(b)) {
             let shown = |k: &str| k.chars().take(40).collect::<String>();
             rules.require(before.as_bytes() < key.as_bytes(), &path, || {
                 format!(
-                    "`{}` does not come after `{}` in byte order; sort the keys and write each once",
+                    "`{}` does not come after `{}` in byte order; sort the keys and remove duplicates",
                     shown(key),
                     shown(before)
                 )
@@ -254,7 +260,11 @@ pub(crate) fn warnings(object: &Object) -> Vec<String> {
             ignored(&mut out, kubernetes_metadata(&o.metadata).into_iter());
             server_side(&mut out, o.status.is_some());
             if o.spec.replication_factor == Some(1) && !o.spec.cancel {
-                out.push("spec.replicationFactor: 1 keeps one copy, and the others go first; a lost disk loses data".into());
+                out.push(
+                    "spec.replicationFactor: 1 keeps one copy, and the other replicas are removed \
+                     first; a lost disk loses data"
+                        .into(),
+                );
             }
         }
         Object::Tenant(o) => {
@@ -266,7 +276,10 @@ pub(crate) fn warnings(object: &Object) -> Vec<String> {
             server_side(&mut out, o.status.is_some());
             for (i, rule) in o.spec.rules.iter().enumerate() {
                 if rule.prefixes.iter().flatten().any(|prefix| prefix.ends_with('*')) {
-                    out.push(format!("spec.rules[{i}].prefixes: `*` is no wildcard here, keys must have it; write the beginning alone"));
+                    out.push(format!(
+                        "spec.rules[{i}].prefixes: `*` is not a wildcard here and matches only a \
+                         literal `*`; write the prefix without it"
+                    ));
                 }
             }
         }

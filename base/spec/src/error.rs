@@ -7,7 +7,7 @@ use std::fmt;
 pub struct Violation {
     /// The field, for example `spec.replication.factor`.
     pub path: String,
-    /// Its value and what to do, for example `2 is not possible; write 1, 3, 5 or 7`.
+    /// Its value and what to do, for example `2 is not valid; use 1, 3, 5 or 7`.
     pub message: String,
 }
 

@@ -70,19 +70,19 @@ pub struct Target {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct KeepSpec {
-    /// So many of the newest.
+    /// Keeps the N newest backups.
     #[serde(default)]
     #[schemars(range(max = 250))]
     pub last: u32,
-    /// The last of each of so many hours that have one.
+    /// Keeps the last backup of each of the N latest hours that have one.
     #[serde(default)]
     #[schemars(range(max = 250))]
     pub hourly: u32,
-    /// The same for days, in UTC.
+    /// Like `hourly`, for days in UTC.
     #[serde(default)]
     #[schemars(range(max = 250))]
     pub daily: u32,
-    /// The same for weeks, from Monday.
+    /// Like `hourly`, for weeks that start on Monday.
     #[serde(default)]
     #[schemars(range(max = 250))]
     pub weekly: u32,

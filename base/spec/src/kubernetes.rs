@@ -12,7 +12,7 @@ use std::fmt;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ControlPlaneRef {
-    /// Its name.
+    /// Name of a ControlPlane in the same namespace.
     pub name: String,
 }
 
@@ -20,10 +20,10 @@ pub struct ControlPlaneRef {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ResourcesSpec {
-    /// What the scheduler sets aside, for example `{cpu: "1", memory: 2Gi}`.
+    /// Resource requests, for example `{cpu: "1", memory: 2Gi}`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub requests: BTreeMap<String, Amount>,
-    /// What the container may use at most.
+    /// Resource limits.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub limits: BTreeMap<String, Amount>,
 }
@@ -53,8 +53,11 @@ impl<'de> Deserialize<'de> for Amount {
                 let fits = !number.is_empty()
                     && number.bytes().all(|b| b.is_ascii_digit() || b == b'.')
                     && text.len() <= AMOUNT_LEN_MAX;
-                let refuse =
-                    || E::custom(format!("`{text:.40}` is not an amount; write for example 500m or 4Gi"));
+                let refuse = || {
+                    E::custom(format!(
+                        "`{text:.40}` is not an amount; use a Kubernetes quantity such as 500m or 4Gi"
+                    ))
+                };
                 fits.then(|| Amount(text.into())).ok_or_else(refuse)
             }
             fn visit_u64<E: de::Error>(self, number: u64) -> Result<Amount, E> {
@@ -97,7 +100,8 @@ pub struct PodTemplate {
     /// Labels and annotations.
     #[serde(default)]
     pub metadata: PodMetadata,
-    /// Parts of a Pod's spec: nodeSelector, tolerations, imagePullSecrets, containers and others.
+    /// Fields of a Pod spec, such as nodeSelector, tolerations or containers. Backups and Restores allow only
+    /// scheduling and security fields.
     #[serde(default)]
     #[schemars(schema_with = "anything")]
     pub spec: Map<String, Value>,
@@ -111,10 +115,10 @@ fn anything(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PodMetadata {
-    /// Those of the operator win.
+    /// Extra labels. The operator's own take precedence.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// Those of the operator win.
+    /// Extra annotations. The operator's own take precedence.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
 }
@@ -123,8 +127,8 @@ pub struct PodMetadata {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TopologySpec {
-    /// The node label over whose values stores are spread evenly, for example the zone. Copies of a
-    /// shard are kept in different ones while there are enough.
+    /// The node label across whose values stores are spread evenly. A shard's replicas are placed in different values
+    /// while there are enough.
     #[serde(default = "default_spread")]
     pub spread: String,
 }
@@ -143,15 +147,14 @@ impl Default for TopologySpec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UpdateStrategySpec {
-    /// `RollingUpdate`: the operator restarts stores, in waves. `OnDelete`: a store restarts when somebody
-    /// evicts its Pod.
+    /// `RollingUpdate`: the operator restarts stores in waves. `OnDelete`: a store restarts when its Pod is evicted.
     #[serde(default, rename = "type")]
     pub kind: UpdateStrategyType,
-    /// Stores that a roll restarts at once, as a number or a share, rounded down and at least one. Fewer where shards
-    /// would not bear it; unset: 10%.
+    /// The most stores that a rolling update restarts at once: a number, or a percentage (rounded down, at least
+    /// one). Fewer restart if shards require it. Default: 10%.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_unavailable: Option<crate::MaxUnavailable>,
-    /// Has one value and changes nothing: a roll has no timeout, and waits until the gate lets a store restart.
+    /// Has no effect: a rolling update never times out, and waits for the availability gate.
     #[serde(default)]
     pub on_timeout: OnTimeout,
 }
@@ -178,7 +181,7 @@ pub enum OnTimeout {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DisruptionPolicySpec {
-    /// Enforce: an eviction begins a restart in order. Off: it is refused, and nothing begins.
+    /// `Enforce`: an eviction starts a graceful restart. `Off`: evictions are rejected and start nothing.
     #[serde(default)]
     pub eviction_webhook: EvictionWebhook,
 }
@@ -197,10 +200,10 @@ pub enum EvictionWebhook {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ReplacementPolicySpec {
-    /// `Automatic`: by the operator. `Manual`: by you, with `offline: true` of the Store.
+    /// `Automatic`: the operator replaces a lost store. `Manual`: you set `offline: true` on the Store.
     #[serde(default)]
     pub mode: ReplacementMode,
-    /// Seconds for which its node is NotReady or gone before it counts as lost. Never a cordoned node.
+    /// How long a node must be NotReady or deleted before its store counts as lost. Cordoning does not count.
     #[serde(default = "default_replace_after_seconds")]
     #[schemars(range(min = 60, max = 604800))]
     pub after_seconds: u32,
@@ -230,10 +233,10 @@ pub enum ReplacementMode {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct VolumeRetentionSpec {
-    /// Whether they stay when the StoreCluster is deleted.
+    /// Whether volumes are kept when the StoreCluster is deleted.
     #[serde(default)]
     pub when_deleted: VolumeRetention,
-    /// Whether its volume stays when a store leaves because there are to be fewer.
+    /// Whether a store's volume is kept after a scale-down.
     #[serde(default)]
     pub when_scaled: VolumeRetention,
 }

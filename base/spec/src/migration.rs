@@ -19,32 +19,32 @@ impl TableMigration {
     pub const KIND: &'static str = "TableMigration";
 }
 
-/// What is wanted of a move.
+/// Desired state of the TableMigration.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TableMigrationSpec {
-    /// The Table that moves; it cannot be changed later.
+    /// The Table to move. Immutable.
     pub table: String,
-    /// The StoreCluster that it goes to; it cannot be changed later.
+    /// The destination StoreCluster. Immutable.
     pub to: String,
-    /// Copies of each shard afterwards: 1, 3, 5 or 7; it cannot be changed later; unset: as many as now.
+    /// Replication factor after the move: 1, 3, 5 or 7. Immutable. Default: unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 7))]
     pub replication_factor: Option<u32>,
-    /// What is copied in a second, on average and all copies together; unset: as fast as the stores' budgets allow.
+    /// Average copy rate, summed over all replicas. Default: as fast as the stores' limits allow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes_per_second: Option<ByteSize>,
-    /// The hours of each day in which copies begin, in UTC, for example `22:00-06:00`; unset: all day.
+    /// Daily period in UTC in which copies may start, for example `22:00-06:00`. Default: all day.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub window: Option<String>,
-    /// Shards that move at a time, 1 to 1024; unset: 4.
+    /// Number of shards that move at once. Default: 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1024))]
     pub concurrency: Option<u32>,
-    /// No copy begins while it is true; those under way are finished; unset: false.
+    /// Stops new copies from starting. Running copies finish. Default: false.
     #[serde(default, skip_serializing_if = "is_default")]
     pub paused: bool,
-    /// True puts the Table back where it was, and what has moved returns; it cannot be undone; unset: false.
+    /// Moves the Table back to its source. Cannot be undone. Default: false.
     #[serde(default, skip_serializing_if = "is_default")]
     pub cancel: bool,
 }
@@ -53,36 +53,36 @@ pub struct TableMigrationSpec {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct MigrationProgress {
-    /// What it does.
+    /// Phase of the move.
     pub phase: MigrationPhase,
-    /// It has ended, in whatever way.
+    /// Whether the move has ended, with any outcome.
     pub ready: bool,
-    /// What it waits for, or why it has stopped; empty: nothing.
+    /// What the move is waiting for or why it stopped, if anything.
     pub reason: String,
-    /// The StoreCluster that the table came from, where a cancel puts it back.
+    /// The source StoreCluster, to which a cancellation returns the table.
     pub from: String,
-    /// The replication factor that it had there.
+    /// The replication factor before the move.
     pub from_replication_factor: u32,
-    /// Of the bytes, 0 to 100; after a cancel, of the way back.
+    /// Percentage of bytes moved or, after a cancellation, moved back.
     pub percent: u32,
-    /// The table's shards now; they may split meanwhile.
+    /// Current number of shards. Shards may split during the move.
     pub shards: u64,
-    /// Those whose replicas are all where they belong.
+    /// Shards whose replicas are all at the destination.
     pub shards_done: u64,
-    /// Those of which a copy is on its way.
+    /// Shards with a copy in progress.
     pub shards_moving: u64,
-    /// Keys and values that are still to be copied, each copy counted.
+    /// Bytes of keys and values left to copy, summed over all replicas.
     pub left_bytes: u64,
-    /// New copies whose checksums were found equal to the old ones'.
+    /// New replicas whose checksums matched the old replicas.
     pub replicas_compared: u64,
-    /// What these held.
+    /// Bytes in the verified replicas.
     pub moved_bytes: u64,
-    /// How fast they were copied and compared, pauses left out.
+    /// Rate of copying and verifying, excluding pauses.
     pub bytes_per_second: u64,
-    /// An estimate, hours outside the window included; unset: not known, or it stands still.
+    /// Estimated time left, including hours outside the window. Unset if unknown or stopped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seconds_left: Option<u64>,
-    /// From its beginning until now, or until its end.
+    /// Duration of the move so far.
     pub seconds_elapsed: u64,
 }
 
@@ -132,7 +132,7 @@ impl FromStr for Window {
                 Ok(Self { from_minute, until_minute })
             }
             _ => Err(format!(
-                "`{}` is no window; write two different times of the day in UTC, for example 22:00-06:00",
+                "`{}` is not a valid window; use two different times of day in UTC, for example 22:00-06:00",
                 text.chars().take(40).collect::<String>()
             )),
         }

@@ -223,7 +223,7 @@ fn slips(document: &Document<'_>, tree: &Tree, kind: Kind) -> Vec<Problem> {
     let Ok(value) = serde_yaml::from_str::<Value>(document.text) else { return Vec::new() };
     let problem = |field: Unknown| {
         let (path, name) = (field.name(), field.path.last().cloned().unwrap_or_default());
-        let message = format!("unknown field `{name}`; there are {}", field.known.join(", "));
+        let message = format!("unknown field `{name}`; the known fields are {}", field.known.join(", "));
         Problem { at: tree.find(&path).map(|at| document.place(at)), path, message }
     };
     let mut problems: Vec<Problem> =

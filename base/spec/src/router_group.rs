@@ -53,23 +53,24 @@ pub struct RouterGroupSpec {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TenantLimits {
-    /// Connections; unset: 1000.
+    /// Open connections. Default: 1000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub connections: Option<u32>,
-    /// Subscriptions to routes, and calls and HTTP requests under way; unset: 2000.
+    /// Route subscriptions, calls and HTTP requests in progress. Default: 2000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub streams: Option<u32>,
-    /// Questions for routes, discoveries and logins in a second; a route counts once more for each 500 shards; unset: 1000.
+    /// Route lookups, discoveries and logins per second. A lookup counts once more for every 500 shards. Default:
+    /// 1000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub requests_per_second: Option<u32>,
-    /// Redis commands and HTTP requests in a second; unset: no limit.
+    /// Redis commands and HTTP requests per second. Default: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub commands_per_second: Option<u32>,
-    /// Commands, unread answers and subscribed names that are held for it, at least 1Mi; unset: 128Mi.
+    /// Memory for buffered commands, unread responses and subscribed names. At least 1Mi. Default: 128Mi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<ByteSize>,
 }
@@ -83,9 +84,10 @@ pub(crate) fn violations(group: &RouterGroup) -> Vec<Violation> {
         }
     };
     if group.name() == "default" {
-        let message = "the group `default` has all tenants that no other names; leave this out";
+        let message = "the group `default` serves all tenants that no other group lists; remove this field";
         require(spec.tenants.is_empty(), "spec.tenants", message);
-        let message = "those of the group `default` are the setting `routers` of access; leave this out";
+        let message = "the routers of the group `default` come from the access service's `routers` setting; \
+             remove this field";
         require(spec.routers.is_empty(), "spec.routers", message);
     } else {
         require(!spec.routers.is_empty(), "spec.routers", "list HOST:PORT of at least one routing process");
@@ -94,9 +96,9 @@ pub(crate) fn violations(group: &RouterGroup) -> Vec<Violation> {
         let fit = addresses.len() <= ADDRESSES_MAX && addresses.iter().all(|address| is_address(address));
         require(fit, path, &format!("list up to {ADDRESSES_MAX} addresses, each as HOST:PORT"));
     }
-    let message = format!("a group has up to {TENANTS_MAX} tenants; make another");
+    let message = format!("a group can have at most {TENANTS_MAX} tenants; create another group");
     require(spec.tenants.len() <= TENANTS_MAX, "spec.tenants", &message);
-    let message = format!("write up to {SPREAD_SECONDS_MAX}");
+    let message = format!("must be at most {SPREAD_SECONDS_MAX}");
     require(spec.spread_seconds.unwrap_or(0) <= SPREAD_SECONDS_MAX, "spec.spreadSeconds", &message);
     let limits = &spec.limits;
     for (path, limit) in [
@@ -105,10 +107,10 @@ pub(crate) fn violations(group: &RouterGroup) -> Vec<Violation> {
         ("spec.limits.requestsPerSecond", limits.requests_per_second),
         ("spec.limits.commandsPerSecond", limits.commands_per_second),
     ] {
-        require(limit != Some(0), path, "0 would serve nobody; write at least 1, or leave it out");
+        require(limit != Some(0), path, "0 would reject every client; use at least 1, or omit the field");
     }
     let has_room = limits.memory.is_none_or(|size| size.0 >= MEMORY_BYTES_MIN);
-    require(has_room, "spec.limits.memory", "write at least 1Mi, or leave it out");
+    require(has_room, "spec.limits.memory", "use at least 1Mi, or omit the field");
     found
 }
 

@@ -17,53 +17,52 @@ impl StoreCluster {
     pub const KIND: &'static str = "StoreCluster";
 }
 
-/// What is wanted of a class of stores.
+/// Desired state of the StoreCluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct StoreClusterSpec {
-    /// How many stores, 1 to 1000. Outside Kubernetes nobody starts them: fewer show as
-    /// InsufficientStores.
+    /// Number of stores. Outside Kubernetes you start them yourself, and too few are reported as InsufficientStores.
     #[serde(default = "default_replicas")]
     #[schemars(range(min = 1, max = 1000))]
     pub replicas: u32,
-    /// How they keep data.
+    /// The storage engine.
     #[serde(default)]
     pub engine: EngineSpec,
-    /// Where they keep it.
+    /// The volumes of each store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<StorageSpec>,
 
-    /// Kubernetes only: which ControlPlane; unset: the oldest of the namespace.
+    /// Kubernetes only. The ControlPlane to use. Default: the oldest in the namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub control_plane_ref: Option<ControlPlaneRef>,
-    /// Kubernetes only: encrypts all that the stores keep; it cannot be added or taken away later; unset: nothing is.
+    /// Kubernetes only. Encrypts all data of the stores. Cannot be added or removed later. Default: no encryption.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<EncryptionSpec>,
-    /// Kubernetes only: the container image; unset: that of the ControlPlane when the first store began.
+    /// Kubernetes only. Container image. Default: the ControlPlane's image when the first store started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
-    /// Kubernetes only: CPU and memory of each store.
+    /// Kubernetes only. CPU and memory of each store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourcesSpec>,
-    /// Kubernetes only: what else the Pods should have.
+    /// Kubernetes only. Additions to the Pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_template: Option<PodTemplate>,
-    /// Kubernetes only: where Pods may run.
+    /// Kubernetes only. How Pods are spread across nodes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub topology: TopologySpec,
-    /// Kubernetes only: how a change rolls out.
+    /// Kubernetes only. How changes to Pods are rolled out.
     #[serde(default, skip_serializing_if = "is_default")]
     pub update_strategy: UpdateStrategySpec,
-    /// Kubernetes only: what guards shards while Pods go.
+    /// Kubernetes only. How evictions are handled.
     #[serde(default, skip_serializing_if = "is_default")]
     pub disruption_policy: DisruptionPolicySpec,
-    /// Kubernetes only: when a lost store is replaced.
+    /// Kubernetes only. When a lost store is replaced.
     #[serde(default, skip_serializing_if = "is_default")]
     pub replacement_policy: ReplacementPolicySpec,
-    /// Kubernetes only: what happens to volumes.
+    /// Kubernetes only. Retention of the stores' volumes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub persistent_volume_claim_retention_policy: VolumeRetentionSpec,
-    /// Kubernetes only: the operator begins nothing new while it is true; unset: false.
+    /// Kubernetes only. Stops the operator from starting new changes. Default: false.
     #[serde(default, skip_serializing_if = "is_default")]
     pub paused: bool,
 }
@@ -76,8 +75,8 @@ fn default_replicas() -> u32 {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct EncryptionSpec {
-    /// A Secret of this namespace whose entry `keys` is a key file, as `undb key new` makes it. Its changes are taken up
-    /// without a restart.
+    /// A Secret in this namespace whose entry `keys` is a key file from `undb key new`. Changes to its contents need
+    /// no restart.
     pub secret_name: String,
 }
 
@@ -85,23 +84,23 @@ pub struct EncryptionSpec {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct EngineSpec {
-    /// How values are kept; it cannot be changed later. `separated` writes them once and suits 1 to 32 KB; `lsm` suits a
-    /// few bytes; `device` is `separated` on a block device, without a file system; `sled` is experimental.
+    /// Immutable. `separated` uses key-value separation, writes values once, and suits values of 1 to 32 KB. `lsm`
+    /// suits values of a few bytes. `device` is `separated` on a raw block device. `sled` is experimental.
     #[serde(default, rename = "type")]
     pub kind: EngineType,
-    /// For `separated`: from which size on.
+    /// Settings of key-value separation.
     #[serde(default)]
     pub separation: SeparationSpec,
-    /// Kubernetes only: memory for the caches and write buffers of one store; unset: two fifths of its memory limit,
-    /// or 256Mi without a limit.
+    /// Kubernetes only. Memory for each store's caches and write buffers. Default: 40% of its memory limit, or 256Mi
+    /// without a limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<ByteSize>,
-    /// Kubernetes only: where values are cached. `page`: in the kernel's page cache only; `direct`: in the engine's
-    /// memory only; unset or `block`: in both.
+    /// Kubernetes only. Where values are cached: the kernel's page cache (`page`), the engine's memory (`direct`), or
+    /// both (`block`, the default).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache: Option<CacheMode>,
-    /// Kubernetes only: what a store may read from its disk and write to it together, for disks that it shares with
-    /// others; at least 8Mi; unset: no limit.
+    /// Kubernetes only. Limit on each store's disk reads plus writes, for shared disks. At least 8Mi. Default: no
+    /// limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_bytes_per_second: Option<ByteSize>,
 }
@@ -160,7 +159,7 @@ impl EngineType {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SeparationSpec {
-    /// Values of this size and more stay out of the index; at most 1Mi. A change holds for new tables.
+    /// Values of at least this size are stored outside the index. At most 1Mi. A change affects only new tables.
     #[serde(default = "default_threshold")]
     pub threshold: ByteSize,
 }
@@ -179,22 +178,22 @@ fn default_threshold() -> ByteSize {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct StorageSpec {
-    /// Kubernetes only: the size of each store's volume; it cannot be changed later yet.
+    /// Kubernetes only. Size of each store's main volume. Immutable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<ByteSize>,
-    /// Kubernetes only: the StorageClass; unset: the cluster's default.
+    /// Kubernetes only. StorageClass. Default: the cluster's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class: Option<String>,
-    /// Kubernetes only: a volume for the log, on a disk that syncs fast; unset: it lies on the store's volume.
+    /// Kubernetes only. A volume for the write-ahead log, on a disk with fast syncs. Default: the main volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<TierSpec>,
-    /// Kubernetes only: a volume for the values that have left the log; unset: they lie on the store's volume.
+    /// Kubernetes only. A volume for values that have left the log. Default: the main volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub values: Option<TierSpec>,
-    /// Kubernetes only: the block volume of engine type `device`, for log, index and values.
+    /// Kubernetes only. The block volume of engine type `device`, which holds the log, index and values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub device: Option<TierSpec>,
-    /// Kubernetes only: a cache of index blocks and values, on a volume that comes and goes with the Pod; unset: none.
+    /// Kubernetes only. A cache of index blocks and values on an ephemeral volume. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache: Option<CacheTierSpec>,
 }
@@ -213,9 +212,9 @@ impl StorageSpec {
 /// One more volume of each store.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TierSpec {
-    /// Its size, 256Mi or more; it cannot be changed later yet.
+    /// Volume size, at least 256Mi. Immutable.
     pub size: ByteSize,
-    /// The StorageClass; unset: the cluster's default.
+    /// StorageClass. Default: the cluster's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class: Option<String>,
 }
@@ -224,12 +223,12 @@ pub struct TierSpec {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CacheTierSpec {
-    /// Its size, 16Mi or more.
+    /// Cache size, at least 16Mi.
     pub size: ByteSize,
-    /// The StorageClass; unset: the cluster's default.
+    /// StorageClass. Default: the cluster's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class: Option<String>,
-    /// True: in memory, as a part of the store's limit, and not on a volume of `class`; unset: false.
+    /// Keeps the cache in memory, within the store's memory limit, instead of on a volume. Default: false.
     #[serde(default, skip_serializing_if = "is_default")]
     pub in_memory: bool,
 }

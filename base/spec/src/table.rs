@@ -18,31 +18,31 @@ impl Table {
     pub const KIND: &'static str = "Table";
 }
 
-/// What is wanted of a table.
+/// Desired state of the Table.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TableSpec {
-    /// The class of stores that keep it.
+    /// The StoreCluster that stores the table.
     #[serde(default = "default_store_cluster")]
     pub store_cluster: String,
-    /// How many copies.
+    /// Replication of the table's shards.
     #[serde(default)]
     pub replication: ReplicationSpec,
-    /// How keys are spread over shards; it cannot be changed later.
+    /// How keys are distributed across shards. Immutable.
     #[serde(default)]
     pub partitioning: PartitioningSpec,
-    /// Seconds until a record that sets no TTL of its own expires; 0: never.
+    /// TTL of records that set none of their own. 0 means that they never expire.
     #[serde(default)]
     pub ttl_seconds: u64,
-    /// Upper bounds for the table as a whole; they may be changed at any time.
+    /// Limits for the whole table. They can be changed at any time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota: Option<QuotaSpec>,
-    /// What happens to data when the object is deleted: it stays for seven days and can be brought back, or it goes at
-    /// once.
+    /// When the Table is deleted, `Retain` keeps its data recoverable for seven days, and `Delete` removes it
+    /// immediately.
     #[serde(default)]
     pub deletion_policy: DeletionPolicy,
 
-    /// Kubernetes only: which ControlPlane; unset: the oldest of the namespace.
+    /// Kubernetes only. The ControlPlane to use. Default: the oldest in the namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub control_plane_ref: Option<ControlPlaneRef>,
 }
@@ -69,12 +69,12 @@ impl Default for TableSpec {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ReplicationSpec {
-    /// Copies of each shard, on different stores: 1, 3, 5 or 7.
+    /// Replicas of each shard, on different stores: 1, 3, 5 or 7.
     #[serde(default = "default_factor")]
     #[schemars(range(min = 1, max = 7))]
     pub factor: u32,
-    /// Copies that a planned disruption leaves, at most `factor`; unset: the majority. 0, with a factor of 1
-    /// only: planned restarts may take the one copy away, and its shards are not served meanwhile.
+    /// Replicas that must stay available during planned disruptions, at most `factor`. Default: a majority. 0 is
+    /// allowed only with factor 1, and lets planned restarts make shards unavailable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_available: Option<u32>,
 }
@@ -101,13 +101,13 @@ impl ReplicationSpec {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PartitioningSpec {
-    /// `range`: in key order, so that keys with one prefix can be scanned. `hash`: evenly, whatever the keys are.
+    /// `range` keeps keys in order, which allows prefix scans. `hash` distributes keys evenly.
     #[serde(default, rename = "type")]
     pub kind: PartitioningType,
-    /// For `range`: the hash keys at which a new shard begins, ascending; unset: one shard.
+    /// For `range`, the hash keys at which shards begin, in ascending order. Default: one shard.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub split_keys: Vec<String>,
-    /// For `hash`: how many equal shards, 1 to 1024; unset: 8.
+    /// For `hash`, the number of equal shards, 1 to 1024. Default: 8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shards: Option<u32>,
 }
@@ -139,16 +139,17 @@ impl PartitioningSpec {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct QuotaSpec {
-    /// Size of keys and values, one copy counted, from which on it takes deletes and no other writes; unset: no bound.
+    /// Size of keys and values, counting one replica, at which writes other than deletes are rejected. Default: no
+    /// limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<ByteSize>,
-    /// The size from which on its status warns, at most `bytes`; unset: it does not.
+    /// Size at which the status shows a warning, at most `bytes`. Default: no warning.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub soft_bytes: Option<ByteSize>,
-    /// Reads and writes together, each key of a request counted; more are told how long to wait. Unset: no bound.
+    /// Reads plus writes per second, counting each key. Excess requests are told how long to wait. Default: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requests_per_second: Option<u64>,
-    /// Keys and values that are read and written in a second; unset: no bound.
+    /// Bytes of keys and values read plus written per second. Default: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes_per_second: Option<ByteSize>,
 }

@@ -40,7 +40,7 @@ impl FromStr for MaxUnavailable {
             Some(digits) => digits.parse().ok().filter(|n| (1..=100).contains(n)).map(Self::Percent),
             None => text.parse().ok().filter(|n| *n > 0).map(Self::Stores),
         };
-        read.ok_or_else(|| format!("`{text:.40}` is no number of stores; write 1 or more, or 1% to 100%"))
+        read.ok_or_else(|| format!("`{text:.40}` is not a number of stores; use 1 or more, or 1% to 100%"))
     }
 }
 
@@ -69,7 +69,7 @@ impl<'de> Deserialize<'de> for MaxUnavailable {
             type Value = MaxUnavailable;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a number of stores or a share of them, for example 3 or 10%")
+                f.write_str("a number or percentage of stores, for example 3 or 10%")
             }
             fn visit_str<E: de::Error>(self, text: &str) -> Result<MaxUnavailable, E> {
                 text.parse().map_err(E::custom)
@@ -92,7 +92,7 @@ impl JsonSchema for MaxUnavailable {
 
     fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
         schemars::json_schema!({
-            "description": "A number of stores or a share of them, for example 3 or 10%.",
+            "description": "A number or percentage of stores, for example 3 or 10%.",
             "x-kubernetes-int-or-string": true,
             "anyOf": [{"type": "integer"}, {"type": "string"}]
         })

@@ -126,12 +126,13 @@ fn every_unknown_field_of_a_file_is_named_at_once() {
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!(lines.len(), 2, "{text}");
     assert!(
-        lines[0].starts_with("t.yaml:5:3: spec.replcation: unknown field `replcation`; there are "),
+        lines[0]
+            .starts_with("t.yaml:5:3: spec.replcation: unknown field `replcation`; the known fields are "),
         "{text}"
     );
     assert_eq!(
         lines[1],
-        "t.yaml:6:11: spec.quota.byte: unknown field `byte`; there are bytes, bytesPerSecond, requestsPerSecond, softBytes"
+        "t.yaml:6:11: spec.quota.byte: unknown field `byte`; the known fields are bytes, bytesPerSecond, requestsPerSecond, softBytes"
     );
 }
 
@@ -192,18 +193,14 @@ fn broken_yaml_is_told_what_to_do_about_it() {
     assert_advice(
         "  partitioning:\n    type: hash\n   shards: 4\n",
         "7:4",
-        "; indent the fields of one object alike",
+        "; indent the fields of one object equally",
     );
     assert_advice(
         "  partitioning:\n    type: hash\n      shards: 4\n",
         "7:13",
         "; indent the fields of one object",
     );
-    assert_advice(
-        "  partitioning:\n    type:hash\n    shards: 4\n",
-        "7:11",
-        "write a blank behind every `:`",
-    );
+    assert_advice("  partitioning:\n    type:hash\n    shards: 4\n", "7:11", "put a space after every `:`");
     assert_advice("  partitioning: {splitKeys: [a, b}\n", "5:29", "; close every `{` and `[`");
     assert_advice("  partitioning:\n    type: \"hash\n", "6:11", "unclosed quote; close it");
     assert_advice("  partitioning: @hash\n", "5:17", "; put the text in quotes");
@@ -218,9 +215,9 @@ fn every_rule_that_is_broken_is_listed_with_its_place() {
     ));
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!(lines.len(), 3, "{text}");
-    assert!(lines[0].starts_with("t.yaml:5:17: spec.replication.factor: 2 is not possible"), "{text}");
-    assert!(lines[0].ends_with("write 1, 3, 5 or 7"), "{text}");
-    assert!(lines[1].contains("spec.replication.minAvailable: 3 is not possible with factor 2"), "{text}");
+    assert!(lines[0].starts_with("t.yaml:5:17: spec.replication.factor: 2 is not valid"), "{text}");
+    assert!(lines[0].ends_with("use 1, 3, 5 or 7"), "{text}");
+    assert!(lines[1].contains("spec.replication.minAvailable: 3 is not valid with factor 2"), "{text}");
     assert!(
         lines[2].starts_with("t.yaml:7:20: spec.partitioning.splitKeys[1]: `a` does not come after `b`"),
         "{text}"
@@ -233,7 +230,7 @@ fn only_a_table_of_one_copy_may_be_without_any_for_a_while() {
     let Object::Table(single) = single else { panic!("kind") };
     assert_eq!(single.spec.replication.min_available(), 0);
     let text = refused(&table("  replication: {factor: 3, minAvailable: 0}\n"));
-    assert!(text.contains("0 is not possible with factor 3; write 1 to 3"), "{text}");
+    assert!(text.contains("0 is not valid with factor 3; use 1 to 3"), "{text}");
 }
 
 #[test]
@@ -245,14 +242,14 @@ fn the_line_of_a_later_document_counts_from_the_file() {
 #[test]
 fn layouts_that_do_not_fit_their_type_are_refused() {
     for (spec, want) in [
-        ("  partitioning: {type: hash, splitKeys: [a]}\n", "a hash table has no split keys"),
-        ("  partitioning: {type: range, shards: 8}\n", "a range table has no number of shards"),
-        ("  partitioning: {type: hash, shards: 0}\n", "0 is not possible; write 1 to 1024"),
+        ("  partitioning: {type: hash, splitKeys: [a]}\n", "splitKeys applies only to range partitioning"),
+        ("  partitioning: {type: range, shards: 8}\n", "shards applies only to hash partitioning"),
+        ("  partitioning: {type: hash, shards: 0}\n", "0 is not valid; use 1 to 1024"),
         ("  partitioning: {splitKeys: [\"\"]}\n", "remove it"),
-        ("  storeCluster: Small\n", "`Small` is not a name"),
-        ("  quota: {requestsPerSecond: 0}\n", "leave it out for no bound"),
-        ("  quota: {bytesPerSecond: 0}\n", "leave it out for no bound"),
-        ("  quota: {bytes: 1Gi, softBytes: 2Gi}\n", "at most as much as bytes"),
+        ("  storeCluster: Small\n", "`Small` is not a valid name"),
+        ("  quota: {requestsPerSecond: 0}\n", "omit the field for no limit"),
+        ("  quota: {bytesPerSecond: 0}\n", "omit the field for no limit"),
+        ("  quota: {bytes: 1Gi, softBytes: 2Gi}\n", "must not exceed bytes"),
     ] {
         let text = refused(&table(spec));
         assert!(text.contains(want), "{spec} -> {text}");
@@ -263,7 +260,7 @@ fn layouts_that_do_not_fit_their_type_are_refused() {
 fn a_wrong_version_and_a_wrong_name_are_refused() {
     let text = refused("apiVersion: undb.io/v9\nkind: Table\nmetadata: {name: -a}\nspec: {}\n");
     assert!(text.contains("apiVersion: `undb.io/v9` is not known to this version"), "{text}");
-    assert!(text.contains("metadata.name: `-a` is not a name"), "{text}");
+    assert!(text.contains("metadata.name: `-a` is not a valid name"), "{text}");
 }
 
 #[test]

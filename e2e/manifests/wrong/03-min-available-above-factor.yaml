@@ -1,4 +1,4 @@
-# refused: spec.replication.minAvailable: Invalid value: write 1 to the factor, or leave it out for the majority
+# refused: spec.replication.minAvailable: Invalid value: use a value from 1 to factor, or omit the field for a majority
 apiVersion: undb.io/v1alpha1
 kind: Table
 metadata: {name: packages}

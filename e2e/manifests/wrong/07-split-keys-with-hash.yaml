@@ -1,4 +1,4 @@
-# refused: a hash Table has no split keys; write shards: 8, or type: range
+# refused: splitKeys applies only to range partitioning; set shards, or type: range
 apiVersion: undb.io/v1alpha1
 kind: Table
 metadata: {name: packages}

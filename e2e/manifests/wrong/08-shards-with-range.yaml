@@ -1,4 +1,4 @@
-# refused: a range Table has no number of shards; write splitKeys, or type: hash
+# refused: shards applies only to hash partitioning; set splitKeys, or type: hash
 apiVersion: undb.io/v1alpha1
 kind: Table
 metadata: {name: packages}

@@ -1,4 +1,4 @@
-# refused: a Router serves some tenants or everybody else from its start; create another Router
+# refused: the tenants field cannot be added or removed after creation; create another Router
 apiVersion: undb.io/v1alpha1
 kind: Router
 metadata: {name: for-all}

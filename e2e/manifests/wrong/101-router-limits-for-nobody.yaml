@@ -1,4 +1,4 @@
-# refused: limits are those of the tenants of this Router; name them in tenants, or leave limits out
+# refused: limits requires tenants; list this Router's tenants, or remove limits
 apiVersion: undb.io/v1alpha1
 kind: Router
 metadata: {name: limited}

@@ -1,4 +1,4 @@
-# refused: default is the group of all tenants that no Router names; give a Router with tenants another name
+# refused: the name default is reserved for the group of tenants that no Router lists; give a Router with tenants another name
 apiVersion: undb.io/v1alpha1
 kind: Router
 metadata: {name: default}

@@ -1,4 +1,4 @@
-# refused: a Tenant cannot go over to another ControlPlane; create another Tenant there
+# refused: a Tenant cannot move to another ControlPlane; create another Tenant there
 apiVersion: undb.io/v1alpha1
 kind: Tenant
 metadata: {name: shop}

@@ -1,4 +1,4 @@
-# refused: metadata.name must have 1 to 56 of a-z, 0-9 and -, with a letter or digit at both ends; the name of a user is made from it
+# refused: metadata.name must be 1 to 56 characters from a-z, 0-9 and -, with a letter or digit at both ends; a user name is derived from it
 apiVersion: undb.io/v1alpha1
 kind: AccessPolicy
 metadata: {name: shop.web}

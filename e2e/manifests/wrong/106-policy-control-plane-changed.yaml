@@ -1,4 +1,4 @@
-# refused: an AccessPolicy cannot go over to another ControlPlane, where it would be withdrawn instead; create another AccessPolicy
+# refused: an AccessPolicy cannot move to another ControlPlane; create another AccessPolicy
 apiVersion: undb.io/v1alpha1
 kind: AccessPolicy
 metadata: {name: moved}

@@ -1,4 +1,4 @@
-# refused: a policy stays with its tenant; create another AccessPolicy
+# refused: the tenant of a policy cannot be changed; create another AccessPolicy
 apiVersion: undb.io/v1alpha1
 kind: AccessPolicy
 metadata: {name: sold}

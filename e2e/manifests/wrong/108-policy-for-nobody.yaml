@@ -1,4 +1,4 @@
-# refused: nobody gets these rights; write subjects, or a secretName
+# refused: the policy grants access to nobody; set subjects or secretName
 apiVersion: undb.io/v1alpha1
 kind: AccessPolicy
 metadata: {name: nobody}

@@ -1,4 +1,4 @@
-# refused: a Secret stays as long as its policy; create another AccessPolicy, and delete this one
+# refused: secretName cannot be changed or removed once set; create another AccessPolicy and delete this one
 apiVersion: undb.io/v1alpha1
 kind: AccessPolicy
 metadata: {name: renamed}

@@ -1,4 +1,4 @@
-# refused: the layout of a Table cannot be changed; create another Table and import into it
+# refused: the partitioning of a Table cannot be changed; create another Table and import into it
 apiVersion: undb.io/v1alpha1
 kind: Table
 metadata: {name: cut-range}

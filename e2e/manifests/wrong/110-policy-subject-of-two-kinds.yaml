@@ -1,4 +1,4 @@
-# refused: write exactly one of user, certificate, serviceAccount
+# refused: set exactly one of user, certificate, serviceAccount
 apiVersion: undb.io/v1alpha1
 kind: AccessPolicy
 metadata: {name: two}

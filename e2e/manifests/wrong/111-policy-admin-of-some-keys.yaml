@@ -1,4 +1,4 @@
-# refused: who may delete a table is not confined to keys; write role: write, or leave prefixes out
+# refused: the admin role cannot be limited to key prefixes; use role: write, or remove prefixes
 apiVersion: undb.io/v1alpha1
 kind: AccessPolicy
 metadata: {name: half}

@@ -1,4 +1,4 @@
-# refused: table, to and replicationFactor cannot be changed; apply another TableMigration, under another name
+# refused: table, to and replicationFactor cannot be changed; apply a new TableMigration with a different name
 apiVersion: undb.io/v1alpha1
 kind: TableMigration
 metadata: {name: redirected}

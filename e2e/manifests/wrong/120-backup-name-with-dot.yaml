@@ -1,4 +1,4 @@
-# refused: metadata.name must have 1 to 63 of a-z, 0-9 and -, with a letter or digit at both ends
+# refused: metadata.name must be 1 to 63 characters from a-z, 0-9 and -, with a letter or digit at both ends
 apiVersion: undb.io/v1alpha1
 kind: Backup
 metadata: {name: a.b}

@@ -1,4 +1,4 @@
-# refused: a Backup cannot be changed; apply another one, under another name
+# refused: a Backup cannot be changed; apply a new one with a different name
 apiVersion: undb.io/v1alpha1
 kind: Backup
 metadata: {name: changed}

@@ -1,4 +1,4 @@
-# refused: metadata.name must have 1 to 40 of a-z, 0-9 and -, with a letter or digit at both ends; names of Backups are made from it
+# refused: metadata.name must be 1 to 40 characters from a-z, 0-9 and -, with a letter or digit at both ends; Backup names are derived from it
 apiVersion: undb.io/v1alpha1
 kind: BackupSchedule
 metadata: {name: aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa}

@@ -1,4 +1,4 @@
-# refused: write five fields as cron has them, for example 30 2 * * *, or @hourly, @daily, @weekly or @monthly
+# refused: use five cron fields, for example 30 2 * * *, or @hourly, @daily, @weekly or @monthly
 apiVersion: undb.io/v1alpha1
 kind: BackupSchedule
 metadata: {name: wrong}

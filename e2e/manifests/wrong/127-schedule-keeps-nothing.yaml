@@ -1,4 +1,4 @@
-# refused: this would keep only the newest backup; write last, hourly, daily or weekly (last: 1 if that is meant)
+# refused: set last, hourly, daily or weekly; to keep only the newest backup, set last: 1
 apiVersion: undb.io/v1alpha1
 kind: BackupSchedule
 metadata: {name: wrong}

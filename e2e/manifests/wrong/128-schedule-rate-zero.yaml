@@ -1,4 +1,4 @@
-# refused: 0 would copy nothing; leave it out for no limit
+# refused: 0 would copy nothing; omit the field for no limit
 apiVersion: undb.io/v1alpha1
 kind: BackupSchedule
 metadata: {name: wrong}

@@ -1,4 +1,4 @@
-# refused: a place is a volume or an object store; write claimName or url, not both
+# refused: a backup location is a volume or an object store; set exactly one of claimName and url
 apiVersion: undb.io/v1alpha1
 kind: BackupSchedule
 metadata: {name: wrong}

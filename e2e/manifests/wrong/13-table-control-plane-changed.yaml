@@ -1,4 +1,4 @@
-# refused: a Table cannot go over to another ControlPlane; create another Table and import into it
+# refused: a Table cannot move to another ControlPlane; create another Table and import into it
 apiVersion: undb.io/v1alpha1
 kind: Table
 metadata: {name: gone-over}

@@ -1,4 +1,4 @@
-# refused: write s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX; credentials belong in the Secret of secretName
+# refused: use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX; put credentials in the Secret named by secretName
 apiVersion: undb.io/v1alpha1
 kind: BackupSchedule
 metadata: {name: wrong}

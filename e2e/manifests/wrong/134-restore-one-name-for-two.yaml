@@ -1,4 +1,4 @@
-# refused: another name is for one table; name only that one in tables
+# refused: newName applies to a single table; list only that table in tables
 apiVersion: undb.io/v1alpha1
 kind: Restore
 metadata: {name: wrong}

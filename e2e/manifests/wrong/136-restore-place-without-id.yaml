@@ -1,4 +1,4 @@
-# refused: write backup, the name of a Backup; or place and id
+# refused: set either backup (the name of a Backup), or both place and id
 apiVersion: undb.io/v1alpha1
 kind: Restore
 metadata: {name: wrong}

@@ -1,4 +1,4 @@
-# refused: say which keys: write either prefixes, or allKeys: true
+# refused: the rule must specify its keys: set either prefixes or allKeys: true
 apiVersion: undb.io/v1alpha1
 kind: AccessPolicy
 metadata: {name: blank}

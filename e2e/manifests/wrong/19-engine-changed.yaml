@@ -1,4 +1,4 @@
-# refused: the engine cannot be changed; create another StoreCluster and tables there
+# refused: the engine cannot be changed; create another StoreCluster and move the tables there
 apiVersion: undb.io/v1alpha1
 kind: StoreCluster
 metadata: {name: engine}

@@ -1,4 +1,4 @@
-# refused: this is too little for a store to run; write 16Mi or more
+# refused: this is too little memory for a store to run; use 16Mi or more
 apiVersion: undb.io/v1alpha1
 kind: StoreCluster
 metadata: {name: small-values}

@@ -1,4 +1,4 @@
-# refused: the engine's memory must be less than the container's limit, or the store is killed; leave about half of it to connections and the log
+# refused: engine.memory must be less than the container's memory limit, or the store is OOM-killed; leave about half of the limit for connections and the log
 apiVersion: undb.io/v1alpha1
 kind: StoreCluster
 metadata: {name: small-values}

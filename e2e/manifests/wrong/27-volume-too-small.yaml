@@ -1,4 +1,4 @@
-# refused: this is too little for a log of several segments; write 256Mi or more
+# refused: the volume is too small for a log of several segments; use 256Mi or more
 apiVersion: undb.io/v1alpha1
 kind: StoreCluster
 metadata: {name: small-values}

@@ -1,4 +1,4 @@
-# refused: the StorageClass cannot be changed: stores keep their volumes; create another StoreCluster
+# refused: the StorageClass cannot be changed, because stores keep their volumes; create another StoreCluster
 apiVersion: undb.io/v1alpha1
 kind: StoreCluster
 metadata: {name: class}

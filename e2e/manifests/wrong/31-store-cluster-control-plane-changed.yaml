@@ -1,4 +1,4 @@
-# refused: stores cannot go over to another ControlPlane: their data belongs to this one; create another StoreCluster
+# refused: stores cannot move to another ControlPlane, because their data belongs to this one; create another StoreCluster
 apiVersion: undb.io/v1alpha1
 kind: StoreCluster
 metadata: {name: gone-over}

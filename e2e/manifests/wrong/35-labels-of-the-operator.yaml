@@ -1,4 +1,4 @@
-# refused: labels that begin with undb.io/ belong to the operator; use another prefix
+# refused: labels that begin with undb.io/ are reserved for the operator; use another prefix
 apiVersion: undb.io/v1alpha1
 kind: StoreCluster
 metadata: {name: small-values}

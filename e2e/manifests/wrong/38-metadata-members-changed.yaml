@@ -1,4 +1,4 @@
-# refused: changing the number of metadata members is not supported yet; it stays as it was created
+# refused: changing the number of metadata members is not supported yet; keep the original number
 apiVersion: undb.io/v1alpha1
 kind: ControlPlane
 metadata: {name: members}

@@ -1,4 +1,4 @@
-# refused: volume growth is not supported yet; leave the size as it was created
+# refused: volume growth is not supported yet; keep the original size
 apiVersion: undb.io/v1alpha1
 kind: ControlPlane
 metadata: {name: member-volume}

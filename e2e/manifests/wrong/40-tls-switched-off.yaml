@@ -1,4 +1,4 @@
-# refused: TLS cannot be switched on or off later: processes of both kinds would not understand each other; create another ControlPlane
+# refused: TLS cannot be enabled or disabled after creation, because old and new processes could not communicate; create another ControlPlane
 apiVersion: undb.io/v1alpha1
 kind: ControlPlane
 metadata: {name: tls}

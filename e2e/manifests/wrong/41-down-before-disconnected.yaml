@@ -1,4 +1,4 @@
-# refused: a store is disconnected before it is down; write downSeconds (1800 if unset) greater than disconnectedSeconds (20 if unset)
+# refused: downSeconds (default 1800) must be greater than disconnectedSeconds (default 20)
 apiVersion: undb.io/v1alpha1
 kind: ControlPlane
 metadata: {name: undb}

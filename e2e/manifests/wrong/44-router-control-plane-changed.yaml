@@ -1,4 +1,4 @@
-# refused: a Router cannot go over to another ControlPlane; create another Router
+# refused: a Router cannot move to another ControlPlane; create another Router
 apiVersion: undb.io/v1alpha1
 kind: Router
 metadata: {name: gone-over}

@@ -1,4 +1,4 @@
-# refused: Stores are made by the operator, with metadata.name <storeCluster>-<ordinal>; raise replicas of the StoreCluster to get another one
+# refused: the operator creates Stores and names them <storeCluster>-<ordinal>; to add a store, raise replicas of the StoreCluster
 apiVersion: undb.io/v1alpha1
 kind: Store
 metadata: {name: mine}

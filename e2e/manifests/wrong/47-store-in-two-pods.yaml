@@ -1,4 +1,4 @@
-# refused: a Store is one Pod; change replicas of its StoreCluster
+# refused: a Store always has one Pod; change replicas of its StoreCluster instead
 apiVersion: undb.io/v1alpha1
 kind: Store
 metadata: {name: nobody-0}

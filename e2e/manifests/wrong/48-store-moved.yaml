@@ -1,4 +1,4 @@
-# refused: a Store stays in its StoreCluster; only offline may be changed
+# refused: a Store cannot move to another StoreCluster; only offline may be changed
 apiVersion: undb.io/v1alpha1
 kind: Store
 metadata: {name: nobody-a-1}

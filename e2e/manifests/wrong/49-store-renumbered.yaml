@@ -1,4 +1,4 @@
-# refused: a Store keeps its number; only offline may be changed
+# refused: the ordinal of a Store is fixed; only offline may be changed
 apiVersion: undb.io/v1alpha1
 kind: Store
 metadata: {name: nobody-2}

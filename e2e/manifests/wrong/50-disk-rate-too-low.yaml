@@ -1,4 +1,4 @@
-# refused: a large value would not be written in time; write 8Mi or more
+# refused: this rate is too slow to write a large value in time; use 8Mi or more
 apiVersion: undb.io/v1alpha1
 kind: StoreCluster
 metadata: {name: small-values}

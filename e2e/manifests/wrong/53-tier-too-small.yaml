@@ -1,4 +1,4 @@
-# refused: this volume is too small for a store; write 256Mi or more
+# refused: this volume is too small for a store; use 256Mi or more
 apiVersion: undb.io/v1alpha1
 kind: StoreCluster
 metadata: {name: tier-too-small}

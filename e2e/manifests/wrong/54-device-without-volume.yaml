@@ -1,4 +1,4 @@
-# refused: engine type device needs storage.device, and no other engine takes it; write both or neither
+# refused: engine type device and storage.device require each other; set both or neither
 apiVersion: undb.io/v1alpha1
 kind: StoreCluster
 metadata: {name: device-without-volume}

@@ -1,4 +1,4 @@
-# refused: a device holds log and values too; leave storage.log and storage.values out
+# refused: a device also holds the log and values; remove storage.log and storage.values
 apiVersion: undb.io/v1alpha1
 kind: StoreCluster
 metadata: {name: device-with-log}

@@ -1,4 +1,4 @@
-# refused: this is too little for a cache; write 16Mi or more
+# refused: the cache is too small; use 16Mi or more
 apiVersion: undb.io/v1alpha1
 kind: StoreCluster
 metadata: {name: cache-too-small}

@@ -1,4 +1,4 @@
-# refused: a cache in memory is a part of the container's limit; give it half of that at most
+# refused: an in-memory cache counts toward the container's memory limit; use at most half of the limit
 apiVersion: undb.io/v1alpha1
 kind: StoreCluster
 metadata: {name: cache-above-limit}

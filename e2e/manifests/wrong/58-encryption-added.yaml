@@ -1,4 +1,4 @@
-# refused: encryption cannot be switched on or off later; create another StoreCluster, and move the tables there
+# refused: encryption cannot be enabled or disabled after creation; create another StoreCluster and move the tables there
 apiVersion: undb.io/v1alpha1
 kind: StoreCluster
 metadata: {name: encryption-added}

@@ -1,4 +1,4 @@
-# refused: engine type sled writes its files by itself, and they would not be encrypted; take another engine
+# refused: engine type sled does not support encryption; use another engine
 apiVersion: undb.io/v1alpha1
 kind: StoreCluster
 metadata: {name: encryption-with-sled}

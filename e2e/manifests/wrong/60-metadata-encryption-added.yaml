@@ -1,4 +1,4 @@
-# refused: encryption of metadata cannot be switched on or off later; create another ControlPlane, and restore a backup there
+# refused: metadata encryption cannot be enabled or disabled after creation; create another ControlPlane and restore a backup there
 apiVersion: undb.io/v1alpha1
 kind: ControlPlane
 metadata: {name: metadata-encryption-added}

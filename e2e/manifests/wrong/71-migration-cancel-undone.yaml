@@ -1,4 +1,4 @@
-# refused: a cancel cannot be undone; apply another TableMigration, under another name
+# refused: a cancellation cannot be undone; apply a new TableMigration with a different name
 apiVersion: undb.io/v1alpha1
 kind: TableMigration
 metadata: {name: undone}

@@ -1,4 +1,4 @@
-# refused: 0 would move nothing; leave it out for no limit, or write paused: true
+# refused: 0 would move nothing; omit the field for no limit, or set paused: true
 apiVersion: undb.io/v1alpha1
 kind: TableMigration
 metadata: {name: move}

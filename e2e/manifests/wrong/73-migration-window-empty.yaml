@@ -1,4 +1,4 @@
-# refused: write two different times of the day in UTC, for example 22:00-06:00
+# refused: use two different times of day in UTC, for example 22:00-06:00
 apiVersion: undb.io/v1alpha1
 kind: TableMigration
 metadata: {name: move}

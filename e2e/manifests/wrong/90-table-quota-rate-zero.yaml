@@ -1,4 +1,4 @@
-# refused: 0 would refuse every request; leave it out for no bound
+# refused: 0 would reject every request; omit the field for no limit
 apiVersion: undb.io/v1alpha1
 kind: Table
 metadata: {name: packages}

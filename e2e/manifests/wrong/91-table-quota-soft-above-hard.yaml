@@ -1,4 +1,4 @@
-# refused: the warning would come after writes are refused; write at most as much as bytes
+# refused: softBytes must not exceed bytes, or the warning would come after writes are rejected
 apiVersion: undb.io/v1alpha1
 kind: Table
 metadata: {name: packages}

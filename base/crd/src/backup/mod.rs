@@ -10,7 +10,7 @@ use undb_spec::is_default;
 use undb_spec::job::KeepSpec;
 use undb_spec::{ByteSize, ControlPlaneRef, EncryptionSpec, PodTemplate, ResourcesSpec};
 
-/// What is backed up, and where to.
+/// The tables to back up, and the backup location.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "undb.io",
@@ -25,95 +25,97 @@ use undb_spec::{ByteSize, ControlPlaneRef, EncryptionSpec, PodTemplate, Resource
 )]
 #[serde(rename_all = "camelCase")]
 pub struct BackupSpec {
-    /// By name; unset: all that the ControlPlane has.
+    /// Names of the tables to back up. Default: all tables of the ControlPlane.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tables: Vec<String>,
-    /// Where it is written.
+    /// The backup location.
     pub to: PlaceSpec,
-    /// It shares no file with earlier backups of its place; unset: it writes only what has changed.
+    /// Takes a full backup, which shares no files with earlier ones. Default: incremental.
     #[serde(default, skip_serializing_if = "is_default")]
     pub full: bool,
-    /// For so long after it began it counts for the condition ThreeTwoOne of its Tables; unset: two days.
+    /// How long after its start the backup counts toward the ThreeTwoOne condition of its Tables. Default: two days.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fresh_for_seconds: Option<u64>,
-    /// Of keys and values; unset: as fast as it goes.
+    /// Rate limit for keys and values. Default: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes_per_second: Option<ByteSize>,
-    /// Which ControlPlane; unset: the oldest of the namespace.
+    /// The ControlPlane to use. Default: the oldest in the namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub control_plane_ref: Option<ControlPlaneRef>,
     /// CPU and memory of the Job's Pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourcesSpec>,
-    /// What else that Pod should have, for example a serviceAccountName that has a role in the cloud.
+    /// Additions to the Job's Pod, such as a serviceAccountName with a cloud role. Only labels and the scheduling and
+    /// security fields are allowed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_template: Option<PodTemplate>,
 }
 
-/// Where backups lie: on a volume or in an object store.
+/// A backup location: a volume or an object store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PlaceSpec {
-    /// A PersistentVolumeClaim of this namespace.
+    /// A PersistentVolumeClaim in this namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claim_name: Option<String>,
     /// s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
-    /// A folder on the volume, or below the URL; unset: the top.
+    /// A directory on the volume or below the URL. Default: the root.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
-    /// A Secret whose keys become the environment of the Job: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION,
-    /// AWS_ENDPOINT and their likes.
+    /// A Secret with the object store's settings, such as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and
+    /// AWS_ENDPOINT.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_name: Option<String>,
-    /// Its first key encrypts a new backup, and any opens older ones; unset: backups are in the clear.
+    /// Encryption keys. The first key encrypts new backups, and any key can decrypt older ones. Default: no
+    /// encryption.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<EncryptionSpec>,
-    /// Your word that it outlives the site of this cluster, for the condition ThreeTwoOne; unset: it does not.
+    /// Declares the location off-site, for the ThreeTwoOne condition. Nothing verifies this. Default: false.
     #[serde(default, skip_serializing_if = "is_default")]
     pub elsewhere: bool,
 }
 
-/// What is.
+/// Observed state of the Backup.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct BackupStatus {
-    /// The generation of the spec that this status is about.
+    /// The spec generation that this status describes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// What its Jobs have done.
     #[serde(flatten)]
     pub run: RunStatus,
-    /// What it has added to its place.
+    /// Bytes added to the backup location.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub written_bytes: Option<u64>,
-    /// The same, for people.
+    /// `writtenBytes` in human-readable form.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub written: Option<String>,
-    /// Whose tables it has.
+    /// The ControlPlane that was backed up.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub control_plane: Option<String>,
-    /// A table with a higher id is younger than it.
+    /// Tables with a higher id were created after the backup started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub table_id_max: Option<u64>,
-    /// Tables that could not be read, and are not in it.
+    /// Number of tables that could not be read and are missing from the backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lacking_count: Option<u64>,
-    /// The first ten of them.
+    /// The first ten missing tables.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lacking: Vec<String>,
-    /// Of a schedule's Backup: ids of earlier ones whose data has gone by the policy.
+    /// For a scheduled Backup, ids of earlier backups that the retention policy deleted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pruned: Vec<String>,
-    /// Why that policy could not be carried out. This backup is good all the same.
+    /// Why the retention policy could not be applied. This backup is still valid.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prune_error: Option<String>,
-    /// Ready (it is whole), Reconciling, Stalled.
+    /// Ready (the backup is complete), Reconciling, Stalled.
     pub conditions: Vec<Condition>,
 }
 
-/// When Backups are made, and which stay.
+/// When Backups are created, and which are kept.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "undb.io",
@@ -128,47 +130,48 @@ pub struct BackupStatus {
 )]
 #[serde(rename_all = "camelCase")]
 pub struct BackupScheduleSpec {
-    /// As cron has it, in UTC: minute, hour, day, month, day of the week; or @hourly, @daily, @weekly, @monthly. The first
-    /// Backup is made at once.
+    /// A five-field cron expression in UTC, or @hourly, @daily, @weekly or @monthly. The first Backup starts
+    /// immediately.
     pub schedule: String,
-    /// No Backup is begun while it is true; one that runs goes on.
+    /// Stops new Backups from starting. A running Backup continues.
     #[serde(default, skip_serializing_if = "is_default")]
     pub suspend: bool,
-    /// Which stay. After each backup the others are deleted, data and objects.
+    /// Retention policy. After each backup, the data and objects of backups that no rule keeps are deleted.
     pub keep: KeepSpec,
-    /// What each Backup is. They lie in the folder NAMESPACE/NAME of its place, which belongs to this schedule alone.
+    /// The spec of each Backup. Backups are stored in the directory NAMESPACE/NAME of the location, which only this
+    /// schedule may use.
     pub backup: BackupSpec,
 }
 
-/// What is.
+/// Observed state of the BackupSchedule.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct BackupScheduleStatus {
-    /// The generation of the spec that this status is about.
+    /// The spec generation that this status describes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// The time for which its last Backup was made.
+    /// The scheduled time of the latest Backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_schedule_time: Option<Time>,
-    /// When the next is due; unset while it is suspended.
+    /// When the next Backup is due. Unset while suspended.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_schedule_time: Option<Time>,
-    /// Its Backup that has not ended.
+    /// The Backup in progress.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub active: Option<String>,
-    /// Its newest Backup that is whole.
+    /// The newest complete Backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_successful: Option<String>,
-    /// When that began.
+    /// When that Backup started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_successful_time: Option<Time>,
-    /// Its Backups that can be restored.
+    /// Number of restorable Backups.
     pub kept: u32,
-    /// Ready (the last Backup is whole, and the policy was carried out), Reconciling, Stalled.
+    /// Ready (the last Backup is complete and retention was applied), Reconciling, Stalled.
     pub conditions: Vec<Condition>,
 }
 
-/// What is brought back, and as what. A table is made, or must be empty: nothing is overwritten.
+/// The backup and tables to restore. Each target table must be absent or empty.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "undb.io",
@@ -183,33 +186,33 @@ pub struct BackupScheduleStatus {
 )]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreSpec {
-    /// Which backup.
+    /// The backup to restore.
     pub from: SourceSpec,
-    /// By their names in the backup; unset: all that it has.
+    /// Table names as they are in the backup. Default: all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tables: Vec<String>,
-    /// Another name, for one table.
+    /// Restores a single table under this name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new_name: Option<String>,
-    /// Of a table that is made; unset: as its spec says, or more if it has outgrown that.
+    /// Number of shards of a newly created table. Default: as in its spec, or more if the table has outgrown that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shards: Option<u32>,
-    /// Of a table that is made; unset: as it was.
+    /// StoreCluster of a newly created table. Default: as in the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store_cluster: Option<String>,
-    /// Of a table that is made; unset: as it was.
+    /// Replication factor of a newly created table. Default: as in the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_factor: Option<u32>,
-    /// Of keys and values; unset: as fast as it goes.
+    /// Rate limit for keys and values. Default: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes_per_second: Option<ByteSize>,
-    /// Which ControlPlane; unset: the oldest of the namespace.
+    /// The ControlPlane to use. Default: the oldest in the namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub control_plane_ref: Option<ControlPlaneRef>,
     /// CPU and memory of the Job's Pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourcesSpec>,
-    /// What else that Pod should have, for example a serviceAccountName that has a role in the cloud.
+    /// Additions to the Job's Pod, with the same restrictions as in a Backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_template: Option<PodTemplate>,
 }
@@ -218,31 +221,33 @@ pub struct RestoreSpec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SourceSpec {
-    /// A Backup of this namespace. If it still runs, it is waited for.
+    /// A Backup in this namespace. If it is still running, the Restore waits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<String>,
-    /// A place, also one that another cluster wrote. It is only read.
+    /// A backup location, with the same fields as `to` of a Backup. It is only read, and may belong to another
+    /// cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<PlaceSpec>,
-    /// Of the backup in that place. One that is not there is answered with the newest that are.
+    /// The backup's id in that location. If it is not found, the error lists the newest ids.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
 }
 
-/// What is.
+/// Observed state of the Restore.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RestoreStatus {
-    /// The generation of the spec that this status is about.
+    /// The spec generation that this status describes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// What its Jobs have done.
     #[serde(flatten)]
     pub run: RunStatus,
-    /// Its tables were found absent or empty. From then on, records of the backup in them are taken for its own work.
+    /// The target tables were found absent or empty. From then on, records that match the backup count as already
+    /// restored.
     #[serde(skip_serializing_if = "is_default")]
     pub checked: bool,
-    /// Ready (its tables may be used), Reconciling, Stalled.
+    /// Ready (the tables can be used), Reconciling, Stalled.
     pub conditions: Vec<Condition>,
 }
 
@@ -250,37 +255,38 @@ pub struct RestoreStatus {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RunStatus {
-    /// Pending, Checking (a Restore), Running; at its end Completed, Partial (the backup lacks tables) or Failed.
+    /// Pending, Checking (Restore only) or Running; finally Completed, Partial (tables are missing from the backup)
+    /// or Failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub phase: Option<String>,
-    /// How it stands; of a failure also what to do.
+    /// Current progress or, after a failure, what to do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// The id of the backup in its place, as `undb backup list` shows it.
+    /// The backup's id, as shown by `undb backup list`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_id: Option<String>,
-    /// Pods that its Job has begun. Each goes on where the last was cut off.
+    /// Number of Pods that the Job started. Each resumes where the previous one stopped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub attempts: Option<u32>,
-    /// When it began.
+    /// Start time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Time>,
-    /// When it ended.
+    /// End time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub completed_at: Option<Time>,
-    /// How many tables.
+    /// Number of tables.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tables: Option<u64>,
-    /// How many records.
+    /// Number of records.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub records: Option<u64>,
-    /// Of their keys and values.
+    /// Total size of keys and values.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
-    /// The same, for people.
+    /// `bytes` in human-readable form.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size: Option<String>,
-    /// Bytes of keys and values a second, for people.
+    /// Throughput in human-readable form.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub speed: Option<String>,
 }

@@ -11,18 +11,20 @@ const RS: &str = "Restore";
 const NAME: &str =
     "self.metadata.name.size() <= 63 && self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')";
 const NAME_MESSAGE: &str =
-    "metadata.name must have 1 to 63 of a-z, 0-9 and -, with a letter or digit at both ends";
+    "metadata.name must be 1 to 63 characters from a-z, 0-9 and -, with a letter or digit at both ends";
 const ONE_PLACE: &str = "has(self.claimName) != has(self.url)";
-const ONE_PLACE_MESSAGE: &str = "a place is a volume or an object store; write claimName or url, not both";
+const ONE_PLACE_MESSAGE: &str =
+    "a backup location is a volume or an object store; set exactly one of claimName and url";
 const URL: &str = "self.matches('^(s3|gs|az)://[-a-z0-9._]+(/[^ ?#$]*)?$')";
-const URL_MESSAGE: &str = "write s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX; credentials belong in the Secret of secretName";
+const URL_MESSAGE: &str = "use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX; put \
+    credentials in the Secret named by secretName";
 const RATE: &str =
     "!has(self.bytesPerSecond) || quantity(string(self.bytesPerSecond)).compareTo(quantity('1')) >= 0";
-const RATE_MESSAGE: &str = "0 would copy nothing; leave it out for no limit";
+const RATE_MESSAGE: &str = "0 would copy nothing; omit the field for no limit";
 
 pub(crate) const RULES: &[Rule] = &[
     rule(BK, "", NAME, NAME_MESSAGE),
-    rule(BK, "spec", "self == oldSelf", "a Backup cannot be changed; apply another one, under another name"),
+    rule(BK, "spec", "self == oldSelf", "a Backup cannot be changed; apply a new one with a different name"),
     rule(BK, "spec", RATE, RATE_MESSAGE).field(".bytesPerSecond"),
     rule(BK, "spec.to", ONE_PLACE, ONE_PLACE_MESSAGE),
     rule(BK, "spec.to.url", URL, URL_MESSAGE),
@@ -31,51 +33,53 @@ pub(crate) const RULES: &[Rule] = &[
         BS,
         "",
         "self.metadata.name.size() <= 40 && self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')",
-        "metadata.name must have 1 to 40 of a-z, 0-9 and -, with a letter or digit at both ends; names of Backups are made from it",
+        "metadata.name must be 1 to 40 characters from a-z, 0-9 and -, with a letter or digit at \
+         both ends; Backup names are derived from it",
     ),
     rule(
         BS,
         "spec.schedule",
         "self.matches('^(@(hourly|daily|weekly|monthly)|[^ ]+( +[^ ]+){4})$')",
-        "write five fields as cron has them, for example 30 2 * * *, or @hourly, @daily, @weekly or @monthly",
+        "use five cron fields, for example 30 2 * * *, or @hourly, @daily, @weekly or @monthly",
     ),
     rule(
         BS,
         "spec.keep",
         "(has(self.last) && self.last > 0) || (has(self.hourly) && self.hourly > 0) || (has(self.daily) && self.daily > 0) || (has(self.weekly) && self.weekly > 0)",
-        "this would keep only the newest backup; write last, hourly, daily or weekly (last: 1 if that is meant)",
+        "set last, hourly, daily or weekly; to keep only the newest backup, set last: 1",
     ),
     rule(BS, "spec.backup", RATE, RATE_MESSAGE).field(".bytesPerSecond"),
     rule(BS, "spec.backup.to", ONE_PLACE, ONE_PLACE_MESSAGE),
     rule(BS, "spec.backup.to.url", URL, URL_MESSAGE),
     //
     rule(RS, "", NAME, NAME_MESSAGE),
-    rule(RS, "spec", "self == oldSelf", "a Restore cannot be changed; apply another one, under another name"),
+    rule(RS, "spec", "self == oldSelf", "a Restore cannot be changed; apply a new one with a different name"),
     rule(RS, "spec", RATE, RATE_MESSAGE).field(".bytesPerSecond"),
     rule(
         RS,
         "spec",
         "!has(self.newName) || !has(self.tables) || self.tables.size() <= 1",
-        "another name is for one table; name only that one in tables",
+        "newName applies to a single table; list only that table in tables",
     )
     .field(".newName"),
     rule(
         RS,
         "spec.replicationFactor",
         "self in [1, 3, 5, 7]",
-        "write 1, 3, 5 or 7 (an even number survives no more failures than the odd one below)",
+        "use 1, 3, 5 or 7 (an even number tolerates no more failures than the odd number below it)",
     ),
     rule(
         RS,
         "spec.from",
         "has(self.backup) != has(self.place) && has(self.place) == has(self.id)",
-        "write backup, the name of a Backup; or place and id",
+        "set either backup (the name of a Backup), or both place and id",
     ),
     rule(
         RS,
         "spec.from.id",
         "self.matches('^[0-9]{8}-[0-9]{6}-[0-9a-f]{8}$')",
-        "an id looks like 20270131-235959-0a1b2c3d; status.backupId of a Backup has it, and `undb backup list PLACE`",
+        "a backup id looks like 20270131-235959-0a1b2c3d; find it in status.backupId of a Backup, or \
+         with `undb backup list PLACE`",
     ),
     rule(RS, "spec.from.place", ONE_PLACE, ONE_PLACE_MESSAGE),
     rule(RS, "spec.from.place.url", URL, URL_MESSAGE),
