@@ -1,6 +1,6 @@
 apiVersion: v2
 name: undb
-description: The operator of UNDB, its resource definitions, and a first database.
+description: The UNDB operator, its custom resource definitions, and an optional initial database.
 type: application
 version: 0.1.0
 appVersion: 0.1.0

@@ -18,10 +18,10 @@ operator:
     tag: ""                      # default: the chart's appVersion
     pullPolicy: IfNotPresent
   imagePullSecrets: []           # for the operator alone, in addition to those above
-  replicas: 2                    # one leads, all answer evictions
-  leaseSeconds: 15               # how long the others wait for a leader that has gone silent, 3 to 300
-  # Namespaces to look after; empty: that of the release. Rights are given in these only, and among them is to
-  # read and write Secrets. ["*"]: all namespaces, those that come later too.
+  replicas: 2                    # one is the leader; all serve the eviction webhook
+  leaseSeconds: 15               # how long until an unresponsive leader is replaced, 3 to 300
+  # Namespaces to watch. Empty means the release's namespace, and ["*"] means all namespaces, including future ones.
+  # The operator gets RBAC permissions only in these namespaces. They include reading and writing Secrets.
   watchNamespaces: []
   log: info,kube=warn            # for example info,undb_operator=debug
   logFormat: json                # json or text
@@ -33,33 +33,33 @@ operator:
   affinity: {}
   priorityClassName: ""
   podAnnotations: {}
-  extraEnv: []                   # as in a container
+  extraEnv: []                   # same format as `env` of a container
 
-# `kubectl drain` of a node with stores: the webhook begins a restart in order and names the shards it
-# waits for. Without it the budgets still refuse, and nothing begins.
+# When `kubectl drain` evicts a store, the webhook starts a graceful restart and reports the shards that it waits
+# for. Without the webhook, the PodDisruptionBudgets still reject the eviction, and no restart begins.
 evictionWebhook:
   enabled: true
 
-# Refuses the deletion of a Store that still holds data and of a StoreCluster or ControlPlane with Tables, and
-# changes of what only the operator writes.
+# Rejects deleting a Store that still holds data, deleting a StoreCluster or ControlPlane that has Tables, and
+# changing fields that only the operator writes.
 admissionPolicy:
   enabled: true
 
-# Pods log in to the first database with the tokens of their ServiceAccounts. For that its access Pods get a ServiceAccount,
-# NAME-access, that may create TokenReviews and nothing else.
+# Lets Pods log in to the initial database with their ServiceAccount tokens. The database's access Pods get a
+# ServiceAccount, NAME-access, whose only permission is to create TokenReviews.
 tokenReview:
   enabled: true
 
 networkPolicy:
   enabled: true
 
-# A first database in the namespace of the release. `helm uninstall` keeps its resources, and a later install
-# takes them over as they are. `spec` takes what the resource takes: docs/crds.md.
+# An initial database in the release's namespace. `helm uninstall` keeps its resources, and a later install adopts
+# them unchanged. Each `spec` has the fields of its resource: see docs/reference/crds.md.
 controlPlane:
   create: true
   name: undb
-  # Requests, here and below: without them the kubelet evicts these Pods first when memory is short, and asks
-  # neither a budget nor the gate.
+  # Keep the resource requests here and below. Without them, the kubelet evicts these Pods first under memory
+  # pressure, and bypasses both the PodDisruptionBudgets and the availability gate.
   spec:
     metadata:
       resources: {requests: {cpu: 50m, memory: 128Mi}}

@@ -9,17 +9,17 @@ use std::time::Duration;
 const EXAMPLES: &str = "\
 Examples:
   undb-operator crds | kubectl apply --server-side -f -    install the resource definitions
-  undb-operator run --image registry.example/undb:0.1.0    run it against the current kubectl context
-  undb-operator crds ./crds                                write them as files, one a kind
+  undb-operator run --image registry.example/undb:0.1.0    run against the current kubectl context
+  undb-operator crds ./crds                                write the definitions to one file per kind
 
-In a cluster the Helm chart starts `run` with its settings in environment variables.
+In a cluster, the Helm chart starts `run` and passes its settings as environment variables.
 
-Exit codes: 0 ended in order; 2 the command line is wrong; 3 the API server cannot be reached or refuses;
-5 the resource definitions are not installed; 11 a port is in use; 14 leadership was lost, start it again;
-20 a fault of ours.";
+Exit codes: 0 clean shutdown; 2 invalid command line; 3 the API server is unreachable or denies access;
+5 the resource definitions are not installed; 11 a port is in use; 14 leadership was lost (restart it);
+20 internal error.";
 
-/// Runs UNDB on Kubernetes: ControlPlane, StoreCluster, Router and Table resources in, Pods that are
-/// only stopped when every shard can bear it out
+/// The Kubernetes operator of UNDB. It manages ControlPlane, StoreCluster, Router, Table and related
+/// resources, and stops a store's Pod only when every shard on it stays available
 #[derive(Debug, Parser)]
 #[command(name = "undb-operator", version, after_help = EXAMPLES, disable_help_subcommand = true)]
 pub struct Cli {
@@ -30,11 +30,11 @@ pub struct Cli {
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Run the operator: controllers when it leads, the eviction webhook always
+    /// Run the operator. Every replica serves the eviction webhook, and the leader runs the controllers
     Run(Box<Run>),
     /// Print the resource definitions, or write them as files into a directory
     Crds {
-        /// One file a kind goes here; without it all are printed
+        /// Directory to write one file per kind into. Default: print all definitions
         dir: Option<PathBuf>,
     },
     /// Print the version
@@ -44,9 +44,9 @@ pub enum Command {
 /// How a line of the log looks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// For people
+    /// Human-readable text
     Text,
-    /// One JSON object a line
+    /// One JSON object per line
     Json,
 }
 
@@ -62,41 +62,41 @@ pub enum UnsafeGate {
 /// Settings of `run`.
 #[derive(Clone, Debug, Args)]
 pub struct Run {
-    /// The image of the roles where a resource names none; it is kept in the resource's status from then on
+    /// Default UNDB image for resources that set none. A resource records it in its status and keeps it
     #[arg(long, env = "UNDB_IMAGE", value_name = "IMAGE")]
     pub image: String,
     /// Pull Secrets for every Pod whose podTemplate names none, separated by commas
     #[arg(long, env = "UNDB_IMAGE_PULL_SECRETS", value_delimiter = ',', value_name = "SECRETS")]
     pub image_pull_secrets: Vec<String>,
-    /// The operator's own namespace: its Lease and the webhook's Secret lie there
+    /// The operator's own namespace, which holds its Lease and the webhook's Secret
     #[arg(long, env = "POD_NAMESPACE", default_value = "default", value_name = "NAMESPACE")]
     pub namespace: String,
-    /// The operator's own Pod, for events and as the holder of the Lease
+    /// Name of the operator's own Pod, used in events and as the holder of the Lease
     #[arg(long, env = "POD_NAME", default_value = "undb-operator", value_name = "NAME")]
     pub pod_name: String,
-    /// Namespaces to look after, separated by commas; none: all
+    /// Comma-separated namespaces to watch. Default: all namespaces
     #[arg(long, env = "UNDB_WATCH_NAMESPACES", value_delimiter = ',', value_name = "NAMESPACES")]
     pub watch_namespaces: Vec<String>,
-    /// The Lease by which replicas choose their leader
+    /// Name of the Lease used for leader election
     #[arg(long, default_value = "undb-operator", value_name = "NAME")]
     pub lease: String,
-    /// How long the others wait for a leader that has gone silent: 3 to 300
+    /// How long the other replicas wait before they replace an unresponsive leader (3 to 300)
     #[arg(long, env = "UNDB_LEASE_SECONDS", default_value_t = 15, value_name = "SECONDS",
         value_parser = clap::value_parser!(u64).range(3..=300))]
     pub lease_seconds: u64,
-    /// Where the API server calls the eviction webhook, HTTPS
+    /// Listen address of the eviction webhook (HTTPS)
     #[arg(long, env = "UNDB_WEBHOOK_LISTEN", default_value = "0.0.0.0:9443", value_name = "HOST:PORT")]
     pub webhook_listen: String,
-    /// Where /healthz, /readyz and /metrics are served, plain HTTP
+    /// Listen address for /healthz, /readyz and /metrics (plain HTTP)
     #[arg(long, env = "UNDB_ADMIN", default_value = "0.0.0.0:9090", value_name = "HOST:PORT")]
     pub admin: String,
-    /// How the log looks
+    /// Log format
     #[arg(long, env = "UNDB_LOG_FORMAT", value_enum, default_value = "text")]
     pub log_format: LogFormat,
-    /// What is logged, for example `info` or `info,undb_operator=debug`
+    /// Log filter, for example `info` or `info,undb_operator=debug`
     #[arg(long, env = "UNDB_LOG", default_value = "info,kube=warn", value_name = "FILTER")]
     pub log: String,
-    /// How long an orderly end may take; less than the Pod's grace period
+    /// Time limit for a graceful shutdown. Keep it below the Pod's termination grace period
     #[arg(long, default_value = "25", value_name = "SECONDS")]
     pub grace_seconds: u64,
     /// Test setting, only read from the environment

@@ -81,6 +81,8 @@ pub trait Connector: Send + Sync {
 
     /// Its members of metadata, for when that does not serve.
     async fn members(&self, _namespace: &str, control_plane: &str) -> Result<Arc<dyn MembersApi>> {
-        Err(crate::error::Error::Fatal(format!("the members of {control_plane} cannot be asked this way")))
+        Err(crate::error::Error::Fatal(format!(
+            "this connector cannot query the metadata members of {control_plane}"
+        )))
     }
 }

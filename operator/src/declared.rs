@@ -43,7 +43,7 @@ pub async fn apply<K: Object>(ctx: &Ctx, control: &dyn ControlApi, about: &K, wa
         return Ok(());
     }
     tracing::info!(kind = %K::kind(&()), object = about.name_any(), result = outcome.result, "applied");
-    let note = format!("the control plane says: {}", outcome.result);
+    let note = format!("applied to the control plane: {}", outcome.result);
     ctx.event(about, EventType::Normal, "Applied", note).await;
     // Also that a deleted table of this name is still kept: the new one is empty, and who did not mean to
     // delete it has some days to notice.

@@ -251,7 +251,7 @@ async fn one_scope<R: Reconcile>(ctx: Arc<Ctx>, namespace: Option<String>, shutd
         .run(reconcile::<R>, |_, _, _| Requeue::requeue(RETRY), ctx)
         .for_each(|done| async move {
             if let Err(error) = done {
-                tracing::warn!(kind = %R::Kind::kind(&()), %error, "not reconciled");
+                tracing::warn!(kind = %R::Kind::kind(&()), %error, "reconciliation failed");
             }
         })
         .await;

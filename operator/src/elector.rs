@@ -141,7 +141,7 @@ impl Elector {
         match self.state {
             State::Over => return vec![Effect::Over],
             State::Leader { valid_until } if at >= valid_until && !matches!(event, Event::End) => {
-                return self.lose("no renewal was confirmed in time");
+                return self.lose("the Lease was not renewed in time");
             }
             State::Releasing { until } if at >= until => return self.over(),
             _ => {}
@@ -386,7 +386,7 @@ pub async fn run(
                     request = Some(Box::pin(replace(api.clone(), name.clone(), *lease)));
                 }
                 Effect::Lead { transitions } => {
-                    tracing::info!(lease = name, transitions, "this process leads now");
+                    tracing::info!(lease = name, transitions, "became the leader");
                     leadership_tx.send_replace(Leadership::Leading { transitions });
                 }
                 Effect::Lost { reason } => {

@@ -23,7 +23,7 @@ pub enum Error {
     #[error("control plane: {0}")]
     Control(SdkError),
     /// Something that an object names is not there (yet).
-    #[error("{what} {name} is not there; {remedy}")]
+    #[error("{what} {name} was not found; {remedy}")]
     Missing {
         /// Its kind.
         what: &'static str,
@@ -40,8 +40,9 @@ pub enum Error {
     },
     /// A Table had a table, which did not come back with metadata.
     #[error(
-        "table {0} did not come back when metadata was rebuilt, and is not made anew: it would be empty, and hide what \
-         missing stores may still have. To begin with an empty one, delete this Table and create it again"
+        "table {0} was not recovered when the metadata was rebuilt. It is not recreated \
+         automatically, because an empty table would hide data that unavailable stores may still \
+         have. To start with an empty table, delete this Table and create it again"
     )]
     TableLost(String),
     /// Certificates and keys.

@@ -147,8 +147,9 @@ pub const TWO_BUDGETS: &str = "TwoBudgets";
 /// What to do about a second one.
 pub fn two_budgets(second: &str) -> String {
     format!(
-        "PodDisruptionBudget {second} selects its Pod too, and Kubernetes evicts no Pod that two select: delete \
-         {second}, or let its selector leave out Pods with the label {STORE_LABEL}"
+        "PodDisruptionBudget {second} also selects this Pod, and Kubernetes cannot evict a Pod that \
+         two budgets select: delete {second}, or change its selector to exclude Pods with the label \
+         {STORE_LABEL}"
     )
 }
 
@@ -196,7 +197,7 @@ async fn existing(ctx: &Ctx, namespace: &str, store: &str) -> Result<PodDisrupti
     found.ok_or_else(|| Error::Missing {
         what: "PodDisruptionBudget",
         name: format!("{namespace}/{store}"),
-        remedy: "the next pass makes it".into(),
+        remedy: "the operator creates it in the next reconciliation".into(),
     })
 }
 

@@ -178,7 +178,10 @@ pub async fn may_stop_with(control: &dyn ControlApi, lease: DisruptionLease, ask
     // From STOPPED only by way of CATCHING_UP: the gate is asked anew, and the fence is closed.
     if lease.phase() == Phase::Stopped {
         if ask.is_open {
-            let denial = Denial { refusal: "its budget is closed first".into(), ..Denial::default() };
+            let denial = Denial {
+                refusal: "waiting for the store's PodDisruptionBudget to be closed first".into(),
+                ..Denial::default()
+            };
             return Ok(Answer::Wait { lease: Some(lease), denial });
         }
         step(control, &lease, Phase::CatchingUp, &[]).await?;

@@ -44,7 +44,7 @@ fn write_crds(dir: &Path) -> ExitCode {
     });
     match written {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => fail(LOCAL, &format!("cannot write into {}: {error}", dir.display())),
+        Err(error) => fail(LOCAL, &format!("cannot write to {}: {error}", dir.display())),
     }
 }
 
@@ -58,7 +58,7 @@ fn run_operator(options: Run) -> ExitCode {
     }
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return fail(INTERNAL, &format!("no runtime: {error}")),
+        Err(error) => return fail(INTERNAL, &format!("cannot start the async runtime: {error}")),
     };
     let ended = runtime.block_on(run::run(options));
     // IMPORTANT: whatever still runs is dropped with the process; a leader that lost must not do one step more.
@@ -66,7 +66,7 @@ fn run_operator(options: Run) -> ExitCode {
     match ended {
         Ok(End::Orderly) => ExitCode::SUCCESS,
         Ok(End::LeadershipLost { reason }) => {
-            fail(LEADERSHIP_LOST, &format!("leadership was lost: {reason}; start it again"))
+            fail(LEADERSHIP_LOST, &format!("leadership was lost: {reason}; restart the operator"))
         }
         Err(failure) => fail(code(&failure), &failure.to_string()),
     }

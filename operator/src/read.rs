@@ -49,7 +49,8 @@ pub async fn read<K: Object>(ctx: &Ctx, namespace: &str, name: &str) -> Result<O
         }
         Err(error) => {
             let problem = format!(
-                "this version of the operator cannot read it: {error}; upgrade the operator, or write what it knows"
+                "this version of the operator cannot parse the object: {error}; upgrade the \
+                 operator, or use only values that it supports"
             );
             let error = Error::invalid("spec", problem);
             report(ctx, &api, &raw, &error).await;
@@ -66,10 +67,10 @@ fn is_changed(raw: &Value) -> bool {
 async fn warn_of_newer<K: Object>(ctx: &Ctx, object: &K, newer: &Newer) {
     let names: Vec<String> = newer.iter().map(|(path, _)| path.join(".")).collect();
     let note = format!(
-        "{}: not known to this version of the operator; kept, and without effect until it is upgraded",
+        "{}: unknown to this version of the operator; preserved, but ignored until the operator is upgraded",
         names.join(", ")
     );
-    tracing::warn!(object = object.name_any(), fields = ?names, "fields of a newer version");
+    tracing::warn!(object = object.name_any(), fields = ?names, "unknown fields; upgrade the operator");
     ctx.event(object, EventType::Warning, "UnknownFields", note).await;
 }
 

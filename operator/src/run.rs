@@ -91,7 +91,7 @@ pub async fn run(options: Run) -> Result<End, Failure> {
         image = settings.image,
         namespace = settings.namespace,
         watch_namespaces = ?settings.watch_namespaces,
-        "operator starts"
+        "operator starting"
     );
     let connector = Arc::new(KubeConnector::new(client.clone(), settings.unsafe_gate_off));
     let ctx = Ctx::new(client.clone(), settings, connector);
@@ -117,7 +117,7 @@ pub async fn run(options: Run) -> Result<End, Failure> {
     shutdown.begin();
     let released = tokio::time::timeout(RELEASE, release(&ctx)).await;
     if !matches!(released, Ok(Ok(()))) {
-        tracing::warn!(?released, "finalizers not looked at");
+        tracing::warn!(?released, "could not check for finalizers to release");
     }
     tasks.join().await.map_err(|failure| Failure::Task(failure.to_string()))?;
     ended

@@ -70,7 +70,7 @@ impl Declared for AccessPolicy {
         let shown = declared::shown(control, POLICIES, &subject.name).await?;
         if shown.is_none() && declared::shown(control, TENANTS, &policy.spec.tenant).await?.is_none() {
             let (name, remedy) =
-                (policy.spec.tenant.clone(), "apply it, or name another in spec.tenant".into());
+                (policy.spec.tenant.clone(), "apply the Tenant, or name another one in spec.tenant".into());
             return Err(Error::Missing { what: "Tenant", name, remedy });
         }
         let tokens = secret::keep_user(control, policy).await?;
@@ -82,14 +82,16 @@ impl Declared for AccessPolicy {
         // Such a policy is from before there was `allKeys`. It is as it was, so it is never applied, and never refused.
         if let Some(at) = policy.spec.rules.iter().position(|rule| !rule.names_its_keys()) {
             let message = format!(
-                "it is in force, and spec.rules[{at}] opens every key; write prefixes, or allKeys: true"
+                "the policy is in effect, but spec.rules[{at}] grants access to every key without \
+                 saying so; set prefixes, or allKeys: true"
             );
             return Ok(Condition::new("Ready", false, "KeysNotNamed", message));
         }
         let has_accounts = policy.spec.subjects.iter().any(|one| one.service_account.is_some());
         if has_accounts && control_plane.spec.token_review.is_none() {
             let message = format!(
-                "it is in force, but no ServiceAccount can log in; set spec.tokenReview of ControlPlane {}",
+                "the policy is in effect, but no ServiceAccount can log in; set spec.tokenReview of \
+                 ControlPlane {}",
                 control_plane.name_any()
             );
             return Ok(Condition::new("Ready", false, "NoTokenReview", message));
@@ -108,7 +110,7 @@ impl Declared for AccessPolicy {
 }
 
 fn in_force() -> Condition {
-    Condition::new("Ready", true, "Reconciled", "the control plane has it as it is written here")
+    Condition::new("Ready", true, "Reconciled", "the control plane has applied this spec")
 }
 
 /// The holder of its Secret is one more subject.

@@ -87,7 +87,7 @@ pub(super) async fn keep(
 async fn whereabouts(ctx: &Ctx, subject: &Subject<AccessPolicy>) -> Result<BTreeMap<String, ByteString>> {
     let name = names::client_secret(&subject.control_plane()?.name_any());
     let Some(found) = api::<Secret>(ctx, &subject.namespace).get_opt(&name).await? else {
-        let remedy = "the operator makes it with the ControlPlane; see its status".into();
+        let remedy = "the operator creates it for the ControlPlane; check the ControlPlane's status".into();
         return Err(Error::Missing { what: "Secret", name, remedy });
     };
     let mut data = found.data.unwrap_or_default();
@@ -100,7 +100,10 @@ fn token_in(secret: &Secret, policy: &AccessPolicy) -> Result<Option<String>> {
     let ours = owner_reference(policy)?;
     let mut owners = secret.owner_references().iter();
     let Some(owner) = owners.find(|owner| owner.kind == ours.kind && owner.name == ours.name) else {
-        let problem = format!("Secret {} is somebody else's; delete it, or this policy", secret.name_any());
+        let problem = format!(
+            "Secret {} exists and is not owned by this policy; delete the Secret or this policy",
+            secret.name_any()
+        );
         return Err(Error::invalid("spec.secretName", problem));
     };
     let token = secret.data.as_ref().and_then(|data| data.get("token")).filter(|_| owner.uid == ours.uid);
@@ -116,7 +119,7 @@ async fn add_token(
     let user = user_of(&subject.name);
     let token = new_token(&user, rand::random());
     let hash = token_hash(&token);
-    let told = format!("token {} of user {user} is for Secret {secret}", token_id(&hash));
+    let told = format!("issued token {} of user {user} for Secret {secret}", token_id(&hash));
     let add = v1::AddToken { user, hash, ttl_ms: 0, note: "made by the operator".into() };
     control.change_access(Change::AddToken(add)).await?;
     ctx.event(&subject.object, EventType::Normal, "TokenMade", told).await;

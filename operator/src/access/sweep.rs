@@ -88,10 +88,19 @@ async fn orphans<K: Object>(
 /// One that is refused holds up no other.
 async fn tell(ctx: &Ctx, parent: &ControlPlane, what: String, outcome: Result<()>) -> Result<()> {
     let (reason, note) = match outcome {
-        Ok(()) => ("Withdrawn", format!("{what} went without the operator, and is withdrawn now")),
-        Err(error) if error.needs_a_person() => {
-            ("NotWithdrawn", format!("{what} is gone here, and stays there: {error}"))
-        }
+        Ok(()) => (
+            "Withdrawn",
+            format!(
+                "{what} was deleted without the operator's cleanup, and has now been removed from the \
+             control plane"
+            ),
+        ),
+        Err(error) if error.needs_a_person() => (
+            "NotWithdrawn",
+            format!(
+                "{what} was deleted from Kubernetes, but cannot be removed from the control plane: {error}"
+            ),
+        ),
         Err(error) => return Err(error),
     };
     ctx.event(parent, EventType::Warning, reason, note).await;

@@ -84,7 +84,7 @@ pub async fn index(ctx: &Ctx, namespace: &str) -> Option<Arc<Index>> {
             index
         }
         Err(error) => {
-            tracing::warn!(namespace, %error, "backups not read");
+            tracing::warn!(namespace, %error, "cannot list Backups");
             before
         }
     }
@@ -116,17 +116,18 @@ impl Index {
             (
                 table.replicas as usize + places.len() < 3,
                 "Three",
-                "three copies: raise replication.factor, or back it up to more places",
+                "three copies: raise replication.factor, or back it up to more locations",
             ),
             (
                 places.is_empty(),
                 "Two",
-                "a second kind: no fresh Backup has it; apply a BackupSchedule, or see why that fails",
+                "a second kind of copy: no fresh Backup contains it; apply a BackupSchedule, or \
+                 check why its Backups fail",
             ),
             (
                 !fresh.iter().any(|entry| entry.is_elsewhere),
                 "One",
-                "one elsewhere: no fresh Backup of it is in a place with elsewhere: true",
+                "an off-site copy: no fresh Backup of it is in a location with elsewhere: true",
             ),
         ];
         let (words, sentences): (Vec<&str>, Vec<&str>) = lacks
@@ -139,10 +140,10 @@ impl Index {
                 "ThreeTwoOne",
                 true,
                 "Met",
-                "it has three copies, of two kinds, one of them elsewhere",
+                "the table has three copies of two kinds, and one of them is off-site",
             ),
             false => {
-                let message = format!("it lacks {}", sentences.join(". It lacks "));
+                let message = format!("the table lacks {}", sentences.join(". It lacks "));
                 Condition::new("ThreeTwoOne", false, format!("Lacks{}", words.concat()), message)
             }
         }

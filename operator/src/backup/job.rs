@@ -179,7 +179,10 @@ fn check_template(template: &PodTemplate) -> Result<()> {
     let allowed = TEMPLATE_FIELDS.join(", ");
     Err(Error::invalid(
         path,
-        format!("may not be set, since this Pod has the administrators' token; labels may be, and {allowed}"),
+        format!(
+            "cannot be set, because this Pod holds the administrators' token; the allowed fields are \
+             labels, {allowed}"
+        ),
     ))
 }
 
@@ -286,7 +289,7 @@ fn progress(job: &Job, pods: &[Pod], now_ms: u64) -> Progress {
         return match report_of(end) {
             Some(report) => Progress::Succeeded(Box::new(report)),
             None => Progress::Failed(format!(
-                "its Pod ended well and left no report; see `kubectl logs job/{name}`"
+                "the Job's Pod succeeded but left no report; see `kubectl logs job/{name}`"
             )),
         };
     }
@@ -296,17 +299,17 @@ fn progress(job: &Job, pods: &[Pod], now_ms: u64) -> Progress {
     let last_error = pods.iter().rev().find_map(end_of).map(error_of);
     if let Some(failed) = condition("Failed") {
         let why = last_error.or_else(|| failed.message.clone()).unwrap_or_default();
-        return Progress::Failed(format!("{why} (`kubectl logs job/{name}` has more)"));
+        return Progress::Failed(format!("{why} (see `kubectl logs job/{name}`)"));
     }
     let Some(newest) = pods.last() else {
         return Progress::Going(format!(
-            "Job {name} has no Pod yet; if that lasts, `kubectl describe job {name}` says why"
+            "Job {name} has no Pod yet; if this persists, see `kubectl describe job {name}`"
         ));
     };
     match (stuck(newest, now_ms), last_error) {
         (Some((reason, sentence)), _) => Progress::Stuck(reason, sentence),
-        (None, Some(error)) => Progress::Going(format!("Job {name} tries again, after: {error}")),
-        (None, None) => Progress::Going(format!("`kubectl logs -f job/{name}` says how far it is")),
+        (None, Some(error)) => Progress::Going(format!("Job {name} is retrying after an error: {error}")),
+        (None, None) => Progress::Going(format!("follow the progress with `kubectl logs -f job/{name}`")),
     }
 }
 
@@ -321,9 +324,9 @@ fn report_of(end: &ContainerStateTerminated) -> Option<Report> {
 
 fn error_of(end: &ContainerStateTerminated) -> String {
     report_of(end).and_then(|report| report.error).unwrap_or_else(|| match end.reason.as_deref() {
-        Some("OOMKilled") => "its Pod ran out of memory; raise spec.resources".into(),
+        Some("OOMKilled") => "the Job's Pod ran out of memory; raise spec.resources".into(),
         _ => format!(
-            "its Pod ended with {}: {:.400}",
+            "the Job's Pod exited with {}: {:.400}",
             end.exit_code,
             end.message.as_deref().unwrap_or_default().trim()
         ),
@@ -339,7 +342,10 @@ fn stuck(pod: &Pod, now_ms: u64) -> Option<(String, String)> {
     let conditions = pod.status.as_ref()?.conditions.as_ref()?;
     let waits = conditions.iter().find(|found| found.type_ == "PodScheduled" && found.status == "False")?;
     let age_ms = now_ms.saturating_sub(time_ms(&pod.creation_timestamp()?));
-    let sentence =
-        format!("Pod {} has no node: {}", pod.name_any(), waits.message.as_deref().unwrap_or_default());
+    let sentence = format!(
+        "Pod {} cannot be scheduled: {}",
+        pod.name_any(),
+        waits.message.as_deref().unwrap_or_default()
+    );
     (age_ms >= UNSCHEDULED_MS_MAX).then(|| ("Unschedulable".into(), sentence))
 }

@@ -21,10 +21,11 @@ use undb_spec::job::{Order, RESTORED_BY, Target, Work};
 
 const CHECK: &str = "check";
 const FILL: &str = "fill";
-const AFTER_CHECK: &str = "Nothing was changed; when that is mended, apply another Restore";
-const AFTER_FILL: &str = "Tables of which `undb get tables` says Restoring are NOT whole; leave all others. Save what anybody \
-                          else has written to these, delete them (`undb delete table NAME` where there is no Table), and \
-                          apply another Restore for what is missing";
+const AFTER_CHECK: &str = "Nothing was changed. Fix the cause, then apply a new Restore";
+const AFTER_FILL: &str = "Tables that `undb get tables` shows as Restoring are INCOMPLETE; leave all other \
+    tables alone. Save any data that clients have written to the incomplete tables, delete those tables \
+    (`undb delete table NAME` if there is no Table object), and apply a new Restore for the missing \
+    tables";
 
 /// What there is.
 #[derive(Default)]
@@ -131,14 +132,14 @@ impl Reconcile for Restores {
         match (step, &job.progress) {
             _ if status::has_ended(&status.run) => {}
             (Step::AwaitBackup, _) => {
-                status::say(&mut status.run, status::PENDING, "its Backup has not ended yet")
+                status::say(&mut status.run, status::PENDING, "waiting for the Backup to finish")
             }
             (Step::Refuse(why), _) => {
                 status::fail(&mut status.run, format!("{why}. {after_failure}"), now_ms)
             }
             (_, Progress::Succeeded(_)) if !status.checked => {
                 status.checked = true;
-                status::say(&mut status.run, status::RUNNING, "its tables are absent or empty");
+                status::say(&mut status.run, status::RUNNING, "the target tables are absent or empty");
             }
             _ => status::follow(&mut status.run, job, after_failure, now_ms),
         }
@@ -193,23 +194,23 @@ fn begin(seen: &Seen<'_, Restores>) -> Result<Step> {
     let Some(name) = &from.backup else {
         return match (&from.place, &from.id) {
             (Some(place), Some(id)) => create(seen, place, id.clone()),
-            _ => Err(Error::invalid("spec.from", "write backup, or place and id")),
+            _ => Err(Error::invalid("spec.from", "set either backup, or both place and id")),
         };
     };
     let Some(backup) = &seen.observed.backup else {
-        let remedy =
-            "`kubectl get backups` lists those that are; without the object, restore from its place and id"
-                .into();
+        let remedy = "list Backups with `kubectl get backups`; if the object is gone, restore by \
+             spec.from.place and spec.from.id"
+            .into();
         return Err(Error::Missing { what: "Backup", name: name.clone(), remedy });
     };
     let (id, began_with) = (take::id(backup), run(restore).and_then(|run| run.backup_id.as_ref()));
     if began_with.is_some_and(|began_with| *began_with != id) {
-        return Ok(Step::Refuse(format!("Backup {name} is another one than when this began")));
+        return Ok(Step::Refuse(format!("Backup {name} was replaced after this Restore started")));
     }
     match take::run(backup) {
         Some(run) if status::has_data(run) => create(seen, &backup.spec.to, id),
         Some(run) if status::has_ended(run) => {
-            Ok(Step::Refuse(format!("Backup {name} has failed; name another one")))
+            Ok(Step::Refuse(format!("Backup {name} failed; restore from another Backup")))
         }
         _ => Ok(Step::AwaitBackup),
     }

@@ -60,7 +60,7 @@ impl Reconcile for Schedules {
 
     fn resolve(subject: &Subject<BackupSchedule>, _: &Settings) -> Result<Cron> {
         let refuse = |why: croner::errors::CronError| {
-            Error::invalid("spec.schedule", format!("{why}; write it as cron has it, for example 30 2 * * *"))
+            Error::invalid("spec.schedule", format!("{why}; use cron syntax, for example 30 2 * * *"))
         };
         let cron: Cron = subject.object.spec.schedule.parse().map_err(refuse)?;
         // The 30th of February is read without complaint.
@@ -170,10 +170,10 @@ fn conditions_of(schedule: &BackupSchedule, backups: &[&Backup]) -> [Condition; 
     let (is_ready, reason, message) = match (trouble(backups), last) {
         (Some((reason, message)), _) => (false, reason, message),
         _ if schedule.spec.suspend => {
-            (true, "Suspended", "no Backup is begun while spec.suspend is true".into())
+            (true, "Suspended", "no Backup starts while spec.suspend is true".into())
         }
-        (None, Some(last)) => (true, "Reconciled", format!("Backup {} is whole", last.name_any())),
-        (None, None) => (false, "NoBackupYet", "none of its Backups has ended".into()),
+        (None, Some(last)) => (true, "Reconciled", format!("Backup {} is complete", last.name_any())),
+        (None, None) => (false, "NoBackupYet", "no Backup of this schedule has finished yet".into()),
     };
     let is_new = reason == "NoBackupYet";
     let stalled = match is_ready || is_new {
@@ -195,7 +195,10 @@ fn trouble(backups: &[&Backup]) -> Option<(&'static str, String)> {
     };
     let active = backups.iter().find(|backup| !take::has_ended(backup));
     if let Some(why) = active.and_then(|backup| stalled(backup)) {
-        return Some(("BackupStuck", format!("{why}. No other begins before it has ended or is deleted")));
+        return Some((
+            "BackupStuck",
+            format!("{why}. No other Backup starts until this one finishes or is deleted"),
+        ));
     }
     let last = backups.iter().rfind(|backup| take::has_ended(backup))?;
     if let Some(why) = stalled(last) {
@@ -204,7 +207,7 @@ fn trouble(backups: &[&Backup]) -> Option<(&'static str, String)> {
     let why = last.status.as_ref()?.prune_error.as_ref()?;
     Some((
         "PruneFailed",
-        format!("Backup {} is whole, and older ones were not deleted: {why}", last.name_any()),
+        format!("Backup {} is complete, but older backups could not be deleted: {why}", last.name_any()),
     ))
 }
 

@@ -40,7 +40,7 @@ pub(super) fn follow(run: &mut RunStatus, found: &Found, after_failure: &str, no
     run.started_at.get_or_insert_with(|| time(now_ms));
     run.attempts = Some(found.attempts);
     match &found.progress {
-        Progress::Absent | Progress::Unreported => say(run, RUNNING, "its Job is being made"),
+        Progress::Absent | Progress::Unreported => say(run, RUNNING, "the Job is being created"),
         Progress::Going(words) | Progress::Stuck(_, words) => say(run, RUNNING, words),
         Progress::Failed(why) => fail(run, format!("{why}. {after_failure}"), now_ms),
         Progress::Succeeded(report) => complete(run, report),
@@ -59,9 +59,8 @@ fn complete(run: &mut RunStatus, report: &Report) {
         return say(run, COMPLETED, has);
     }
     let (count, names) = (report.lacking_count, report.lacking.join(", "));
-    let lacks = format!(
-        "{count} tables could not be read for the backup, and are NOT in it ({names}); they need another one"
-    );
+    let lacks =
+        format!("{count} tables could not be read and are NOT in the backup ({names}); back them up again");
     say(run, PARTIAL, format!("{has}; {lacks}"));
 }
 

@@ -15,7 +15,7 @@ use undb_crd::{Backup, BackupSchedule, BackupStatus, RunStatus};
 use undb_spec::ControlPlaneRef;
 use undb_spec::job::{Order, Take, Work};
 
-const AFTER_FAILURE: &str = "It cannot be restored; when that is mended, apply another Backup";
+const AFTER_FAILURE: &str = "This backup cannot be restored. Fix the cause, then apply a new Backup";
 /// So that the order fits one argument.
 const KNOWN_MAX: usize = 2000;
 

@@ -95,7 +95,7 @@ impl Authority {
 
     /// A certificate for servers and clients of these names.
     pub fn sign(&self, names: &[String], now: u64) -> Result<Leaf> {
-        let own = self.key_pem.as_deref().ok_or_else(|| problem("the key of the authority is lost"))?;
+        let own = self.key_pem.as_deref().ok_or_else(|| problem("the private key of the CA is missing"))?;
         let own = KeyPair::from_pem(own).map_err(problem)?;
         let issuer = Issuer::new(Self::params(&self.name, self.issued, self.expires), own);
         // Nobody accepts a certificate after its authority has ended; its renewal is counted from this end.

@@ -78,13 +78,14 @@ pub fn leaf_is_due(
 ) -> Option<&'static str> {
     // Without its key nothing can be signed.
     current.key_pem.as_ref()?;
-    let Some(leaf) = leaf else { return Some("there is none, or it cannot be read") };
+    let Some(leaf) = leaf else { return Some("the previous one was missing or unreadable") };
     if leaf.authority != current.id() {
-        return Some("another authority signs");
+        return Some("the signing CA changed");
     }
     if leaf.names != names {
-        return Some("it is for other names");
+        return Some("the DNS names changed");
     }
     let life = leaf.expires.saturating_sub(leaf.issued);
-    (now >= leaf.issued.saturating_add(life / 3 * 2)).then_some("two thirds of its life are over")
+    (now >= leaf.issued.saturating_add(life / 3 * 2))
+        .then_some("two thirds of the previous one's lifetime had passed")
 }

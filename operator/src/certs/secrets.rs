@@ -83,7 +83,7 @@ async fn tokens(ctx: &Ctx, wanted: &Wanted<'_>, ensured: &mut Ensured) -> Result
         // A cluster of before there were two: its Pods know one, and would refuse each other during a roll.
         (Some(one), None) => Opens { tables: one.clone(), everything: one },
         (None, _) => {
-            ensured.done.push("made tokens".into());
+            ensured.done.push("created tokens".into());
             Opens { tables: new_token(), everything: new_token() }
         }
     };
@@ -127,7 +127,7 @@ async fn certificates(
     let mut leaf = leaf_now;
     if let Some(why) = leaf_is_due(leaf.as_ref(), &authorities.current, server_names, now) {
         leaf = Some(authorities.current.sign(server_names, now)?);
-        ensured.done.push(format!("made a certificate: {why}"));
+        ensured.done.push(format!("issued a certificate: {why}"));
     }
     let bundle = authorities.bundle();
     if let Some(leaf) = leaf {
@@ -166,9 +166,9 @@ fn text_of(due: Due) -> &'static str {
     match due {
         Due::Nothing => "nothing to do",
         Due::Make => "made",
-        Due::Begin => "its successor is trusted from now on",
-        Due::Promote => "the successor signs from now on",
-        Due::Forget => "the predecessor is not trusted any more",
+        Due::Begin => "the new CA is now trusted",
+        Due::Promote => "the new CA now signs certificates",
+        Due::Forget => "the old CA is no longer trusted",
     }
 }
 

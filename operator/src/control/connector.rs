@@ -38,7 +38,7 @@ impl KubeConnector {
     pub fn new(client: Client, unsafe_gate_off: bool) -> Self {
         if unsafe_gate_off {
             tracing::warn!(
-                "the availability gate is switched off by UNDB_UNSAFE_GATE=off: shards will go down"
+                "the availability gate is disabled by UNDB_UNSAFE_GATE=off: shards will become unavailable"
             );
         }
         Self { client, unsafe_gate_off, known: Mutex::default() }
@@ -73,7 +73,8 @@ impl KubeConnector {
 }
 
 fn missing(name: String, control_plane: &str) -> Error {
-    let remedy = format!("the operator makes it with ControlPlane {control_plane}; see its status");
+    let remedy =
+        format!("the operator creates it for ControlPlane {control_plane}; check the ControlPlane's status");
     Error::Missing { what: "Secret", name, remedy }
 }
 

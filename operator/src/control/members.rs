@@ -48,9 +48,9 @@ impl MembersApi for Dialled {
         request: v1::RecoverMetaRequest,
     ) -> Result<v1::RecoverMetaResponse, String> {
         let mut client = self.client(address)?;
-        let silent = |problem: &str| format!("the member at {address} does not answer: {problem}");
+        let silent = |problem: &str| format!("the metadata member at {address} does not respond: {problem}");
         let answer = tokio::time::timeout(RECOVER_WITHIN, client.recover(request)).await;
-        let answer = answer.map_err(|_| silent("no answer in time"))?;
+        let answer = answer.map_err(|_| silent("timed out"))?;
         let mut answer = answer.map_err(|status| silent(status.message()))?.into_inner();
         answer.error.take().map_or(Ok(answer), |error| Err(error.message))
     }

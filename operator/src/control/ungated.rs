@@ -41,7 +41,7 @@ impl ControlApi for Ungated {
     }
 
     async fn acquire(&self, request: v1::AcquireDisruptionRequest) -> Result<v1::DisruptionResponse> {
-        tracing::warn!(holder = request.holder, stores = ?request.stores, "the gate is switched off: granted unasked");
+        tracing::warn!(holder = request.holder, stores = ?request.stores, "the availability gate is disabled: granting the disruption without a check");
         Ok(yes(v1::DisruptionLease {
             lease_id: 1,
             token: 1,

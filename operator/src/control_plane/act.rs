@@ -31,8 +31,13 @@ pub(super) async fn replace_one(
         let message = next.message();
         match next {
             Replace::Change { remove, add, .. } => {
-                let control = control
-                    .ok_or_else(|| Error::Fatal("a member was known without being asked for".into()))?;
+                let control = control.ok_or_else(|| {
+                    Error::Fatal(
+                        "internal error: a membership change was planned without a connection to the \
+                         control plane"
+                            .into(),
+                    )
+                })?;
                 if let Err(error) = control.change_meta_members(*remove, add).await {
                     refused.push(format!("{message}: {error}"));
                     if error.needs_a_person() {
@@ -75,12 +80,13 @@ pub(super) async fn restart_one(ctx: &Ctx, subject: &Subject<ControlPlane>, step
     };
     match done.map_err(Error::from) {
         Ok(()) => {
-            let note = format!("{name} is restarted with the new template");
+            let note = format!("restarting {name} with the new Pod template");
             ctx.event(parent, EventType::Normal, "RollingMetadata", note).await;
         }
         Err(error) if error.is_not_found() || error.is_conflict() => {}
         Err(error) if error.is_too_many_requests() => {
-            let message = format!("the budget of metadata does not let {name} go now: {error}");
+            let message =
+                format!("the metadata PodDisruptionBudget does not allow evicting {name} now: {error}");
             return Ok(Step::Wait { reason: "WaitingForBudget", message });
         }
         // So it answers while two budgets select a Pod, and for troubles of its own.

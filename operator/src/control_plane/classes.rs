@@ -28,12 +28,15 @@ pub(super) async fn forget(
     for name in ours.into_iter().filter(|name| !wanted.iter().any(|w| w.name_any() == *name)) {
         match control.delete("storecluster", &name, false).await {
             Ok(_) => {
-                let note = format!("the class of stores {name} is gone, as its StoreCluster is");
+                let note = format!("removed deleted StoreCluster {name} from the control plane");
                 ctx.event(parent, EventType::Normal, "StoreClusterForgotten", note).await;
             }
             Err(error @ Error::Control(_)) if !error.is_unreachable() => {
                 tracing::debug!(%error, store_cluster = name, "kept");
-                let note = format!("StoreCluster {name} is gone, its class of stores stays: {error}");
+                let note = format!(
+                    "StoreCluster {name} was deleted from Kubernetes, but cannot be removed from the \
+                     control plane: {error}"
+                );
                 ctx.event(parent, EventType::Normal, "StoreClusterKept", note).await;
             }
             Err(error) => return Err(error),

@@ -68,15 +68,15 @@ pub(super) async fn observe(ctx: &Ctx, subject: &Subject<ControlPlane>) -> Resul
 
 /// Refuses all that a member would.
 fn take_apart(spec: &ColdBackupSpec, secret: Option<Secret>) -> Result<Entries, String> {
-    let found = secret.ok_or("is not there; create it")?.data.unwrap_or_default();
+    let found = secret.ok_or("was not found; create it")?.data.unwrap_or_default();
     let text = |key: &str| found.get(key).map(|bytes| String::from_utf8_lossy(&bytes.0).into_owned());
     let key = &spec.key;
     let written =
         text(key).ok_or_else(|| format!("has no entry `{key}`; add it, or name another in `key`"))?;
     let no_url = || {
         format!(
-            "has no URL in `{key}` that can be used; write postgres://USER@HOST:PORT/DATABASE, and the password into \
-             the entry `{PASSWORD}`"
+            "has no valid URL in `{key}`; use postgres://USER@HOST:PORT/DATABASE, and put the \
+             password in the entry `{PASSWORD}`"
         )
     };
     let mut url = url::Url::parse(written.trim()).map_err(|_| no_url())?;
@@ -129,31 +129,41 @@ impl Cold {
     pub fn condition(&self, leader: Option<&v1::MetaStatusResponse>) -> Condition {
         let not = |reason: &str, message: String| Condition::new(CONDITION, false, reason, message);
         if let Some(problem) = &self.problem {
-            let meanwhile =
-                if self.entries.is_empty() { "there is no backup" } else { "what it said last holds" };
-            return not("SecretUnusable", format!("{problem}. Meanwhile {meanwhile}"));
+            let meanwhile = if self.entries.is_empty() {
+                "there is no SQL copy of the metadata"
+            } else {
+                "the last valid settings stay in use"
+            };
+            return not("SecretUnusable", format!("{problem}. Until then, {meanwhile}"));
         }
         let Some(leader) = leader else {
-            let message = "metadata cannot be asked. Only its very first start waits for the database, until that says \
-                           that it has no backup of this cluster";
+            let message = "the metadata service cannot be reached. On its very first start, and only then, it \
+                 waits until the SQL database confirms that it holds no backup of this cluster";
             return Condition::new(CONDITION, Status::Unknown, "ControlPlaneUnreachable", message);
         };
         let Some(state) = &leader.cold_backup else {
             return not(
                 "NotConfigured",
-                "the leader of metadata is not restarted with it yet, or is too old".into(),
+                "the metadata leader has not been restarted with this setting yet, or its version is \
+                 too old"
+                    .into(),
             );
         };
         match (lag_seconds(state), state.problem.as_str()) {
             (0..LAG_BORNE_SECONDS, "") if state.is_written => {
-                Condition::new(CONDITION, true, "Written", "the database has what people have declared")
+                Condition::new(CONDITION, true, "Written", "the SQL copy of the metadata is up to date")
             }
             (0..LAG_BORNE_SECONDS, "") => {
-                not("NotWritten", "the leader of metadata has written nothing yet".into())
+                not("NotWritten", "the metadata leader has not written the SQL copy yet".into())
             }
             (lag, why) => {
-                let why = if why.is_empty() { "the database does not answer" } else { why };
-                not("Behind", format!("behind for {lag} s or more, and nothing waits for it: {why}"))
+                let why = if why.is_empty() { "the SQL database does not respond" } else { why };
+                not(
+                    "Behind",
+                    format!(
+                        "the SQL copy is at least {lag} s behind, which does not block the cluster: {why}"
+                    ),
+                )
             }
         }
     }

@@ -64,7 +64,7 @@ pub fn resolve(parent: &ControlPlane, default_image: &str, is_gate_off: GateOff)
     if !MEMBERS.contains(&members) {
         return Err(Error::invalid(
             "spec.metadata.replicas",
-            format!("{members} is not possible; write 1, 3 or 5"),
+            format!("{members} is not valid; use 1, 3 or 5"),
         ));
     }
     let json = |resources: &Option<ResourcesSpec>| {

@@ -11,8 +11,8 @@ pub const APPROVAL: &str = "undb.io/recover";
 pub(super) const CONDITION: &str = "MetadataLost";
 /// Of each kind of finding: an object is small, and so is a person's patience.
 const LINES_MAX: usize = 10;
-const HERE: &str =
-    "On Kubernetes the approval stands for --yes and --reason, and the operator takes in the other members.";
+const HERE: &str = "On Kubernetes, the approval annotation replaces --yes and --reason, and the operator \
+    adds the other members.";
 
 /// How it stands with the disks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,10 +61,12 @@ pub(super) fn report(
     };
     let back: std::collections::BTreeSet<&String> = found.tables.iter().collect();
     let missing: Vec<String> = (declared.iter().filter(|name| !back.contains(name)))
-        .map(|name| format!("no source knows table {name}; start its stores, or it does not come back"))
+        .map(|name| {
+            format!("no recovery source has table {name}; start its stores, or it will not be recovered")
+        })
         .collect();
     let mut doubts = found.doubts;
-    doubts.extend((!missing.is_empty()).then(|| format!("{} Tables do not come back", missing.len())));
+    doubts.extend((!missing.is_empty()).then(|| format!("{} Tables will not be recovered", missing.len())));
     let mut report = some_of("MissingTable", missing);
     for kind in found.details.chunk_by(|a, b| a.kind == b.kind) {
         let line = |finding: &v1::Finding| match finding.range {
@@ -104,18 +106,20 @@ pub(super) fn condition(disks: &Disks, desired: &Desired, status: &ControlPlaneS
         Disks::Kept(ordinal) => {
             let (pod, command) = (pod(ordinal), recover_in(desired, &pod(ordinal)));
             let message = format!(
-                "most members have lost their disks, and {pod} has its own. Go on with that: {command}"
+                "a majority of the metadata members lost their disks, but {pod} still has its data. \
+                 To recover from that member, run: {command}"
             );
             Condition::new(CONDITION, true, "MajorityLost", message)
         }
         Disks::Silent(silent) => unknown(format!(
-            "the members that answer have empty disks. {} may still have metadata: start what is silent, or if its volume \
-             is lost for good, delete its claim and its Pod",
+            "the members that respond have empty disks. {} may still have metadata: start each \
+             unresponsive member or, if its volume is permanently lost, delete its \
+             PersistentVolumeClaim and its Pod",
             silent.iter().map(pod).collect::<Vec<_>>().join(", ")
         )),
         Disks::Unknown if before?.status == "False" => return None,
         Disks::Unknown => {
-            unknown("metadata has no leader, and its members do not say that it is lost".into())
+            unknown("the metadata service has no leader, but its members do not report a loss of data".into())
         }
         Disks::Serve if before.is_none() && status.recovery.is_none() => return None,
         Disks::Serve => Condition::new(CONDITION, false, "MetadataServes", afterwards(desired, status)),
@@ -124,28 +128,28 @@ pub(super) fn condition(disks: &Disks, desired: &Desired, status: &ControlPlaneS
 
 fn asking(desired: &Desired, recovery: &RecoveryStatus) -> Condition {
     const LOST: &str =
-        "all members of metadata have lost their disks; stores serve on, and nothing is changed";
+        "all metadata members lost their disks; stores keep serving, and the operator changes nothing";
     let Some(id) = &recovery.id else {
-        let message = format!("{LOST}. It cannot be brought back now: {}", recovery.report.join(" "));
+        let message = format!("{LOST}. The metadata cannot be recovered now: {}", recovery.report.join(" "));
         return Condition::new(CONDITION, true, "CannotRecover", message);
     };
     let (namespace, name) = (&desired.instance.namespace, &desired.instance.name);
-    let doubts: String = recovery.doubts.iter().map(|doubt| format!(" Mind that {doubt}.")).collect();
+    let doubts: String = recovery.doubts.iter().map(|doubt| format!(" Warning: {doubt}.")).collect();
     let message = format!(
-        "{LOST}.{doubts} Read status.recovery.report; to bring metadata back as it says: kubectl -n {namespace} annotate \
-         --overwrite controlplane {name} {APPROVAL}={id}"
+        "{LOST}.{doubts} Read status.recovery.report. To recover the metadata as it describes, run: \
+         kubectl -n {namespace} annotate --overwrite controlplane {name} {APPROVAL}={id}"
     );
     Condition::new(CONDITION, true, "AwaitsApproval", message)
 }
 
 /// What is left for a person.
 fn afterwards(desired: &Desired, status: &ControlPlaneStatus) -> String {
-    let mut message = "metadata serves".to_owned();
+    let mut message = "the metadata service is available".to_owned();
     let holes = status.recovery.as_ref().map_or(0, |recovery| recovery.holes);
     if let Some(leader) = status.members.iter().find(|member| member.leader).filter(|_| holes > 0) {
         message += &format!(
-            ". It came back with {holes} holes, which close when their stores are back. Only this gives their keys up: {} \
-             --accept-data-loss TABLE",
+            ". It was recovered with {holes} missing key ranges, which return when their stores do. \
+             To give up their keys instead, run: {} --accept-data-loss TABLE",
             recover_in(desired, &leader.name)
         );
     }
@@ -153,9 +157,9 @@ fn afterwards(desired: &Desired, status: &ControlPlaneStatus) -> String {
         let access = names::service_name(&desired.instance.name, Role::Access);
         let ca = if desired.has_tls { format!(" --ca-file {FILES_DIR}/tls/ca.crt") } else { String::new() };
         message += &format!(
-            ". The cluster is frozen, as after every recovery. When you have looked at it: kubectl -n {} exec \
-             deploy/{access} -- /undb mode lively --endpoint {access}:{}{ca} --token-file {FILES_DIR}/admin-token \
-             --reason WHY",
+            ". The cluster is in frozen mode, as after every recovery. Check it, then resume normal \
+             operation with: kubectl -n {} exec deploy/{access} -- /undb mode lively --endpoint \
+             {access}:{}{ca} --token-file {FILES_DIR}/admin-token --reason WHY",
             desired.instance.namespace,
             Role::Access.port()
         );

@@ -61,7 +61,7 @@ fn member_pod(pod: &Pod) -> MemberPod {
         exit_code,
         unschedulable: scheduled
             .filter(|c| c.status == "False")
-            .map(|c| c.message.clone().unwrap_or_else(|| "it has no node".into())),
+            .map(|c| c.message.clone().unwrap_or_else(|| "the Pod cannot be scheduled".into())),
     }
 }
 

@@ -382,7 +382,8 @@ fn check_members(existing: Option<&StatefulSet>, desired: &Desired) -> Result<()
     if u32::try_from(found).ok() == Some(desired.members) {
         return Ok(());
     }
-    let problem = format!("cannot be changed from {found} to {} yet; write {found}", desired.members);
+    let problem =
+        format!("changing it from {found} to {} is not supported; set it back to {found}", desired.members);
     Err(Error::invalid("spec.metadata.replicas", problem))
 }
 

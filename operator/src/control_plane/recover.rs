@@ -140,7 +140,7 @@ impl Survey {
     pub fn approved(&self, parent: &ControlPlane) -> Option<v1::RecoverMetaRequest> {
         let (report, request) = self.report.as_ref().filter(|(report, _)| is_approved(parent, report))?;
         let report_id = report.id.clone()?;
-        let reason = format!("a person has annotated the ControlPlane with {APPROVAL}={report_id}");
+        let reason = format!("an administrator annotated the ControlPlane with {APPROVAL}={report_id}");
         Some(v1::RecoverMetaRequest { confirmed: true, reason, report_id, ..request.clone() })
     }
 
@@ -159,12 +159,19 @@ impl Survey {
         request: &v1::RecoverMetaRequest,
     ) -> Result<Step> {
         let members = self.members.as_ref();
-        let members = members.ok_or_else(|| Error::Fatal("a report was made without a member".into()))?;
+        let members = members.ok_or_else(|| {
+            Error::Fatal(
+                "internal error: a recovery report exists without a connection to a metadata member".into(),
+            )
+        })?;
         let (reason, message) = match members.recover(&rebuilder(seen.desired), request.clone()).await {
-            Ok(_) => (RECOVERING, format!("metadata is rebuilt, as report {} said", request.report_id)),
-            Err(why) => {
-                (FAILED, format!("metadata is not known to be rebuilt, and it is looked at again: {why}"))
+            Ok(_) => {
+                (RECOVERING, format!("the metadata was rebuilt as described in report {}", request.report_id))
             }
+            Err(why) => (
+                FAILED,
+                format!("cannot confirm that the metadata was rebuilt; the operator will check again: {why}"),
+            ),
         };
         tracing::warn!(control_plane = seen.subject.name, outcome = message, "recovery was approved");
         ctx.event(&seen.subject.object, EventType::Warning, reason, message.clone()).await;

@@ -28,16 +28,22 @@ impl Replace {
         match self {
             Self::Change { name, add, .. } if add.is_empty() => {
                 format!(
-                    "the disk of {name} does not come back: its vote is taken away, then it gets an empty one"
+                    "the disk of {name} is lost: removing the member from the Raft group, then \
+                     giving it an empty disk"
                 )
             }
             Self::Change { name, remove: 0, .. } => {
-                format!("{name} is to be a member again; it votes once it has caught up")
+                format!("adding {name} back as a member; it votes once it has caught up")
             }
             Self::Change { name, .. } => {
-                format!("{name} has an empty disk and takes its place anew; it votes once it has caught up")
+                format!(
+                    "{name} has an empty disk and is rejoining as a new member; it votes once it has \
+                     caught up"
+                )
             }
-            Self::Discard { name, .. } => format!("{name} gets an empty disk; nobody counts on its old one"),
+            Self::Discard { name, .. } => {
+                format!("{name} gets an empty disk; its old disk is no longer needed")
+            }
         }
     }
 }

@@ -69,7 +69,7 @@ pub fn next(members: &[Member], wanted: &str, answers: &Result<Answers, String>)
         return Step::Done;
     }
     if let Some((member, _)) = pods().find(|(_, pod)| pod.is_ending) {
-        return wait("WaitingForMember", format!("{} ends", member.name));
+        return wait("WaitingForMember", format!("{} is terminating", member.name));
     }
     if let Some((member, pod)) = pods().find(|(_, pod)| outdated(pod) && pod.is_stopped) {
         return Step::Delete { name: member.name.clone(), uid: pod.uid.clone() };
@@ -88,7 +88,8 @@ pub fn next(members: &[Member], wanted: &str, answers: &Result<Answers, String>)
             return wait(
                 "ControlPlaneUnreachable",
                 format!(
-                    "no member is restarted while nobody can tell whether stores are down on purpose: {cause}"
+                    "no member is restarted until the control plane can report whether stores are \
+                     stopped for maintenance: {cause}"
                 ),
             );
         }
@@ -96,11 +97,11 @@ pub fn next(members: &[Member], wanted: &str, answers: &Result<Answers, String>)
     if answers.leases > 0 {
         return wait(
             "WaitingForStores",
-            format!("{} leases of stores that may be stopped are held", answers.leases),
+            format!("waiting for {} disruption leases of stores to be released", answers.leases),
         );
     }
     let Some(leader) = answers.leader else {
-        return wait("WaitingForLeader", "metadata has no leader now");
+        return wait("WaitingForLeader", "the metadata service has no leader");
     };
     let candidates = members.iter().enumerate().rev();
     let mut candidates =

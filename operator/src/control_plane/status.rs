@@ -92,13 +92,13 @@ fn degraded(pass: &Pass<'_>, ready_members: usize) -> Condition {
         let pod = member.pod.as_ref().filter(|pod| !pod.is_ready && !pod.is_ending)?;
         let name = &member.name;
         if pod.exit_code == Some(EXIT_DAMAGED) {
-            let what = format!("{name} does not start: its data on volume {DATA_VOLUME}-{name} is damaged");
+            let what = format!("{name} cannot start: its data on volume {DATA_VOLUME}-{name} is corrupted");
             return Some(("MemberDamaged", what));
         }
         let why = pod.unschedulable.as_ref()?;
         Some((
             "MemberHasNoNode",
-            format!("{name} has no node ({why}); volume {DATA_VOLUME}-{name} may be gone"),
+            format!("{name} cannot be scheduled ({why}); volume {DATA_VOLUME}-{name} may be lost"),
         ))
     });
     let Some((reason, what)) = broken else {
@@ -107,15 +107,17 @@ fn degraded(pass: &Pass<'_>, ready_members: usize) -> Condition {
     let members = pass.desired.members;
     let is_alone = ready_members + 1 >= pass.members.len();
     let help = match (members, is_alone) {
-        (1, _) => "It is the only one: bring its node back, or begin anew",
-        (_, true) => {
-            "It gets an empty disk and a new id by itself, once it is certain that the old one is lost"
+        (1, _) => {
+            "It is the only member: bring its node back, or recover the metadata \
+             (docs/operate/disaster-recovery.md)"
         }
-        (_, false) => "It is replaced once all the others serve",
+        (_, true) => "It automatically gets an empty disk and a new id once the old disk is known to be lost",
+        (_, false) => "It will be replaced once all other members are serving",
     };
     // Of votes that were given since, a snapshot knows nothing.
     let message = format!(
-        "{what}. {ready_members} of {members} members serve. {help}. Never put its volume back from a snapshot"
+        "{what}. {ready_members} of {members} members are serving. {help}. Never restore its volume \
+         from a snapshot"
     );
     Condition::new("Degraded", true, reason, message)
 }
@@ -128,11 +130,13 @@ fn conditions_of(pass: &Pass<'_>, ready_members: usize) -> [Condition; 4] {
         ready_members > pass.desired.members as usize / 2 && pass.control.ready > 0 && pass.access.ready > 0;
     let is_done = missing.is_none() && *pass.step == Step::Done;
     let (reason, message) = match (&missing, pass.step) {
-        _ if pass.is_paused => ("ReconcilePaused", "spec.paused is true: nothing is changed".to_string()),
+        _ if pass.is_paused => {
+            ("ReconcilePaused", "spec.paused is true, so the operator makes no changes".to_string())
+        }
         (None, Step::Done) => ("Reconciled", "all members and processes are ready".into()),
         (_, Step::Wait { reason, message }) => (*reason, message.clone()),
         (_, Step::Evict { name, .. } | Step::Delete { name, .. }) => {
-            ("RollingMetadata", format!("{name} is restarted with the new template"))
+            ("RollingMetadata", format!("restarting {name} with the new Pod template"))
         }
         (Some(what), Step::Done) => ("Progressing", what.clone()),
     };
@@ -157,11 +161,11 @@ fn conditions_of(pass: &Pass<'_>, ready_members: usize) -> [Condition; 4] {
 fn missing(pass: &Pass<'_>, ready_members: usize) -> Option<String> {
     let members = pass.desired.members as usize;
     if ready_members < members {
-        return Some(format!("{ready_members} of {members} members of metadata are ready"));
+        return Some(format!("{ready_members} of {members} metadata members are ready"));
     }
     let parts = [(Role::Control, pass.control), (Role::Access, pass.access)];
     let part = parts.into_iter().find(|(_, progress)| !progress.is_done)?;
-    Some(format!("{} is not complete yet: {} ready", part.0.component(), part.1.ready))
+    Some(format!("{} is still rolling out: {} ready", part.0.component(), part.1.ready))
 }
 
 #[cfg(test)]

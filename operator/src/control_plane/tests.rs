@@ -331,7 +331,7 @@ async fn a_member_whose_data_is_damaged_is_degraded_with_what_to_do() {
     let conditions = world.parent().status.expect("a status").conditions;
     let degraded = conditions.into_iter().find(|c| c.type_ == "Degraded").expect("said");
     assert!(degraded.message.contains("data-undb-meta-1"), "{}", degraded.message);
-    assert!(degraded.message.contains("2 of 3 members serve"), "{}", degraded.message);
+    assert!(degraded.message.contains("2 of 3 members are serving"), "{}", degraded.message);
 }
 
 #[tokio::test]

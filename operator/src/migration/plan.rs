@@ -62,8 +62,10 @@ pub fn plan(migration: &TableMigration, found: &Found) -> Step {
     let wait = |reason, message| Step::Wait { reason, message };
     let Some(table) = &found.table else {
         return match () {
-            () if status.progress.is_some() => end(MigrationPhase::Superseded, "its Table was deleted"),
-            () if spec.cancel => end(MigrationPhase::Cancelled, "it was cancelled before it began"),
+            () if status.progress.is_some() => end(MigrationPhase::Superseded, "the Table was deleted"),
+            () if spec.cancel => {
+                end(MigrationPhase::Cancelled, "the migration was cancelled before it started")
+            }
             () => wait("TableNotFound", format!("there is no Table {} in this namespace", spec.table)),
         };
     };
@@ -81,14 +83,18 @@ pub fn plan(migration: &TableMigration, found: &Found) -> Step {
         None if is_marked => Step::Unmark(now),
         // It keeps the last few of a table only.
         None if status.progress.is_some() => {
-            end(MigrationPhase::Superseded, "the control plane has it no more")
+            end(MigrationPhase::Superseded, "the control plane no longer has a record of this migration")
         }
-        None if spec.cancel => end(MigrationPhase::Cancelled, "it was cancelled before it began"),
+        None if spec.cancel => {
+            end(MigrationPhase::Cancelled, "the migration was cancelled before it started")
+        }
         None if super::status::has_edited(&status) => {
-            end(MigrationPhase::Superseded, "its Table was edited again before the move began")
+            end(MigrationPhase::Superseded, "the Table was edited again before the move started")
         }
         None => match &found.rival {
-            Some(rival) => wait("WaitingForMigration", format!("TableMigration {rival} is first")),
+            Some(rival) => {
+                wait("WaitingForMigration", format!("waiting for TableMigration {rival} to finish"))
+            }
             None => Step::Edit(there),
         },
     }
@@ -115,7 +121,7 @@ fn handing_over(table: &Table) -> String {
     let conditions = table.status.as_ref().map_or(&[][..], |status| &status.conditions);
     let stalled = crate::conditions::find(conditions, "Stalled").filter(|stalled| stalled.status == "True");
     stalled.map_or_else(
-        || "its Table is edited, and the control plane is being told".into(),
+        || "the Table was updated; waiting for the control plane to apply the change".into(),
         |c| c.message.clone(),
     )
 }

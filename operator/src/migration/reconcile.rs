@@ -171,7 +171,7 @@ async fn known_by(control: &dyn ControlApi, name: &str) -> Result<Option<Known>>
     };
     let unreadable = |error| {
         Error::Fatal(format!(
-            "the control plane's migration {name} cannot be read: {error}; upgrade the operator"
+            "cannot parse migration {name} from the control plane: {error}; upgrade the operator"
         ))
     };
     found.first().map(|json| serde_json::from_str(json).map_err(unreadable)).transpose()

@@ -44,7 +44,9 @@ pub fn report(
         (Step::End { phase, message }, _) => (word(*phase), word(*phase), (*message).to_owned()),
         (Step::Wait { reason, message }, _) => (pending(), (*reason).to_owned(), message.clone()),
         (Step::Steer, Some(progress)) => (word(progress.phase), word(progress.phase), sentence(progress)),
-        (Step::Edit(_) | Step::Steer, _) => (pending(), EDITED.to_owned(), "its Table is edited".to_owned()),
+        (Step::Edit(_) | Step::Steer, _) => {
+            (pending(), EDITED.to_owned(), "the Table was updated".to_owned())
+        }
     };
     status.progress = progress.cloned().or(status.progress.take());
     let is_halted = phase == word(MigrationPhase::Halted);
@@ -64,11 +66,11 @@ pub fn report(
 fn sentence(progress: &MigrationProgress) -> String {
     match progress.phase {
         MigrationPhase::Done => {
-            format!("{} copies were compared with the old ones", progress.replicas_compared)
+            format!("{} new replicas were verified against the old ones", progress.replicas_compared)
         }
         MigrationPhase::Cancelled => format!("the table is back on {}", progress.from),
-        MigrationPhase::Superseded => "its Table was sent elsewhere".into(),
+        MigrationPhase::Superseded => "the Table was given another destination".into(),
         _ if !progress.reason.is_empty() => progress.reason.clone(),
-        _ => format!("{} of {} shards are where they belong", progress.shards_done, progress.shards),
+        _ => format!("{} of {} shards have moved", progress.shards_done, progress.shards),
     }
 }

@@ -89,7 +89,8 @@ pub fn resolve(parent: &Router, control_plane: &ControlPlane, default_image: &st
 fn proxies(tls_field: &str, spec: &ProxySpec, control_plane: &ControlPlane) -> Result<Proxies> {
     // Without certificates a proxy would serve in the clear those for whom the user asked for TLS.
     if spec.tls.enabled && !control_plane.spec.tls.enabled {
-        let problem = "needs certificates, which the ControlPlane does not have; set its spec.tls.enabled";
+        let problem = "requires certificates, but the ControlPlane has TLS disabled; use a ControlPlane with \
+             spec.tls.enabled";
         return Err(Error::invalid(tls_field, problem));
     }
     Ok(Proxies {

@@ -42,7 +42,7 @@ pub(super) async fn require_certificate(ctx: &Ctx, desired: &Desired) -> Result<
     if found.is_some_and(|found| crate::certs::covers(&found, host)) {
         return Ok(());
     }
-    let remedy = format!("the ControlPlane writes it into Secret {secret}");
+    let remedy = format!("waiting for the ControlPlane to add it to Secret {secret}");
     Err(Error::Missing { what: "a certificate for", name: host.into(), remedy })
 }
 
@@ -57,7 +57,7 @@ pub(super) async fn keep(
     let wanted = group_json(&subject.object, desired);
     let mut shown = declared::shown(control.as_ref(), ROUTER_GROUPS, &subject.name).await?;
     if shown.is_none() && routing.ready == 0 {
-        let message = "its tenants stay where they are until a routing process is ready";
+        let message = "the tenants stay on their current Router until a routing process is ready";
         return Ok(Condition::new(SERVED, false, "Progressing", message));
     }
     if finalizer::fate(ctx, subject).await? == (Fate::Keep { hold: true }) {
@@ -69,12 +69,19 @@ pub(super) async fn keep(
     }
     let shown = shown.unwrap_or_default();
     Ok(match (shown["status"]["ready"].as_bool(), shown["status"]["reason"].as_str()) {
-        (Some(true), _) => Condition::new(SERVED, true, "Reconciled", "all its tenants are sent here"),
+        (Some(true), _) => {
+            Condition::new(SERVED, true, "Reconciled", "all listed tenants are routed to this Router")
+        }
         (Some(false), Some(reason)) if reason.starts_with(NO_ROUTER) => {
             Condition::new(SERVED, false, NO_ROUTER, reason)
         }
         (Some(false), Some(reason)) => Condition::new(SERVED, false, "TenantElsewhere", reason),
-        _ => Condition::new(SERVED, false, "Progressing", "the control plane does not show its group yet"),
+        _ => Condition::new(
+            SERVED,
+            false,
+            "Progressing",
+            "the control plane does not report this router group yet",
+        ),
     })
 }
 
@@ -94,7 +101,8 @@ pub(super) async fn leave(ctx: &Ctx, subject: &Subject<Router>) -> Result<Durati
             let control_plane = subject.control_plane()?.name_any();
             let control = ctx.control.connect(&subject.namespace, &control_plane).await?;
             declared::withdraw(control.as_ref(), ROUTER_GROUPS, &subject.name).await?;
-            let message = "its tenants go to the Routers of everybody; its Pods stay for half a minute";
+            let message = "the tenants are moving to the default router group; the Pods keep running for about \
+                 30 seconds";
             let said = [
                 Condition::new(SENT_ON, true, "Deleting", message),
                 Condition::new(SERVED, false, "Deleting", message),

@@ -64,7 +64,7 @@ pub async fn perform(world: &dyn World, cluster_uid: &str, action: &Action) -> R
         Action::CreateStore { ordinal, replaces } => {
             world.create_store(*ordinal, replaces.as_deref()).await?;
             let reason = if replaces.is_some() { "StoreReplaced" } else { "StoreCreated" };
-            return Ok(Effect::event(reason, format!("store number {ordinal} is made")));
+            return Ok(Effect::event(reason, format!("created the store with ordinal {ordinal}")));
         }
         Action::SetTemplate { store } => world.set_template(store).await?,
         Action::CreateClaim { store } => world.create_claim(store).await?,
@@ -81,12 +81,12 @@ pub async fn perform(world: &dyn World, cluster_uid: &str, action: &Action) -> R
             world.set_offline(store, Offline::Take).await?;
             return Ok(Effect::event(
                 "DrainStarted",
-                format!("{store} leaves: its data moves to the others"),
+                format!("draining {store}: its data is moving to other stores"),
             ));
         }
         Action::BringBack { store } => {
             world.set_offline(store, Offline::BringBack).await?;
-            return Ok(Effect::event("DrainCancelled", format!("{store} stays after all")));
+            return Ok(Effect::event("DrainCancelled", format!("cancelled the drain of {store}")));
         }
         Action::ClearMark { store } => world.set_offline(store, Offline::Forget).await?,
         Action::Drain { store: _, store_id } => set_store(world, *store_id, StoreAction::StoreDrain).await?,
@@ -103,7 +103,7 @@ pub async fn perform(world: &dyn World, cluster_uid: &str, action: &Action) -> R
         Action::DeleteClaim { store } => world.delete_claim(store).await?,
         Action::DeleteStore { store } => {
             world.delete_store(store).await?;
-            return Ok(Effect::event("DrainCompleted", format!("{store} has left")));
+            return Ok(Effect::event("DrainCompleted", format!("{store} was drained and removed")));
         }
 
         Action::Restart { targets, wave_len_max } => {
@@ -146,7 +146,7 @@ pub(super) fn control(world: &dyn World) -> Result<&dyn ControlApi> {
     world.control().ok_or_else(|| Error::ControlPlaneUnreachable {
         namespace: String::new(),
         control_plane: String::new(),
-        cause: "it was not reached when this pass began".into(),
+        cause: "it was unreachable at the start of this reconciliation".into(),
     })
 }
 
@@ -224,7 +224,10 @@ pub(super) async fn stop(
     });
     match answer.await? {
         None => {
-            let denial = Denial { refusal: "its budget is not there yet".into(), ..Denial::default() };
+            let denial = Denial {
+                refusal: "the store's PodDisruptionBudget does not exist yet".into(),
+                ..Denial::default()
+            };
             Ok(Some(Waiting { has_lease: false, denial }))
         }
         Some(Answer::Wait { lease, denial }) => Ok(Some(Waiting { has_lease: lease.is_some(), denial })),
@@ -246,7 +249,10 @@ async fn may_stop(
     let control = control(world)?;
     let lease = || target.lease.as_ref().map(|lease| lease.raw.clone());
     let Some(runs) = world.pod_runs(&target.store, &target.pod_uid).await? else {
-        let denial = Denial { refusal: "its Pod is another one by now".into(), ..Denial::default() };
+        let denial = Denial {
+            refusal: "the store's Pod has been replaced in the meantime".into(),
+            ..Denial::default()
+        };
         return Ok(Answer::Wait { lease: None, denial });
     };
     let stopped = if runs { vec![] } else { vec![target.store_id] };
@@ -287,7 +293,9 @@ async fn remove_lost(world: &dyn World, store: &str, store_id: u64) -> Result<Ef
     let response = control(world)?.set_store(store_id, StoreAction::StoreRemove, true).await?;
     let is_removed = response.store.as_ref().is_some_and(|s| s.state() == StoreState::StoreRemoved);
     if is_removed {
-        let note = format!("{store} is given up with its node; its copies are made again from the others");
+        let note = format!(
+            "removed {store} because its node is lost; its replicas are rebuilt from the remaining ones"
+        );
         return Ok(Effect::event("StoreLost", note));
     }
     let blocking_count = u32::try_from(response.blocking.len()).unwrap_or(u32::MAX);

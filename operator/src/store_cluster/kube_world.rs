@@ -42,7 +42,7 @@ impl KubeWorld<'_> {
         self.children.stores.iter().find(|s| s.name_any() == name).ok_or_else(|| Error::Missing {
             what: "Store",
             name: format!("{}/{name}", self.namespace),
-            remedy: "the next pass looks again".into(),
+            remedy: "the operator will retry".into(),
         })
     }
 
@@ -95,9 +95,9 @@ impl World for KubeWorld<'_> {
         let there = api::<Store>(self.ctx, self.namespace).get_opt(&store.name_any()).await?;
         if there.is_some_and(|there| there.owner_references() != store.owner_references()) {
             return Err(Error::Missing {
-                what: "free name for Store",
+                what: "a free name for Store",
                 name: store.name_any(),
-                remedy: "the one that has it is being deleted; the next pass looks again".into(),
+                remedy: "the Store with this name is being deleted, and the operator will retry".into(),
             });
         }
         let next = self.parent.status.as_ref().map_or(0, |s| s.next_ordinal).max(ordinal + 1);

@@ -304,7 +304,7 @@ pub fn pod_seen(pod: &Pod) -> PodSeen {
     });
     let ended = state.terminated.map(|t| Why {
         reason: "ContainerEnded".into(),
-        message: format!("its process ended with code {}", t.exit_code),
+        message: format!("the store process exited with code {}", t.exit_code),
     });
     let is_true =
         |type_: &str| status.conditions.iter().flatten().any(|c| c.type_ == type_ && c.status == "True");
@@ -321,7 +321,7 @@ pub fn pod_seen(pod: &Pod) -> PodSeen {
         waiting: waiting.filter(|w| w.reason != "ContainerCreating").or(ended),
         unschedulable: scheduled
             .filter(|c| c.status == "False")
-            .map(|c| c.message.clone().unwrap_or_else(|| "it has no node".into())),
+            .map(|c| c.message.clone().unwrap_or_else(|| "the Pod cannot be scheduled".into())),
     }
 }
 

@@ -239,14 +239,14 @@ pub fn plan(observed: &Observed, now_ms: u64) -> Plan {
     upkeep::plan(observed, now_ms, &mut plan);
     leases::plan(observed, now_ms, &mut plan);
     if observed.cluster.is_paused {
-        plan.wait("", "ReconcilePaused", "spec.paused is true: nothing is changed");
+        plan.wait("", "ReconcilePaused", "spec.paused is true, so the operator makes no changes");
         return plan;
     }
     if observed.control.is_none() {
         plan.wait(
             "",
             "ControlPlaneUnreachable",
-            "nothing is stopped, scaled in or replaced until it answers",
+            "no store is stopped, removed or replaced until the control plane responds",
         );
     }
     replace::plan(observed, now_ms, &mut plan);

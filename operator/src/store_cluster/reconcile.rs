@@ -191,8 +191,9 @@ async fn missing_certificate(
     let address = names::store_address(&store, &subject.name, &subject.namespace);
     let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
     let is_there = secret.is_some_and(|secret| crate::certs::covers(&secret, host));
-    Ok((!is_there)
-        .then(|| format!("Secret {name} has no certificate for {host} yet; its ControlPlane makes it")))
+    Ok((!is_there).then(|| {
+        format!("Secret {name} has no certificate for {host} yet; waiting for the ControlPlane to issue it")
+    }))
 }
 
 async fn ask(ctx: &Ctx, namespace: &str, desired: &Desired) -> Result<(Arc<dyn ControlApi>, Answers)> {
@@ -318,7 +319,7 @@ async fn perform(
                 effects.push(effect);
             }
             Err(error) => {
-                tracing::warn!(%error, ?action, "step not done");
+                tracing::warn!(%error, ?action, "reconciliation step failed");
                 failure = failure.or(Some(error));
             }
         }
@@ -379,12 +380,13 @@ fn events_between(before: &StoreClusterStatus, now: &StoreClusterStatus) -> Vec<
     let is = |type_: &str| conditions::is_true(&now.conditions, type_);
     let text = |type_: &str| conditions::find(&now.conditions, type_).map_or("", |c| c.message.as_str());
     if now.update_revision != before.update_revision && before.update_revision.is_some() {
-        let note = format!("template {}", now.update_revision.as_deref().unwrap_or_default());
+        let note =
+            format!("updating stores to Pod template {}", now.update_revision.as_deref().unwrap_or_default());
         events.push(Event::normal("RollingUpdateStarted", note));
     }
     let is_rolled = |s: &StoreClusterStatus| s.current_revision == s.update_revision;
     if is_rolled(now) && !is_rolled(before) && before.update_revision == now.update_revision {
-        events.push(Event::normal("RollingUpdateCompleted", "every store has its template"));
+        events.push(Event::normal("RollingUpdateCompleted", "every store runs the new Pod template"));
     }
     // By the reason only: the message counts what is left, and would be an event with each pass.
     if now.blocked_by.first().map(|b| &b.reason) != before.blocked_by.first().map(|b| &b.reason)

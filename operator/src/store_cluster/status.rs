@@ -246,18 +246,20 @@ fn in_use(pass: &Pass<'_>) -> Option<Condition> {
     let class = classes.iter().find(|class| class.name == pass.desired.instance.name);
     let (tables, leaving) = class.map_or((0, 0), |class| (class.tables, class.tables_leaving));
     if leaving > 0 {
-        let message =
-            format!("{leaving} tables are moving away; its deletion is refused until they have left");
+        let message = format!(
+            "{leaving} tables are moving away; the StoreCluster cannot be deleted until they have moved"
+        );
         return Some(Condition::new("InUse", true, TABLES_LEAVING, message));
     }
     if tables == 0 {
-        return Some(Condition::new("InUse", false, "NoTables", "no table keeps its data here"));
+        return Some(Condition::new("InUse", false, "NoTables", "no table stores data here"));
     }
     // One that has an object must not hide another that has none: admission would not see that one.
     let have_objects = pass.table_objects as u64 >= tables.min(u64::from(TABLES_MAX));
     let reason = if have_objects { "Tables" } else { TABLES_WITHOUT_OBJECT };
     let message = format!(
-        "{tables} tables keep their data here; its deletion, which would stop the stores, is refused until they are deleted"
+        "{tables} tables store data here; the StoreCluster cannot be deleted until they are deleted, \
+         because its stores would stop"
     );
     Some(Condition::new("InUse", true, reason, message))
 }
@@ -273,7 +275,7 @@ fn available(pass: &Pass<'_>) -> Condition {
     };
     let shards = shards(&answers.status, pass.desired);
     if shards.unavailable > 0 {
-        let message = format!("{} of {} shards have no majority", shards.unavailable, shards.total);
+        let message = format!("{} of {} shards have no quorum", shards.unavailable, shards.total);
         return Condition::new("Available", false, "ShardsUnavailable", message);
     }
     Condition::new(
@@ -285,7 +287,7 @@ fn available(pass: &Pass<'_>) -> Condition {
 }
 
 fn unreachable(pass: &Pass<'_>) -> String {
-    pass.error.as_ref().map_or_else(|| "the control plane does not answer".into(), |(_, text)| text.clone())
+    pass.error.as_ref().map_or_else(|| "the control plane does not respond".into(), |(_, text)| text.clone())
 }
 
 /// The most telling reason first: what nobody can read, what nobody can reach, what is still to come.
@@ -297,24 +299,26 @@ fn ready(pass: &Pass<'_>, standing: &Standing<'_>, available: &Condition) -> Con
         return Condition { type_: "Ready", ..available.clone() };
     }
     if standing.missing > 0 {
-        let message = format!("{} stores are still to be made", standing.missing);
+        let message = format!("{} stores have not been created yet", standing.missing);
         return Condition::new("Ready", false, "ScalingOut", message);
     }
     if let Some(store) = standing.not_up.first() {
         let why = wait_of(pass.plan, &store.name);
         let reason = why.map_or("StoreNotReady", |w| w.why.reason.as_str());
-        let text = why.map_or("it does not serve yet", |w| w.why.message.as_str());
+        let text = why.map_or("not serving yet", |w| w.why.message.as_str());
         let message =
             format!("{} of the stores are not ready: {}: {text}", standing.not_up.len(), store.name);
         return Condition::new("Ready", false, reason, message);
     }
     let (serving, all) = (standing.serving, pass.observed.counted().count());
     let message = match serving == all {
-        true => format!("{all} stores serve"),
-        false => format!("{serving} of {all} stores serve, the others are away by plan"),
+        true => format!("{all} stores are serving"),
+        false => {
+            format!("{serving} of {all} stores are serving; the others are stopped for planned maintenance")
+        }
     };
     if pass.observed.cluster.is_paused && !standing.is_settled {
-        let message = format!("{message}; spec.paused is true, so that what was changed waits");
+        let message = format!("{message}; spec.paused is true, so pending changes are not applied");
         return Condition::new("Ready", true, "ReconcilePaused", message);
     }
     Condition::new("Ready", true, "Reconciled", message)
@@ -323,13 +327,18 @@ fn ready(pass: &Pass<'_>, standing: &Standing<'_>, available: &Condition) -> Con
 fn degraded(pass: &Pass<'_>, standing: &Standing<'_>) -> Condition {
     if let Some(store) = standing.fallen.first() {
         let message =
-            format!("{} of the stores do not serve, among them {}", standing.fallen.len(), store.name);
+            format!("{} of the stores are not serving, including {}", standing.fallen.len(), store.name);
         return Condition::new("Degraded", true, "StoreDown", message);
     }
     if pass.answers.is_none() {
         return Condition::new("Degraded", Status::Unknown, "ControlPlaneUnreachable", unreachable(pass));
     }
-    Condition::new("Degraded", false, "AsExpected", "every store serves, or is away by plan")
+    Condition::new(
+        "Degraded",
+        false,
+        "AsExpected",
+        "every store is serving or stopped for planned maintenance",
+    )
 }
 
 fn disruption_allowed(pass: &Pass<'_>) -> Condition {
@@ -354,7 +363,7 @@ fn disruption_allowed(pass: &Pass<'_>) -> Condition {
     if let Some(store) = pass.effects.iter().find_map(|e| e.stopped.as_ref()) {
         return Condition::new("DisruptionAllowed", true, "Granted", format!("{store} may stop"));
     }
-    Condition::new("DisruptionAllowed", Status::Unknown, "NotAsked", "no store is to be stopped")
+    Condition::new("DisruptionAllowed", Status::Unknown, "NotAsked", "no store needs to be stopped")
 }
 
 fn stalled(pass: &Pass<'_>) -> Condition {
@@ -368,11 +377,13 @@ fn stalled(pass: &Pass<'_>) -> Condition {
     let is_full = |denial: &Denial| denial.blocking.iter().any(|shard| shard.reason == NO_TARGET);
     let mut denials = pass.effects.iter().flat_map(|effect| &effect.denials);
     if let Some((store, denial)) = denials.find(|(_, denial)| is_full(denial)) {
-        let message =
-            format!("{store} cannot leave: {}; start more stores, or let it stay", denial.message());
+        let message = format!(
+            "{store} cannot be drained: {}; start more stores, or cancel its removal",
+            denial.message()
+        );
         return Condition::new("Stalled", true, NO_TARGET, message);
     }
-    Condition::new("Stalled", false, "AsExpected", "nothing needs a person")
+    Condition::new("Stalled", false, "AsExpected", "no administrator action is needed")
 }
 
 fn progress(pass: &Pass<'_>, standing: &Standing<'_>) -> (String, String) {
@@ -381,7 +392,7 @@ fn progress(pass: &Pass<'_>, standing: &Standing<'_>) -> (String, String) {
         return ("ReconcilePaused".into(), "spec.paused is true".into());
     }
     if standing.is_settled {
-        return ("Reconciled".into(), "everything is as wanted".into());
+        return ("Reconciled".into(), "all stores match the spec".into());
     }
     if let Some((reason, message)) = &pass.error {
         return ((*reason).into(), message.clone());
@@ -394,13 +405,13 @@ fn progress(pass: &Pass<'_>, standing: &Standing<'_>) -> (String, String) {
         return ("WaitingForShards".into(), format!("{store}: {}", denial.message()));
     }
     if let Some(store) = observed.stores.iter().find(|s| s.is_offline) {
-        return ("ScalingIn".into(), format!("{} leaves", store.name));
+        return ("ScalingIn".into(), format!("{} is being drained and removed", store.name));
     }
     if standing.missing > 0 || !standing.not_up.is_empty() {
         let count = standing.missing + standing.not_up.len();
-        return ("ScalingOut".into(), format!("{count} stores are on their way"));
+        return ("ScalingOut".into(), format!("{count} stores are starting"));
     }
-    ("UpdateInProgress".into(), "stores are restarted one after the other".into())
+    ("UpdateInProgress".into(), "a rolling update is in progress".into())
 }
 
 pub(super) fn wait_of<'a>(plan: &'a Plan, store: &str) -> Option<&'a Wait> {

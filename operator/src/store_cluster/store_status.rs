@@ -85,15 +85,15 @@ fn serving(pass: &Pass<'_>, store: &StoreSeen) -> Condition {
             "Serving",
             Status::Unknown,
             "ControlPlaneUnreachable",
-            "whether it serves is known by the control plane, which does not answer",
+            "the store's state is unknown because the control plane does not respond",
         ),
         // Both must say so: the kubelet does not see that a store is cut off, heartbeats not that it lags.
         Record::Known(known) if known.is_alive && is_ready && known.state != State::Removed => {
-            Condition::new("Serving", true, "Serving", format!("store {} serves", known.store_id))
+            Condition::new("Serving", true, "Serving", format!("store {} is serving", known.store_id))
         }
         _ => {
             let reason = wait.map_or("NotServing", |w| w.why.reason.as_str());
-            let message = wait.map_or("it is not up", |w| w.why.message.as_str());
+            let message = wait.map_or("the store is not running or not ready", |w| w.why.message.as_str());
             Condition::new("Serving", false, reason, message)
         }
     }
@@ -104,21 +104,26 @@ fn drained(store: &StoreSeen) -> Condition {
     match &store.record {
         Record::Unknown => Condition::new("Drained", Status::Unknown, "ControlPlaneUnreachable", ""),
         Record::Known(known) if known.state == State::Removed => {
-            let message = format!("store {} is fenced for ever", known.store_id);
+            let message = format!("store {} was permanently removed", known.store_id);
             Condition::new("Drained", true, "Removed", message)
         }
         // The control plane was restored from an older copy since. What was fenced for ever stays so.
         Record::Absent if store.is_offline && store.known_id.is_some() && store.is_drained_written => {
-            Condition::new("Drained", true, "Removed", "it was removed before the control plane forgot it")
+            Condition::new(
+                "Drained",
+                true,
+                "Removed",
+                "the store was removed, and the control plane no longer has a record of it",
+            )
         }
         Record::Absent if store.is_offline && store.known_id.is_none() && store.pod.is_none() => {
-            Condition::new("Drained", true, "NeverRegistered", "nothing was ever on it")
+            Condition::new("Drained", true, "NeverRegistered", "the store never registered and holds no data")
         }
         Record::Known(known) if known.state == State::Draining => Condition::new(
             "Drained",
             false,
             "Draining",
-            format!("{} replicas are still on it", known.replicas),
+            format!("{} replicas are still on the store", known.replicas),
         ),
         Record::Absent | Record::Known(_) => Condition::new("Drained", false, "NotDraining", ""),
     }

@@ -74,7 +74,7 @@ async fn planned(world: &dyn World, targets: &[Target], len_max: usize) -> Resul
     match act::control(world)?.plan_rollout(request).await {
         Ok(plan) => Ok(plan.waves),
         Err(error @ crate::error::Error::Control(_)) if !error.is_unreachable() => {
-            tracing::warn!(%error, "no waves planned; stores restart one by one");
+            tracing::warn!(%error, "cannot plan restart waves; restarting stores one at a time");
             Ok(Vec::new())
         }
         Err(error) => Err(error),
@@ -99,7 +99,7 @@ async fn restart(world: &dyn World, cluster_uid: &str, target: Target) -> Result
     let holder = Holder::StoreCluster(cluster_uid.to_owned());
     let (effect, has_lease) = match act::stop(world, &target, DisruptionKind::Restart, holder).await? {
         None => {
-            let note = format!("{} restarts with its new template", target.store);
+            let note = format!("restarting {} with the new Pod template", target.store);
             (Effect { stopped: Some(target.store), ..Effect::event("StoreRestarted", note) }, true)
         }
         Some(Waiting { has_lease, denial }) => {

@@ -126,7 +126,8 @@ impl Reconcile for Tables {
                     }
                 } else if found.is_some() {
                     let note = format!(
-                        "the table {name} was never this object's, and stays; `undb delete table {name}`"
+                        "table {name} was not deleted, because this object never managed it; to \
+                         delete it, run `undb delete table {name}`"
                     );
                     ctx.event(table, EventType::Warning, "TableKept", note).await;
                 }
@@ -205,8 +206,8 @@ fn goes_at_once(table: &Table) -> bool {
 
 fn leaving(now: bool) -> &'static str {
     match now {
-        true => "its data goes at once, as deletionPolicy says",
-        false => "its data is kept for seven days and can be brought back by `undb undelete table`",
+        true => "the table's data is deleted immediately (deletionPolicy: Delete)",
+        false => "the table's data is kept for seven days and can be recovered with `undb undelete table`",
     }
 }
 
@@ -226,7 +227,7 @@ async fn keep(ctx: &Ctx, seen: &Seen<'_, Tables>, control: &dyn ControlApi) -> R
         if let Some(there) = place::moved_by_another(table, &shown) {
             place::edit(ctx, table, &there, None).await?;
             let note = format!(
-                "the control plane was told to move it to {}; the spec says so now",
+                "a move to {} was started outside Kubernetes; the spec was updated to match",
                 there.store_cluster
             );
             ctx.event(table, EventType::Normal, "Followed", note).await;

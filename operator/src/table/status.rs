@@ -61,7 +61,7 @@ pub fn shown(json: &str) -> Option<Shown> {
 /// How it stands. `None`: it is not shown yet.
 pub fn of_table(shown: Option<&Shown>, status: &mut TableStatus, generation: Option<i64>, now_ms: u64) {
     let Some(shown) = shown else {
-        let message = "the control plane has taken the table and does not show it yet";
+        let message = "the control plane accepted the table but does not report it yet";
         status.phase = Some("Pending".into());
         let conditions = [
             Condition::new("Ready", false, "Pending", message),
@@ -89,7 +89,7 @@ pub fn of_table(shown: Option<&Shown>, status: &mut TableStatus, generation: Opt
     status.phase = Some(phase.into());
     status.shards = Some(shown.shards.clone());
     status.quota = shown.quota.clone();
-    let fine = "all shards have a leader and all their copies";
+    let fine = "all shards have a leader and are fully replicated";
     let condition =
         |is_fine: bool| if is_fine { ("Reconciled", fine.to_owned()) } else { (word, sentence.clone()) };
     let (ready, whole) = (condition(shown.is_ready), condition(is_whole));
@@ -107,7 +107,7 @@ pub fn of_table(shown: Option<&Shown>, status: &mut TableStatus, generation: Opt
 /// A table that moves serves, so Ready does not say it.
 fn placed(shown: &Shown) -> Condition {
     let Some(TableMove { name, phase, percent, reason, .. }) = &shown.migration else {
-        return Condition::new("Placed", true, "Reconciled", "no move of it is under way");
+        return Condition::new("Placed", true, "Reconciled", "no move is in progress");
     };
     let message = format!("migration {name}: {phase}, {percent} %. {reason}");
     Condition::new("Placed", false, "Moving", message.trim_end())

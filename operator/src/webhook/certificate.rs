@@ -92,13 +92,13 @@ impl Material {
 /// Whether a certificate for these names is to be made.
 pub fn decide(data: Option<&Data>, names: &[String], now: Timestamp) -> Step {
     let Some(found) = data.and_then(Material::read) else {
-        return Step::RenewNow { reason: "it is not complete" };
+        return Step::RenewNow { reason: "the Secret is incomplete" };
     };
     if found.names != names.join(",") {
-        return Step::RenewNow { reason: "it is for other names" };
+        return Step::RenewNow { reason: "the DNS names changed" };
     }
     if now >= found.expires {
-        return Step::RenewNow { reason: "it has expired" };
+        return Step::RenewNow { reason: "the certificate has expired" };
     }
     let life = found.expires.duration_since(found.issued);
     if now.duration_since(found.issued) >= life / 3 * 2 {

@@ -65,7 +65,7 @@ enum Looked {
 pub(super) async fn decide(ctx: &Ctx, request: &Review) -> Verdict {
     // Before anything is read: evictions of others must not wait for us (32 in `scenarios/README.md`).
     if !ctx.settings.watches(&request.namespace) {
-        return allow("its namespace is not looked after by this operator");
+        return allow("this operator does not watch the namespace");
     }
     let pods: Api<Pod> = Api::namespaced(ctx.client.clone(), &request.namespace);
     let pod =
@@ -87,7 +87,7 @@ pub(super) async fn decide(ctx: &Ctx, request: &Review) -> Verdict {
 /// Nobody could be asked, or the answer makes no sense: not now.
 fn unknown(error: &Error) -> Verdict {
     decided(Source::Eviction, Decision::Unknown, error.reason());
-    Verdict::Deny(Denied::because(format!("not known whether it may stop: {error}")))
+    Verdict::Deny(Denied::because(format!("cannot determine whether the store may stop: {error}")))
 }
 
 /// `meant`: the uid that the eviction names, if any.
@@ -98,19 +98,19 @@ fn look(pod: &Pod, meant: Option<&str>) -> Looked {
         && label("app.kubernetes.io/managed-by") == workload::FIELD_MANAGER;
     let verdict = |note: &str| Looked::Verdict(allow(note));
     if !ours {
-        return verdict("not a Pod of UNDB");
+        return verdict("not a UNDB Pod");
     }
     if label(workload::LABEL_COMPONENT) != names::Role::Store.component() {
         return verdict("not a store: its disruption budget decides");
     }
     let uid = pod.uid().unwrap_or_default();
     if meant.is_some_and(|meant| meant != uid) {
-        return verdict("another Pod of that name is meant");
+        return verdict("the eviction is for another Pod with the same name");
     }
     let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref()).unwrap_or_default();
     // In these cases Kubernetes asks no budget either (`canIgnorePDB`): leaders would leave for nothing.
     if ["Pending", "Succeeded", "Failed"].contains(&phase) || pod.metadata.deletion_timestamp.is_some() {
-        return verdict("it does not serve");
+        return verdict("the Pod is not running");
     }
     Looked::Store(StorePod {
         namespace: pod.namespace().unwrap_or_default(),
@@ -137,7 +137,7 @@ fn is_stopped(pod: &Pod) -> bool {
 }
 
 async fn within<T>(limit: Duration, whom: &str, call: impl Future<Output = Result<T>>) -> Result<T> {
-    let late = |_| Error::Fatal(format!("{whom} did not answer within {} s", limit.as_secs()));
+    let late = |_| Error::Fatal(format!("{whom} did not respond within {} s", limit.as_secs()));
     tokio::time::timeout(limit, call).await.map_err(late)?
 }
 
@@ -148,7 +148,7 @@ async fn store_verdict(ctx: &Ctx, pod: &Pod, store: &StorePod, request: &Review)
     let cluster = cluster.ok_or_else(|| Error::Missing {
         what: "StoreCluster",
         name: store.store_cluster.clone(),
-        remedy: "the Pod is left over; delete it when its data is not needed".into(),
+        remedy: "the Pod is orphaned; delete it if its data is not needed".into(),
     })?;
     if cluster.spec.disruption_policy.eviction_webhook == EvictionWebhook::Off {
         return Ok(allow("disruptionPolicy.evictionWebhook is Off: its disruption budget decides"));
@@ -183,20 +183,25 @@ async fn store_verdict(ctx: &Ctx, pod: &Pod, store: &StorePod, request: &Review)
     });
     let asked = match asked.await {
         Err(error) if error.is_conflict() => {
-            let denied = "its disruption budget changed while the gate was asked; it is asked again";
+            let denied =
+                "the store's disruption budget changed during the availability check; retry the eviction";
             return Ok(Verdict::Deny(Denied::because(denied)));
         }
         asked => asked?,
     };
     Ok(match asked {
-        None => Verdict::Deny(Denied::because("its PodDisruptionBudget is not there; the operator makes it")),
-        Some(Asked::Safe) if request.dry_run => allow("the gate would allow it"),
+        None => Verdict::Deny(Denied::because(
+            "the store's PodDisruptionBudget does not exist yet; the operator will create it",
+        )),
+        Some(Asked::Safe) if request.dry_run => allow("the availability gate would allow the eviction"),
         Some(Asked::Safe) => {
             decided(Source::Eviction, Decision::Allowed, "");
-            allow("the gate allows it; its disruption budget is open")
+            allow("the availability gate allows the eviction, and the disruption budget is open")
         }
-        Some(Asked::SafeByAnother { holder }) => allow(format!("{holder} may stop it now")),
-        Some(Asked::Unregistered) => allow("its disruption budget is open"),
+        Some(Asked::SafeByAnother { holder }) => {
+            allow(format!("{holder} already has permission to stop the store"))
+        }
+        Some(Asked::Unregistered) => allow("the store's disruption budget is open"),
         Some(Asked::Wait { drains, denial }) => deny(drains, &denial),
     })
 }
@@ -253,7 +258,7 @@ async fn ask(
     let id = store_id(&status, &store.address()).ok_or_else(|| Error::Missing {
         what: NO_RECORD,
         name: store.address(),
-        remedy: "the control plane does not know it (yet)".into(),
+        remedy: "the store may not have registered with the control plane yet".into(),
     })?;
     let alone = question(&[(id, store)], fence);
     let known: Vec<(u64, &StorePod)> =
@@ -354,7 +359,7 @@ fn deny(drains: bool, denial: &Denial) -> Verdict {
     decided(Source::Eviction, Decision::Denied, reason);
     let message = if drains && denial.refusal.is_empty() {
         let why = if denial.blocking.is_empty() { String::new() } else { format!("; {}", denial.message()) };
-        format!("drain begun, {} leaders left{why}", denial.leaders_left)
+        format!("drain started, {} leaders left to transfer{why}", denial.leaders_left)
     } else {
         denial.message()
     };

@@ -55,7 +55,9 @@ impl Identity {
         let served = self.served.read();
         match (&served.key, served.is_trusted) {
             (None, _) => Err(format!("Secret {SECRET} has not been read yet")),
-            (Some(_), false) => Err("the caBundle of the webhook's configuration is not written yet".into()),
+            (Some(_), false) => {
+                Err("the caBundle of the webhook configuration has not been written yet".into())
+            }
             (Some(_), true) => Ok(()),
         }
     }
@@ -122,7 +124,7 @@ pub async fn maintain(
     loop {
         let renewal = if leads() { Renewal::Ours } else { Renewal::Theirs };
         if let Err(error) = pass(&ctx, &identity, renewal, Timestamp::now()).await {
-            tracing::warn!(%error, "webhook certificate not in order");
+            tracing::warn!(%error, "cannot load or renew the webhook certificate");
         }
         tokio::select! {
             () = shutdown.begun() => return Ok(()),
@@ -146,15 +148,17 @@ pub(super) async fn pass(ctx: &Ctx, identity: &Identity, renewal: Renewal, now: 
     let step = certificate::decide(found.as_ref().and_then(|s| s.data.as_ref()), &names, now);
     let reason = match step {
         Step::RenewNow { reason } => Some(reason),
-        Step::RenewSoon if renewal == Renewal::Ours => Some("two thirds of its life are over"),
+        Step::RenewSoon if renewal == Renewal::Ours => {
+            Some("two thirds of the certificate's lifetime have passed")
+        }
         Step::RenewSoon | Step::Keep => None,
     };
     if let Some(reason) = reason {
-        tracing::info!(reason, "a webhook certificate is made");
+        tracing::info!(reason, "issuing a webhook certificate");
         found = renew(ctx, &secrets, found, &names, now).await?;
     }
     let material = found.and_then(|s| Material::read(s.data.as_ref()?)).ok_or_else(|| {
-        Error::Certificate { name: format!("Secret {SECRET}"), problem: "it is not complete".into() }
+        Error::Certificate { name: format!("Secret {SECRET}"), problem: "the Secret is incomplete".into() }
     })?;
     identity.load(&material)?;
     let left = material.expires.duration_since(now);
@@ -251,7 +255,7 @@ async fn trust(ctx: &Ctx, material: &Material) -> Result<()> {
         return Ok(());
     }
     let patch = serde_json::from_value(serde_json::Value::Array(operations))
-        .map_err(|e| Error::Fatal(format!("the patch of the caBundle: {e}")))?;
+        .map_err(|e| Error::Fatal(format!("cannot build the caBundle patch: {e}")))?;
     api.patch(&name, &PatchParams::default(), &Patch::<()>::Json(patch)).await?;
     tracing::info!(name, "caBundle and path written");
     Ok(())

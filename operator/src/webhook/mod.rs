@@ -5,7 +5,7 @@
 //!     not a store of ours, not running: allowed          (its PDB, if any, decides)
 //!     a store: acquire RESTART as eviction/<pod uid>
 //!        denied           429 with the shards that block
-//!        granted, drains  429 "drain begun, N leaders left"      the client comes again
+//!        granted, drains  429 "drain started, N leaders left"    the client comes again
 //!        SAFE_TO_STOP     its PDB is opened; allowed
 //! ```
 //! On a cordoned node the stores of a StoreCluster are asked for together (`node`).
@@ -53,19 +53,19 @@ async fn evict(State((ctx, identity)): State<(Arc<Ctx>, Identity)>, request: Req
     let caller = request.uri().path().strip_prefix(identity::EVICT).unwrap_or_default();
     if !identity.knows(caller) {
         telemetry::eviction_answered("stranger");
-        return (StatusCode::FORBIDDEN, "only the API server is answered here\n").into_response();
+        return (StatusCode::FORBIDDEN, "only the API server may call this webhook\n").into_response();
     }
     if let Some(peer) = request.extensions().get::<Peer>() {
         // From now on no stranger pushes it out.
         let _peers_always_have_room = peer.let_in(Standing::Peer);
     }
     let Ok(body) = axum::body::to_bytes(request.into_body(), BODY_BYTES_MAX).await else {
-        return (StatusCode::BAD_REQUEST, "the body is cut off, or too large\n").into_response();
+        return (StatusCode::BAD_REQUEST, "the request body is truncated or too large\n").into_response();
     };
     let request = match review::parse(&body) {
         Ok(request) => request,
         Err(problem) => {
-            tracing::warn!(problem, "not an admission review");
+            tracing::warn!(problem, "rejected a request that is not a valid AdmissionReview");
             return (StatusCode::BAD_REQUEST, format!("{problem}\n")).into_response();
         }
     };

@@ -46,13 +46,13 @@ pub(super) fn parse(body: &[u8]) -> Result<Review, String> {
         serde_json::from_slice(body).map_err(|e| format!("the body is not an AdmissionReview: {e}"))?;
     let version = review.types.api_version.clone();
     if version != "admission.k8s.io/v1" {
-        return Err(format!("admission.k8s.io/v1 is served here, not `{version}`"));
+        return Err(format!("this webhook supports admission.k8s.io/v1, not `{version}`"));
     }
     let asked: AdmissionRequest<DynamicObject> =
         review.try_into().map_err(|_| "the AdmissionReview has no request".to_owned())?;
     let eviction = asked.sub_resource.as_deref() == Some("eviction") && asked.resource.resource == "pods";
     if !eviction {
-        return Err("only pods/eviction is decided here; correct the rules of the webhook".into());
+        return Err("this webhook handles only pods/eviction; correct the rules in its configuration".into());
     }
     let body = asked.object.as_ref().map(|o| o.data.clone()).unwrap_or_default();
     let options = &body["deleteOptions"];

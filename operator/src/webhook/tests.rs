@@ -173,7 +173,7 @@ async fn the_first_denied_eviction_begins_the_drain_and_a_later_one_goes() {
         c.disruptions.extend([granted(true, Draining, 0), granted(true, SafeToStop, 0)]);
     });
     let first = ask(&world, json!({})).await;
-    assert_eq!(first["status"]["message"], "drain begun, 4 leaders left");
+    assert_eq!(first["status"]["message"], "drain started, 4 leaders left to transfer");
     assert!(!is_open(&world));
     let second = ask(&world, json!({})).await;
     assert_eq!(second["allowed"], true, "{second}");
@@ -285,7 +285,7 @@ async fn what_is_not_known_is_denied() {
         let answer = ask(&world, json!({})).await;
         assert_eq!(answer["status"]["code"], 429, "{answer}");
         let message = answer["status"]["message"].as_str().expect("a message");
-        assert!(message.starts_with("not known whether it may stop: "), "{message}");
+        assert!(message.starts_with("cannot determine whether the store may stop: "), "{message}");
         assert!(!is_open(&world));
     }
 }

@@ -78,7 +78,7 @@ pub fn merge(own: PodTemplateSpec, user: Option<&Value>) -> Result<PodTemplateSp
 /// CPU and memory, as the user wrote them.
 pub fn parse_resources(resources: &Value) -> Result<ResourceRequirements, TemplateError> {
     serde_json::from_value(resources.clone()).or_else(|error| {
-        refuse("spec.resources", format!("{error}; write requests and limits, as in a container"))
+        refuse("spec.resources", format!("{error}; specify requests and limits as for a container"))
     })
 }
 
@@ -89,7 +89,7 @@ fn parse(user: &Value) -> Result<PodTemplateSpec, TemplateError> {
         spec.entry("containers").or_insert_with(|| json!([]));
     }
     serde_json::from_value(user)
-        .or_else(|error| refuse(ROOT, format!("{error}; write it as in the template of a Deployment")))
+        .or_else(|error| refuse(ROOT, format!("{error}; use the format of a Deployment's Pod template")))
 }
 
 fn check(user: &Value) -> Result<(), TemplateError> {
@@ -121,12 +121,12 @@ fn list(value: Option<&Value>) -> &[Value] {
 
 fn only(value: &Value, path: &str, allowed: &[&str]) -> Result<(), TemplateError> {
     let Some(object) = value.as_object() else {
-        return refuse(path, "is not an object; write fields below it");
+        return refuse(path, "must be an object");
     };
     match object.keys().find(|key| !allowed.contains(&key.as_str())) {
         Some(key) => refuse(
             format!("{path}.{key}"),
-            format!("may not be set here; what may be is {}", allowed.join(", ")),
+            format!("cannot be set here; the allowed fields are {}", allowed.join(", ")),
         ),
         None => Ok(()),
     }
@@ -136,7 +136,7 @@ fn only(value: &Value, path: &str, allowed: &[&str]) -> Result<(), TemplateError
 fn names(value: Option<&Value>, path: &str, own: &[&str]) -> Result<(), TemplateError> {
     let name = |item: &Value| item.get("name").and_then(Value::as_str).map(String::from);
     match list(value).iter().filter_map(name).find(|name| own.contains(&name.as_str())) {
-        Some(name) => refuse(path, format!("`{name}` belongs to UNDB; use another name")),
+        Some(name) => refuse(path, format!("`{name}` is reserved by UNDB; use another name")),
         None => Ok(()),
     }
 }
@@ -152,7 +152,7 @@ fn own_keys(value: Option<&Value>, path: &str) -> Result<(), TemplateError> {
             || domain == "topology.kubernetes.io"
     };
     match object.keys().find(ours) {
-        Some(key) => refuse(path, format!("`{key}` is set by UNDB; use a key of your own domain")),
+        Some(key) => refuse(path, format!("`{key}` is set by UNDB; use a key in your own domain")),
         None => Ok(()),
     }
 }

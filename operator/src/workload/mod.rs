@@ -67,5 +67,5 @@ pub fn kubelet_trouble(pod: &Pod) -> Option<(String, String)> {
         .clone()
         .filter(|reason| reason != "ContainerCreating" && reason != "PodInitializing")?;
     let message = waiting.message.clone().unwrap_or_default();
-    Some((reason.clone(), format!("Pod {} does not run: {reason} {message}", pod.name_any())))
+    Some((reason.clone(), format!("Pod {} is not running: {reason} {message}", pod.name_any())))
 }

@@ -128,7 +128,7 @@ async fn lose(stage: &Stage, source: &str) -> Result<String, Failure> {
     if stage.pods_of("meta").await?.iter().any(state::is_pod_ready) {
         return Err(found("a member of metadata serves, and nobody has said so"));
     }
-    if !report.to_string().contains(source) || message.contains("Mind that") {
+    if !report.to_string().contains(source) || message.contains("Warning:") {
         return Err(found(format!("the report should say `{source}`, and have no doubt")));
     }
     Ok(command_in(&message)?)

@@ -252,7 +252,7 @@ async fn an_approval_is_of_one_report_and_holes_need_a_word_of_their_own() {
     loss.time_passes();
     loss.world.pass().await;
     assert_eq!((loss.world.condition("MetadataLost").1, loss.rebuilds()), ("AwaitsApproval".into(), 0));
-    assert!(loss.message().contains("Mind that there are holes. Mind that 1 Tables"), "{}", loss.message());
+    assert!(loss.message().contains("Warning: there are holes. Warning: 1 Tables"), "{}", loss.message());
     let report = loss.recovery().report;
     assert!(report[0].contains("table unheard-of") && report[1].starts_with("Hole: "), "{report:?}");
     loss.approve();

@@ -22,7 +22,7 @@ pub(super) fn plan(observed: &Observed, now_ms: u64, plan: &mut Plan) {
         match standing(observed, lease, now_ms) {
             Standing::Foreign => {
                 for store in stores {
-                    let message = format!("it is under a lease of {}", lease.raw.holder);
+                    let message = format!("{} holds a disruption lease on the store", lease.raw.holder);
                     plan.wait(&store.name, "LeaseHeld", message);
                 }
             }

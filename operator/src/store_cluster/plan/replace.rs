@@ -20,7 +20,11 @@ pub(super) fn plan(observed: &Observed, now_ms: u64, plan: &mut Plan) {
     let Some((store, _)) = overdue else { return };
     // So many at once are rather a fault of the network or of our view (tidb-operator#963: 45 stores for 3).
     if lost.len() * 2 >= observed.counted().count() {
-        let message = format!("{} stores are lost at once; no majority is left to trust", lost.len());
+        let message = format!(
+            "{} stores, at least half of all, appear lost at once; this may be a network fault, so \
+             none is replaced automatically",
+            lost.len()
+        );
         return plan.wait("", "TooManyStoresLost", message);
     }
     let Some(ordinal) = scale::next_ordinals(observed).next() else { return };
@@ -50,14 +54,18 @@ fn give_up(observed: &Observed, store: &StoreSeen, replacement: &StoreSeen, plan
         return plan.act(Action::TakeOffline { store: store.name.clone() });
     }
     if lost_since_ms(store).is_none() {
-        return plan.wait(&store.name, "Starting", "its node is back; it leaves once it serves");
+        return plan.wait(
+            &store.name,
+            "Starting",
+            "the store's node is back; the store will be drained once it is serving",
+        );
     }
     if replacement.known().is_some_and(|k| k.is_alive) {
         if !plan.actions.iter().any(Action::is_disruptive) {
             plan.disrupt(Action::RemoveLost { store: store.name.clone(), store_id: known.store_id });
         }
     } else {
-        let message = format!("{} takes its place and has not registered yet", replacement.name);
+        let message = format!("waiting for its replacement {} to register", replacement.name);
         plan.wait(&store.name, "StoreLost", message);
     }
 }

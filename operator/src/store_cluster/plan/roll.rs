@@ -35,12 +35,12 @@ pub(super) fn plan(observed: &Observed, now_ms: u64, plan: &mut Plan) {
         return go_on(observed, &outdated, now_ms, plan);
     }
     if let Some(store) = observed.counted().find(|s| is_new_and_not_up(observed, s)) {
-        let message = "it has the new template and is not ready; the next one waits for it";
+        let message = "the store has the new Pod template but is not ready; the rolling update waits for it";
         return plan.wait(&store.name, "WaitingForStore", message);
     }
     let targets: Vec<Target> = outdated.iter().filter_map(|s| free(observed, s, now_ms)).collect();
     if targets.is_empty() {
-        plan.wait("", "WaitingForStore", "no store to be restarted is free and registered");
+        plan.wait("", "WaitingForStore", "no outdated store can restart now: each is busy or not registered");
     } else {
         plan.disrupt(Action::Restart { targets, wave_len_max: wave_len_max(observed) });
     }
@@ -90,7 +90,10 @@ fn unregistered(store: &StoreSeen) -> Option<Action> {
 
 fn wait_for(observed: &Observed, lease: &Lease, plan: &mut Plan) {
     for store in observed.stores_of(lease) {
-        let message = format!("its lease is in phase {:?}; the next one waits for it", lease.phase());
+        let message = format!(
+            "the store's disruption lease is in phase {:?}; the rolling update waits for it",
+            lease.phase()
+        );
         plan.wait(&store.name, "WaitingForStore", message);
     }
 }

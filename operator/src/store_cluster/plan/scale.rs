@@ -47,7 +47,11 @@ fn grow(observed: &Observed, mut missing: usize, plan: &mut Plan) {
         }
         missing -= 1;
         if store.record == Record::Unknown {
-            plan.wait(&store.name, "CancellingDrain", "whether it can stay is known by the control plane");
+            plan.wait(
+                &store.name,
+                "CancellingDrain",
+                "waiting for the control plane to report whether the drain can be cancelled",
+            );
             continue;
         }
         // Its later steps are of a plan that is off.
@@ -58,7 +62,8 @@ fn grow(observed: &Observed, mut missing: usize, plan: &mut Plan) {
     for ordinal in next_ordinals(observed).skip(planned).take(missing) {
         if observed.control.is_none() && observed.remains.claims.contains(&ordinal) {
             let message = format!(
-                "there is a volume of store number {ordinal}; whether that store was removed for ever is known by the control plane"
+                "a volume for ordinal {ordinal} exists; waiting for the control plane to report \
+                 whether that store was permanently removed"
             );
             return plan.wait("", "VolumeUnknown", message);
         }
@@ -127,7 +132,11 @@ fn shrink(observed: &Observed, plan: &mut Plan) {
     let is_restarting = observed.leases().iter().any(|l| !observed.stores_of(l).is_empty());
     let is_replacing = observed.stores.iter().any(|s| observed.is_replaced(s));
     if is_leaving || is_restarting || is_replacing || plan.is_taken() {
-        return plan.wait("", "ScalingIn", "the next store leaves when nothing else is under way");
+        return plan.wait(
+            "",
+            "ScalingIn",
+            "the next store is drained once no other drain, restart or replacement is in progress",
+        );
     }
     if let Some(victim) = victim(observed) {
         plan.act(Action::TakeOffline { store: victim.name.clone() });
@@ -155,7 +164,7 @@ fn leave(observed: &Observed, store: &StoreSeen, plan: &mut Plan) {
                 plan.act(Action::Drain { store: name.clone(), store_id: known.store_id });
             }
             State::Draining if known.replicas > 0 => {
-                plan.wait(name, "Draining", format!("{} replicas are still on it", known.replicas));
+                plan.wait(name, "Draining", format!("{} replicas are still on the store", known.replicas));
                 // While something is stopped by plan, the answer would be about that.
                 if observed.leases().is_empty() {
                     let (store, uid, store_id) = (name.clone(), store.uid.clone(), known.store_id);
@@ -175,7 +184,11 @@ fn remove(observed: &Observed, store: &StoreSeen, store_id: u64, plan: &mut Plan
         return;
     }
     if leases::in_hand(observed).any(|l| !l.covers(store_id)) {
-        return plan.wait(&store.name, "WaitingForStore", "it leaves when the store under a lease is back");
+        return plan.wait(
+            &store.name,
+            "WaitingForStore",
+            "the store is removed once the store that is under a disruption lease is back",
+        );
     }
     if let Some(second) = store.not_evictable() {
         return plan.wait(&store.name, TWO_BUDGETS, two_budgets(second));
@@ -187,7 +200,7 @@ fn remove(observed: &Observed, store: &StoreSeen, store_id: u64, plan: &mut Plan
             l.holder == Some(crate::gate::Holder::ScaleIn(store.uid.clone()))
         };
         if lease.is_some_and(|l| !is_ours(&l)) {
-            return plan.wait(&store.name, "LeaseHeld", "it is under another lease");
+            return plan.wait(&store.name, "LeaseHeld", "the store is under another disruption lease");
         }
         let target = Target {
             store: store.name.clone(),
@@ -209,7 +222,7 @@ fn leave_unregistered(observed: &Observed, store: &StoreSeen, plan: &mut Plan) {
         if store.is_drained_written {
             return clean_up(observed, store, plan);
         }
-        let message = format!("the control plane does not know store {store_id} any more");
+        let message = format!("the control plane no longer has a record of store {store_id}");
         return plan.wait(name, "StoreNotFound", message);
     }
     match store.pod.as_ref() {
@@ -221,7 +234,7 @@ fn leave_unregistered(observed: &Observed, store: &StoreSeen, plan: &mut Plan) {
         }
         Some(pod) => match evict_unregistered(name, pod) {
             Some(action) => plan.disrupt(action),
-            None => plan.wait(name, "NotRegistered", "it runs and has not registered yet"),
+            None => plan.wait(name, "NotRegistered", "the store is running but has not registered yet"),
         },
     }
 }

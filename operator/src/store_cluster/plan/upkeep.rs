@@ -14,7 +14,8 @@ pub(super) fn plan(observed: &Observed, now_ms: u64, plan: &mut Plan) {
             plan.act(Action::CloseFence { store: store.name.clone() });
         }
         if store.is_state(State::Removed) && !store.is_offline && !observed.is_replaced(store) {
-            let message = "its id was removed for ever; set spec.offline of the Store, and a new one is made";
+            let message =
+                "the store's id was permanently removed; set spec.offline of the Store to have it replaced";
             plan.wait(&store.name, "StoreRemoved", message);
         }
         if needs_pod(observed, store) {
@@ -67,7 +68,8 @@ fn wait_for_pod(store: &StoreSeen, plan: &mut Plan) {
     let node = store.node.name.as_deref().unwrap_or("?");
     if let Some(message) = &pod.unschedulable {
         if store.node.is_cordoned || store.node.state == NodeState::Gone {
-            let message = format!("its volume is on node {node}, which is cordoned or gone: {message}");
+            let message =
+                format!("the store's volume is on node {node}, which is cordoned or deleted: {message}");
             plan.wait(&store.name, "WaitingForNode", message);
         } else {
             plan.wait(&store.name, "PodUnschedulable", message.clone());
@@ -77,6 +79,6 @@ fn wait_for_pod(store: &StoreSeen, plan: &mut Plan) {
     } else if matches!(store.node.state, NodeState::NotReady { .. } | NodeState::Gone) {
         plan.wait(&store.name, "NodeNotReady", format!("node {node} is not ready"));
     } else {
-        plan.wait(&store.name, "Starting", "its shards have not all caught up yet");
+        plan.wait(&store.name, "Starting", "some of the store's replicas have not caught up yet");
     }
 }
