@@ -1,5 +1,5 @@
-//! Tables of docs/crds.md are made from the definitions and from the wrong manifests. `UPDATE=1 cargo test
-//! -p undb-operator --test crds_doc` writes them again.
+//! The tables of docs/reference/crds.md are generated from the definitions and from the wrong manifests.
+//! `UPDATE=1 cargo test -p undb-operator` regenerates them.
 
 use serde_json::Value;
 use std::fmt::Write;
@@ -23,6 +23,12 @@ const KINDS: [&str; 11] = [
     "Store",
 ];
 
+/// Objects that several kinds have. Their fields are listed once, under "Shared fields".
+const SHARED: [&str; 4] = ["controlPlaneRef", "encryption", "podTemplate", "resources"];
+/// Objects whose fields are listed elsewhere: in the page's text, or under Backup.
+const NOT_EXPANDED: [&str; 3] = ["conditions", "backup", "place"];
+const HEADER: &str = "| Field | Type | Description |\n|---|---|---|";
+
 fn range(of: &Value) -> String {
     let bound = |name: &str| of.get(name).and_then(Value::as_f64).map(|n| format!("{n}"));
     match (bound("minimum"), bound("maximum")) {
@@ -35,7 +41,7 @@ fn range(of: &Value) -> String {
 
 fn type_of(of: &Value) -> String {
     if of["x-kubernetes-int-or-string"] == true {
-        return "amount".into();
+        return "quantity".into();
     }
     if let Some(words) = of["enum"].as_array() {
         let words: Vec<String> = words.iter().filter_map(Value::as_str).map(|w| format!("`{w}`")).collect();
@@ -43,13 +49,13 @@ fn type_of(of: &Value) -> String {
     }
     match of["type"].as_str().unwrap_or_default() {
         "integer" => range(of),
-        "boolean" => "true, false".into(),
+        "boolean" => "boolean".into(),
         "array" => format!("list of {}", type_of(&of["items"])),
         "object" if of.get("additionalProperties").is_some() => "map".into(),
-        "object" if of["x-kubernetes-preserve-unknown-fields"] == true => "as in Kubernetes".into(),
+        "object" if of["x-kubernetes-preserve-unknown-fields"] == true => "Kubernetes object".into(),
         "object" => "object".into(),
         _ if of["format"] == "date-time" => "time".into(),
-        _ => "text".into(),
+        _ => "string".into(),
     }
 }
 
@@ -57,20 +63,20 @@ fn default_of(of: &Value) -> String {
     match of.get("default") {
         None | Some(Value::Object(_)) => String::new(),
         Some(Value::String(text)) if text.is_empty() => String::new(),
-        Some(Value::String(text)) => format!("`{text}`"),
-        Some(other) => format!("`{other}`"),
+        Some(Value::String(text)) => format!(" Default: `{text}`."),
+        Some(other) => format!(" Default: `{other}`."),
     }
 }
 
-/// One line a field; what the user cannot look into (conditions) stays one line.
+/// One row per field, followed by the rows of its nested fields.
 fn rows(path: &str, of: &Value, out: &mut String) {
     let Some(fields) = of["properties"].as_object() else { return };
     for (name, field) in fields {
         let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
         let about = field["description"].as_str().unwrap_or_default().replace('\n', " ").replace('|', "\\|");
         let (kind, default) = (type_of(field), default_of(field));
-        let _ = writeln!(out, "| `{path}` | {kind} | {default} | {about} |");
-        if name != "conditions" {
+        let _ = writeln!(out, "| `{path}` | {kind} | {about}{default} |");
+        if !SHARED.contains(&name.as_str()) && !NOT_EXPANDED.contains(&name.as_str()) {
             rows(&path, field, out);
             rows(&format!("{path}[]"), &field["items"], out);
         }
@@ -78,7 +84,11 @@ fn rows(path: &str, of: &Value, out: &mut String) {
 }
 
 fn fields() -> String {
-    let mut out = String::new();
+    let mut out = format!("\n### Shared fields\n\n{HEADER}\n");
+    let with_all = undb_spec::k8s::crds::schema("StoreCluster").expect("a kind of ours");
+    for name in SHARED {
+        rows(name, &with_all["properties"]["spec"]["properties"][name], &mut out);
+    }
     for kind in KINDS {
         let schema = undb_crd::crds::schema(kind).expect("a kind of ours");
         let about = schema["description"].as_str().unwrap_or_default();
@@ -87,7 +97,7 @@ fn fields() -> String {
             if part == "spec" {
                 let _ = writeln!(out, "{about}\n");
             }
-            let _ = writeln!(out, "| field | type | default | what |\n|---|---|---|---|");
+            let _ = writeln!(out, "{HEADER}");
             rows("", &schema["properties"][part], &mut out);
         }
     }
@@ -99,18 +109,20 @@ fn wrong() -> String {
     let mut paths: Vec<PathBuf> =
         std::fs::read_dir(folder).expect("there").map(|e| e.expect("entry").path()).collect();
     paths.sort();
-    let mut out = String::from("\n| manifest | what is wrong | answer |\n|---|---|---|\n");
+    // Manifests that get the same message share a row.
+    let mut messages: Vec<(String, String)> = Vec::new();
     for path in paths {
         let text = std::fs::read_to_string(&path).expect("text");
         let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         let answer = text.lines().next().unwrap_or_default().trim_start_matches("# refused: ");
-        let specs: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("spec: ")).collect();
-        let mut what = format!("`{}`", specs.join("` then `"));
-        if specs == ["{}"] {
-            let of = text.lines().find(|line| line.starts_with("metadata: ")).unwrap_or_default();
-            what = format!("`{of}`");
+        match messages.iter().position(|(_, message)| message == answer) {
+            Some(at) => messages[at].0 = format!("{}, {name}", messages[at].0),
+            None => messages.push((name, answer.to_owned())),
         }
-        let _ = writeln!(out, "| {name} | {} | {} |", what.replace('|', "\\|"), answer.replace('|', "\\|"));
+    }
+    let mut out = String::from("\n| Manifest | Message |\n|---|---|\n");
+    for (names, message) in messages {
+        let _ = writeln!(out, "| {names} | {} |", message.replace('|', "\\|").replace('<', "\\<"));
     }
     out
 }
@@ -124,12 +136,12 @@ fn between(text: &str, mark: &str, content: &str) -> String {
 
 #[test]
 fn the_documented_fields_and_refusals_are_those_of_the_code() {
-    let path = root().join("docs/crds.md");
+    let path = root().join("docs/reference/crds.md");
     let text = std::fs::read_to_string(&path).expect("committed");
     let made = between(&between(&text, "fields", &fields()), "wrong", &wrong());
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(&path, &made).expect("written");
     } else {
-        assert!(text == made, "docs/crds.md differs from base/spec; run this test with UPDATE=1");
+        assert!(text == made, "docs/reference/crds.md differs from base/spec; run this test with UPDATE=1");
     }
 }

@@ -82,15 +82,9 @@ async fn refusals(stage: &Stage, kube: &Kube) -> Result<usize, Failure> {
     Ok(count)
 }
 
-/// All pages, one behind the other.
+/// The page that quotes the validation messages.
 fn docs() -> Result<String, HarnessError> {
-    let mut all = String::new();
-    for entry in std::fs::read_dir("docs").map_err(HarnessError::io("listing docs"))?.flatten() {
-        if entry.path().extension().is_some_and(|extension| extension == "md") {
-            all += &std::fs::read_to_string(entry.path()).map_err(HarnessError::io("reading a page"))?;
-        }
-    }
-    Ok(all)
+    std::fs::read_to_string("docs/reference/crds.md").map_err(HarnessError::io("reading the CRD reference"))
 }
 
 async fn clear(kube: &Kube) -> Result<(), HarnessError> {
