@@ -15,19 +15,19 @@ use undb_e2e::tool::{self, CompareArgs, PlaceArgs, SpreadArgs};
 struct Args {
     #[command(subcommand)]
     tool: Option<Tool>,
-    /// What to run; nothing: everything that needs no Kubernetes and no Java
+    /// The cases to run. Default: all that need neither Kubernetes nor Java
     #[arg(value_enum)]
     cases: Vec<Case>,
-    /// How long each case works
+    /// How long each case runs
     #[arg(long, default_value_t = 60, value_name = "N")]
     seconds: u64,
-    /// Decides what the cases do at random; printed, so that a run can be repeated
+    /// Seed for random choices. It is printed, so that a run can be repeated
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
     /// Shards of the table of kill9, frozen and memory-shards
     #[arg(long, default_value_t = 6, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1024))]
     shards: u32,
-    /// List the cases and end
+    /// List the cases and exit
     #[arg(long)]
     list: bool,
 }

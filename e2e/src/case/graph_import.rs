@@ -159,7 +159,7 @@ fn median(rates: &[f64]) -> f64 {
 fn print_curve(curve: &mut [(Setting, Figures)]) {
     curve.sort_by_key(|(setting, _)| (setting.shards != SHARDS, setting.shards, setting.knobs));
     println!(
-        "\n| concurrency | batch size | channel buffer | shards | rows | rows/s | backed off | importer, MiB | largest server, MiB | source 001, rows/s |"
+        "\n| concurrency | batch size | channel buffer | shards | rows | rows/s | backed off | importer, MiB | largest server, MiB | NebulaGraph, rows/s |"
     );
     println!("|--:|--:|--:|--:|--:|--:|--:|--:|--:|---|");
     for (Setting { knobs, shards, source }, figures) in curve.iter() {

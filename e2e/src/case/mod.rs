@@ -60,93 +60,93 @@ pub enum Failure {
 /// A case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Case {
-    /// Separate processes under writes and with groups asleep, one killed with -9 every 1-3 s: nothing acknowledged is lost, and the history is linearizable
+    /// Kills a process with SIGKILL every 1-3 s under writes, with some shards quiescent. Checks that no acknowledged write is lost and the history is linearizable
     Kill9,
-    /// Leaders are frozen for longer than their lease while others write, and asked as they thaw: no read is stale, by lease or by read index
+    /// Pauses leaders for longer than their lease while others write, and reads from them as they resume. Checks that no lease read or read-index read is stale
     Frozen,
-    /// The Debian package index, imported with an interruption, every value compared with the source
+    /// Imports the Debian package index with an interruption, and compares every value with the source
     Import,
-    /// Source 001's curve: rows a second of `undb import graph` over concurrency, batch size and shards, in 6 minutes (below 60 --seconds, its extreme only): nothing crashes, the automatic mode is within 10 % of the best
+    /// Measures `undb import graph` across concurrency, batch size and shards in 6 minutes (only the extreme setting if --seconds is below 60). Checks that nothing crashes and the automatic mode is within 10% of the best
     GraphImport,
-    /// Only when it is named: the same graph and queries in UNDB and in Neo4j Community (Maven, Java 17), over Bolt, in 5 minutes (below 60 --seconds, a small one): the answers are equal
+    /// Runs the same graph queries over Bolt in UNDB and Neo4j Community, and compares the results. Takes 5 minutes (a small graph if --seconds is below 60), needs Maven and Java 17, and runs only when named
     GraphNeo4j,
-    /// 2 GB (34 MB for each of --seconds; below 10, 4 MB) are backed up under load to a directory and to S3, with increments, and restored into an empty cluster with other shards: every key is equal
+    /// Takes full and incremental backups of 2 GB (34 MB times --seconds; 4 MB if that is below 10) under load, to a directory and to S3. Restores them into an empty cluster with different shards, and compares every key
     Backup,
-    /// Every store loses its disk in turn and comes back empty: nothing acknowledged is lost, and nobody helps
+    /// Wipes the disk of each store in turn. Checks that the cluster repairs itself and no acknowledged write is lost
     LostDisk,
-    /// All metadata members and a store lose their disks under load (50 tables, 500 shards; below 60 --seconds, 12): rebuilt from PostgreSQL and the stores, nothing acknowledged is lost
+    /// Wipes all metadata members and one store under load (50 tables, 500 shards; 12 if --seconds is below 60), and recovers from PostgreSQL and the stores. Checks that no acknowledged write is lost
     Recover,
-    /// The cluster freezes itself, a held change is let through, everything restarts while the control plane is away, metadata forgets a table: nothing acknowledged is lost
+    /// Exercises the safety checks: an automatic freeze, an override, a full restart without the control plane, and a table missing from metadata. Checks that no acknowledged write is lost
     Intercept,
-    /// A thousand clients (below 60 --seconds, 16 for each) open a table of 10,000 shards at once, also after a restart of router and metadata: none reaches metadata, and the router's memory is bounded
+    /// Opens a table of 10,000 shards from 1,000 clients at once (16 times --seconds if that is below 60), also after the router and metadata restart. Checks that no client reaches metadata and the router's memory is bounded
     ColdClients,
-    /// Two tenants and their users by SDK, redis-cli and HTTP; a token is revoked and a policy withdrawn under load; all restarts without the control plane: each gets its own and no more
+    /// Runs two tenants through the SDK, redis-cli and HTTP, revokes a token and a policy under load, and restarts everything without the control plane. Checks that each user has exactly the granted access
     Access,
-    /// The clock of each process in turn jumps a year ahead and back: nothing goes early, and nobody is stopped
+    /// Moves each process's clock a year forward and back. Checks that nothing expires early and no process is stopped
     Clocks,
-    /// Random commands against redis-server and the proxy, the answers compared
+    /// Sends random commands to redis-server and to the proxy, and compares the replies
     RedisDiff,
-    /// Redis's own tests, from Debian's source package, against the proxy: passed, failed and not supported
+    /// Runs Redis's own tests, from Debian's source package, against the proxy. Counts passed, failed and unsupported tests
     RedisSuite,
-    /// Neo4j's drivers for Python, JavaScript and Go run the first examples of their READMEs, unchanged, against `undb dev`
+    /// Runs the unchanged README examples of Neo4j's Python, JavaScript and Go drivers against `undb dev`
     GraphDrivers,
-    /// Graph proxies are killed with -9 under writers: every acknowledged transaction is whole, every other whole or absent after the sweep
+    /// Kills graph proxies with SIGKILL under writes. Checks that acknowledged transactions are complete, and that others are complete or absent after the sweep
     GraphCrash,
-    /// Thousands of idle, slow and half-open connections and noise at every port, then a greedy client: others are served throughout
+    /// Sends thousands of idle, slow and half-open connections and garbage to every port, then adds a greedy client. Checks that other clients are served throughout
     Hostile,
-    /// Router groups: a tenant holds 10,000 connections and loops on one core, and another's p99 on the other rises by less than 10 % (below 60 --seconds 300, and no verdict); a remap fails no request
+    /// Has one tenant hold 10,000 connections and saturate one core. Checks that p99 latency in another router group rises by less than 10% (300 connections and no check if --seconds is below 60), and that remapping a tenant fails no request
     Tenants,
-    /// Stores in control groups of 512 MiB, values of 100 B to 16 MiB, 40 MB for each of --seconds: none is killed in load, scan, recovery, GC or snapshot
+    /// Writes values of 100 B to 16 MiB (40 MB times --seconds) to stores in 512 MiB cgroups. Checks that no store is OOM-killed during load, scan, recovery, GC or snapshots
     Memory,
-    /// Stores with 512 MiB and 2 MiB for each of --shards get these while they run, and all are written evenly: budgets shrink, none is killed, and asleep only pings are sent
+    /// Adds --shards evenly written shards to running stores that have 512 MiB plus 2 MiB per shard. Checks that memory budgets shrink, no store is OOM-killed, and quiescent shards send only pings
     MemoryShards,
-    /// A table of 2 GB (33 MB for each of --seconds) goes from sled to separated on other stores under load: no request fails, checksums are equal
+    /// Moves a 2 GB table (33 MB times --seconds) from sled stores to separated stores under load. Checks that no request fails and the checksums match
     Move,
-    /// Source, target, control and metadata's leader are killed, frozen and cut off at each step of a table's move (120 faults; below 60 --seconds, 4): linearizable, one outcome
+    /// Kills, pauses and partitions the source, the target, control and the metadata leader at each step of a table move (120 faults; 4 if --seconds is below 60). Checks linearizability and a single outcome
     MoveFaults,
-    /// A table of one shard is loaded (6 MiB for each of --seconds) until it has split ten times, while stores go from 3 to 5: no request fails, bytes end within 15 %
+    /// Loads a one-shard table (6 MiB times --seconds) until it has split ten times, while stores grow from 3 to 5. Checks that no request fails and the stores' sizes end within 15%
     Grow,
-    /// Leader, follower, control and metadata's leader are killed, frozen and cut off at each step of splits and merges (96 faults; below 60 --seconds, 4): linearizable, one outcome
+    /// Kills, pauses and partitions a leader, a follower, control and the metadata leader at each step of splits and merges (96 faults; 4 if --seconds is below 60). Checks linearizability and a single outcome
     SplitFaults,
-    /// A shard with as many records as one ever has (17,000 for each of --seconds) is split, then its leader is killed: the split stops writes for less long
+    /// Splits a shard with the maximum number of records (17,000 times --seconds), then kills its leader. Checks that the split pauses writes for less time than the failover
     SplitPause,
-    /// The tables of source 000: graph queries with values separated at 100 B, at 4 KB and not, through page cache, block cache and direct reads; --seconds is the time of it all, and a run that was stopped goes on
+    /// Measures graph queries with key-value separation at 100 B, at 4 KB and off, using the page cache, the block cache and direct reads. --seconds is the total time, and an interrupted run resumes
     GraphTables,
-    /// This version beside the one before (UNDB_BEFORE_BIN, or built from UNDB_BEFORE_REVISION): mixed, taken back, upgraded, and then the new features work
+    /// Runs this version with the previous one (UNDB_BEFORE_BIN, or built from UNDB_BEFORE_REVISION): mixed, rolled back, then upgraded. Checks that the new features then work
     Upgrade,
-    /// Kubernetes: an empty cluster, one `helm install`, ready, `helm test`
+    /// Kubernetes: runs `helm install` on an empty cluster, waits until it is ready, and runs `helm test`
     K8sInstall,
-    /// Kubernetes: the examples apply, wrong manifests are refused with the messages of the docs
+    /// Kubernetes: applies the examples, and checks that invalid manifests are rejected with the documented messages
     K8sManifests,
-    /// Kubernetes: a Pod imports the Debian package index and reads it back, through SDK and RESP
+    /// Kubernetes: imports the Debian package index from a Pod, and reads it back through the SDK and RESP
     K8sData,
-    /// Kubernetes: scale, roll, drain and a bad image under load: no failed request, at most one replica unavailable
+    /// Kubernetes: scaling, a rolling update, a node drain and a bad image under load. Checks that no request fails and at most one replica per shard is unavailable
     K8sLoad,
-    /// Kubernetes: which store may stop depends on its shards; a control run without the gate must fail
+    /// Kubernetes: checks that a store may stop only when its shards allow it, and that the same run fails without the availability gate
     K8sGate,
-    /// Kubernetes: machines die, come back, stay away, are cut off; a Pod is deleted
+    /// Kubernetes: nodes crash, return, stay down and are partitioned, and a Pod is deleted
     K8sMachine,
-    /// Kubernetes: the operator is killed all the time, sleeps past its lease, its webhook is away
+    /// Kubernetes: the operator is killed repeatedly and paused past its lease, and its webhook is unavailable
     K8sOperator,
-    /// Kubernetes: metadata and control are gone while stores serve
+    /// Kubernetes: checks that stores keep serving while metadata and control are down
     K8sControl,
-    /// Kubernetes: all volumes of metadata are deleted under load; after a person has said so the operator brings it back, without SQL and from PostgreSQL
+    /// Kubernetes: deletes all metadata volumes under load, and checks that the operator recovers after approval, with and without PostgreSQL
     K8sRecover,
-    /// Stores with volumes for log and values, and a cache: written, restarted, read, deleted.
+    /// Kubernetes: writes to, restarts, reads from and deletes stores that have log, value and cache volumes
     K8sTiers,
-    /// Kubernetes: a table moves under load, by a TableMigration and by an edited Table, with the operator killed and a node drained; 2 GB, or below 120 --seconds a short form
+    /// Kubernetes: moves a table under load, by a TableMigration and by editing the Table, while the operator is killed and a node is drained (2 GB; a short form if --seconds is below 120)
     K8sMove,
-    /// Kubernetes: a Backup and a Restore whose Pods are killed, every key compared; a BackupSchedule with an increment and a prune; ThreeTwoOne
+    /// Kubernetes: kills the Pods of a Backup and a Restore, and compares every key. Also checks a BackupSchedule's increments and retention, and ThreeTwoOne
     K8sBackup,
-    /// Kubernetes: a Pod reads its table and no other by its ServiceAccount and by its Secret; a withdrawn policy holds within 10 s; a tenant has its own Router
+    /// Kubernetes: checks that a Pod can read only its own table, by ServiceAccount and by Secret, that revoking a policy takes effect within 10 s, and that a tenant gets its own Router
     K8sAccess,
-    /// Kubernetes: graph proxies come and go with `spec.graph` of a Router, and serve Bolt to who has the token
+    /// Kubernetes: checks that graph proxies follow `spec.graph` of a Router, and serve Bolt to clients that have the token
     K8sGraph,
-    /// Kubernetes: upgrade, uninstall, reinstall, delete everything
+    /// Kubernetes: upgrades, uninstalls, reinstalls and deletes everything
     K8sLifecycle,
-    /// Kubernetes: a user's everyday changes under load: pause, resources, labels, Router, cordon and drain, certificates, tables; only what must restart does
+    /// Kubernetes: makes everyday changes under load (pause, resources, labels, Router, cordon and drain, certificates, tables). Checks that only the affected Pods restart
     K8sChanges,
-    /// Kubernetes: all of it in a few minutes
+    /// Kubernetes: a short version of the whole suite, in a few minutes
     K8sShort,
 }
 
