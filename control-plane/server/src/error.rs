@@ -28,7 +28,8 @@ pub enum ServerError {
     #[error("{} has format version {found}, this build reads up to {supported}; start the build that wrote it, or a newer one", path.display())]
     NewerFormat { path: PathBuf, found: u32, supported: u32 },
     /// A file that should be readable is not what it should be.
-    #[error("{} is damaged: {problem}; move the directory away and let the member catch up from the others", path.display())]
+    #[error("{} is corrupted: {problem}; move the directory away and let the member catch up from the \
+             other members", path.display())]
     Damaged { path: PathBuf, problem: String },
     /// The disk.
     #[error("{what} in {}: {source}; check the path, its permissions and the space left", path.display())]

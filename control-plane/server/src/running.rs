@@ -67,7 +67,7 @@ impl Bound {
         let tokens = RoleTokens::open(client, admin)?;
         let listener = rpc::bind(listen, "listen").await?;
         let address = listener.local_addr().map_err(|source| ServerError::Io {
-            what: "asking for the own address",
+            what: "getting the local address",
             path: listen.into(),
             source,
         })?;
@@ -101,7 +101,8 @@ pub(crate) fn refuse_wildcard(advertise: &str) -> Result<(), ServerError> {
     if !advertise.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified()) {
         return Ok(());
     }
-    let problem = format!("name the address that others dial; {advertise} is all interfaces");
+    let problem =
+        format!("name the address that other processes connect to; {advertise} means all interfaces");
     Err(ServerError::Config { field: "advertise", problem })
 }
 

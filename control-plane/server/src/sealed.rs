@@ -36,7 +36,7 @@ impl Seal {
     /// The body of the bytes of the file at `path`.
     pub fn unwrap<'a>(&self, bytes: &'a [u8], path: &Path) -> Result<&'a [u8], ServerError> {
         let damaged = |problem: String| ServerError::Damaged { path: path.into(), problem };
-        let header = bytes.get(..HEADER_LEN).ok_or_else(|| damaged("it is cut off".into()))?;
+        let header = bytes.get(..HEADER_LEN).ok_or_else(|| damaged("it is truncated".into()))?;
         if &header[..8] != self.magic {
             return Err(damaged(format!("it is not {}", self.what)));
         }

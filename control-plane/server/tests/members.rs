@@ -327,7 +327,7 @@ async fn a_first_member_that_lost_its_disk_leads_nobody_while_its_group_goes_on(
     let first = member(dir.path(), &addresses[..1], 1).await;
     eventually("it steps back", || async {
         let waits = first.readiness.not_ready();
-        let is_reported = waits.iter().any(|(_, why)| why.contains("goes on without it"));
+        let is_reported = waits.iter().any(|(_, why)| why.contains("is running without it"));
         if is_reported { Ok(()) } else { Err(format!("{waits:?}")) }
     })
     .await;
@@ -369,7 +369,7 @@ async fn a_first_member_that_lost_its_disk_rebuilds_nothing_while_its_group_goes
     eventually("the refusal", || async {
         let answer = MetaClient::new(channel(&addresses[0])).recover(v1::RecoverMetaRequest::default()).await;
         let why = answer.map_err(|e| e.to_string())?.into_inner().error.unwrap_or_default().message;
-        if why.contains("goes on without it") { Ok(()) } else { Err(why) }
+        if why.contains("is running without it") { Ok(()) } else { Err(why) }
     })
     .await;
 }

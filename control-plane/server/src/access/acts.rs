@@ -6,8 +6,8 @@ use undb_meta::{Identity, State};
 use undb_proto::v1::{self, change_access_request::Change};
 use undb_spec::Object;
 
-const OF_CLUSTER: &str = "that is for administrators of the cluster";
-const NOT_ITS_TABLE: &str = "no policy gives it the role admin on that table";
+const OF_CLUSTER: &str = "only cluster administrators may do that";
+const NOT_ITS_TABLE: &str = "no policy grants the admin role on that table";
 /// Of an object that is read before it is allowed.
 const OBJECT_BYTES_MAX: usize = 1 << 20;
 
@@ -89,7 +89,7 @@ impl Asked for v1::ApplyRequest {
         }
         // As cluster control will read it.
         let Ok(Object::Table(table)) = undb_spec::parse_stored(&self.object_json) else {
-            return Err("a user applies only Tables");
+            return Err("users may apply only Table objects");
         };
         administers(state, user, table.name())?;
         let Some(known) = state.live_table(table.name()) else { return Ok(()) };
@@ -100,7 +100,7 @@ impl Asked for v1::ApplyRequest {
             {
                 Ok(())
             }
-            _ => Err("quota and storeCluster of a table are changed by administrators of the cluster"),
+            _ => Err("only cluster administrators may change a table's quota or storeCluster"),
         }
     }
 }
@@ -125,7 +125,7 @@ impl Asked for v1::GetObjectsRequest {
             // Else whoever may log in could write acts to the log, as fast as metadata takes them.
             (kind, "") if is_table(kind) => {
                 let has_any = state.tables().any(|table| state.administers(user, &table.name));
-                has_any.then_some(()).ok_or("it is admin on no table")
+                has_any.then_some(()).ok_or("the user is not an admin of any table")
             }
             (kind, name) if is_table(kind) => administers(state, user, name),
             ("shards", "") if !self.table.is_empty() => administers(state, user, &self.table),
@@ -165,7 +165,7 @@ impl Asked for v1::DeleteObjectRequest {
         match state.live_table(&self.name).map(|known| undb_spec::parse_stored(&known.spec_json)) {
             None => Ok(()),
             Some(Ok(Object::Table(table))) if table.spec.quota.is_none() => Ok(()),
-            Some(_) => Err("a table with a quota is deleted by administrators of the cluster"),
+            Some(_) => Err("only cluster administrators may delete a table that has a quota"),
         }
     }
 }

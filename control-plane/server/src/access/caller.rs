@@ -30,14 +30,14 @@ use undb_runtime::{CallCheck, Tasks};
 /// Before a token is called wrong. It slows who guesses, and one that was made a moment ago reaches the mirror.
 const SECOND_LOOK_AFTER: Duration = Duration::from_millis(200);
 const WRONG: &str =
-    "the token is not known, has expired or was revoked; `undb access token USER` makes a new one";
-const STARTING: &str =
-    "metadata was not heard of yet, so nobody can log in; check that its members and cluster control run";
-const GUESSING: &str = "too many wrong tokens came over this connection; connect again with the right one";
-const NO_REVIEW: &str =
-    "tokens of ServiceAccounts are not accepted here; set [kubernetes] in the configuration of access";
-const NOT_REVIEWED: &str =
-    "Kubernetes does not accept the token; project one with the audience that access asks for";
+    "the token is unknown, expired or revoked; create a new one with `undb access token USER`";
+const STARTING: &str = "metadata has not been loaded yet, so nobody can log in; check that the metadata \
+                        members and cluster control are running";
+const GUESSING: &str = "too many invalid tokens were sent on this connection; reconnect with a valid token";
+const NO_REVIEW: &str = "ServiceAccount tokens are not accepted here; set [kubernetes] in the \
+                         configuration of the access service";
+const NOT_REVIEWED: &str = "Kubernetes does not accept the token; use a projected token with the audience \
+                            that the access service expects";
 
 /// In the extensions of every call that has passed [`Identified`].
 #[derive(Clone, Debug)]
@@ -51,7 +51,7 @@ impl Caller {
     /// Without one nothing is allowed.
     pub fn of<T>(request: &Request<T>) -> Result<Self, Status> {
         let caller = request.extensions().get::<Self>().cloned();
-        caller.ok_or_else(|| Status::internal("nobody has asked who calls"))
+        caller.ok_or_else(|| Status::internal("the caller has not been authenticated"))
     }
 
     /// Of who makes an admin call, as the audit log has them.
@@ -113,7 +113,8 @@ impl Callers {
             let subject = reviewer.subject(secret, from).await.map_err(Status::unavailable)?;
             let subject = subject.ok_or_else(|| wrong(NOT_REVIEWED))?;
             return self.meta.state().named_subject(&subject).ok_or_else(|| {
-                let why = format!("no AccessPolicy names {subject}; add it to the subjects of one");
+                let why =
+                    format!("no AccessPolicy names {subject}; add it to the subjects of an AccessPolicy");
                 refuse(&subject, "log in", Status::permission_denied(why))
             });
         }

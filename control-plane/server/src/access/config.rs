@@ -66,7 +66,7 @@ impl Default for KubernetesConfig {
 impl KubernetesConfig {
     /// HOST:PORT of the API server.
     pub(super) fn address(&self) -> Result<String, ServerError> {
-        let problem = "write https://HOST or https://HOST:PORT".into();
+        let problem = "must have the form https://HOST or https://HOST:PORT".into();
         let refusal = ServerError::Config { field: "kubernetes.api_server", problem };
         let host = self.api_server.strip_prefix("https://").ok_or(refusal)?.trim_end_matches('/');
         let has_port = host.contains(':') && !host.ends_with(']');
@@ -105,7 +105,10 @@ impl Config {
             return refuse("ticket_seconds", "must be between 30 and 900");
         }
         if self.kubernetes.as_ref().is_some_and(|kubernetes| kubernetes.audience.is_empty()) {
-            return refuse("kubernetes.audience", "is empty; write what tokens are made for, such as undb");
+            return refuse(
+                "kubernetes.audience",
+                "is empty; set the audience that tokens are issued for, such as undb",
+            );
         }
         Ok(())
     }

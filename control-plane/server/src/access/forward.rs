@@ -37,7 +37,7 @@ impl Forward {
         let state = self.meta.state();
         let address = &state.control_lease().address;
         if address.is_empty() {
-            return Err("nobody holds the control lease; start cluster control".into());
+            return Err("no process holds the control lease; start cluster control".into());
         }
         let channel = auth_channel(address, self.credentials.clone()).map_err(|e| e.to_string())?;
         Ok(AdminClient::new(channel)

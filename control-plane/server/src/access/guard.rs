@@ -51,7 +51,8 @@ impl<A: Admin> Guard<A> {
         if let Err(why) = verdict {
             let what = asked.act().unwrap_or_else(|| name.replace('_', " "));
             self.callers.audit.refuse(Refusal { tenant, who, from, what: &what, why });
-            let message = format!("{who} may not {what}: {why}; `undb access whoami` shows its rights");
+            let message =
+                format!("{who} may not {what}: {why}; `undb access whoami` shows the caller's permissions");
             return Err(wire_error(ErrorCode::PermissionDenied, message));
         }
         let act = self.writes_acts.then(|| asked.act()).flatten().map(|what| {

@@ -52,7 +52,11 @@ pub(super) async fn borrow(
             continue;
         }
         found.identity.get_or_init(|| {
-            tracing::warn!(router, cluster_id, "metadata is away; clients are sent to the last good routes");
+            tracing::warn!(
+                router,
+                cluster_id,
+                "metadata is unavailable; clients are served the last good routes"
+            );
             (cluster_id, incarnation)
         });
         found.is_metadata_away.store(metadata_away, Ordering::Relaxed);

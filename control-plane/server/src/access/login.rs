@@ -62,7 +62,8 @@ impl Login {
             why: "no policy allows it",
         });
         let message = format!(
-            "{subject} of tenant {tenant} may not {what}; `undb access whoami` shows its rights, an AccessPolicy gives more"
+            "{subject} of tenant {tenant} may not {what}; check its permissions with `undb access whoami`, \
+             and grant more with an AccessPolicy"
         );
         Err(wire_error(ErrorCode::PermissionDenied, message))
     }
@@ -80,9 +81,10 @@ impl Login {
         if asked.user.is_empty() || asked.user == who.subject {
             return Ok(who);
         }
-        let (what, why) = (format!("log in with a token of {}", who.subject), "the token is of another user");
+        let (what, why) =
+            (format!("log in with a token of {}", who.subject), "the token belongs to another user");
         self.callers.audit.refuse(Refusal { tenant: &who.tenant, who: UNKNOWN, from, what: &what, why });
-        Err(wire_error(ErrorCode::Unauthenticated, format!("{why}; give its name, or none")))
+        Err(wire_error(ErrorCode::Unauthenticated, format!("{why}; give that user's name, or omit the name")))
     }
 
     async fn answer(
@@ -122,12 +124,13 @@ impl Login {
 
 fn sign(state: &State, ticket: &v1::Ticket) -> Result<Bytes, v1::Error> {
     let signer = state.signer().ok_or_else(|| {
-        let message = "there is no key to sign tickets yet; check that cluster control runs";
+        let message = "there is no key yet for signing access tokens; check that cluster control is running";
         v1::Error { retry_after_ms: 200, ..wire_error(ErrorCode::Unavailable, message) }
     })?;
     signer.sign(ticket).ok_or_else(|| {
         let message = format!(
-            "the prefixes that {} has in table {} do not fit a ticket of {TICKET_BYTES_MAX} bytes; write fewer or shorter ones",
+            "the key prefixes granted to {} in table {} do not fit in a signed access token of \
+             {TICKET_BYTES_MAX} bytes; use fewer or shorter prefixes",
             ticket.subject, ticket.table
         );
         wire_error(ErrorCode::PermissionDenied, message)
@@ -151,9 +154,7 @@ impl v1::tickets_server::Tickets for Login {
         request: Request<v1::ReportRefusalsRequest>,
     ) -> Result<Response<v1::Empty>, Status> {
         if Caller::of(&request)?.user().is_some() {
-            return Err(Status::permission_denied(
-                "only who has a token of the cluster writes to the audit log",
-            ));
+            return Err(Status::permission_denied("writing to the audit log requires a cluster token"));
         }
         self.callers.audit.tell("proxy", &request.get_ref().refusals);
         Ok(Response::new(v1::Empty {}))

@@ -100,7 +100,9 @@ pub(crate) fn add_to(routes: Routes, config: Config, callers: &Callers, shell: &
     shell.readiness.register("access", move || {
         match known.seen().borrow().begun || word.is_metadata_away() {
             true => Ok(()),
-            false => Err("metadata was not heard of yet; check that its members run".into()),
+            false => {
+                Err("metadata has not been loaded yet; check that the metadata members are running".into())
+            }
         }
     });
     let limits = callers.limits.clone();

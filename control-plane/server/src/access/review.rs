@@ -119,9 +119,9 @@ impl Reviewer {
             Ok(subject) => subject.map(|subject| Yes { subject, said: now, asked: now }),
             Err(problem) => {
                 if let Some(count) = UNLOGGED.due() {
-                    tracing::warn!(count, problem, "Kubernetes does not review tokens");
+                    tracing::warn!(count, problem, "Kubernetes TokenReview failed");
                 }
-                let unknown = || format!("Kubernetes does not say whose token this is: {problem}");
+                let unknown = || format!("Kubernetes could not verify the token: {problem}");
                 // IMPORTANT: as it is now. Another call may have heard a no meanwhile.
                 Some(Yes { asked: now, ..self.last_yes(&hash, now).ok_or_else(unknown)? })
             }
@@ -176,14 +176,15 @@ impl Reviewer {
         let status = response.status();
         if !status.is_success() {
             return Err(format!(
-                "it answers {status}; the ServiceAccount of access must be allowed to create tokenreviews"
+                "the API server returned {status}; the ServiceAccount of the access service must be allowed \
+                 to create tokenreviews"
             ));
         }
         let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX)
             .collect()
             .await
             .map_err(|e| e.to_string())?;
-        serde_json::from_slice(&body.to_bytes()).map_err(|_| "its answer is not JSON".into())
+        serde_json::from_slice(&body.to_bytes()).map_err(|_| "the API server's response is not JSON".into())
     }
 }
 

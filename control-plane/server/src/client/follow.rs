@@ -57,7 +57,7 @@ async fn watch_once(client: &MetaClient) -> bool {
             Ok(Ok(Some(event))) => event,
             Ok(Ok(None)) => return has_received,
             Ok(Err(_)) | Err(_) => {
-                let error = client.failed(&address, "the watch broke");
+                let error = client.failed(&address, "the watch was interrupted");
                 tracing::debug!(%error, "metadata watch ended");
                 return has_received;
             }
@@ -83,7 +83,8 @@ async fn watch_once(client: &MetaClient) -> bool {
             other => other,
         };
         if !client.take(event) {
-            let _turned_to_the_next = client.failed(&address, "its metadata cannot be followed");
+            let _turned_to_the_next =
+                client.failed(&address, "the member's metadata updates cannot be applied");
             return has_received;
         }
         has_received = true;
@@ -101,7 +102,11 @@ impl MetaClient {
                     Ok(snapshot) => {
                         let (ours, theirs) = (state.revision(), snapshot.revision());
                         crate::count_intercepted("control", v1::Rule::GoesBack);
-                        tracing::warn!(ours, theirs, "older metadata refused");
+                        tracing::warn!(
+                            ours,
+                            theirs,
+                            "rejected metadata that is older than this process has already seen"
+                        );
                         return false;
                     }
                     Err(error) => {

@@ -192,7 +192,7 @@ impl MetaClient {
         let mut seen = self.seen();
         let reached = seen.wait_for(|seen| seen.revision >= revision);
         if tokio::time::timeout(MIRROR_WITHIN, reached).await.is_err() {
-            tracing::warn!(revision, "metadata mirror lags behind a proposal");
+            tracing::warn!(revision, "the local metadata mirror lags behind a committed change");
         }
     }
 }

@@ -70,20 +70,20 @@ impl Control {
         let state = self.0.meta.state();
         if table.spec.quota.is_some() && !state.allows(undb_meta::Feature::Motion) {
             let why = undb_meta::Feature::Motion.refusal("a quota", state.cluster().level);
-            warnings.push(format!("spec.quota: is kept, and not enforced yet: {why}"));
+            warnings.push(format!("spec.quota: saved but not enforced yet: {why}"));
         }
         let replication = &table.spec.replication;
         if replication.factor > 1 && replication.min_available() >= replication.factor {
             warnings.push(
-                "spec.replication.minAvailable: with as many as there are copies, no store of the table can be restarted, \
-                 updated or drained"
+                "spec.replication.minAvailable: it equals the replication factor, so no store of the table \
+                 can be restarted, updated or drained"
                     .into(),
             );
         }
         let state = self.0.meta.state();
         if state.live_table(table.name()).is_none() && state.deleted_table(table.name()).is_some() {
             warnings.push(format!(
-                "a deleted table `{}` is still kept; this makes a new, empty one beside it",
+                "a deleted table `{}` is still retained; this creates a new, empty table with the same name",
                 table.name()
             ));
         }
@@ -180,17 +180,20 @@ impl Control {
                 self.delete_of_access(kind, name).await
             }
             Kind::Stores => {
-                let message =
-                    format!("`undb drain store {name}` empties a store, `undb remove store {name}` ends it");
+                let message = format!(
+                    "stores cannot be deleted; empty the store with `undb drain store {name}`, then remove \
+                     it with `undb remove store {name}`"
+                );
                 Err(wire_error(ErrorCode::NotSupported, message))
             }
             Kind::Migrations => {
-                let message =
-                    "`undb move table T --cancel` ends a migration; the last few of a table stay listed";
+                let message = "migrations cannot be deleted; cancel one with `undb move table T --cancel`. \
+                               The last few migrations of a table stay listed";
                 Err(wire_error(ErrorCode::NotSupported, message))
             }
             Kind::Shards | Kind::Leases => {
-                let message = "shards go with their table, and leases are released by their holder";
+                let message = "shards and leases cannot be deleted: shards are deleted with their table, \
+                               and leases are released by their holder";
                 Err(wire_error(ErrorCode::NotSupported, message))
             }
         }
@@ -204,14 +207,16 @@ impl Control {
         let kept: Vec<u64> = state.tables().filter(is_kept).map(|t| t.table_id).collect();
         let ids = match (request.table_id, state.live_table(name)) {
             _ if request.kept && !request.now => {
-                let message = "what is kept of a deleted table can only be removed now; say that too";
+                let message =
+                    "the retained data of a deleted table can only be removed immediately; add --now";
                 return Err(wire_error(ErrorCode::InvalidArgument, message));
             }
             _ if request.kept => kept,
             (0, Some(live)) => vec![live.table_id],
             (0, None) if !kept.is_empty() => {
                 return Ok(format!(
-                    "table {name} is deleted already; `undb delete table {name} --now --kept` removes what is kept of it"
+                    "table {name} is deleted already; `undb delete table {name} --now --kept` removes its \
+                     retained data"
                 ));
             }
             (0, None) => Vec::new(),
@@ -239,7 +244,7 @@ impl Control {
         Ok(match request.now || left_ms == 0 {
             true => format!("table {name} deleted; its data is being removed"),
             false => format!(
-                "table {name} deleted; `undb undelete table {name}` brings it back within {} hours",
+                "table {name} deleted; `undb undelete table {name}` can restore it within {} hours",
                 left_ms.div_ceil(MS_PER_HOUR)
             ),
         })

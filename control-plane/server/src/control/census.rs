@@ -115,20 +115,21 @@ fn table_problem(view: &View<'_>, table: &v1::TableRecord, health: &Health) -> O
         return Some(format!("table {name}: {}", short_words(&table.condition)));
     }
     if table.state() == TableState::TableCreating {
-        return Some(format!("table {name} is being created; this passes by itself"));
+        return Some(format!("table {name} is being created; no action is needed"));
     }
     if available < shards {
         let holes = view.state.shards_of_table(table.table_id).filter(|record| record.is_hole).count();
         if holes > 0 {
             return Some(format!(
-                "table {name} has {holes} holes since metadata was rebuilt; start the stores that had their keys, or give \
-                 those up with `undb meta recover --config FILE --accept-data-loss {name}`"
+                "table {name} has {holes} missing key ranges since metadata was rebuilt; start the stores \
+                 that held them, or accept their loss with `undb meta recover --config FILE \
+                 --accept-data-loss {name}`"
             ));
         }
         let silent = silent_stores(view, table);
         let next = match silent.is_empty() {
             true => ELECTS.to_owned(),
-            false => format!("start what is silent of their stores: {}", silent.join(", ")),
+            false => format!("start their unresponsive stores: {}", silent.join(", ")),
         };
         let unled = shards - available;
         return Some(format!(
@@ -137,7 +138,8 @@ fn table_problem(view: &View<'_>, table: &v1::TableRecord, health: &Health) -> O
     }
     (*under_replicated > 0).then(|| {
         format!(
-            "table {name}: {under_replicated} of {shards} shards lack a replica; they are made again, or wait for their stores"
+            "table {name}: {under_replicated} of {shards} shards lack a replica; the missing replicas are \
+             being recreated, or are waiting for their stores to return"
         )
     })
 }
@@ -163,7 +165,8 @@ fn replica_problems(view: &View<'_>, shard_id: u64) -> Vec<String> {
         // The heir of a split gets its record when that is over.
         if is_unknown && !report.is_unborn {
             problems.push(format!(
-                "{replica} belongs to shard {shard_id}, which metadata does not know; it is kept, look at it with `undb inspect`"
+                "{replica} belongs to shard {shard_id}, which is not in the metadata; it is kept, and you \
+                 can examine it with `undb inspect`"
             ));
         }
     }

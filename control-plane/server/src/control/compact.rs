@@ -27,11 +27,12 @@ impl Control {
         match tokio::time::timeout(ANSWER_WITHIN, client.compact(order)).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
             Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-                let message = format!("store {id} is of a build that compacts only by itself; upgrade it");
+                let message =
+                    format!("store {id} runs a version that does not support manual compaction; upgrade it");
                 Err(wire_error(ErrorCode::NotSupported, message))
             }
             Ok(Err(status)) => Err(silent(status.message())),
-            Err(_) => Err(silent("the time is over")),
+            Err(_) => Err(silent("timed out")),
         }
     }
 }

@@ -144,13 +144,16 @@ impl Tuning {
             return refuse("tuning.lease_ttl_ms", "must be between 300 and 600000");
         }
         if self.down_ms < self.disconnected_ms || self.disconnected_ms == 0 {
-            return refuse("tuning.down_ms", "must be at least disconnected_ms, which is above 0");
+            return refuse(
+                "tuning.down_ms",
+                "must be at least disconnected_ms, which must be greater than 0",
+            );
         }
         if !(1_000..=60_000).contains(&self.gate_fresh_ms) {
             return refuse("tuning.gate_fresh_ms", "must be between 1000 and 60000");
         }
         if (1..64 << 10).contains(&self.split_bytes) {
-            return refuse("tuning.split_bytes", "is in bytes: 0, or at least 65536");
+            return refuse("tuning.split_bytes", "must be a size in bytes: 0, or at least 65536");
         }
         if self.plan_interval_ms == 0 || self.stores_expected == 0 || self.moves_per_store_max == 0 {
             return refuse(

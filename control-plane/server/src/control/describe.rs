@@ -69,7 +69,7 @@ fn tables(view: &View<'_>, name: &str) -> Result<Vec<Value>, v1::Error> {
         let message = match left_h {
             0 => format!("table {name} was deleted and its data is being removed"),
             _ => format!(
-                "table {name} was deleted; `undb undelete table {name}` brings it back within {left_h} hours"
+                "table {name} was deleted; `undb undelete table {name}` can restore it within {left_h} hours"
             ),
         };
         return Err(wire_error(ErrorCode::TableNotFound, message));
@@ -110,7 +110,7 @@ fn table(view: &View<'_>, record: &v1::TableRecord) -> Value {
     let ready = record.state() == TableState::TableReady && unled == 0 && backup.is_none();
     let reason = match () {
         () if !record.condition.is_empty() => record.condition.clone(),
-        () if record.state() == TableState::TableCreating => "Creating: replicas are being made".into(),
+        () if record.state() == TableState::TableCreating => "Creating: replicas are being created".into(),
         () if unled > 0 => {
             format!("ShardsUnavailable: {unled} of {} have no leader with a majority", health.shards)
         }
@@ -177,10 +177,12 @@ pub(super) fn short_words(condition: &str) -> String {
 }
 
 /// Of shards whose stores are all there and none of which leads.
-pub(super) const ELECTS: &str = "the stores answer, and elect one as soon as a majority reach each other";
+pub(super) const ELECTS: &str =
+    "the stores are up, and will elect a leader as soon as a majority of them can reach each other";
 
 /// Reads and deletes go on, so that it is ready nevertheless.
-const DISK_FULL: &str = "DiskFull: it refuses writes for want of space; remove data, or add space or stores";
+const DISK_FULL: &str =
+    "DiskFull: the store rejects writes because its disk is full; remove data, or add disk space or stores";
 
 /// By its own word of now.
 pub(super) fn is_full(view: &View<'_>, store_id: u64) -> bool {
@@ -190,21 +192,24 @@ pub(super) fn is_full(view: &View<'_>, store_id: u64) -> bool {
 /// The same whatever its disk says.
 fn life(view: &View<'_>, store: &v1::StoreRecord) -> (&'static str, String) {
     let silent_ms = view.waited_ms(store.store_id);
-    let silent = || format!("nothing was heard of it for {} s", silent_ms / 1000);
+    let silent = || format!("no heartbeat for {} s", silent_ms / 1000);
     match store.state() {
         StoreState::StoreRemoved if store.superseded_by.is_empty() => ("Removed", "it was removed".into()),
-        StoreState::StoreRemoved => ("Removed", "a store with an empty disk took its place".into()),
+        StoreState::StoreRemoved => ("Removed", "it was replaced by a store with an empty disk".into()),
         _ if is_superseded(store) => {
-            let reason = "a store with an empty disk took its place; it is back if its disk is, before all is made again";
+            let reason = "it was replaced by a store with an empty disk; it can rejoin if its disk returns \
+                          before all its replicas are recreated";
             ("Superseded", reason.into())
         }
         // Silence comes before what somebody wants of the store: no drain goes on while it is away.
         _ if silent_ms >= view.settings.down_ms => ("Down", silent()),
         _ if silent_ms >= view.settings.disconnected_ms => ("Disconnected", silent()),
         StoreState::StoreDraining => ("Draining", draining(view, store.store_id)),
-        _ if view.observations.store(store.store_id).is_none() => ("Unknown", "not heard of yet".into()),
+        _ if view.observations.store(store.store_id).is_none() => {
+            ("Unknown", "no heartbeat received yet".into())
+        }
         _ if view.fresh(store.store_id).is_some_and(|seen| seen.stopping) => {
-            ("Stopping", "it moves its leaders away and ends".into())
+            ("Stopping", "it is transferring its leaders and shutting down".into())
         }
         StoreState::StoreCordoned => ("Cordoned", "it gets no new replicas and no leaders".into()),
         _ => ("Up", String::new()),
@@ -213,7 +218,7 @@ fn life(view: &View<'_>, store: &v1::StoreRecord) -> (&'static str, String) {
 
 fn draining(view: &View<'_>, store_id: u64) -> String {
     match store_counts(view, store_id) {
-        (0, _) => format!("it is empty; `undb remove store {store_id}` ends it"),
+        (0, _) => format!("it is empty; remove it with `undb remove store {store_id}`"),
         (replicas, leaders) => format!("{replicas} replicas and {leaders} leaders are still to move"),
     }
 }
@@ -222,7 +227,7 @@ fn draining(view: &View<'_>, store_id: u64) -> String {
 pub(super) fn lease_words(lease: &v1::DisruptionLease) -> String {
     let kind = lease.kind().as_str_name().trim_start_matches("DISRUPTION_KIND_");
     let phase = lease.phase().as_str_name().trim_start_matches("DISRUPTION_PHASE_");
-    format!("{kind}, {phase}, of {}", lease.holder)
+    format!("{kind}, {phase}, held by {}", lease.holder)
 }
 
 /// (replicas by metadata or by its own word, leaders) of a store. For people: no look at its replicas.
@@ -283,13 +288,13 @@ pub(super) fn shard_reason(
             "Creating: no replicas are placed yet".to_owned()
         }
         () if record.bootstrapping && shard.replicas.is_empty() => table.condition.clone(),
-        () if record.bootstrapping => "Creating: replicas are being made".into(),
+        () if record.bootstrapping => "Creating: replicas are being created".into(),
         () if view.leader(shard.shard_id).is_none() => {
             format!("NoLeader: {live} of {} replicas answer", shard.replicas.len())
         }
         () if view.serving_leader(shard.shard_id).is_none() => {
             format!(
-                "NoQuorum: its leader hears no majority, {live} of {} replicas answer",
+                "NoQuorum: the leader cannot reach a majority, {live} of {} replicas answer",
                 shard.replicas.len()
             )
         }
@@ -379,7 +384,7 @@ fn leases(view: &View<'_>, name: &str) -> Result<Vec<Value>, v1::Error> {
         let live = view.now.wall_ms < lease.expires_at_ms;
         let reason = match live {
             true => String::new(),
-            false => "Expired: its stores count as down until they are proven up".into(),
+            false => "Expired: its stores count as down until they are confirmed to be up".into(),
         };
         let kind = lease.kind().as_str_name().trim_start_matches("DISRUPTION_KIND_");
         let phase = lease.phase().as_str_name().trim_start_matches("DISRUPTION_PHASE_");

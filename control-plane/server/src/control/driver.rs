@@ -218,7 +218,7 @@ async fn ensure_defaults(control: &Control, epoch: u64) {
         };
         let op = Op::PutStoreCluster(v1::PutStoreCluster { store_cluster: Some(record) });
         if let Err(error) = control.0.meta.propose(epoch, op).await {
-            tracing::warn!(%error, "default store cluster not created");
+            tracing::warn!(%error, "failed to create the default store cluster");
             return;
         }
     }
@@ -232,7 +232,7 @@ async fn ensure_defaults(control: &Control, epoch: u64) {
     table.spec.replication.factor = if expected >= 3 { 3 } else { 1 };
     match control.create_table(epoch, &table).await {
         Ok(_) => tracing::info!(replication = table.spec.replication.factor, "default table created"),
-        Err(error) => tracing::warn!(error = error.message, "default table not created"),
+        Err(error) => tracing::warn!(error = error.message, "failed to create the default table"),
     }
 }
 

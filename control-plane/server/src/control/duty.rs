@@ -79,7 +79,11 @@ pub(super) async fn keep(control: Control) {
         let (problem, ()) = tokio::join!(out_of_touch(&control, round, ttl / 3), tokio::time::sleep(ttl / 3));
         bad_rounds = if problem.is_some() { bad_rounds + 1 } else { 0 };
         if let Some(problem) = problem.filter(|_| bad_rounds >= bad_rounds_max) {
-            tracing::error!(problem, address = lease.address(), "control partitions given up");
+            tracing::error!(
+                problem,
+                address = lease.address(),
+                "this worker released its control partitions"
+            );
             tokio::time::sleep(Duration::from_millis(disconnected_ms).saturating_mul(REST_TIMES)).await;
             bad_rounds = 0;
         }
@@ -91,7 +95,7 @@ async fn out_of_touch(control: &Control, round: usize, within: Duration) -> Opti
     let duty = control.duty().filter(|duty| !duty.is_holder)?;
     let (heard, expected) = control.planning_for(duty.share).view(&control.0.meta.state(), heard_stores);
     if heard.len() * 2 < expected {
-        return Some("most stores do not reach this worker; check its `advertise`, and the network");
+        return Some("most stores cannot reach this worker; check its `advertise` setting and the network");
     }
     let answers = async |store_id: u64| {
         let Ok(mut client) = client(control, store_id) else { return false };
@@ -105,7 +109,9 @@ async fn out_of_touch(control: &Control, round: usize, within: Duration) -> Opti
     let first = (round * CALLED_MAX).checked_rem(heard.len())?;
     let called = heard.iter().cycle().skip(first).take(CALLED_MAX.min(heard.len()));
     let is_answered = join_all(called.map(|id| answers(*id))).await.contains(&true);
-    (!is_answered).then_some("this worker reaches no store; check their `advertise`, and the network")
+    (!is_answered).then_some(
+        "this worker cannot reach any store; check the stores' `advertise` settings and the network",
+    )
 }
 
 /// Those that it hears, and how many it should: all of which the holder has not written down that they are silent.

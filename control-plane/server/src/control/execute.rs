@@ -102,7 +102,7 @@ pub(super) async fn shards(control: &Control, epoch: u64, tasks: Vec<Task>) -> V
         match control.propose(epoch, op).await {
             Ok(result) => next_id = result.first_id,
             Err(error) => {
-                tracing::warn!(%error, "ids not allocated");
+                tracing::warn!(%error, "failed to allocate ids");
                 return Vec::new();
             }
         }

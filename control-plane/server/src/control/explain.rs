@@ -20,7 +20,7 @@ pub(super) fn lines(view: &View<'_>, kind: &str, name: &str) -> Result<Vec<Strin
         "store" | "stores" | "ust" => explain_store(view, &plan, number("store", name)?),
         "table" | "tables" | "utb" => explain_table(view, &plan, name),
         other => {
-            let message = format!("`{other}` cannot be explained; ask for a shard, a store or a table");
+            let message = format!("cannot explain `{other}`; ask for a shard, a store or a table");
             Err(wire_error(ErrorCode::InvalidArgument, message))
         }
     }
@@ -28,7 +28,7 @@ pub(super) fn lines(view: &View<'_>, kind: &str, name: &str) -> Result<Vec<Strin
 
 fn number(kind: &str, name: &str) -> Result<u64, v1::Error> {
     name.parse().map_err(|_| {
-        let message = format!("`{name}` is not the number of a {kind}; `undb get {kind}s` lists them");
+        let message = format!("`{name}` is not a {kind} id; `undb get {kind}s` lists them");
         wire_error(ErrorCode::InvalidArgument, message)
     })
 }
@@ -52,11 +52,11 @@ fn explain_shard(view: &View<'_>, plan: &Plan, id: u64) -> Result<Vec<String>, v
     lines.extend(shard.replicas.iter().map(|r| replica_line(view, id, r)));
     let reason = shard_reason(view, table, record, shard);
     lines.push(match reason.is_empty() {
-        true => "is fine: it has its replicas and a leader".into(),
-        false => format!("is not fine: {reason}"),
+        true => "is healthy: it has all its replicas and a leader".into(),
+        false => format!("is not healthy: {reason}"),
     });
     lines.push(format!(
-        "wanted: {} replicas that vote, on stores of StoreCluster {}; at least {} of them available",
+        "wanted: {} replicas (voters) on stores of StoreCluster {}; at least {} of them available",
         table.replication, table.store_cluster, table.min_available
     ));
     if let Some(found) = view.state.replica_move(id) {
@@ -94,7 +94,7 @@ fn outside(view: &View<'_>, shards: &[&v1::Shard]) -> Vec<String> {
     let mut waits: Vec<String> = stores.into_iter().filter_map(|id| silence(view, id)).collect();
     let is_unled = |s: &&v1::Shard| !s.replicas.is_empty() && view.serving_leader(s.shard_id).is_none();
     if waits.is_empty() && shards.iter().any(is_unled) {
-        waits.push(format!("a leader: {ELECTS}"));
+        waits.push(format!("a leader election: {ELECTS}"));
     }
     waits
 }
@@ -108,7 +108,8 @@ fn silence(view: &View<'_>, store_id: u64) -> Option<String> {
         |ms: u64| if ms < 120_000 { format!("{} s", ms / 1000) } else { format!("{} min", ms / 60_000) };
     let (silent, patience) = (span(view.waited_ms(store_id)), span(view.patience_ms()));
     Some(format!(
-        "store {store_id} has been silent for {silent}; start it, or its replicas are made elsewhere after {patience}"
+        "store {store_id} has been unresponsive for {silent}; start it, or its replicas are recreated on \
+         other stores after {patience}"
     ))
 }
 
@@ -138,8 +139,8 @@ fn lease_line(view: &View<'_>, store_id: u64) -> Option<String> {
     let lease = view.lease(store_id)?;
     let left_ms = lease.expires_at_ms.saturating_sub(view.now.wall_ms);
     let until = match left_ms {
-        0 => "expired, and its stores still count as down".to_owned(),
-        _ => format!("its holder has {} s to be heard of again", left_ms.div_ceil(1000)),
+        0 => "expired, so its stores still count as down".to_owned(),
+        _ => format!("its holder has {} s left to renew it", left_ms.div_ceil(1000)),
     };
     let words = super::describe::lease_words(lease);
     Some(format!("store {store_id} is under disruption lease {}: {words}, {until}", lease.lease_id))
@@ -160,10 +161,10 @@ fn explain_store(view: &View<'_>, plan: &Plan, id: u64) -> Result<Vec<String>, v
     lines.extend(balance_of_store(view, store));
     lines.extend(lease_line(view, id));
     if let Some(why) = view.leaders_leave(id) {
-        lines.push(format!("wanted: no leaders on it, {why}"));
+        lines.push(format!("wanted: no leaders on it, because {why}"));
     }
     if let Some(why) = view.lost(id) {
-        lines.push(format!("wanted: no replicas on it, it {why}"));
+        lines.push(format!("wanted: no replicas on it, because it {why}"));
     }
     if view.lost(id).is_none()
         && let Some(why) = view.refuses(id)
@@ -199,7 +200,7 @@ fn explain_table(view: &View<'_>, plan: &Plan, name: &str) -> Result<Vec<String>
     let state = match table.state() {
         TableState::TableReady => "ready",
         TableState::TableCreating => "being created",
-        _ => "in a state that this build does not know",
+        _ => "in a state that this version does not recognize",
     };
     let mut lines = vec![format!(
         "table {name}: {state}; {} of {} shards have a leader, {} lack a replica",
@@ -294,10 +295,10 @@ mod tests {
         observations.note_report(1, 29_000, settings.disconnected_ms, Vec::new());
         let found = waits(&observations);
         assert!(
-            found.len() == 1 && found[0].starts_with("store 2 has been silent for 29 s; start it"),
+            found.len() == 1 && found[0].starts_with("store 2 has been unresponsive for 29 s; start it"),
             "{found:?}"
         );
         observations.note_report(2, 29_000, settings.disconnected_ms, Vec::new());
-        assert_eq!(waits(&observations), [format!("a leader: {ELECTS}")]);
+        assert_eq!(waits(&observations), [format!("a leader election: {ELECTS}")]);
     }
 }

@@ -145,7 +145,8 @@ impl Control {
             }
             if lease.expires_at_ms <= self.now().wall_ms {
                 let refusal = format!(
-                    "disruption lease {} has expired; close what it opened, let its stores catch up and release it",
+                    "disruption lease {} has expired; stop the disruption, wait for its stores to catch \
+                     up, and release the lease",
                     lease.lease_id
                 );
                 let denial = Denial { refusal, ..Denial::default() };
@@ -332,7 +333,7 @@ fn lease_of(state: &State, lease_id: u64) -> Result<&v1::DisruptionLease, v1::Er
 fn held_lease(state: &State, lease_id: u64, token: u64) -> Result<&v1::DisruptionLease, v1::Error> {
     let lease = lease_of(state, lease_id)?;
     if lease.token != token {
-        let message = format!("token {token} is not the one of disruption lease {lease_id}");
+        let message = format!("token {token} does not match disruption lease {lease_id}");
         return Err(wire_error(ErrorCode::Fenced, message));
     }
     Ok(lease)
@@ -349,7 +350,7 @@ fn renew(request: &v1::DisruptionStatusRequest, phase: Phase, decision: Option<v
 }
 
 fn unsettled() -> v1::Error {
-    let message = "metadata changed under every decision; ask again";
+    let message = "metadata kept changing while the request was evaluated; try again";
     v1::Error { retry_after_ms: 200, ..wire_error(ErrorCode::Unavailable, message) }
 }
 

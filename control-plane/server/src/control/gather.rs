@@ -59,8 +59,9 @@ impl Gather {
         let problem = |w: &v1::ControlWorker| {
             let (address, count) = (&w.address, w.partitions.count_ones());
             format!(
-                "cluster control at {address} does not answer, so shards of its {count} partitions look as if they had no \
-                 leader; if it is gone, the others take them over within seconds"
+                "cluster control at {address} does not answer, so the shards of its {count} partitions \
+                 appear to have no leader; if that process is down, the others take over its partitions \
+                 within seconds"
             )
         };
         state.other_workers().filter(is_silent).map(problem).collect()

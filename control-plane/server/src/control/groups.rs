@@ -34,8 +34,8 @@ impl Control {
         let troubles = join_all(gaining.iter().map(|group| self.trouble_of(group))).await;
         if let Some(trouble) = troubles.into_iter().flatten().next() {
             let message = format!(
-                "no tenant was moved: {trouble}. Start its routers first, or mend spec.routers; where only clients can \
-                 reach them, set spec.skipProbe"
+                "no tenant was moved: {trouble}. Start the group's routers first, or correct spec.routers; \
+                 if only clients can reach the routers, set spec.skipProbe"
             );
             return Err(wire_error(ErrorCode::Unavailable, message));
         }
@@ -90,7 +90,7 @@ impl Control {
         let answer = answer.map_err(|_| says("no answer in time"))?.map_err(refused)?;
         let v1::ResolveResponse { cluster_id, router_group, .. } = answer.into_inner();
         if cluster_id != self.0.meta.state().cluster().cluster_id {
-            return Err(says("it is starting, or is of another cluster"));
+            return Err(says("it is starting, or belongs to another cluster"));
         }
         // One of an older build does not say.
         if !router_group.is_empty() && router_group != group {
@@ -104,7 +104,8 @@ impl Control {
         let elsewhere = homes_elsewhere(state.router_groups(), object.name(), &object.spec.tenants);
         warnings.extend(elsewhere.take(10).map(|v1::TenantHome { tenant, group, .. }| {
             format!(
-                "spec.tenants: {tenant} is in the group {group}, and comes here when that names it no more"
+                "spec.tenants: {tenant} is in the group {group}, and moves here when that group no longer \
+                 lists it"
             )
         }));
     }
@@ -116,7 +117,10 @@ impl Control {
         }
         let group = Some(v1::RouterGroup { name: name.into(), ..Default::default() });
         self.0.meta.propose(epoch, Op::PutRouterGroup(v1::PutRouterGroup { group, delete: true })).await?;
-        Ok(format!("routergroup {name} deleted; keep its processes until its tenants' clients have left"))
+        Ok(format!(
+            "routergroup {name} deleted; keep its routers running until its tenants' clients have \
+             disconnected"
+        ))
     }
 }
 
@@ -174,7 +178,7 @@ fn object(all: &v1::RouterGroups, group: &v1::RouterGroup, now_ms: u64) -> Value
     });
     let leaving: Vec<Value> = leaving.collect();
     let reason = elsewhere.first().map(|v1::TenantHome { tenant, group, .. }| {
-        format!("TenantElsewhere: {tenant} comes when the group {group} names it no more")
+        format!("TenantElsewhere: {tenant} moves here when the group {group} no longer lists it")
     });
     let mut object: Value = serde_json::from_str(&group.spec_json).unwrap_or_else(|_| json!({}));
     object["status"] = json!({

@@ -33,7 +33,10 @@ impl Control {
     /// The same of the gate, where shards would not bear a stop.
     pub(super) fn note_denial(&self, subject: Subject, denial: &undb_meta::gate::Denial) {
         self.note_held(denial.blocking.first().map(|first| {
-            let what = format!("the gate keeps a store for shard {}: {}", first.shard_id, first.reason);
+            let what = format!(
+                "the availability gate blocks the disruption of a store because of shard {}: {}",
+                first.shard_id, first.reason
+            );
             Held { rule: Rule::LastCopy, subject, what }
         }));
     }
@@ -80,14 +83,18 @@ impl Control {
         let epoch = self.owned().map_err(|(error, _)| error)?;
         let state = self.0.meta.state();
         // Here too: a member of an older build would not say what to do.
-        state.require(Feature::Interception, "a mode, or letting a change through,")?;
+        state.require(Feature::Interception, "setting a mode or overriding a safety check")?;
         let (step, message) = if request.mode != 0 {
             (Step::SetMode(request.mode), format!("the cluster is {}", request.mode().name()))
         } else {
             let (pass, message) = pass_of(&state, request.rule(), &request.table)?;
             (
                 Step::Allow(pass),
-                format!("for {} minutes {} holds {message}", PASS_MS / 60_000, request.rule().name()),
+                format!(
+                    "for {} minutes, {} does not block {message}",
+                    PASS_MS / 60_000,
+                    request.rule().name()
+                ),
             )
         };
         let excused_stores = self.view(&state, |view| {
@@ -112,9 +119,10 @@ impl Control {
         status.set_mode(state.mode());
         // First: it explains why what is listed behind it does not move.
         if let Some(why) = state.why_not_lively().filter(|_| state.mode() == Mode::Frozen) {
-            status
-                .problems
-                .insert(0, format!("{why}. Lost copies are made again meanwhile; nothing else moves"));
+            status.problems.insert(
+                0,
+                format!("{why}. Meanwhile, lost replicas are still recreated, but nothing else moves"),
+            );
         }
         let of_workers = self.0.gather.intercepted(state);
         status.intercepted = self.0.stopped.lock().lines(&of_workers, self.monotonic_ms());
@@ -132,23 +140,25 @@ fn pass_of(state: &undb_meta::State, rule: Rule, name: &str) -> Result<(v1::Pass
     let missing = || wire_error(ErrorCode::TableNotFound, format!("there is no table {name}"));
     let table_id = state.live_table(name).map(|table| table.table_id).ok_or_else(missing);
     let of_route = || {
-        let message =
-            format!("no route of table {name}; routers follow at once, clients with their next digest");
+        let message = format!(
+            "route updates of table {name}; routers apply them immediately, and clients with their next \
+             digest"
+        );
         (v1::Pass { route_of: name.into(), ..pass.clone() }, message)
     };
     Ok(match rule {
         Rule::TooLarge if name.is_empty() => {
-            (pass.clone(), "no move, split or merge of cluster control".into())
+            (pass.clone(), "moves, splits or merges started by cluster control".into())
         }
         Rule::ManySilent if name.is_empty() => {
-            (pass.clone(), "no repair: silent stores are given up as ever".into())
+            (pass.clone(), "repairs: the replicas of unresponsive stores are replaced as usual".into())
         }
         Rule::TooLarge => table_id.map(|_| of_route())?,
         // That metadata lacks the table is what is held.
         Rule::EmptiesTable => of_route(),
         _ => (
             v1::Pass { table_id: table_id?, ..pass.clone() },
-            format!("no change of table {name}; ask for it again"),
+            format!("changes to table {name}; apply the change again"),
         ),
     })
 }

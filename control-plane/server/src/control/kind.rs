@@ -34,7 +34,8 @@ impl Kind {
             "migration" | "migrations" | "tablemigration" | "tablemigrations" => Ok(Self::Migrations),
             _ => {
                 let message = format!(
-                    "`{text}` is not a kind; ask for tables, stores, shards, storeclusters, leases, migrations, routergroups, tenants, accesspolicies or users"
+                    "unknown kind `{text}`; ask for tables, stores, shards, storeclusters, leases, \
+                     migrations, routergroups, tenants, accesspolicies or users"
                 );
                 Err(wire_error(ErrorCode::InvalidArgument, message))
             }

@@ -118,10 +118,13 @@ pub(super) async fn keep(lease: &Lease, meta: &MetaClient, now_ms: impl Fn() -> 
     let mut last_epoch = 0;
     loop {
         if lease.is_displaced(last_epoch, meta.state().control_lease(), now_ms()) {
-            let problem =
-                format!("another process has its address {}; give each its own `advertise`", lease.address);
+            let problem = format!(
+                "another control process uses the same address {}; give each process its own `advertise` \
+                 address",
+                lease.address
+            );
             if lease.note_problem(problem.clone()) {
-                tracing::error!(problem, "control lease taken");
+                tracing::error!(problem, "control lease taken by another process");
             }
             lease.set(None);
             tokio::time::sleep(lease.ttl / 3).await;

@@ -61,9 +61,11 @@ fn next_step(view: &View<'_>) -> Option<v1::RaiseLevel> {
 fn store_holds(view: &View<'_>, id: u64) -> Option<String> {
     let is_coming = view.state.cluster().level_coming >= LEVEL;
     match view.fresh(id).map(|seen| (seen.stats.level, seen.stats.level_kept)) {
-        None => Some(format!("store {id} is silent")),
+        None => Some(format!("store {id} is unresponsive")),
         Some((level, _)) if level < LEVEL => Some(format!("store {id} is at level {level}")),
-        Some((_, kept)) if is_coming && kept < LEVEL => Some(format!("store {id} is marking its directory")),
+        Some((_, kept)) if is_coming && kept < LEVEL => {
+            Some(format!("store {id} is recording the new level in its directory"))
+        }
         Some(_) => None,
     }
 }
@@ -84,11 +86,14 @@ pub(super) fn holders(
         holders.push(format!("{more} more stores"));
     }
     if let Some(level) = leader_level.filter(|level| *level < LEVEL) {
-        holders.push(format!("the leader of metadata is at level {level}"));
+        holders.push(format!("the metadata leader is at level {level}"));
     }
     holders.extend(members.level_holders.iter().cloned());
     if is_held() && cluster.level_coming < LEVEL {
-        holders.push(format!("cluster control runs with {HOLD}; start it without, and there is no way back"));
+        holders.push(format!(
+            "cluster control runs with {HOLD}; restart it without that setting to finish the upgrade, which \
+             cannot be undone"
+        ));
     }
     holders
 }
@@ -123,9 +128,12 @@ mod tests {
     fn the_level_rises_when_every_store_has_it_and_has_marked_its_directory() {
         let (new, marked) = (Some((LEVEL, 0)), Some((LEVEL, LEVEL)));
         assert_eq!(step(0, [new, Some((0, 0))]), (None, vec!["store 2 is at level 0".into()]));
-        assert_eq!(step(0, [None, new]), (None, vec!["store 1 is silent".into()]));
+        assert_eq!(step(0, [None, new]), (None, vec!["store 1 is unresponsive".into()]));
         assert_eq!(step(0, [new, new]), (Some(false), Vec::new()));
-        assert_eq!(step(LEVEL, [marked, new]), (None, vec!["store 2 is marking its directory".into()]));
+        assert_eq!(
+            step(LEVEL, [marked, new]),
+            (None, vec!["store 2 is recording the new level in its directory".into()])
+        );
         assert_eq!(step(LEVEL, [marked, marked]), (Some(true), Vec::new()));
     }
 }

@@ -62,7 +62,7 @@ impl Control {
         }
         self.check_table_change(known, place.replication, None)?;
         let table = if stays { known.clone() } else { self.moved_record(known, &placed(known, place)?)? };
-        state.require(Feature::Motion, "a move of a table")?;
+        state.require(Feature::Motion, "moving a table")?;
         if !dry_run {
             let op = v1::MoveTable {
                 table: Some(table),
@@ -90,7 +90,7 @@ impl Control {
     ) -> Result<v1::TableRecord, v1::Error> {
         let (state, spec) = (self.0.meta.state(), &table.spec);
         // Here too: a member of an older build would not say what to do.
-        state.require(Feature::Motion, "another StoreCluster or TTL of a table")?;
+        state.require(Feature::Motion, "changing a table's StoreCluster or TTL")?;
         let mut record =
             v1::TableRecord { store_cluster: spec.store_cluster.clone(), ..with_spec(known, table) };
         if let Some(options) = record.options.as_mut().filter(|_| spec.store_cluster != known.store_cluster) {
@@ -118,12 +118,13 @@ fn check_stores(view: &View<'_>, known: &v1::TableRecord, wanted: &v1::TableReco
     } else if there < factor {
         let field = if *to == known.store_cluster { "spec.replication.factor" } else { "spec.storeCluster" };
         format!(
-            "{field}: {factor} copies need {factor} stores, and StoreCluster `{to}` has {there}; start more stores first"
+            "{field}: {factor} replicas need {factor} stores, but StoreCluster `{to}` has {there}; start \
+             more stores first"
         )
     } else if there == factor && engine(known) != engine(wanted) && stores == ids(&known.store_cluster) {
         format!(
-            "spec.storeCluster: `{to}` shares its {there} stores with `{}`, and a copy with another engine is made \
-             beside the {factor} that there are; start one more store first",
+            "spec.storeCluster: `{to}` shares its {there} stores with `{}`, and changing the engine needs \
+             a store for one replica in addition to the existing {factor}; start one more store first",
             known.store_cluster
         )
     } else {
@@ -144,8 +145,8 @@ fn meaning(state: &State, table: &v1::TableRecord, object: &TableMigration) -> R
             return Err(wire_error(
                 ErrorCode::InvalidArgument,
                 format!(
-                    "spec.table, spec.to and spec.replicationFactor of migration {name} cannot be changed; apply another \
-                     TableMigration, under another name"
+                    "spec.table, spec.to and spec.replicationFactor of migration {name} cannot be changed; \
+                     apply a new TableMigration under another name"
                 ),
             ));
         }
@@ -159,7 +160,7 @@ fn meaning(state: &State, table: &v1::TableRecord, object: &TableMigration) -> R
             Ok(Meaning::TakesOver)
         }
         _ if spec.cancel => conflict(format!(
-            "table {} is not on its way to `{}`: there is nothing to cancel",
+            "table {} is not being moved to `{}`: there is nothing to cancel",
             spec.table, spec.to
         )),
         Some(last) if last.named && last.state() == MigrationState::MigrationRunning => conflict(format!(
@@ -173,7 +174,7 @@ fn meaning(state: &State, table: &v1::TableRecord, object: &TableMigration) -> R
 /// The Table as it was applied, at another place.
 fn placed(known: &v1::TableRecord, place: v1::TablePlace) -> Result<Table, v1::Error> {
     let Object::Table(mut table) = parse_stored(&known.spec_json)? else {
-        return Err(wire_error(ErrorCode::Internal, "a Table record holds another kind"));
+        return Err(wire_error(ErrorCode::Internal, "a Table record contains an object of another kind"));
     };
     table.spec.store_cluster = place.store_cluster;
     if place.replication != known.replication {
@@ -291,17 +292,20 @@ fn reason(table: &v1::TableRecord, migration: &v1::Migration, far: &Progress) ->
     match (window_of(&pace), far.window_opens_in) {
         _ if !migration.halted.is_empty() => {
             format!(
-                "ChecksumsDiffer: {}; no old copy of it was removed; {resume} tries again",
+                "ChecksumsDiffer: {}; no old replica of the shard was removed; retry with {resume}",
                 migration.halted
             )
         }
-        _ if pace.paused => format!("Paused: {resume} goes on"),
-        (Some(_), None) => "OutsideWindow: too few stores say what time it is".into(),
+        _ if pace.paused => format!("Paused: continue with {resume}"),
+        (Some(_), None) => {
+            "OutsideWindow: too few stores have reported their clocks to determine the time".into()
+        }
         (Some(window), Some(minutes @ 1..)) => {
             format!("OutsideWindow: {window} UTC opens in {minutes} minutes")
         }
         _ if table.condition.is_empty() && far.shards_moving == 0 && far.is_held_by_bandwidth => format!(
-            "Throttled: the next copy waits for its {} bytes a second; `undb move table {} --bandwidth 0` lifts that",
+            "Throttled: the next copy is delayed by the limit of {} bytes per second; `undb move table {} \
+             --bandwidth 0` removes the limit",
             pace.bytes_per_s, table.name
         ),
         _ => table.condition.clone(),

@@ -44,8 +44,12 @@ async fn offer_to(control: Control, address: String, mut member: MirrorsClient<A
         let parts = tokio_stream::iter(parts_of(head, &state));
         match timeout(SENT_WITHIN, member.deliver(parts)).await {
             Ok(Ok(_)) => tracing::info!(address, "mirror sent to a member without metadata"),
-            Ok(Err(status)) => tracing::warn!(address, problem = status.message(), "mirror not sent"),
-            Err(_) => tracing::warn!(address, problem = "no answer in time", "mirror not sent"),
+            Ok(Err(status)) => {
+                tracing::warn!(address, problem = status.message(), "failed to send the metadata mirror")
+            }
+            Err(_) => {
+                tracing::warn!(address, problem = "no answer in time", "failed to send the metadata mirror")
+            }
         }
     }
 }

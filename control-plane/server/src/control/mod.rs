@@ -95,7 +95,8 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
     tuning.validate()?;
     if tuning.unsafe_gate_off {
         tracing::warn!(
-            "THE AVAILABILITY GATE IS OFF (tuning.unsafe_gate_off): every stop is allowed, and shards will go down"
+            "THE AVAILABILITY GATE IS OFF (tuning.unsafe_gate_off): every store may be stopped at any time, \
+             and shards will become unavailable"
         );
     }
     let clock = Clock::real();
@@ -135,7 +136,7 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
     // a rollout of several would never end.
     let known = control.clone();
     shell.readiness.register("control", move || match known.0.meta.state().control_lease().epoch {
-        0 => Err("nobody holds the control lease yet; check that metadata is ready".into()),
+        0 => Err("no process holds the control lease yet; check that metadata is ready".into()),
         _ => Ok(()),
     });
     Ok(control)

@@ -18,8 +18,8 @@ impl Control {
         self.0.meta.propose(epoch, op).await.map_err(v1::Error::from)?;
         self.0.reports.stirred.notify_one();
         Ok(format!(
-            "shard {shard_id}: its replica on store {from_store_id} moves to store {to_store_id}; \
-             `undb explain shard {shard_id}` says how far it is"
+            "shard {shard_id}: its replica on store {from_store_id} moves to store {to_store_id}; `undb \
+             explain shard {shard_id}` shows the progress"
         ))
     }
 
@@ -27,7 +27,7 @@ impl Control {
     fn check_move(&self, request: &v1::MoveReplicaRequest) -> Result<(), v1::Error> {
         let (shard_id, to) = (request.shard_id, request.to_store_id);
         if request.from_store_id == to {
-            let message = format!("store {to} is where the replica is; name another store to move it to");
+            let message = format!("the replica is already on store {to}; name another store to move it to");
             return Err(wire_error(ErrorCode::InvalidArgument, message));
         }
         let state = self.0.meta.state();
@@ -46,7 +46,7 @@ impl Control {
         let fits = self.view(&state, |view| view.stores_of(&table.store_cluster).any(|s| s.store_id == to));
         if !fits && !removed {
             let message = format!(
-                "store {to} is not of StoreCluster `{}`, where table {} lies",
+                "store {to} is not in StoreCluster `{}`, which stores table {}",
                 table.store_cluster, table.name
             );
             return Err(wire_error(ErrorCode::InvalidArgument, message));
@@ -58,14 +58,14 @@ impl Control {
         let state = self.0.meta.state();
         let Some(found) = state.replica_move(shard_id) else {
             let message =
-                format!("no replica of shard {shard_id} is being moved; `undb explain shard {shard_id}`");
+                format!("no replica of shard {shard_id} is being moved; see `undb explain shard {shard_id}`");
             return Err(wire_error(ErrorCode::NotFound, message));
         };
         let step = self.view(&state, |view| move_step(view, found));
         if !step.is_cancellable() {
             let message = format!(
-                "the move of shard {shard_id} can only be finished: {step}; move the replica back then, from \
-                 store {} to store {}",
+                "the move of shard {shard_id} can no longer be cancelled: {step}; when it has finished, \
+                 move the replica back from store {} to store {}",
                 found.to_store_id, found.from_store_id
             );
             return Err(wire_error(ErrorCode::Conflict, message));
@@ -75,7 +75,7 @@ impl Control {
         self.0.meta.propose(epoch, op).await.map_err(v1::Error::from)?;
         self.0.reports.stirred.notify_one();
         Ok(format!(
-            "the move of shard {shard_id} is cancelled; what was copied to store {} is removed",
+            "the move of shard {shard_id} is cancelled; the data already copied to store {} will be removed",
             found.to_store_id
         ))
     }

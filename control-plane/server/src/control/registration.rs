@@ -37,7 +37,7 @@ impl Control {
             let now_ms = self.monotonic_ms();
             state.admit_build("this store", request.level)?;
             if state.store_cluster(&store_cluster).is_none() && store_cluster == DEFAULT_NAME {
-                return Err(again("the cluster is being set up; ask again"));
+                return Err(again("the cluster is being set up; try again"));
             }
             let part = state.stores().filter(|s| s.state() != StoreState::StoreRemoved);
             let disconnected = self.0.reports.disconnected(part, now_ms);
@@ -69,7 +69,7 @@ impl Control {
                 Err(error) => return Err(error.into()),
             };
             let Some(store) = store else {
-                return Err(wire_error(ErrorCode::Internal, "metadata registered no store"));
+                return Err(wire_error(ErrorCode::Internal, "metadata did not register the store"));
             };
             // Again: the level may have risen just before it was written down.
             self.0.meta.state().admit_build("this store", request.level)?;
@@ -80,7 +80,7 @@ impl Control {
             tracing::info!(store = store.store_id, address = store.address, "store registered");
             return Ok(store);
         }
-        Err(again("metadata changes too fast to register; ask again"))
+        Err(again("metadata kept changing during the registration; try again"))
     }
 
     /// A store may move, and its directory with it. IMPORTANT: not while its process still answers at the address that it
@@ -99,11 +99,11 @@ impl Control {
             return Ok(());
         }
         if matches!(answers, Answers::Itself) {
-            let what = format!("a copy of store {id} wants in at {}", request.address);
+            let what = format!("a duplicate of store {id} is trying to register at {}", request.address);
             self.note_held([Held { rule: v1::Rule::TakenAddress, subject: Subject::Store(id), what }]);
             return Err(again(&format!(
-                "store {id} answers at {address}, and this is a copy of its directory: stop one of the two, and never start \
-                 both"
+                "store {id} is running at {address}, and this process uses a copy of its directory: stop \
+                 one of the two, and never run both"
             )));
         }
         // Nobody can be asked at an address that is gone, as of a Pod. One that runs would have said so several times.
@@ -112,7 +112,8 @@ impl Control {
             return Ok(());
         }
         Err(again(&format!(
-            "store {id} was at {address}, and may still run there; it is let in here once it has been silent for {} s",
+            "store {id} was at {address} and may still be running there; it can register at this address \
+             after the old one has been unresponsive for {} s",
             patience_ms.div_ceil(1000)
         )))
     }
@@ -146,11 +147,12 @@ impl Control {
             Decision::Denied(denial) => {
                 let why = match denial.refusal.is_empty() {
                     false => denial.refusal,
-                    true => format!("{} shards would not bear its loss now", denial.blocking_count),
+                    true => format!("{} shards would be left with too few replicas", denial.blocking_count),
                 };
                 Err(again(&format!(
-                    "this store is empty, and store {id} was at {} before: {why}. If its disk is only not mounted, \
-                     mount it and start again; if it is lost for ever, `undb remove store {id} --lost`",
+                    "this store is empty, but store {id} used the address {} before: {why}. If the disk is \
+                     just not mounted, mount it and restart; if it is permanently lost, run `undb remove \
+                     store {id} --lost`",
                     request.address
                 )))
             }
@@ -165,7 +167,7 @@ impl Control {
         }
         // Metadata itself compares: our mirror may only be late.
         if let Err(error) = self.0.meta.propose(0, Op::RaiseIncarnation(seen)).await {
-            tracing::warn!(%error, ?seen, "metadata is older than what a store has seen");
+            tracing::warn!(%error, ?seen, "metadata is older than a revision that a store has already seen");
         }
     }
 }

@@ -46,7 +46,7 @@ impl Control {
         if let Some(other) =
             state.shards_of_table(table.table_id).find(|r| id_of(r) != id && range_of(r).contains(&key))
         {
-            let message = format!("that key lies in shard {}, not in shard {id}", id_of(other));
+            let message = format!("that key is in shard {}, not in shard {id}", id_of(other));
             return Err(wire_error(ErrorCode::InvalidArgument, message));
         }
         self.led(&state, id)?;
@@ -57,9 +57,9 @@ impl Control {
             state.shard(id).and_then(|record| record.split.as_ref()?.heir.as_ref()).map(|heir| heir.shard_id);
         let made =
             || state.shards_of_table(table.table_id).find(|record| range_of(record).start == key).map(id_of);
-        planned
-            .or_else(made)
-            .ok_or_else(|| again("the split was given up at once; `undb status` says which store is away"))
+        planned.or_else(made).ok_or_else(|| {
+            again("the split was aborted immediately; `undb status` shows which store is unavailable")
+        })
     }
 
     /// The store of its leader, and what its records take in a merge.
@@ -68,7 +68,7 @@ impl Control {
             (leader.store_id, merge_bytes(leader.report.live_keys, leader.report.live_bytes))
         };
         let led = self.view(state, |view| view.serving_leader(id).map(of));
-        led.ok_or_else(|| again(&format!("shard {id} has no leader; `undb explain shard {id}` says why")))
+        led.ok_or_else(|| again(&format!("shard {id} has no leader; `undb explain shard {id}` shows why")))
     }
 
     fn left_for_merge<'a>(
@@ -82,7 +82,8 @@ impl Control {
         let is_left = |record: &&v1::ShardRecord| !start.is_empty() && range_of(record).end == start;
         let Some(left) = state.shards_of_table(table.table_id).find(is_left) else {
             return refuse(format!(
-                "shard {id} is the first of table {}; name the right one of two neighbours",
+                "shard {id} is the first shard of table {}; to merge two adjacent shards, name the \
+                 right-hand one",
                 table.name
             ));
         };
@@ -91,7 +92,8 @@ impl Control {
             if bytes > bytes_max {
                 let (has, may) = (bytes.div_ceil(1 << 20), bytes_max >> 20);
                 return refuse(format!(
-                    "shard {id} has {has} MiB, and may have {may} for this merge; only small shards are merged"
+                    "shard {id} has {has} MiB, but the limit for this merge is {may} MiB; only small shards \
+                     can be merged"
                 ));
             }
         }
@@ -136,7 +138,7 @@ impl Control {
     ) -> Result<(), CallError> {
         if self.awaits_stores() {
             return Err(CallError::Refused(again(
-                "cluster control has just begun, and waits for its stores",
+                "cluster control has just started and is waiting for the stores to report",
             )));
         }
         let op = v1::ReshapeShard {

@@ -31,6 +31,7 @@ pub(super) fn carried_over(known: &v1::TableRecord, wanted: &Table) -> Table {
 
 pub(super) fn words(backup: &str) -> String {
     format!(
-        "backup {backup} is not all in it; if no restore runs, `undb restore PLACE {backup} --resume` goes on"
+        "backup {backup} is not fully restored; if no restore is running, continue with `undb restore PLACE \
+         {backup} --resume`"
     )
 }

@@ -93,7 +93,9 @@ impl Control {
     /// True when something has changed.
     pub(super) async fn change_users(&self, request: v1::ChangeAccessRequest) -> Result<bool, v1::Error> {
         use change_access_request::Change as Asked;
-        let unknown = || wire_error(ErrorCode::NotSupported, "it names no change that this build knows");
+        let unknown = || {
+            wire_error(ErrorCode::NotSupported, "the request contains no change that this version supports")
+        };
         let change = match request.change.ok_or_else(unknown)? {
             Asked::PutUser(op) => Change::PutUser(op),
             Asked::AddToken(op) => Change::AddToken(op),
@@ -186,7 +188,9 @@ pub(super) fn policies(state: &State, name: &str) -> Result<Vec<Value>, v1::Erro
 fn unnamed_keys(spec_json: &str) -> Option<String> {
     let Ok(Object::AccessPolicy(policy)) = parse_stored(spec_json) else { return None };
     let at = policy.spec.rules.iter().position(|rule| !rule.names_its_keys())?;
-    Some(format!("KeysNotNamed: spec.rules[{at}] opens every key; write prefixes, or allKeys: true"))
+    Some(format!(
+        "KeysNotNamed: spec.rules[{at}] grants access to every key; list prefixes, or set allKeys: true"
+    ))
 }
 
 /// Names the first table of a policy that opens nothing: most likely it is misspelt.
@@ -195,7 +199,10 @@ fn beyond_tenant(state: &State, policy: &v1::PolicyRecord) -> Option<String> {
     let covers = |wide: &str, narrow: &str| undb_spec::matches_table(wide, narrow.trim_end_matches('*'));
     let is_beyond = |table: &&String| !own.iter().any(|own| covers(own, table) || covers(table, own));
     let table = policy.rules.iter().flat_map(|rule| &rule.tables).find(is_beyond)?;
-    Some(format!("NotOfTenant: {table} is none of the tables of tenant {}, and opens nothing", policy.tenant))
+    Some(format!(
+        "NotOfTenant: {table} is not a table of tenant {}, so the rule grants no access to it",
+        policy.tenant
+    ))
 }
 
 pub(super) fn users(state: &State, name: &str) -> Result<Vec<Value>, v1::Error> {
@@ -208,7 +215,7 @@ pub(super) fn users(state: &State, name: &str) -> Result<Vec<Value>, v1::Error> 
     listed(state.users(), "user", name, |user| {
         let tokens: Vec<Value> = user.tokens.iter().map(token).collect();
         let ready = tokens.iter().any(|token| token["expired"] == false);
-        let reason = if ready { "" } else { "NoToken: `undb access token` makes one" };
+        let reason = if ready { "" } else { "NoToken: create one with `undb access token`" };
         json!({
             "apiVersion": API_VERSION, "kind": "User", "metadata": {"name": user.name},
             "spec": {"tenant": user.tenant, "service": user.is_service},

@@ -32,15 +32,17 @@ impl Control {
         }
         let known = state.store(request.store_id).filter(|s| s.uuid == request.uuid);
         let Some(record) = known else {
-            let message = format!("store {} with this uuid is not known; register it", request.store_id);
+            let message =
+                format!("store {} with this uuid is not known; it must register first", request.store_id);
             return Err(wire_error(ErrorCode::StoreMismatch, message));
         };
         if record.state() == StoreState::StoreRemoved {
-            let message = format!("store {} is removed for ever; end it", request.store_id);
+            let message = format!("store {} was permanently removed; stop its process", request.store_id);
             return Err(wire_error(ErrorCode::Fenced, message));
         }
         if !request.address.is_empty() && record.address != request.address {
-            let message = format!("store {} has moved; register it", request.store_id);
+            let message =
+                format!("store {} has changed its address; it must register again", request.store_id);
             return Err(wire_error(ErrorCode::StoreMismatch, message));
         }
         let stale = request.replicas.iter().filter(|report| is_stale(&state, report)).count();
@@ -174,8 +176,10 @@ impl v1::control_server::Control for Control {
             Err(error) => return Ok(Response::new(self.refused_heartbeat(error))),
         };
         if !self.0.reports.changes(changes, answer.now_ms) {
-            let error =
-                wire_error(ErrorCode::Conflict, "the heartbeat before is not known here; send a whole one");
+            let error = wire_error(
+                ErrorCode::Conflict,
+                "the previous heartbeat is not known here; send a full heartbeat",
+            );
             return Ok(Response::new(self.refused_heartbeat(error)));
         }
         // A plan looks at every store. Where nothing happens it is made by the clock, not for each idle one.
@@ -193,7 +197,7 @@ impl v1::control_server::Control for Control {
         let answer = self.0.reports.read(|seen| match seen.partitions() == request.partitions {
             true => self.0.gather.told.lock().tell(seen, request.since_number),
             false => {
-                let error = Some(again("this worker has other partitions"));
+                let error = Some(again("this worker owns different partitions"));
                 v1::ListReportsResponse { error, ..Default::default() }
             }
         });

@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use undb_meta::plan::View;
 use undb_proto::v1;
 
-pub(super) const TENANTS_WITHOUT_TOKEN: &str = "there are tenants, but the cluster has no token: anybody may read and write \
-    all their tables. Give every process the token files (docs/access.md)";
+pub(super) const TENANTS_WITHOUT_TOKEN: &str = "there are tenants, but the cluster has no token: anybody \
+                                                can read and write all their tables. Configure the token \
+                                                files on every process (docs/operate/access-control.md)";
 const PROBLEMS_MAX: usize = 50;
 const NOTES_MAX: usize = 50;
 /// Many heartbeats of a leader, also of one that has just begun.
@@ -25,20 +26,21 @@ pub(super) fn answer(
     meta_problems(&meta, &mut problems);
     for lost in members.members.iter().filter(|m| m.lost) {
         problems.push(format!(
-            "metadata member {} at {} lost its disk; `undb meta replace {}` puts the empty one in its place",
+            "metadata member {} at {} lost its disk; run `undb meta replace {}` to replace it with the \
+             empty process",
             lost.member_id, lost.address, lost.member_id
         ));
     }
     for silent in members.members.iter().filter(|m| !m.lost && m.silent_ms >= MEMBER_SILENT_MS) {
         problems.push(format!(
-            "metadata member {} at {} does not answer; start it again, or put another in its place with `undb meta replace`",
+            "metadata member {} at {} does not answer; restart it, or replace it with `undb meta replace`",
             silent.member_id, silent.address
         ));
     }
     for lease in view.state.disruption_leases().filter(|l| l.expires_at_ms <= view.now.wall_ms) {
         problems.push(format!(
-            "disruption lease {} ({}) has expired, and its stores {:?} get neither leaders nor replicas; if its holder is \
-             gone, `undb release lease {}`",
+            "disruption lease {} ({}) has expired, and its stores {:?} get neither leaders nor replicas; \
+             if its holder is no longer running, run `undb release lease {}`",
             lease.lease_id,
             lease_words(lease),
             lease.stores,
@@ -69,7 +71,7 @@ pub(super) fn answer(
         |store: &&v1::StoreRecord| view.fresh(store.store_id).is_some_and(|seen| seen.stats.disk_slow);
     status.notes.extend(view.part().filter(is_slow).take(NOTES_MAX).map(|store| {
         format!(
-            "store {} has given its leaders away since its disk is slow; look at the disk",
+            "store {} transferred its leaders to other stores because its disk is slow; check the disk",
             store.store_id
         )
     }));
@@ -89,7 +91,7 @@ fn meta_problems(meta: &Result<v1::MetaStatusResponse, CallError>, problems: &mu
 fn status_of_stores(view: &View<'_>, problems: &mut Vec<String>) -> v1::StatusResponse {
     let mut status = v1::StatusResponse::default();
     if view.part().next().is_none() {
-        problems.push("no store has come yet; start some with `undb run store`".into());
+        problems.push("no store has registered yet; start some with `undb run store`".into());
     }
     for store in view.part() {
         let (condition, reason) = store_condition(view, store);
@@ -98,9 +100,11 @@ fn status_of_stores(view: &View<'_>, problems: &mut Vec<String>) -> v1::StatusRe
         // Cordoned and drained is what somebody wants; where it cannot go on, the table says so.
         if !matches!(condition, "Up" | "Cordoned" | "Draining") {
             let next = match condition {
-                "Down" => "its replicas are made again elsewhere where there is a store for them",
-                "Disconnected" => "start it again; its replicas are made elsewhere once it counts as down",
-                _ => "this passes by itself",
+                "Down" => "its replicas are recreated on other stores, if any can take them",
+                "Disconnected" => {
+                    "restart it; once it counts as down, its replicas are recreated on other stores"
+                }
+                _ => "no action is needed",
             };
             problems.push(format!(
                 "store {} at {}: {condition}, {reason}; {next}",
@@ -196,7 +200,7 @@ mod tests {
             let meta = v1::MetaStatusResponse { leader_member_id: 1, ..Default::default() };
             answer(&view, &mut Census::default(), Ok(meta), &members).problems
         };
-        assert_eq!(problems(100, 49), ["no store has come yet; start some with `undb run store`"]);
+        assert_eq!(problems(100, 49), ["no store has registered yet; start some with `undb run store`"]);
         let found = problems(u64::MAX, 50);
         assert!(found.len() == 3 && found[0].contains("metadata member 2"), "{found:?}");
         assert!(found[1].contains("undb release lease 9"), "{found:?}");

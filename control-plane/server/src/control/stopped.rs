@@ -92,41 +92,54 @@ fn advice(place: Place, rule: Rule) -> Option<&'static str> {
     let is_route = matches!(place, Place::Router | Place::Client);
     Some(match rule {
         Rule::Unspecified | Rule::OneCopy | Rule::QuotaBelowUse => return None,
-        Rule::Frozen | Rule::Steady | Rule::ManyGone => "`undb mode lively --reason WHY` lets it through",
-        Rule::ManySilent => "Look at the network; if they are lost: `undb allow many_silent --reason WHY`",
+        Rule::Frozen | Rule::Steady | Rule::ManyGone => "To unblock it, run `undb mode lively --reason WHY`",
+        Rule::ManySilent => {
+            "Check the network; if the stores are really lost, run `undb allow many_silent --reason WHY`"
+        }
         Rule::TooLarge if is_route => {
-            "It is taken when stores bear it out; if they are lost for good: `undb allow too_large --table NAME --reason WHY`"
+            "The route is accepted when the stores confirm it; if they are permanently lost, run `undb \
+             allow too_large --table NAME --reason WHY`"
         }
-        Rule::TooLarge => "It goes on in the next minute; at once after `undb allow too_large --reason WHY`",
+        Rule::TooLarge => {
+            "It continues in the next minute, or immediately after `undb allow too_large --reason WHY`"
+        }
         Rule::EmptiesTable if is_route => {
-            "If metadata has lost the table: docs/recovery.md. If it is to be gone: \
-             `undb allow empties_table --table NAME --reason WHY`"
+            "If metadata has lost the table, see docs/operate/disaster-recovery.md. If the table should be \
+             gone, run `undb allow empties_table --table NAME --reason WHY`"
         }
-        Rule::EmptiesTable => "That would lose its data; to begin anew, delete the table and apply it again",
+        Rule::EmptiesTable => {
+            "The change would lose the table's data; to start with an empty table, delete it and apply it \
+             again"
+        }
         Rule::GoesBack => {
-            "The newer one stays, and whoever is behind catches up. If it goes on, metadata may be an old copy: docs/recovery.md"
+            "The newer state is kept, and the outdated process catches up. If this persists, metadata may \
+             be an old copy: see docs/operate/disaster-recovery.md"
         }
         Rule::Hole => {
-            "Keys would have no shard or two, so the last good ranges stay; `undb explain` shows the table"
+            "Some keys would belong to no shard or to two shards, so the last good ranges are kept; check \
+             the table with `undb explain`"
         }
         Rule::LastCopy | Rule::NoQuorum => {
-            "It passes when enough other copies are there; bring stores back, or add some"
+            "The change proceeds when enough other replicas are available; bring stores back, or add stores"
         }
-        Rule::LaggingLeader => "It passes when that replica has caught up",
-        Rule::TakenAddress => "Two processes must not be one store; stop the wrong one",
+        Rule::LaggingLeader => "The change proceeds when that replica has caught up",
+        Rule::TakenAddress => "Two processes must not run as the same store; stop the wrong one",
         Rule::OldOrder => {
-            "Its sender was deposed, and its successor decides anew; if it goes on, stop the old control process"
+            "The command came from a replaced control process, and the current one decides again; if this \
+             persists, stop the old control process"
         }
-        Rule::OtherStore => "The sender has an old address, and learns the new one by itself",
+        Rule::OtherStore => "The sender has an outdated address, and learns the new one automatically",
         Rule::OtherCluster => {
-            "Check the sender's endpoint; to change clusters, start it anew without its cache"
+            "Check the sender's endpoint; to connect it to a different cluster, restart it without its cache"
         }
-        Rule::LostLog => "It could undo acknowledged writes; cluster control makes the copy again",
-        Rule::FullDisk => "The rest is kept for votes and deletes; it passes when there is room",
+        Rule::LostLog => "The replica could undo acknowledged writes; cluster control recreates it",
+        Rule::FullDisk => {
+            "The remaining space is reserved for Raft votes and deletes; writes resume when space is freed"
+        }
         Rule::NoRouter | Rule::SilentRouter => {
-            "It passes when the router answers; see that `undb run router` runs"
+            "This clears when the router answers; check that `undb run router` is running"
         }
-        Rule::SilentStore => "Other replicas are asked meanwhile; it passes when the store answers",
+        Rule::SilentStore => "Other replicas are used meanwhile; this clears when the store answers",
     })
 }
 
@@ -153,9 +166,8 @@ mod tests {
         assert_eq!((new, stopped.note(held(2), 200_000)), (1, true));
         assert_eq!(
             stopped.lines(&[], 205_000),
-            [
-                "frozen (control: 2 so far, the last 5 s ago): shard 2. `undb mode lively --reason WHY` lets it through"
-            ]
+            ["frozen (control: 2 so far, the last 5 s ago): shard 2. To unblock it, run \
+                 `undb mode lively --reason WHY`"]
         );
         assert!(stopped.lines(&[], 200_000 + SHOWN_MS).is_empty());
     }

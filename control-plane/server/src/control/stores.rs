@@ -24,10 +24,7 @@ impl Control {
         let epoch = self.owned().map_err(|(error, _)| error)?;
         let id = request.store_id;
         if request.lost && request.action() != StoreAction::StoreRemove {
-            return Err(wire_error(
-                ErrorCode::InvalidArgument,
-                "`lost` goes with the removal of a store only",
-            ));
+            return Err(wire_error(ErrorCode::InvalidArgument, "`lost` applies only to removing a store"));
         }
         for _ in 0..ATTEMPTS_MAX {
             let state = self.0.meta.state();
@@ -35,13 +32,14 @@ impl Control {
             let wanted = match request.action() {
                 StoreAction::Unspecified => {
                     let message =
-                        "this build does not know this action; it is one of cordon, uncordon, drain, remove";
+                        "this version does not support the action; use cordon, uncordon, drain or remove";
                     return Err(wire_error(ErrorCode::NotSupported, message));
                 }
                 StoreAction::StoreRemove => StoreState::StoreRemoved,
                 _ if known.state() == StoreState::StoreRemoved => {
-                    let message =
-                        format!("store {id} is removed for ever; start one with an empty directory");
+                    let message = format!(
+                        "store {id} was permanently removed; start a new store with an empty directory"
+                    );
                     return Err(wire_error(ErrorCode::Fenced, message));
                 }
                 // Draining is more: it gets nothing new either.
@@ -80,7 +78,10 @@ impl Control {
                 Err(error) => return Err(error.into()),
             }
         }
-        Err(wire_error(ErrorCode::Unavailable, "metadata changes too fast to decide on; ask again"))
+        Err(wire_error(
+            ErrorCode::Unavailable,
+            "metadata kept changing while the request was evaluated; try again",
+        ))
     }
 
     /// A store that says that it is empty may go. One that is lost with its replicas may, when the gate bears it.
@@ -100,15 +101,17 @@ impl Control {
         }
         if fresh {
             let message = format!(
-                "store {id} was heard of {silent_ms} ms ago: it is not lost; drain it, or stop its process first"
+                "store {id} sent a heartbeat {silent_ms} ms ago, so it is not lost; drain it, or stop its \
+                 process first"
             );
             return Err(wire_error(ErrorCode::Conflict, message));
         }
         // The gate judges what metadata lists, and nobody knows where the keys of a hole are.
         if let Some(v1::TableRecord { name, .. }) = state.table_with_hole() {
             let message = format!(
-                "store {id} stays: it may have the keys that table {name} lacks, and could never bring them back. If they \
-                 are lost, first `undb meta recover --config FILE --accept-data-loss {name}`"
+                "cannot remove store {id}: it may have the keys that table {name} is missing, and they \
+                 could not be recovered afterwards. If they are lost, first run `undb meta recover --config \
+                 FILE --accept-data-loss {name}`"
             );
             return Err(wire_error(ErrorCode::Conflict, message));
         }
@@ -125,9 +128,10 @@ impl Control {
     fn refused(&self, id: u64, denial: Denial) -> v1::SetStoreResponse {
         self.note_denial(undb_meta::plan::Subject::Store(id), &denial);
         let message = match denial.refusal.is_empty() {
-            false => format!("store {id} stays: {}", denial.refusal),
+            false => format!("cannot remove store {id}: {}", denial.refusal),
             true => format!(
-                "store {id} stays: {} shards would not bear its loss; bring their other replicas back first",
+                "cannot remove store {id}: {} shards would be left with too few replicas; bring their \
+                 other replicas back first",
                 denial.blocking_count
             ),
         };
@@ -156,26 +160,33 @@ impl Control {
         };
         let message = match action {
             StoreAction::StoreCordon if before == StoreState::StoreDraining => {
-                format!("store {id} is being drained, and gets nothing new either")
+                format!("store {id} is being drained, so it already gets no new replicas")
             }
             StoreAction::StoreCordon => {
-                format!("store {id} is cordoned: it keeps its {replicas} replicas and gets nothing new")
+                format!("store {id} is cordoned: it keeps its {replicas} replicas and gets no new replicas")
             }
             StoreAction::StoreUncordon if before == StoreState::StoreDraining => {
                 format!("the drain of store {id} is cancelled; it keeps the {replicas} replicas that it has")
             }
             StoreAction::StoreUncordon => format!("store {id} takes replicas and leaders"),
             StoreAction::StoreDrain if replicas == 0 => {
-                format!("store {id} is drained: it holds nothing; `undb remove store {id}` ends it for ever")
+                format!(
+                    "store {id} is drained: it holds nothing; `undb remove store {id}` removes it \
+                     permanently"
+                )
             }
             StoreAction::StoreDrain => {
                 let why = if blocked.is_empty() { String::new() } else { format!("; {blocked}") };
                 format!(
-                    "store {id} is being drained: {replicas} replicas and {leaders} leaders are to move{why}"
+                    "store {id} is being drained: {replicas} replicas and {leaders} leaders are still to \
+                     move{why}"
                 )
             }
             StoreAction::StoreRemove | StoreAction::Unspecified => {
-                format!("store {id} is removed for ever; delete its directory before it starts again")
+                format!(
+                    "store {id} is permanently removed; delete its directory before you start the process \
+                     again"
+                )
             }
         };
         v1::SetStoreResponse { message, blocked, ..answer }

@@ -16,7 +16,9 @@ impl Control {
     pub(super) async fn create_table(&self, epoch: u64, table: &Table) -> Result<v1::TableRecord, v1::Error> {
         let record = self.first_record(table)?;
         if self.awaits_stores() {
-            return Err(again("cluster control has just begun and has not heard every store yet; ask again"));
+            return Err(again(
+                "cluster control has just started, and not every store has reported yet; try again",
+            ));
         }
         let points = split_points(table);
         let count = u32::try_from(points.len() + 2).unwrap_or(u32::MAX);
@@ -27,7 +29,7 @@ impl Control {
         let op = Op::CreateTable(v1::CreateTable { table: Some(record), shards });
         let result = self.0.meta.propose(epoch, op).await.map_err(v1::Error::from)?;
         self.0.reports.stirred.notify_one();
-        result.table.ok_or_else(|| wire_error(ErrorCode::Internal, "metadata created no table"))
+        result.table.ok_or_else(|| wire_error(ErrorCode::Internal, "metadata did not create the table"))
     }
 
     /// The record of a table that does not exist yet, without its id.
@@ -77,8 +79,8 @@ impl Control {
             shards.iter().filter_map(|s| s.shard.as_ref()).map(|s| s.replicas.len()).max().unwrap_or(0);
         if factor < known.replication && (factor as usize) < copies {
             let message = format!(
-                "spec.replication.factor: cannot shrink from {copies} to {factor} while processes of an older version \
-                 take part; finish the upgrade"
+                "spec.replication.factor: cannot shrink from {copies} to {factor} while processes of an \
+                 older version are running; finish the upgrade first"
             );
             return Err(wire_error(ErrorCode::NotSupported, message));
         }
@@ -86,8 +88,8 @@ impl Control {
         let there = self.view(&state, |view| view.stores_of(&known.store_cluster).count());
         if factor > known.replication && factor as usize > there {
             let message = format!(
-                "spec.replication.factor: {factor} copies need {factor} stores, and StoreCluster `{}` has {there}; start \
-                 more stores first",
+                "spec.replication.factor: {factor} replicas need {factor} stores, but StoreCluster `{}` \
+                 has {there}; start more stores first",
                 known.store_cluster
             );
             return Err(wire_error(ErrorCode::Conflict, message));
@@ -130,15 +132,14 @@ pub(super) fn engine_in(state: &State, name: &str) -> Result<undb_spec::EngineSp
     };
     match parse_stored(&record.spec_json)? {
         Object::StoreCluster(StoreCluster { spec, .. }) => Ok(spec.engine),
-        _ => Err(wire_error(ErrorCode::Internal, "a StoreCluster record holds another kind")),
+        _ => Err(wire_error(ErrorCode::Internal, "a StoreCluster record contains an object of another kind")),
     }
 }
 
 /// What metadata keeps was checked when it was applied; a newer build may have written it.
 pub(super) fn parse_stored(json: &str) -> Result<Object, v1::Error> {
-    undb_spec::parse_stored(json).map_err(|e| {
-        wire_error(ErrorCode::Internal, format!("a stored spec cannot be read by this build: {e}"))
-    })
+    undb_spec::parse_stored(json)
+        .map_err(|e| wire_error(ErrorCode::Internal, format!("this version cannot read a stored spec: {e}")))
 }
 
 /// Ascending, without the empty one.

@@ -58,19 +58,21 @@ impl Usage {
             return ("NotEnforced", Feature::Motion.refusal("a quota", view.state.cluster().level));
         }
         if let Some(bound) = reached(quota.bytes) {
-            let next = "it takes deletes and no other writes; remove records, or raise spec.quota.bytes";
+            let next = "only deletes are accepted; remove records, or raise spec.quota.bytes";
             return ("Full", format!("it has reached its quota of {bound}: {next}"));
         }
         if let Some(bound) = reached(quota.soft_bytes) {
             let next = "remove records, or raise spec.quota.softBytes";
-            return ("OverSoft", format!("it has more than its soft quota of {bound}; {next}"));
+            return ("OverSoft", format!("it exceeds its soft quota of {bound}; {next}"));
         }
         if self.refused_per_s > 0 && (quota.requests_per_second.is_some() || quota.bytes_per_second.is_some())
         {
             let refused = self.refused_per_s;
             return (
                 "Throttled",
-                format!("{refused} requests a second are told to wait; ask less, or raise spec.quota"),
+                format!(
+                    "{refused} requests per second are throttled; send fewer requests, or raise spec.quota"
+                ),
             );
         }
         ("Within", String::new())
@@ -87,10 +89,10 @@ fn hot_words(table: &v1::TableRecord, shard_id: u64, load: &v1::ShardLoad) -> St
     let key = decoded.map_or_else(|_| load.hot_key.clone(), |(hash_key, _)| hash_key);
     let slowed = match load.hot_key_limit_per_s {
         0 => String::new(),
-        limit => format!("; slowed to {limit} a second, since others were refused"),
+        limit => format!("; throttled to {limit} per second because other requests were being rejected"),
     };
     let (key, share, per_s) = (key.escape_ascii(), load.hot_key_share, hot_per_s(load));
-    format!("`{key}` gets {share} % of the requests of shard {shard_id}, about {per_s} a second{slowed}")
+    format!("`{key}` gets {share} % of the requests of shard {shard_id}, about {per_s} per second{slowed}")
 }
 
 /// Adds to the status of a table what there is to say.

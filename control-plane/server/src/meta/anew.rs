@@ -73,7 +73,7 @@ impl MetaService {
             log.drop_group(old, Box::new(|_| {}));
         }
         before.remove_image();
-        tracing::warn!(member = id, "metadata has begun anew with this member alone");
+        tracing::warn!(member = id, "forced a new metadata group with this process as its only member");
         Ok(())
     }
 
@@ -93,13 +93,13 @@ async fn begin_group(group: &Group, own: Member) -> Result<(), ServerError> {
     // The entry that lists the members is of no term, and an image of it would be one of nothing.
     let has_begun = |s: &GroupStatus| s.is_leader && s.applied.is_some_and(|last| last.term > 0);
     let mut watch = group.watch();
-    let led = watch.wait_for("the only member does not lead", BEGINS_WITHIN, has_begun).await?;
+    let led = watch.wait_for("the only member has not become the leader", BEGINS_WITHIN, has_begun).await?;
     let first = led.applied.unwrap_or_default();
     let deadline = Instant::now() + BEGINS_WITHIN;
     while group.purge_to_durable(first).await?.is_none_or(|purged| purged.index < first.index) {
         if Instant::now() >= deadline {
             return Err(ServerError::Log(
-                "metadata did not begin anew in time; `undb meta recover` again".into(),
+                "the new metadata group did not start in time; run `undb meta recover` again".into(),
             ));
         }
     }
@@ -130,7 +130,7 @@ fn last_state(machine: &MetaMachine, log: &Log, group: GroupId) -> Result<State,
         }
     }
     match state.is_blank() {
-        true => Err(ServerError::Log("there is no metadata here that could begin anew".into())),
+        true => Err(ServerError::Log("this member has no metadata to start a new group from".into())),
         false => Ok(state),
     }
 }

@@ -109,9 +109,9 @@ impl Config {
         // Unknown means begun: an unreadable file is no leave to start from nothing.
         let file = self.begun_file.as_ref().filter(|file| file.try_exists().unwrap_or(true))?;
         Some(format!(
-            "the directory {} is empty, and {file} says that there was metadata in it: its disk is lost or not \
-             mounted. Mount it, restore a copy, or rebuild it with `undb meta recover`. Only if everything may be \
-             forgotten, remove {file} and start again",
+            "the directory {} is empty, but {file} shows that it held metadata: its disk is lost or not \
+             mounted. Mount it, restore a copy, or rebuild it with `undb meta recover`. Only if you want \
+             to discard the whole cluster, remove {file} and restart",
             self.dir.display(),
             file = file.display()
         ))
@@ -131,7 +131,7 @@ impl Config {
         let count = self.members.len();
         // An even number survives no more losses than one member less.
         if ![0, 1, 3, 5].contains(&count) {
-            return refuse("members", format!("{count} members are not possible; list 1, 3 or 5"));
+            return refuse("members", format!("{count} members are not supported; list 1, 3 or 5"));
         }
         if count > 0 && !self.members.iter().any(|m| m.id == self.member_id) {
             return refuse("member_id", format!("{} is not in `members`; add it", self.member_id));
@@ -140,13 +140,17 @@ impl Config {
         ids.sort_unstable();
         ids.dedup();
         if ids.len() != count || self.member_id == 0 || ids.contains(&0) {
-            return refuse("members", "ids are numbers from 1, each once".into());
+            return refuse("members", "ids must be unique numbers, starting from 1".into());
         }
         if count > 0 && !self.join.is_empty() {
-            return refuse("join", "leave `members` empty: the group knows who they are".into());
+            return refuse(
+                "join",
+                "leave `members` empty when `join` is set: the group already knows its members".into(),
+            );
         }
         if (count > 1 || !self.join.is_empty()) && self.cluster_id.as_deref().unwrap_or_default().is_empty() {
-            let problem = "is needed with several members; put the same text into each one's file";
+            let problem =
+                "is required with several members; set the same value in every member's configuration";
             return refuse("cluster_id", problem.into());
         }
         if self.heartbeat_ms == 0 || self.election_ms <= 2 * self.heartbeat_ms {

@@ -105,7 +105,7 @@ impl Directory {
             move |source: io::Error| ServerError::Io { what, path, source }
         };
         let key_file = config.encryption_key_file.as_deref().map(KeyFile::read).transpose()?;
-        undb_vfs::create_dir(&*fs, dir).map_err(failed("making the directory"))?;
+        undb_vfs::create_dir(&*fs, dir).map_err(failed("creating the directory"))?;
         // Before the identity: two processes that start at the same time would each write one.
         let lock = fs.lock(&dir.join("LOCK")).map_err(|source| match source.kind() {
             io::ErrorKind::WouldBlock => {

@@ -33,6 +33,6 @@ impl Disk {
             return Ok(());
         }
         let dir = self.dir.display();
-        Err(format!("the disk with the metadata is full: {dir}; free space on it, or make it larger"))
+        Err(format!("the metadata disk is full: {dir}; free space on it, or make it larger"))
     }
 }

@@ -41,8 +41,9 @@ pub(super) fn unlock(
         (Some(encryption), _) => encryption.unlock(below, dir, key_file).map(Some),
         (None, None) => Ok(None),
         (None, Some(_)) => {
-            let problem = "is not encrypted, and a member cannot become so later: leave the key file out, or put a \
-                           member with an empty directory in its place (docs/encryption.md)";
+            let problem = "is not encrypted, and an existing member cannot be encrypted: remove the key \
+                           file setting, or replace the member with one that has an empty directory \
+                           (docs/operate/encryption.md)";
             Err(WrongKey { path: dir.into(), problem: problem.into() })
         }
     }
@@ -74,7 +75,7 @@ async fn follow(mut unlocked: Unlocked, path: PathBuf, file: IdentityFile) {
             tracing::info!(key, "encryption key rotated");
         }
         if let Some(error) = problem.as_deref().filter(|_| problem != complaint) {
-            tracing::error!(key, error, "key file not taken up: keep this key");
+            tracing::error!(key, error, "failed to switch to the new key file: keep the current key");
         }
         complaint = problem;
         tokio::time::sleep(LOOK_EVERY).await;

@@ -42,7 +42,8 @@ pub(super) fn decide(
     let known = || answers.iter().flatten();
     if let Some(other) = known().find(|s| s.cluster_id != cluster_id) {
         return Seat::Wait(format!(
-            "a member is of cluster {}, this one of {cluster_id}; check cluster_id and the addresses",
+            "another member belongs to cluster {}, but this one to {cluster_id}; check cluster_id and the \
+             addresses",
             other.cluster_id
         ));
     }
@@ -52,24 +53,25 @@ pub(super) fn decide(
     if known().any(|s| !s.members.is_empty()) {
         let next = match config.listed() {
             Some(address) => format!(
-                "`undb meta replace` puts it in the place of a member that lost its disk, `undb meta add {address}` \
-                 adds it"
+                "use `undb meta replace` to replace a member that lost its disk, or `undb meta add \
+                 {address}` to add this process"
             ),
-            None => "`undb meta add` with its address adds it".into(),
+            None => "add it with `undb meta add` and its address".into(),
         };
         // Those that still have their disks are too few, or have just started.
         let beyond = match known().all(|s| s.leader_member_id == 0) {
             true => format!(". There is no leader; {}", super::NO_MAJORITY),
             false => String::new(),
         };
-        let why = format!("its directory is empty, and the group goes on without it; {next}{beyond}");
+        let why = format!("its directory is empty, and the group is running without it; {next}{beyond}");
         return Seat::Wait(why);
     }
     // It has begun once, and its group was given up: to begin with it would forget everything.
     if known().any(|s| s.volume == 0) {
-        let why = "its directory is empty, and another member has metadata from before the group was begun anew elsewhere, \
-                   or is of an older build. Start the member that has begun it; if that is lost for good, `undb meta recover \
-                   --reason WHY` on the one that knows most";
+        let why = "its directory is empty, and another member either has metadata from before a recovery \
+                   on a different member, or runs an older version. Start the member on which the recovery \
+                   ran; if that member is permanently lost, run `undb meta recover --reason WHY` on the \
+                   most up-to-date member";
         return Seat::Wait(why.into());
     }
     // IMPORTANT: a member that does not answer may belong to a group that has begun. To begin without it
@@ -91,7 +93,8 @@ pub(super) fn objection(config: &Config, answers: &[Option<v1::MetaStatusRespons
     let at = answers.iter().position(|answer| answer.as_ref().is_some_and(|s| s.forbids_beginning))?;
     let address = others(config).into_iter().nth(at)?;
     Some(format!(
-        "its directory is empty, and the member at {address} cannot rule out that there was metadata; its log says why"
+        "its directory is empty, and the member at {address} cannot rule out that metadata existed before; \
+         see that member's log"
     ))
 }
 

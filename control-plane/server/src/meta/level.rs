@@ -92,7 +92,9 @@ impl MetaService {
         // Of a cluster that begins there is nothing to take back, and after the first step there is no way back.
         let can_go_back = self.machine().read(|s| !s.is_blank() && s.cluster().level_coming < op.level);
         if can_go_back && self.0.watchers.note_leading(status.term) < WATCHERS_COME_WITHIN {
-            holders.push("metadata has a new leader, which not every process may have found yet".into());
+            holders.push(
+                "metadata has a new leader, and some processes may not have connected to it yet".into(),
+            );
         }
         (!holders.is_empty()).then(|| wire_error(ErrorCode::NotSupported, holders.join("; ")))
     }

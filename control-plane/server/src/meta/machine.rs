@@ -265,7 +265,7 @@ pub(super) fn refuse_newer(command: &[u8], index: u64) -> io::Result<()> {
         return Ok(());
     }
     let message = format!(
-        "metadata entry {index} says something that this version does not know, and the other members do; start this \
+        "metadata entry {index} was written by a newer version, which the other members run; start this \
          member with their version"
     );
     Err(io::Error::new(io::ErrorKind::Unsupported, message))

@@ -59,7 +59,7 @@ impl MetaService {
         if !add.is_empty() {
             let (id, member) = self.newcomer(add, &all).await?;
             if id == remove {
-                let message = format!("the process at {add} is member {id} itself: it lost nothing");
+                let message = format!("the process at {add} is member {id} itself and has not lost its data");
                 return Err(wire_error(ErrorCode::Conflict, message));
             }
             (added, _) = (id, known.insert(id, member));
@@ -67,7 +67,7 @@ impl MetaService {
         }
         wanted.remove(&remove);
         if wanted.is_empty() {
-            return Err(wire_error(ErrorCode::InvalidArgument, "the last member of metadata stays"));
+            return Err(wire_error(ErrorCode::InvalidArgument, "cannot remove the last metadata member"));
         }
         refuse_without_quorum(&status, &wanted, added)?;
         let of = |ids: &mut dyn Iterator<Item = u64>| -> BTreeMap<u64, Member> {
@@ -79,12 +79,16 @@ impl MetaService {
         tracing::info!(remove, add, added, "metadata members change");
         group.change_members(voters, learners).await.map_err(|e| self.refusal(&e))?;
         let count = wanted.len();
-        let fragile = if count.is_multiple_of(2) { "; an odd number survives as many losses" } else { "" };
+        let fragile = if count.is_multiple_of(2) {
+            "; an even number tolerates no more failures than one member fewer"
+        } else {
+            ""
+        };
         Ok(match (remove, added) {
-            (0, 0) => "nothing was asked for".into(),
+            (0, 0) => "no change was requested".into(),
             (0, added) => format!("{add} is metadata member {added}, one of {count}{fragile}"),
-            (remove, 0) => format!("metadata member {remove} is gone, {count} are left{fragile}"),
-            (remove, added) => format!("metadata member {added} at {add} took the place of member {remove}"),
+            (remove, 0) => format!("metadata member {remove} is removed, {count} are left{fragile}"),
+            (remove, added) => format!("metadata member {added} at {add} replaced member {remove}"),
         })
     }
 
@@ -100,7 +104,7 @@ impl MetaService {
             wire_error(ErrorCode::DeadlineExceeded, message)
         })?;
         if there.cluster_id != self.0.cluster_id {
-            let message = format!("the process at {address} is of cluster {}", there.cluster_id);
+            let message = format!("the process at {address} belongs to cluster {}", there.cluster_id);
             return Err(wire_error(ErrorCode::ClusterMismatch, message));
         }
         if let Some(error) = self.refuse_older(&format!("the process at {address}"), there.level) {
@@ -111,9 +115,10 @@ impl MetaService {
         }
         if !there.members.is_empty() || there.volume == 0 {
             let message = format!(
-                "the process at {address} has metadata of its own, from before or of another group, or it is of an older \
-                 build. Move its directory away, on Kubernetes delete its volume claim and its Pod: only one that is empty \
-                 and names other members can become one"
+                "the process at {address} already has metadata, from an earlier membership or another \
+                 group, or it runs an older version. Move its directory away (on Kubernetes, delete its \
+                 PersistentVolumeClaim and its Pod): a new member must be empty and must name the other \
+                 members"
             );
             return Err(wire_error(ErrorCode::Conflict, message));
         }
@@ -168,6 +173,7 @@ fn refuse_without_quorum(status: &GroupStatus, wanted: &BTreeSet<u64>, added: u6
     if there >= needed {
         return Ok(());
     }
-    let message = format!("only {there} of the {} members would answer, {needed} are needed", wanted.len());
+    let message =
+        format!("only {there} of the {} members would be reachable, but {needed} are needed", wanted.len());
     Err(wire_error(ErrorCode::Conflict, message))
 }

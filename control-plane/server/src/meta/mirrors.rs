@@ -94,7 +94,8 @@ impl v1::mirrors_server::Mirrors for MetaService {
         request: Request<Streaming<v1::MirrorPart>>,
     ) -> Result<Response<v1::Empty>, Status> {
         let received = tokio::time::timeout(SENT_WITHIN, receive(request.into_inner())).await;
-        let mirror = received.map_err(|_| Status::deadline_exceeded("the mirror did not come in time"))??;
+        let mirror = received
+            .map_err(|_| Status::deadline_exceeded("the metadata mirror did not arrive in time"))??;
         // Of two that arrive at once the worse one may stay, until the better one is offered again.
         if self.wants(&mirror.head) {
             *self.0.mirrors.best.lock() = Some((mirror, Instant::now()));
@@ -108,14 +109,17 @@ async fn receive(mut parts: Streaming<v1::MirrorPart>) -> Result<ControlMirror, 
     while let Some(part) = parts.message().await? {
         bytes += part.encoded_len();
         if bytes > MIRROR_BYTES_MAX {
-            return Err(Status::resource_exhausted(format!("a mirror has at most {MIRROR_BYTES_MAX} bytes")));
+            return Err(Status::resource_exhausted(format!(
+                "a metadata mirror must not exceed {MIRROR_BYTES_MAX} bytes"
+            )));
         }
         head = head.or(part.head);
         image = join_parts(image, part.image.unwrap_or_default());
     }
     // Only the last part has a format version, so one that was cut off is refused.
     let state = State::from_image(image).map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let head = head.ok_or_else(|| Status::invalid_argument("the mirror does not say whose it is"))?;
+    let head =
+        head.ok_or_else(|| Status::invalid_argument("the metadata mirror does not identify its sender"))?;
     Ok(ControlMirror { head, state })
 }
 

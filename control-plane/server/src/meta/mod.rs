@@ -63,8 +63,9 @@ use undb_types::{GroupId, ReplicaId, ShardId};
 use undb_vfs::{Fs, OsFs};
 
 /// What to do when too few members run.
-pub(crate) const NO_MAJORITY: &str = "start a majority of its members. Only if the disks of a majority are lost for good, \
-    `undb meta recover` on the machine of one that still has its disk (of any, if none has)";
+pub(crate) const NO_MAJORITY: &str = "start a majority of its members. Only if the disks of a majority are \
+                                      permanently lost, run `undb meta recover` on the machine of a member \
+                                      that still has its disk (or of any member, if none has)";
 
 /// Reads the bytes of an image file without starting a member, for tools.
 pub fn read_image(
@@ -291,7 +292,7 @@ impl Joining {
                     }
                 }
                 if let Err(error) = file.save(|identity| identity.started = true).await {
-                    tracing::error!(%error, "identity not written");
+                    tracing::error!(%error, "failed to write the identity file");
                 }
             });
         }
@@ -326,8 +327,8 @@ fn settle_identity(
     let state = log.state(group_id(identity.replica));
     let is_written = state.last.is_some() || state.purged.is_some() || state.vote.is_some();
     if !is_written && (identity.started || has_image) {
-        let problem = "it is empty, and has held votes; move the whole directory away, then replace this member with \
-                       `undb meta replace`";
+        let problem = "the log is empty, but this member has voted before; move the whole directory away, \
+                       then replace this member with `undb meta replace`";
         return Err(ServerError::Damaged { path: dir.join("log"), problem: problem.into() });
     }
     // Of an older build: with a log it goes on as it is, without one it has never been a member.
@@ -398,7 +399,7 @@ async fn purge_behind_images(group: Group, machine: Arc<MetaMachine>, every: u64
         let Some(applied) = machine.due_for_image(every) else { continue };
         match group.purge_to_durable(applied).await {
             Ok(_) => tracing::debug!(index = applied.index, "metadata log purged"),
-            Err(error) => tracing::warn!(%error, "metadata log not purged"),
+            Err(error) => tracing::warn!(%error, "failed to purge the metadata log"),
         }
     }
 }
@@ -415,7 +416,7 @@ fn spawn_closer(shell: &Shell, host: Host, log: Log, directory: Directory) {
             drop(directory);
         });
         if let Err(error) = closed.await {
-            tracing::error!(%error, "metadata log not closed");
+            tracing::error!(%error, "failed to close the metadata log");
         }
     });
 }

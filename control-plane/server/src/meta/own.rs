@@ -50,8 +50,8 @@ impl Own {
         let mut rpc = self.rpc.clone();
         let silent = |problem: &str| {
             let message = format!(
-                "the metadata member at {} does not answer: {problem}; start it with `undb run meta`, it waits without a \
-                 leader, and give this command again",
+                "the metadata member at {} does not answer: {problem}; start it with `undb run meta` (it \
+                 will wait without a leader), then run this command again",
                 self.address
             );
             wire_error(ErrorCode::Unavailable, message)
@@ -60,8 +60,8 @@ impl Own {
             Ok(Ok(answer)) => answer.into_inner(),
             Ok(Err(status)) if matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied) => {
                 let message = format!(
-                    "the metadata member at {} refuses this call; --config must name the token files and certificates that it \
-                     runs with",
+                    "the metadata member at {} rejected this call; --config must name the token files and \
+                     certificates that the member uses",
                     self.address
                 );
                 return Err(wire_error(ErrorCode::Unauthenticated, message));

@@ -85,7 +85,7 @@ impl Peers {
             Ok(Err(status)) => status.message().to_owned(),
             Err(_) => "no answer in time".into(),
         };
-        tracing::warn!(address, problem, "store does not say what it has");
+        tracing::warn!(address, problem, "store did not return its inventory");
         None
     }
 

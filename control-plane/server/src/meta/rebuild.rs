@@ -21,13 +21,14 @@ use undb_proto::v1::{self, ErrorCode, meta_command::Op};
 use undb_proto::wire_error;
 
 const STORES_AT_ONCE: usize = 256;
-const NOTHING: &str =
-    "this process has nothing that metadata could begin anew with: its directory was empty when it started";
-pub(super) const OTHER_REPORT: &str = "things are not as in the report that was approved; read a new one";
+const NOTHING: &str = "this process has no metadata to recover from: its directory was empty when it started";
+pub(super) const OTHER_REPORT: &str =
+    "the cluster has changed since the report was approved; review a new report";
 const WHAT_FOLLOWS: [&str; 2] = [
-    "Not brought back: disruption leases, moves of single replicas, and which shards may be merged.",
-    "Then this member is the only one, and the cluster is frozen: it serves and repairs, and no more, until `undb \
-     mode lively --reason WHY`. Processes with empty directories become members again with `undb meta add HOST:PORT`.",
+    "Not restored: disruption leases, moves of single replicas, and which shards may be merged.",
+    "Afterwards this is the only member, and the cluster is frozen: it only serves requests and repairs \
+     replicas until you run `undb mode lively --reason WHY`. Add processes with empty directories as \
+     members with `undb meta add HOST:PORT`.",
 ];
 
 /// What was found out, for a person.
@@ -76,14 +77,14 @@ impl MetaService {
             }
             if request.reason.is_empty() && !notes.doubts.is_empty() {
                 return Err(conflict(format!(
-                    "{}. If you know better, --reason WHY",
+                    "{}. To proceed anyway, pass --reason WHY",
                     notes.doubts.join(". ")
                 )));
             }
             self.0.mirrors.outwait_lease().await;
             // Gathering takes its time, and somebody may have done the same on another member.
             self.ask_members(&mut Notes::default()).await.map_err(conflict)?;
-            tracing::warn!(reason = request.reason, findings = findings.len(), "metadata is rebuilt");
+            tracing::warn!(reason = request.reason, findings = findings.len(), "rebuilding metadata");
             let service = self.clone();
             self.apart(turn, async move { service.begin_rebuilt(state).await }).await?;
         }
@@ -106,8 +107,8 @@ impl MetaService {
         // IMPORTANT: the first member of a group that has grown knows no other. Rebuilt metadata would end that group.
         if self.0.alone.is_some() && self.0.host.is_misdirected() {
             return Err(format!(
-                "other members have called this process: {STRANGER}. If they have lost their disks since, start this \
-                 process again first"
+                "other members have contacted this process: {STRANGER}. If they have lost their disks since \
+                 then, restart this process first"
             ));
         }
         let others = join::others(&self.0.config);
@@ -116,14 +117,14 @@ impl MetaService {
             match answer.filter(|answer| answer.cluster_id == self.0.cluster_id) {
                 Some(there) if !there.members.is_empty() || there.volume == 0 => {
                     return Err(format!(
-                        "{NOTHING}. The member at {address} has metadata: give this command there, or if it has a leader \
-                         `undb meta add` takes this one in"
+                        "{NOTHING}. The member at {address} has metadata: run this command there, or, if \
+                         that member has a leader, add this process with `undb meta add`"
                     ));
                 }
                 Some(_) => notes.lines.push(format!("The metadata member at {address} has lost its disk.")),
                 None => notes.doubts.push(format!(
-                    "the metadata member at {address} does not answer, and may still have its disk; start it, with an \
-                     empty directory if that is lost"
+                    "the metadata member at {address} does not answer, and may still have its disk; start \
+                     it, with an empty directory if the disk is lost"
                 )),
             }
         }
@@ -133,7 +134,9 @@ impl MetaService {
     async fn read_backup(&self, notes: &mut Notes) -> Option<Backup> {
         let Some(database) = &self.0.cold.database else {
             notes.lines.push(
-                "There is no cold backup: what no mirror has of quotas and rights is lost, and tables come back for review.".into(),
+                "There is no cold backup: quotas and permissions that are in no mirror are lost, and tables \
+                 are restored for review."
+                    .into(),
             );
             return None;
         };
@@ -186,7 +189,7 @@ impl MetaService {
             let leader = Some(self.leader_address()).filter(|address| !address.is_empty());
             return Err(conflict(
                 leader.map_or("metadata has no leader; bring it back first".into(), |address| {
-                    format!("the member at {address} leads: give this command there")
+                    format!("the member at {address} is the leader: run this command there")
                 }),
             ));
         }
@@ -198,25 +201,28 @@ impl MetaService {
         let table = state.live_table(name).ok_or_else(missing)?;
         let details = holes_and_copies(&state, table, &stocks);
         if details.is_empty() {
-            return Err(conflict(format!("table {name} has no hole; nothing needs to be given up")));
+            return Err(conflict(format!(
+                "table {name} has no missing key range, so there is no data loss to accept"
+            )));
         }
         let mut findings = vec![
-            format!("{} of {asked} stores answer; any other may still have these keys.", stocks.len()),
+            format!("{} of {asked} stores answer; the other stores may still have these keys.", stocks.len()),
             format!(
-                "Table {name} gets an empty shard for each of its {} holes. What a store has or brings of these keys \
-                 stays on it, and is never served.",
+                "Table {name} gets an empty shard for each of its {} missing key ranges. Any data in these \
+                 ranges that a store has, now or when it returns, stays on that store and is never served.",
                 details.len()
             ),
         ];
         if request.reason.is_empty() && details.iter().any(|hole| !hole.store_ids.is_empty()) {
-            let doubt = "stores that answer have copies of these keys: start the other stores of their shards instead";
+            let doubt = "reachable stores have replicas of these keys: start the other stores of those \
+                         shards instead";
             if request.confirmed {
-                return Err(conflict(format!("{doubt}. If you know better, --reason WHY")));
+                return Err(conflict(format!("{doubt}. To proceed anyway, pass --reason WHY")));
             }
             findings.push(format!("Needs --reason WHY, since {doubt}."));
         }
         if request.confirmed {
-            tracing::warn!(table = name, reason = request.reason, "keys are given up");
+            tracing::warn!(table = name, reason = request.reason, "accepting the loss of missing key ranges");
             let op = Some(Op::FillHoles(v1::FillHoles { table_id: table.table_id }));
             let command =
                 v1::MetaCommand { control_lease: state.control_lease().epoch, op, ..Default::default() };
@@ -231,7 +237,9 @@ impl Notes {
         self.lines.extend(mirror.lines.iter().cloned());
         if mirror.lines.is_empty() {
             self.lines.push(
-                "Control offers no mirror: only a process that has run since before the loss has one.".into(),
+                "Cluster control has no mirror of the metadata: only a process that has been running since \
+                 before the loss has one."
+                    .into(),
             );
         }
     }
@@ -241,15 +249,16 @@ impl Notes {
         let holes = count(HOLE);
         self.lines.push(format!("{answered} stores answer, {} do not.", count("MissingStore")));
         self.lines.push(format!(
-            "Metadata comes back with {} tables and {} shards; {} shards lack a majority, and there are {holes} holes.",
+            "Metadata is restored with {} tables and {} shards; {} shards lack a majority, and {holes} key \
+             ranges are missing.",
             state.tables().count(),
             state.shard_count() - holes,
             count("NoQuorum")
         ));
         if holes > 0 {
             self.doubts.push(format!(
-                "there are {holes} holes, whose keys are neither read nor written until their stores are back, or \
-                 --accept-data-loss gives them up"
+                "{holes} key ranges are missing, and cannot be read or written until their stores return or \
+                 you accept their loss with --accept-data-loss"
             ));
         }
     }

@@ -29,7 +29,7 @@ use undb_raft::Group;
 /// A member that is on its way back, or that begins the group anew itself, is noticed in between.
 const SURVEYS: usize = 3;
 const BETWEEN_SURVEYS: Duration = Duration::from_secs(2);
-const ENDS: &str = "this process ends; when it starts again it is the member that it was";
+const ENDS: &str = "this process is shutting down; after a restart it is the same member as before";
 
 impl MetaService {
     /// What a person is told; with `confirmed` it is done.
@@ -63,7 +63,7 @@ impl MetaService {
         }
         if let Some(why) = self.refuses(&survey) {
             let why = match request.reason.is_empty() {
-                true => Some(format!("{why}. If you know better, --reason WHY")),
+                true => Some(format!("{why}. To proceed anyway, pass --reason WHY")),
                 false => survey.final_refusal(),
             };
             if let Some(why) = why {
@@ -71,7 +71,10 @@ impl MetaService {
             }
         }
         if request.confirmed {
-            tracing::warn!(reason = request.reason, "metadata begins anew with this member alone");
+            tracing::warn!(
+                reason = request.reason,
+                "forcing a new metadata group with this process as its only member"
+            );
             let service = self.clone();
             self.apart(turn, async move { service.begin_anew(&group).await }).await?;
         }
@@ -161,7 +164,7 @@ impl MetaService {
         }
         match self.0.identity.save(move |identity| identity.incarnation_seen = seen).await {
             Ok(()) => *kept = era(seen),
-            Err(error) => tracing::warn!(%error, "newer era of metadata not written down"),
+            Err(error) => tracing::warn!(%error, "failed to record that a newer metadata group exists"),
         }
     }
 }

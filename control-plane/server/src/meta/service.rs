@@ -28,9 +28,10 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 const EVENTS_QUEUED_MAX: usize = 64;
-pub(super) const STRANGER: &str = "its directory was empty when it started, and the group that it belonged to goes on without it. \
-    Stop it, move its directory away, name the other members in `join` instead of `members`, start it again, and let \
-    `undb meta replace` put it in the place of the member that was lost";
+pub(super) const STRANGER: &str = "its directory was empty when it started, and its former group is \
+                                   running without it. Stop it, move its directory away, list the other \
+                                   members in `join` instead of `members`, restart it, and run `undb meta \
+                                   replace` to replace the lost member with it";
 
 /// What this process has of the group.
 #[derive(Clone)]
@@ -131,7 +132,7 @@ impl MetaService {
     pub fn status(&self) -> Result<GroupStatus, String> {
         self.group()
             .map(|group| group.status())
-            .map_err(|_| format!("no member yet: {}", self.0.waits_for.lock()))
+            .map_err(|_| format!("not a member yet: {}", self.0.waits_for.lock()))
     }
 
     /// Waits until this member leads a cluster without identity, and gives it one. Ends when it has.
@@ -175,7 +176,7 @@ impl MetaService {
         let lacks = command.op.as_ref().and_then(|op| self.0.around.lock().who_lacks(op, &status));
         if let Some(id) = lacks {
             let message =
-                format!("metadata member {id} may not know this operation yet; update all members first");
+                format!("metadata member {id} may not support this operation yet; upgrade all members first");
             let error = Some(wire_error(ErrorCode::NotSupported, message));
             return Ok(v1::ProposeResponse { error, ..Default::default() });
         }
@@ -282,8 +283,9 @@ impl MetaService {
         }
         if self.machine().read(undb_meta::State::is_blank) {
             let message = format!(
-                "metadata member {} is empty, and revision {seen_revision} of this cluster was seen: its disk was lost. \
-                 Restore a copy; if everything may be forgotten, start the other processes of the control plane again",
+                "metadata member {} is empty, but revision {seen_revision} of this cluster has been seen: \
+                 its disk was lost. Restore a copy; or, to discard the whole cluster, restart the other \
+                 control-plane processes",
                 self.member_id()
             );
             return Err(wire_error(ErrorCode::Conflict, message));
@@ -292,10 +294,10 @@ impl MetaService {
         if self.is_given_up() {
             return Err(wire_error(ErrorCode::Conflict, GIVEN_UP));
         }
-        tracing::warn!(?seen, "metadata was restored from an older copy; it begins a new incarnation");
+        tracing::warn!(?seen, "metadata was restored from an older copy; starting a new incarnation");
         let op = Some(v1::meta_command::Op::RaiseIncarnation(seen));
         if let Err(error) = self.propose(v1::MetaCommand { op, ..Default::default() }).await {
-            tracing::warn!(%error, "no new incarnation yet");
+            tracing::warn!(%error, "failed to start a new metadata incarnation");
         }
         Ok(())
     }

@@ -143,8 +143,8 @@ impl Survey {
         self.status.voters.iter().find_map(|(id, member)| {
             let leader = self.answers.get(id).map_or(0, |there| there.leader_member_id);
             let why = format!(
-                "metadata member {id} at {} says that member {leader} leads: the group lives, and what it does would be lost. \
-                 If you mean to end it, stop member {id} first",
+                "metadata member {id} at {} reports that member {leader} leads: the group is still \
+                 running, and its changes would be lost. If you mean to replace it, stop member {id} first",
                 member.address
             );
             (leader != 0).then_some(why)
@@ -154,7 +154,8 @@ impl Survey {
     /// Why the group must not begin anew with this member.
     pub fn refusal(&self) -> Option<String> {
         if self.has_majority() {
-            let why = "a majority of the metadata members has its disks: let them run, and nothing is lost";
+            let why =
+                "a majority of the metadata members still have their disks: start them, and nothing is lost";
             return Some(why.into());
         }
         let voters = || self.status.voters.iter();
@@ -164,21 +165,22 @@ impl Survey {
             let unknown: Vec<String> =
                 unknown.map(|(id, member)| format!("{id} at {}", member.address)).collect();
             return Some(format!(
-                "these metadata members may still have their disks: {}. Start them; where a disk is lost for good, with an \
-                 empty directory",
+                "these metadata members may still have their disks: {}. Start them, using an empty \
+                 directory where a disk is permanently lost",
                 unknown.join(", ")
             ));
         }
         let there = voters().filter_map(|(id, member)| Some((self.last_of(*id)?, id, &member.address)));
         let (last, id, address) = there.max()?;
-        let why = format!("metadata member {id} at {address} has newer entries: give this command there");
+        let why = format!("metadata member {id} at {address} has newer entries: run this command there");
         (last > self.last).then_some(why)
     }
 
     /// What to do while there is no majority.
     fn way_back(&self) -> String {
-        self.refusal()
-            .unwrap_or_else(|| "most members have lost their disks: `undb meta recover` on this one".into())
+        self.refusal().unwrap_or_else(|| {
+            "most members have lost their disks: run `undb meta recover` on this member".into()
+        })
     }
 
     /// For a person who decides.
@@ -188,15 +190,17 @@ impl Survey {
                 (Some((term, index)), _) if *id == self.status.replica => {
                     format!("is this one; its last entry is {index} of term {term}")
                 }
-                (Some(_), _) => "has its disk, and steps back".into(),
+                (Some(_), _) => "has its disk, and will leave the group".into(),
                 (None, Some(_)) if self.has_lost_its_disk(*id) => "has lost its disk".into(),
                 (None, Some(there)) => {
                     format!(
-                        "takes no part now; its last entry is {} of term {}",
+                        "is not participating; its last entry is {} of term {}",
                         there.last_index, there.last_term
                     )
                 }
-                (None, None) => "does not answer; if its disk still exists, start it instead of this".into(),
+                (None, None) => {
+                    "does not answer; if its disk still exists, start it instead of recovering".into()
+                }
             };
             format!("metadata member {id} at {} {found}", member.address)
         };
@@ -207,11 +211,11 @@ impl Survey {
 }
 
 const WHAT_FOLLOWS: [&str; 3] = [
-    "May be lost: the last changes of tables, stores and shards that this member had not received when the others went. \
-     The data of tables is on the stores, and stays there.",
-    "Then this member is the only one, under a new number. Processes with empty directories become members again with \
-     `undb meta add HOST:PORT`; on Kubernetes the operator does that.",
-    "A member that comes back with its old disk steps back; move its directory away, and add it.",
+    "May be lost: the latest changes to tables, stores and shards that this member had not received when \
+     the other members failed. Table data is on the stores and is not affected.",
+    "Afterwards this is the only member, with a new id. Add processes with empty directories as members \
+     with `undb meta add HOST:PORT`; on Kubernetes the operator does that.",
+    "A member that returns with its old disk does not rejoin; move its directory away, then add it.",
 ];
 
 #[cfg(test)]

@@ -109,11 +109,16 @@ pub(super) async fn probe(routing: Routing, credentials: Credentials) {
             publisher.clear(key, &held);
         } else if let Some(route) = now.routes.get(&key).filter(|_| now.held.contains_key(&key)) {
             let (table, rule) = (&route.name, held.doubt.rule);
-            let what =
-                format!("the last good route of table {table} is served; stores have not borne out the next");
+            let what = format!(
+                "the last good route of table {table} is served; the stores have not confirmed the new route"
+            );
             if is_first_refusal {
                 now.stops.note(rule, &what);
-                tracing::warn!(table, rule = rule.name(), "route update held; stores have not borne it out");
+                tracing::warn!(
+                    table,
+                    rule = rule.name(),
+                    "route update blocked: the stores have not confirmed it"
+                );
             } else {
                 now.stops.note_again(rule, what);
             }

@@ -14,7 +14,7 @@ use undb_proto::v1;
 use undb_runtime::Shutdown;
 use undb_vfs::{Fs, OsFs, read_file, write_file_atomic};
 
-const SEAL: Seal = Seal { magic: b"UNDBROUT", version: 1, what: "a file of routes" };
+const SEAL: Seal = Seal { magic: b"UNDBROUT", version: 1, what: "a route file" };
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The file is written as a whole, so a large one less often.
 const SAVING_PART: u32 = 10;
@@ -40,7 +40,7 @@ impl LastGood {
         match self.read(path) {
             Ok(file) => Some(published(file)),
             Err(error) => {
-                tracing::warn!(%error, "last good routes not used");
+                tracing::warn!(%error, "cannot use the saved last good routes");
                 None
             }
         }
@@ -69,7 +69,7 @@ impl LastGood {
         let written =
             made.and_then(|()| write_file_atomic(&*self.fs, path, &SEAL.wrap(&file.encode_to_vec())));
         if let Err(error) = written {
-            tracing::warn!(%error, path = %path.display(), "last good routes not written");
+            tracing::warn!(%error, path = %path.display(), "failed to save the last good routes");
         }
     }
 }
@@ -125,7 +125,7 @@ async fn save_if_changed(saved: &mut Published, now: Published, last_good: &Last
     *saved = now.clone();
     let file = last_good.clone();
     if let Err(error) = tokio::task::spawn_blocking(move || file.store(&now)).await {
-        tracing::warn!(%error, "last good routes not written");
+        tracing::warn!(%error, "failed to save the last good routes");
     }
 }
 

@@ -57,12 +57,12 @@ impl Published {
             return Ok(route);
         }
         if let Some(v1::TableRecord { condition, .. }) = self.state.live_table(table) {
-            let why = if condition.is_empty() { "its replicas are being made" } else { condition };
+            let why = if condition.is_empty() { "its replicas are being created" } else { condition };
             let error = wire_error(ErrorCode::Unavailable, format!("table {table} is not ready: {why}"));
             return Err(v1::Error { retry_after_ms: 100, ..error });
         }
         if !self.begun || self.stale {
-            let message = format!("table {table} is not known here, and metadata is away");
+            let message = format!("table {table} is not known to this router, and metadata is unavailable");
             return Err(v1::Error { retry_after_ms: 200, ..wire_error(ErrorCode::Unavailable, message) });
         }
         // A client that has a route believes a deletion at once, and a mere absence only when the stores agree.
@@ -117,7 +117,7 @@ impl Published {
         let same_cluster = self.cluster_id == cluster.cluster_id;
         if same_cluster && cluster.incarnation < self.incarnation {
             let what = format!(
-                "metadata is of incarnation {}, and the routes are of {}",
+                "metadata has incarnation {}, but the routes have incarnation {}",
                 cluster.incarnation, self.incarnation
             );
             self.stops.note(Rule::GoesBack, &what);
@@ -301,8 +301,8 @@ fn chosen(known: Option<&Arc<v1::TableRoute>>, new: v1::TableRoute, stops: &Stop
     }
     if !is_whole(&new) {
         // Also one without shards: no person can let a route through that leaves keys without one.
-        stops.note(Rule::Hole, &format!("the shards of table {} do not cover its keys", new.name));
-        tracing::error!(table = new.name, "route with a hole refused");
+        stops.note(Rule::Hole, &format!("the shards of table {} do not cover its whole key range", new.name));
+        tracing::error!(table = new.name, "rejected a route with a gap in its key ranges");
         return known.clone();
     }
     Arc::new(new)

@@ -93,7 +93,12 @@ fn opens(pass: &Pass, table: &str) -> bool {
 }
 
 fn deny(guard: &Guard, caller: &Caller, pass: &Pass, table: &str) -> v1::Error {
-    guard.deny(pass, caller.from, &format!("get the route of table {table:.64}"), "its ticket is for another")
+    guard.deny(
+        pass,
+        caller.from,
+        &format!("get the route of table {table:.64}"),
+        "its signed access token is for another table",
+    )
 }
 
 /// The tickets of one subscription.

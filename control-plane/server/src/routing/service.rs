@@ -89,14 +89,14 @@ impl v1::router_server::Router for Routing {
         let places = request.extensions().get::<Peer>();
         let places = places.and_then(|peer| peer.keep(|| Semaphore::new(SUBSCRIPTIONS_MAX)));
         let place = places.map(Semaphore::try_acquire_owned).transpose().map_err(|_| {
-            let message = format!("{SUBSCRIPTIONS_MAX} subscriptions at most share a connection; end some");
+            let message =
+                format!("at most {SUBSCRIPTIONS_MAX} subscriptions can share a connection; close some");
             Status::resource_exhausted(message)
         })?;
         let (updates, receiver) = mpsc::channel(self.0.config.queue_len_max);
         let shown = Shown::new(self, caller);
-        let subscriber = Subscriber::new(self.clone(), updates, shown).ok_or_else(|| {
-            Status::resource_exhausted("this routing process has as many subscribers as it takes")
-        })?;
+        let subscriber = Subscriber::new(self.clone(), updates, shown)
+            .ok_or_else(|| Status::resource_exhausted("this router has reached its subscriber limit"))?;
         self.0.tasks.spawn("router-subscriber", async move {
             subscriber.run(request.into_inner(), stay).await;
             drop(place);

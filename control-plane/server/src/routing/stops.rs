@@ -48,7 +48,7 @@ impl Stops {
         for news in
             said.iter().take(RULES_OF_CLIENTS.len()).filter(|news| RULES_OF_CLIENTS.contains(&news.rule()))
         {
-            let what = format!("a client{tenant}{from} says {:?}", format!("{:.200}", news.what));
+            let what = format!("a client{tenant}{from} reports {:?}", format!("{:.200}", news.what));
             let (place, rule, count) = (Place::Client as i32, news.rule, news.count);
             self.0.lock().add(v1::Intercepted { place, rule, count, what, ms_ago: 0 });
         }

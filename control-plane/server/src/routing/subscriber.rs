@@ -65,18 +65,19 @@ impl Counted {
     /// Why it may not have these tables.
     fn refuse(&mut self, asked: &[v1::KnownTable]) -> Option<v1::Error> {
         if asked.iter().any(|known| known.table.len() > NAME_BYTES_MAX) {
-            let message = format!("no table has a name of more than {NAME_BYTES_MAX} bytes");
+            let message = format!("a table name must not exceed {NAME_BYTES_MAX} bytes");
             return Some(wire_error(ErrorCode::InvalidArgument, message));
         }
         let tables = asked.len();
         if tables > OWN_TABLES_MAX {
-            let message = format!("{tables} tables; a subscription has {OWN_TABLES_MAX} at most");
+            let message =
+                format!("{tables} tables requested; a subscription can have at most {OWN_TABLES_MAX}");
             return Some(wire_error(ErrorCode::TooLarge, message));
         }
         let others = TABLES.fetch_add(tables, Ordering::Relaxed) - self.tables;
         TABLES.fetch_sub(std::mem::replace(&mut self.tables, tables), Ordering::Relaxed);
         (others + tables > TABLES_MAX).then(|| {
-            let message = "this routing process has as many subscriptions to tables as it takes; ask another";
+            let message = "this router has reached its limit of table subscriptions; try another router";
             wire_error(ErrorCode::ServerBusy, message)
         })
     }

@@ -67,7 +67,7 @@ async fn writes_what_changed_and_only_for_its_owner(database: &Database) -> (Sta
     let others = [
         (made, "newer metadata"),
         (state("other", 7, (9, 999), 1), "backup of cluster c"),
-        (state("c", 8, (9, 999), 1), "began empty"),
+        (state("c", 8, (9, 999), 1), "started empty"),
     ];
     for (other, why) in others {
         let refused = second.write(&other, 0).await;
@@ -181,7 +181,7 @@ async fn no_group_begins_until_the_database_of_every_member_has_said_that_it_has
         let files = [away.as_path(), second.as_path(), third.as_path()];
         let members = start(&configs(dir.path(), &files[..count])).await;
         let all_wait =
-            || all_say(&members[..1], "does not say").and(all_say(&members[1..], "cannot rule out"));
+            || all_say(&members[..1], "cannot be checked").and(all_say(&members[1..], "cannot rule out"));
         eventually("all wait", || std::future::ready(all_wait())).await;
         std::fs::remove_dir(&away).expect("removed");
         let all_serve = || {
@@ -224,7 +224,8 @@ async fn a_recovery_that_names_a_report_is_done_once_and_only_for_the_loss_of_th
     let lost = start(&configs(&dir.path().join("first"), &[file.as_path()])).await;
     let lost_again = start(&configs(&dir.path().join("second"), &[file.as_path()])).await;
     let id = ask(&lost[0], "").await.expect("a report");
-    let is_refused = |answer: Result<String, String>| answer.is_err_and(|why| why.contains("read a new one"));
+    let is_refused =
+        |answer: Result<String, String>| answer.is_err_and(|why| why.contains("review a new report"));
     assert!(is_refused(ask(&lost_again[0], &id).await), "another loss");
     assert_eq!(ask(&lost[0], &id).await.as_ref(), Ok(&id));
     assert!(is_refused(ask(&lost[0], &id).await), "the same call again");

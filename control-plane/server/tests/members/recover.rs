@@ -2,7 +2,7 @@
 
 use super::*;
 
-const STEPS_BACK: &str = "begun anew with another member";
+const STEPS_BACK: &str = "was recovered on another member";
 
 async fn recover(address: &str, reason: &str, confirmed: bool) -> Result<Vec<String>, String> {
     let request = v1::RecoverMetaRequest { confirmed, reason: reason.into(), ..Default::default() };
@@ -94,7 +94,7 @@ async fn a_group_that_lost_most_disks_begins_anew_at_once_and_members_of_before_
     let refused = recover(three.address(1), "", true).await.expect_err("all are there");
     assert!(refused.contains("a majority"), "{refused}");
     let refused = recover(three.address(1), "I know better", true).await.expect_err("they have a leader");
-    assert!(refused.contains("the group lives"), "{refused}");
+    assert!(refused.contains("the group is still running"), "{refused}");
     let aside = |id: usize| three.dir.path().join(format!("aside-{id}"));
     let aside = [aside(2), aside(3)];
     for id in [2, 3] {
@@ -106,7 +106,7 @@ async fn a_group_that_lost_most_disks_begins_anew_at_once_and_members_of_before_
         std::fs::rename(three.disk(id), &aside[id - 2]).expect("its disk is away");
         three.start(id).await;
     }
-    three.says(1, "most members have lost their disks: `undb meta recover`").await;
+    three.says(1, "most members have lost their disks: run `undb meta recover`").await;
     let findings = recover(three.address(1), "", false).await.expect("two of three").join("\n");
     assert!(findings.contains("May be lost") && findings.contains("has lost its disk"), "{findings}");
     recover(three.address(1), "", true).await.expect("confirmed");

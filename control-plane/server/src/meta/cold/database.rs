@@ -69,21 +69,22 @@ impl Database {
     /// `Err` never repeats the URL.
     pub fn at(url: &str, password_file: Option<&Path>) -> Result<Self, String> {
         if let Some(path) = url.strip_prefix("sqlite:").map(|rest| rest.strip_prefix("//").unwrap_or(rest)) {
-            let path = std::path::absolute(path).map_err(|_| "write sqlite:FILE, with the name of a file")?;
+            let path =
+                std::path::absolute(path).map_err(|_| "must have the form sqlite:FILE, with a file name")?;
             return Ok(Self::Sqlite(path));
         }
         let options = url.parse::<AnyConnectOptions>().ok();
         let parsed = options.map(|options| options.database_url);
         let Some(parsed) = parsed.filter(|url| ["postgres", "postgresql"].contains(&url.scheme())) else {
-            return Err("write postgres://USER@HOST:PORT/DATABASE or sqlite:FILE".into());
+            return Err("must have the form postgres://USER@HOST:PORT/DATABASE or sqlite:FILE".into());
         };
         // A password with `/`, `?` or `#` in it ends the authority early, and leaves its `@` behind that.
         let has_stray_at = url.matches('@').count() > usize::from(!parsed.username().is_empty());
         let is_named = parsed.query_pairs().any(|(key, _)| key.to_lowercase().contains("pass"));
         if parsed.password().is_some() || is_named || has_stray_at {
-            return Err(
-                "has a password, which would reach logs; put that into cold_backup_password_file".into()
-            );
+            return Err("contains a password, which would appear in logs; put the password in \
+                        cold_backup_password_file"
+                .into());
         }
         Ok(Self::Postgres { url: url.into(), password_file: password_file.map(Path::to_path_buf) })
     }
@@ -225,7 +226,7 @@ async fn lock_head(connection: &mut AnyConnection, ours: &Head) -> Result<Head, 
     let lock = sqlx::query(LOCK_HEAD).bind(i64::from(ours.format_version)).bind(ours.cluster_id.clone());
     within(lock.bind(ours.history as i64).execute(&mut *connection)).await?;
     let (head, _) =
-        get_head(connection).await?.ok_or_else(|| away("the head that was just written is not there"))?;
+        get_head(connection).await?.ok_or_else(|| away("the head row that was just written is missing"))?;
     Ok(head)
 }
 

@@ -105,8 +105,8 @@ pub(super) async fn with_cluster_id(config: Config, fs: &dyn Fs) -> Result<Confi
             let unknown = |problem: String| ServerError::Config {
                 field: "cold_backup_url",
                 problem: format!(
-                    "{database} does not say whether it has a backup, and of which cluster: {problem}. Start again when it \
-                     answers, or set cluster_id"
+                    "cannot check whether {database} holds a backup, or of which cluster: {problem}. \
+                     Restart when the database is reachable, or set cluster_id"
                 ),
             };
             Ok(Config { cluster_id: kept_cluster(&database).await.map_err(unknown)?, ..config })
@@ -156,8 +156,9 @@ impl MetaService {
                 }
                 Err(problem) => {
                     return Some(format!(
-                        "the directory {dir} is empty, and {database} does not say whether there was metadata: {problem}. \
-                         A new cluster begins when it answers; metadata that is lost comes back by `undb meta recover`"
+                        "the directory {dir} is empty, and {database} cannot be checked for earlier \
+                         metadata: {problem}. A new cluster starts when the database is reachable; to \
+                         rebuild lost metadata, run `undb meta recover`"
                     ));
                 }
             },
@@ -165,9 +166,9 @@ impl MetaService {
         let named = self.0.config.cluster_id.as_ref().filter(|id| !id.is_empty());
         named.is_none_or(|ours| ours == theirs).then(|| {
             format!(
-                "the directory {dir} is empty, and {database} has the cold backup of cluster {theirs}: its metadata is lost, \
-                 or not mounted. Mount it, or rebuild it with `undb meta recover`. Only if everything may be forgotten, \
-                 empty that database and start again"
+                "the directory {dir} is empty, but {database} has the cold backup of cluster {theirs}: the \
+                 metadata disk is lost or not mounted. Mount it, or rebuild it with `undb meta recover`. \
+                 Only if you want to discard the whole cluster, empty that database and restart"
             )
         })
     }
@@ -239,7 +240,7 @@ impl MetaService {
         let reason = if matches!(error, ColdError::Refused(_)) { "refused" } else { "away" };
         metrics::counter!("undb_meta_cold_backup_failures_total", "reason" => reason).increment(1);
         if self.0.cold.note_behind(&error.to_string()) {
-            tracing::warn!(%error, "cold backup not written");
+            tracing::warn!(%error, "failed to write the cold backup");
         }
         false
     }
@@ -251,7 +252,7 @@ impl MetaService {
         }
         let op = Some(Op::NameHistory(v1::NameHistory { history: rand::random_range(1..1 << 62) }));
         let _only_by_the_leader = self.propose(v1::MetaCommand { op, ..Default::default() }).await;
-        "it begins when the leader of metadata has a cold backup in its configuration too".into()
+        "it starts when the metadata leader also has a cold backup in its configuration".into()
     }
 
     /// Compares, on the leader.
@@ -304,9 +305,9 @@ fn compare(kept: Option<&Kept>, state: &State) -> v1::VerifyColdBackupResponse {
     let differences = cold::differences(rows, state);
     for (key, wanted) in &differences {
         let what = match (wanted, rows.contains_key(key)) {
-            (Some(_), true) => "is not as in metadata",
+            (Some(_), true) => "differs from metadata",
             (Some(_), false) => "is missing",
-            (None, _) => "is not in metadata any more",
+            (None, _) => "no longer exists in metadata",
         };
         answer.differences.push(format!("{} {what}", words(key)));
     }
