@@ -24,14 +24,14 @@ impl State {
         let ids = self.stores.keys().chain(self.tables.keys()).chain(self.shards.keys());
         let ids = ids.chain(self.disruption_leases.keys());
         for id in ids.chain(replica_ids()).filter(|id| **id == 0 || **id >= self.cluster.next_id) {
-            broken.push(format!("id {id} was never handed out"));
+            broken.push(format!("id {id} was never allocated"));
         }
         let mut seen = BTreeSet::new();
         for id in replica_ids().filter(|id| !seen.insert(**id)) {
             broken.push(format!("replica id {id} is used twice"));
         }
         for shard_id in self.purged_shards.iter().filter(|id| self.shards.contains_key(id)) {
-            broken.push(format!("shard {shard_id} was purged and is there"));
+            broken.push(format!("shard {shard_id} was purged but still exists"));
         }
     }
 
@@ -61,13 +61,13 @@ impl State {
                 broken.push(format!("table name {} is used twice", table.name));
             }
             if deleted != (table.purge_after_ms > 0) {
-                broken.push(format!("table {} is deleted without a time to go", table.name));
+                broken.push(format!("table {} is deleted but has no purge time", table.name));
             }
             if table.purging && !deleted {
                 broken.push(format!("table {} is being purged and not deleted", table.name));
             }
             if !self.store_clusters.contains_key(&table.store_cluster) {
-                broken.push(format!("table {} lies in a store cluster that does not exist", table.name));
+                broken.push(format!("table {} is in a store cluster that does not exist", table.name));
             }
             let shards = self.table_shards(table.table_id);
             if let Err(reject) = check_cover(shards.iter().copied()) {
@@ -121,11 +121,11 @@ impl State {
                 broken.push(format!("disruption lease {lease_id} has no kind or no phase"));
             }
             if lease.token == 0 || lease.token > lease.revision || !tokens.insert(lease.token) {
-                broken.push(format!("disruption lease {lease_id} has a token that fences nobody"));
+                broken.push(format!("disruption lease {lease_id} has an invalid fencing token"));
             }
             let ends_ms = lease.granted_at_ms.saturating_add(lease.max_duration_ms);
             if lease.expires_at_ms <= lease.granted_at_ms || lease.expires_at_ms > ends_ms {
-                broken.push(format!("disruption lease {lease_id} outlives its longest duration"));
+                broken.push(format!("disruption lease {lease_id} outlives its maximum duration"));
             }
             for store_id in &lease.stores {
                 if !self.stores.contains_key(store_id) {
@@ -143,13 +143,13 @@ impl State {
         for (shard_id, replica_move) in self.replica_moves.iter() {
             let (from, to) = (replica_move.from_store_id, replica_move.to_store_id);
             if replica_move.shard_id != *shard_id || !self.shards.contains_key(shard_id) {
-                broken.push(format!("a move is of shard {shard_id}, which does not exist"));
+                broken.push(format!("a move refers to shard {shard_id}, which does not exist"));
             }
             if from == to || !self.stores.contains_key(&from) || !self.stores.contains_key(&to) {
                 broken.push(format!("the move of shard {shard_id} goes from store {from} to store {to}"));
             }
             if replica_move.from_replica_id == 0 || replica_move.from_replica_id >= self.cluster.next_id {
-                broken.push(format!("the move of shard {shard_id} is of no replica"));
+                broken.push(format!("the move of shard {shard_id} refers to no replica"));
             }
             self.check_revision("the move of shard", *shard_id, replica_move.revision, broken);
         }

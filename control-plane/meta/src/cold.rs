@@ -93,7 +93,8 @@ impl Head {
     pub fn unreadable(&self) -> Option<String> {
         (self.format_version > FORMAT_VERSION).then(|| {
             format!(
-                "it has format version {}, this build knows up to {FORMAT_VERSION}; use the build that wrote it",
+                "it has format version {}, but this build reads up to {FORMAT_VERSION}; use the build that \
+                 wrote it",
                 self.format_version
             )
         })
@@ -107,8 +108,9 @@ impl Head {
         }
         if self.history != writer.history {
             return Some(format!(
-                "it is the backup of an earlier cluster {0}, and this one began empty. If that one is wanted back, stop \
-                 the metadata members, move their directories away, start them, and `undb meta recover`; else {NEXT}",
+                "it is the backup of an earlier cluster {0}, and this cluster started empty. To restore \
+                 the earlier cluster, stop the metadata members, move their directories away, start them, \
+                 and run `undb meta recover`; otherwise {NEXT}",
                 self.cluster_id
             ));
         }
@@ -143,7 +145,10 @@ impl Backup {
         for ((kind, name), row) in rows {
             let into = if row.incarnation == head.incarnation { &mut image } else { &mut left_over };
             into.merge(&row.body[..]).map_err(|error| {
-                format!("its row of {kind} {name} is damaged ({error}); delete it, and the stores say what they know")
+                format!(
+                    "its row for {kind} {name} is corrupted ({error}); delete the row, and the record is \
+                     rebuilt from what the stores report"
+                )
             })?;
         }
         let cluster = image.cluster.get_or_insert_default();

@@ -25,7 +25,7 @@ pub(crate) fn table_is_due(table: &v1::TableRecord, now_ms: u64, clock_ms: u64) 
         return Err(format!("table {name} is not deleted"));
     }
     if now_ms < table.purge_after_ms {
-        return Err(format!("table {name} is kept; delete it with --now"));
+        return Err(format!("table {name} is still retained; delete it with --now"));
     }
     let kept_ms = table.purge_after_ms.saturating_sub(table.deleted_at_ms);
     // A person said `--now`: no clock is asked.
@@ -39,7 +39,7 @@ pub(crate) fn table_is_due(table: &v1::TableRecord, now_ms: u64, clock_ms: u64) 
     };
     if clock_ms < until_ms {
         return Err(format!(
-            "table {name} is kept: the clocks of most stores do not say yet that its time is over"
+            "table {name} is still retained: its retention period has not ended by the clocks of most stores"
         ));
     }
     Ok(())
@@ -87,12 +87,12 @@ impl StoreHolds {
         match self {
             Self::Nothing => None,
             Self::Replicas(count) => Some(format!(
-                "store {store_id} still holds {count} replicas; `undb drain store {store_id}` moves them to other \
-                 stores first, and `undb status` names those that metadata does not know"
+                "store {store_id} still holds {count} replicas; move them to other stores first with `undb \
+                 drain store {store_id}`. `undb status` lists any replicas that metadata does not know"
             )),
             Self::Unknown => Some(format!(
-                "store {store_id} has not said what it holds: start it, or say that it is lost with `undb remove \
-                 store {store_id} --lost`"
+                "store {store_id} has not reported its replicas: start it, or declare it lost with `undb \
+                 remove store {store_id} --lost`"
             )),
         }
     }

@@ -48,6 +48,6 @@ pub enum ImageError {
     )]
     Newer { found: u32, supported: u32 },
     /// Not an image.
-    #[error("the metadata image does not decode: {0}; restore it from another member")]
+    #[error("the metadata image cannot be decoded: {0}; restore it from another member")]
     Corrupt(String),
 }

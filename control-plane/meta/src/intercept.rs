@@ -117,22 +117,24 @@ impl State {
     pub fn why_not_lively(&self) -> Option<String> {
         if let Some(v1::SelfFreeze { gone, of, .. }) = self.interception.self_freeze {
             return Some(format!(
-                "the cluster has frozen itself, because {gone} of {of} stores were gone at once. That ends by itself when \
-                 enough of them are back, removed or given up; or by `undb mode lively --reason WHY`"
+                "the cluster has frozen itself because {gone} of {of} stores became unavailable at once. \
+                 The freeze ends automatically when enough of them are back, removed or replaced, or when \
+                 you run `undb mode lively --reason WHY`"
             ));
         }
         let mode = Some(self.mode()).filter(|mode| *mode != Mode::Lively)?.name();
         let v1::Word { who, reason, .. } = self.interception.why.clone().unwrap_or_default();
         Some(format!(
-            "the cluster is {mode}, as {who} has set it ({reason}); `undb mode lively --reason WHY` ends that"
+            "the cluster is {mode}, as set by {who} ({reason}); `undb mode lively --reason WHY` returns it \
+             to normal operation"
         ))
     }
 
     pub(crate) fn why_held(&self, rule: Rule) -> String {
         match rule {
             Rule::TooLarge => {
-                "control has begun as many moves, splits and merges as it may in a minute; it goes on \
-                               in the next"
+                "cluster control has reached its limit of moves, splits and merges per minute; it continues \
+                 in the next minute"
                     .into()
             }
             _ => self.why_not_lively().unwrap_or_else(|| "the cluster is freezing".into()),
@@ -144,7 +146,7 @@ impl State {
     pub fn check_disruption(&self, request: &v1::AcquireDisruptionRequest) -> Result<(), Reject> {
         let runs = request.stores.iter().any(|id| !request.stopped_stores.contains(id));
         if self.interception.mode() == Mode::Frozen && request.kind() != DisruptionKind::Replace && runs {
-            let message = format!("no store that runs may stop: {}", self.why_held(Rule::Frozen));
+            let message = format!("no running store may be stopped: {}", self.why_held(Rule::Frozen));
             return Err(Reject::conflict(message).by(Rule::Frozen));
         }
         Ok(())
@@ -164,13 +166,17 @@ impl State {
         let is_placed =
             || self.shards_of_table(known.table_id).any(|s| !crate::apply::replicas(s).is_empty());
         if change.replication == 1 && known.replication > 1 && !had_one && is_placed() {
-            let what = format!("go from {} copies to one, and be lost with one disk", known.replication);
+            let what = format!(
+                "go from {} replicas to one, so a single disk failure would lose it",
+                known.replication
+            );
             self.require_pass(known, Rule::OneCopy, &what, now_ms)?;
         }
         if let Some(quota) = change.lower_quota_bytes.filter(|quota| *quota < change.live_bytes) {
             let used = change.live_bytes;
-            let what =
-                format!("refuse all writes at once: it holds {used} bytes, and its quota would be {quota}");
+            let what = format!(
+                "immediately reject all writes: it holds {used} bytes, and its quota would be {quota}"
+            );
             self.require_pass(known, Rule::QuotaBelowUse, &what, now_ms)?;
         }
         Ok(())
@@ -190,8 +196,8 @@ impl State {
         }
         let (name, word) = (&table.name, rule.name());
         let message = format!(
-            "this is held: table {name} would {what}. If that is meant: `undb allow {word} --table {name} --reason WHY`, \
-             and ask again"
+            "blocked by a safety check: table {name} would {what}. If you intend that, run `undb allow \
+             {word} --table {name} --reason WHY` and try again"
         );
         Err(Reject::conflict(message).by(rule))
     }

@@ -180,7 +180,7 @@ fn no_store_sends_or_receives_more_than_its_budget_also_when_two_workers_decide_
     let shard_revision = cluster.run.state.shard(shard_id).expect("there").revision;
     let third = v1::Balance { shard_id, shard_revision, ..cluster.moves[0] };
     let refused = cluster.run.try_apply(Op::Balance(third)).expect_err("the other worker was first");
-    assert!(refused.message.contains(&format!("2 go to store {new}")), "{refused}");
+    assert!(refused.message.contains(&format!("2 are moving to store {new}")), "{refused}");
 }
 
 #[test]
@@ -316,10 +316,10 @@ fn a_lease_ends_the_moves_of_its_shards_and_none_begins_until_it_is_over() {
     let said =
         balance_of_store(&cluster.view(), cluster.run.state.store(cluster.stores()[3]).expect("there"))
             .join("\n");
-    assert!(said.contains("moves no replica now: disruption lease"), "{said}");
+    assert!(said.contains("no replicas are being moved now: disruption lease"), "{said}");
     let shard_revision = cluster.run.state.shard(cluster.moves[0].shard_id).expect("there").revision;
     let late = cluster.run.try_apply(Op::Balance(v1::Balance { shard_revision, ..cluster.moves[0] }));
-    assert!(late.expect_err("decided just before").message.contains("rests during disruption lease"));
+    assert!(late.expect_err("decided just before").message.contains("is paused during disruption lease"));
     cluster.release(&lease);
     cluster.settle(300);
     assert!(spread(&cluster.bytes_by_store()) <= 10, "{:?}", cluster.bytes_by_store());

@@ -290,7 +290,7 @@ fn a_store_with_replicas_is_removed_only_on_a_decision_of_now() {
     assert!(refused.message.contains("drain it first"), "{refused}");
     op.lost = Some(v1::GateDecision { revision: 1, at_ms: run.now_ms, ..Default::default() });
     let refused = run.try_apply(Op::SetStoreState(op)).expect_err("an old decision");
-    assert!(refused.message.contains("decide again"), "{refused}");
+    assert!(refused.message.contains("has changed since the availability gate decided"), "{refused}");
     run.store(victim).up = false;
     op.lost = run.decision();
     run.apply(Op::SetStoreState(op));

@@ -477,7 +477,7 @@ fn a_shard_never_goes_back_to_an_older_epoch_or_revision() {
     record.shard.as_mut().expect("whole").epoch = Some(v1::Epoch { version: 2, conf: 5 });
     record.shard.as_mut().expect("whole").range = Some(v1::KeyRange { start: "".into(), end: "k".into() });
     let hole = apply(&mut state, 7, put(&record)).expect_err("k to m");
-    assert!(hole.message.contains("hole"), "{hole}");
+    assert!(hole.message.contains("gap"), "{hole}");
 }
 
 /// The image of format version 1, as the first release wrote it.

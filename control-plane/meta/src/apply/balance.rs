@@ -7,10 +7,10 @@ use undb_proto::v1;
 
 impl State {
     pub(super) fn balance(&mut self, op: v1::Balance) -> Done {
-        self.require(Feature::Motion, "a move for balance")?;
+        self.require(Feature::Motion, "a rebalancing move")?;
         let v1::Balance { shard_id, from_store_id, to_store_id, why, .. } = op;
         if why.is_none() {
-            return Err(Reject::invalid("a move for balance says why"));
+            return Err(Reject::invalid("a rebalancing move must have a reason"));
         }
         let is_as_seen = self
             .shard(shard_id)
@@ -21,7 +21,7 @@ impl State {
         let class = self.store(from_store_id).map_or("", |store| &store.store_cluster);
         if let Some(lease) = self.live_lease_in(class, self.now_ms) {
             return Err(Reject::conflict(format!(
-                "balance rests during disruption lease {}",
+                "rebalancing is paused during disruption lease {}",
                 lease.lease_id
             )));
         }
@@ -29,7 +29,8 @@ impl State {
         let coming = self.replica_moves().filter(|m| m.to_store_id == to_store_id).count();
         if leaving.max(coming) >= op.per_store_max as usize {
             let message = format!(
-                "{leaving} replicas are leaving store {from_store_id}, {coming} go to store {to_store_id}"
+                "{leaving} replicas are leaving store {from_store_id}, and {coming} are moving to store \
+                 {to_store_id}"
             );
             return Err(Reject::conflict(message));
         }

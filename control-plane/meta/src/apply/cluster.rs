@@ -14,9 +14,11 @@ const REVISIONS_LEFT_OUT: u64 = 1 << 20;
 /// would use up all that are left.
 pub(crate) const NEVER_REACHED: u64 = 1 << 62;
 /// Why a member of an older era leads nobody.
-pub const GIVEN_UP: &str = "metadata was begun anew with another member (`undb meta recover`), and this is from before. If that \
-    one is there, move this one's directory away, and `undb meta add` takes it in. If that one is lost for good, `undb \
-    meta recover --reason WHY` on the member that knows most";
+pub const GIVEN_UP: &str = "metadata was recovered on another member (`undb meta recover`), and this \
+                            member's data predates that recovery. If that member is available, move this \
+                            member's directory away and add it with `undb meta add`. If that member is \
+                            permanently lost, run `undb meta recover --reason WHY` on the most up-to-date \
+                            member";
 /// Incarnations of one era: each copy that is restored takes the next.
 const ERA: u32 = 1 << 8;
 /// Whoever begins the group anew draws one of so many eras.
@@ -32,7 +34,7 @@ pub fn era(incarnation: u32) -> u32 {
 impl State {
     pub(super) fn init_cluster(&mut self, op: v1::InitCluster) -> Done {
         if op.cluster_id.is_empty() {
-            return Err(Reject::invalid("a cluster id is not empty"));
+            return Err(Reject::invalid("the cluster id must not be empty"));
         }
         if self.cluster.cluster_id == op.cluster_id {
             return unchanged(v1::MetaResult::default());
@@ -97,7 +99,7 @@ impl State {
     /// the address of the holder need not wait: the holder has ended, or is fenced like any other.
     pub(super) fn acquire_control_lease(&mut self, op: v1::AcquireControlLease) -> Done {
         if op.owner.is_empty() || op.ttl_ms == 0 || op.ttl_ms > LEASE_TTL_MS_MAX {
-            return Err(Reject::invalid("a control lease has an owner and a ttl of up to ten minutes"));
+            return Err(Reject::invalid("a control lease needs an owner and a TTL of at most ten minutes"));
         }
         let held = &self.control_lease;
         let same = held.owner == op.owner;
@@ -118,7 +120,9 @@ impl State {
 
     pub(super) fn allocate_ids(&mut self, op: v1::AllocateIds) -> Done {
         if op.count == 0 || op.count > IDS_PER_CALL_MAX {
-            return Err(Reject::invalid(format!("ids come in 1 to {IDS_PER_CALL_MAX} at a time")));
+            return Err(Reject::invalid(format!(
+                "between 1 and {IDS_PER_CALL_MAX} ids can be allocated at a time"
+            )));
         }
         let first_id = self.cluster.next_id;
         self.cluster.next_id += u64::from(op.count);
@@ -128,7 +132,7 @@ impl State {
     pub(super) fn put_store_cluster(&mut self, op: v1::PutStoreCluster) -> Done {
         let mut record = op.store_cluster.ok_or_else(|| Reject::invalid("the store cluster is missing"))?;
         if record.name.is_empty() {
-            return Err(Reject::invalid("a store cluster has a name"));
+            return Err(Reject::invalid("a store cluster needs a name"));
         }
         let old = self.store_clusters.get(&record.name);
         if old.is_some_and(|old| old.spec_json == record.spec_json) {
@@ -162,10 +166,15 @@ impl State {
             let next = match crate::migration::under_way(table) {
                 // Another table may have its name by now.
                 _ if table.state() == v1::TableState::TableDeleted => {
-                    format!("it was deleted and is still kept: `undb delete table {held} --now --kept`")
+                    format!(
+                        "it was deleted but is still retained; remove it with `undb delete table {held} \
+                         --now --kept`"
+                    )
                 }
-                Some(_) => "it is moving, see `undb get migrations`".into(),
-                None => format!("move it first, by `undb move table {held} --to STORECLUSTER`, or delete it"),
+                Some(_) => "it is moving; see `undb get migrations`".into(),
+                None => {
+                    format!("move it first with `undb move table {held} --to STORECLUSTER`, or delete it")
+                }
             };
             let message = format!("store cluster {name} holds table {held}; {next}");
             return Err(Reject::conflict(message));

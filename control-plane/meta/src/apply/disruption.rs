@@ -44,7 +44,9 @@ impl State {
         // Only who decides knows whether the stores run (`check_disruption`), so it must have seen the freeze.
         let is_before_freeze = |decision: v1::GateDecision| decision.revision < self.interception.revision;
         if self.interception.mode() == v1::Mode::Frozen && op.decision.is_some_and(is_before_freeze) {
-            return Err(Reject::conflict("the cluster was frozen since the gate decided; decide again"));
+            return Err(Reject::conflict(
+                "the cluster was frozen after the availability gate decided; try again",
+            ));
         }
         let lease = v1::DisruptionLease {
             lease_id: self.cluster.next_id,
@@ -68,7 +70,7 @@ impl State {
     /// The holder's heartbeat, and its word about how far it is; without a ttl only the latter.
     pub(super) fn renew_disruption(&mut self, op: v1::RenewDisruption) -> Done {
         if op.ttl_ms > TTL_MS_MAX {
-            return Err(Reject::invalid("a disruption lease has a ttl of up to ten minutes"));
+            return Err(Reject::invalid("a disruption lease needs a TTL of at most ten minutes"));
         }
         let mut lease = self.held_lease(op.lease_id, op.token)?.clone();
         let wanted = op.phase();
@@ -102,15 +104,15 @@ impl State {
         let cancelled = lease.phase() == Phase::Draining && self.now_ms < lease.expires_at_ms;
         // Somebody may be about to act on the yes; what its stores hold by then is another matter.
         if lease.phase() == Phase::SafeToStop {
-            let message =
-                "a lease that says SAFE_TO_STOP ends by way of CATCHING_UP; renew it with that phase";
+            let message = "a lease in phase SAFE_TO_STOP must go through CATCHING_UP before it ends; renew \
+                           it with that phase";
             return Err(Reject::conflict(message));
         }
         let holding: Vec<u64> = lease.stores.iter().copied().filter(|id| self.holds_replicas(*id)).collect();
         if !cancelled && !holding.is_empty() {
             if lease.phase() != Phase::CatchingUp {
-                let message =
-                    "a lease ends after CATCHING_UP, with its stores proven up; renew it with that phase";
+                let message = "a lease can end only after CATCHING_UP, when its stores are confirmed to be \
+                               up; renew it with that phase";
                 return Err(Reject::conflict(message));
             }
             let is_back = |id: &u64| op.proven_up.contains(id);
@@ -119,7 +121,7 @@ impl State {
             let goes_in_part = holding.iter().any(is_back) && self.allows(Feature::Motion);
             if let Some(store_id) = away.filter(|_| !goes_in_part) {
                 return Err(Reject::conflict(format!(
-                    "store {store_id} is not proven up; it counts as down"
+                    "store {store_id} is not confirmed to be up, so it counts as down"
                 )));
             }
             self.check_decision(op.decision, &lease.stores)?;
@@ -138,7 +140,7 @@ impl State {
         match self.stores.get(&store_id) {
             None => return Err(Reject::new(ErrorCode::NotFound, format!("there is no store {store_id}"))),
             Some(store) if store.state() == StoreState::StoreRemoved => {
-                let message = format!("store {store_id} is removed for ever");
+                let message = format!("store {store_id} was permanently removed");
                 return Err(Reject::new(ErrorCode::Fenced, message));
             }
             Some(_) => {}
@@ -158,7 +160,8 @@ impl State {
         decision: Option<v1::GateDecision>,
         stores: &[u64],
     ) -> Result<(), Reject> {
-        let decision = decision.ok_or_else(|| Reject::invalid("the decision of the gate is missing"))?;
+        let decision =
+            decision.ok_or_else(|| Reject::invalid("the availability gate's decision is missing"))?;
         let revision = decision.revision;
         // Below the level there may be members that do not know the field, and all must come to the same.
         let changed = match decision.scoped && self.allows(Feature::Motion) && revision <= self.revision {
@@ -166,20 +169,22 @@ impl State {
             false => (revision != self.revision).then(|| "metadata".to_owned()),
         };
         if let Some(what) = changed {
-            let message =
-                format!("{what} has changed since the gate decided at revision {revision}; decide again");
+            let message = format!(
+                "{what} has changed since the availability gate decided at revision {revision}; try again"
+            );
             return Err(Reject::conflict(message));
         }
         let age_ms = self.now_ms.saturating_sub(decision.at_ms);
         if age_ms > DECISION_MS_MAX {
-            let message = format!("the gate decided {age_ms} ms ago; decide again");
+            let message = format!("the availability gate's decision is {age_ms} ms old; try again");
             return Err(Reject::conflict(message));
         }
         // How old it is cannot be told.
         let ahead_ms = decision.at_ms.saturating_sub(self.now_ms);
         if ahead_ms > DECISION_MS_MAX {
             let message = format!(
-                "the gate's clock is {ahead_ms} ms ahead of the one of metadata; set the clocks of their machines"
+                "the clock of cluster control is {ahead_ms} ms ahead of the metadata clock; synchronize the \
+                 clocks of their machines"
             );
             return Err(Reject::conflict(message));
         }
@@ -203,7 +208,7 @@ impl State {
             return Err(Reject::conflict(message));
         }
         if wanted == Phase::SafeToStop && self.now_ms >= lease.expires_at_ms {
-            let message = format!("disruption lease {} has lasted its longest duration", lease.lease_id);
+            let message = format!("disruption lease {} has reached its maximum duration", lease.lease_id);
             return Err(Reject::conflict(message));
         }
         Ok(())
@@ -215,7 +220,7 @@ impl State {
             return Err(Reject::new(ErrorCode::NotFound, message));
         };
         if lease.token != token {
-            let message = format!("token {token} is not the one of disruption lease {lease_id}");
+            let message = format!("token {token} does not match disruption lease {lease_id}");
             return Err(Reject::new(ErrorCode::Fenced, message));
         }
         Ok(lease)
@@ -235,16 +240,21 @@ impl State {
 
 fn check_acquire(op: &v1::AcquireDisruption) -> Result<(), Reject> {
     if op.holder.is_empty() || op.stores.is_empty() || op.stores.len() > STORES_MAX {
-        return Err(Reject::invalid(format!("a disruption has a holder and 1 to {STORES_MAX} stores")));
+        return Err(Reject::invalid(format!("a disruption needs a holder and 1 to {STORES_MAX} stores")));
     }
     if op.kind() == DisruptionKind::Unspecified {
-        return Err(Reject::new(ErrorCode::NotSupported, "this build does not know this kind of disruption"));
+        return Err(Reject::new(
+            ErrorCode::NotSupported,
+            "this version does not support this kind of disruption",
+        ));
     }
     if op.ttl_ms == 0 || op.ttl_ms > TTL_MS_MAX {
-        return Err(Reject::invalid("a disruption lease has a ttl of up to ten minutes"));
+        return Err(Reject::invalid("a disruption lease needs a TTL of at most ten minutes"));
     }
     if op.max_duration_ms < op.ttl_ms || op.max_duration_ms > DURATION_MS_MAX {
-        return Err(Reject::invalid("a disruption lasts at least its ttl and at most seven days"));
+        return Err(Reject::invalid(
+            "the maximum duration of a disruption must be between its TTL and seven days",
+        ));
     }
     Ok(())
 }

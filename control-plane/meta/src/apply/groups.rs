@@ -43,7 +43,7 @@ impl State {
     pub(super) fn put_router_group(&mut self, op: v1::PutRouterGroup) -> Done {
         self.require(Feature::RouterGroups, "a RouterGroup")?;
         let group = op.group.filter(|group| !group.name.is_empty());
-        let group = group.ok_or_else(|| Reject::invalid("it names no router group"))?;
+        let group = group.ok_or_else(|| Reject::invalid("the request names no router group"))?;
         let name = group.name.clone();
         let groups = replaced(&self.router_groups.groups, &name, (!op.delete).then_some(group));
         if groups == self.router_groups.groups {
@@ -52,7 +52,8 @@ impl State {
         let homes = self.homes(&groups);
         let record = v1::RouterGroups { revision: self.next_revision(), groups, homes };
         if !op.delete && record.encoded_len() > RECORD_BYTES_MAX {
-            let message = "all router groups together may take 2 MiB; tenants of `default` need not be named";
+            let message = "all router groups together must not exceed 2 MiB; tenants of the group \
+                           `default` need not be listed";
             return Err(Reject::invalid(message));
         }
         self.router_groups = Arc::new(record.clone());

@@ -21,7 +21,9 @@ impl State {
     pub(super) fn run_unless_held(&mut self, op: Op) -> Done {
         let Some(kind) = Change::of(&op) else { return self.run(op) };
         if let Some(rule) = kind.held_by(self.mode(), self.unforced_left(self.now_ms)) {
-            return Err(Reject::conflict(format!("this is held: {}", self.why_held(rule))).by(rule));
+            return Err(
+                Reject::conflict(format!("blocked by a safety check: {}", self.why_held(rule))).by(rule)
+            );
         }
         let (result, mut change) = self.run(op)?;
         if kind == Change::Unforced && change != v1::MetaChange::default() {
@@ -36,8 +38,8 @@ impl State {
     }
 
     pub(super) fn intercept(&mut self, op: v1::Intercept) -> Done {
-        self.require(Feature::Interception, "a mode, or letting a change through,")?;
-        let step = op.step.ok_or_else(|| Reject::invalid("it names no step"))?;
+        self.require(Feature::Interception, "setting a mode or overriding a safety check")?;
+        let step = op.step.ok_or_else(|| Reject::invalid("the request names no step"))?;
         let mut record = self.interception.clone();
         let at_ms = self.now_ms;
         let of_person = |what: String| word_of_person(&op.who, &op.reason, what, at_ms);
@@ -48,7 +50,8 @@ impl State {
         let word = match step {
             Step::SetMode(mode) => {
                 let mode = Mode::try_from(mode).ok().filter(|mode| *mode != Mode::Unspecified);
-                let mode = mode.ok_or_else(|| Reject::invalid("the mode is lively, steady or frozen"))?;
+                let mode =
+                    mode.ok_or_else(|| Reject::invalid("the mode must be lively, steady or frozen"))?;
                 let word = of_person(format!("set the mode {}", mode.name()))?;
                 // Who lost the answer asks again.
                 if record.self_freeze.is_none() && record.why.as_ref().is_some_and(|why| is_same(why, &word))
@@ -64,7 +67,7 @@ impl State {
             Step::Allow(pass) => Some(of_person(self.add_pass(&mut record, pass)?)?),
             // What control has concluded before a person spoke must not undo that.
             _ if op.expected_revision != record.revision => {
-                return Err(Reject::conflict("the mode has changed meanwhile"));
+                return Err(Reject::conflict("the mode was changed concurrently"));
             }
             Step::Freeze(freeze) => {
                 record.self_freeze = Some(v1::SelfFreeze { at_ms, ..freeze });
@@ -88,7 +91,7 @@ impl State {
         let is_name = route_of.len() <= NAME_BYTES_MAX && !route_of.chars().any(char::is_control);
         let whom = match (rule, pass.table_id, route_of.is_empty()) {
             (Rule::OneCopy | Rule::QuotaBelowUse, id, true) => {
-                let table = self.table(id).ok_or_else(|| Reject::conflict("the table is gone"))?;
+                let table = self.table(id).ok_or_else(|| Reject::conflict("the table no longer exists"))?;
                 format!("table {}", table.name)
             }
             (Rule::TooLarge | Rule::ManySilent, 0, true) => "cluster control".to_owned(),
@@ -97,8 +100,9 @@ impl State {
             }
             _ => {
                 return Err(Reject::invalid(
-                    "one_copy, quota_below_use, too_large and empties_table can be let through for a table, and too_large \
-                     and many_silent without one; `undb status` says what to do about another rule",
+                    "one_copy, quota_below_use, too_large and empties_table can be overridden for a table, \
+                     and too_large and many_silent without a table; for other rules, `undb status` shows \
+                     what to do",
                 ));
             }
         };
@@ -106,7 +110,9 @@ impl State {
             |old: &v1::Pass| (old.rule, old.table_id, &old.route_of) != (pass.rule, pass.table_id, route_of);
         record.passes.retain(|old| old.until_ms > self.now_ms && is_other(old));
         if record.passes.len() >= PASSES_MAX {
-            return Err(Reject::conflict(format!("{PASSES_MAX} passes are open; each ends after an hour")));
+            return Err(Reject::conflict(format!(
+                "{PASSES_MAX} overrides are already active; each expires after an hour"
+            )));
         }
         record.passes.push(v1::Pass { until_ms: self.now_ms.saturating_add(PASS_MS), ..pass });
         Ok(format!("let {whom} pass the rule {}", rule.name()))
@@ -120,7 +126,8 @@ fn word_of_person(who: &str, reason: &str, what: String, at_ms: u64) -> Result<v
     };
     if !fits(who, WHO_BYTES_MAX) || !fits(reason, REASON_BYTES_MAX) {
         return Err(Reject::invalid(format!(
-            "say who you are (up to {WHO_BYTES_MAX} bytes) and why (up to {REASON_BYTES_MAX}), each in one line"
+            "give your name (up to {WHO_BYTES_MAX} bytes) and a reason (up to {REASON_BYTES_MAX} bytes), \
+             each on one line"
         )));
     }
     Ok(v1::Word { at_ms, who: who.into(), what, reason: reason.into() })

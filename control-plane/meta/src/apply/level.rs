@@ -32,8 +32,8 @@ impl State {
             return Ok(());
         }
         let message = format!(
-            "{who} is of a version of level {level}, and the cluster has been at level {} since all its processes were \
-             upgraded; start it with their version",
+            "{who} runs a version of level {level}, but the cluster has been at level {} since all its \
+             processes were upgraded; start it with their version",
             self.cluster.level
         );
         Err(Reject::new(ErrorCode::NotSupported, message))
@@ -47,7 +47,7 @@ impl State {
         let is_new =
             |s: &&v1::StoreRecord| s.state() != StoreState::StoreRemoved && !named.contains(&s.store_id);
         if let Some(store) = self.stores.values().find(is_new) {
-            return Err(Reject::conflict(format!("store {} has not said its level", store.store_id)));
+            return Err(Reject::conflict(format!("store {} has not reported its level", store.store_id)));
         }
         self.cluster.level_coming = self.cluster.level_coming.max(op.level);
         if op.kept {

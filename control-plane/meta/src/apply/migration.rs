@@ -23,14 +23,14 @@ const NAME_PART_LEN_MAX: usize = 40;
 
 impl State {
     pub(super) fn move_table(&mut self, op: v1::MoveTable) -> Done {
-        self.require(Feature::Motion, "a move of a table")?;
+        self.require(Feature::Motion, "moving a table")?;
         let wanted = op.table.ok_or_else(|| Reject::invalid("the table is missing"))?;
         let known = self.live_table(&wanted.name).cloned().ok_or_else(|| not_found(&wanted.name))?;
         if known.revision != op.expected_revision {
             return Err(Reject::conflict(format!("table {} is at revision {}", known.name, known.revision)));
         }
         if wanted.replication == 0 || wanted.options.is_none() {
-            return Err(Reject::invalid("a table has options and a replication of at least 1"));
+            return Err(Reject::invalid("a table needs options and a replication factor of at least 1"));
         }
         if !self.store_clusters.contains_key(&wanted.store_cluster) {
             let message = format!("there is no store cluster `{}`; apply it first", wanted.store_cluster);
@@ -52,7 +52,7 @@ impl State {
         if op.begins || !is_same_place(&place_of(&known), &place_of(&table)) {
             self.send(&mut table, place_of(&known), op.begins);
         } else if class_now(&table) != class_now(&known) {
-            return Err(Reject::invalid("the engine of a table changes only with its store cluster"));
+            return Err(Reject::invalid("a table's engine can change only together with its store cluster"));
         }
         if let Some(migration) = table.migrations.last_mut().filter(|_| !op.name.is_empty()) {
             (migration.name, migration.named) = (op.name, true);
@@ -146,7 +146,7 @@ impl State {
         let pace = migration.pace.unwrap_or_default();
         // Once a pause is answered nothing begins, whatever was planned a moment before.
         if pace.paused || !migration.halted.is_empty() {
-            return Err(Reject::conflict(format!("migration {} stands still", migration.name)));
+            return Err(Reject::conflict(format!("migration {} is paused or halted", migration.name)));
         }
         if self.shard(shard_id).is_none_or(|record| shard_of(record).table_id != table_id) {
             return Err(Reject::new(ErrorCode::ShardNotFound, format!("the table has no shard {shard_id}")));
@@ -195,7 +195,7 @@ impl State {
         };
         match self.table_shards(table.table_id).into_iter().find(|record| !has_arrived(record)) {
             Some(record) => {
-                Err(Reject::conflict(format!("shard {} has not arrived", shard_of(record).shard_id)))
+                Err(Reject::conflict(format!("shard {} has not finished moving", shard_of(record).shard_id)))
             }
             None => Ok(()),
         }

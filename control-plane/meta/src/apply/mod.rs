@@ -99,7 +99,7 @@ impl State {
         }
         if lease == 0 || lease != self.control_lease.epoch {
             let current = self.control_lease.epoch;
-            let message = format!("control lease {lease} is not the current one, {current}");
+            let message = format!("control lease {lease} is outdated; the current lease is {current}");
             return Err(Reject::new(ErrorCode::Fenced, message).by(v1::Rule::OldOrder));
         }
         Ok(())
@@ -107,7 +107,7 @@ impl State {
 }
 
 const UNKNOWN_COMMAND: &str =
-    "the command has no operation that this build knows; update the metadata members first";
+    "the command has no operation that this version supports; upgrade the metadata members first";
 
 pub(crate) use cluster::NEVER_REACHED;
 pub use cluster::{GIVEN_UP, era};

@@ -58,7 +58,7 @@ impl State {
             return Err(Reject::new(ErrorCode::NotFound, format!("there is no shard {id}")));
         };
         if record.bootstrapping {
-            let message = format!("the first replicas of shard {id} are being created; try again then");
+            let message = format!("the first replicas of shard {id} are being created; try again later");
             return Err(Reject::conflict(message));
         }
         match self.stores.get(&to).map(v1::StoreRecord::state) {
@@ -77,7 +77,7 @@ impl State {
         moving.map(|r| r.replica_id).ok_or_else(|| {
             let stores: Vec<String> = replicas.iter().map(|r| r.store_id.to_string()).collect();
             let message = format!(
-                "store {from} has no replica of shard {id} that votes; its replicas are on stores {}",
+                "store {from} has no voting replica of shard {id}; its replicas are on stores {}",
                 stores.join(", ")
             );
             Reject::new(ErrorCode::NotFound, message)
@@ -87,10 +87,10 @@ impl State {
 
 pub(super) fn state_word(state: StoreState) -> &'static str {
     match state {
-        StoreState::Unspecified => "in a state that this build does not know",
+        StoreState::Unspecified => "in a state that this version does not recognize",
         StoreState::StoreUp => "up",
         StoreState::StoreDraining => "being drained",
-        StoreState::StoreRemoved => "removed for ever",
+        StoreState::StoreRemoved => "permanently removed",
         StoreState::StoreCordoned => "cordoned",
     }
 }

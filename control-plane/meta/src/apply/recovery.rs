@@ -36,7 +36,7 @@ impl State {
 
     /// Holes become new shards, which the plan makes as those of a new table.
     pub(super) fn fill_holes(&mut self, op: v1::FillHoles) -> Done {
-        self.require(Feature::Recovery, "filling holes")?;
+        self.require(Feature::Recovery, "accepting the loss of key ranges")?;
         let live = self.table(op.table_id).filter(|table| table.state() != TableState::TableDeleted);
         let Some(table) = live.cloned() else {
             let message = format!("there is no table with id {}", op.table_id);

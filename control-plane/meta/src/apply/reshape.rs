@@ -33,10 +33,13 @@ impl State {
         self.require(Feature::Motion, "a split or a merge")?;
         let record = self.known_shard(op.shard_id)?;
         if record.revision != op.expected_revision {
-            return Err(Reject::conflict(format!("shard {} has changed meanwhile; try again", op.shard_id)));
+            return Err(Reject::conflict(format!(
+                "shard {} was changed concurrently; try again",
+                op.shard_id
+            )));
         }
         let (cluster, step) =
-            (self.cluster.clone(), op.step.ok_or_else(|| Reject::invalid("it names no step"))?);
+            (self.cluster.clone(), op.step.ok_or_else(|| Reject::invalid("the request names no step"))?);
         let (mut shards, deleted_shards) = match step {
             Step::BeginSplit(key) => self.begin_split(record, key, op.by_hand)?,
             Step::BeginMerge(right_id) => {
@@ -92,7 +95,7 @@ impl State {
             _ if record.bootstrapping => "it is being created",
             _ if is_reshaping(record) => "it is being split or merged",
             _ if shard.replicas.iter().any(|r| r.role() != Role::Voter) => "it is getting another replica",
-            _ if self.replica_move(shard.shard_id).is_some() => "a replica of it is moving",
+            _ if self.replica_move(shard.shard_id).is_some() => "one of its replicas is moving",
             // The gate has counted the shards that there were, and a new one would wait for this store.
             _ if shard.replicas.iter().any(is_leased) => "one of its stores is being restarted or removed",
             Some(table) if table.state() != TableState::TableDeleted => return Ok(()),
@@ -100,7 +103,7 @@ impl State {
         };
         let id = shard.shard_id;
         Err(Reject::conflict(format!(
-            "shard {id} keeps its keys for now: {why}; `undb explain shard {id}` says more"
+            "shard {id} cannot be split or merged now: {why}; see `undb explain shard {id}`"
         )))
     }
 
@@ -109,7 +112,7 @@ impl State {
         let (parent, range) = (shard_of(&record), keys_of(shard_of(&record)));
         if key == range.start || !range.contains(&key) || key.len() > KEY_BYTES_MAX {
             return Err(Reject::invalid(format!(
-                "that key is not inside shard {}, or is its first",
+                "that key is outside shard {}, or is its first key",
                 parent.shard_id
             )));
         }
@@ -144,7 +147,7 @@ impl State {
             )));
         }
         if is_reshaping(&left) || is_reshaping(&right) {
-            return Err(Reject::conflict("one of the two is being split or merged"));
+            return Err(Reject::conflict("one of the two shards is being split or merged"));
         }
         let merge = Some(v1::PlannedMerge { left_id: ours.shard_id, right_id });
         Ok(([left, right].map(|record| v1::ShardRecord { merge, ..record }).into(), Vec::new()))
@@ -203,7 +206,7 @@ impl State {
             let is_later = old.iter().all(|old| !is_reshaping(old) && is_later(shard_of(old)));
             if new.table_id != table_id || self.is_purged(new.shard_id) || !is_ours || !is_later {
                 return Err(Reject::conflict(format!(
-                    "shard {} is not later than what metadata has",
+                    "shard {} is not newer than its record in metadata",
                     new.shard_id
                 )));
             }

@@ -15,7 +15,9 @@ impl State {
             return unchanged(v1::MetaResult::default());
         }
         if op.shards.len() > SHARDS_PER_CALL_MAX {
-            return Err(Reject::invalid(format!("at most {SHARDS_PER_CALL_MAX} shards in one transaction")));
+            return Err(Reject::invalid(format!(
+                "a transaction can change at most {SHARDS_PER_CALL_MAX} shards"
+            )));
         }
         let ids: BTreeSet<u64> = op.shards.iter().map(|s| shard_of(s).shard_id).collect();
         // Each record is checked against the stored one. A second one of the same shard would overwrite the
@@ -48,7 +50,7 @@ impl State {
         // Stores destroy every replica of a purged shard, so its id must never name live data again.
         if self.is_purged(id) {
             return Err(
-                Reject::conflict(format!("shard {id} was purged and never returns")).by(Rule::GoesBack)
+                Reject::conflict(format!("shard {id} was purged and cannot be recreated")).by(Rule::GoesBack)
             );
         }
         check_record(self, record, false)?;
@@ -79,7 +81,8 @@ impl State {
         leased.map_or(Ok(()), |(lease, store_id)| {
             let id = shard_of(record).shard_id;
             let message = format!(
-                "shard {id} cannot begin on store {store_id}, which is under disruption lease {}; place it anew",
+                "shard {id} cannot be created on store {store_id}, which is under disruption lease {}; it \
+                 must be placed again",
                 lease.lease_id
             );
             Err(Reject::conflict(message))
@@ -139,7 +142,10 @@ fn check_new_replicas(state: &State, record: &v1::ShardRecord, is_found: bool) -
         match (before, state.stores.get(&replica.store_id)) {
             // The replica id is the Raft node id: on another disk it would be a voter without its votes.
             (Some(before), _) if before.store_id != replica.store_id => {
-                let message = format!("replica {} cannot move; place another", replica.replica_id);
+                let message = format!(
+                    "replica {} cannot change its store; create a new replica instead",
+                    replica.replica_id
+                );
                 return Err(Reject::invalid(message));
             }
             (Some(_), _) => {}
@@ -218,12 +224,12 @@ fn first_gap<'a>(shards: impl Iterator<Item = &'a v1::ShardRecord>) -> Result<()
     let mut at: Option<&[u8]> = Some(&[]);
     for (start, end, id) in ranges {
         match at {
-            None => return Err(Reject::conflict(format!("shard {id} overlaps the last one"))),
+            None => return Err(Reject::conflict(format!("shard {id} overlaps the last shard"))),
             Some(at) if start < at => {
-                return Err(Reject::conflict(format!("shard {id} overlaps the one before it")));
+                return Err(Reject::conflict(format!("shard {id} overlaps the previous shard")));
             }
             Some(at) if start > at => {
-                return Err(Reject::conflict(format!("there is a hole before shard {id}")));
+                return Err(Reject::conflict(format!("there is a gap in the key ranges before shard {id}")));
             }
             // Routes find a shard by its first key, so a shard without keys would hide the next one.
             Some(_) if !end.is_empty() && end <= start => {

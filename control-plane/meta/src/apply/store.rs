@@ -24,7 +24,7 @@ use undb_proto::v1::{self, ErrorCode, StoreState};
 impl State {
     pub(super) fn register_store(&mut self, op: v1::RegisterStore) -> Done {
         if op.uuid.is_empty() || op.address.is_empty() {
-            return Err(Reject::invalid("a store registers with its uuid and its address"));
+            return Err(Reject::invalid("a store needs a uuid and an address to register"));
         }
         if !self.store_clusters.contains_key(&op.store_cluster) {
             let message = format!("there is no store cluster `{}`; apply it first", op.store_cluster);
@@ -40,7 +40,7 @@ impl State {
         if known.state() == StoreState::StoreRemoved {
             let by = if known.superseded_by.is_empty() { "nobody" } else { &known.superseded_by };
             let message = format!(
-                "store {} is removed for ever (superseded by {by}); start with an empty directory",
+                "store {} was permanently removed (superseded by {by}); start with an empty directory",
                 known.store_id
             );
             return Err(Reject::new(ErrorCode::Fenced, message));
@@ -93,8 +93,8 @@ impl State {
         // Rebuilt metadata has a record of one that others had named.
         let is_awaited = |s: &v1::StoreRecord| is_nameless(s) && s.state() != StoreState::StoreRemoved;
         if !was_given || !self.stores.get(&op.store_id).is_none_or(is_awaited) {
-            let message = "this store has been one before, and no store with its uuid was ever part of this \
-                           cluster; check that its directory belongs here";
+            let message = "this store has registered before, but no store with its uuid was ever part of \
+                           this cluster; check that its directory belongs to this cluster";
             return Err(Reject::conflict(message));
         }
         let mut written = Vec::from_iter(self.free_address(op.store_id, &op)?);
@@ -125,7 +125,7 @@ impl State {
         match (known.state(), wanted) {
             (_, StoreState::Unspecified) => return Err(Reject::invalid("a store state is missing")),
             (StoreState::StoreRemoved, _) => {
-                let message = format!("store {} is removed for ever", op.store_id);
+                let message = format!("store {} was permanently removed", op.store_id);
                 return Err(Reject::new(ErrorCode::Fenced, message));
             }
             (_, StoreState::StoreRemoved) if op.lost.is_some() => {
@@ -135,7 +135,9 @@ impl State {
             (StoreState::StoreDraining, StoreState::StoreDraining) => {
                 self.refuse_while_listed(op.store_id)?
             }
-            _ if op.emptied => return Err(Reject::invalid("only a store that is being drained is emptied")),
+            _ if op.emptied => {
+                return Err(Reject::invalid("only a store that is being drained can be marked as empty"));
+            }
             _ => {}
         }
         // What it said holds while nothing can be placed on it.
@@ -177,7 +179,8 @@ impl State {
             return Ok(());
         }
         let message = format!(
-            "store {} is alive at {}; a store that lost its disk can take its place once that one has been silent",
+            "store {} is running at {}; a store that lost its disk can replace it only after it has \
+             stopped responding",
             holder.store_id, op.address
         );
         Err(Reject::new(ErrorCode::AlreadyExists, message).by(v1::Rule::TakenAddress))

@@ -20,14 +20,16 @@ impl State {
     pub(super) fn create_table(&mut self, op: v1::CreateTable) -> Done {
         let mut table = op.table.ok_or_else(|| Reject::invalid("the table is missing"))?;
         if table.name.is_empty() || table.replication == 0 || table.options.is_none() {
-            return Err(Reject::invalid("a table has a name, options and a replication of at least 1"));
+            return Err(Reject::invalid(
+                "a table needs a name, options and a replication factor of at least 1",
+            ));
         }
         // Before the ids are checked: a repeated command finds its own ids taken, and is still a success.
         if let Some(existing) = self.live_table(&table.name) {
             if existing.spec_json == table.spec_json {
                 return unchanged(table_result(existing.clone()));
             }
-            let message = format!("table {} exists with another spec", table.name);
+            let message = format!("table {} already exists with a different spec", table.name);
             return Err(Reject::new(ErrorCode::AlreadyExists, message));
         }
         if !self.store_clusters.contains_key(&table.store_cluster) {
@@ -66,7 +68,7 @@ impl State {
                 return Err(Reject::conflict(format!("shard id {} is taken", shard.shard_id)));
             }
             if shard.table_id != table.table_id || !record.bootstrapping {
-                return Err(Reject::invalid("a new table's shards are its own and bootstrapping"));
+                return Err(Reject::invalid("a new table's shards must belong to it and be bootstrapping"));
             }
             check_record(self, record, false)?;
         }
@@ -86,8 +88,9 @@ impl State {
         let fixed =
             |t: &v1::TableRecord| (t.table_id, t.options.clone(), t.partitioning, t.store_cluster.clone());
         if fixed(&known) != fixed(&wanted) {
-            let message = "only minAvailable, quota, deletionPolicy and a higher replication factor of a \
-                           table can change; create another table and import into it";
+            let message = "only a table's minAvailable, quota and deletionPolicy can change, and its \
+                           replication factor can grow; for other changes, create another table and import \
+                           into it";
             return Err(Reject::new(ErrorCode::NotSupported, message));
         }
         let copies = |s: &&v1::ShardRecord| shard_of(s).replicas.len();
@@ -141,7 +144,8 @@ impl State {
             if self.deleted_table(&op.name).is_none() {
                 return unchanged(table_result(live));
             }
-            let message = format!("a table {} exists; delete it before the deleted one returns", op.name);
+            let message =
+                format!("a table {} already exists; delete it before restoring the deleted table", op.name);
             return Err(Reject::new(ErrorCode::AlreadyExists, message));
         }
         let known = self.deleted_table(&op.name).cloned().ok_or_else(|| not_found(&op.name))?;
@@ -170,7 +174,9 @@ impl State {
         // Deletion has its own commands: they also write from when on the data may go.
         let kept = matches!(wanted, TableState::TableCreating | TableState::TableReady);
         if known.state() == TableState::TableDeleted || !kept {
-            return Err(Reject::invalid("a table becomes deleted, and returns, by its own commands only"));
+            return Err(Reject::invalid(
+                "a table can be deleted or restored only with the delete and undelete commands",
+            ));
         }
         if wanted == TableState::TableReady && self.has_new_shards(op.table_id) {
             return Err(Reject::conflict(format!("table {} has shards without replicas", known.name)));
@@ -197,7 +203,10 @@ impl State {
         };
         // Without asking for `purging`: older builds had none, and their log entries must do what they did.
         if known.state() != TableState::TableDeleted || self.now_ms < known.purge_after_ms {
-            return Err(Reject::conflict(format!("table {} is kept; delete it with --now", known.name)));
+            return Err(Reject::conflict(format!(
+                "table {} is still retained; delete it with --now",
+                known.name
+            )));
         }
         // With what a split has begun to make.
         let shards = self
@@ -222,7 +231,7 @@ impl State {
 
     pub(super) fn check_new_id(&self, id: u64) -> Result<(), Reject> {
         if id == 0 || id >= self.cluster.next_id {
-            return Err(Reject::invalid(format!("id {id} was never handed out")));
+            return Err(Reject::invalid(format!("id {id} was never allocated")));
         }
         Ok(())
     }

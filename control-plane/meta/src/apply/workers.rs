@@ -41,7 +41,7 @@ impl State {
             None => Ok(()),
             Some(partition) => {
                 let message = format!(
-                    "control partition {partition} has another worker since epoch {}",
+                    "control partition {partition} has had another worker since epoch {}",
                     epoch_of(partition)
                 );
                 Err(Reject::new(ErrorCode::Fenced, message).by(v1::Rule::OldOrder))
@@ -50,9 +50,11 @@ impl State {
     }
 
     pub(super) fn keep_worker(&mut self, op: v1::KeepWorker) -> Done {
-        self.require(Feature::Motion, "sharing the work of cluster control")?;
+        self.require(Feature::Motion, "running several cluster control workers")?;
         if op.owner.is_empty() || op.address.is_empty() || op.ttl_ms == 0 || op.ttl_ms > TTL_MS_MAX {
-            return Err(Reject::invalid("a worker has an owner, an address and a ttl of up to ten minutes"));
+            return Err(Reject::invalid(
+                "a worker needs an owner, an address and a TTL of at most ten minutes",
+            ));
         }
         let mut workers = self.live_workers();
         let expires_at_ms = self.now_ms.saturating_add(op.ttl_ms);
@@ -61,12 +63,12 @@ impl State {
             Some(known) if known.owner == op.owner => known.expires_at_ms = expires_at_ms,
             Some(_) => {
                 return Err(Reject::conflict(format!(
-                    "another worker is at {} until its time is over",
+                    "another worker is registered at {} until its lease expires",
                     op.address
                 )));
             }
             None if is_full => {
-                return Err(Reject::conflict("every control partition has a worker of its own"));
+                return Err(Reject::conflict("every control partition already has its own worker"));
             }
             None => workers.push(v1::ControlWorker {
                 owner: op.owner,

@@ -155,19 +155,19 @@ impl Blocking {
 pub enum Reason {
     #[error("its first replicas are being created")]
     BeingCreated,
-    #[error("no leader of it is known")]
+    #[error("it has no known leader")]
     NoLeaderKnown,
-    #[error("its leader has not reported lately")]
+    #[error("its leader has not reported recently")]
     StaleObservation,
-    #[error("its configuration is changing")]
+    #[error("its membership is changing")]
     ConfigChangeInProgress,
     #[error("it is being split or merged")]
     RangeChangeInProgress,
-    #[error("store {0} has a replica of it, and metadata does not know the shard")]
+    #[error("store {0} has a replica of it, but the shard is not in the metadata")]
     UnknownShard(u64),
     #[error("replica {0} has not caught up")]
     ReplicaLagging(u64),
-    #[error("store {0} has not been heard of lately")]
+    #[error("store {0} has not sent a heartbeat recently")]
     StoreSilent(u64),
     #[error("store {0} does not serve it")]
     StoreDown(u64),
@@ -176,7 +176,8 @@ pub enum Reason {
     #[error("{remaining} voters would remain, {needed} are needed")]
     TooFewVoters { remaining: usize, needed: usize },
     #[error(
-        "its table keeps one copy; replication.minAvailable 0 lets planned restarts take it away for a while"
+        "its table has only one replica; set replication.minAvailable to 0 to accept downtime during \
+         planned restarts"
     )]
     SingleReplicaTable,
     #[error("its leader is still on store {0}")]
@@ -340,14 +341,14 @@ impl<'a> Gate<'a> {
     /// What makes the question senseless, whatever the shards say.
     fn refuse_stores(&self) -> Option<String> {
         if self.question.stores.is_empty() || self.question.kind == DisruptionKind::Unspecified {
-            return Some("a disruption has a kind and stores".into());
+            return Some("a disruption needs a kind and at least one store".into());
         }
         for id in &self.question.stores {
             match self.state.store(*id).map(v1::StoreRecord::state) {
                 None => return Some(format!("there is no store {id}")),
                 // One that was removed under its lease is still asked for, so that the lease comes to its end.
                 Some(StoreState::StoreRemoved) if self.question.step == Step::Acquire => {
-                    return Some(format!("store {id} is removed for ever"));
+                    return Some(format!("store {id} was permanently removed"));
                 }
                 Some(_) => {}
             }
@@ -377,9 +378,7 @@ impl<'a> Gate<'a> {
             let refusal = StoreHolds::of(self.state, *id, reported(*id)).refusal(*id);
             // Written down first: its word ends with its process, and nobody could remove it after that.
             let is_unwritten = store.is_some_and(|s| s.state() == StoreState::StoreDraining && !s.emptied);
-            refusal.or_else(|| {
-                is_unwritten.then(|| format!("it is being written down that store {id} is empty"))
-            })
+            refusal.or_else(|| is_unwritten.then(|| format!("store {id} is still being recorded as empty")))
         })
     }
 

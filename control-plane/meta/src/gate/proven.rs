@@ -22,13 +22,13 @@ pub fn proven_up(
     let question = Question::stop(lease);
     let gate = Gate::new(state, observations, settings, now, &question);
     if lease.phase() != DisruptionPhase::CatchingUp {
-        let refusal = format!("disruption lease {} does not say CATCHING_UP", lease.lease_id);
+        let refusal = format!("disruption lease {} is not in phase CATCHING_UP", lease.lease_id);
         return Decision::Denied(Denial { refusal, ..Denial::default() });
     }
     // The lease's time is of another clock.
     let phase_since_ms = lease.phase_since_ms.saturating_add(CLOCK_SKEW_MS);
     if now.wall_ms < phase_since_ms {
-        let refusal = "too soon after the lease said CATCHING_UP".into();
+        let refusal = "the lease entered CATCHING_UP too recently".into();
         return Decision::Denied(Denial { refusal, ..Denial::default() });
     }
     // A decider that began later has heard nothing but later words.

@@ -54,7 +54,13 @@ impl Planner<'_> {
             // Only once the halt is written down, or the same copy would begin again.
             Some(_) if under_way(table).is_some_and(|migration| !migration.halted.is_empty()) => {
                 let action = Action::EndMove { shard_id, from_replica_id: moved.from_replica_id };
-                self.push(action, format!("the new replica of shard {shard_id} differs; the old one stays"));
+                self.push(
+                    action,
+                    format!(
+                        "the new replica of shard {shard_id} has a different checksum; the old replica is \
+                         kept"
+                    ),
+                );
             }
             _ => {}
         }
@@ -79,7 +85,7 @@ impl Planner<'_> {
         let ids: Vec<u64> = kept.iter().map(|r| r.replica_id).collect();
         let found = self.compare(table, leader, &ids, asked, majority(shard).max(ids.len()));
         if found.is_some_and(|found| found.state() == ComparisonState::ComparisonEqual) {
-            self.change(leader, shard, epoch_of(shard), kept, "its table is to have fewer replicas");
+            self.change(leader, shard, epoch_of(shard), kept, "its table's replication factor was lowered");
         }
     }
 
@@ -115,7 +121,7 @@ impl Planner<'_> {
                 attempt: migration.attempt,
                 replica_ids: asked,
             };
-            let reason = format!("an old copy of shard {shard_id} is to go");
+            let reason = format!("an old replica of shard {shard_id} is to be removed");
             self.push(Action::CompareReplicas { store_id, request }, reason);
             return None;
         };

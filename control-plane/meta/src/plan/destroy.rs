@@ -30,7 +30,7 @@ impl Planner<'_> {
         if self.view.state.is_purged(id) {
             return Some((
                 epoch_of(theirs),
-                format!("shard {id} was merged, never came to be, or its table was purged"),
+                format!("shard {id} was merged, was never created, or its table was purged"),
             ));
         }
         let record = self.view.state.shard(id)?;
@@ -51,7 +51,7 @@ impl Planner<'_> {
         // itself as a member: each change of members counts, so that would be another group of the same name.
         let is_later = |by: Epoch| by.covers(own) && (by.conf > own.conf || !listed(theirs));
         let agreed = !listed(actual) && is_later(epoch_of(actual)) && is_later(epoch);
-        agreed.then(|| (epoch, format!("shard {id} has other members since conf {}", epoch.conf)))
+        agreed.then(|| (epoch, format!("shard {id} has had different members since conf {}", epoch.conf)))
     }
 }
 

@@ -32,7 +32,7 @@ impl View<'_> {
         if self.state.store(store_id).map(|s| s.state()) == Some(StoreState::StoreDraining) {
             return Some(format!("store {store_id} is being drained"));
         }
-        self.fresh(store_id).is_some_and(|s| s.stopping).then(|| format!("store {store_id} ends"))
+        self.fresh(store_id).is_some_and(|s| s.stopping).then(|| format!("store {store_id} is shutting down"))
     }
 }
 
@@ -59,7 +59,8 @@ impl Planner<'_> {
             (!self.view.takes_more(r.store_id), led, r.store_id)
         };
         let Some(to) = shard.replicas.iter().filter(fit).min_by_key(rank).copied() else {
-            let text = "the leader stays: no other voter has caught up on a store that takes leaders";
+            let text = "the leader cannot be transferred: no other voter has caught up on a store that \
+                        accepts leaders";
             self.wait(shard.shard_id, leader.store_id, format!("{text}; {reason}"));
             return;
         };

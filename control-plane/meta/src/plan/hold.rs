@@ -64,13 +64,13 @@ impl View<'_> {
         let (step, reason) = if excused_stores.len() < record.excused_stores.len() {
             (
                 Step::ExcuseFewer(v1::Empty {}),
-                "a store that a person had excused is back or removed".to_owned(),
+                "a store that an administrator had exempted is back or removed".to_owned(),
             )
         } else if record.self_freeze.is_none() {
             let freeze = self.many_gone(is_disconnected)?;
-            (Step::Freeze(freeze), format!("{} of {} stores are gone at once", freeze.gone, freeze.of))
+            (Step::Freeze(freeze), format!("{} of {} stores are unavailable at once", freeze.gone, freeze.of))
         } else if self.many_gone(is_unheard).is_none() {
-            (Step::Thaw(v1::Empty {}), "enough stores are back, removed or given up".to_owned())
+            (Step::Thaw(v1::Empty {}), "enough stores are back, removed or replaced".to_owned())
         } else {
             return None;
         };
@@ -102,7 +102,7 @@ impl Planner<'_> {
             self.note_held(
                 Rule::ManyGone,
                 Subject::Cluster,
-                format!("{gone} of {of} stores were gone at once"),
+                format!("{gone} of {of} stores became unavailable at once"),
             );
         }
     }
@@ -120,8 +120,10 @@ impl Planner<'_> {
         };
         let spared: Vec<u64> = view.part().map(|store| store.store_id).filter(is_spared).collect();
         for id in spared {
-            let what =
-                format!("store {id} is not given up yet: so many are silent that the fault may be ours");
+            let what = format!(
+                "the replicas of store {id} are not replaced yet: so many stores are unresponsive that the \
+                 fault may lie with cluster control or its network"
+            );
             self.note_held(Rule::ManySilent, Subject::Store(id), what);
         }
     }
@@ -150,7 +152,7 @@ impl Planner<'_> {
             self.again(Due::Rule(super::balance::RULE), BUDGET_AGAIN_MS);
         }
         if shard_id != 0 {
-            self.wait(shard_id, 0, format!("{reason}; held: {}", self.view.state.why_held(rule)));
+            self.wait(shard_id, 0, format!("{reason}; blocked: {}", self.view.state.why_held(rule)));
         }
         self.note_held(rule, action.subject(), format!("{}: {reason}", action.name()));
         true
@@ -190,7 +192,7 @@ impl Planner<'_> {
             self.note_held(
                 Rule::Frozen,
                 Subject::Table(table.table_id),
-                format!("table {} is to move", table.name),
+                format!("table {} is waiting to move", table.name),
             );
         }
         self.mode == Mode::Frozen

@@ -39,14 +39,14 @@ impl Lost {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Removed => "is removed",
-            Self::Superseded => "gave its place to a store with an empty disk",
+            Self::Superseded => "was replaced by a store with an empty disk",
             Self::Down => "is down",
             Self::Overdue => "was stopped for longer than its disruption lease allows",
             Self::Missing => "does not have its replica",
-            Self::Faulty => "reports a fault of its replica",
+            Self::Faulty => "reports that its replica has failed",
             Self::Drained => "is being drained",
-            Self::ToRemove => "is under a lease to be removed",
-            Self::Moved => "is to give its replica to another store",
+            Self::ToRemove => "is under a disruption lease for its removal",
+            Self::Moved => "is moving its replica to another store",
         }
     }
 

@@ -193,13 +193,13 @@ impl Planner<'_> {
         staying.shard.as_mut()?.replicas.retain(|replica| home.stores.contains(&replica.store_id));
         let why = match self.choose(&staying, 1, Role::Learner) {
             Choice::Stores(stores) => return stores.first().copied(),
-            Choice::Busy => "every store that could take it receives others first".to_owned(),
+            Choice::Busy => "every store that could take it is busy receiving other replicas".to_owned(),
             Choice::Short(_, why) => {
-                self.note_short_of_spare(home.table, "it moves");
+                self.note_short_of_spare(home.table, "it is being moved");
                 format!("no store can take its replica: {why}")
             }
         };
-        self.wait(shard_of(record).shard_id, 0, format!("its table moves; {why}"));
+        self.wait(shard_of(record).shard_id, 0, format!("its table is being moved; {why}"));
         None
     }
 
@@ -222,23 +222,27 @@ impl Planner<'_> {
                 && view.now.wall_ms > moved.started_at_ms.saturating_add(CREATE_MS_MAX)
         };
         let why = match on(moved.to_store_id) {
-            _ if self.would_change_engine(home.table, moved) => "its table moves to another engine",
+            _ if self.would_change_engine(home.table, moved) => "its table is moving to another engine",
             _ if !moved.of_migration => return,
-            _ if on(moved.from_store_id).is_some_and(|old| home.has(record, old)) => "its table stays",
-            Some(new) if !home.has(record, new) => "its table belongs elsewhere now",
-            None if !home.stores.contains(&moved.to_store_id) => "its table belongs elsewhere now",
+            _ if on(moved.from_store_id).is_some_and(|old| home.has(record, old)) => {
+                "its table is no longer being moved"
+            }
+            Some(new) if !home.has(record, new) => "its table now belongs to another store cluster",
+            None if !home.stores.contains(&moved.to_store_id) => {
+                "its table now belongs to another store cluster"
+            }
             None if view.lease(moved.to_store_id).is_some() || view.lost(moved.to_store_id).is_some() => {
-                "the store that it was to go to goes away"
+                "the target store is being stopped or is unavailable"
             }
             None if view.refuses(moved.to_store_id).is_some() && self.is_older(moved) => {
-                "the store that it was to go to takes no replicas"
+                "the target store accepts no new replicas"
             }
-            None if view.refuses_copies(moved.to_store_id) => "the store that it was to go to refuses it",
+            None if view.refuses_copies(moved.to_store_id) => "the target store rejects the replica",
             // Writes, repair or the moves of another worker have filled it.
             None if view.is_fresh(moved.to_store_id)
                 && !view.fits(moved.to_store_id, view.live_bytes(shard.shard_id)) =>
             {
-                "the store that it was to go to has no room for it any more"
+                "the target store no longer has enough free space"
             }
             // Its target is kept for it, and repair may have no other.
             None if shard
@@ -246,14 +250,14 @@ impl Planner<'_> {
                 .iter()
                 .any(|r| view.lost_replica(r).is_some_and(|why| why != Lost::Moved)) =>
             {
-                "a replica must be made again first"
+                "a lost replica must be recreated first"
             }
-            Some(new) if is_never_made(new) => "its new replica is not made; the store's log says why",
+            Some(new) if is_never_made(new) => "its new replica was not created; see the target store's log",
             _ => return,
         };
         if move_step(view, moved).is_cancellable() {
             let action = Action::EndMove { shard_id: shard.shard_id, from_replica_id: moved.from_replica_id };
-            self.push(action, format!("the move of shard {} is given up: {why}", shard.shard_id));
+            self.push(action, format!("the move of shard {} is aborted: {why}", shard.shard_id));
         }
     }
 

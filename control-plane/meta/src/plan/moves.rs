@@ -58,7 +58,7 @@ impl fmt::Display for MoveStep {
             Self::CatchingUp { behind: None } => f.write_str("its new replica is catching up"),
             Self::Comparing => f.write_str("its checksums are being compared"),
             Self::Switching => f.write_str("its members are changing"),
-            Self::CleaningUp => f.write_str("the old copy is being removed"),
+            Self::CleaningUp => f.write_str("the old replica is being removed"),
             Self::Over(why) => f.write_str(why),
             Self::Unled => f.write_str("it waits for a leader of the shard"),
         }
@@ -68,7 +68,7 @@ impl fmt::Display for MoveStep {
 pub fn move_step(view: &View<'_>, replica_move: &v1::ReplicaMove) -> MoveStep {
     let (from, to) = (replica_move.from_store_id, replica_move.to_store_id);
     let Some(record) = view.state.shard(replica_move.shard_id) else {
-        return MoveStep::Over("its shard is gone");
+        return MoveStep::Over("its shard no longer exists");
     };
     let shard = shard_of(record);
     if view.state.table(shard.table_id).is_none_or(|t| t.state() == TableState::TableDeleted) {
@@ -86,11 +86,11 @@ pub fn move_step(view: &View<'_>, replica_move: &v1::ReplicaMove) -> MoveStep {
                 MoveStep::CleaningUp
             }
             Some(r) if r.role() == Role::Voter => MoveStep::Over("it has moved"),
-            _ => MoveStep::Over("another replica took the place of the one that was to move"),
+            _ => MoveStep::Over("the replica that was to move has been replaced by another"),
         };
     }
     if view.state.store(to).is_none_or(|s| s.state() == StoreState::StoreRemoved) {
-        return MoveStep::Over("the store that it was to go to is removed");
+        return MoveStep::Over("the target store was removed");
     }
     let Some((leader, actual)) = view.leader(shard.shard_id).and_then(|l| Some((l, l.shard()?))) else {
         return MoveStep::Unled;
@@ -105,7 +105,7 @@ pub fn move_step(view: &View<'_>, replica_move: &v1::ReplicaMove) -> MoveStep {
         // The only voter goes in two steps.
         Some(r) if r.role() == Role::Voter && has_too_many => MoveStep::Switching,
         Some(r) if r.role() == Role::Voter && epoch_of(actual).covers(epoch_of(shard)) => {
-            MoveStep::Over("the replica that was made took the place of another that was lost")
+            MoveStep::Over("the new replica replaced a lost replica instead")
         }
         Some(_) if is_voter(actual, to) => MoveStep::Switching,
         Some(r) if view.report(to, r.replica_id).is_none() => MoveStep::Creating,
@@ -137,7 +137,7 @@ impl Planner<'_> {
                     *replica_move;
                 let action = Action::EndMove { shard_id, from_replica_id };
                 let from_to = format!("from store {from_store_id} to store {to_store_id}");
-                self.push(action, format!("the move of shard {shard_id} {from_to} is over: {why}"));
+                self.push(action, format!("the move of shard {shard_id} {from_to} has ended: {why}"));
             }
         }
     }

@@ -15,8 +15,8 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use undb_proto::v1::{self, Role, StoreState};
 
-const NO_ROOM: &str = "has too little free disk";
-const REFUSES_COPIES: &str = "has refused copies; the log of cluster control says why";
+const NO_ROOM: &str = "has too little free disk space";
+const REFUSES_COPIES: &str = "has rejected new replicas; see the log of cluster control";
 const WEIGHS_BYTES_MIN: u64 = 1 << 20;
 
 /// What stores give and get, with what this plan adds.
@@ -84,7 +84,7 @@ impl<'a> Planner<'a> {
             let is_promised = offer.store.store_id == promised;
             let is_shunned = role == Role::Learner && offer.refuses_copies;
             let for_copy = is_crowded.then_some(NO_ROOM).or(is_shunned.then_some(REFUSES_COPIES));
-            offer.refuses.or(for_copy).or(is_promised.then_some("is kept for a move"))
+            offer.refuses.or(for_copy).or(is_promised.then_some("is reserved for a move"))
         };
         let is_unused =
             |offer: &&Offer<'_>| shard.replicas.iter().all(|r| r.store_id != offer.store.store_id);
@@ -181,11 +181,14 @@ impl<'a> Planner<'a> {
         }
         if !self.receives_more(to) {
             let limit = self.view.settings.moves_per_store_max;
-            return Err(format!("store {to} receives {limit} replicas already, as many as it may at a time"));
+            return Err(format!("store {to} is already receiving {limit} replicas, the maximum at a time"));
         }
         let bytes = self.view.live_bytes(replica_move.shard_id);
         if !self.has_room(to, bytes) {
-            return Err(format!("store {to} has no room for {bytes} bytes beside what it receives already"));
+            return Err(format!(
+                "store {to} has no space for {bytes} bytes in addition to the replicas that it is already \
+                 receiving"
+            ));
         }
         self.add_replica(to, Role::Learner, bytes);
         Ok(to)
@@ -247,7 +250,7 @@ impl<'a> View<'a> {
             return Some("is under a disruption lease");
         }
         match self.fresh(store_id) {
-            None => Some("is silent"),
+            None => Some("is unresponsive"),
             Some(seen) if seen.stopping => Some("is stopping"),
             Some(seen) => (!has_free(&seen.stats, 0)).then_some(NO_ROOM),
         }

@@ -116,15 +116,18 @@ impl<'a> Planner<'a> {
             return false;
         }
         let why = match median {
-            Some(_) => format!("shard {id} is asked {load} times a second"),
+            Some(_) => format!("shard {id} serves {load} requests per second"),
             None => format!("shard {id} has {} MiB in {} records", report.live_bytes >> 20, report.live_keys),
         };
         let obstacle = match median {
             _ if self.has_sled(record) => {
-                "engine sled would copy it while writes wait; move the table, or split it by hand"
+                "the sled engine would block writes while it copies the shard; move the table, or split the \
+                 shard manually"
             }
-            None if report.is_unsplittable => "all of them have one hash key",
-            _ if !self.may_reshape(record, leader) => "that waits until all its replicas are there and stay",
+            None if report.is_unsplittable => "all its records have the same hash key",
+            _ if !self.may_reshape(record, leader) => {
+                "the split waits until all its replicas are available and none is moving"
+            }
             Some(key) => {
                 self.step(record, Step::BeginSplit(key.clone()), why);
                 return true;
@@ -173,7 +176,7 @@ impl<'a> Planner<'a> {
         self.step(
             left,
             Step::BeginMerge(id),
-            format!("shards {} and {id} are small and quiet", shard_of(left).shard_id),
+            format!("shards {} and {id} are small and idle", shard_of(left).shard_id),
         );
         true
     }
@@ -210,8 +213,7 @@ impl<'a> Planner<'a> {
             .find(is_away)
             .map(|r| format!("store {} does not serve it", r.store_id));
         away.or_else(|| {
-            (view.now.wall_ms > record.shaped_at_ms.saturating_add(ms_max))
-                .then(|| "it takes too long".into())
+            (view.now.wall_ms > record.shaped_at_ms.saturating_add(ms_max)).then(|| "it timed out".into())
         })
     }
 
@@ -226,15 +228,15 @@ impl<'a> Planner<'a> {
         };
         if epoch_of(actual).version > version {
             return match keys_of(actual).contains(&keys_of(heir).start) {
-                true => self.step(record, Step::GiveUp(v1::Empty {}), format!("shard {id} stays whole")),
+                true => self.step(record, Step::GiveUp(v1::Empty {}), format!("shard {id} is not split")),
                 false => self.step(record, Step::Finish(v1::Empty {}), format!("shard {id} has been split")),
             };
         }
         let has_others = epoch_of(actual).conf > epoch_of(shard_of(record)).conf;
         if let Some(why) =
-            self.obstacle(record, SPLIT_MS_MAX).or(has_others.then(|| "it has other members".into()))
+            self.obstacle(record, SPLIT_MS_MAX).or(has_others.then(|| "its members have changed".into()))
         {
-            let reason = format!("the split of shard {id} is given up: {why}");
+            let reason = format!("the split of shard {id} is aborted: {why}");
             return self.order(leader.store_id, id, version + 1, Order::Settle(v1::Empty {}), reason);
         }
         let is_prepared =
@@ -279,7 +281,7 @@ impl<'a> Planner<'a> {
         }
         let obstacle = self.obstacle(left, MERGE_MS_MAX).or_else(|| self.obstacle(right, MERGE_MS_MAX));
         if let Some(why) = obstacle.filter(|_| !is_over) {
-            let reason = format!("the merge of shards {id} and {right_id} is given up: {why}");
+            let reason = format!("the merge of shards {id} and {right_id} is aborted: {why}");
             return self.order(
                 leader.store_id,
                 id,
@@ -298,7 +300,7 @@ impl<'a> Planner<'a> {
             return self.step(
                 left,
                 Step::GiveUp(v1::Empty {}),
-                format!("shard {id} does not take shard {right_id}"),
+                format!("shard {id} is not merged with shard {right_id}"),
             );
         }
         let Some(theirs) = theirs else { return };
@@ -315,14 +317,14 @@ impl<'a> Planner<'a> {
                 format!("shard {right_id} is to be merged"),
             );
         } else if theirs.shard().is_some_and(|shard| epoch_of(shard).version >= thawed) {
-            self.step(left, Step::GiveUp(v1::Empty {}), format!("shards {id} and {right_id} stay apart"));
+            self.step(left, Step::GiveUp(v1::Empty {}), format!("shards {id} and {right_id} are not merged"));
         } else {
             self.order(
                 theirs.store_id,
                 right_id,
                 thawed,
                 Order::Settle(v1::Empty {}),
-                "its merge cannot happen any more",
+                "its merge is no longer possible",
             );
         }
     }

@@ -78,8 +78,8 @@ impl Planner<'_> {
                 None => self.step(left, Step::ResumeMerge(shard.shard_id), reason),
                 Some(store_id) => {
                     let why = format!(
-                        "it is frozen for a merge, metadata was restored, and its keys may be on store {store_id} by now; \
-                         start that, or `undb remove store {store_id} --lost`"
+                        "it is frozen for a merge, metadata was restored, and its keys may now be on store \
+                         {store_id}; start that store, or run `undb remove store {store_id} --lost`"
                     );
                     self.wait(shard.shard_id, store_id, why);
                 }
@@ -101,11 +101,11 @@ impl Planner<'_> {
         self.strays.insert(shard.table_id, strays);
         self.again(Due::Shard(shard.shard_id), LOOK_INTO_HOLES_MS);
         if shards.is_empty() {
-            let why = "it is a hole: no store had its keys when metadata was rebuilt";
+            let why = "its key range is missing: no store had its keys when metadata was rebuilt";
             return self.wait(shard.shard_id, 0, why);
         }
         let ids = Vec::from_iter(shards.iter().map(|found| found.shard_id));
-        let reason = format!("shards {ids:?} are back, with keys that were a hole");
+        let reason = format!("shards {ids:?} are back, with keys that were missing");
         self.step(hole, Step::Adopt(v1::FoundShards { shards }), reason);
     }
 

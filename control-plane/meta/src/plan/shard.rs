@@ -57,7 +57,7 @@ impl<'a> Planner<'a> {
         }
         if let Some(actual) = actual.filter(has_changed) {
             let record = v1::ShardRecord { bootstrapping: false, ..self.as_reported(record, actual) };
-            self.push(Action::PutShard { record }, format!("shard {id} was made long ago"));
+            self.push(Action::PutShard { record }, format!("shard {id} already exists on its stores"));
             return;
         }
         if shard.replicas.is_empty() {
@@ -84,7 +84,10 @@ impl<'a> Planner<'a> {
         let all_there = awaited.iter().all(|r| self.view.report(r.store_id, r.replica_id).is_some());
         if all_there && actual.is_some() && awaited.len() > shard.replicas.len() / 2 {
             let record = v1::ShardRecord { bootstrapping: false, ..record.clone() };
-            self.push(Action::PutShard { record }, format!("the first replicas of shard {id} are there"));
+            self.push(
+                Action::PutShard { record },
+                format!("the first replicas of shard {id} have been created"),
+            );
         }
     }
 
@@ -119,7 +122,7 @@ impl<'a> Planner<'a> {
         if leader.report.joint {
             let replicas =
                 begun(&leader, actual).unwrap_or_else(|| self.wanted(table, shard, actual, &leader));
-            self.change(&leader, shard, epoch, replicas, "a change of members is half done");
+            self.change(&leader, shard, epoch, replicas, "a membership change is incomplete");
             return;
         }
         // Not when a copy is missing: the gate waits for that one, so the lease would wait for itself.
@@ -152,13 +155,13 @@ impl<'a> Planner<'a> {
         let learner = shard.replicas.iter().find(|r| r.role() == Role::Learner);
         match learner.copied() {
             Some(learner) if draining => {
-                self.unlist(record, learner.replica_id, format!("{why}; a new replica would be in its way"));
+                self.unlist(record, learner.replica_id, format!("{why}; a new replica would delay it"));
             }
             None if draining && self.remove_strangers(shard, actual, leader) => {}
             _ => {}
         }
         if learner.is_some() || shard.replicas.iter().any(|r| self.view.lost_replica(r).is_some()) {
-            self.wait(shard.shard_id, store_id, format!("its members stay as they are: {why}"));
+            self.wait(shard.shard_id, store_id, format!("its membership cannot change now: {why}"));
         }
     }
 
@@ -213,8 +216,12 @@ impl<'a> Planner<'a> {
             && self.view.report(learner.store_id, learner.replica_id).is_none();
         if gone || is_refused || !needed {
             let reason = match gone {
-                true => format!("store {} went away before shard {id} was there", learner.store_id),
-                false if is_refused => format!("store {} refuses the copy of shard {id}", learner.store_id),
+                true => {
+                    format!("store {} became unavailable before it had received shard {id}", learner.store_id)
+                }
+                false if is_refused => {
+                    format!("store {} rejects the new replica of shard {id}", learner.store_id)
+                }
                 false => format!("shard {id} needs no more replicas"),
             };
             self.unlist(record, learner.replica_id, reason);
@@ -237,7 +244,7 @@ impl<'a> Planner<'a> {
             // A leader that is removed from its group steps down, and the shard would wait for an election.
             // The only voter has nobody to hand over to: its store makes the learner a voter first.
             if !kept(leader.report.replica_id) && voters().count() > 1 {
-                self.hand_over(shard, leader, "its store is to give its replica away");
+                self.hand_over(shard, leader, "its replica is moving to another store");
             } else if !self.awaits_checksums(table, shard, leader, &replicas) {
                 self.change(leader, shard, epoch_of(actual), replicas, "the new replica has caught up");
             }
@@ -252,7 +259,7 @@ impl<'a> Planner<'a> {
         if stranger {
             let is_kept = |r: &&v1::Replica| r.role() != Role::Learner || listed(r);
             let replicas = actual.replicas.iter().filter(is_kept).copied().collect();
-            self.change(leader, shard, epoch_of(actual), replicas, "a learner was given up");
+            self.change(leader, shard, epoch_of(actual), replicas, "a learner was abandoned");
         }
         stranger
     }
@@ -272,8 +279,8 @@ impl<'a> Planner<'a> {
         let reason = match lost {
             Some((why, store_id)) => format!("store {store_id} {why}"),
             None if changes_factor(table, count) => return,
-            None if count < wanted => format!("{count} of {wanted} replicas are there"),
-            None if count > wanted => format!("{count} replicas are there, {wanted} are wanted"),
+            None if count < wanted => format!("{count} of {wanted} replicas exist"),
+            None if count > wanted => format!("{count} replicas exist, {wanted} are wanted"),
             None => return,
         };
         // Before a learner is placed: where there is one replica too many, a lost one can simply go.
@@ -303,7 +310,7 @@ impl<'a> Planner<'a> {
         let may_wait = planned.filter(|_| !matches!(lost, Some((Lost::Moved, _))));
         if let Some(store_id) = may_wait.filter(|_| self.holds_leaving(table, shard_of(record), reason)) {
             let why = self.view.state.why_held(v1::Rule::Frozen);
-            return self.wait(id, store_id, format!("{reason}; held: {why}"));
+            return self.wait(id, store_id, format!("{reason}; blocked: {why}"));
         }
         if let Some(store_id) = planned.filter(|id| !self.gives_more(*id)) {
             let limit = self.view.settings.moves_per_store_max;
@@ -333,7 +340,7 @@ impl<'a> Planner<'a> {
                 self.wait(
                     id,
                     from,
-                    format!("{reason}; every store that could take it receives others first"),
+                    format!("{reason}; every store that could take it is busy receiving other replicas"),
                 );
             }
             Choice::Short(..) => {

@@ -23,8 +23,9 @@ impl Planner<'_> {
                 }
                 let state = StoreState::StoreRemoved as i32;
                 let op = v1::SetStoreState { store_id: id, state, expected_revision, ..Default::default() };
-                let text =
-                    format!("another store took the place of store {id}, and all that it held is made again");
+                let text = format!(
+                    "store {id} was replaced by another store, and all its replicas have been recreated"
+                );
                 self.push(Action::SetStore(op), text);
             } else if store.state() == StoreState::StoreDraining && !store.emptied && self.says_nothing(id) {
                 let state = StoreState::StoreDraining as i32;
@@ -32,7 +33,7 @@ impl Planner<'_> {
                     v1::SetStoreState { store_id: id, state, expected_revision, emptied: true, lost: None };
                 self.push(
                     Action::SetStore(op),
-                    format!("store {id} is drained, and says that it holds nothing"),
+                    format!("store {id} is drained, and reports that it holds nothing"),
                 );
             }
         }
@@ -43,8 +44,8 @@ impl Planner<'_> {
             self.view.part().filter_map(|s| Some((s.store_id, self.view.silence_to_note(s)?))).collect();
         for (store_id, silent_ms) in noted {
             let reason = match silent_ms {
-                0 => format!("store {store_id} was heard of again"),
-                ms => format!("store {store_id} has been silent for {} s", ms / 1000),
+                0 => format!("store {store_id} is responding again"),
+                ms => format!("store {store_id} has been unresponsive for {} s", ms / 1000),
             };
             self.push(Action::NoteSilence(v1::NoteSilence { store_id, silent_ms }), reason);
         }

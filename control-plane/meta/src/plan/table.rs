@@ -74,7 +74,7 @@ impl Planner<'_> {
                 let op = v1::BeginPurge { table_id: table.table_id, clock_ms };
                 self.push(
                     Action::BeginPurge(op),
-                    format!("the time of deleted table {} is over", table.name),
+                    format!("the retention period of deleted table {} has ended", table.name),
                 );
             }
             return;

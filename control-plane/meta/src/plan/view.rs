@@ -132,8 +132,8 @@ impl<'a> View<'a> {
         let silent = self.part().map(|s| s.store_id).find(|id| !has_spoken(*id));
         silent.map(|store_id| {
             format!(
-                "may be on store {store_id}, which has not been heard of since metadata was restored from an \
-                 older copy; start it, or `undb remove store {store_id} --lost`"
+                "may be on store {store_id}, which has not reported since metadata was restored from an \
+                 older copy; start it, or run `undb remove store {store_id} --lost`"
             )
         })
     }

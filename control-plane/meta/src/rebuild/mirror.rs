@@ -41,7 +41,7 @@ pub(super) fn work_in(mut sources: Sources, findings: &mut Vec<v1::Finding>) -> 
     if !is_ours(&mirror.state, &sources) {
         findings.push(finding(
             "Ignored",
-            format!("the {whose} is of another cluster, or from before its cold backup"),
+            format!("the {whose} belongs to another cluster, or predates its cold backup"),
         ));
         return (sources, MirrorUse::default());
     }
@@ -53,7 +53,7 @@ pub(super) fn work_in(mut sources: Sources, findings: &mut Vec<v1::Finding>) -> 
         |image: &v1::MetaImage| (image.cluster.as_ref().map_or(0, |c| c.incarnation), image.revision);
     let mut later = Backup::of(&mirror.state);
     if sources.backup.as_ref().is_some_and(|kept| moment(&kept.image) >= moment(&later.image)) {
-        used.lines.push("It is no later than the cold backup, and only names shards.".into());
+        used.lines.push("It is no later than the cold backup, and is used only to identify shards.".into());
     } else {
         let is_last_word = is_last_word(&mirror, &sources);
         let kept = sources.backup.take().unwrap_or_default();
@@ -61,12 +61,13 @@ pub(super) fn work_in(mut sources: Sources, findings: &mut Vec<v1::Finding>) -> 
         if !is_last_word {
             let left_out = take_no_more_than(&kept.image, &mut later);
             used.lines.push(format!(
-                "Metadata may have changed after it. Rights that the cold backup does not have alike are left out: {}.",
+                "Metadata may have changed since then. Permissions that differ from the cold backup are \
+                 left out: {}.",
                 named(&left_out)
             ));
         }
         used.changed = differing(&kept.image, &later.image);
-        used.lines.push(format!("From it, and not from a cold backup: {}.", named(&used.changed)));
+        used.lines.push(format!("Taken from the mirror, not from a cold backup: {}.", named(&used.changed)));
         sources.backup = Some(later);
     }
     sources.mirrors.push(as_routes(&mirror.state));

@@ -93,13 +93,14 @@ pub fn rebuild(sources: &Sources) -> Result<Rebuilt, String> {
     let kept = image.cluster.take().unwrap_or_default();
     if sources.backup.is_some() && kept.cluster_id != sources.cluster_id {
         return Err(format!(
-            "the cold backup is of cluster {0}, and this member of {1}; write cluster_id = \"{0}\" into its configuration, \
-             move its directory away, and start it again",
+            "the cold backup belongs to cluster {0}, but this member to {1}; set cluster_id = \"{0}\" in \
+             its configuration, move its directory away, and restart it",
             kept.cluster_id, sources.cluster_id
         ));
     }
     for mirror in sources.mirrors.iter().filter(|mirror| mirror.cluster_id != sources.cluster_id) {
-        findings.push(finding("Ignored", format!("a router's file is of cluster {}", mirror.cluster_id)));
+        findings
+            .push(finding("Ignored", format!("a router's file belongs to cluster {}", mirror.cluster_id)));
     }
     let stocks = stores::counted(sources, &image.stores, &mut findings);
     stores::refuse_other_history(&stocks, &image.stores)?;
@@ -108,13 +109,13 @@ pub fn rebuild(sources: &Sources) -> Result<Rebuilt, String> {
         let other = sources.stocks.iter().find(|stock| stock.cluster_id != sources.cluster_id);
         let hint = other.map(|v1::Stock { address, cluster_id, .. }| {
             format!(
-                ". If the one at {address} is meant, write cluster_id = \"{cluster_id}\" into the configuration of this \
-                 member, move its directory away, and start it again"
+                ". To recover the cluster of the store at {address}, set cluster_id = \"{cluster_id}\" in \
+                 this member's configuration, move its directory away, and restart it"
             )
         });
         let hint = hint.unwrap_or_default();
         return Err(format!(
-            "no store of this cluster answers; start them, or name one with --store HOST:PORT{hint}"
+            "no store of this cluster answers; start the stores, or name one with --store HOST:PORT{hint}"
         ));
     }
     let mut cluster = cluster(sources, &stocks, kept.clone());
@@ -154,9 +155,12 @@ pub fn holes_and_copies(state: &State, table: &v1::TableRecord, stocks: &[v1::St
     let found = |(hole, stores): (&v1::Shard, BTreeSet<u64>)| {
         let store_ids = Vec::from_iter(stores);
         let message = match store_ids.is_empty() {
-            true => "no store that answers has these keys".to_owned(),
+            true => "no reachable store has these keys".to_owned(),
             false => {
-                format!("stores {store_ids:?} have a copy, which serves when a majority of its shard is back")
+                format!(
+                    "stores {store_ids:?} have a replica, which serves again when a majority of its shard \
+                     is back"
+                )
             }
         };
         let (table, shard_id, range) = (table.name.clone(), hole.shard_id, hole.range.clone());
@@ -214,7 +218,7 @@ fn seal(mut image: v1::MetaImage, sources: &Sources, stocks: &[&v1::Stock]) -> R
     let epoch = highest(stocks.iter().map(|stock| stock.seen_control_lease).chain(mirrored)) + LEASES_UNSEEN;
     image.control_lease = Some(v1::ControlLease { epoch, ..Default::default() });
     (image.format_version, image.revision, image.now_ms) = (crate::FORMAT_VERSION, revision, sources.now_ms);
-    let why = "metadata was rebuilt; what its report names may need a person";
+    let why = "metadata was rebuilt; an administrator should review the recovery report";
     image.interception = Some(crate::intercept::begin_frozen("undb meta recover", why, sources.now_ms));
     let mut state = State::from_image(image).map_err(|error| error.to_string())?;
     state.give_roll_groups();
@@ -222,8 +226,8 @@ fn seal(mut image: v1::MetaImage, sources: &Sources, stocks: &[&v1::Stock]) -> R
     match state.check().first() {
         None => Ok(state),
         Some(broken) => Err(format!(
-            "what the sources say does not fit together: {broken}; leave out the router's file, or stop the store or \
-             the control process, that says it"
+            "the sources contradict each other: {broken}; leave out the router's file, or stop the store or \
+             control process, that causes the conflict"
         )),
     }
 }

@@ -28,18 +28,20 @@ pub(super) fn counted<'a>(
     for stock in &sources.stocks {
         let (id, address) = (stock.store_id, &stock.address);
         let why = match counted.get(&id) {
-            _ if stock.cluster_id != sources.cluster_id => format!("it is of cluster {}", stock.cluster_id),
-            _ if !is_id(id) || stock.uuid.is_empty() => "it does not say who it is".into(),
-            _ if removed.contains(&id) => "it was removed for ever".into(),
+            _ if stock.cluster_id != sources.cluster_id => {
+                format!("it belongs to cluster {}", stock.cluster_id)
+            }
+            _ if !is_id(id) || stock.uuid.is_empty() => "it did not report a valid identity".into(),
+            _ if removed.contains(&id) => "it was permanently removed".into(),
             // Asked under two names.
             Some(first) if first.address == *address => continue,
-            Some(first) => format!("it runs at {} too; stop the one that is a copy", first.address),
+            Some(first) => format!("it is also running at {}; stop the duplicate", first.address),
             None => {
                 counted.insert(id, stock);
                 continue;
             }
         };
-        let message = format!("store {id} at {address} does not count: {why}");
+        let message = format!("store {id} at {address} is ignored: {why}");
         findings.push(v1::Finding { store_ids: vec![id], ..finding("Ignored", message) });
     }
     counted.into_values().collect()
@@ -54,8 +56,9 @@ pub(super) fn refuse_other_history(stocks: &[&v1::Stock], kept: &[v1::StoreRecor
         stocks.iter().find(|stock| uuids.get(&stock.store_id).is_some_and(|uuid| **uuid != stock.uuid));
     other.map_or(Ok(()), |stock| {
         Err(format!(
-            "store {} at {} is not the one that the cold backup has under this id: one of the two is of an earlier \
-             cluster of the same id. Stop that store, or start this member with a begun_file and an empty database",
+            "store {} at {} is not the store that the cold backup has under this id: one of the two \
+             belongs to an earlier cluster with the same id. Stop that store, or start this member with a \
+             begun_file and an empty database",
             stock.store_id, stock.address
         ))
     })
@@ -112,7 +115,7 @@ fn nameless(store_id: u64) -> v1::StoreRecord {
 
 fn missing(store: &v1::StoreRecord) -> v1::Finding {
     let id = store.store_id;
-    let place = if store.address.is_empty() { "an address that nobody knows" } else { &store.address };
+    let place = if store.address.is_empty() { "an unknown address" } else { &store.address };
     let message = format!(
         "store {id} at {place} does not answer; if its disk exists, start it. It may also come back later"
     );

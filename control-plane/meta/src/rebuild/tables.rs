@@ -122,14 +122,14 @@ impl<'a> Known<'a> {
         let table = left_over.unwrap_or_else(|| self.as_stores_have_it(table_id, claims));
         if !is_held && (is_dropped || !members().any(|r| self.is_missing(r.store_id))) {
             let message = format!(
-                "table {} is only remembered by a router or by control, and no store has it",
+                "table {} is known only to a router or to cluster control, and no store has it",
                 table.name
             );
             findings.push(v1::Finding { table: table.name, ..finding("Ignored", message) });
             return None;
         }
         let why = match is_dropped {
-            true => "it was dropped, and stores still have replicas of it; delete it unless it is wanted",
+            true => "it was dropped, but stores still have replicas of it; delete it unless you need it",
             false => "the cold backup does not have it; check its spec, and set its quota again",
         };
         Some(Draft { table, reviews: vec![why.into()], is_unknown: true, is_dropped })
@@ -178,7 +178,8 @@ impl<'a> Known<'a> {
             (table.deleted_at_ms, table.deleted_clock_ms) = (self.sources.now_ms, self.clock_ms);
             (table.purge_after_ms, table.purging) = (self.sources.now_ms + TABLE_RETENTION_MS, false);
             let message = format!(
-                "table {0} is deleted, and is kept for 7 days from now; `undb undelete table {0}` brings it back",
+                "table {0} is deleted, and is retained for 7 days from now; `undb undelete table {0}` \
+                 restores it",
                 table.name
             );
             findings.push(v1::Finding { table: table.name.clone(), ..finding("DeletedTable", message) });
@@ -199,12 +200,16 @@ impl<'a> Known<'a> {
         // that of a replica on its way.
         let copies = held.map(voters).filter(|copies| copies % 2 == 1 && *copies > table.replication).max();
         if let Some(copies) = copies.filter(|_| under_way(table).is_none()) {
-            draft.reviews.push(format!("shards of it have {copies} copies, not {}", table.replication));
+            draft
+                .reviews
+                .push(format!("some of its shards have {copies} replicas, not {}", table.replication));
             (table.replication, table.min_available) = (copies, copies / 2 + 1);
         }
         if let Some(migration) = table.migrations.last_mut().filter(|migration| is_under_way(migration)) {
             migration.halted = "metadata was rebuilt; resume the move if it is still wanted".into();
-            draft.reviews.push(format!("its move {} is halted until a person resumes it", migration.name));
+            draft
+                .reviews
+                .push(format!("its move {} is halted until an administrator resumes it", migration.name));
         }
     }
 
@@ -267,7 +272,7 @@ impl Draft {
             return;
         }
         if !self.is_dropped {
-            self.reviews.push(format!("a later table has its name `{}`", table.name));
+            self.reviews.push(format!("a newer table uses its name `{}`", table.name));
         }
         let stem: String = table.name.chars().take(NAME_KEPT_MAX).collect();
         table.name = format!("{}-{}", if stem.is_empty() { "table" } else { &stem }, table.table_id);
@@ -300,7 +305,7 @@ impl Draft {
         table.metadata.annotations.insert(REVIEW.into(), why.clone());
         record.spec_json = Object::Table(table).to_json();
         let kind = if self.is_unknown { "UnknownTable" } else { "ChangedTable" };
-        let message = format!("table {} comes back for review: {why}", record.name);
+        let message = format!("table {} is restored for review: {why}", record.name);
         findings.push(v1::Finding { table: record.name.clone(), ..finding(kind, message) });
         record
     }
@@ -319,8 +324,8 @@ fn about(claim: &Claim, kind: &str, message: String) -> v1::Finding {
 fn overlap(claim: &Claim) -> Option<v1::Finding> {
     let (id, holders) = (claim.shard.shard_id, &claim.holders);
     let why = match claim.weight {
-        Weight::Unborn => "was made for a split that has not happened",
-        Weight::Memberless | Weight::Sure => "has keys that are a later shard's",
+        Weight::Unborn => "was created for a split that did not happen",
+        Weight::Memberless | Weight::Sure => "has keys that belong to a newer shard",
     };
     let message = format!("shard {id} {why}; it serves nothing, and stays on stores {holders:?}");
     (!holders.is_empty()).then(|| about(claim, "Overlap", message))
@@ -335,7 +340,7 @@ fn no_quorum(claim: &Claim) -> Option<v1::Finding> {
              majority is back"
         ),
         Weight::Unborn | Weight::Memberless => {
-            format!("the replicas of shard {id} on stores {holders:?} are damaged, or have not begun")
+            format!("the replicas of shard {id} on stores {holders:?} are corrupted or uninitialized")
         }
     };
     (!claim.has_quorum).then(|| about(claim, "NoQuorum", message))
@@ -347,7 +352,7 @@ fn hole_finding(piece: &Piece<'_>, shard_id: u64) -> v1::Finding {
         remembered.iter().flat_map(|shard| &shard.replicas).map(|r| r.store_id).collect();
     let hint =
         remembered.map(|s| format!("; they were last known as shard {} on stores {store_ids:?}", s.shard_id));
-    let message = format!("no store that answers has these keys{}", hint.unwrap_or_default());
+    let message = format!("no reachable store has these keys{}", hint.unwrap_or_default());
     v1::Finding { shard_id, range: Some(piece.range.clone().into()), store_ids, ..finding(HOLE, message) }
 }
 
@@ -367,7 +372,10 @@ pub(super) fn add_store_clusters(image: &mut v1::MetaImage, findings: &mut Vec<v
         }
         let mut class = StoreCluster::new(StoreCluster::KIND, &name, spec);
         if table.is_none() {
-            class.metadata.annotations.insert(REVIEW.into(), "no table says which engine it had".into());
+            class
+                .metadata
+                .annotations
+                .insert(REVIEW.into(), "its engine could not be determined from any table".into());
         }
         let spec_json = Object::StoreCluster(class).to_json();
         let message = format!("the cold backup does not have StoreCluster {name}; apply it again");

@@ -32,7 +32,7 @@ impl State {
     pub(crate) fn note_audit(&mut self, op: v1::NoteAudit) -> Done {
         self.require(Feature::Access, "the audit log")?;
         if op.entries.len() > ENTRIES_MAX {
-            return Err(Reject::invalid(format!("entries come {ENTRIES_MAX} at a time at most")));
+            return Err(Reject::invalid(format!("at most {ENTRIES_MAX} entries can be written at a time")));
         }
         if op.entries.is_empty() {
             return unchanged(v1::MetaResult::default());

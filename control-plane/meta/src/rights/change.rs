@@ -24,7 +24,10 @@ impl State {
     /// What the command would change; empty: nothing.
     pub fn rights_after(&self, op: v1::ChangeRights) -> Result<v1::Rights, Reject> {
         self.require(Feature::Access, "a tenant, a user or a policy")?;
-        match op.change.ok_or_else(|| Reject::invalid("it names no change that this build knows"))? {
+        match op
+            .change
+            .ok_or_else(|| Reject::invalid("the request contains no change that this version supports"))?
+        {
             Change::PutTenant(tenant) => Ok(self.put_tenant(tenant)),
             Change::DeleteTenant(name) => self.delete_tenant(name),
             Change::PutPolicy(policy) => self.put_policy(policy),
@@ -68,7 +71,7 @@ impl State {
         self.require_tenant(&policy.tenant)?;
         let old = self.policies().get(&policy.name);
         if let Some(old) = old.filter(|old| old.tenant != policy.tenant) {
-            let message = format!("policy {} is of tenant {}; use another name", old.name, old.tenant);
+            let message = format!("policy {} belongs to tenant {}; use another name", old.name, old.tenant);
             return Err(Reject::conflict(message));
         }
         if old.is_some_and(|old| *old == v1::PolicyRecord { revision: old.revision, ..policy.clone() }) {
@@ -114,8 +117,9 @@ impl State {
         let mut user = self.user(&op.user)?.clone();
         if op.hash.len() != HASH_BYTES || op.note.len() > NOTE_BYTES_MAX || op.note.contains(char::is_control)
         {
-            let message =
-                format!("a token has a SHA-256 hash, and a note of up to {NOTE_BYTES_MAX} printable bytes");
+            let message = format!(
+                "a token needs a SHA-256 hash, and a note of at most {NOTE_BYTES_MAX} printable bytes"
+            );
             return Err(Reject::invalid(message));
         }
         if user.tokens.iter().any(|token| token.hash == op.hash) {
@@ -124,8 +128,10 @@ impl State {
         let now_ms = self.access_time_ms();
         user.tokens.retain(|token| token.expires_at_ms == 0 || token.expires_at_ms > now_ms);
         if user.tokens.len() >= TOKENS_MAX {
-            let message =
-                format!("user {} has {TOKENS_MAX} tokens; `undb access revoke` one first", user.name);
+            let message = format!(
+                "user {} already has {TOKENS_MAX} tokens; revoke one first with `undb access revoke`",
+                user.name
+            );
             return Err(Reject::conflict(message));
         }
         let expires_at_ms = if op.ttl_ms == 0 { 0 } else { now_ms.saturating_add(op.ttl_ms) };
@@ -154,12 +160,12 @@ impl State {
     }
 
     fn user(&self, name: &str) -> Result<&v1::UserRecord, Reject> {
-        let missing = || format!("there is no user {name:.80}; `undb access add-user` makes one");
+        let missing = || format!("there is no user {name:.80}; create it with `undb access add-user`");
         self.users().get(name).ok_or_else(|| Reject::new(ErrorCode::NotFound, missing()))
     }
 
     fn require_tenant(&self, name: &str) -> Result<(), Reject> {
-        let missing = || format!("there is no tenant {name:.80}; apply a Tenant of this name first");
+        let missing = || format!("there is no tenant {name:.80}; apply a Tenant with this name first");
         self.tenants().get(name).map(drop).ok_or_else(|| Reject::new(ErrorCode::NotFound, missing()))
     }
 
@@ -169,7 +175,8 @@ impl State {
         let of_policy = self.policies_of(subject).next().map(|policy| &policy.tenant);
         match of_user.or(of_policy).filter(|other| *other != tenant) {
             Some(other) => Err(Reject::conflict(format!(
-                "{subject} is of tenant {other}, and nobody is of two; give tenant {tenant} a subject of its own"
+                "{subject} belongs to tenant {other}, and a subject cannot belong to two tenants; give \
+                 tenant {tenant} its own subject"
             ))),
             None => Ok(()),
         }

@@ -61,8 +61,8 @@ impl State {
         let mut signing = v1::Signing::clone(&self.rights.signing);
         let key =
             op.key.filter(|key| key.key_id != 0).ok_or_else(|| Reject::invalid("the key is missing"))?;
-        let signer =
-            Signer::new(key.key_id, &key.seed).ok_or_else(|| Reject::invalid("a key has 32 bytes"))?;
+        let signer = Signer::new(key.key_id, &key.seed)
+            .ok_or_else(|| Reject::invalid("a key must be 32 bytes long"))?;
         if signing.keys.iter().any(|known| op.if_none || known.key_id == key.key_id) {
             return Ok(None);
         }

@@ -411,7 +411,7 @@ fn a_drained_store_stops_once_it_is_written_down_that_it_is_empty() {
     let lease = world.lease(DisruptionKind::Remove, &[5]);
     let stop = |world: &World| decide(&world.state, &world.seen, &settings(), NOW, &Question::stop(&lease));
     let Decision::Denied(denial) = stop(&world) else { panic!("only the store has said it") };
-    assert!(denial.refusal.contains("is being written down"), "{denial:?}");
+    assert!(denial.refusal.contains("is still being recorded as empty"), "{denial:?}");
     set(&mut world, true);
     assert!(matches!(stop(&world), Decision::Granted(_)), "{:?}", stop(&world));
 }

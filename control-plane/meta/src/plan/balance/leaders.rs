@@ -177,7 +177,8 @@ impl Planner<'_> {
             let (leader, to) = (movable.swap_remove(at), heir.store_id);
             let (high, low) = (source.load.least, tallies.stores.get(&to)?.load.most);
             let reason = format!(
-                "store {from} serves {high} requests a second, store {to} {low}; this shard {}",
+                "store {from} serves {high} requests per second, store {to} serves {low}; this shard \
+                 serves {}",
                 leader.load
             );
             taken.insert(leader.shard_id);
@@ -204,7 +205,7 @@ impl Planner<'_> {
             let (leader, to) = (movable.swap_remove(at), heir.store_id);
             let low = tallies.stores.get(&to).map_or(0.0, |tally| tally.led.most);
             taken.insert(leader.shard_id);
-            let reason = format!("store {from} leads {} shards, store {to} {low}", source.led.least);
+            let reason = format!("store {from} leads {} shards, store {to} leads {low}", source.led.least);
             self.transfer(tallies, from, &leader, heir, reason);
             sources.insert((led.saturating_sub(1), from));
         }

@@ -89,7 +89,7 @@ impl<'a> Planner<'a> {
             let step = move_step(&self.view, found);
             if let Some(why) = self.view.in_the_way(found, &step).filter(|_| step.is_cancellable()) {
                 let v1::ReplicaMove { shard_id, from_replica_id, .. } = *found;
-                let reason = format!("the move of shard {shard_id} for balance is given up: {why}");
+                let reason = format!("the rebalancing move of shard {shard_id} is aborted: {why}");
                 self.push(Action::EndMove { shard_id, from_replica_id }, reason);
             }
         }
@@ -116,7 +116,7 @@ impl<'a> View<'a> {
         }
         let is_up = self.state.store(to).is_some_and(|store| store.state() == v1::StoreState::StoreUp);
         if !is_up || self.silent_ms(to) >= self.settings.disconnected_ms {
-            return Some(format!("store {to} {}", self.refuses(to).unwrap_or("is away")));
+            return Some(format!("store {to} {}", self.refuses(to).unwrap_or("is unavailable")));
         }
         // Once its learner is there, that takes the place of the lost one.
         if *step == MoveStep::Placing && self.is_urgent(self.state.table(shard.table_id)?, shard) {

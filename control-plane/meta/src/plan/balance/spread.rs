@@ -73,8 +73,8 @@ impl<'a> Planner<'a> {
             Remedy::Wait(store_id, cause) => (store_id, cause),
         };
         let place = if cause == MoveCause::Zone { "zone" } else { "roll group" };
-        let until = pool.lease.map_or("other moves go first".into(), |lease| {
-            format!("disruption lease {} is live", lease.lease_id)
+        let until = pool.lease.map_or("other moves have priority".into(), |lease| {
+            format!("disruption lease {} is active", lease.lease_id)
         });
         self.wait(id, store_id, format!("store {store_id} shares its {place} with another replica; {until}"));
     }

@@ -11,25 +11,29 @@ pub fn move_reason(why: &v1::MoveWhy, from: u64, to: u64) -> String {
     let (here, there) = (why.from_amount, why.to_amount);
     match why.cause() {
         MoveCause::Bytes => format!(
-            "store {from} holds {}, store {to} {}; this shard {}",
+            "store {from} holds {}, store {to} holds {}; this shard holds {}",
             size(here),
             size(there),
             size(why.bytes)
         ),
         MoveCause::Exchange => format!(
-            "store {to} holds {}, store {from} {}; it gives a larger shard for this one",
+            "store {to} holds {}, store {from} holds {}; this shard is exchanged for a larger one",
             size(there),
             size(here)
         ),
-        MoveCause::Replicas => format!("store {from} holds {here} replicas, store {to} {there}"),
+        MoveCause::Replicas => format!("store {from} holds {here} replicas, store {to} holds {there}"),
         MoveCause::Load => format!(
-            "its leader is to leave a hot store; store {from} serves {here} requests a second already, store {to} {there}"
+            "its leader must leave an overloaded store; store {from} already serves {here} requests per \
+             second, store {to} serves {there}"
         ),
         MoveCause::Zone => {
-            format!("{here} of its replicas are in the zone of store {from}, {there} in that of store {to}")
+            format!(
+                "{here} of its replicas are in the zone of store {from}, {there} in the zone of store {to}"
+            )
         }
         MoveCause::RollGroup => format!(
-            "{here} of its replicas are in the roll group of store {from}, {there} in that of store {to}"
+            "{here} of its replicas are in the roll group of store {from}, {there} in the roll group of \
+             store {to}"
         ),
         MoveCause::Unspecified => "for a reason that this version does not know".into(),
     }
@@ -44,7 +48,8 @@ pub fn balance_of_store(view: &View<'_>, store: &v1::StoreRecord) -> Vec<String>
         return lines;
     };
     lines.push(format!(
-        "balance: {} (mean {}), {} replicas (mean {:.1}), {} leaders (mean {:.1}), {} requests a second (mean {:.0})",
+        "balance: {} (mean {}), {} replicas (mean {:.1}), {} leaders (mean {:.1}), {} requests per second \
+         (mean {:.0})",
         size(seen.stats.live_bytes),
         size(pool.bytes_mean as u64),
         view.state.replica_count(id),
@@ -54,8 +59,9 @@ pub fn balance_of_store(view: &View<'_>, store: &v1::StoreRecord) -> Vec<String>
         seen.stats.load_per_s,
         means.load_mean
     ));
-    let lease =
-        || pool.lease.map(|lease| format!("disruption lease {} of {} is live", lease.lease_id, lease.holder));
+    let lease = || {
+        pool.lease.map(|lease| format!("disruption lease {} of {} is active", lease.lease_id, lease.holder))
+    };
     let left_out = || {
         pool.place_of(id)
             .is_none()
@@ -65,13 +71,13 @@ pub fn balance_of_store(view: &View<'_>, store: &v1::StoreRecord) -> Vec<String>
         view.why_replicas_stay()
             .or_else(lease)
             .or_else(left_out)
-            .map(|why| format!("balance: moves no replica now: {why}")),
+            .map(|why| format!("balance: no replicas are being moved now: {why}")),
     );
     for found in view.state.replica_moves().filter(|m| [m.from_store_id, m.to_store_id].contains(&id)) {
         let (shard_id, from, to) = (found.shard_id, found.from_store_id, found.to_store_id);
         let line = |why| {
             format!(
-                "balance: shard {shard_id} goes from store {from} to store {to}: {}",
+                "balance: shard {shard_id} is moving from store {from} to store {to}: {}",
                 move_reason(&why, from, to)
             )
         };
@@ -87,7 +93,7 @@ pub fn balance_of_shard(view: &View<'_>, record: &v1::ShardRecord) -> Vec<String
     let mut lines = Vec::new();
     if let Some(leader) = view.leader(id) {
         lines.push(format!(
-            "balance: {}, {} requests a second",
+            "balance: {}, {} requests per second",
             size(leader.report.live_bytes),
             load_of(leader.report)
         ));
