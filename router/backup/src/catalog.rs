@@ -88,12 +88,12 @@ async fn read_state(place: &Place, id: &str) -> Result<Option<State>> {
     // Not taken for deleted: a copy of the place that is half done looks the same.
     let head = head.ok_or_else(|| Error::Damaged(format!("{} is missing", head_path(id))))?;
     if head.id != id {
-        return Err(Error::Damaged(format!("{} is that of another backup", head_path(id))));
+        return Err(Error::Damaged(format!("{} belongs to another backup", head_path(id))));
     }
     match place.read_as::<Done>(&head, &done_path(id)).await? {
         None => Ok(Some(State::Unfinished(head))),
         Some(done) if belongs(&head, &done) => Ok(Some(State::Whole(head, done))),
-        Some(_) => Err(Error::Damaged(format!("{} is that of another backup", done_path(id)))),
+        Some(_) => Err(Error::Damaged(format!("{} belongs to another backup", done_path(id)))),
     }
 }
 
@@ -109,7 +109,7 @@ pub(crate) async fn find(place: &Place, id: &str) -> Result<(Head, Option<Done>)
     match state(place, id).await? {
         Some(State::Whole(head, done)) => Ok((head, Some(done))),
         Some(State::Unfinished(head)) => Ok((head, None)),
-        Some(State::Unreadable(error)) => Err(error.within(&format!("backup {id} is damaged"))),
+        Some(State::Unreadable(error)) => Err(error.within(&format!("backup {id} is corrupted"))),
         Some(State::Deleted) => Err(Error::NotFound(format!("backup {id} was deleted"))),
         None => Err(no_such(place, id)),
     }
@@ -125,7 +125,7 @@ pub fn find_whole<'a>(place: &'a Place, id: &'a str) -> BoxFuture<'a, Result<(He
 
 pub(crate) fn no_such(place: &Place, id: &str) -> Error {
     let place = place.name();
-    Error::NotFound(format!("{place} has no backup {id}; `undb backup list {place}` shows those that it has"))
+    Error::NotFound(format!("{place} has no backup {id}; `undb backup list {place}` lists its backups"))
 }
 
 /// True when nobody had deleted it before this call.

@@ -72,10 +72,10 @@ impl DataKey {
     pub fn decrypt(&self, path: &str, file: &[u8]) -> Result<Vec<u8>> {
         let damaged = |why: &str| Error::Damaged(format!("{path} {why}"));
         let header =
-            header(path, file)?.ok_or_else(|| damaged("does not begin as an encrypted file does"))?;
+            header(path, file)?.ok_or_else(|| damaged("does not have the header of an encrypted file"))?;
         let mut body = file[HEADER_BYTES..].to_vec();
         let plain = self.of_file(header, path).open_in_place(nonce(), Aad::from(header), &mut body);
-        let len = plain.map_err(|_| damaged("is cut off, was changed, or belongs under another name"))?.len();
+        let len = plain.map_err(|_| damaged("is truncated, was modified, or was renamed"))?.len();
         body.truncate(len);
         Ok(body)
     }
@@ -99,7 +99,7 @@ pub fn key_id(path: &str, file: &[u8]) -> Result<Option<String>> {
     match header(path, file)?.map(|header| &header[KEY_ID]) {
         None => Ok(None),
         Some(id) if id.iter().all(u8::is_ascii_hexdigit) => Ok(Some(String::from_utf8_lossy(id).into())),
-        Some(_) => Err(Error::Damaged(format!("{path} holds what belongs to another file"))),
+        Some(_) => Err(Error::Damaged(format!("{path} has the contents of another file"))),
     }
 }
 
@@ -110,7 +110,7 @@ fn header<'a>(path: &str, file: &'a [u8]) -> Result<Option<&'a [u8]>> {
     }
     match file.get(..HEADER_BYTES) {
         Some(header) if header[SALT.end..] == xxh3_64(&header[..SALT.end]).to_le_bytes() => Ok(Some(header)),
-        _ => Err(Error::Damaged(format!("{path} is cut off or damaged at its beginning"))),
+        _ => Err(Error::Damaged(format!("{path} is truncated or has a corrupted header"))),
     }
 }
 

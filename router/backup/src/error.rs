@@ -18,7 +18,7 @@ pub enum Error {
     #[error("{0}")]
     Damaged(String),
     /// Written by a later version.
-    #[error("{path} has format version {found}, and this build reads up to {known}; take a newer undb")]
+    #[error("{path} has format version {found}, but this build reads up to {known}; use a newer undb")]
     Newer {
         /// Within the place.
         path: String,
@@ -42,7 +42,8 @@ pub enum Error {
     NotFound(String),
     /// It was cut off, or still runs.
     #[error(
-        "backup {id} is not whole: it was cut off, or still runs. `undb backup create PLACE --resume {id}` goes on with it"
+        "backup {id} is incomplete: it was interrupted, or is still running. Continue it with `undb backup \
+         create PLACE --resume {id}`"
     )]
     Unfinished {
         /// Of the backup.

@@ -274,7 +274,9 @@ impl Body {
     pub fn seal(&self) -> Result<Vec<u8>> {
         let len = self.bytes.len();
         if len > BODY_BYTES_MAX {
-            let message = format!("a file of a backup would have {len} bytes; back up fewer tables at once");
+            let message = format!(
+                "a backup file would have {len} bytes, which is too large; back up fewer tables at once"
+            );
             return Err(Error::Invalid(message));
         }
         let packed = zstd::bulk::compress(&self.bytes, ZSTD_LEVEL);
@@ -286,25 +288,26 @@ impl Body {
     /// What a file holds, checked. `path` is for errors.
     pub fn unseal(path: &str, file: &[u8]) -> Result<Body> {
         let damaged = |why: &str| Error::Damaged(format!("{path} {why}"));
-        let cut_off = || damaged("is cut off");
+        let cut_off = || damaged("is truncated");
         let (magic, rest) = file.split_first_chunk::<8>().ok_or_else(cut_off)?;
         if magic != MAGIC {
-            return Err(damaged("does not begin as the files of a backup do"));
+            return Err(damaged("does not have the header of a backup file"));
         }
         let (version, rest) = rest.split_first_chunk::<4>().ok_or_else(cut_off)?;
         match u32::from_le_bytes(*version) {
             FORMAT_VERSION => {}
             0 => return Err(damaged("has no format version")),
-            ENCRYPTED_VERSION => return Err(damaged("is encrypted, and its backup is not")),
+            ENCRYPTED_VERSION => return Err(damaged("is encrypted, but its backup is not")),
             found => return Err(Error::Newer { path: path.into(), found, known: ENCRYPTED_VERSION }),
         }
         let (len, rest) = rest.split_first_chunk::<4>().ok_or_else(cut_off)?;
         let (sum, packed) = rest.split_first_chunk::<SUM_BYTES>().ok_or_else(cut_off)?;
         let len = u32::from_le_bytes(*len) as usize;
         let bytes = zstd::bulk::decompress(packed, len.min(BODY_BYTES_MAX));
-        let body = Body::new(bytes.map_err(|error| damaged(&format!("is cut off or damaged ({error})")))?);
+        let body =
+            Body::new(bytes.map_err(|error| damaged(&format!("is truncated or corrupted ({error})")))?);
         if body.bytes.len() != len || body.sum[..] != sum[..] {
-            return Err(damaged("has another checksum than it says"));
+            return Err(damaged("does not match its checksum"));
         }
         Ok(body)
     }

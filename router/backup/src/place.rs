@@ -35,7 +35,7 @@ impl Place {
         let Some((scheme, rest)) = name.split_once("://") else {
             check_is_no_url(name)?;
             if !std::path::Path::new(name).is_dir() {
-                return Err(Error::NotFound(format!("{name} is no directory")));
+                return Err(Error::NotFound(format!("{name} is not a directory")));
             }
             let directory = LocalFileSystem::new_with_prefix(name).map_err(|error| refused(&error))?;
             return Ok(Place::of(Arc::new(directory.with_fsync(true).with_automatic_cleanup(true)), name));
@@ -51,7 +51,7 @@ impl Place {
                 GoogleCloudStorageBuilder::from_env().with_url(url).build().map(|store| below(store, prefix))
             }
             "az" => MicrosoftAzureBuilder::from_env().with_url(url).build().map(|store| below(store, prefix)),
-            _ => return Err(refused(&"write a directory, or begin with s3://, gs:// or az://")),
+            _ => return Err(refused(&"give a directory, or a URL that starts with s3://, gs:// or az://")),
         };
         Ok(Place::of(store.map_err(|error| refused(&error))?, name))
     }
@@ -61,7 +61,9 @@ impl Place {
         if !name.contains("://") {
             check_is_no_url(name)?;
             if std::path::Path::new(name).is_file() {
-                return Err(Error::Invalid(format!("{name} is a file; backups go to a directory")));
+                return Err(Error::Invalid(format!(
+                    "{name} is a file; a backup location must be a directory"
+                )));
             }
             make_directory(name.as_ref())
                 .map_err(|error| Error::Storage { place: name.into(), why: error.to_string() })?;
@@ -91,8 +93,9 @@ impl Place {
             return Ok(());
         }
         Err(Error::Invalid(format!(
-            "backup {} is not encrypted, so the key does not show who wrote it; if it was taken so, restore it without the \
-             key file (--encryption-key-file, UNDB_BACKUP_KEY_FILE, or `encryption` of the place)",
+            "backup {} is not encrypted, so the key cannot authenticate it; if it was taken without \
+             encryption, restore it without the key file (--encryption-key-file, UNDB_BACKUP_KEY_FILE, or \
+             `encryption` of the backup location)",
             head.id
         )))
     }
@@ -131,7 +134,7 @@ impl Place {
             found => found.map_err(|error| self.failed(&error))?,
         };
         if found.meta.size > 2 * BODY_BYTES_MAX as u64 {
-            return Err(Error::Damaged(format!("{path} is larger than any file of a backup")));
+            return Err(Error::Damaged(format!("{path} is larger than a backup file can be")));
         }
         found.bytes().await.map(Some).map_err(|error| self.failed(&error))
     }
@@ -155,7 +158,7 @@ impl Place {
         let head: Head = unseal(&path, file, self.key_of_head(id, &key_id)?).await?.decode(path.as_ref())?;
         // IMPORTANT: anybody can write a plain head. If its key counted, a backup that goes on would encrypt for them.
         if head.key_id != key_id || head.key.is_some() == key_id.is_empty() {
-            return Err(Error::Damaged(format!("{path} is not encrypted as it says")));
+            return Err(Error::Damaged(format!("{path} is not encrypted the way its header says")));
         }
         Ok(Some(head))
     }
@@ -167,9 +170,14 @@ impl Place {
         }
         let locked = |next: String| Error::Locked { id: id.into(), key_id: key_id.into(), next };
         let Some(keys) = &self.keys else {
-            return Err(locked("name the file that has it with --encryption-key-file; on Kubernetes, its Secret in `encryption` of the place".into()));
+            return Err(locked(
+                "name the file that contains this key with --encryption-key-file; on Kubernetes, name its \
+                 Secret in `encryption` of the backup location"
+                    .into(),
+            ));
         };
-        let lacks = || locked(format!("{} lacks that key; add it as a further line", keys.path().display()));
+        let lacks =
+            || locked(format!("{} lacks that key; add it on an additional line", keys.path().display()));
         DataKey::of_heads(keys, key_id).map(Some).ok_or_else(lacks)
     }
 
@@ -178,7 +186,7 @@ impl Place {
         let path = object_path(link);
         match self.read(&path, link.key.as_ref()).await? {
             Some(body) if body.sum == link.sum => Ok(body),
-            Some(_) => Err(Error::Damaged(format!("{path} holds what belongs to another file"))),
+            Some(_) => Err(Error::Damaged(format!("{path} has the contents of another file"))),
             None => Err(Error::Damaged(format!("{path} is missing"))),
         }
     }
@@ -228,7 +236,7 @@ impl Place {
         match self.object(&link).await {
             Err(error @ (Error::Damaged(_) | Error::Newer { .. })) => Err(Error::Storage {
                 place: self.name.clone(),
-                why: format!("what was just written does not read back: {error}"),
+                why: format!("data that was just written cannot be read back: {error}"),
             }),
             read => read.map(|_| (link, bytes)),
         }
@@ -258,13 +266,14 @@ impl Place {
         }
         // The library's words are all there is to go by: most of its errors are of one kind.
         let next = if said.contains("169.254.169.254") {
-            "; no credentials are set, so this machine's role was asked for: `undb backup --help` names the variables"
+            "; no credentials are set, so this machine's instance role was tried: `undb backup --help` \
+             lists the variables to set"
         } else if said.contains("peer certificate") {
-            "; if the server has an authority of its own, name its certificate in SSL_CERT_FILE"
+            "; if the server uses a private CA, name the CA certificate in SSL_CERT_FILE"
         } else if self.name.contains("://") {
-            "; check the bucket's name, and the settings that `undb backup --help` names"
+            "; check the bucket name and the settings that `undb backup --help` lists"
         } else if said.contains("No space left") {
-            "; `undb backup prune` and `undb backup delete` make room"
+            "; free space with `undb backup prune` or `undb backup delete`"
         } else {
             ""
         };
@@ -294,7 +303,7 @@ async fn unseal(path: &Path, file: Bytes, key: Option<DataKey>) -> Result<Body> 
 fn check_is_no_url(name: &str) -> Result<()> {
     match name.split_once(':').or_else(|| name.split_once("//")) {
         Some((scheme @ ("s3" | "gs" | "az"), _)) => Err(Error::Invalid(format!(
-            "{name}: write {scheme}://BUCKET/PREFIX, or ./{name} if a directory is meant"
+            "{name}: write {scheme}://BUCKET/PREFIX, or ./{name} if you mean a directory"
         ))),
         _ => Ok(()),
     }

@@ -58,7 +58,8 @@ pub fn unwanted<'a>(place: &'a Place, policy: &'a Policy) -> BoxFuture<'a, Resul
         match missing.iter().min() {
             None => Ok(unwanted.into_iter().collect()),
             Some(path) => Err(Error::Damaged(format!(
-                "{path} is missing, and a backup that would stay needs it; nothing was deleted. `undb backup verify` says which"
+                "{path} is missing, and a backup that would be kept needs it; nothing was deleted. `undb backup \
+             verify` shows which backup"
             ))),
         }
     })
@@ -172,8 +173,8 @@ async fn needed(place: &Place, backups: &[Backup]) -> Result<HashSet<Path>> {
     for Backup { id, state } in backups {
         let unknown = |why: &Error| {
             format!(
-                "no file was removed, since it is unknown which ones backup {id} needs: {why}. `undb backup delete {} {id}` \
-                 gives it up",
+                "no file was removed, because it is unknown which files backup {id} needs: {why}. To \
+                 discard that backup, run `undb backup delete {} {id}`",
                 place.name()
             )
         };
@@ -198,7 +199,7 @@ async fn needed(place: &Place, backups: &[Backup]) -> Result<HashSet<Path>> {
 /// Apart from damage, whose advice is to give the backup up.
 fn refuse_locked(backup: &Backup) -> Result<()> {
     let State::Unreadable(Error::Locked { id, key_id, next }) = &backup.state else { return Ok(()) };
-    let next = format!("{next}. No file is removed while it is unknown which ones that backup needs");
+    let next = format!("{next}. No file is removed while it is unknown which files that backup needs");
     Err(Error::Locked { id: id.clone(), key_id: key_id.clone(), next })
 }
 

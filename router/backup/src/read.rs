@@ -18,7 +18,7 @@ pub(crate) async fn parts(place: &Place, table: &TableDone) -> Result<Vec<Part>>
     let Index { parts } = place.object_as(&table.index).await?;
     if !cover::is_exact(&parts) || !table.size.agrees(parts.iter().map(|part| part.size).sum()) {
         let path = object_path(&table.index);
-        return Err(Error::Damaged(format!("{path} does not have all keys of its table exactly once")));
+        return Err(Error::Damaged(format!("{path} does not cover every key of its table exactly once")));
     }
     Ok(parts)
 }
@@ -31,7 +31,7 @@ pub(crate) async fn chunks(place: &Place, part: &Part) -> Result<Vec<Chunk>> {
         && part.size.agrees(chunks.iter().map(|chunk| chunk.size).sum());
     if !fits {
         return Err(Error::Damaged(format!(
-            "{} does not have the chunks of its part",
+            "{} does not list the expected chunks of its part",
             object_path(&part.list)
         )));
     }
@@ -68,7 +68,9 @@ pub(crate) async fn records(place: &Place, chunk: Chunk) -> Result<Vec<BulkRecor
     };
     let path = object_path(chunk.patch.as_ref().unwrap_or(&chunk.base));
     let records = on_thread(move || unpack(&chunk, base, patch)).await;
-    records.ok_or_else(|| Error::Damaged(format!("{path} does not give the records that its list says")))
+    records.ok_or_else(|| {
+        Error::Damaged(format!("{path} does not contain the records that its chunk list describes"))
+    })
 }
 
 fn unpack(chunk: &Chunk, base: Body, patch: Option<Patch>) -> Option<Vec<BulkRecord>> {

@@ -36,8 +36,8 @@ pub(crate) async fn verify_tables(
     }
     found.truncate(NAMED_MAX);
     Err(Error::Damaged(format!(
-        "backup {id} is damaged in {damaged} of {} tables: {}. Restore another one, or the other tables with --table; \
-         a new backup does not inherit the damage",
+        "backup {id} is corrupted in {damaged} of {} tables: {}. Restore another backup, or restore the \
+         intact tables with --table; a new backup does not inherit the corruption",
         tables.len(),
         found.join("; ")
     )))

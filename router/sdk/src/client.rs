@@ -192,9 +192,9 @@ impl Core {
                 let error = match resolve(self, name, None, patience).await {
                     Ok(Resolved::Route(route)) => break route,
                     Ok(Resolved::Absent) => Error::TableNotFound { table: name.to_owned() },
-                    Ok(Resolved::Same) => {
-                        Error::invalid("a router says not modified to one who knows nothing")
-                    }
+                    Ok(Resolved::Same) => Error::invalid(
+                        "a router answered 'not modified' although the client has no route yet",
+                    ),
                     Err(error) => error,
                 };
                 if error.kind() != undb_proto::ErrorKind::Retry {
@@ -205,7 +205,7 @@ impl Core {
                         Rule::NoRouter,
                         &format!("the route of table {name} is from the cache: {error}"),
                     );
-                    tracing::warn!(table = name, %error, "route from the cache");
+                    tracing::warn!(table = name, %error, "using the cached route");
                     break known;
                 }
                 let pause = crate::retry::backoff(round + 4, rand::random());
@@ -327,13 +327,15 @@ impl Core {
                 self.turn_to_own_group();
                 self.leave_other_routers();
             } else {
-                let what =
-                    format!("access names cluster {} in incarnation {}", next.cluster_id, next.incarnation);
+                let what = format!(
+                    "the access service reports cluster {} with incarnation {}",
+                    next.cluster_id, next.incarnation
+                );
                 self.intercepts.note(if same_cluster { Rule::GoesBack } else { Rule::OtherCluster }, &what);
                 tracing::warn!(
                     cluster = next.cluster_id,
                     incarnation = next.incarnation,
-                    "discovery refused"
+                    "rejected a discovery response from another cluster or an older incarnation"
                 );
             }
             Ok(())

@@ -38,7 +38,7 @@ pub enum Error {
         table: String,
     },
     /// A key, value or batch above the limit; nothing was sent.
-    #[error("{size} {what} are too many; at most {max} fit")]
+    #[error("too many {what}: {size}; the limit is {max}")]
     TooLarge {
         /// What was counted, such as "bytes of a value".
         what: &'static str,
@@ -156,12 +156,14 @@ impl Error {
     pub(crate) fn from_status(status: &tonic::Status) -> Self {
         let message = match (status.message(), status.code()) {
             ("", tonic::Code::Unimplemented) => {
-                "the process there does not serve this call: clients need an access address, which `undb dev` \
-                 prints as `api`; or its build is older"
+                "the process at that address does not serve this call: clients need an access address, \
+                 which `undb dev` prints as `api`; or the process runs an older version"
                     .into()
             }
             (why, _) if has_no_answer(status) => {
-                format!("what listens there does not speak UNDB's API, or broke off ({why})")
+                format!(
+                    "the process at that address does not speak UNDB's API, or closed the connection ({why})"
+                )
             }
             (why, _) => why.to_owned(),
         };

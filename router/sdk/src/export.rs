@@ -88,7 +88,7 @@ impl Table {
             Err(error) => return Err(self.core.after_refusal(issued, error).await),
         };
         let Step::Begun(begun) = next_step(store, &mut steps).await? else {
-            return Err(broke(store, "it has not said its moment"));
+            return Err(broke(store, "it did not report its snapshot point"));
         };
         Ok(Export {
             range,
@@ -139,7 +139,7 @@ async fn next_step(store: u64, steps: &mut Streaming<v1::ExportResponse>) -> Res
     match answer(store, steps.message()).await?.and_then(|message| message.step) {
         Some(Step::Error(error)) => Err(Error::from_wire(&error)),
         Some(step) => Ok(step),
-        None => Err(broke(store, "it has ended too early")),
+        None => Err(broke(store, "it ended too early")),
     }
 }
 
@@ -157,7 +157,7 @@ async fn answer<T>(store: u64, call: impl Future<Output = Result<T, tonic::Statu
 }
 
 fn broke(store: u64, why: &str) -> Error {
-    again(format!("the export from store {store} broke off: {why}"))
+    again(format!("the export from store {store} was interrupted: {why}"))
 }
 
 fn again(message: String) -> Error {

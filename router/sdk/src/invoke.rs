@@ -367,7 +367,7 @@ impl Call<'_> {
     fn late(&self, progress: &Progress) -> Error {
         let waited = self.deadline.saturating_duration_since(self.started);
         if progress.doubt {
-            Error::Ambiguous { reason: format!("no settling answer within {waited:?}: {}", progress.last()) }
+            Error::Ambiguous { reason: format!("no definite answer within {waited:?}: {}", progress.last()) }
         } else {
             Error::DeadlineExceeded { waited, last: progress.last() }
         }
@@ -377,7 +377,7 @@ impl Call<'_> {
         // Only this attempt was refused. An earlier one without an answer may have been applied, and a caller
         // that reads "refused" would take the write for not done.
         if progress.doubt && !error.is_ambiguous() && !settles_doubt(error.code()) {
-            return Error::Ambiguous { reason: format!("an earlier attempt did not answer; then: {error}") };
+            return Error::Ambiguous { reason: format!("an earlier attempt got no answer; then: {error}") };
         }
         error
     }

@@ -54,7 +54,9 @@ impl std::fmt::Display for Trouble {
             Trouble::Wire(error) => write!(f, "{}: {}", error.code().as_str_name(), error.message),
             Trouble::Lost { reason, .. } => write!(f, "connection lost: {reason}"),
             Trouble::TimedOut => f.write_str("a store did not answer in time"),
-            Trouble::Unsent => f.write_str("too many large requests wait for this store; try again later"),
+            Trouble::Unsent => {
+                f.write_str("too many large requests are waiting for this store; try again later")
+            }
         }
     }
 }

@@ -37,7 +37,8 @@ impl Span {
                 Err(Error::Rejected {
                     code: ErrorCode::NotSupported,
                     message:
-                        "a hash table keeps no order between hash keys: scan all of it, or use a range table"
+                        "a hash table has no order between hash keys: scan the whole table, or use a range \
+                         table"
                             .into(),
                 })
             }

@@ -191,7 +191,7 @@ impl Session {
         match tokio::time::timeout_at(deadline, connection.queue.reserve()).await {
             Ok(Ok(place)) => place.send(request),
             Ok(Err(_)) => return Err(lost(false, "stream ended")),
-            Err(_) => return Err(lost(false, "too many requests wait for this store")),
+            Err(_) => return Err(lost(false, "too many requests are waiting for this store")),
         }
         match tokio::time::timeout_at(deadline, answer).await {
             Ok(Ok(Ok(kv_response::Result::Error(error)))) => {
@@ -223,7 +223,7 @@ impl Session {
         let connecting = tokio::spawn(async move { session.connected(&slot, issued.as_deref()).await });
         match tokio::time::timeout_at(deadline, connecting).await {
             Ok(Ok(connected)) => connected,
-            Ok(Err(_)) => Err(lost("connecting broke off".into())),
+            Ok(Err(_)) => Err(lost("connecting was interrupted".into())),
             Err(_) => Err(lost(format!("{} does not answer", self.address))),
         }
     }
@@ -241,7 +241,7 @@ impl Session {
                 return Err(unsent(format!("{} was not reachable a moment ago", self.address)));
             }
             if pause.of_ticket == shown {
-                return Err(ticket_refused("the store has refused this ticket a moment ago"));
+                return Err(ticket_refused("the store rejected this signed access token a moment ago"));
             }
         }
         match self.connect(issued).await {

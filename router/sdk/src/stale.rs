@@ -44,7 +44,7 @@ impl std::str::FromStr for Consistency {
         match text.parse::<u32>() {
             Ok(ms) => Ok(Self::BoundedStale(Duration::from_millis(ms.into()))),
             Err(_) if text.eq_ignore_ascii_case("any") => Ok(Self::Any),
-            Err(_) => Err("write how many milliseconds old the answer may be, or `any`".into()),
+            Err(_) => Err("give the maximum staleness in milliseconds, or `any`".into()),
         }
     }
 }

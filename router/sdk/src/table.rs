@@ -195,9 +195,9 @@ impl Table {
     pub async fn write(&self, batch: Batch) -> Result<WriteOutcome> {
         let mutations = batch.encode(self.partitioning())?;
         self.write_encoded(mutations).await.map_err(|unanswered| match unanswered {
-            Unanswered::Regroup => {
-                Error::invalid("the keys of a batch must lie in one shard; keys with one hash key always do")
-            }
+            Unanswered::Regroup => Error::invalid(
+                "the keys of a batch must be in one shard; keys with the same hash key always are",
+            ),
             other => other.into_error(),
         })
     }
@@ -212,7 +212,8 @@ impl Table {
             let fits = mutations.iter().all(|m| shard.range.contains(&m.key));
             fits.then(|| kv_request::Op::Write(v1::WriteRequest { mutations: mutations.clone() }))
         };
-        let unfit = || Unanswered::Error(Error::Ambiguous { reason: "unfit answer of a store".into() });
+        let unfit =
+            || Unanswered::Error(Error::Ambiguous { reason: "a store sent an invalid response".into() });
         let mut ids = 1;
         loop {
             // The refusal of one id says what time the next ones need.
@@ -338,7 +339,7 @@ pub(crate) fn smaller_end(a: &Bytes, b: &Bytes) -> Bytes {
 pub(crate) fn unfit() -> Error {
     Error::Fatal {
         code: crate::ErrorCode::Internal,
-        message: "a store answered with something else than was asked for".into(),
+        message: "a store sent a response of an unexpected type".into(),
     }
 }
 
@@ -346,7 +347,7 @@ impl Unanswered {
     pub(crate) fn into_error(self) -> Error {
         match self {
             Unanswered::Error(error) | Unanswered::WrongTime { error, .. } => error,
-            Unanswered::Regroup => Error::invalid("the key lies outside of every shard"),
+            Unanswered::Regroup => Error::invalid("the key is outside every shard"),
         }
     }
 }
@@ -354,6 +355,6 @@ impl Unanswered {
 /// The change of a write without conditions.
 fn applied(outcome: WriteOutcome) -> Result<Change> {
     outcome.change().ok_or_else(|| Error::Ambiguous {
-        reason: "a store says that a condition failed where there was none".into(),
+        reason: "a store reported a failed condition for a write that had none".into(),
     })
 }

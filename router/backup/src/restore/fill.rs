@@ -16,10 +16,11 @@ use undb_types::{KeyRange, decode_key};
 
 /// Under way at once: each has a condition, and so is a request of its own.
 const PUTS_MAX: usize = 256;
-const HAS_RECORDS: &str = "has records, and a restore overwrites nothing. Restore --as another name; or, if an earlier restore of \
-                           this backup was cut off, add --resume";
-const HAS_OTHERS: &str = "has records that are not those of this backup; they stay, and it is NOT restored whole. Restore --as \
-                          another name, and let nobody write to it before the end";
+const HAS_RECORDS: &str = "has records, and a restore overwrites nothing. Restore under another name with \
+                           --as or, if an earlier restore of this backup was interrupted, add --resume";
+const HAS_OTHERS: &str = "has records that are not from this backup; they are kept, and the table is NOT \
+                          fully restored. Restore under another name with --as, and do not write to that \
+                          table until the restore has finished";
 
 /// What has become of the records of a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -211,7 +212,7 @@ impl Filling<'_> {
             return Ok(());
         }
         // Perhaps by an attempt of ours that had no answer. The next one compares.
-        let message = format!("table {} was written to meanwhile", self.table.name());
+        let message = format!("table {} was written to during the restore", self.table.name());
         Err(Error::Cluster(undb_sdk::Error::Unavailable { code: ErrorCode::Unavailable, message }))
     }
 

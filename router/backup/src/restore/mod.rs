@@ -72,11 +72,11 @@ pub fn restore<'a>(
         place.refuse_plain(&head)?;
         let tables = chosen(&done, wanted)?;
         let restoring = Restoring { client, place, wanted, pacer: Pacer::new(pace) };
-        let (parallel, damaged) = (restoring.pacer.parallel, format!("backup {id} is damaged"));
+        let (parallel, damaged) = (restoring.pacer.parallel, format!("backup {id} is corrupted"));
         let plans = stream::iter(&tables).map(|table| restoring.plan(&head, table)).buffered(parallel);
         let plans: Vec<Plan<'_>> = plans.try_collect().await.map_err(|error| error.within(&damaged))?;
         if !wanted.skips_verify {
-            restoring.pacer.say(format!("reading backup {id} before anything is changed"));
+            restoring.pacer.say(format!("verifying backup {id} before anything is changed"));
             verify_tables(place, id, &tables, &restoring.pacer).await?;
         }
         // All at first: else one whose turn never came would look like a table that is empty by right.
@@ -85,7 +85,7 @@ pub fn restore<'a>(
         }
         let restored = stream::iter(plans).map(|plan| restoring.carry_out(plan)).buffered(parallel);
         let restored: Result<Vec<Restored>> = restored.try_collect().await;
-        restored.map_err(|error| error.within(&format!("{damaged}, and its tables are NOT restored whole")))
+        restored.map_err(|error| error.within(&format!("{damaged}, and its tables are NOT fully restored")))
     })
 }
 
@@ -93,21 +93,23 @@ fn chosen(done: &Done, wanted: &Restore) -> Result<Vec<TableDone>> {
     if let Some(Lacking { name, why }) = done.lacking.iter().find(|table| wanted.tables.contains(&table.name))
     {
         return Err(Error::NotFound(format!(
-            "backup {} lacks table {name}, which could not be read ({why}); take an earlier one",
+            "backup {} lacks table {name}, which could not be read ({why}); use an earlier backup",
             done.id
         )));
     }
     let has = |name: &String| done.tables.iter().any(|table| table.name == *name);
     if let Some(name) = wanted.tables.iter().find(|name| !has(name)) {
         return Err(Error::NotFound(format!(
-            "backup {} has no table {name}; `undb backup list` names its tables",
+            "backup {} has no table {name}; `undb backup list` shows its tables",
             done.id
         )));
     }
     let is_wanted = |table: &&TableDone| wanted.tables.is_empty() || wanted.tables.contains(&table.name);
     let tables: Vec<TableDone> = done.tables.iter().filter(is_wanted).cloned().collect();
     if wanted.name.is_some() && tables.len() != 1 {
-        return Err(Error::Invalid("another name is for one table; say which with --table".into()));
+        return Err(Error::Invalid(
+            "only one table can be restored under another name; say which with --table".into(),
+        ));
     }
     Ok(tables)
 }
@@ -142,7 +144,7 @@ impl Restoring<'_> {
         let json = head.tables.iter().find(|table| table.name == done.name).map(|table| &table.object_json);
         let Some(Ok(Object::Table(stored))) = json.map(|json| undb_spec::parse_stored(json)) else {
             return Err(Error::Invalid(format!(
-                "the spec of table {} is not for this build; take a newer undb",
+                "this version cannot read the spec of table {}; use a newer undb",
                 done.name
             )));
         };
@@ -167,8 +169,8 @@ impl Restoring<'_> {
         target::check_keys(&table, object)?;
         if table.hash_tags() != done.hash_tags && !self.wanted.ignores_hash_tags {
             return Err(Error::Invalid(format!(
-                "table {} keeps Redis keys with a {{tag}} elsewhere than the table of the backup did, so proxies would not \
-                 find them; if it has none, add --ignore-hash-tags",
+                "table {} places Redis keys with a {{tag}} differently from the table in the backup, so \
+                 proxies would not find them; if there are no such keys, add --ignore-hash-tags",
                 table.name()
             )));
         }

@@ -50,7 +50,9 @@ pub(super) async fn partition(
         None => bytes.div_ceil(SHARD_BYTES_MAX / 2).min(SHARDS_MAX.into()) as u32,
     };
     if !(1..=SHARDS_MAX).contains(&shards) {
-        return Err(Error::Invalid(format!("{shards} shards are not possible; write 1 to {SHARDS_MAX}")));
+        return Err(Error::Invalid(format!(
+            "cannot create {shards} shards; give a number from 1 to {SHARDS_MAX}"
+        )));
     }
     match spec.kind {
         PartitioningType::Hash => spec.shards = Some(shards),
@@ -91,8 +93,8 @@ fn as_text(key: &[u8]) -> Option<String> {
 pub(super) fn check_quota(object: &TableObject, size: Size) -> Result<()> {
     match object.spec.quota.as_ref().and_then(|quota| quota.bytes).map(|bytes| bytes.bytes()) {
         Some(quota) if (1..size.bytes).contains(&quota) => Err(Error::Invalid(format!(
-            "table {} would get {} bytes, and its quota was {quota}; make it with `undb apply` and a larger spec.quota.bytes, \
-             then restore again",
+            "table {} would get {} bytes, but its quota was {quota}; create it with `undb apply` and a \
+             larger spec.quota.bytes, then restore again",
             object.name(),
             size.bytes
         ))),
@@ -107,7 +109,8 @@ pub(super) fn check_keys(table: &Table, object: &TableObject) -> Result<()> {
             Ok(())
         }
         _ => Err(Error::Invalid(format!(
-            "table {} has another type of partitioning than the table of the backup; restore --as another name",
+            "table {} has a different partitioning type from the table in the backup; restore under \
+             another name with --as",
             table.name()
         ))),
     }
@@ -152,7 +155,7 @@ pub(super) async fn mark(client: &Client, name: &str, table_id: u64, backup: &st
     }
     let Ok(Object::Table(mut object)) = undb_spec::parse_stored(&object.to_string()) else {
         return Err(Error::Invalid(format!(
-            "the spec of table {name} is not for this build; take a newer undb"
+            "this version cannot read the spec of table {name}; use a newer undb"
         )));
     };
     object.metadata.annotations.insert(RESTORING.into(), backup.into());

@@ -52,7 +52,7 @@ pub fn begin_as<'a>(
     Box::pin(async move {
         if !crate::format::is_id(id) {
             return Err(Error::Invalid(format!(
-                "{id} is no id of a backup; write one like 20270131-235959-0a1b2c3d"
+                "{id} is not a backup id; an id looks like 20270131-235959-0a1b2c3d"
             )));
         }
         // Not by its folder: a head that was cut off may have left a file there.
@@ -81,7 +81,8 @@ async fn write_head(client: &Client, place: &Place, wanted: &Wanted, id: Option<
     // IMPORTANT: a user sees only the tables that it administers. As one of all, its backup would push out those that have more.
     let is_of_all = wanted.tables.is_empty() && !client.is_user();
     if tables.is_empty() && !is_of_all {
-        let why = "this user has the role admin on no table, so a backup would hold nothing; `undb access whoami` shows its rights";
+        let why = "this user is not an admin of any table, so the backup would be empty; `undb access \
+                   whoami` shows the user's permissions";
         return Err(Error::Invalid(why.into()));
     }
     let cluster_id = client.cluster_id();
@@ -122,12 +123,13 @@ pub fn finish<'a>(
         if head.cluster_id != client.cluster_id() {
             let (begun, here) = (&head.cluster_id, client.cluster_id());
             return Err(Error::Invalid(format!(
-                "backup {id} was begun in cluster {begun}, and this is {here}"
+                "backup {id} was started in cluster {begun}, but this is cluster {here}"
             )));
         }
         if head.key.is_none() && place.key_id().is_some() {
             return Err(Error::Invalid(format!(
-                "backup {id} was begun without a key, and would go on in the clear; take a new one, or leave the key file out"
+                "backup {id} was started without a key, and would continue unencrypted; take a new backup, or \
+             omit the key file"
             )));
         }
         let taking = Taking { client, place, head: &head, pacer: Pacer::new(pace) };
@@ -164,8 +166,7 @@ fn end_of(head: &Head, ended: Vec<Ended>, ended_ms: u64) -> Result<Done> {
 }
 
 fn table_head(json: &str) -> Result<TableHead> {
-    let strange =
-        || Error::Invalid("the cluster describes its tables in a way that this build does not know".into());
+    let strange = || Error::Invalid("this version cannot read the cluster's table descriptions".into());
     let mut object: Value = serde_json::from_str(json).map_err(|_| strange())?;
     let status = object.as_object_mut().and_then(|fields| fields.remove("status")).ok_or_else(strange)?;
     Ok(TableHead {
@@ -237,7 +238,7 @@ impl Taking<'_> {
             self.pacer.warn(format!("table {} cannot be read: {error}", table.name));
             return Ok(Ended::Failed(error));
         }
-        self.pacer.say(format!("table {} was deleted meanwhile, and is left out", table.name));
+        self.pacer.say(format!("table {} was deleted during the backup, and is left out", table.name));
         Ok(Ended::Gone)
     }
 
@@ -322,7 +323,8 @@ impl Taking<'_> {
         match read {
             Err(what @ (Error::Damaged(_) | Error::Newer { .. })) => {
                 self.pacer.warn(format!(
-                    "{what}. These records are written anew; `undb backup verify` says which earlier backups are damaged"
+                    "{what}. These records are written again; `undb backup verify` shows which earlier \
+                     backups are corrupted"
                 ));
                 Ok(None)
             }

@@ -59,7 +59,10 @@ impl<'a> Reading<'a> {
         if export.is_encrypted && head.key.is_none() {
             let name = &self.wanted.name;
             self.warns.call_once(|| {
-                pacer.warn(format!("table {name} is backed up IN THE CLEAR, though its stores are encrypted: see --encryption-key-file"))
+                pacer.warn(format!(
+                    "table {name} is backed up IN THE CLEAR (unencrypted), although its stores are \
+                     encrypted: see --encryption-key-file"
+                ))
             });
         }
         let (range, shard_id, moment_ms) = (export.range.clone(), export.shard_id, export.moment_ms);

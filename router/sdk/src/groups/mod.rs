@@ -258,10 +258,11 @@ impl Pass {
             Host::Access | Host::Router(_) => group.routers.join(", "),
         });
         let next = addresses.filter(|addresses| !addresses.is_empty());
-        let next = next.map_or("connect to that one".into(), |addresses| format!("connect to {addresses}"));
+        let next = next.map_or("connect to that group".into(), |addresses| format!("connect to {addresses}"));
         let role = self.door.role();
-        let message =
-            format!("this {role} is of the router group {own}, and tenant {tenant} is in {theirs}; {next}");
+        let message = format!(
+            "this {role} belongs to the router group {own}, but tenant {tenant} is in {theirs}; {next}"
+        );
         Err(self.counted(Refusal { limit: None, message }))
     }
 
@@ -310,7 +311,8 @@ impl Pass {
     fn refuse(&self, limit: Limit) -> Refusal {
         let (group, tenant) = (self.door.group().unwrap_or(DEFAULT_GROUP), self.tenant());
         let message = format!(
-            "tenant {tenant} is at its limit at this {}; use less, or raise spec.limits.{} ({}) of the RouterGroup {group}",
+            "tenant {tenant} is at its limit at this {}; reduce its usage, or raise spec.limits.{} ({}) of \
+             the RouterGroup {group}",
             self.door.role(),
             limit.name(),
             self.limit(limit).unwrap_or_default(),
@@ -322,7 +324,7 @@ impl Pass {
         let reason = refusal.limit.map_or(OTHER_GROUP, Limit::name);
         metrics::counter!(REFUSED, "role" => self.door.role(), "reason" => reason).increment(1);
         if let Some(count) = self.account.unlogged.due() {
-            tracing::warn!(tenant = self.tenant(), reason, count, "tenant refused");
+            tracing::warn!(tenant = self.tenant(), reason, count, "rejected a tenant's request");
         }
         refusal
     }

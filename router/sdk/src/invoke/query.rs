@@ -194,7 +194,7 @@ fn troubles(
         Err(Trouble::Wire(error)) if error.code() == ErrorCode::NotSupported => Err(Error::Rejected {
             code: ErrorCode::NotSupported,
             message: format!(
-                "store {store} is of a build that cannot run this query; upgrade it: {}",
+                "store {store} runs a version that cannot execute this query; upgrade it: {}",
                 error.message
             ),
         }),

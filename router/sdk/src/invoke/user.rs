@@ -73,8 +73,8 @@ impl Call<'_> {
         let reason = match timeout_at(self.deadline, login.renew(&self.route.name, old)).await {
             Ok(Ok(issued)) => return Ok(Some(issued)),
             Ok(Err(error)) if error.kind() == Kind::Reject => return Err(self.stop(error, progress)),
-            Ok(Err(error)) => format!("a new ticket is needed: {error}"),
-            Err(_) => "a new ticket is needed, and access does not answer".into(),
+            Ok(Err(error)) => format!("a new signed access token is needed: {error}"),
+            Err(_) => "a new signed access token is needed, but the access service does not answer".into(),
         };
         progress.last = Some(Trouble::Lost { sent: false, reason });
         Ok(None)

@@ -68,7 +68,7 @@ impl Access {
             Asker::Known => &self.turns,
             Asker::Stranger => &self.first_turns,
         };
-        let late = |_| again("too many logins wait for access".into());
+        let late = |_| again("too many logins are waiting for the access service".into());
         let _turn = tokio::time::timeout(ANSWERS_WITHIN, turns.acquire()).await.map_err(late)?;
         let mut last = Error::invalid("no endpoint given; give HOST:PORT of an access address");
         for _ in 0..self.endpoints.len() {
@@ -77,7 +77,9 @@ impl Access {
                 Ok(v1::LoginResponse { error: Some(error), .. }) => table_error(&error, &request.table),
                 Ok(answer) => return Ok(answer),
                 // It is the proxy that is refused, not its client.
-                Err(error) if !request.secret.is_empty() => again(format!("access cannot be asked: {error}")),
+                Err(error) if !request.secret.is_empty() => {
+                    again(format!("cannot reach the access service: {error}"))
+                }
                 Err(error) => error,
             };
             if last.kind() == Kind::Reject {
@@ -106,7 +108,7 @@ impl Access {
         let client = TicketsClient::new(self.channel(endpoint)?);
         match tokio::time::timeout(ANSWERS_WITHIN, send(client)).await {
             Ok(answer) => answer.map(Response::into_inner).map_err(|status| Error::from_status(&status)),
-            Err(_) => Err(again(format!("access at {endpoint} does not answer"))),
+            Err(_) => Err(again(format!("the access service at {endpoint} does not answer"))),
         }
     }
 

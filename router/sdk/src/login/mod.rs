@@ -131,15 +131,13 @@ impl Login {
     ) -> BoxFuture<'a, Result<Arc<Issued>>> {
         Box::pin(async move {
             if table.len() > NAME_BYTES_MAX {
-                return Err(Error::invalid(format!(
-                    "no table has a name of more than {NAME_BYTES_MAX} bytes"
-                )));
+                return Err(Error::invalid(format!("a table name must not exceed {NAME_BYTES_MAX} bytes")));
             }
             let slot = self.slots.lock().entry(table.to_owned()).or_default().clone();
             let (login, table) = (self.clone(), table.to_owned());
             // Detached: callers in a hurry must not end it for all, or none would ever get a ticket.
             let renewing = tokio::spawn(async move { login.renew_slot(&slot, &table, old).await });
-            renewing.await.unwrap_or_else(|_| Err(again("the login broke off".into())))
+            renewing.await.unwrap_or_else(|_| Err(again("the login was interrupted".into())))
         })
     }
 
@@ -227,6 +225,9 @@ fn again(message: String) -> Error {
 }
 
 fn no_user() -> Error {
-    let message = "access gives no ticket for these credentials; are they still those of a user?".into();
+    let message =
+        "the access service issued no signed access token for these credentials; check that they still \
+         belong to a user"
+            .into();
     Error::Rejected { code: ErrorCode::Unauthenticated, message }
 }

@@ -45,7 +45,7 @@ impl Cache {
                     tokio::time::sleep(LOCKED_PAUSE).await;
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "route cache cannot be opened, going on without");
+                    tracing::warn!(%error, "cannot open the route cache; continuing without it");
                     return Self(None);
                 }
             }

@@ -166,7 +166,11 @@ impl LiveRoute {
                     route.take_cleared(offer, &core.cache);
                 } else {
                     route.note(&core, doubt.rule);
-                    tracing::warn!(table = route.name, rule = doubt.rule.name(), "route update held");
+                    tracing::warn!(
+                        table = route.name,
+                        rule = doubt.rule.name(),
+                        "route update blocked by a safety check"
+                    );
                 }
             }
         });

@@ -110,7 +110,7 @@ async fn listen(strong: Arc<Core>, core: &Weak<Core>, router: &str) -> String {
         }
         let Some(core) = core.upgrade() else { return "client dropped".into() };
         if requests.try_send(request(&core, &unfit)).is_err() {
-            return "the router does not take requests".into();
+            return "the router does not accept requests".into();
         }
     }
 }

@@ -75,17 +75,17 @@ pub(crate) struct RouteTable {
 /// Why an update was not taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refused {
-    #[error("older than what is known")]
+    #[error("older than the known route")]
     Older,
-    #[error("shards leave a hole or overlap")]
+    #[error("shards leave a gap or overlap")]
     Hole,
     #[error("no shards")]
     Empty,
     #[error("partitioning is unknown")]
     Partitioning,
-    #[error("made for another base")]
+    #[error("a delta for a different base route")]
     Base,
-    #[error("held until stores bear it out")]
+    #[error("blocked until the stores confirm it")]
     Held,
 }
 
