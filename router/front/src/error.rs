@@ -8,7 +8,7 @@ pub enum Refusal {
     /// The user has a ticket for the table that does not open this.
     #[error("{0}")]
     Denied(&'static str),
-    #[error("the rights of this user are not known now: {0}")]
+    #[error("this user's permissions cannot be checked now: {0}")]
     NotKnown(String),
     #[error(transparent)]
     Cluster(#[from] undb_sdk::Error),
@@ -30,6 +30,6 @@ pub enum StartError {
     #[error("{0} needs a certificate: add [tls] with cert_file, key_file and ca_file")]
     NoCertificate(&'static str),
     /// Told to end before the cluster was found.
-    #[error("ended before the cluster was found")]
+    #[error("shut down before the cluster was reached")]
     Ended,
 }

@@ -28,7 +28,7 @@ impl Failure {
     pub const SYNTAX: Failure = Failure(Cow::Borrowed("ERR syntax error"), INVALID);
     /// Somebody else kept changing the same key.
     pub const CONTENDED: Failure = Failure(
-        Cow::Borrowed("BUSY the key was changed by others at every attempt, try again"),
+        Cow::Borrowed("BUSY the key was changed concurrently on every attempt, try again"),
         ErrorCode::ServerBusy,
     );
     /// A user's ticket does not open a key for that.
@@ -38,20 +38,22 @@ impl Failure {
     );
     /// A user's token is none, or no more.
     pub const LOGGED_OUT: Failure = Failure(
-        Cow::Borrowed("NOAUTH the token is wrong, revoked or expired; authenticate with another"),
+        Cow::Borrowed("NOAUTH the token is wrong, revoked or expired; authenticate with another token"),
         ErrorCode::Unauthenticated,
     );
     /// RENAME of nothing.
     pub const NO_SUCH_KEY: Failure = Failure(Cow::Borrowed("ERR no such key"), INVALID);
     /// It concerns more than the keys that it names.
     pub const NOT_IN_MULTI: Failure = Failure(
-        Cow::Borrowed("ERR this command concerns the whole table and is not possible inside MULTI"),
+        Cow::Borrowed("ERR this command affects the whole table and is not possible inside MULTI"),
         INVALID,
     );
     /// Only keys that lie together for ever can be changed together.
     pub const CROSS_SLOT: Failure = Failure(
         Cow::Borrowed(
-            "CROSSSLOT Keys in request don't hash to the same slot: what happens at one moment needs one hash tag, as in {user:1}:name and {user:1}:age; a pipeline without MULTI takes any keys",
+            "CROSSSLOT Keys in request don't hash to the same slot: an atomic operation needs keys with \
+             the same hash tag, as in {user:1}:name and {user:1}:age; a pipeline without MULTI accepts any \
+             keys",
         ),
         INVALID,
     );
@@ -70,7 +72,7 @@ impl Failure {
     /// More data than one client may have in the proxy's memory.
     pub fn too_much(what: &str) -> Self {
         let max = crate::command::ANSWER_BYTES_MAX >> 20;
-        Self::new(format!("ERR {what} reads at most {max} MiB; ask for less at a time"))
+        Self::new(format!("ERR {what} reads at most {max} MiB; request less data at a time"))
     }
 }
 

@@ -14,7 +14,7 @@ impl Logins {
     pub fn refused(&self, protocol: &'static str) {
         metrics::counter!("undb_proxy_logins_refused_total", "protocol" => protocol).increment(1);
         if let Some(count) = self.tokens.due() {
-            tracing::warn!(count, protocol, "logins with a wrong token refused");
+            tracing::warn!(count, protocol, "rejected logins with an invalid token");
         }
     }
 
@@ -22,7 +22,10 @@ impl Logins {
     pub fn browser(&self) {
         metrics::counter!("undb_proxy_browsers_refused_total").increment(1);
         if let Some(count) = self.browsers.due() {
-            tracing::warn!(count, "web pages tried to send commands through a browser; hung up");
+            tracing::warn!(
+                count,
+                "web pages tried to send commands through a browser; closed their connections"
+            );
         }
     }
 }

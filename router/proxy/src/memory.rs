@@ -154,7 +154,7 @@ impl Keyspace for Memory {
         let keys: Vec<Bytes> =
             batch.clone().into_iter().map(|mutation| mutation.key().hash.clone()).collect();
         if keys.iter().any(|key| key.starts_with(FAR)) && !keys.iter().all(|key| key.starts_with(FAR)) {
-            return Box::pin(ready(Err(Failure::new("ERR the keys of a batch must lie in one shard"))));
+            return Box::pin(ready(Err(Failure::new("ERR the keys of a batch must be in one shard"))));
         }
         if self.stuck.lock().as_ref().is_some_and(|stuck| keys.contains(stuck)) {
             return Box::pin(std::future::pending());

@@ -34,7 +34,8 @@ pub type Precedence = OwnedMutexGuard<()>;
 pub fn too_slow_for_others() -> String {
     let rule = Pace::RULE;
     format!(
-        "while this proxy is short of memory, large values must come at {rule}; send this one again later"
+        "while this proxy is short of memory, large values must arrive at {rule}; send this value again \
+         later"
     )
 }
 
@@ -127,7 +128,8 @@ impl Room {
         }
         let max = self.kept_max >> 20;
         let message = format!(
-            "OOM this proxy keeps at most {max} MiB of unread answers and open transactions for all its clients together; ask for less than 1 MiB at a time, or again later"
+            "OOM this proxy keeps at most {max} MiB of unread replies and open transactions across all its \
+             clients; request less than 1 MiB at a time, or try again later"
         );
         Err(Failure(message.into(), ErrorCode::ServerBusy))
     }

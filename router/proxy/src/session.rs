@@ -292,7 +292,8 @@ impl Session {
         // More than EXEC could check in one write.
         if len > BATCH_LEN_MAX || bytes > BATCH_BYTES_MAX {
             let message = format!(
-                "ERR at most {BATCH_LEN_MAX} records of {} MiB can be watched, fields of hashes counted; watch fewer keys",
+                "ERR at most {BATCH_LEN_MAX} records of {} MiB in total can be watched, counting each hash \
+                 field; watch fewer keys",
                 BATCH_BYTES_MAX >> 20
             );
             return Err(Failure::new(message));
@@ -309,7 +310,8 @@ impl Session {
             return Ok(());
         }
         Err(Failure::new(format!(
-            "CROSSSLOT keys of the table {watched:?} are watched, and {selected:?} is selected: what happens at one moment needs one table; UNWATCH first, or SELECT the other"
+            "CROSSSLOT keys of the table {watched:?} are watched, but {selected:?} is selected: a \
+             transaction must use one table; UNWATCH first, or SELECT the watched table"
         )))
     }
 

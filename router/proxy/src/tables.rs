@@ -50,7 +50,8 @@ impl Tables {
                 let name = usize::try_from(number).ok().and_then(|number| self.numbered.get(number));
                 name.cloned().ok_or_else(|| {
                     Failure::new(format!(
-                        "ERR DB index is out of range: this proxy has {known}, numbered from 0; name more tables in its setting `tables`, or start `undb dev --tables default,NAME`"
+                        "ERR DB index is out of range: this proxy has {known}, numbered from 0; list more \
+                         tables in its setting `tables`, or start `undb dev --tables default,NAME`"
                     ))
                 })
             }

@@ -426,7 +426,7 @@ async fn a_refused_transaction_runs_nothing() {
             ("DISCARD", "+OK"),
             ("GET n", "$2 10"),
             ("MULTI", "+OK"),
-            ("KEYS *", "-ERR this command concerns the whole table and is not possible inside MULTI"),
+            ("KEYS *", "-ERR this command affects the whole table and is not possible inside MULTI"),
             ("EXEC", "-EXECABORT Transaction discarded because of previous errors."),
         ])
         .await;
@@ -490,7 +490,7 @@ async fn a_transaction_holds_no_more_than_it_may() {
     for _ in 0..70 {
         client.expect(&[("GET k", "+QUEUED")]).await;
     }
-    client.expect(&[("EXEC", "-ERR a transaction reads at most 64 MiB; ask for less at a time")]).await;
+    client.expect(&[("EXEC", "-ERR a transaction reads at most 64 MiB; request less data at a time")]).await;
 
     client.ask("MULTI").await;
     for i in 0..3 {

@@ -36,7 +36,7 @@ pub async fn received(body: Body, counted: &mut Incoming) -> Result<Bytes, Refus
         let part = match next.ok_or_else(|| timed_out(&too_slow_for_others()))? {
             Ok(Some(Ok(part))) => part,
             Ok(Some(Err(error))) => {
-                return Err(bad(&format!("the value could not be read to its end: {error}")));
+                return Err(bad(&format!("the value could not be read completely: {error}")));
             }
             Ok(None) => return Ok(value.freeze()),
             Err(_) => return Err(too_slow()),
@@ -73,13 +73,14 @@ pub fn too_large() -> Refused {
 }
 
 fn no_room() -> Refused {
-    let message = "BUSY this proxy receives as many large values as it has memory for; send it again later";
+    let message = "BUSY this proxy has no memory left for receiving large values; try again later";
     Failure(message.into(), ErrorCode::ServerBusy).into()
 }
 
 fn too_slow() -> Refused {
     let message = format!(
-        "a value comes within {} s, and a second more for each {} KiB, without a pause of {} s; nothing was changed",
+        "the value must arrive within {} s, plus one second for each {} KiB, with no pause of {} s; \
+         nothing was changed",
         WITHIN.as_secs(),
         BYTES_A_SECOND >> 10,
         SILENCE.as_secs()

@@ -50,8 +50,8 @@ const REFUSED_WAIT: Duration = Duration::from_millis(100);
 const OPENAPI: &str = include_str!("openapi.json");
 
 /// What an address that is not served is told.
-const SERVED: &str = "served are GET, PUT and DELETE of /v1/tables/TABLE/kv/KEY, GET of \
-    /v1/tables/TABLE/scan, /v1/tables and /v1/openapi.json, and GET of /healthz, /readyz and /metrics";
+const SERVED: &str = "this proxy serves GET, PUT and DELETE on /v1/tables/TABLE/kv/KEY, and GET on \
+                      /v1/tables/TABLE/scan, /v1/tables, /v1/openapi.json, /healthz, /readyz and /metrics";
 
 /// The routes beside those of `pages`, which need no token.
 pub fn router(shared: Arc<Shared>, pages: Router) -> Router {
@@ -78,7 +78,7 @@ async fn no_such_path() -> Response {
 }
 
 async fn no_such_method() -> Response {
-    let message = format!("this path does not take this method; {SERVED}");
+    let message = format!("this path does not support this method; {SERVED}");
     problem(StatusCode::METHOD_NOT_ALLOWED, "NOT_SUPPORTED", &message)
 }
 
@@ -119,7 +119,8 @@ async fn unauthorized(shared: &Shared, sent: &str) -> Response {
     if !sent.is_empty() {
         shared.logins.refused("http");
         tokio::time::sleep(REFUSED_WAIT).await;
-        message = "the token is wrong, revoked or expired; send another as 'authorization: Bearer TOKEN'";
+        message =
+            "the token is wrong, revoked or expired; send a valid token as 'authorization: Bearer TOKEN'";
     }
     let refused = problem(StatusCode::UNAUTHORIZED, "UNAUTHENTICATED", message);
     ([(header::WWW_AUTHENTICATE, "Bearer")], refused).into_response()
@@ -285,7 +286,7 @@ async fn read(
 }
 
 fn not_as_wanted() -> Response {
-    let message = "the record is not as if-match or if-none-match want it";
+    let message = "the record does not satisfy if-match or if-none-match";
     problem(StatusCode::PRECONDITION_FAILED, "CONFLICT", message)
 }
 
@@ -327,9 +328,9 @@ impl WriteQuery {
             (None, ms) => ms.map(Duration::from_millis),
         };
         match ttl {
-            Some(Duration::ZERO) => {
-                Err(bad("a ttl of 0 would remove the record at once; leave it out to keep it"))
-            }
+            Some(Duration::ZERO) => Err(bad(
+                "a ttl of 0 would remove the record immediately; omit ttl for a record that does not expire",
+            )),
             ttl => Ok(ttl),
         }
     }
@@ -345,13 +346,15 @@ async fn write(
 ) -> Result<Response, Refused> {
     if headers.contains_key(header::CONTENT_RANGE) {
         return Err(bad(
-            "content-range: a part of a value cannot be written; send the whole value without it",
+            "content-range: partial writes are not supported; send the whole value without this header",
         ));
     }
     let Some(kind) = content_type::kind(&headers) else {
         let known = content_type::ENCODINGS.join(", ");
-        let message =
-            format!("content-encoding is one of {known}; send the value in one of them, or unpacked");
+        let message = format!(
+            "content-encoding must be one of {known}; send the value in one of these encodings, or \
+             uncompressed"
+        );
         return Ok(problem(StatusCode::UNSUPPORTED_MEDIA_TYPE, "NOT_SUPPORTED", &message));
     };
     let mut options = PutOptions::new().kind(kind);

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 
-const NOT_OURS: &str = "the cursor is not one of ours";
+const NOT_OURS: &str = "the cursor is not valid";
 const SCAN_LIMIT: usize = 100;
 const SCAN_LIMIT_MAX: usize = 10_000;
 

@@ -37,9 +37,7 @@ impl Named {
         // As an etag that is not ours, "*" would let if-none-match overwrite what it was meant to keep.
         let is_list = !tags.is_empty() && rest.len() == 1 && tags.iter().all(|[_, tag]| *tag != "*");
         if bare.is_none() && !is_list {
-            return Err(bad(&format!(
-                "{name} takes etags in quotes, as GET answers them, or * without quotes"
-            )));
+            return Err(bad(&format!("{name} takes quoted etags, as GET returns them, or * without quotes")));
         }
         let counts = |before: &str| marks.contains(&before.trim_matches([' ', '\t', ',']));
         let versions =

@@ -68,7 +68,7 @@ impl Session {
                 if is_named(&user.name, name.as_ref()) {
                     return Ok(user);
                 }
-                users.note_stranger(from, "the token is that of another user");
+                users.note_stranger(from, "the token belongs to another user");
                 Err(Failure::LOGGED_OUT)
             });
             if matches!(user, Err(Failure(_, ErrorCode::Unauthenticated))) {
@@ -198,9 +198,9 @@ impl Session {
                 Reply::text(self.who.user.as_ref().map_or(ANYBODY, |user| user.name.as_str()))
             }
             [word, ..] if word.eq_ignore_ascii_case(b"WHOAMI") => unknown_subcommand("ACL", word),
-            _ => {
-                Reply::error("ERR only ACL WHOAMI is supported by UNDB; rights are given with 'undb access'")
-            }
+            _ => Reply::error(
+                "ERR only ACL WHOAMI is supported by UNDB; permissions are managed with 'undb access'",
+            ),
         }
     }
 }

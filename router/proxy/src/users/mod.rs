@@ -32,7 +32,7 @@ impl Who {
     pub async fn may_open(&self, table: &str) -> Result<(), Failure> {
         let Some(user) = &self.user else { return Ok(()) };
         if table.is_empty() {
-            return Err(Failure::new("ERR a table has a name"));
+            return Err(Failure::new("ERR the table name must not be empty"));
         }
         Ok(user.pass(table).await.map(drop)?)
     }
