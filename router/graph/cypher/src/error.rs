@@ -47,7 +47,7 @@ impl Error {
     }
 
     pub fn unsupported(what: impl Display) -> Self {
-        let text = format!("{what} is not supported; docs/cypher.md says what is");
+        let text = format!("{what} is not supported; docs/reference/cypher.md lists what is supported");
         Error::new(Kind::Unsupported, "Unsupported", text)
     }
 

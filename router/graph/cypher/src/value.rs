@@ -229,7 +229,7 @@ pub fn check_weight(weight: usize) -> Result<()> {
     if weight <= WEIGHT_MAX {
         return Ok(());
     }
-    let text = format!("one value may take {} MiB at most; give its parts as rows", WEIGHT_MAX >> 20);
+    let text = format!("a value can take at most {} MiB; return its parts as rows", WEIGHT_MAX >> 20);
     Err(Error::new(Kind::Argument, "ValueTooLarge", text))
 }
 

@@ -129,5 +129,5 @@ fn id_of(cursor: &[u8]) -> Result<VertexId> {
         Some(("t", text)) => Some(VertexId::Text(text.into())),
         _ => None,
     };
-    id.ok_or_else(|| Error::Invalid("the cursor is not from this graph; begin the lookup again".into()))
+    id.ok_or_else(|| Error::Invalid("the cursor is not from this graph; start the lookup again".into()))
 }

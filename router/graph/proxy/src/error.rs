@@ -107,9 +107,8 @@ impl From<undb_cypher::Error> for Failure {
 impl From<undb_sdk::Error> for Failure {
     fn from(error: undb_sdk::Error) -> Self {
         match (error.code(), error.kind()) {
-            (ErrorCode::TableNotFound, _) => {
-                Code::NO_TABLE.says(format!("{error}; a graph is a hash table, which `undb apply` makes"))
-            }
+            (ErrorCode::TableNotFound, _) => Code::NO_TABLE
+                .says(format!("{error}; a graph is a hash table, which you create with `undb apply`")),
             (ErrorCode::Unauthenticated | ErrorCode::PermissionDenied, _) => Code::DENIED.says(error),
             (_, undb_sdk::Kind::Reject) => Code::ARGUMENT.says(error),
             (_, undb_sdk::Kind::Fatal) => Code::INTERNAL.says(error),

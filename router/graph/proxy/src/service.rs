@@ -118,13 +118,13 @@ impl Service {
     ) -> Result<Caller> {
         let mut found = self.users.identify(&self.token, secret, from).await;
         if matches!((&found, name), (Ok(Some(user)), Some(name)) if user.name != name) {
-            self.users.note_stranger(from, "the token is that of another user");
+            self.users.note_stranger(from, "the token belongs to another user");
             found = Err(Refusal::LoggedOut);
         }
         if matches!(found, Err(Refusal::LoggedOut)) && !secret.is_empty() {
             metrics::counter!("undb_proxy_logins_refused_total", "protocol" => protocol).increment(1);
             if let Some(count) = self.wrong_tokens.due() {
-                tracing::warn!(count, protocol, "logins with a wrong token refused");
+                tracing::warn!(count, protocol, "rejected logins with an invalid token");
             }
             sleep(REFUSED_WAIT).await;
         }
@@ -140,7 +140,8 @@ impl Service {
         let Some(user) = &caller.user else { return Ok(()) };
         match user.allow(table, caller.from, verb, |pass| pass.allows_all(verb)).await {
             Err(Refusal::Denied(why)) => Err(Code::DENIED.says(format!(
-                "user {} is refused at the graph {table:?}: {why}; its AccessPolicy needs a rule for this, without prefixes",
+                "user {} is denied access to the graph {table:?}: {why}; the user's AccessPolicy needs a \
+                 rule for this table without prefixes",
                 user.name
             ))),
             other => Ok(other?),
@@ -247,7 +248,8 @@ impl Service {
         let tenant = caller.user.as_ref().map(|user| user.tenant.as_str());
         let Ok(thread) = timeout(patience, self.threads.take(tenant)).await else {
             return Err(Code::BUSY.says(format!(
-                "this proxy has been running {THREADS_MAX} queries all the time, or {TENANT_THREADS_MAX} of this tenant; try again"
+                "this proxy stayed at its limit of {THREADS_MAX} concurrent queries, or \
+                 {TENANT_THREADS_MAX} for this tenant; try again"
             )));
         };
         let (mut answer, answered) = oneshot::channel();
@@ -262,7 +264,7 @@ impl Service {
                 }
             });
         });
-        let panicked = "the query met a fault in the proxy, whose log has more; nothing was written";
+        let panicked = "the query failed with an internal error; see the proxy's log; nothing was written";
         answered.await.unwrap_or_else(|_| Err(Code::INTERNAL.says(panicked)))
     }
 
@@ -275,8 +277,10 @@ impl Service {
             drop(held);
         });
         let cut = |_| {
-            Code::AMBIGUOUS
-                .says("the commit was cut off: all of it will be there, or none; read before you repeat it")
+            Code::AMBIGUOUS.says(
+                "the commit was interrupted: either all of it is applied or none; read the data before you \
+                 repeat it",
+            )
         };
         self.noting(&opened.name, answered.await.map_err(cut)?.map_err(Failure::from))
     }

@@ -34,7 +34,7 @@ impl Terms {
     pub fn set(&mut self, name: &str, value: u64) -> Result<()> {
         let within = |most: u64| {
             let message = format!(
-                "this proxy allows a budget of {name} of {most} at most; ask for less, or raise its [budget]"
+                "this proxy allows a {name} budget of at most {most}; ask for less, or raise its [budget]"
             );
             if value <= most { Ok(value) } else { Err(Code::ARGUMENT.says(message)) }
         };
@@ -46,7 +46,7 @@ impl Terms {
             "cache_age_ms" => budget.cache_age = Duration::from_millis(value),
             _ => {
                 return Err(Code::ARGUMENT.says(format!(
-                    "{name:?} is no budget; there are edges, bytes, time_ms and cache_age_ms"
+                    "{name:?} is not a budget; the budgets are edges, bytes, time_ms and cache_age_ms"
                 )));
             }
         }
@@ -103,7 +103,7 @@ impl Work {
             Statement::Schema(schema) => !matches!(schema, Schema::ShowIndexes),
         };
         if writes && self.terms.is_read_only {
-            return Err(Code::READ_ONLY.says("this statement writes, and its transaction is one for reading"));
+            return Err(Code::READ_ONLY.says("this statement writes, but its transaction is read-only"));
         }
         service.allow(&self.caller, &self.opened.name, if writes { Verb::Write } else { Verb::Read }).await?;
         let mut out = Buffer::new(service.share(&self.caller), self.terms.budget.bytes);
@@ -162,7 +162,10 @@ impl Work {
                 None
             }
             _ if !self.changes.is_empty() => {
-                return Err(Code::SCHEMA_AND_DATA.says("indexes are changed at once, not by a commit; do it in a transaction that has not written"));
+                return Err(Code::SCHEMA_AND_DATA.says(
+                    "index changes take effect immediately, not at commit; make them in a transaction that \
+                     has not written",
+                ));
             }
             Schema::Repair => {
                 let Repaired { entries_added, entries_removed, edges } = graph.repair().await?;
@@ -176,16 +179,15 @@ impl Work {
                 let is_new = graph.create_index(name, label, property).await?;
                 if !is_new && !if_not_exists {
                     return Err(Code::INDEX_EXISTS
-                        .says("there is such an index already; write CREATE INDEX IF NOT EXISTS"));
+                        .says("such an index already exists; write CREATE INDEX IF NOT EXISTS"));
                 }
                 Some(("indexes-added", u64::from(is_new)))
             }
             Schema::DropIndex { name, if_exists } => {
                 let was_there = graph.drop_index(&name).await?;
                 if !was_there && !if_exists {
-                    return Err(
-                        Code::NO_INDEX.says(format!("there is no index {name:?}; SHOW INDEXES names them"))
-                    );
+                    return Err(Code::NO_INDEX
+                        .says(format!("there is no index {name:?}; SHOW INDEXES lists the indexes")));
                 }
                 Some(("indexes-removed", u64::from(was_there)))
             }

@@ -3,7 +3,7 @@
 use undb_graph_model::Error;
 use undb_sdk::{ErrorCode, Kind};
 
-const UNKNOWN: &str = "the outcome is unknown; all of it will be there, or none: ";
+const UNKNOWN: &str = "the outcome is unknown; either all of it is applied or none: ";
 
 pub(crate) fn from_sdk(error: undb_sdk::Error) -> Error {
     let text = match &error {
@@ -43,6 +43,7 @@ pub(crate) fn unwritten(error: Error) -> Error {
 
 pub(crate) fn damaged(what: &str) -> Error {
     Error::Damaged(format!(
-        "the table has {what} that no graph writes; only graph tools may write to it: restore it from a backup"
+        "the table has {what} that is not valid graph data; only graph tools may write to it: restore it \
+         from a backup"
     ))
 }

@@ -112,7 +112,8 @@ impl Aggregate {
         let written = call.arguments.iter().filter(|it| how != How::Count || it.kind != ExprKind::Wildcard);
         let arguments = written.map(|it| lower_aggregated(it, scope)).collect::<Result<Vec<_>>>()?;
         if arguments.iter().any(Expr::is_random) {
-            let text = format!("{name}() cannot take a random value; give it a name first, by WITH");
+            let text =
+                format!("{name}() cannot take a random value; assign the value to a variable in WITH first");
             return Err(Error::syntax("NonConstantExpression", text));
         }
         let mut numbers = arguments.iter().filter(|_| how.takes_numbers());
@@ -149,7 +150,7 @@ impl Accumulator {
     pub fn add(&mut self, arguments: &[Value], host: &dyn Host) -> Result<()> {
         if let Some(share) = arguments.get(1) {
             if !share.number().is_some_and(|share| (0.0..=1.0).contains(&share)) {
-                return Err(out_of_range("a percentile is a number from 0.0 to 1.0"));
+                return Err(out_of_range("a percentile must be a number from 0.0 to 1.0"));
             }
             self.value = share.clone();
         }

@@ -72,7 +72,7 @@ impl Function {
             }
             Error::syntax(
                 "UnknownFunction",
-                format!("there is no function {name}(); docs/cypher.md lists them"),
+                format!("there is no function {name}(); docs/reference/cypher.md lists the functions"),
             )
         })
     }

@@ -186,11 +186,11 @@ impl Lowering<'_> {
         let (detail, place) = match self.within {
             Within::Clause => return self.scope.aggregate(call),
             Within::Aggregate => ("NestedAggregation", "another"),
-            Within::Loop => ("InvalidAggregation", "what is evaluated for each item of a list"),
+            Within::Loop => ("InvalidAggregation", "an expression that is evaluated for each item of a list"),
         };
         Err(Error::syntax(
             detail,
-            format!("an aggregate cannot be within {place}; give it a name first, by WITH"),
+            format!("an aggregate cannot be within {place}; assign it to a variable in WITH first"),
         ))
     }
 
@@ -199,7 +199,7 @@ impl Lowering<'_> {
         if call.quantifier.is_some() {
             return Err(Error::syntax(
                 "UnexpectedSyntax",
-                format!("{name}() is no aggregate; leave out DISTINCT"),
+                format!("{name}() is not an aggregate; remove DISTINCT"),
             ));
         }
         match (name.as_str(), &call.arguments[..]) {
@@ -218,7 +218,8 @@ impl Lowering<'_> {
 }
 
 pub fn too_deep() -> Error {
-    let text = format!("an expression nests at most {DEPTH_MAX} deep; give its parts names, by WITH");
+    let text =
+        format!("an expression can nest at most {DEPTH_MAX} deep; assign its parts to variables in WITH");
     Error::syntax("TooDeep", text)
 }
 

@@ -41,7 +41,7 @@ fn compiled(pattern: &str, bytes_max: usize) -> Result<Regex> {
     let refused = |why: String| Error::new(Kind::Argument, "InvalidArgumentValue", why);
     if pattern.len() > PATTERN_LEN_MAX {
         return Err(refused(format!(
-            "a regular expression has at most {PATTERN_LEN_MAX} bytes; use IN for a list"
+            "a regular expression can have at most {PATTERN_LEN_MAX} bytes; use IN for a list"
         )));
     }
     let mut builder = RegexBuilder::new(&format!(r"\A(?:{pattern})\z"));
@@ -50,6 +50,6 @@ fn compiled(pattern: &str, bytes_max: usize) -> Result<Regex> {
         regex::Error::CompiledTooBig(_) => {
             refused("the regular expression is too large for a string of this length; make it simpler".into())
         }
-        other => refused(format!("=~ cannot use this pattern; mend it: {other}")),
+        other => refused(format!("=~ cannot use this pattern; correct it: {other}")),
     })
 }

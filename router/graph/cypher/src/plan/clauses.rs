@@ -47,7 +47,9 @@ impl<'p> Planner<'p> {
             let is_silent_call =
                 matches!(&clause.kind, ClauseKind::Call(call) if call.yield_clause.is_none());
             if is_last && columns.is_empty() && !writes(clause) && !is_silent_call {
-                return Err(piece.place(misplaced("a query ends with RETURN or a write: add one", clause)));
+                return Err(
+                    piece.place(misplaced("a query must end with RETURN or a write clause: add one", clause))
+                );
             }
         }
         planner.spend(0)?;

@@ -71,12 +71,14 @@ fn length(syntax: &ast::RelationshipPattern) -> Result<Option<Length>> {
         (None, None) => return Ok(None),
         (Some(quantifier), None) => (quantifier, 1),
         (None, Some(quantifier)) => (quantifier, 0),
-        (Some(_), Some(second)) => return Err(unexpected("a relationship has one length").at(second.span)),
+        (Some(_), Some(second)) => {
+            return Err(unexpected("a relationship can have only one length").at(second.span));
+        }
     };
     let number = |text: &String| {
         text.replace('_', "")
             .parse()
-            .map_err(|_| unexpected(format!("{text} is no length")).at(quantifier.span))
+            .map_err(|_| unexpected(format!("{text} is not a valid length")).at(quantifier.span))
     };
     let (min, max) = match &quantifier.kind {
         QuantifierKind::ZeroOrMore => (least, usize::MAX),
@@ -134,7 +136,7 @@ impl Planner<'_> {
     pub fn part<'q>(&mut self, syntax: &'q ast::PatternPart, first: Slot) -> Result<Part<'q>> {
         self.spend(1)?;
         if syntax.kind.selector.is_some() {
-            return Err(Error::unsupported("a path selector (shortestPath() is)").at(syntax.span));
+            return Err(Error::unsupported("a path selector other than shortestPath()").at(syntax.span));
         }
         let (factors, shortest) = factors(&syntax.kind.path);
         let mut part = Part { nodes: Vec::new(), relationships: Vec::new(), path: None, shortest };
@@ -145,7 +147,7 @@ impl Planner<'_> {
                     part.relationships.push(self.relationship(it, first)?);
                 }
                 PathFactorKind::Node(_) | PathFactorKind::Relationship(_) => {
-                    return Err(unexpected("a relationship stands between two nodes").at(factor.span));
+                    return Err(unexpected("a relationship must be between two nodes").at(factor.span));
                 }
                 _ => return Err(Error::unsupported("a quantified or nested path pattern").at(factor.span)),
             }
@@ -157,8 +159,8 @@ impl Planner<'_> {
         }
         let is_searchable = matches!(&part.relationships[..], [it] if it.length.is_none_or(|it| it.min <= 1));
         if shortest.is_some() && !is_searchable {
-            let text =
-                "a shortest path has one relationship whose length starts at 0 or 1, as in (a)-[*..5]-(b)";
+            let text = "a shortest path must have one relationship whose length starts at 0 or 1, as in \
+                        (a)-[*..5]-(b)";
             return Err(unexpected(text).at(syntax.span));
         }
         Ok(part)
@@ -184,7 +186,10 @@ impl Planner<'_> {
         let given = self.given(syntax.variable.as_ref(), of)?;
         let slot = match (given, &syntax.variable) {
             (Some(slot), Some(name)) if slot >= first => {
-                let text = format!("a pattern has a relationship only once, but `{}` twice", name.kind.text);
+                let text = format!(
+                    "a relationship can occur only once in a pattern, but `{}` occurs twice",
+                    name.kind.text
+                );
                 return Err(Error::syntax("RelationshipUniquenessViolation", text).at(name.span));
             }
             (None, Some(name)) => self.declare(name, of)?,
@@ -202,7 +207,8 @@ impl Planner<'_> {
         let Some(name) = name else { return Ok(None) };
         match self.find(&name.kind.text) {
             Some((_, of)) if !of.may_be(wanted) => {
-                let text = format!("`{}` is {of:?}, but stands for {wanted:?}: rename one", name.kind.text);
+                let text =
+                    format!("`{}` is {of:?}, but is used as {wanted:?}: rename one of them", name.kind.text);
                 Err(Error::syntax("VariableTypeConflict", text).at(name.span))
             }
             found => Ok(found.map(|(slot, _)| slot)),

@@ -29,7 +29,7 @@ impl Window {
             Value::Int(count) => ("NegativeIntegerArgument", count.to_string()),
             other => ("InvalidArgumentType", other.type_name().to_owned()),
         };
-        Err(Error::syntax(detail, format!("SKIP and LIMIT take an integer from 0 on, not {what}")))
+        Err(Error::syntax(detail, format!("SKIP and LIMIT take a non-negative integer, not {what}")))
     }
 }
 

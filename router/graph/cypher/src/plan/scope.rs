@@ -83,8 +83,9 @@ fn shortest_call(expr: &ast::Expr) -> Option<(&ast::Pattern, bool)> {
 }
 
 fn ambiguous(what: &str, span: Span) -> Error {
-    let text =
-        format!("`{what}` stands beside an aggregate but is no grouping key: name it in a WITH before");
+    let text = format!(
+        "`{what}` is used together with an aggregate but is not a grouping key: name it in a preceding WITH"
+    );
     Error::syntax("AmbiguousAggregationExpression", text).at(span)
 }
 
@@ -99,7 +100,7 @@ impl Planner<'_> {
         self.plan.steps += steps;
         let what = match self.plan.names.len() {
             ..=SLOTS_MAX if self.plan.steps <= STEPS_MAX => return Ok(()),
-            ..=SLOTS_MAX => "is too intricate to plan".to_owned(),
+            ..=SLOTS_MAX => "is too complex to plan".to_owned(),
             _ => format!("has more than {SLOTS_MAX} variables, elements and columns"),
         };
         Err(syntax::too_much(what))
@@ -247,7 +248,7 @@ impl expr::Scope for Planner<'_> {
             if matches!(place, Place::SortedGroup) {
                 Aggregate::lower(call, self)?;
             }
-            let text = "an aggregate cannot stand here: compute it in WITH or RETURN, and use its name";
+            let text = "an aggregate is not allowed here: compute it in WITH or RETURN, and use its name";
             return Err(Error::syntax("InvalidAggregation", text).at(call.span));
         };
         let inner = Scope { variables: before, ..Scope::default() };

@@ -19,7 +19,7 @@ fn labels(syntax: &ast::LabelExpression) -> Result<Vec<Name>> {
             Labels::All(more) => left.extend(more),
             _ => {
                 return Err(
-                    unexpected("labels that are written are named one by one, as in :A:B").at(syntax.span)
+                    unexpected("labels to write must be listed one by one, as in :A:B").at(syntax.span)
                 );
             }
         }
@@ -35,7 +35,9 @@ fn edge_type(relationship: &Relationship<'_>) -> Result<Name> {
         return Err(already_bound(name));
     }
     match &pattern::types(relationship.syntax)?[..] {
-        _ if relationship.length.is_some() => refuse("CreatingVarLength", "a new relationship has no length"),
+        _ if relationship.length.is_some() => {
+            refuse("CreatingVarLength", "a new relationship cannot have a variable length")
+        }
         [only] => Ok(only.clone()),
         _ => {
             refuse("NoSingleRelationshipType", "a new relationship needs exactly one type, as in -[:KNOWS]->")
@@ -79,7 +81,7 @@ impl Planner<'_> {
         let has_where = part.nodes.iter().any(|it| it.syntax.where_clause.is_some())
             || part.relationships.iter().any(|it| it.syntax.where_clause.is_some());
         if has_where || part.shortest.is_some() {
-            return Err(unexpected("a pattern that is written has neither WHERE nor shortestPath"));
+            return Err(unexpected("a pattern to write cannot contain WHERE or shortestPath"));
         }
         let mut makes = Vec::new();
         for node in &part.nodes {
@@ -165,7 +167,7 @@ impl Planner<'_> {
 
     fn property(&mut self, target: &ast::Expr, value: Expr) -> Result<Assignment> {
         let ExprKind::Property { expression, key } = &target.kind else {
-            return Err(unexpected("a property is wanted here, as in n.name").at(target.span));
+            return Err(unexpected("a property is expected here, as in n.name").at(target.span));
         };
         Ok(Assignment { target: self.lower(expression)?, change: Change::Property(name_of(key), value) })
     }

@@ -75,13 +75,15 @@ impl Element for Edge {
 }
 
 pub fn deleted() -> Error {
-    let text = "the node or relationship was deleted by this statement: read what you need of it before";
+    let text =
+        "the node or relationship was deleted by this statement: read what you need before deleting it";
     Error::new(Kind::EntityNotFound, "DeletedEntityAccess", text)
 }
 
 pub fn missing(id: &VertexId) -> Error {
     let text = format!(
-        "the node {} is not there, only a relationship names it: import the node first, or DETACH DELETE it",
+        "the node {} does not exist, although a relationship refers to it: import the node first, or \
+         DETACH DELETE it",
         Value::from_id(id)
     );
     Error::new(Kind::EntityNotFound, "MissingNode", text)

@@ -115,7 +115,8 @@ fn refuse_null(key: &Key) -> Result<()> {
     let mut entries =
         key.iter().filter_map(|it| if let Value::Map(map) = it { Some(map.iter()) } else { None }).flatten();
     let Some((name, _)) = entries.find(|(_, value)| value.is_null()) else { return Ok(()) };
-    let text =
-        format!("MERGE cannot match or make a null for `{name}`: set that property with ON CREATE SET");
+    let text = format!(
+        "MERGE cannot match or create a null value for `{name}`: set that property with ON CREATE SET"
+    );
     Err(Error::new(Kind::Semantic, "MergeReadOwnWrites", text))
 }

@@ -374,6 +374,6 @@ async fn entries(value: &Value, cx: &mut Context<'_>) -> Result<Entries> {
             cx.fetch(wants).await?;
             known_fields(value, cx).cloned().ok_or_else(elements::deleted)
         }
-        other => Err(Error::wrong_type(format!("properties come in a map, not in {}", other.type_name()))),
+        other => Err(Error::wrong_type(format!("properties must be a map, not {}", other.type_name()))),
     }
 }

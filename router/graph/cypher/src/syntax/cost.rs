@@ -72,8 +72,7 @@ impl Allowance {
             cut(tokens, |_, word| starts_clause(TokenKind::RightParen, word)).len().div_ceil(2) as u64;
         let work = group.retried_work().saturating_mul(tries);
         let work = work.saturating_add(PIECE_WORK + looks as u64 * tokens.len() as u64 / 64);
-        self.0 =
-            self.0.checked_sub(work).ok_or_else(|| too_much("is too large or too intricate to parse"))?;
+        self.0 = self.0.checked_sub(work).ok_or_else(|| too_much("is too large or too complex to parse"))?;
         Ok(())
     }
 }

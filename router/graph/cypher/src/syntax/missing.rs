@@ -3,7 +3,8 @@
 use crate::{Error, Kind};
 
 const ONLY_EQUALITY: &str = "there is only CREATE INDEX FOR (n:Label) ON (n.property)";
-const TABLES: &str = "a database is a table here: `undb apply` makes one, and the driver names it";
+const TABLES: &str =
+    "a database is a table in UNDB: create one with `undb apply`, and select it in the driver";
 
 /// The words that begin it, its name, and the advice.
 const MISSING: [(&str, &str, &str); 17] = [
@@ -11,7 +12,7 @@ const MISSING: [(&str, &str, &str); 17] = [
     ("FOREACH (", "FOREACH", "use UNWIND"),
     ("CALL {", "CALL { }", "use WITH, or EXISTS { }, COUNT { } and COLLECT { }"),
     ("CALL (", "CALL { }", "use WITH, or EXISTS { }, COUNT { } and COLLECT { }"),
-    ("IS ::", "IS :: TYPE", "try toIntegerOrNull() and its like"),
+    ("IS ::", "IS :: TYPE", "use toIntegerOrNull() and similar functions"),
     ("USE", "USE", TABLES),
     ("CREATE DATABASE", "CREATE DATABASE", TABLES),
     ("DROP DATABASE", "DROP DATABASE", TABLES),
@@ -30,7 +31,7 @@ pub fn instead(what: &str, advice: &str) -> Error {
     Error::new(
         Kind::Unsupported,
         "Unsupported",
-        format!("{what} is not supported: {advice} (docs/cypher.md)"),
+        format!("{what} is not supported: {advice} (docs/reference/cypher.md)"),
     )
 }
 

@@ -56,7 +56,7 @@ pub fn parse(text: &str) -> Result<Parsed<'_>> {
         tokens.first().and_then(|token| token.text(text)).is_some_and(|it| it.eq_ignore_ascii_case(word))
     };
     if starts_with("PROFILE") {
-        return Err(Error::unsupported("PROFILE (EXPLAIN is)"));
+        return Err(Error::unsupported("PROFILE (unlike EXPLAIN)"));
     }
     let is_explained = starts_with("EXPLAIN");
     let mut allowance = cost::Allowance::default();
@@ -238,11 +238,11 @@ impl<'t> Piece<'t> {
         {
             return Ok(query.head.kind.clauses);
         }
-        Err(unexpected("this is no query").at(Span::empty(0)))
+        Err(unexpected("this is not a valid query").at(Span::empty(0)))
     }
 
     fn refusal(&self, diagnostics: &[Diagnostic]) -> Error {
-        let Some(first) = diagnostics.first() else { return unexpected("this is no query") };
+        let Some(first) = diagnostics.first() else { return unexpected("this is not a valid query") };
         let at = self.tokens.partition_point(|token| token.span.end <= first.primary_span.start);
         let words: Vec<&str> = self.tokens.iter().map(|token| self.text(token.span)).collect();
         if let Some(error) = missing::at(&words, at) {
@@ -274,15 +274,17 @@ impl<'t> Piece<'t> {
             )),
             (DiagnosticCode::InvalidToken, text) if !text.is_ascii() => Some((
                 "InvalidUnicodeCharacter",
-                "this character is no part of Cypher: use the dashes and quotes of ASCII",
+                "this character is not valid in Cypher: use ASCII dashes and quotes",
             )),
             _ if diagnostic.message.starts_with("unexpected token `label predicate`") => Some((
                 "UnexpectedSyntax",
-                "a label cannot stand here. After a node with `|` or WHERE in it the parser takes none: move that into the WHERE of the MATCH",
+                "a label is not allowed here. The parser accepts no label after a node that contains `|` \
+                 or WHERE: move that into the WHERE of the MATCH",
             )),
-            _ if touches_number && token.kind == Identifier => {
-                Some(("InvalidNumberLiteral", "a number has a letter that is no digit of it: remove it"))
-            }
+            _ if touches_number && token.kind == Identifier => Some((
+                "InvalidNumberLiteral",
+                "a number contains a letter that is not a valid digit: remove it",
+            )),
             _ => None,
         }
     }

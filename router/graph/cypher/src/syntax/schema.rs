@@ -6,8 +6,8 @@ use undb_graph_model::Name;
 use super::{missing, unexpected};
 use crate::Result;
 
-const NO_CONSTRAINT: &str = "CREATE INDEX FOR (n:Label) ON (n.property) makes MERGE fast, but nothing keeps two \
-    writers at the same time from making the same node";
+const NO_CONSTRAINT: &str = "CREATE INDEX FOR (n:Label) ON (n.property) makes MERGE fast, but does not \
+                             prevent two concurrent writers from creating the same node";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Schema {

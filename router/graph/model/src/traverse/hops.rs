@@ -41,7 +41,7 @@ impl Hops {
         let Self { min, max, .. } = self;
         if min > max {
             return Err(Error::Invalid(format!(
-                "at least {min} hops and at most {max}: give the smaller first"
+                "at least {min} hops and at most {max}: the minimum must not exceed the maximum"
             )));
         }
         Ok(self.limit.unwrap_or(usize::MAX))

@@ -40,11 +40,11 @@ impl Message {
         let count = values_in(&self.bytes);
         if count > values_max {
             return Err(Code::TOO_LARGE
-                .says(format!("a message has at most {values_max} values; send them in parts")));
+                .says(format!("a message can have at most {values_max} values; send them in parts")));
         }
         held.set(self.bytes.len() + count * VALUE_BYTES)?;
         decode_client_message(&self.bytes)
-            .map_err(|error| Code::REQUEST.says(format!("this is no message of Bolt: {error}")))
+            .map_err(|error| Code::REQUEST.says(format!("this is not a valid Bolt message: {error}")))
     }
 }
 
@@ -163,7 +163,7 @@ async fn read(
     while len > 0 {
         let at = bytes.len();
         if at + len > MESSAGE_BYTES_MAX || !speaker.may_say(len).await {
-            return Ok(Err(Code::TOO_LARGE.says("a message has at most 16 MiB; send it in parts")));
+            return Ok(Err(Code::TOO_LARGE.says("a message can have at most 16 MiB; send it in parts")));
         }
         // Anew for each chunk: a message may begin before the login that says whose it is.
         held = room.share(speaker.known.borrow().as_ref().and_then(|caller| caller.seat.clone()));

@@ -54,7 +54,7 @@ struct Place {
 
 impl Place {
     fn take(places: &Arc<Semaphore>) -> Result<Self> {
-        let full = "this proxy has as many clients as its connections_max allows; try again";
+        let full = "this proxy has reached its connections_max limit; try again";
         let _permit = places.clone().try_acquire_owned().map_err(|_| Code::BUSY.says(full))?;
         metrics::gauge!("undb_graph_connections").increment(1.0);
         Ok(Self { _permit })

@@ -123,7 +123,8 @@ impl Session {
                 "the transaction was rolled back: its timeout has passed, or it was not used for 5 minutes";
             self.clear(State::Expired(Code::TIMED_OUT.says(message)));
         } else if !self.results.is_empty() {
-            let message = "the records were dropped, since none was fetched for 5 minutes; what their statement wrote is committed";
+            let message = "the records were dropped because none was fetched for 5 minutes; the \
+                           statement's writes are committed";
             self.clear(State::Expired(Code::TIMED_OUT.says(message)));
         }
         self.since = Instant::now();
@@ -187,7 +188,7 @@ impl Session {
                 self.state = State::Over;
                 Ok(Reply::Nothing)
             }
-            _ => Err(Code::REQUEST.says("a connection begins with HELLO and LOGON")),
+            _ => Err(Code::REQUEST.says("a connection must begin with HELLO and LOGON")),
         }
     }
 
@@ -259,9 +260,8 @@ impl Session {
                 return Ok(Reply::Nothing);
             }
             _ => {
-                return Err(
-                    Code::REQUEST.says("this message does not fit the state of the connection; send RESET")
-                );
+                return Err(Code::REQUEST
+                    .says("this message is not valid in the connection's current state; send RESET"));
             }
         };
         Ok(Reply::Success(fields))
@@ -304,7 +304,8 @@ impl Session {
             ran = work.run(&service, query, parameters, values::render) => ran?,
             // The RESET is next but for what is ignored, and so nothing can commit.
             () = inbox.interrupted() => return Ok(Reply::Ignored),
-            () = ending => return Err(Code::UNAVAILABLE.says("this proxy is ending; nothing was written, try again")),
+            () = ending => return Err(Code::UNAVAILABLE.says("this proxy is shutting down; nothing was \
+                                                              written, try again")),
         };
         // The names are there twice while the answer to RUN is sent.
         let names = summary.columns.iter().map(|name| 2 * name.len() + size_of::<BoltValue>());

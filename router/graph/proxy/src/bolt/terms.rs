@@ -32,7 +32,7 @@ fn whole(name: &str, value: &BoltValue) -> Result<u64> {
 /// Of BEGIN, and of a RUN outside a transaction. Bookmarks are passed over: every read sees what was acknowledged.
 pub fn of_transaction(extra: &BoltDict, mut terms: Terms, now: Instant) -> Result<Terms> {
     if !text(extra, "imp_user").is_empty() {
-        return Err(Code::DENIED.says("nobody may act as another user; log in with that user's token"));
+        return Err(Code::DENIED.says("impersonation is not supported; log in with that user's token"));
     }
     terms.is_read_only = text(extra, "mode") == "r";
     if let Some(timeout) = extra.get("tx_timeout").filter(|value| **value != BoltValue::Null) {
@@ -65,14 +65,12 @@ pub fn of_pull(extra: &BoltDict) -> Result<(u64, Option<i64>)> {
 pub fn routing_table(routing: &BoltDict, database: &str) -> Result<BoltDict> {
     let address = text(routing, "address");
     if address.is_empty() {
-        return Err(
-            Code::REQUEST.says("the driver does not say which address it has dialled; connect with bolt://")
-        );
+        return Err(Code::REQUEST
+            .says("the driver did not send the address that it connected to; connect with bolt://"));
     }
     if address.len().max(database.len()) > NAME_BYTES_MAX {
-        return Err(
-            Code::REQUEST.says(format!("an address or a database has at most {NAME_BYTES_MAX} bytes"))
-        );
+        return Err(Code::REQUEST
+            .says(format!("an address or database name can have at most {NAME_BYTES_MAX} bytes")));
     }
     let server = |role: &str| {
         dict([("addresses", vec![BoltValue::from(address)].into()), ("role", role.into())]).into()

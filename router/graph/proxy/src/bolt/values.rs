@@ -34,7 +34,8 @@ fn parameter(value: BoltValue) -> Result<Value> {
         BoltValue::Dict(entries) => Value::map(parameters(entries)?)?,
         _ => {
             return Err(Code::ARGUMENT.says(
-                "a parameter is a date, time, duration, point or part of a graph, which are not supported; send a number or a text",
+                "date, time, duration, point and graph element parameters are not supported; send a number \
+                 or a string",
             ));
         }
     })

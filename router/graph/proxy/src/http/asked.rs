@@ -25,7 +25,7 @@ impl Asked {
     pub fn parse(bytes: &[u8]) -> Result<Self> {
         serde_json::from_slice(bytes)
             .map(Self::new)
-            .map_err(|error| wrong(format!("the body is no JSON object: {error}")))
+            .map_err(|error| wrong(format!("the body is not a JSON object: {error}")))
     }
 
     pub fn new(fields: Object) -> Self {
@@ -86,7 +86,7 @@ impl Asked {
 pub fn id(field: &str, json: &Json) -> Result<VertexId> {
     let id =
         json.as_i64().map(VertexId::Int).or_else(|| json.as_str().map(|text| VertexId::Text(text.into())));
-    id.ok_or_else(|| wrong(format!("{field}: the id of a vertex is a whole number or a text")))
+    id.ok_or_else(|| wrong(format!("{field}: a vertex id must be a whole number or a string")))
 }
 
 fn comparison(name: &Name, how: &str, right: Json) -> Result<Filter> {
@@ -99,7 +99,7 @@ fn comparison(name: &Name, how: &str, right: Json) -> Result<Filter> {
         ">" => Compare::Greater,
         ">=" => Compare::GreaterOrEqual,
         "starts_with" => Compare::StartsWith,
-        _ => return Err(wrong(format!("where: {how:?} is none of =, <>, <, <=, >, >=, starts_with"))),
+        _ => return Err(wrong(format!("where: {how:?} is not one of =, <>, <, <=, >, >=, starts_with"))),
     };
     Ok(Filter::Compare(name.clone(), compare, value(right)?.to_property()?))
 }

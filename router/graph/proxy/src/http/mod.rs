@@ -31,8 +31,8 @@ const BODY_WITHIN: Duration = Duration::from_secs(60);
 /// What a byte of JSON may come to when it is parsed: a map of one entry has a node of 600 bytes.
 const PARSED_BYTES: usize = 100;
 const JSON: &str = "application/json";
-const SERVED: &str = "served are POST of /v1/graphs/TABLE/ and cypher, vertices, neighbours, hops, path, subgraph or write, \
-    and GET of /healthz, /readyz and /metrics";
+const SERVED: &str = "this proxy serves POST on /v1/graphs/TABLE/ followed by cypher, vertices, \
+                      neighbours, hops, path, subgraph or write, and GET on /healthz, /readyz and /metrics";
 
 /// The routes beside those of `pages`, which need no token.
 pub fn router(service: Arc<Service>, pages: Router) -> Router {
@@ -130,7 +130,7 @@ async fn let_in(service: &Service, authorization: &str, peer: Option<&Peer>) -> 
 async fn read(body: Body) -> Result<Bytes> {
     match timeout(BODY_WITHIN, axum::body::to_bytes(body, BODY_BYTES_MAX)).await {
         Ok(read) => {
-            read.map_err(|error| Code::TOO_LARGE.says(format!("a request has at most 4 MiB: {error}")))
+            read.map_err(|error| Code::TOO_LARGE.says(format!("a request can have at most 4 MiB: {error}")))
         }
         Err(_) => Err(Code::REQUEST.says("the request did not arrive within a minute")),
     }

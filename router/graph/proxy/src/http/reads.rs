@@ -126,7 +126,7 @@ fn properties(asked: &mut Asked, name: &'static str) -> Result<Option<Properties
         Json::Bool(false) => Ok(Properties::None),
         names => serde_json::from_value(names)
             .map(Properties::Named)
-            .map_err(|_| wrong(format!("{name} is true, false, or a list of names"))),
+            .map_err(|_| wrong(format!("{name} must be true, false, or a list of names"))),
     };
     asked.take(name)?.map(of).transpose()
 }

@@ -71,7 +71,8 @@ fn parse(mut asked: Asked) -> Result<Changes> {
     let mut written = changes.edges.iter().filter(|(_, change)| **change != EdgeChange::Delete);
     if is_both || written.any(|(id, _)| is_deleted(&id.from) || is_deleted(&id.to)) {
         return Err(wrong(
-            "this writes what it also deletes, or an edge of a vertex that it deletes; make two requests of it",
+            "this request writes an element that it also deletes, or an edge of a vertex that it deletes; \
+             split it into two requests",
         ));
     }
     let is_fresh = |id: &VertexId| matches!(id, VertexId::Int(FRESH_IDS..));
@@ -80,7 +81,8 @@ fn parse(mut asked: Asked) -> Result<Changes> {
         || changes.edges.iter().any(|(id, change)| id.rank >= FRESH_IDS && *change != EdgeChange::Delete)
     {
         return Err(wrong(
-            "ids and ranks from 2^52 on are given by CREATE; choose a smaller one, or change it with SET",
+            "ids and ranks of 2^52 and above are reserved for CREATE; choose a smaller one, or change the \
+             element with SET",
         ));
     }
     Ok(changes)

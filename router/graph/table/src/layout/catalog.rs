@@ -51,11 +51,9 @@ impl Catalog {
         match value.strip_prefix(MAGIC) {
             Some([FORMAT, body @ ..]) => postcard::from_bytes(body).map_err(|_| damaged("a catalog")),
             Some([format, ..]) => Err(Error::Invalid(format!(
-                "the graph has format {format}, and this build knows format {FORMAT}; use a newer build"
+                "the graph has format {format}, but this build supports format {FORMAT}; use a newer build"
             ))),
-            _ => {
-                Err(Error::Invalid("the table holds something else than a graph; name an empty table".into()))
-            }
+            _ => Err(Error::Invalid("the table holds data that is not a graph; name an empty table".into())),
         }
     }
 }

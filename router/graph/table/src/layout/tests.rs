@@ -58,7 +58,7 @@ fn the_catalog_is_golden_and_a_newer_one_is_refused() {
     let keys = [catalog_key(), spread_key(5), ids_key(), backfill_key(&index())].map(|key| both(&key));
     assert_eq!(keys, ["67 00", "67 010000000000000005", "67 02", "67 0300000002"]);
     let refusal = Catalog::decode(b"undb-graph\x02").expect_err("newer").to_string();
-    assert!(refusal.contains("has format 2") && refusal.contains("knows format 1"), "{refusal}");
+    assert!(refusal.contains("has format 2") && refusal.contains("supports format 1"), "{refusal}");
 }
 
 #[test]

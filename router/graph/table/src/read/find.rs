@@ -134,7 +134,7 @@ fn filter_of(lookup: &Lookup) -> Option<Filter> {
 }
 
 fn not_ours() -> Error {
-    Error::Invalid("this cursor is not of this lookup; begin again without one".into())
+    Error::Invalid("this cursor belongs to a different lookup; start again without a cursor".into())
 }
 
 impl Place {

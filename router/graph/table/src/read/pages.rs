@@ -95,7 +95,8 @@ impl Reader {
 
     pub(super) fn damaged(&self) -> Error {
         Error::Damaged(format!(
-            "table {:?} has a record that no graph writes; let nothing but graph proxies and imports write to it",
+            "table {:?} has a record that is not valid graph data; only graph proxies and graph imports \
+             may write to it",
             self.graph.table.name()
         ))
     }

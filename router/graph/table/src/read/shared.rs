@@ -92,8 +92,8 @@ impl Memory {
         if self.bytes.fetch_update(Relaxed, Relaxed, fits).is_err() {
             metrics::counter!("undb_graph_memory_refusals_total").increment(1);
             return Err(Error::Busy(format!(
-                "the queries of this process need more than their {} bytes of memory; try again, ask for less, or give \
-                 it more",
+                "the queries of this process need more than their {} bytes of memory; try again, ask for \
+                 less, or give the process more memory",
                 self.bytes_max
             )));
         }

@@ -50,7 +50,7 @@ impl GraphTable {
         let outcome = self.write_batch(Batch::new().and(increment)).await.map_err(unwritten)?;
         let Some(change) = outcome.change() else {
             *self.known.view.lock() = None;
-            return Err(Error::Unavailable("the graph's table has been made anew; try again".into()));
+            return Err(Error::Unavailable("the graph's table has been recreated; try again".into()));
         };
         let first = change.number.saturating_sub(ID_BLOCK_LEN);
         *self.known.ids.lock() = (graph, first + 1..change.number);
@@ -78,7 +78,7 @@ impl GraphTable {
         if self.view_now().await?.is_some() || self.is_empty().await? || self.view_now().await?.is_some() {
             return Ok(());
         }
-        Err(Error::Invalid(format!("table {name:?} holds something else than a graph; name an empty table")))
+        Err(Error::Invalid(format!("table {name:?} holds data that is not a graph; name an empty table")))
     }
 
     async fn is_empty(&self) -> Result<bool> {
@@ -126,7 +126,7 @@ impl GraphTable {
             && changes.iter().filter_map(|change| change.previous.as_ref()).any(|put| put.expire_at_ms != 0)
         {
             return Err(Error::Invalid(format!(
-                "table {:?} lets records expire, and those of a graph must not; set its `ttlSeconds` to 0",
+                "table {:?} has a TTL, but a graph's records must not expire; set its `ttlSeconds` to 0",
                 self.table.name()
             )));
         }

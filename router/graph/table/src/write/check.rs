@@ -37,7 +37,8 @@ pub(super) fn changes(changes: &Changes) -> Result<()> {
     let len = changes.vertices.len() + changes.edges.len();
     if len > CHANGES_LEN_MAX {
         return Err(Error::Invalid(format!(
-            "the transaction changes {len} vertices and edges, and at most {CHANGES_LEN_MAX} fit; make several of it"
+            "the transaction changes {len} vertices and edges, but the limit is {CHANGES_LEN_MAX}; split it \
+             into several transactions"
         )));
     }
     let vertices = changes.vertices.iter().map(|(id, change)| vertex(id, change));
@@ -75,8 +76,8 @@ pub(super) fn properties(fields: &Fields) -> Result<Bytes> {
     let value = layout::encode_properties(fields)?;
     if value.len() > PROPERTIES_BYTES_MAX {
         return Err(Error::Invalid(format!(
-            "the properties of a vertex or an edge would take {} bytes, and at most {PROPERTIES_BYTES_MAX} fit; \
-             keep large values elsewhere",
+            "the properties of a vertex or an edge would take {} bytes, but the limit is \
+             {PROPERTIES_BYTES_MAX}; keep large values elsewhere",
             value.len()
         )));
     }
@@ -86,7 +87,8 @@ pub(super) fn properties(fields: &Fields) -> Result<Bytes> {
 pub(super) fn labels(labels: &BTreeSet<Name>) -> Result<Bytes> {
     if labels.len() > LABELS_LEN_MAX {
         return Err(Error::Invalid(format!(
-            "a vertex would have {} labels, and at most {LABELS_LEN_MAX} fit; make properties of some",
+            "a vertex would have {} labels, but the limit is {LABELS_LEN_MAX}; turn some of them into \
+             properties",
             labels.len()
         )));
     }
@@ -105,8 +107,8 @@ pub(super) fn intent(intent: &Intent) -> Result<Bytes> {
 pub(super) fn intent_bytes(bytes: usize) -> Result<()> {
     if bytes > INTENT_BYTES_MAX {
         return Err(Error::Invalid(format!(
-            "the transaction writes {bytes} bytes or more, and at most {INTENT_BYTES_MAX} fit (an edge counts twice, \
-             an update with all that its element has); make several of it"
+            "the transaction writes {bytes} bytes or more, but the limit is {INTENT_BYTES_MAX} (an edge \
+             counts twice, and an update counts the whole element); split it into several transactions"
         )));
     }
     Ok(())
@@ -115,7 +117,7 @@ pub(super) fn intent_bytes(bytes: usize) -> Result<()> {
 pub(super) fn name(what: &str, text: &str) -> Result<usize> {
     if text.len() > NAME_BYTES_MAX {
         return Err(Error::Invalid(format!(
-            "{what} has {} bytes, and at most {NAME_BYTES_MAX} fit; choose a shorter one",
+            "{what} has {} bytes, but the limit is {NAME_BYTES_MAX}; choose a shorter one",
             text.len()
         )));
     }

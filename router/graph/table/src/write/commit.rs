@@ -111,7 +111,8 @@ impl GraphTable {
         // Others took this process for dead, and have gone on. Whether the changes still make sense is the caller's to say.
         if began.elapsed().saturating_sub(waited) >= self.settings.replay_after {
             return Err(Error::Busy(
-                "the transaction was so slow that others gave it up; nothing was written: try again, or a smaller one"
+                "the transaction took so long that other transactions aborted it; nothing was written: try \
+                 again, or use a smaller transaction"
                     .into(),
             ));
         }
@@ -186,7 +187,7 @@ impl GraphTable {
         let taken = self.metas_of(resolve::fresh(changes, attempt.view));
         let (view, labels, taken) = futures::future::try_join3(self.view_now(), labels, taken).await?;
         let Some(view) = view.filter(|view| view.catalog.graph == attempt.view.catalog.graph) else {
-            return Err(Error::Unavailable("the graph's table has been made anew; try again".into()));
+            return Err(Error::Unavailable("the graph's table has been recreated; try again".into()));
         };
         if view.spread.len() != attempt.view.spread.len() && resolve::claims(changes, &view) != attempt.claims
         {
@@ -231,7 +232,8 @@ impl GraphTable {
     async fn carry_out(&self, id: IntentId, intent: &Intent) -> Result<()> {
         if let Err(error) = self.apply(id, &intent.units).await {
             return Err(Error::Ambiguous(format!(
-                "the transaction is committed, but not yet all of it can be read; a proxy will finish it ({})",
+                "the transaction is committed, but not all of it is readable yet; a proxy will finish \
+                 applying it ({})",
                 cause(&error)
             )));
         }
@@ -245,8 +247,8 @@ impl GraphTable {
         let within = self.settings.commit_within;
         if first.elapsed() > within {
             return Err(Error::Busy(format!(
-                "for {within:?} other transactions have held vertices or edges of this one; nothing was written: \
-                 try again, with fewer writers of the same elements"
+                "other transactions have held vertices or edges of this transaction for {within:?}; nothing \
+                 was written: try again, with fewer concurrent writers of the same elements"
             )));
         }
         Ok(())

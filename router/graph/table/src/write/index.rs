@@ -198,18 +198,18 @@ fn declared(catalog: &Catalog, wanted: &Index) -> Result<Option<Index>> {
         Some(index) if index.state == IndexState::Dropping => Err(dropped(index)),
         Some(index) if like.is_some() => Ok(Some(index.clone())),
         Some(Index { name, label, property, .. }) => Err(Error::Invalid(format!(
-            "there is an index {name:?} already, of :{label}({property}); choose another name"
+            "an index {name:?} already exists, on :{label}({property}); choose another name"
         ))),
-        None if catalog.indexes.len() >= INDEXES_LEN_MAX => {
-            Err(Error::Invalid(format!("the graph has {INDEXES_LEN_MAX} indexes, and no more fit; drop one")))
-        }
+        None if catalog.indexes.len() >= INDEXES_LEN_MAX => Err(Error::Invalid(format!(
+            "the graph already has the maximum of {INDEXES_LEN_MAX} indexes; drop one"
+        ))),
         None => Ok(None),
     }
 }
 
 fn dropped(index: &Index) -> Error {
     Error::Invalid(format!(
-        "the index {:?} is being dropped; drop it to the end, then create it again",
+        "the index {:?} is being dropped; finish dropping it, then create it again",
         index.name
     ))
 }

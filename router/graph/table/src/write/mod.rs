@@ -102,7 +102,8 @@ impl GraphTable {
         metrics::counter!("undb_graph_commits_total", "result" => result).increment(1);
         outcome?;
         if let Err(error) = self.spread_crowded(changes).await {
-            tracing::warn!(%error, "a vertex was not spread; a later edge of it tries again");
+            tracing::warn!(%error, "failed to spread a vertex over several shards; this is retried when \
+                                    it gets another edge");
         }
         Ok(())
     }

@@ -42,7 +42,7 @@ fn recased(run: &mut Run, text: &str, recase: fn(&str) -> String) -> Flow<Value>
 
 fn count(of: &Value) -> Result<usize> {
     usize::try_from(of.int())
-        .map_err(|_| out_of_range(format!("a place or a length in a string cannot be {of}")))
+        .map_err(|_| out_of_range(format!("a position or length in a string cannot be {of}")))
 }
 
 /// The first so many characters, and the rest.

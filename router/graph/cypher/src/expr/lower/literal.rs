@@ -38,6 +38,8 @@ fn float(written: &str) -> Result<Value> {
             Error::syntax("FloatingPointOverflow", "this float does not fit 64 bits; write it as a string"),
         ),
         Ok(number) => Ok(number.into()),
-        Err(_) => Err(Error::syntax("InvalidNumberLiteral", "this is no number; write it as 1.5 or 1.5e3")),
+        Err(_) => {
+            Err(Error::syntax("InvalidNumberLiteral", "this is not a valid number; write it as 1.5 or 1.5e3"))
+        }
     }
 }
