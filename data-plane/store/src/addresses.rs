@@ -45,7 +45,8 @@ impl Addresses {
     /// As the last run left it; empty if that cannot be read. Blocks.
     pub fn read(fs: &dyn Fs, dir: &Path) -> Self {
         let file = sealed::read::<File>(fs, &dir.join(NAME), FORMAT_VERSION).unwrap_or_else(|error| {
-            tracing::warn!(%error, "addresses of other stores not read; they wait for cluster control");
+            tracing::warn!(%error, "failed to read the saved addresses of other stores; waiting for \
+                                    cluster control to supply them");
             None
         });
         // Older than whatever control says, also after its revisions went back.

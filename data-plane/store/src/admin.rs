@@ -143,7 +143,9 @@ impl Store {
         self.lifecycle.tasks.spawn(name, async move {
             let _caller_gone = sender.send(work.await);
         });
-        receiver.await.unwrap_or_else(|_| Err(wire_error(ErrorCode::Internal, "the work broke off")))
+        receiver
+            .await
+            .unwrap_or_else(|_| Err(wire_error(ErrorCode::Internal, "the operation was interrupted")))
     }
 
     pub(crate) async fn authorize(self: &Arc<Self>, authority: Option<v1::Authority>) -> Outcome {
@@ -186,7 +188,7 @@ impl Store {
         let one_at_a_time = self.shards.changing(descriptor.shard_id).lock().await;
         let id = descriptor.group();
         if self.shards.tombstones.lock().contains(&id) {
-            let message = format!("replica {id} was destroyed here; replica ids are not used again");
+            let message = format!("replica {id} was destroyed on this store; replica ids are never reused");
             return Err(wire_error(ErrorCode::Conflict, message));
         }
         let replica = match self.replica(descriptor.shard_id) {
@@ -372,7 +374,10 @@ impl Store {
         };
         let (voters, learners) = (of(v1::Role::Voter), of(v1::Role::Learner));
         if voters.len() + learners.len() != request.replicas.len() || voters.is_empty() {
-            return Err(wire_error(ErrorCode::InvalidArgument, "name voters and learners, each once"));
+            return Err(wire_error(
+                ErrorCode::InvalidArgument,
+                "list at least one voter, and each voter and learner only once",
+            ));
         }
         if is_reached(&status, &voters, &learners) {
             return Ok(());
@@ -455,7 +460,7 @@ fn refuse_older_epoch(request: &v1::DestroyReplicaRequest, shard: &v1::Shard) ->
     if claimed.covers(ours) {
         return Ok(());
     }
-    let message = format!("the order's epoch {claimed:?} is older than the replica's {ours:?}");
+    let message = format!("the command's epoch {claimed:?} is older than the replica's {ours:?}");
     Err(v1::Error {
         shards: vec![shard.clone()],
         ..intercepted(Rule::GoesBack, ErrorCode::EpochNotMatch, message)

@@ -39,14 +39,15 @@ impl Arrivals {
         });
         if coming.len() >= budget.copies {
             let message =
-                format!("this store receives {} copies already (limits.copies_at_once)", coming.len());
+                format!("this store is already receiving {} replicas (limits.copies_at_once)", coming.len());
             return Err(wire_error(ErrorCode::ServerBusy, message));
         }
         // What is there of them already counts twice.
         let needed = coming.values().fold(bytes, |sum, (bytes, _)| sum.saturating_add(*bytes));
         if needed > budget.bytes {
             let message = format!(
-                "this store has room for {} bytes, and the copies that it would receive have {needed}; free space, or add stores",
+                "this store has space for {} bytes, but the incoming replicas need {needed}; free space, \
+                 or add stores",
                 budget.bytes
             );
             return Err(match coming.is_empty() {
@@ -80,7 +81,7 @@ impl Store {
         if lacking > 0 && self.shards.trash.give_way(lacking) {
             return Err(wire_error(
                 ErrorCode::ServerBusy,
-                "this store empties its trash to make room for the copy",
+                "this store is emptying its trash to free space for the replica",
             ));
         }
         self.shards.arrivals.admit(id, request.expected_bytes, budget, is_behind).map(Some)

@@ -66,12 +66,13 @@ pub fn check_op(op: &v1::kv_request::Op) -> Result<(), v1::Error> {
     };
     // Refused and not served otherwise: who asks for less may rely on its being fast.
     if v1::Consistency::try_from(consistency).is_err() {
-        let message = "this store does not know the consistency that is asked for";
+        let message = "this store does not support the requested consistency";
         return Err(wire_error(ErrorCode::NotSupported, message));
     }
     match op {
         v1::kv_request::Op::Get(get) if get.keys.len() > BATCH_LEN_MAX => {
-            let message = format!("get of {} keys; at most {BATCH_LEN_MAX}", get.keys.len());
+            let message =
+                format!("a get of {} keys is too large; at most {BATCH_LEN_MAX} are allowed", get.keys.len());
             Err(wire_error(ErrorCode::TooLarge, message))
         }
         v1::kv_request::Op::Get(get) if get.keys.is_empty() => {

@@ -64,7 +64,7 @@ impl Store {
             tracing::error!(
                 store = self.names.store_id,
                 values,
-                "values cannot be read: asking other replicas"
+                "values are unreadable; fetching them from other replicas"
             );
             self.mend_later(&report.unreadable);
         }

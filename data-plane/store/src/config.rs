@@ -144,12 +144,13 @@ impl StorageConfig {
     fn validate(&self, dir: &Path) -> Result<(), String> {
         if self.device.is_some() && self.tiers().count() > 1 {
             return Err(
-                "storage.device: it holds log and values too; leave storage.log and storage.values out"
+                "storage.device: the device also holds the log and the values; remove storage.log and \
+                 storage.values"
                     .into(),
             );
         }
         if self.cache.is_some() && self.cache_bytes < MIB {
-            return Err("storage.cache_bytes: say how large the cache may be, 1048576 or more".into());
+            return Err("storage.cache_bytes: set the size of the cache, at least 1048576".into());
         }
         let sizes = [
             ("log", &self.log, self.log_bytes),
@@ -159,13 +160,12 @@ impl StorageConfig {
         for (name, path, bytes) in sizes {
             // A store that has begun without a tier never gets it.
             if bytes > 0 && path.is_none() {
-                return Err(format!(
-                    "storage.{name}_bytes: say where with storage.{name}, or leave both out"
-                ));
+                return Err(format!("storage.{name}_bytes: requires storage.{name}; set both or neither"));
             }
             if (1..MIB).contains(&bytes) {
                 return Err(format!(
-                    "storage.{name}_bytes: {bytes} bytes hold nothing; write the size in bytes, or 0 for all"
+                    "storage.{name}_bytes: {bytes} bytes is too small; give the size in bytes, or 0 to use \
+                     all the space"
                 ));
             }
         }
@@ -177,7 +177,7 @@ impl StorageConfig {
                 taken.iter().find(|other| other.starts_with(&path) || path.starts_with(other))
             {
                 return Err(format!(
-                    "storage.{name}: {path:?} overlaps {other:?}; name a directory of its own, or leave it out"
+                    "storage.{name}: {path:?} overlaps {other:?}; name a separate directory, or leave it out"
                 ));
             }
             taken.push(path);
@@ -422,14 +422,14 @@ impl Config {
         }
         if (1..8 * MIB).contains(&self.engine.disk_bytes_per_s) {
             return refuse(
-                "engine.disk_bytes_per_s: a large value would not be written in time; write 8388608 or more, or 0",
+                "engine.disk_bytes_per_s: too low to write a large value in time; set at least 8388608, or 0",
             );
         }
         self.validate_sizes().and(self.storage.validate(&self.dir)).map_err(StoreError::Config)?;
         let raft = &self.raft;
         if raft.heartbeat_ms == 0 || raft.election_min_ms < 2 * raft.heartbeat_ms {
             return refuse(
-                "raft.election_min_ms: must be at least twice raft.heartbeat_ms, and that above 0",
+                "raft.election_min_ms: must be at least twice raft.heartbeat_ms, which must be above 0",
             );
         }
         if raft.election_max_ms <= raft.election_min_ms {
@@ -465,7 +465,7 @@ impl Config {
         ];
         match sizes.iter().find(|(_, bytes, too_few)| too_few.contains(bytes)) {
             Some((field, bytes, too_few)) => Err(format!(
-                "{field}: {bytes} bytes are too few; write the size in bytes, {} or more",
+                "{field}: {bytes} bytes is too small; give the size in bytes, {} or more",
                 too_few.end
             )),
             None => Ok(()),

@@ -86,7 +86,7 @@ impl Control {
     where
         F: Future<Output = Result<tonic::Response<A>, tonic::Status>>,
     {
-        let mut last = String::from("nobody owns the control lease");
+        let mut last = String::from("no process holds the control lease");
         for _ in 0..REDIRECTS_MAX {
             let (address, client) = self.owner.current();
             let answer = match timeout(CALL_TIMEOUT, send(client, request.clone())).await {
@@ -187,7 +187,7 @@ impl Control {
             };
             // Once: a cold start may have control come up last.
             if backoff.attempts() == 0 {
-                tracing::warn!(problem, "cluster control does not answer yet; trying on");
+                tracing::warn!(problem, "cluster control does not answer yet; retrying");
             }
             tokio::select! {
                 () = tokio::time::sleep(backoff.next_delay()) => {}
@@ -201,7 +201,8 @@ impl Control {
 fn said_by(address: &str, status: &Status) -> String {
     match (status.code(), status.message()) {
         (Code::Unimplemented, _) => format!(
-            "{address} does not serve this call: name cluster control in `control` (port 7391 by default)"
+            "{address} does not serve this call: `control` must list addresses of cluster control (port \
+             7391 by default)"
         ),
         (_, message) if message.starts_with(address) => message.to_owned(),
         (_, message) => format!("{address}: {message}"),
@@ -299,7 +300,7 @@ impl Store {
                     tracing::warn!(
                         store = self.names.store_id,
                         problem,
-                        "cluster control is away; serving on"
+                        "cluster control is unavailable; continuing to serve requests"
                     );
                 }
                 Err(_) => {}
@@ -352,7 +353,7 @@ impl Store {
             }
         });
         if let Ok(Err(error)) = noted.await {
-            tracing::warn!(%error, "address not written down");
+            tracing::warn!(%error, "failed to save this store's new address");
         }
     }
 
@@ -366,7 +367,7 @@ impl Store {
             let (mut request, changes) = self.gather(control, reporter.clone()).await?;
             // IMPORTANT: after they are gathered. A store that ends lets go of its replicas, and they would look lost.
             if self.lifecycle.closing.is_cancelled() {
-                return Err("the store ends".into());
+                return Err("the store is shutting down".into());
             }
             let is_whole = changes.is_none();
             let refusals = if control.is_worker { Vec::new() } else { self.guard.take_refusals() };
@@ -497,7 +498,7 @@ mod tests {
         let removed = refused(ErrorCode::Fenced).expect("it never serves again").to_string();
         assert_eq!(
             removed,
-            "store 3 was removed from the cluster for ever: move /d away to start as an empty store"
+            "store 3 was removed from the cluster permanently: move /d away to start as an empty store"
         );
         assert!(matches!(refused(ErrorCode::AlreadyExists), Some(StoreError::Refused(_))));
         assert!(refused(ErrorCode::Unavailable).is_none());

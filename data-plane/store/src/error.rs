@@ -13,13 +13,15 @@ pub enum StoreError {
     #[error("{} is in use by {holder}: stop it, or choose another directory", path.display())]
     DirectoryInUse { path: PathBuf, holder: String },
     /// The directory belongs to another cluster.
-    #[error("{} belongs to cluster {found}, but cluster control says {wanted}: choose another directory, or correct `control`", path.display())]
+    #[error("{} belongs to cluster {found}, but cluster control reports cluster {wanted}: choose \
+             another directory, or correct `control`", path.display())]
     OtherCluster { path: PathBuf, found: String, wanted: String },
     /// A newer release wrote this.
     #[error("{} has format version {found}, this release knows up to {known}: start it with the release that wrote it, or a newer one", path.display())]
     NewerFormat { path: PathBuf, found: u32, known: u32 },
     /// A newer release wrote this too, without another version: it is whole, and does not parse.
-    #[error("{} is as it was written, but this release cannot read it ({detail}): start it with the release that wrote it, or a newer one", path.display())]
+    #[error("{} is intact, but this release cannot read it ({detail}): start it with the release that \
+             wrote it, or a newer one", path.display())]
     UnknownLayout { path: PathBuf, detail: String },
     /// Data lies there, but nobody knows whose.
     #[error("{} has data but no identity.json: restore that file from a backup, or move the directory away to start as an empty store", path.display())]
@@ -31,16 +33,18 @@ pub enum StoreError {
     #[error("encryption: {} {problem}", path.display())]
     WrongKey { path: PathBuf, problem: String },
     /// Another store took this one's place; it must never serve again.
-    #[error("{} was removed from the cluster for ever{detail}: move {} away to start as an empty store", named(*store_id), path.display())]
+    #[error("{} was removed from the cluster permanently{detail}: move {} away to start as an empty \
+             store", named(*store_id), path.display())]
     Removed { store_id: u64, detail: String, path: PathBuf },
     /// Cluster control refused the registration.
     #[error("cluster control refused this store: {0}")]
     Refused(String),
     /// A file of ours does not read.
-    #[error("{} is damaged: {detail}", path.display())]
+    #[error("{} is corrupted: {detail}", path.display())]
     Corrupt { path: PathBuf, detail: String },
     /// Log or engine cannot be read as a whole; one damaged replica alone does not stop a store.
-    #[error("{} is damaged: {detail}; keep it, but move it away and start as an empty store: the peers of its replicas fill it again", path.display())]
+    #[error("{} is corrupted: {detail}; move it away (but keep it) and start as an empty store: its \
+             replicas are rebuilt from other stores", path.display())]
     Damaged { path: PathBuf, detail: String },
     /// The operating system said no.
     #[error("{}: {source}", path.display())]
@@ -52,7 +56,7 @@ pub enum StoreError {
     #[error("log: {0}")]
     Log(String),
     /// A failed write or sync of log or engine: nothing after it can be trusted, so the process ends and recovers.
-    #[error("{0}; the process ends so that a restart recovers what is durable")]
+    #[error("{0}; the process exits so that a restart can recover the durable state")]
     Poisoned(String),
     /// The engine.
     #[error("engine: {0}")]

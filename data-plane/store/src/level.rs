@@ -44,7 +44,7 @@ impl Store {
             });
             match marked.await {
                 Ok(Some(Ok(()))) => self.home.level.kept.store(coming, Ordering::Relaxed),
-                Ok(Some(Err(error))) => tracing::warn!(%error, "level not written down"),
+                Ok(Some(Err(error))) => tracing::warn!(%error, "failed to save the cluster level"),
                 Ok(None) | Err(_) => {}
             }
         }

@@ -23,7 +23,7 @@ pub async fn answer(store: &Arc<Store>, request: &v1::ListReplicasRequest) -> v1
     let replicas = asked.iter().map(|replica| replica.report()).collect();
     // IMPORTANT: after they are gathered. A store that ends lets go of its replicas, and would look empty.
     if store.lifecycle.closing.is_cancelled() {
-        let error = Some(wire_error(ErrorCode::RecoveryInProgress, "the store ends"));
+        let error = Some(wire_error(ErrorCode::RecoveryInProgress, "the store is shutting down"));
         return v1::ListReplicasResponse { error, ..Default::default() };
     }
     word.stopping = store.lifecycle.is_stopping();

@@ -59,7 +59,7 @@ impl Store {
         let store = self.clone();
         let measured = tokio::task::spawn_blocking(move || store.measure_disks()).await;
         if let Err(error) = measured.unwrap_or_else(|error| Err(error.into())) {
-            tracing::warn!(%error, "free space is not known");
+            tracing::warn!(%error, "failed to measure free disk space");
         }
         metrics::gauge!("undb_store_request_memory_bytes", "store" => self.names.label.clone())
             .set(self.intake.budget.used() as f64);
@@ -97,7 +97,7 @@ impl Store {
             // It may have held a lock of theirs half way through a change, and our locks do not poison: the only
             // state that can be trusted is what a restart reads from the disk.
             if error.is_panic() {
-                tracing::error!(%error, "upkeep of the whole store panicked: the process ends");
+                tracing::error!(%error, "background maintenance of the store panicked; aborting the process");
                 std::process::abort()
             }
             // The runtime ends.
@@ -158,10 +158,11 @@ impl Store {
         let done = self.engine.flush_due().and_then(|()| if rests { Ok(true) } else { self.merge_index() });
         done.unwrap_or_else(|error| {
             if let EngineError::DiskFull { what } = error {
-                tracing::warn!(store = self.names.store_id, what, "no space for upkeep");
+                tracing::warn!(store = self.names.store_id, what, "no disk space for background maintenance");
                 self.intake.disk.close();
             } else {
-                tracing::warn!(store = self.names.store_id, %error, "engine upkeep failed");
+                tracing::warn!(store = self.names.store_id, %error, "background maintenance of the engine \
+                                                                     failed");
             }
             true
         })
@@ -181,7 +182,7 @@ impl Store {
     fn upkeep_failed(self: &Arc<Self>, replica: &Arc<Replica>, error: ShardError) {
         match error {
             ShardError::Engine(EngineError::DiskFull { what }) => {
-                tracing::warn!(group = %replica.id, what, "no space for upkeep");
+                tracing::warn!(group = %replica.id, what, "no disk space for background maintenance");
                 self.intake.disk.close();
             }
             // Dropped with its replica, unless that is still here: then somebody panicked in its tree.

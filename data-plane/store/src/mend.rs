@@ -173,7 +173,7 @@ impl Store {
         match tokio::task::spawn_blocking(move || engine.mend(id, &values, now_ms)).await {
             Ok(Ok(mended)) => mended,
             Ok(Err(error)) => {
-                tracing::warn!(group = %id, %error, "fetched values not written");
+                tracing::warn!(group = %id, %error, "failed to write the values fetched from other replicas");
                 0
             }
             Err(_panicked) => 0,
@@ -194,7 +194,7 @@ async fn learn_verdicts(open: &Open) -> bool {
     let question = Question { entry: Some(index), ..Question::default() };
     let known = |reply: Reply| Some(reply.verdicts).filter(|verdicts| !verdicts.is_empty());
     let Some(verdicts) = ask(open, question, known).await else { return false };
-    tracing::warn!(group = %open.group.id(), index, "an entry is decided as on the other replicas");
+    tracing::warn!(group = %open.group.id(), index, "adopted the other replicas' outcome for a log entry");
     open.machine.shard().believe(index, verdicts);
     true
 }

@@ -44,7 +44,7 @@ impl Store {
             if found.held.contains(&id)
                 && let Err(error) = self.bury(tombstone).await
             {
-                tracing::warn!(group = %id, error = error.message, "destroyed replica not buried yet");
+                tracing::warn!(group = %id, error = error.message, "failed to clean up a destroyed replica");
             }
         }
         Ok(found)

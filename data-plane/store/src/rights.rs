@@ -31,7 +31,10 @@ pub fn recall(fs: &dyn Fs, dir: &Path) -> Guard {
     match undb_vfs::read_file(fs, &dir.join(FILE)) {
         Ok(file) => guard.recall(&file),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-        Err(error) => tracing::warn!(%error, "trust record not read; users wait for cluster control"),
+        Err(error) => {
+            tracing::warn!(%error, "failed to read the saved trust record; users cannot connect until \
+                                    cluster control is reachable")
+        }
     }
     guard
 }
@@ -102,7 +105,12 @@ impl Store {
 }
 
 fn other_table(guard: &Guard, pass: &Pass, from: Option<IpAddr>, table_id: u64) -> v1::Error {
-    guard.deny(pass, from, &format!("open the table with id {table_id}"), "its ticket is for another")
+    guard.deny(
+        pass,
+        from,
+        &format!("open the table with id {table_id}"),
+        "its signed access token is for another table",
+    )
 }
 
 fn show_again(message: &str) -> v1::Error {
@@ -181,7 +189,7 @@ impl Shown {
             self.was_without = false;
         }
         let Some((pass, checked)) = self.passes.get_mut(&table_id) else {
-            return Err(show_again("show a ticket for this table"));
+            return Err(show_again("present a signed access token for this table"));
         };
         if *checked != generation {
             self.guard.check(pass)?;
@@ -196,7 +204,8 @@ impl Shown {
         }
         if self.bad.0 >= BAD_TICKETS_MAX {
             return Err(show_again(
-                "too many tickets of this session did not count; show it again in a second",
+                "too many signed access tokens of this session were invalid; present the token again in a \
+                 second",
             ));
         }
         self.guard.verify(ticket, self.first.from).map_err(|refused| {

@@ -28,7 +28,7 @@ impl Store {
                     store = self.names.store_id,
                     key,
                     error,
-                    "key file not taken up: keep this key"
+                    "failed to switch to the new key file: keep the current key"
                 );
             }
             complaint = problem;

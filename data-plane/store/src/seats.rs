@@ -63,11 +63,11 @@ impl Seats {
         metrics::counter!("undb_tenant_refused_total", "role" => "store", "reason" => "connections")
             .increment(1);
         if let Some(count) = self.unlogged.due() {
-            tracing::warn!(tenant, reason = "connections", count, "tenant refused");
+            tracing::warn!(tenant, reason = "connections", count, "rejected a tenant's request");
         }
         Status::resource_exhausted(format!(
-            "tenant {tenant} has its {} connections to this store; close clients that are not used, or raise \
-             limits.tenant_connections and the limit of open files of the store",
+            "tenant {tenant} has reached its limit of {} connections to this store; close unused clients, \
+             or raise limits.tenant_connections and the store's limit of open files",
             self.of_tenant_max
         ))
     }

@@ -18,11 +18,13 @@ impl Store {
             // IMPORTANT: whatever it was, it is no replica that never existed: made anew, a voter would have forgotten
             // its votes. What has no data is a tombstone, and so is what stands beside a living replica of its shard.
             if !held.contains(&id) || self.replica(id.shard.0).is_some() {
-                tracing::error!(group = %id, why, "descriptor damaged; the replica id is not used again");
+                tracing::error!(group = %id, why, "replica descriptor is corrupted; the replica id will \
+                                                   not be reused");
                 self.shards.tombstones.lock().insert(id);
                 continue;
             }
-            tracing::error!(group = %id, why, "descriptor damaged; the replica is set aside, its data stays");
+            tracing::error!(group = %id, why, "replica descriptor is corrupted; the replica is \
+                                               quarantined, and its data is kept");
             self.meters.quarantined.increment(1);
             let replica = Arc::new(Replica::faulty(Descriptor::unknown(id), KeyRange::all(), why));
             self.shards.insert(replica);

@@ -280,7 +280,8 @@ fn advertised(config: &Config, listener: &TcpListener) -> Result<String, StoreEr
         .local_addr()
         .map_err(|source| StoreError::Listen { address: config.listen.clone(), source })?;
     if bound.ip().is_unspecified() {
-        let message = "advertise: name the address that others dial, because `listen` is on all interfaces";
+        let message = "advertise: name the address that other processes connect to, because `listen` is on \
+                       all interfaces";
         return Err(StoreError::Config(message.into()));
     }
     Ok(bound.to_string())
@@ -299,7 +300,7 @@ async fn register_first(
     let answer = control.register_until(request, &config.dir, shutdown).await?;
     let store_id = answer.store.map_or(0, |s| s.store_id);
     if store_id == 0 || answer.cluster_id.is_empty() {
-        return Err(StoreError::Refused("its answer names no store id or no cluster id".into()));
+        return Err(StoreError::Refused("its response has no store id or no cluster id".into()));
     }
     let address = address.to_owned();
     let adopted = tokio::task::spawn_blocking(move || {

@@ -28,7 +28,7 @@ fn take(store: &Store) -> v1::Stock {
     let replicas = store.all().iter().map(|replica| stocked(replica)).collect();
     // IMPORTANT: one before they are gathered, the other after. Replicas that are not open would look lost.
     if !has_opened || store.lifecycle.closing.is_cancelled() {
-        let error = Some(wire_error(ErrorCode::RecoveryInProgress, "the store starts or ends"));
+        let error = Some(wire_error(ErrorCode::RecoveryInProgress, "the store is starting or shutting down"));
         return v1::Stock { error, ..Default::default() };
     }
     let seen = *store.home.authority.lock();

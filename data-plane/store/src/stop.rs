@@ -44,7 +44,7 @@ impl Store {
         self.flush_all(began + limit.mul_f64(0.9)).await;
         let log = self.log.clone();
         if tokio::task::spawn_blocking(move || log.close()).await.is_err() {
-            tracing::warn!(store = self.names.store_id, "log did not close");
+            tracing::warn!(store = self.names.store_id, "failed to close the log");
         }
         // Connections that end slowly may keep this store in memory for a moment: its replicas and its
         // lock go now, so that the directory can be opened again.
@@ -71,12 +71,15 @@ impl Store {
                     return;
                 }
                 if let Err(error) = open.machine.shard().flush() {
-                    tracing::warn!(group = %replica.id, %error, "shard not flushed");
+                    tracing::warn!(group = %replica.id, %error, "failed to flush a shard");
                 }
             }
         });
         if timeout_at(until, flush).await.is_err() {
-            tracing::warn!(store = self.names.store_id, "not everything was flushed in time; the log has it");
+            tracing::warn!(
+                store = self.names.store_id,
+                "not all data was flushed in time; the rest will be replayed from the log"
+            );
         }
     }
 }

@@ -133,7 +133,13 @@ impl Store {
             let (store, (_, tier, free, reserve)) = (self.names.store_id, fullest);
             match self.intake.disk.is_full() {
                 true => {
-                    tracing::error!(store, tier, free, reserve, "disk full: writes that add data are refused")
+                    tracing::error!(
+                        store,
+                        tier,
+                        free,
+                        reserve,
+                        "disk full: writes that add data are rejected"
+                    )
                 }
                 false => tracing::info!(store, tier, free, reserve, "disk has room again"),
             }

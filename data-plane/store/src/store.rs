@@ -91,7 +91,7 @@ impl Store {
     pub fn fail(&self, error: StoreError) {
         let mut fatal = self.lifecycle.fatal.lock();
         if fatal.is_none() {
-            tracing::error!(store = self.names.store_id, %error, "store ends");
+            tracing::error!(store = self.names.store_id, %error, "store is exiting after a fatal error");
             *fatal = Some(error);
         }
         drop(fatal);
@@ -119,7 +119,7 @@ impl Store {
                 shards.push(shard);
             }
         }
-        v1::Error { shards, ..wire_error(ErrorCode::EpochNotMatch, "the shard's range is another one now") }
+        v1::Error { shards, ..wire_error(ErrorCode::EpochNotMatch, "the shard's range has changed") }
     }
 
     /// For a request to a shard that is being merged. Its left neighbour may be here, and have its keys already.
@@ -137,7 +137,11 @@ impl Store {
             && descriptor.set_aside.take().is_some()
             && let Err(error) = self.write_descriptor(descriptor.clone()).await
         {
-            tracing::warn!(group = %descriptor.group(), error = error.message, "descriptor not written");
+            tracing::warn!(
+                group = %descriptor.group(),
+                error = error.message,
+                "failed to write the replica descriptor"
+            );
         }
         let range = match descriptor.range() {
             Ok(range) => range,
@@ -149,7 +153,7 @@ impl Store {
         let replica = match self.open_parts(&descriptor).await {
             Ok(open) => Replica::open(descriptor, range, open),
             Err(why) => {
-                tracing::error!(group = %descriptor.group(), why, "replica not opened");
+                tracing::error!(group = %descriptor.group(), why, "failed to open a replica");
                 let passes = self.intake.disk.is_full() || may_pass(&why);
                 let replica = Replica::faulty(descriptor, range, why);
                 replica.set_retry(passes);
@@ -168,7 +172,7 @@ impl Store {
         let kind = engine_kind(&descriptor.engine, &self.config)?;
         // IMPORTANT: a voter that has forgotten its votes could elect a second leader.
         if descriptor.state == ReplicaState::Started && log_is_empty(&self.log, id) {
-            let why = "its log is gone although it had one: the replica must be replaced";
+            let why = "its Raft log is missing: the replica must be replaced";
             let refusal = crate::wire::intercepted(v1::Rule::LostLog, ErrorCode::Corruption, why);
             self.note_stop(&refusal);
             self.by_rule(Err(refusal)).map_err(|refusal| refusal.message)?;
@@ -277,7 +281,7 @@ impl Store {
         let (host, id) = (self.host.clone(), replica.id);
         self.lifecycle.tasks.spawn("close group", async move {
             if let Err(error) = host.close(id).await {
-                tracing::warn!(group = %id, %error, "group did not close");
+                tracing::warn!(group = %id, %error, "failed to close a Raft group");
             }
         });
     }
@@ -300,16 +304,16 @@ pub fn engine_kind(name: &str, config: &Config) -> Result<EngineKind, String> {
         ("", _) => Ok(EngineKind::default()),
         ("device", Some(_)) => Ok(EngineKind::Separated),
         ("device", None) => Err(
-            "engine device needs stores with storage.device, and this one has none; start new ones with it"
+            "engine device needs stores with storage.device, and this store has none; start new stores with \
+             that setting"
                 .into(),
         ),
         ("sled", _) if config.encryption_key_file.is_some() => Err(
-            "engine sled writes its files by itself, and they would not be encrypted; take another engine, or give it stores without encryption_key_file"
+            "engine sled writes its own files, so they would not be encrypted; use another engine, or use \
+             stores without encryption_key_file"
                 .into(),
         ),
-        ("sled", Some(_)) => {
-            Err("engine sled needs a file system; give it stores without storage.device".into())
-        }
+        ("sled", Some(_)) => Err("engine sled needs a file system; use stores without storage.device".into()),
         _ => {
             let found = known.into_iter().find(|kind| kind.name() == name);
             found.ok_or_else(|| format!("engine {name:?} is not known to this release"))

@@ -178,7 +178,7 @@ impl Store {
             tracing::warn!(group = %replica.id, why, "group stopped; opening it again");
             match self.open_again(replica).await {
                 Ok(()) => return,
-                Err(error) => tracing::warn!(group = %replica.id, error, "replica not opened"),
+                Err(error) => tracing::warn!(group = %replica.id, error, "failed to open a replica"),
             }
         }
         self.quarantine(replica, why);
@@ -195,7 +195,8 @@ impl Store {
         let Ok(_one_at_a_time) = self.shards.changing(replica.id.shard.0).try_lock() else { return false };
         let is_here = self.replica(replica.id.shard.0).is_some_and(|there| Arc::ptr_eq(&there, replica));
         if is_here && let Err(error) = Box::pin(self.mark_started(replica)).await {
-            tracing::warn!(group = %replica.id, error = error.message, "descriptor not written");
+            tracing::warn!(group = %replica.id, error = error.message, "failed to write the replica \
+                                                                        descriptor");
         }
         true
     }
@@ -206,7 +207,7 @@ impl Store {
             return;
         }
         if let Err(why) = self.open_again(replica).await {
-            tracing::warn!(group = %replica.id, why, "replica not opened");
+            tracing::warn!(group = %replica.id, why, "failed to open a replica");
         }
     }
 
@@ -278,7 +279,7 @@ impl Store {
                 Ok(None) => {}
                 Ok(expiry_ms) => return Next { expiry_ms, ..Next::default() },
                 Err(error) => {
-                    tracing::warn!(group = %open.group.id(), error, "expiry index not read");
+                    tracing::warn!(group = %open.group.id(), error, "failed to read the expiry index");
                     break;
                 }
             }

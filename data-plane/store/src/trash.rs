@@ -103,7 +103,9 @@ impl Store {
                         trash.kept.lock().remove(&id);
                         tracing::info!(group = %id, why, "copy removed from the trash");
                     }
-                    Ok(Err(error)) => tracing::warn!(group = %id, %error, "copy stays in the trash for now"),
+                    Ok(Err(error)) => {
+                        tracing::warn!(group = %id, %error, "failed to delete a replica from the trash")
+                    }
                     Err(_ended) => return,
                 }
             }

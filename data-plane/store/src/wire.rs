@@ -53,7 +53,9 @@ pub fn write_from_wire(
         return Err(invalid("a write needs at least one mutation"));
     }
     if len > BATCH_LEN_MAX {
-        return Err(too_large(format!("batch of {len} mutations; at most {BATCH_LEN_MAX}")));
+        return Err(too_large(format!(
+            "a batch of {len} mutations is too large; at most {BATCH_LEN_MAX} are allowed"
+        )));
     }
     let mutations: Vec<_> =
         request.mutations.into_iter().map(|m| mutation_from_wire(m, range)).collect::<Result<_, _>>()?;
@@ -67,7 +69,9 @@ pub fn write_from_wire(
     let command = Command { request: id.and_then(request_id), action: Action::Write(mutations) };
     let bytes = undb_engine::command::encoded_len(&command);
     if len > 1 && bytes > BATCH_BYTES_MAX {
-        return Err(too_large(format!("batch of {bytes} bytes; at most {BATCH_BYTES_MAX}")));
+        return Err(too_large(format!(
+            "a batch of {bytes} bytes is too large; at most {BATCH_BYTES_MAX} are allowed"
+        )));
     }
     Ok(Write::One(command))
 }
@@ -100,7 +104,7 @@ fn mutation_from_wire(m: v1::Mutation, range: &KeyRange) -> Result<Mutation, v1:
     check_key(&m.key, range)?;
     let condition = m.condition.map(condition_from_wire).transpose()?;
     // An operation of a newer client arrives as none.
-    let op = match m.op.ok_or_else(|| invalid("a mutation says nothing to do"))? {
+    let op = match m.op.ok_or_else(|| invalid("a mutation has no operation"))? {
         v1::mutation::Op::Put(put) => put_from_wire(put)?,
         v1::mutation::Op::Delete(_) => Op::Delete,
         v1::mutation::Op::Increment(i) => Op::Increment { by: i.by, initial: i.initial, ttl_ms: i.ttl_ms },
@@ -128,7 +132,7 @@ fn condition_from_wire(condition: v1::Condition) -> Result<Condition, v1::Error>
             check_value_len(&value)?;
             Ok(Condition::Value(value))
         }
-        None => Err(invalid("a condition says nothing")),
+        None => Err(invalid("a condition is empty")),
     }
 }
 
@@ -136,7 +140,7 @@ fn put_from_wire(put: v1::Put) -> Result<Op, v1::Error> {
     check_value_len(&put.value)?;
     let expiry = match (put.ttl_ms, put.expire_at_ms, put.keep_ttl) {
         (0, 0, false) if put.never => Expiry::Never,
-        _ if put.never => return Err(invalid("put takes never alone, without another expiry")),
+        _ if put.never => return Err(invalid("put cannot combine `never` with another expiry")),
         (0, 0, false) => Expiry::Default,
         (0, 0, true) => Expiry::Keep,
         (ttl, 0, false) => Expiry::TtlMs(ttl),
@@ -149,14 +153,18 @@ fn put_from_wire(put: v1::Put) -> Result<Op, v1::Error> {
 fn check_value_len(value: &Bytes) -> Result<(), v1::Error> {
     match value.len() {
         0..=VALUE_BYTES_MAX => Ok(()),
-        len => Err(too_large(format!("value of {len} bytes; at most {VALUE_BYTES_MAX}"))),
+        len => Err(too_large(format!(
+            "a value of {len} bytes is too large; at most {VALUE_BYTES_MAX} are allowed"
+        ))),
     }
 }
 
 fn check_key_len(key: &Bytes) -> Result<(), v1::Error> {
     match key.len() {
         0..=TREE_KEY_BYTES_MAX => Ok(()),
-        len => Err(too_large(format!("encoded key of {len} bytes; at most {TREE_KEY_BYTES_MAX}"))),
+        len => Err(too_large(format!(
+            "an encoded key of {len} bytes is too large; at most {TREE_KEY_BYTES_MAX} are allowed"
+        ))),
     }
 }
 
@@ -176,11 +184,11 @@ pub fn check_encoding(key: &Bytes, partitioning: Partitioning) -> Result<(), v1:
 /// Refuses a key that is too long or lies in another shard.
 pub fn check_key(key: &Bytes, range: &KeyRange) -> Result<(), v1::Error> {
     if key.is_empty() {
-        return Err(invalid("an encoded key is never empty"));
+        return Err(invalid("an encoded key must not be empty"));
     }
     check_key_len(key)?;
     if !range.contains(key) {
-        return Err(wire_error(ErrorCode::EpochNotMatch, "the key lies outside of the shard"));
+        return Err(wire_error(ErrorCode::EpochNotMatch, "the key is outside the shard's range"));
     }
     Ok(())
 }
@@ -204,8 +212,8 @@ pub fn outcome_to_wire(outcome: Outcome) -> Result<v1::WriteResponse, v1::Error>
         Outcome::Applied { results } if results.iter().any(lacks_value) => Err(wire_error(
             ErrorCode::Ambiguous,
             format!(
-                "applied, but the records before it are larger than {ANSWER_BYTES_MAX} bytes together; \
-                 ask for fewer of them in one write"
+                "the write was applied, but the previous records exceed {ANSWER_BYTES_MAX} bytes in total; \
+                 request fewer of them in one write"
             ),
         )),
         Outcome::Applied { results } => Ok(v1::WriteResponse {
@@ -229,7 +237,7 @@ pub fn outcome_to_wire(outcome: Outcome) -> Result<v1::WriteResponse, v1::Error>
             "an earlier attempt was applied, but its answer was too large to keep",
         )),
         Outcome::Done | Outcome::Swept { .. } => {
-            Err(wire_error(ErrorCode::Internal, "a write was answered as something else"))
+            Err(wire_error(ErrorCode::Internal, "a write returned an unexpected outcome"))
         }
     }
 }
@@ -238,7 +246,8 @@ pub fn outcome_to_wire(outcome: Outcome) -> Result<v1::WriteResponse, v1::Error>
 /// keep anybody out.
 fn too_old(watermark_ms: u64) -> v1::Error {
     let watermark_ms = watermark_ms.saturating_add(CLOCK_SKEW_MS);
-    let message = format!("requests first made up to {watermark_ms} ms are forgotten here");
+    let message =
+        format!("requests first attempted at or before {watermark_ms} ms can no longer be deduplicated");
     v1::Error { watermark_ms, ..wire_error(ErrorCode::TooOld, message) }
 }
 

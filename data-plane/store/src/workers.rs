@@ -57,14 +57,14 @@ impl Workers {
             None => {
                 return Err(wire_error(
                     ErrorCode::RecoveryInProgress,
-                    "the store does not know the workers of control yet",
+                    "the store does not know the cluster control workers yet",
                 ));
             }
         };
         let claimed = (incarnation, share.epoch);
         if let Some(partition) = partitions_in(share.partitions).find(|at| epochs[*at] > claimed) {
             let message =
-                format!("control partition {partition} has changed hands since epoch {}", share.epoch);
+                format!("control partition {partition} has changed its owner since epoch {}", share.epoch);
             return Err(crate::wire::intercepted(v1::Rule::OldOrder, ErrorCode::Fenced, message));
         }
         partitions_in(share.partitions).for_each(|at| epochs[at] = claimed);
@@ -82,7 +82,7 @@ impl Store {
                 match control.of_worker(&address) {
                     // Detached: no, it ends with the set.
                     Ok(worker) => drop(loops.spawn(self.clone().beat_to(worker, partitions))),
-                    Err(error) => tracing::warn!(address, %error, "worker of cluster control not reached"),
+                    Err(error) => tracing::warn!(address, %error, "cannot reach a cluster control worker"),
                 }
             }
             let has_ended = tokio::select! {

@@ -139,7 +139,7 @@ impl Drop for InFlight {
             self.requests.iter().flatten().filter_map(|request| state.joined.remove(request)).collect();
         drop(state);
         for ticket in left.into_iter().flatten() {
-            (ticket.answer)(Err(ambiguous("the attempt before it has no outcome")));
+            (ticket.answer)(Err(ambiguous("the outcome of the previous attempt is unknown")));
         }
     }
 }
@@ -193,9 +193,9 @@ impl Writer {
         drop(state);
         match pushed {
             Pushed::Queued => {}
-            Pushed::Instead(earlier) => (earlier.answer)(Err(late("a further attempt took its place"))),
+            Pushed::Instead(earlier) => (earlier.answer)(Err(late("superseded by a later attempt"))),
             Pushed::Full(ticket) => {
-                (ticket.answer)(Err(busy("too many writes wait for this shard", 50)));
+                (ticket.answer)(Err(busy("too many writes are waiting for this shard", 50)));
             }
         }
     }
@@ -261,8 +261,10 @@ impl Writer {
         };
         waiting
             .into_iter()
-            .for_each(|t| (t.answer)(Err(late("the deadline was over before it was proposed"))));
-        joined.into_iter().for_each(|t| (t.answer)(Err(late("not committed in time; it may yet be"))));
+            .for_each(|t| (t.answer)(Err(late("the deadline passed before the write was proposed"))));
+        joined.into_iter().for_each(|t| {
+            (t.answer)(Err(late("the write was not committed in time, but may still be committed")))
+        });
     }
 
     /// Answers all that wait; for a replica that is closed.
@@ -309,13 +311,16 @@ impl Inner {
         let Some(turn) = self.large.turn(batch.bytes, until).await else {
             let joined = place.joined().into_iter().map(|(_, ticket)| ticket);
             for ticket in batch.tokens.into_iter().chain(joined) {
-                (ticket.answer)(Err(busy("large writes take longer than it has time", LARGE_RETRY_MS)));
+                (ticket.answer)(Err(busy(
+                    "large writes currently take longer than this request's deadline allows",
+                    LARGE_RETRY_MS,
+                )));
             }
             return;
         };
         let began = Instant::now();
         let count = batch.tokens.len();
-        let too_late = || Err(late("the deadline was over before it was proposed"));
+        let too_late = || Err(late("the deadline passed before the write was proposed"));
         let mut answers: Vec<Option<Answer>> = vec![None; count];
         let (mut commands, mut proposed, mut tickets) = (Vec::new(), Vec::new(), Vec::new());
         let mut held = self.budget.nothing();
@@ -365,7 +370,7 @@ impl Inner {
             return outcome;
         }
         for (_, ticket) in tickets.drain(..) {
-            (ticket.answer)(Err(late("not committed in time; it may yet be")));
+            (ticket.answer)(Err(late("the write was not committed in time, but may still be committed")));
         }
         // The requests gave their memory back with their answers, but the entry is still there.
         let mut held = self.budget.nothing();
@@ -391,7 +396,7 @@ impl Inner {
                 outcomes.outcomes.into_iter().map(Ok).collect()
             }
             // Applied before: its outcomes are gone.
-            Ok(_) => all(ambiguous("it was applied, but its outcome is not known any more")),
+            Ok(_) => all(ambiguous("the write was applied, but its outcome is no longer known")),
             Err(error) => all(wire_error(ErrorCode::Internal, error.to_string())),
         }
     }

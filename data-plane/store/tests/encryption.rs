@@ -178,9 +178,9 @@ async fn without_its_key_a_store_does_not_start_and_changes_nothing() {
     put_keys(&dir, &new_key());
     assert_refused(cluster.up(0).await, &format!("but not key {}", id_of(&right)));
     put_keys(&dir, &right[..right.len() - 3]);
-    assert_refused(cluster.up(0).await, "line 2 is no key");
+    assert_refused(cluster.up(0).await, "line 2 is not a key");
     std::fs::remove_file(key_file(&dir)).expect("removed");
-    assert_refused(cluster.up(0).await, "bring the key file back");
+    assert_refused(cluster.up(0).await, "restore the key file");
     cluster.tune = |_| {};
     assert_refused(cluster.up(0).await, &format!("is encrypted with key {}", id_of(&right)));
     assert!(files(&dir) == before);

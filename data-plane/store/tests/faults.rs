@@ -448,7 +448,7 @@ async fn a_damaged_descriptor_costs_its_replica_and_the_store_goes_on() {
     let store = cluster.nodes[0].store_id;
     let fault = |control: &support::control::State, shard| Some(control.report(store, shard)?.fault.clone());
     let why = cluster.control.wait("its report", |control| fault(control, 11)).await;
-    assert!(why.contains("11-101.json is damaged"), "{why}");
+    assert!(why.contains("11-101.json is corrupted"), "{why}");
     // Its other shard counts for the quorum.
     cluster.down(1).await;
     second.put_once("k", "w", 1).await.expect("a quorum with the store that has the damage");

@@ -195,12 +195,15 @@ fn a_tier_that_is_missing_empty_swapped_or_of_another_store_is_refused() {
     assert_refused(start(&a, &with_log(beside(&b).log)), "another store");
     assert_refused(start(&new, &beside(&a)), "another store");
     assert_refused(start(&new, &StorageConfig { values: Some(b), ..beside(&new) }), "holds other files");
-    assert_refused(start(&plain, &beside(&plain)), "began without it");
+    assert_refused(start(&plain, &beside(&plain)), "was created without it");
 
     std::fs::rename(a.with_extension("log"), &other).expect("rename");
     start(&a, &with_log(Some(other.clone()))).expect("a tier may move");
     std::fs::remove_file(other.join("log/1.seg")).expect("remove");
-    assert_refused(start(&a, &with_log(Some(other))), "does not have what this store put there");
+    assert_refused(
+        start(&a, &with_log(Some(other))),
+        "does not contain the data that this store wrote there",
+    );
 }
 
 #[test]
@@ -213,9 +216,9 @@ fn half_a_copy_of_a_tier_is_refused_while_the_original_is_still_good() {
     std::fs::write(from.join("data/1"), "values").expect("write");
     std::fs::create_dir_all(to.join("data")).expect("made");
     copy("tier.json");
-    assert_refused(start(&dir, &moved), "data/1 is missing or short");
+    assert_refused(start(&dir, &moved), "data/1 is missing or truncated");
     std::fs::write(to.join("data/1"), "val").expect("write");
-    assert_refused(start(&dir, &moved), "data/1 is missing or short");
+    assert_refused(start(&dir, &moved), "data/1 is missing or truncated");
     start(&dir, &beside(&dir)).expect("the way back");
     copy("data/1");
     copy("tier.json");
@@ -227,7 +230,7 @@ fn half_a_copy_of_a_tier_is_refused_while_the_original_is_still_good() {
 fn sizes_without_a_place_or_not_in_bytes_and_a_tier_in_the_directory_are_refused() {
     let inside = std::path::absolute("a/trash").ok();
     for (log, log_bytes, words) in
-        [(None, MIB, "say where"), (Some("b".into()), 20, "in bytes"), (inside, 0, "overlaps")]
+        [(None, MIB, "set both or neither"), (Some("b".into()), 20, "in bytes"), (inside, 0, "overlaps")]
     {
         let mut config = Config::new(std::path::PathBuf::from("a"), vec!["here:1".into()]);
         config.storage = StorageConfig { log, log_bytes, ..StorageConfig::default() };

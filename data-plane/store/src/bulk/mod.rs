@@ -78,7 +78,7 @@ impl Store {
             .intake
             .budget
             .take(bytes)
-            .ok_or_else(|| busy("the store's memory for requests is in use", 500))?;
+            .ok_or_else(|| busy("the store's request memory is all in use", 500))?;
         self.check_room(bytes)?;
         let name = Name { shard: replica.id.shard.0, load_id: request.load_id };
         self.in_turn(move |store| {
@@ -141,7 +141,8 @@ impl Store {
     fn to_load(&self, header: &v1::Header, caller: &Caller) -> Outcome<Arc<Replica>> {
         check_store(header, &self.names.cluster_id, self.names.store_id)?;
         if !self.home.level.allows(Feature::Motion) {
-            let message = "a bulk load needs level 2, and this store has not heard that the cluster has it; see `undb status`";
+            let message = "a bulk load needs cluster level 2, and this store has not been told that the \
+                           cluster has reached it; see `undb status`";
             return Err(wire_error(ErrorCode::Unavailable, message));
         }
         let replica = self.replica(header.shard_id).ok_or_else(|| {
@@ -218,8 +219,8 @@ fn install_bytes(load: &v1::StagedLoad) -> u64 {
 }
 
 fn no_room() -> v1::Error {
-    let message =
-        "a store has no room for the load, which it holds twice for a while; add space, stores or shards";
+    let message = "a store has too little space for the load, which temporarily needs twice its size; add \
+                   disk space, stores or shards";
     wire_error(ErrorCode::DiskFull, message)
 }
 

@@ -64,7 +64,10 @@ impl Store {
             asking.want(bytes);
             tokio::time::sleep(LOOK_EVERY).await;
         }
-        Err(busy("the load waits for cluster control to give its shard more of the table's quota", 200))
+        Err(busy(
+            "the load is waiting for cluster control to give its shard a larger share of the table's quota",
+            200,
+        ))
     }
 }
 
@@ -75,7 +78,7 @@ pub(super) fn check_table(replica: &Replica, bytes: u64) -> Outcome {
     };
     if share.is_full || (quota.bytes > 0 && share.table_bytes.saturating_add(bytes) > quota.bytes) {
         let message = format!(
-            "{bytes} bytes more are beyond the table's quota of {}; raise spec.quota.bytes",
+            "{bytes} more bytes would exceed the table's quota of {}; raise spec.quota.bytes",
             quota.bytes
         );
         return Err(wire_error(ErrorCode::TableFull, message));

@@ -73,7 +73,7 @@ impl Held {
             check_encoding(&record.key, partitioning)?;
             if record.key <= self.last_key || record.value.len() > VALUE_BYTES_MAX {
                 return Err(invalid(format!(
-                    "keys must ascend, and values have at most {VALUE_BYTES_MAX} bytes"
+                    "keys must be in ascending order, and values must not exceed {VALUE_BYTES_MAX} bytes"
                 )));
             }
             if self.load.keys == 0 {
@@ -87,12 +87,14 @@ impl Held {
         // Quotas count keys and values, and the disk gets the part as it is.
         let counted = self.load.bytes - before.bytes + (self.load.keys - before.keys) * RECORD_HEAD_BYTES_MAX;
         if part.len() as u64 > counted {
-            return Err(invalid("it has bytes that are of no record".into()));
+            return Err(invalid("it contains bytes that belong to no record".into()));
         }
         // A copy, or it would keep the whole part in memory.
         self.last_key = Bytes::copy_from_slice(&self.last_key);
         if u64::from(self.load.parts) > SMALL_PARTS_MAX + self.load.bytes / PART_BYTES_MIN {
-            return Err(invalid(format!("too many small ones; send {PART_BYTES_MIN} bytes at least")));
+            return Err(invalid(format!(
+                "too many small parts; each part must have at least {PART_BYTES_MIN} bytes"
+            )));
         }
         self.load.parts = self.load.parts.saturating_add(1);
         self.load.crc32c = crc32c::crc32c_append(self.load.crc32c, part);
@@ -146,7 +148,7 @@ impl Staging {
             Some((_, Some(held))) if number < held.load.parts => return Ok(()),
             Some((kept, Some(held))) if number == held.load.parts && kept.pin == 0 => held.clone(),
             None if number == 0 && (loads.len() >= LOADS_MAX || of_shard >= LOADS_OF_SHARD_MAX) => {
-                return Err(busy("too many bulk loads are under way", 1000));
+                return Err(busy("too many bulk loads are in progress", 1000));
             }
             // IMPORTANT: one of an earlier run may be pinned, and not be known yet.
             None if number == 0 && !self.fs.exists(&path).map_err(failed)? => Held::default(),
@@ -190,7 +192,10 @@ impl Staging {
         // The disk may have filled since the parts came, and an install that meets its end stops the replica.
         let spare = self.disk.room_bytes().checked_sub(install_bytes(load)).ok_or_else(no_room)?;
         if promised > spare {
-            return Err(busy("a store installs other loads first, and has no room for all at once", 1000));
+            return Err(busy(
+                "a store is installing other loads, and has no space for all of them at once",
+                1000,
+            ));
         }
         // The highest counts: the question of a leader that is gone may come late.
         *kept = Kept { pin: kept.pin.max(load.index), touched: Instant::now() };
@@ -239,8 +244,8 @@ impl Staging {
 }
 
 pub(super) fn not_there() -> v1::Error {
-    let message =
-        "a replica does not have this load: it is new, or its store has started again; begin the load again";
+    let message = "a replica does not have this load: the replica is new, or its store has restarted; \
+                   start the load again";
     wire_error(ErrorCode::NotFound, message)
 }
 

@@ -113,7 +113,7 @@ impl Store {
     ) {
         let store = self.clone();
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || work(&store.home.staging)).await {
-            tracing::warn!(%error, "files of a bulk load not removed");
+            tracing::warn!(%error, "failed to remove the files of a bulk load");
         }
     }
 }

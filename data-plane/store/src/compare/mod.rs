@@ -124,7 +124,7 @@ impl Store {
             index = first.index,
             finding = ?first.finding(),
             replicas = first.describe(),
-            "replicas differ; see docs/engine.md, \"Checksums between replicas\""
+            "replica checksums differ; see docs/concepts/storage-engine.md"
         );
         self.differences().increment(1);
         first.end(None, None).await;
@@ -146,15 +146,16 @@ impl Store {
             return;
         }
         let why = format!(
-            "its records differ from those of all other replicas at log index {index}; it is made again on \
-             another store: add one if there is none, and check the hardware of this one"
+            "its records differ from those of all other replicas at log index {index}; it will be recreated \
+             on another store: add a store if none is available, and check this store's hardware"
         );
         replica.set_retry(false);
         self.quarantine(replica, &why);
         replica.descriptor.lock().set_aside = Some(why);
         let descriptor = replica.descriptor.lock().clone();
         if let Err(error) = self.write_descriptor(descriptor).await {
-            tracing::warn!(group = %replica.id, error = error.message, "descriptor not written");
+            tracing::warn!(group = %replica.id, error = error.message, "failed to write the replica \
+                                                                        descriptor");
         }
     }
 }

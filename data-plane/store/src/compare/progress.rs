@@ -74,7 +74,7 @@ impl Store {
     pub(super) async fn load_progress(self: &Arc<Self>) {
         let store = self.clone();
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.read_progress()).await {
-            tracing::warn!(%error, "progress of comparisons not read; they begin anew");
+            tracing::warn!(%error, "failed to read the progress of replica comparisons; they start over");
         }
     }
 
@@ -94,7 +94,9 @@ impl Store {
             let (store, compared) = (self.clone(), Compared { format_version: FORMAT_VERSION, shards });
             match tokio::task::spawn_blocking(move || store.write_progress(&compared)).await {
                 Ok(Ok(())) => is_written = true,
-                Ok(Err(error)) => tracing::warn!(%error, "progress of comparisons not written"),
+                Ok(Err(error)) => {
+                    tracing::warn!(%error, "failed to save the progress of replica comparisons")
+                }
                 Err(_panicked) => {}
             }
         }

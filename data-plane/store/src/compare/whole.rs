@@ -34,15 +34,12 @@ impl Store {
     ) -> Result<(), v1::Error> {
         let v1::CompareReplicasRequest { epoch, attempt, replica_ids, .. } = request;
         if replica.shard().epoch != epoch {
-            return Err(wire_error(
-                ErrorCode::EpochNotMatch,
-                "the shard has another range or other members now",
-            ));
+            return Err(wire_error(ErrorCode::EpochNotMatch, "the shard's range or members have changed"));
         }
         if replica_ids.len() < 2 || !replica_ids.contains(&replica.id.replica.0) {
             return Err(wire_error(
                 ErrorCode::InvalidArgument,
-                "name the leader, and one more replica at least",
+                "name the leader and at least one other replica",
             ));
         }
         let state = ComparisonState::ComparisonRunning as i32;
@@ -92,7 +89,7 @@ impl Store {
                     tracing::error!(
                         shard = replica.id.shard.0,
                         difference,
-                        "replicas differ; their table's move halts"
+                        "replica checksums differ; halting the table's move"
                     );
                     self.differences().increment(1);
                     found.set_state(ComparisonState::ComparisonDifferent);

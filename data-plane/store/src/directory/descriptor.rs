@@ -182,7 +182,7 @@ impl Replicas {
             match (self.read(&name), group_of(&name)) {
                 (Ok(descriptor), _) => all.whole.push(descriptor),
                 (Err(StoreError::Corrupt { path, detail }), Some(group)) => {
-                    all.damaged.push((group, format!("{} is damaged: {detail}", path.display())));
+                    all.damaged.push((group, format!("{} is corrupted: {detail}", path.display())));
                 }
                 (Err(error), _) => return Err(error),
             }
@@ -237,13 +237,13 @@ fn from_hex(text: &str) -> Result<Vec<u8>, String> {
     let digit = |c: u8| (c as char).to_digit(16).map(|d| d as u8);
     let (pairs, rest) = text.as_bytes().as_chunks::<2>();
     if !rest.is_empty() {
-        return Err(format!("odd number of base 16 digits in {text:?}"));
+        return Err(format!("odd number of hexadecimal digits in {text:?}"));
     }
     pairs
         .iter()
         .map(|[a, b]| digit(*a).zip(digit(*b)).map(|(a, b)| a << 4 | b))
         .collect::<Option<_>>()
-        .ok_or_else(|| format!("not base 16: {text:?}"))
+        .ok_or_else(|| format!("not hexadecimal: {text:?}"))
 }
 
 #[cfg(test)]

@@ -52,7 +52,8 @@ impl Directory {
     pub fn unlock(&mut self, key_file: Option<&KeyFile>) -> Result<(), StoreError> {
         if let (Some(key_file), None) = (key_file, &self.identity.encryption) {
             if !self.is_unused()? {
-                let problem = "is not encrypted, and a store cannot become so later: leave the key file out, or start a new store with it and drain this one";
+                let problem = "is not encrypted, and an existing store cannot be encrypted: remove the key \
+                               file setting, or start a new store with it and drain this one";
                 return Err(StoreError::WrongKey { path: self.path.clone(), problem: problem.into() });
             }
             self.identity.write_keys(Encryption::generate(key_file)?, &*self.below, &self.path)?;

@@ -94,14 +94,15 @@ pub(super) fn open(fs: &dyn Fs, dir: &Path) -> Result<Option<Identity>, StoreErr
     let Some(found) = find(fs, dir)? else { return Ok(None) };
     let path = dir.join(FILE);
     if found.lacks == Lacks::File {
-        tracing::error!(path = %path.display(), "identity damaged or missing, its second copy takes its place");
+        tracing::error!(path = %path.display(), "identity file is corrupted or missing; using its second \
+                                                 copy");
     }
     found.settle(fs, &path).map_err(|source| StoreError::Io { path, source })?;
     // An older build wrote it. On a full disk it stays as it is.
     if !sealed::has_checksum(&found.bytes)
         && let Err(error) = found.value.write(fs, dir)
     {
-        tracing::warn!(%error, "identity has no checksum yet");
+        tracing::warn!(%error, "failed to add a checksum to the identity file");
     }
     Ok(Some(found.value))
 }
@@ -133,7 +134,8 @@ fn decode(path: &Path, bytes: &[u8]) -> Result<Identity, StoreError> {
     let identity: Identity = sealed::decode(path, bytes)?;
     if identity.level > undb_types::LEVEL {
         return Err(StoreError::Config(format!(
-            "{} is of a cluster at level {}, and this version has level {}; start the version that the cluster runs",
+            "{} belongs to a cluster at level {}, but this version supports only level {}; start the \
+             version that the cluster runs",
             path.display(),
             identity.level,
             undb_types::LEVEL

@@ -47,7 +47,8 @@ pub fn decode<T: DeserializeOwned>(path: &Path, bytes: &[u8]) -> Result<T, Store
     let corrupt = |detail: String| StoreError::Corrupt { path: path.to_path_buf(), detail };
     if split(bytes).is_some_and(|(text, found)| found != field(text).as_bytes()) {
         return Err(corrupt(
-            "its checksum differs (after an edit by hand, delete the field `checksum`)".into(),
+            "its checksum does not match (after editing the file manually, delete the field `checksum`)"
+                .into(),
         ));
     }
     serde_json::from_slice(bytes).map_err(|e| match has_checksum(bytes) {

@@ -24,7 +24,8 @@ use undb_vfs::{DeviceAccess, DeviceFs, DeviceOptions, Fs, MountedFs, OpenHow, Os
 use undb_vfs::{create_dir, is_disk_full, read_file_twice, write_file_twice};
 
 const MARK_FILE: &str = "tier.json";
-const IF_LOST: &str = "if it is lost, move the store's directory and its other tiers away: it starts empty, and its peers fill it again";
+const IF_LOST: &str = "if it is lost, move the store's directory and its other tiers away: the store then \
+                       starts empty, and its replicas are rebuilt from other stores";
 
 /// A part that a store cannot do without. The cache is none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -143,13 +144,14 @@ impl Directory {
         }
         let is_set = |tier: Tier| storage.tiers().any(|(set, ..)| set == tier);
         if let Some((tier, path)) = known.iter().find(|(tier, _)| !is_set(**tier)) {
-            let problem = "holds a part of this store, but is not set any more: set it again".into();
+            let problem = "holds part of this store's data, but is no longer configured: set it again".into();
             return Err(StoreError::WrongTier { tier: *tier, path: self.path.join(path), problem });
         }
         let Some((tier, path, _)) = storage.tiers().find(|(tier, ..)| !known.contains_key(tier)) else {
             return Ok(());
         };
-        let problem = "is set, but this store began without it: leave it out, or start a new store with it and drain this one";
+        let problem = "is set, but this store was created without it: leave it out, or start a new store \
+                       with it and drain this one";
         Err(StoreError::WrongTier { tier, path: path.to_owned(), problem: problem.into() })
     }
 
@@ -201,11 +203,17 @@ impl Place {
     ) -> Result<Self, StoreError> {
         let mut place = Self { tier, fs: fs.clone(), path };
         if tier == Tier::Device {
-            let device = DeviceFs::open(&place.path, &place.path, options).map_err(|error| match error.kind() {
-                io::ErrorKind::WouldBlock | io::ErrorKind::ResourceBusy => place.failed(error),
-                _ if identity.tiers.is_some() => place.wrong(format!("cannot be used ({error}): name the device that this store had; {IF_LOST}")),
-                _ => place.wrong(format!("cannot be used ({error}): name a blank device that this user may write, or a new file and storage.device_bytes")),
-            })?;
+            let device =
+                DeviceFs::open(&place.path, &place.path, options).map_err(|error| match error.kind() {
+                    io::ErrorKind::WouldBlock | io::ErrorKind::ResourceBusy => place.failed(error),
+                    _ if identity.tiers.is_some() => place.wrong(format!(
+                        "cannot be used ({error}): name the device that this store had; {IF_LOST}"
+                    )),
+                    _ => place.wrong(format!(
+                        "cannot be used ({error}): name a blank device that this user can write to, or name \
+                         a new file and set storage.device_bytes"
+                    )),
+                })?;
             place.fs = Arc::new(device);
         }
         place.check(identity)?;
@@ -223,7 +231,8 @@ impl Place {
         };
         let problem = match (mark, &identity.tiers) {
             (Some(Mark { store_uuid, .. }), _) if store_uuid != identity.uuid => format!(
-                "belongs to another store ({store_uuid}): name this store's own, and see that `dir` is mounted; a new store needs an empty one"
+                "belongs to another store ({store_uuid}): name this store's own tier, and check that `dir` \
+                 is mounted; a new store needs an empty tier"
             ),
             (Some(Mark { tier, .. }), _) if tier != self.tier => {
                 format!("is this store's storage.{}: are the two swapped?", tier.name())
@@ -236,12 +245,14 @@ impl Place {
                 }
             }
             (Some(Mark { number, .. }), Some(known)) if !known.numbers.contains(&number) => format!(
-                "is of start {number}, the store's directory of start {}, so one is an old copy: bring the newer one back; {IF_LOST}",
+                "was last used at start number {number}, but the store's directory at start number {}, so \
+                 one of them is an old copy: restore the newer one; {IF_LOST}",
                 known.numbers.end()
             ),
             (Some(_), Some(_)) if self.has_its_files(identity)? => return Ok(()),
             (_, Some(_)) => format!(
-                "does not have what this store put there: mount its disk, or name where it is now; {IF_LOST}"
+                "does not contain the data that this store wrote there: mount its disk, or configure its \
+                 new location; {IF_LOST}"
             ),
         };
         Err(self.wrong(problem))
@@ -255,7 +266,8 @@ impl Place {
             let mut names = original.list(&from)?.into_iter().flatten();
             if let Some(name) = names.find(|name| len(to.join(name)) < len(from.join(name))) {
                 return Err(self.wrong(format!(
-                    "is not a whole copy of {} ({dir}/{name} is missing or short): finish the copy, or name the old place again",
+                    "is not a complete copy of {} ({dir}/{name} is missing or truncated): finish the copy, \
+                     or configure the old location again",
                     original.path.display()
                 )));
             }

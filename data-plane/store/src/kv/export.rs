@@ -127,7 +127,7 @@ impl Call {
             ended = self.export(body, &places) => ended.map_or_else(Step::Error, Step::Ended),
             () = self.messages.closed() => return,
             () = self.store.lifecycle.closing.cancelled() => {
-                Step::Error(wire_error(ErrorCode::Unavailable, "the store ends"))
+                Step::Error(wire_error(ErrorCode::Unavailable, "the store is shutting down"))
             }
         };
         self.send(last, None);
@@ -140,7 +140,7 @@ impl Call {
         let replica = self.store.to_export(&request.header.unwrap_or_default(), &self.caller, &range)?;
         let open = replica.serving()?;
         let _place =
-            places.try_acquire().map_err(|_| busy("the store has too many exports under way", 1000))?;
+            places.try_acquire().map_err(|_| busy("the store has too many exports in progress", 1000))?;
         timeout(BEGINS_WITHIN, open.barrier.pass()).await.map_err(late)?.map_err(raft_error)?;
         let ended = self.send_all(&replica, &open, range).await;
         // IMPORTANT: before the place is free. Else a client that takes nothing could leave pages here without end.
@@ -169,14 +169,18 @@ impl Call {
             let turn = self.await_taken(1).await?;
             store.allow_still(&self.caller)?;
             if since.elapsed() > VIEW_AGE_MAX {
-                let message = "a shard must be read within an hour; raise the rate, or split the shard";
+                let message =
+                    "exporting a shard must take less than an hour; raise the rate, or split the shard";
                 return Err(wire_error(ErrorCode::TooLarge, message));
             }
             if gives_way(first_room, store.intake.disk.room(), since.elapsed()) {
-                return Err(busy("the store's disk is full, and needs what this export keeps", 5000));
+                return Err(busy(
+                    "the store's disk is full, and this export prevents space from being freed",
+                    5000,
+                ));
             }
             let memory = store.intake.budget.take_by(PAGE_BYTES as u64, Instant::now() + WAITS_FOR).await;
-            let mut memory = memory.ok_or_else(|| busy("the store's memory for requests is in use", 1000))?;
+            let mut memory = memory.ok_or_else(|| busy("the store's request memory is all in use", 1000))?;
             let (rest, page) = self.read(replica, open, move || next_page(view)).await?;
             let Some(page) = page else { return Ok(v1::ExportEnded { records }) };
             let bytes = page.encoded_len() as u64;
@@ -216,7 +220,7 @@ impl Call {
         if let Some(peer) = &self.peer {
             peer.give_up();
         }
-        Err(wire_error(ErrorCode::Unavailable, "the client of an export took nothing for too long"))
+        Err(wire_error(ErrorCode::Unavailable, "the export's client stopped reading for too long"))
     }
 
     fn send(&self, step: Step, held: Held) {
@@ -255,9 +259,9 @@ fn gives_way(first_room: DiskRoom, room: DiskRoom, age: Duration) -> bool {
 
 async fn read_request(body: Body) -> Outcome<v1::ExportRequest> {
     let invalid =
-        |why: &str| wire_error(ErrorCode::InvalidArgument, format!("the request of an export: {why}"));
+        |why: &str| wire_error(ErrorCode::InvalidArgument, format!("invalid export request: {why}"));
     let mut messages = Box::pin(framing::messages(body, REQUEST_BYTES_MAX));
-    let message = messages.next().await.ok_or_else(|| invalid("there is none"))?;
+    let message = messages.next().await.ok_or_else(|| invalid("it is missing"))?;
     let message = message.map_err(|status| invalid(status.message()))?;
     v1::ExportRequest::decode(message).map_err(|error| invalid(&error.to_string()))
 }

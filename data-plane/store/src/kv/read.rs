@@ -207,7 +207,7 @@ fn read_get(budget: &Budget, open: &Open, get: &v1::GetRequest, now_ms: u64) -> 
             let message = format!("the records are larger than {GET_BYTES_MAX} bytes; ask for fewer keys");
             refusal = Some(wire_error(ErrorCode::TooLarge, message));
         } else if len > GET_COST_BYTES && !held.add(len) {
-            refusal = Some(busy("the store's memory for requests is in use", 50));
+            refusal = Some(busy("the store's request memory is all in use", 50));
         }
         refusal.is_none()
     };
@@ -251,7 +251,7 @@ fn pay_for(bytes: u64, paid: &mut Permit) -> Result<(), Failure> {
     let unpaid = bytes.saturating_sub(paid.bytes());
     if unpaid > UNPAID_BYTES_MAX && !paid.add(unpaid) {
         // Later than a get: a page takes longer to send.
-        return Err(Failure::Wire(busy("the store's memory for requests is in use", 500)));
+        return Err(Failure::Wire(busy("the store's request memory is all in use", 500)));
     }
     Ok(())
 }
@@ -327,7 +327,7 @@ async fn read_page(
 ) -> Result<Page, Failure> {
     // A page holds what was paid for and one record more, of any size: so few are read at once.
     let Ok(Ok(_turn)) = tokio::time::timeout_at(deadline, store.intake.scans.acquire()).await else {
-        return Err(Failure::Wire(busy("too many scans wait", 50)));
+        return Err(Failure::Wire(busy("too many scans are waiting", 50)));
     };
     let request = request.clone();
     let read = move |now_ms: u64, open: &Open| {
@@ -397,7 +397,8 @@ impl Store {
             }
             ShardError::Reshaped => return crate::wire::reshaping(),
             error if is_unreadable(&error) => {
-                tracing::error!(group = %replica.id, why, "a value cannot be read, here or elsewhere");
+                tracing::error!(group = %replica.id, why, "a value cannot be read from this replica or \
+                                                           any other");
             }
             _ => self.quarantine(replica, &why),
         }

@@ -72,8 +72,8 @@ fn decode(message: Bytes) -> Result<(KvRequests, usize), Status> {
     let bytes = parts_bytes(&message);
     if bytes > PARTS_BYTES_MAX {
         return Err(Status::resource_exhausted(format!(
-            "the requests of one message take {bytes} bytes of memory beside their keys and values; at most \
-             {PARTS_BYTES_MAX}: send them in several messages"
+            "the requests in one message need {bytes} bytes of memory in addition to their keys and values, \
+             but the limit is {PARTS_BYTES_MAX}: send them in several messages"
         )));
     }
     let bytes = bytes + message.len();

@@ -59,8 +59,9 @@ pub(super) fn begin(
     let new = || Connection::new(&store.intake.budget);
     let connection = peer.as_ref().and_then(|peer| peer.keep(new)).unwrap_or_else(|| Arc::new(new()));
     let Ok(place) = connection.sessions.clone().try_acquire_owned() else {
-        let message =
-            format!("{SESSIONS_MAX} sessions at most share a connection; end some, or connect again");
+        let message = format!(
+            "at most {SESSIONS_MAX} sessions can share a connection; close some, or open another connection"
+        );
         return Err(Status::resource_exhausted(message));
     };
     let slots = store.config.limits.session_requests;
@@ -258,7 +259,7 @@ impl Session {
             };
             if over {
                 let retry_ms = 50 + u32::try_from(cost / RETRY_BYTES_PER_MS).unwrap_or(1000).min(1000);
-                reply.send(Err(busy("the store's memory for requests is in use", retry_ms)));
+                reply.send(Err(busy("the store's request memory is all in use", retry_ms)));
                 continue;
             }
             self.dispatch(request, &caller, reply, begun);
@@ -275,7 +276,7 @@ impl Session {
         let header = request.header.unwrap_or_default();
         let Some(mut op) = request.op else {
             return reply
-                .send(Err(wire_error(ErrorCode::NotSupported, "this store does not know the operation")));
+                .send(Err(wire_error(ErrorCode::NotSupported, "this store does not support the operation")));
         };
         // A length of time, since the caller's clock is another one.
         let wait_ms = match header.deadline_ms {
@@ -314,9 +315,10 @@ impl Session {
                     .tasks
                     .spawn("kv scan", serve_scan(store, replica, open, scan, deadline, reply));
             }
-            Op::Query(_) => {
-                reply.send(Err(wire_error(ErrorCode::NotSupported, "a query has no one replica")))
-            }
+            Op::Query(_) => reply.send(Err(wire_error(
+                ErrorCode::NotSupported,
+                "a query cannot be addressed to a single replica",
+            ))),
             Op::Write(write) => {
                 write::submit(&self.store, &replica, &open, write, header.request_id, deadline, reply);
                 // To pump a writer twice costs less than to look for it among a thousand.

@@ -55,7 +55,7 @@ async fn delete_range(
     let mut next = Some(start);
     while let Some(key) = next.take() {
         if Instant::now() >= deadline {
-            let message = format!("{removed} records removed, and there are more");
+            let message = format!("{removed} records were removed, and more remain");
             return Err(wire_error(ErrorCode::DeadlineExceeded, message));
         }
         let command = Command::write(vec![Mutation::new(key, Op::DeleteRange { end: end.clone() })]);
@@ -67,7 +67,7 @@ async fn delete_range(
             }
             other => {
                 outcome_to_wire(other)?;
-                return Err(wire_error(ErrorCode::Internal, "a delete range was answered as something else"));
+                return Err(wire_error(ErrorCode::Internal, "a delete range returned an unexpected outcome"));
             }
         }
     }

@@ -111,17 +111,17 @@ impl Limits {
         let mut hot = self.hot.as_mut().filter(|_| ask.is_hot);
         if let Some(wait) = hot.as_mut().and_then(|bucket| bucket.wait(keys, now)) {
             return Err(exceeded(
-                "this key is asked for so much that others suffer, and is slowed".into(),
+                "this hot key is throttled because its load affects other requests".into(),
                 wait,
             ));
         }
         if let Some(wait) = buckets.requests.as_mut().and_then(|bucket| bucket.wait(keys, now)) {
-            let why = format!("the table is at its quota of {} requests a second", quota.requests_per_s);
+            let why = format!("the table is at its quota of {} requests per second", quota.requests_per_s);
             return Err(exceeded(why, wait));
         }
         if let Some(wait) = buckets.bytes.as_mut().and_then(|bucket| bucket.wait(bytes, now)) {
             return Err(exceeded(
-                format!("the table is at its quota of {} bytes a second", quota.bytes_per_s),
+                format!("the table is at its quota of {} bytes per second", quota.bytes_per_s),
                 wait,
             ));
         }
@@ -155,7 +155,7 @@ fn check_room(share: &v1::ShardShare, live_bytes: u64, quota_bytes: u64) -> Resu
         return Err(wire_error(ErrorCode::TableFull, message));
     }
     if live_bytes >= share.bytes_max {
-        let why = format!("this shard has used its part of the table's quota of {quota_bytes} bytes");
+        let why = format!("this shard has used its share of the table's quota of {quota_bytes} bytes");
         return Err(exceeded(why, ROOM_WAIT));
     }
     Ok(())

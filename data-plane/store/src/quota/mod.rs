@@ -128,7 +128,8 @@ impl Store {
     async fn with_shares_file(self: &Arc<Self>, work: fn(&Self) -> Result<(), StoreError>) {
         let store = self.clone();
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || work(&store)).await {
-            tracing::warn!(%error, "shares of quotas not kept; after a start they wait for cluster control");
+            tracing::warn!(%error, "failed to save quota shares; after a restart they must come from \
+                                    cluster control");
         }
     }
 

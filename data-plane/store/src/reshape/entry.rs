@@ -47,7 +47,7 @@ pub(crate) fn to_engine(
 ) -> io::Result<Option<Reshape>> {
     let unknown = || {
         io::Error::other(
-            "an entry changes the shard in a way that this release does not know; upgrade this store",
+            "a log entry changes the shard in a way that this release does not support; upgrade this store",
         )
     };
     let change = match entry.change.ok_or_else(unknown)? {

@@ -68,7 +68,7 @@ impl Store {
         match self.replica(heir.shard_id) {
             Some(there) if there.id == id => return Ok(()),
             None if !self.shards.tombstones.lock().contains(&id) => {}
-            _ => return Err(conflict(format!("replica {id} cannot be made here any more"))),
+            _ => return Err(conflict(format!("replica {id} can no longer be created on this store"))),
         }
         let parent = self
             .replica(shard_id)
@@ -77,8 +77,10 @@ impl Store {
         // Here and not when the split is applied: a full disk would then stop every replica of the shard.
         let is_copied = parent.descriptor.lock().engine == "sled";
         if is_copied && self.intake.disk.room_bytes() / SLED_OVERHEAD < bytes {
-            let message =
-                format!("a split of shard {shard_id} copies it, since it is in sled, and there is no room");
+            let message = format!(
+                "splitting shard {shard_id} needs a copy of it because it uses the sled engine, and there \
+                 is not enough disk space"
+            );
             return Err(wire_error(ErrorCode::DiskFull, message));
         }
         let shape = parent.shape();

@@ -64,7 +64,7 @@ impl Store {
     /// One step. The caller has checked the authority, and does not drop this half way.
     pub(crate) async fn reshape(self: &Arc<Self>, request: v1::ReshapeRequest) -> Answer {
         let v1::ReshapeRequest { authority, shard_id, version, step } = request;
-        let unknown = || wire_error(ErrorCode::NotSupported, "this store does not know the step");
+        let unknown = || wire_error(ErrorCode::NotSupported, "this store does not support the step");
         let leading = || {
             let (replica, open) = self.leading(shard_id)?;
             Ok::<_, v1::Error>(Leading { shape: replica.shape(), replica, open })
@@ -118,7 +118,7 @@ impl Store {
             if self.intake.disk.is_tight() || !left.open.group.quorum_has_room() {
                 return Err(wire_error(
                     ErrorCode::DiskFull,
-                    "a merge writes both shards anew, and there is no room",
+                    "a merge rewrites both shards, and there is not enough disk space",
                 ));
             }
             let right = self.fetch_frozen(left, order, authority).await?;
@@ -132,7 +132,7 @@ impl Store {
             if latest_ms.max(left.open.machine.shard().now_ms())
                 > self.host.now_ms().saturating_add(CLOCK_SKEW_MS)
             {
-                return Err(conflict("a clock that was ahead has left its time in one of the shards"));
+                return Err(conflict("one of the shards has a timestamp from a clock that was ahead"));
             }
             // Above both, or clients would not take it for news.
             let to = version.max(order.version.saturating_add(1)).saturating_add(1);
@@ -261,7 +261,10 @@ impl Leading {
 
     async fn middle(&self, searching: &tokio::sync::Mutex<()>) -> Answer {
         let none = || {
-            conflict("all its records have one hash key, or it has none; a shard is split between hash keys")
+            conflict(
+                "it is empty, or all its records have the same hash key; a shard can be split only between \
+                 hash keys",
+            )
         };
         let bytes = self.open.machine.shard().stats().bytes;
         let partitioning = self.replica.partitioning;

@@ -181,7 +181,7 @@ impl Query {
             return Ok((Reading::default(), held));
         }
         let Ok(Ok(_turn)) = timeout_at(self.deadline, self.store.intake.scans.acquire()).await else {
-            return Err(busy("too many scans and queries wait", 50));
+            return Err(busy("too many scans and queries are waiting", 50));
         };
         let until = halfway(self.deadline).min(Instant::now() + TURN_MAX).into_std();
         let mut read =
@@ -191,7 +191,7 @@ impl Query {
         // The thread panicked: a read changes nothing, so it costs this answer and no replica.
         let (reading, held, parts) = done.map_err(|_| wire_error(ErrorCode::Internal, "read failed"))?;
         self.parts = parts;
-        Ok((reading.ok_or_else(|| busy("the store's memory for requests is in use", 50))?, held))
+        Ok((reading.ok_or_else(|| busy("the store's request memory is all in use", 50))?, held))
     }
 
     /// After `Ok` the part is worth another reading.
@@ -223,7 +223,8 @@ fn checked_plans(request: &v1::QueryRequest) -> Result<Vec<Plan>, v1::Error> {
     let is_long = |range: &v1::QueryRange| range.start.len().max(range.end.len()) > KEY_BYTES_MAX + 1;
     if request.parts.len() > PARTS_MAX || ranges().count() > RANGES_MAX || ranges().any(is_long) {
         let message = format!(
-            "a request of a query has at most {PARTS_MAX} shards, {RANGES_MAX} ranges, and keys of {KEY_BYTES_MAX} bytes"
+            "a query request can have at most {PARTS_MAX} shards, {RANGES_MAX} ranges, and keys of \
+             {KEY_BYTES_MAX} bytes"
         );
         return Err(wire_error(ErrorCode::TooLarge, message));
     }
