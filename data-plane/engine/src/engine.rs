@@ -420,7 +420,7 @@ fn open_trees(
     let trees = trees.iter().map(|(group, record)| (*group, *record)).collect();
     let opened = side_by_side(trees, |(group, record)| match open_known(shared, group, record, &tables) {
         Err(EngineError::Corrupt { what, detail }) => {
-            tracing::error!(%group, what, detail, "damaged tree set aside");
+            tracing::error!(%group, what, detail, "corrupted tree quarantined");
             Ok((group, Err(Damage { what, detail })))
         }
         opened => Ok((group, Ok(opened?))),

@@ -82,10 +82,11 @@ impl Manifest {
         if found.lacks == Lacks::File {
             // IMPORTANT: before anything is written. What the manifest does not name is deleted next.
             if let Some(name) = found.value.first_newer(fs, dir).map_err(failed)? {
-                let detail = format!("it is damaged or missing, and its second copy is older than {name}");
+                let detail = format!("it is corrupted or missing, and its second copy is older than {name}");
                 return Err(EngineError::corrupt(path.display().to_string(), detail));
             }
-            tracing::error!(path = %path.display(), "manifest damaged or missing, its second copy takes its place");
+            tracing::error!(path = %path.display(), "manifest is corrupted or missing; using its second \
+                                                     copy");
         }
         found.settle(fs, path).map_err(failed)?;
         let format = found.bytes.get(8..12).and_then(|bytes| bytes.try_into().ok()).map(u32::from_le_bytes);

@@ -116,7 +116,8 @@ impl Core {
         let worked = match self.work(&mut jobs) {
             // There may be other work.
             Err(IndexError::Corrupt { path, offset, what }) if self.set_aside(&path) => {
-                tracing::error!(path = %path.display(), offset, what, "damaged table: compactions leave it alone");
+                tracing::error!(path = %path.display(), offset, what, "index table is corrupted; \
+                                                                       excluding it from compaction");
                 true
             }
             worked => worked?,
@@ -138,7 +139,7 @@ impl Core {
 
     /// One step of the full compaction. An error gives it up: while it stands, nothing else goes into the last level.
     pub(crate) fn step_full(&self) -> Result<FullCompaction> {
-        const DAMAGED: FullCompaction = FullCompaction::Stopped("a file of the index is damaged");
+        const DAMAGED: FullCompaction = FullCompaction::Stopped("an index file is corrupted");
         let mut jobs = self.compacting.lock();
         let Some(job) = jobs.full.take() else { return Ok(FullCompaction::Done) };
         self.check()?;
@@ -152,7 +153,8 @@ impl Core {
         }
         match self.step(&shape, &job) {
             Err(IndexError::Corrupt { path, offset, what }) if self.set_aside(&path) => {
-                tracing::error!(path = %path.display(), offset, what, "damaged table: compactions leave it alone");
+                tracing::error!(path = %path.display(), offset, what, "index table is corrupted; \
+                                                                       excluding it from compaction");
                 return Ok(DAMAGED);
             }
             stepped => stepped?,

@@ -58,7 +58,7 @@ pub enum IndexError {
     },
     /// The list of tables could not be replaced, and nobody knows which one is on the disk: reads go on, nothing is
     /// flushed or compacted until the index is opened again.
-    #[error("index takes no more changes of its files: {0}; open it again")]
+    #[error("the index accepts no more changes to its files: {0}; reopen it")]
     Poisoned(String),
 }
 

@@ -138,7 +138,8 @@ impl Home {
         let path = self.table_path(id);
         match self.fs.remove_file_in_steps(&path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                tracing::warn!(path = %path.display(), %error, "table file stays until the index is opened again");
+                tracing::warn!(path = %path.display(), %error, "failed to delete a table file; it is \
+                                                                removed when the index is reopened");
             }
             _ => {}
         }

@@ -115,7 +115,7 @@ impl Core {
             }
             // The list is older than the first table.
             None if !found.is_empty() => {
-                return Err(IndexError::corrupt(&list::path(&home), 0, "the list of tables is gone"));
+                return Err(IndexError::corrupt(&list::path(&home), 0, "the list of tables is missing"));
             }
             None => {
                 list::write(&home, &Shape::default(), Next::default())?;

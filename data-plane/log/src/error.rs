@@ -22,7 +22,7 @@ pub enum LogError {
     #[error("log directory in use: {0}")]
     InUse(undb_vfs::Locked),
     /// No room for user data; votes, purges and deletes still work. Free space or add a disk.
-    #[error("disk full at {}: free space or move shards away; appends resume by themselves", .dir.display())]
+    #[error("disk full at {}: free space or move shards away; appends resume automatically", .dir.display())]
     DiskFull {
         /// The log's directory.
         dir: PathBuf,
@@ -107,7 +107,7 @@ pub enum LogError {
         max: usize,
     },
     /// A write or sync failed before; nothing is acknowledged any more. Restart the store.
-    #[error("log poisoned: {0}; restart the store, it recovers from what is durable")]
+    #[error("log poisoned: {0}; restart the store to recover from its durable state")]
     Poisoned(String),
     /// The log was closed.
     #[error("log closed")]

@@ -34,7 +34,7 @@ impl<T> Mutex<T> {
 impl<T> Drop for MutexGuard<'_, T> {
     fn drop(&mut self) {
         if !self.unwound && std::thread::panicking() {
-            tracing::error!("panic under a lock of the whole store: the process ends");
+            tracing::error!("panic while holding a store-wide lock; aborting the process");
             std::process::abort();
         }
     }

@@ -82,7 +82,7 @@ impl Log {
             }
             let (segment, offset) = (wanted[i].at.segment, wanted[i].at.offset);
             if wanted[i].at.is_lost() {
-                let what = format!("entry {} was in a frame that has rotted", wanted[i].index);
+                let what = format!("entry {} was in a corrupted frame", wanted[i].index);
                 return Err(LogError::Corrupt { segment, offset, what });
             }
             // What was appended together lies together: a follower that lags costs a read a batch, not one an entry.

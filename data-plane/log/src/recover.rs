@@ -198,7 +198,10 @@ fn make_header(
             }),
         };
         if let Some((incarnation, first_seq)) = made {
-            tracing::error!(segment = file.id, "segment header unreadable, made anew from what follows it");
+            tracing::error!(
+                segment = file.id,
+                "segment header is unreadable; rebuilt it from the frames that follow"
+            );
             file.header =
                 Ok(SegmentHeader { segment: file.id, incarnation, first_seq, class: CLASS_MIXED, ..like });
         }
@@ -251,7 +254,9 @@ fn check_order(known: &[Known]) -> Result<(), LogError> {
             |what: &str| LogError::Corrupt { segment: this.id, offset: this.len, what: what.into() };
         let last_seq = this.footer.as_ref().map(|footer| footer.last_seq);
         if this.id + 1 == next.id && last_seq.is_some_and(|last| last + 1 != next.header.first_seq) {
-            return Err(corrupt("its last frame and the first of the next segment do not meet"));
+            return Err(corrupt(
+                "its last frame and the first frame of the next segment are not consecutive",
+            ));
         }
         if this.header.first_seq >= next.header.first_seq {
             return Err(corrupt("segments out of order"));

@@ -161,7 +161,7 @@ impl SegmentFile {
         for (offset, len) in self.zeroed.take() {
             if self.file.read_exact_at(&mut vec![0; len], offset).is_ok() {
                 let why =
-                    format!("reads at offset {offset} failed and work again; check the disk and start again");
+                    format!("reads at offset {offset} failed intermittently; check the disk and restart");
                 return Err(LogError::io("read", &self.path)(io::Error::other(why)));
             }
         }

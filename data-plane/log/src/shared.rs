@@ -148,7 +148,12 @@ impl Opening {
         let log_id = found.log_id.unwrap_or_else(random_id);
         let mut state = State::new(log_id, found.incarnation + 1, found.next_seq, &self.options);
         if let Some((segment, end)) = &found.cut {
-            tracing::warn!(segment, offset = end.offset, why = end.why, "torn tail of the log cut");
+            tracing::warn!(
+                segment,
+                offset = end.offset,
+                why = end.why,
+                "truncated a torn write at the end of the log"
+            );
         }
         let mut empty = Vec::new();
         for segment in &found.segments {

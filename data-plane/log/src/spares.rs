@@ -88,7 +88,8 @@ impl Spares {
     /// Deletes one that was taken, or never added.
     pub fn delete(&self, path: &Path) {
         if let Err(error) = self.fs.remove_file_in_steps(path) {
-            tracing::warn!(path = %path.display(), %error, "spare file stays until the next start");
+            tracing::warn!(path = %path.display(), %error, "failed to delete a spare file; it is removed \
+                                                            at the next start");
         }
     }
 }

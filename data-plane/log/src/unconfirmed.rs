@@ -121,7 +121,8 @@ impl GroupList {
         }
         if let Err(error) = self.write(fs, dir) {
             let file = self.file;
-            tracing::warn!(file, %error, "list not written: its groups are confirmed again after a restart");
+            tracing::warn!(file, %error, "failed to write the list of unconfirmed groups; they are \
+                                          confirmed again after a restart");
         }
     }
 

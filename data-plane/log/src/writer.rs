@@ -274,7 +274,8 @@ impl Writer {
                 Err(error) if is_disk_full(&error) => error,
                 Err(error) if is_out_of_descriptors(&error) => {
                     if !std::mem::replace(&mut has_warned, true) {
-                        tracing::warn!(%error, "no file can be opened, the log waits; raise the limit of open files");
+                        tracing::warn!(%error, "out of file descriptors, so log writes are waiting; raise \
+                                                the limit of open files");
                     }
                     let mut state = self.shared.state.lock();
                     if state.closing {
@@ -290,7 +291,7 @@ impl Writer {
             }
             let mut state = self.shared.state.lock();
             if !state.full {
-                tracing::warn!("disk full, appends are refused until there is room");
+                tracing::warn!("disk full; appends are rejected until space is freed");
                 state.full = true;
                 self.shared.counters.full(true);
             }

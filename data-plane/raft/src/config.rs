@@ -95,14 +95,14 @@ pub(crate) fn raft_config(cluster_id: &str, timing: &Timing) -> Result<Config, R
     let heartbeat = ms(timing.heartbeat);
     if timing.election_min <= timing.heartbeat * 3 / 2 {
         let why = format!(
-            "timing: an election after {:?} leaves a heartbeat of {heartbeat} ms no time to arrive",
+            "timing: an election timeout of {:?} is too short for a heartbeat of {heartbeat} ms",
             timing.election_min
         );
         return Err(RaftError::Refused(why));
     }
     if timing.election_max <= timing.election_min {
         return Err(RaftError::Refused(
-            "timing: the longest election must be longer than the shortest".into(),
+            "timing: the maximum election timeout must be longer than the minimum".into(),
         ));
     }
     let election_max = ms(timing.election_max).max(1);

@@ -48,8 +48,10 @@ use undb_types::GroupId;
 const GRACE: u32 = 15;
 
 /// What a person can do where the rule for a lost disk does not hold.
-const WAITS_FOR_ALL: &str = "no leader, and a voter is away that may be the only one to have writes which have rotted here: \
-    if it is gone for ever, stop the store and delete the file FORGOTTEN in its log's directory, to go on without them";
+const WAITS_FOR_ALL: &str = "cannot elect a leader: this replica may have lost acknowledged writes to log \
+                             corruption, and an unreachable voter may have the only copy. Bring that voter \
+                             back. If it is lost for good, stop this store and delete the file FORGOTTEN \
+                             in its log directory; those writes are then lost";
 
 /// How far a replica is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -197,7 +199,8 @@ pub(crate) async fn settle(group: Group) {
     let mut watch = group.watch();
     let mut leader: Option<Leader> = None;
     let mut is_told = false;
-    tracing::warn!(group = %inner.id, "log may lack entries: no vote until a leader or all voters have been heard");
+    tracing::warn!(group = %inner.id, "the log may be missing entries; this replica will not vote until \
+                                       it has heard from a leader or from all voters");
     if !recall::recall_vote(&group).await {
         // The group has stopped, as below.
         inner.doubt.state.send_replace(State::Sound);

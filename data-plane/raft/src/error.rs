@@ -21,7 +21,7 @@ pub enum RaftError {
     },
     /// Retry here in a moment: for example a leader that has not heard from a quorum within its
     /// lease. Nothing was done.
-    #[error("busy: the leader waits for a quorum, or another change is under way")]
+    #[error("busy: the leader is waiting for a quorum, or another change is in progress")]
     Busy,
     /// The disk is full: nothing was done, reads go on, and writes do once there is room.
     #[error("the disk of this store is full")]
@@ -31,7 +31,7 @@ pub enum RaftError {
     Ambiguous,
     /// Not done within its time. What was begun goes on or can be asked for again: all such calls
     /// are idempotent.
-    #[error("not done in time: {0}")]
+    #[error("timed out: {0}")]
     Deadline(&'static str),
     /// The same call fails again.
     #[error("refused: {0}")]
@@ -76,8 +76,8 @@ pub(crate) fn log_io(error: undb_log::LogError) -> io::Error {
 }
 
 fn leading(leader: &Option<(u64, u64)>) -> String {
-    leader.map_or("none is known".into(), |(replica, store)| {
-        format!("it is replica {replica} on store {store}")
+    leader.map_or("no leader is known".into(), |(replica, store)| {
+        format!("the leader is replica {replica} on store {store}")
     })
 }
 

@@ -26,7 +26,7 @@ impl Group {
         let index =
             match peers.link(member, Traffic::Control).ask(header, Body::ReadIndex(true), within).await {
                 Ok(Body::ReadIndexReply(index)) => index,
-                Ok(_) => return Err(RaftError::Refused("an answer of another kind".into())),
+                Ok(_) => return Err(RaftError::Refused("unexpected response type".into())),
                 Err(LinkError::TooLate(_)) => return Err(RaftError::Deadline("the leader does not answer")),
                 Err(error) => return Err(RaftError::Refused(error.to_string())),
             };

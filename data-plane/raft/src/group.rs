@@ -88,7 +88,7 @@ impl Group {
         if command.len() > COMMAND_BYTES_MAX {
             let len = command.len();
             let why = format!(
-                "a command of {len} bytes; at most {COMMAND_BYTES_MAX} fit a message to the other replicas"
+                "a command of {len} bytes is too large to replicate; the limit is {COMMAND_BYTES_MAX}"
             );
             return Err(RaftError::Refused(why));
         }
@@ -129,7 +129,7 @@ impl Group {
         let header = peers.header(self.inner.id, replica, member.store);
         match peers.link(member, Traffic::Entries).ask(header, Body::Ask(question), within).await {
             Ok(Body::AskReply(answer)) => Ok(answer),
-            Ok(_) => Err(RaftError::Refused("an answer of another kind".into())),
+            Ok(_) => Err(RaftError::Refused("unexpected response type".into())),
             Err(LinkError::TooLate(_)) => Err(RaftError::Deadline("the other replica does not answer")),
             Err(error) => Err(RaftError::Refused(error.to_string())),
         }
@@ -259,7 +259,7 @@ impl Group {
 
     pub(crate) async fn stop(&self) {
         if let Err(error) = self.inner.raft.shutdown().await {
-            tracing::warn!(group = %self.inner.id, %error, "group did not stop well");
+            tracing::warn!(group = %self.inner.id, %error, "group did not shut down cleanly");
         }
     }
 

@@ -256,7 +256,8 @@ impl Host {
                 if !forget_durable(&options.log, group, &shared).await.map_err(fatal)? {
                     return Err(error);
                 }
-                tracing::warn!(%group, %error, "log not readable; going on without what the state holds anyway");
+                tracing::warn!(%group, %error, "log is unreadable; continuing without the entries that \
+                                                are already applied");
                 start().await.map_err(|e| RaftError::Fatal(e.to_string()))?
             }
         };
@@ -388,8 +389,9 @@ impl Host {
 }
 
 /// Why a replica without others does not serve with what is left.
-const LOST_ALONE: &str = "a part of the log has rotted, this replica may have had writes there, and it is the only one: \
-    to go on without them, stop the store and delete the file FORGOTTEN in its log's directory";
+const LOST_ALONE: &str = "part of the log is corrupted, so this replica may have lost writes, and there is \
+                          no other replica. To continue without those writes, stop the store and delete \
+                          the file FORGOTTEN in its log directory";
 
 /// Who has taken an entry has acknowledged its leader, whatever has become of the vote that said so.
 async fn keep_known_vote(log: &Log, group: GroupId) -> io::Result<()> {
@@ -400,7 +402,8 @@ async fn keep_known_vote(log: &Log, group: GroupId) -> io::Result<()> {
     let Some(leader) = leader.filter(|leader| vote.is_none_or(|vote| vote.leader_id() < leader)) else {
         return Ok(());
     };
-    tracing::warn!(%group, term = leader.term, "the last vote is missing; its leader is known by an entry");
+    tracing::warn!(%group, term = leader.term, "the last vote is missing; recovered its leader from a log \
+                                                entry");
     let vote = codec::encode_vote(&Vote::new_committed(leader.term, leader.node_id));
     durable(|done| log.save_vote(group, vote, done)).await
 }
@@ -436,7 +439,7 @@ async fn cut_conflicting_tail(
     let at = applied.index;
     // Its bytes do not matter, so they may be unreadable.
     if log.id_at(group, at).is_some_and(|id| to_raft(id) != to_raft(applied)) {
-        tracing::warn!(%group, index = at, "cut entries that an installed snapshot overrides");
+        tracing::warn!(%group, index = at, "truncated entries that an installed snapshot overrides");
         durable(|done| log.truncate_after(group, state.purged, done)).await?;
     }
     Ok(())

@@ -49,7 +49,7 @@ fn next_step(status: &GroupStatus, voters: &Members, learners: &Members) -> Resu
     let named = || voters.iter().chain(learners);
     if let Some((id, _)) = named().find(|(id, m)| known(id).is_some_and(|k| k.store != m.store)) {
         return Err(RaftError::Refused(format!(
-            "replica {id} is on another store; replica ids are not used again"
+            "replica {id} is on another store; replica ids are never reused"
         )));
     }
     // IMPORTANT: one change at a time. Two that overlap may each have a majority of their own.

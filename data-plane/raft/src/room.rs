@@ -38,7 +38,7 @@ impl Room {
                 let asked =
                     tokio::task::spawn_blocking(move || log.append(group, Vec::new(), Box::new(|_| ())));
                 if let Err(error) = asked.await {
-                    tracing::warn!(%error, "trying a full disk failed");
+                    tracing::warn!(%error, "failed to check whether a full disk has space again");
                 }
                 tokio::time::sleep(RETRY).await;
                 trying.store(false, Ordering::Release);

@@ -229,7 +229,8 @@ impl Engine {
         let groups = gc.groups_in.entry(segment).or_insert_with(|| match self.groups_in(segment) {
             Ok(groups) => Some(groups),
             Err(error) => {
-                tracing::warn!(?segment, %error, "whose values a file holds is not known: it stays");
+                tracing::warn!(?segment, %error, "cannot determine which trees have values in a file; \
+                                                  keeping the file");
                 None
             }
         });
@@ -298,7 +299,7 @@ impl Engine {
     fn delete_segment(&self, state: &mut GcState, segment: SegmentRef) -> bool {
         self.shared.log.delete(segment.id).unwrap_or_else(|error| {
             if state.undeletable.insert(segment) {
-                tracing::error!(?segment, %error, "dead file not deleted");
+                tracing::error!(?segment, %error, "failed to delete an obsolete file");
             }
             false
         })
@@ -322,7 +323,10 @@ impl Engine {
             match self.shared.fs.remove_file_in_steps(&path) {
                 Ok(()) => report.record_deleted(state, segment, bytes),
                 // Nobody names it any more, so the next open deletes it.
-                Err(error) => tracing::error!(?segment, %error, "dead file stays until the next start"),
+                Err(error) => {
+                    tracing::error!(?segment, %error, "failed to delete an obsolete file; it is removed at \
+                                                       the next start")
+                }
             }
         }
         Ok(())

@@ -26,7 +26,7 @@ pub enum ShardError {
     #[error("snapshot stream: {0}")]
     Snapshot(String),
     /// Of a read: the shard does not serve these keys, or its shape has changed meanwhile. No fault of the replica.
-    #[error("the shard is being split or merged, or has been")]
+    #[error("the shard is being split or merged, or already has been")]
     Reshaped,
     /// An earlier apply failed half way in memory. Open the shard again.
     #[error("shard stopped after an earlier failure: {0}")]

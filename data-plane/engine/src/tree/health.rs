@@ -85,7 +85,7 @@ impl Health {
 
     fn set_damage(&self, damage: Damage) {
         if self.damage.get().is_none() {
-            tracing::error!(group = %self.group, what = damage.what, detail = damage.detail, "tree is damaged");
+            tracing::error!(group = %self.group, what = damage.what, detail = damage.detail, "corrupt tree");
         }
         self.suspects.lock().insert(self.group);
         self.damage.get_or_init(|| damage);
@@ -122,7 +122,7 @@ pub struct Change<'a>(&'a Health);
 impl Drop for Change<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.0.abandon("a change of it panicked half way");
+            self.0.abandon("an update panicked partway through");
         }
     }
 }

@@ -227,7 +227,8 @@ impl Shared {
     fn discard(&self, id: u64) {
         match self.fs.remove_file(&data_path(&self.data_dir(), id)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                tracing::warn!(id, %error, "abandoned data file stays until the next open");
+                tracing::warn!(id, %error, "failed to delete an abandoned data file; it is removed at the \
+                                            next start");
             }
             _ => {}
         }

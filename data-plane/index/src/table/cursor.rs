@@ -103,7 +103,7 @@ impl TableCursor {
             Some(above) => {
                 let (offset, cursor) = &self.path[above];
                 let child = cursor.value().and_then(Handle::decode_child);
-                child.ok_or_else(|| self.table.corrupt(*offset, "no place of a block"))?.0
+                child.ok_or_else(|| self.table.corrupt(*offset, "invalid block handle"))?.0
             }
         };
         let block = self.feed.block(&self.table, handle, level == self.bottom())?;

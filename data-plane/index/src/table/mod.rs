@@ -169,7 +169,7 @@ impl Table {
         let span = handle.len.checked_add(BLOCK_TAIL_LEN as u64);
         let inside = span.filter(|span| handle.offset.checked_add(*span).is_some_and(|end| end <= self.len));
         let inside = inside.and_then(|span| usize::try_from(span).ok());
-        inside.ok_or_else(|| self.corrupt(handle.offset, "a block behind the end of the file"))
+        inside.ok_or_else(|| self.corrupt(handle.offset, "a block lies beyond the end of the file"))
     }
 
     fn read_span(&self, offset: u64, len: usize) -> Result<Bytes> {
@@ -189,7 +189,7 @@ impl Table {
             return Err(self.corrupt(offset, "wrong checksum"));
         }
         if covered[sum_at - 1] != PLAIN {
-            return Err(self.corrupt(offset, "packed in a way that this program does not know"));
+            return Err(self.corrupt(offset, "compressed in a format that this version does not support"));
         }
         bytes.truncate(sum_at - 1);
         Ok(bytes)
@@ -227,7 +227,7 @@ impl Table {
                 return Ok(None);
             };
             let (child, filter) = Handle::decode_child(found)
-                .ok_or_else(|| self.corrupt(handle.offset, "no place of a block"))?;
+                .ok_or_else(|| self.corrupt(handle.offset, "invalid block handle"))?;
             if let Some(filter) = filter
                 && self.whole_filter.is_empty()
                 && !filter::may_contain(&self.fetch(filter)?, hash)

@@ -22,9 +22,10 @@ use std::collections::BTreeSet;
 use tokio::time::{Instant, sleep, timeout};
 
 /// What a person can do about a voter that never answers.
-const WAITS_FOR_VOTES: &str = "a part of the log has rotted, and a voter is away that may be the only one to know what was \
-    in it: if it is gone for ever and the group cannot replace it, stop the store and delete the files FORGOTTEN and \
-    FORGOTTEN_VOTES in its log's directory, to go on without it";
+const WAITS_FOR_VOTES: &str = "part of the log is corrupted, and an unreachable voter may be the only one \
+                               that knows what it contained. Bring that voter back. If it is lost for good \
+                               and the group cannot replace it, stop this store and delete the files \
+                               FORGOTTEN and FORGOTTEN_VOTES in its log directory to continue without it";
 
 /// What the replicas have said since this one started.
 #[derive(Default)]

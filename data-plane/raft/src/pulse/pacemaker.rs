@@ -36,7 +36,7 @@ pub(crate) fn run(host: &Arc<Inner>) -> impl Future<Output = ()> + use<> {
     AssertUnwindSafe(beating).catch_unwind().map(|ended| {
         if ended.is_err() {
             // Its store would go on to vouch for replicas that nobody looks after.
-            tracing::error!("the pacemaker of all groups panicked: the process ends");
+            tracing::error!("the Raft ticker panicked; aborting the process");
             std::process::abort()
         }
     })

@@ -89,7 +89,9 @@ impl Answer {
 
     async fn wait(self) -> Result<Body, LinkError> {
         let Self { store, answer, _share } = self;
-        answer.await.unwrap_or_else(|_| Err(LinkError::Down { store, reason: "the host shuts down".into() }))
+        answer
+            .await
+            .unwrap_or_else(|_| Err(LinkError::Down { store, reason: "the host is shutting down".into() }))
     }
 }
 
@@ -244,7 +246,7 @@ impl Session {
                 None => match messages.recv().await {
                     // This task would run next, ahead of the other groups that are about to send.
                     Some(message) => tokio::task::yield_now().map(|()| message).await,
-                    None => return Status::cancelled("the host shuts down"),
+                    None => return Status::cancelled("the host is shutting down"),
                 },
             };
             let mut batch = Vec::new();
@@ -306,7 +308,7 @@ impl Session {
             }
             Some(body) => (Ok(body), None),
             None => {
-                let reason = "an answer of a kind that this build does not know".into();
+                let reason = "a response type that this version does not support".into();
                 (Err(LinkError::Refused { store: self.store, reason }), None)
             }
         };

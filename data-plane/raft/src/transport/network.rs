@@ -194,7 +194,7 @@ impl Client {
                 match body {
                     Body::VoteReply(bytes) if is_real => Ok(codec::decode_vote_reply(bytes)?),
                     Body::PreVoteReply(bytes) if !is_real => Ok(codec::decode_vote_reply(bytes)?),
-                    _ => Err(unreachable("an answer of another kind")),
+                    _ => Err(unreachable("unexpected response type")),
                 }
             });
         if !reply.as_ref().is_ok_and(|reply| reply.vote_granted) {
@@ -261,8 +261,9 @@ impl Client {
         if matched.map(|id| id.index) >= self.pulse.memory().given_up_index {
             return Ok(());
         }
-        tracing::warn!(group = %self.from, to = self.to, "a follower is too slow for the log that is kept: it gets a snapshot");
-        Err(unreachable("it lags behind what the log may keep"))
+        tracing::warn!(group = %self.from, to = self.to, "a follower has fallen behind the retained log; \
+                                                          sending it a snapshot");
+        Err(unreachable("it has fallen behind the retained log"))
     }
 
     fn own(&self) -> Result<Arc<Own>, RpcError> {
@@ -310,7 +311,7 @@ impl PendingAppend {
                     Ok(result)
                 }
             },
-            _ => Err(unreachable("an answer of another kind")),
+            _ => Err(unreachable("unexpected response type")),
         }
     }
 }
@@ -326,7 +327,7 @@ impl RaftNetworkV2<Kinds> for Client {
         let body = Body::Append(codec::encode_append(&self.filled(rpc).await?));
         match self.ask(Traffic::Entries, RPCTypes::AppendEntries, body, option.soft_ttl()).await? {
             Body::AppendReply(bytes) => Ok(codec::decode_append_reply(bytes)?),
-            _ => Err(unreachable("an answer of another kind")),
+            _ => Err(unreachable("unexpected response type")),
         }
     }
 
@@ -382,7 +383,7 @@ impl RaftNetworkV2<Kinds> for Client {
         let body = Body::TransferLeader(codec::encode_transfer(&req));
         match self.ask(Traffic::Control, RPCTypes::TransferLeader, body, option.soft_ttl()).await? {
             Body::TransferLeaderReply(bytes) => Ok(codec::decode_transfer_reply(bytes)?),
-            _ => Err(unreachable("an answer of another kind")),
+            _ => Err(unreachable("unexpected response type")),
         }
     }
 
@@ -398,7 +399,7 @@ impl RaftNetworkV2<Kinds> for Client {
             drop(snapshot);
             return tokio::select! {
                 closed = cancel => Err(StreamingError::Closed(closed)),
-                () = self.pulse.pairs.while_silent(self.member.store) => Err(unreachable("the store was silent").into()),
+                () = self.pulse.pairs.while_silent(self.member.store) => Err(unreachable("the store is unresponsive").into()),
             };
         }
         tokio::select! {
@@ -442,7 +443,7 @@ impl Client {
                 pumped?;
                 drop(memory);
                 let installed = tokio::time::timeout(INSTALL_WITHIN, &mut call).await;
-                installed.map_err(|_| unreachable("the peer does not finish installing"))?
+                installed.map_err(|_| unreachable("the peer did not finish installing the snapshot in time"))?
             }
         };
         let reply = response.map_err(unreachable)?.into_inner();
@@ -471,7 +472,7 @@ impl Client {
         loop {
             // Before the read: a chunk may be as large as any value.
             let place = tokio::time::timeout(CHUNK_WITHIN, out.reserve()).await;
-            let Ok(place) = place.map_err(|_| unreachable("the peer takes no more of the snapshot"))? else {
+            let Ok(place) = place.map_err(|_| unreachable("the peer stopped accepting the snapshot"))? else {
                 return Ok(());
             };
             let (data, back) = read_chunk(source).await.map_err(unreachable)?;

@@ -133,7 +133,7 @@ impl RaftTransport for Service {
         let meta = codec::decode_snapshot_meta(begin.meta).map_err(bad)?;
         tracing::info!(group = %group.id(), "receiving a snapshot");
         let received = tokio::select! {
-            () = self.host.ended.cancelled() => Err(io::Error::other("the store shuts down")),
+            () = self.host.ended.cancelled() => Err(io::Error::other("the store is shutting down")),
             received = receive::receive(&self.host.installs, &group, vote, meta, first, chunks) => received,
         };
         let reply = match received {
@@ -238,7 +238,7 @@ async fn exchange(host: Arc<Inner>, mut incoming: Batches, out: mpsc::Sender<Res
 }
 
 fn refused(id: u64) -> RaftMessage {
-    let error = wire_error(ErrorCode::ServerBusy, "the store has not answered what it was asked before");
+    let error = wire_error(ErrorCode::ServerBusy, "the store is still working on earlier requests");
     RaftMessage { id, group: None, body: Some(Body::Error(error)) }
 }
 
@@ -351,7 +351,7 @@ async fn answer(group: &Group, body: Option<Body>) -> Result<Body, Error> {
             let answered = blocking(move || shared.answer(question)).await;
             answered.map(Body::AskReply).map_err(|e| wire_error(ErrorCode::Unavailable, e.to_string()))
         }
-        _ => Err(wire_error(ErrorCode::NotSupported, "a message of a kind that this build does not know")),
+        _ => Err(wire_error(ErrorCode::NotSupported, "a message type that this version does not support")),
     }
 }
 
@@ -406,9 +406,10 @@ fn refuse_in_doubt(is_allowed: bool) -> Result<(), Error> {
 
 fn refuse_while_quiet(group: &Group) -> Result<(), Error> {
     match group.inner.quiet_until {
-        Some(until) if Instant::now() < until => {
-            Err(wire_error(ErrorCode::RecoveryInProgress, "restarted; it may have backed a leader's lease"))
-        }
+        Some(until) if Instant::now() < until => Err(wire_error(
+            ErrorCode::RecoveryInProgress,
+            "recently restarted; a leader lease that it granted may still be valid",
+        )),
         _ => Ok(()),
     }
 }

@@ -36,7 +36,7 @@ impl Turns {
         match tokio::time::timeout(TURN_WITHIN, self.0.clone().acquire_owned()).await {
             Ok(Ok(turn)) => Ok(turn),
             Ok(Err(closed)) => Err(io::Error::other(closed)),
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "other snapshots go first")),
+            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for other snapshots")),
         }
     }
 }

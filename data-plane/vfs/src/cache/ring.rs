@@ -75,7 +75,7 @@ impl Cache {
         let bytes = size.file_bytes.min(fs.space(dir)?.free / 10 * 9);
         if bytes < FILE_BYTES_MIN {
             return Err(io::Error::other(format!(
-                "room for {bytes} bytes, and a cache needs {FILE_BYTES_MIN}"
+                "space for {bytes} bytes, but a cache needs {FILE_BYTES_MIN}"
             )));
         }
         let slots = (bytes / SLOT_COVERS_BYTES).min(size.memory_bytes_max / size_of::<u64>() as u64);

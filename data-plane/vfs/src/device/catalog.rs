@@ -149,8 +149,12 @@ impl Catalog {
     fn replace(&mut self, old: &[PathBuf], new: Vec<(PathBuf, u64)>) -> io::Result<()> {
         let cost = |name: &PathBuf| name.as_os_str().len() + ENTRY_BYTES;
         let free = self.name_bytes_free + old.iter().map(cost).sum::<usize>();
-        let full =
-            || io::Error::new(ErrorKind::StorageFull, "the device has no room for another name; add a store");
+        let full = || {
+            io::Error::new(
+                ErrorKind::StorageFull,
+                "the device has no space for another name in its catalog; add a store",
+            )
+        };
         self.name_bytes_free =
             free.checked_sub(new.iter().map(|(name, _)| cost(name)).sum()).ok_or_else(full)?;
         for name in old {

@@ -184,7 +184,8 @@ fn lock(path: &Path, options: &DeviceOptions) -> io::Result<fs::File> {
     if kind.is_some_and(|kind| kind.is_block_device()) {
         // Unlike a lock this also holds against mounts, and against another node of the same device in another container.
         return how.custom_flags(rustix::fs::OFlags::EXCL.bits() as i32).open(path).map_err(|error| {
-            let busy = "it is mounted, or used by another process; stop that or name another device";
+            let busy = "it is mounted, or used by another process; unmount it, stop that process, or name \
+                        another device";
             if error.kind() == ErrorKind::ResourceBusy {
                 io::Error::new(ErrorKind::WouldBlock, busy)
             } else {

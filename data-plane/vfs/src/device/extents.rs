@@ -55,7 +55,7 @@ impl Extents {
         let mut state = State { all, free: count, ..State::default() };
         for (id, file) in &catalog.files {
             if file.own > file.len.min(file.extents.len() as u64 * label.extent_bytes) {
-                return Err(damaged(format!("file {id} has more bytes than room")));
+                return Err(damaged(format!("file {id} is longer than its allocated space")));
             }
             for &extent in &file.extents {
                 match state.all.get_mut(extent as usize) {

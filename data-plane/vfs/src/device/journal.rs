@@ -48,7 +48,7 @@ impl Journal {
                 }
             }
         }
-        Err(damaged("the beginning of its journal is damaged in both copies"))
+        Err(damaged("the beginning of its journal is corrupted in both copies"))
     }
 
     pub fn has_room(&self, batch: &[u8]) -> bool {
@@ -142,7 +142,7 @@ impl Half {
             let end = first + self.blocks.get(&first).map_or(1, |block| blocks_for(block.batch_bytes));
             if let Some(lost) = (first..end).find(|number| !self.blocks.contains_key(number)) {
                 if self.unreadable.contains(&lost) || self.blocks.values().any(|block| block.first > first) {
-                    return Err(damaged(format!("block {lost} of its journal is damaged in both copies")));
+                    return Err(damaged(format!("block {lost} of its journal is corrupted in both copies")));
                 }
                 return Ok((first > 0).then_some(bytes));
             }

@@ -59,12 +59,12 @@ impl Label {
                 .iter()
                 .any(|block| block.as_ref().is_none_or(|block| block.starts_with(MAGIC))) =>
             {
-                Err(damaged("both copies of its label are damaged"))
+                Err(damaged("both copies of its label are corrupted"))
             }
             None if !is_blank(disk)? => Err(foreign()),
             _ if options.access != DeviceAccess::FormatIfBlank => Err(io::Error::new(
                 ErrorKind::NotFound,
-                "it is blank, where the files of a store were expected; name the device that has them",
+                "it is blank, but should hold a store's files; name the device that has them",
             )),
             _ => Label::new(disk, options.extent_bytes),
         }
@@ -87,7 +87,7 @@ impl Label {
         }
         if label.extents(disk) < EXTENTS_MIN {
             let needed = label.extent_at(EXTENTS_MIN as u32);
-            return refuse(format!("it has {} bytes; give it {needed} at least", disk.bytes));
+            return refuse(format!("it has {} bytes, but needs at least {needed}", disk.bytes));
         }
         Ok(label)
     }
@@ -152,8 +152,8 @@ impl Label {
 fn foreign() -> io::Error {
     io::Error::new(
         ErrorKind::InvalidData,
-        "it holds something that is not UNDB's, and is left as it is; name another device, or, if nobody needs \
-         that, overwrite its first and last MiB with zeros",
+        "it holds data that is not UNDB's, and was left unchanged; name another device or, if that data is \
+         not needed, overwrite the device's first and last MiB with zeros",
     )
 }
 

@@ -114,7 +114,7 @@ impl DeviceFs {
             Ok(name) if name.components().all(is_plain) => Ok(name.components().collect()),
             _ => {
                 let (path, root) = (path.display(), self.root.display());
-                let what = format!("{path} is not on the device, which has the plain names below {root}");
+                let what = format!("{path} is not on the device, which holds only plain names below {root}");
                 Err(io::Error::new(ErrorKind::InvalidInput, what))
             }
         }
@@ -240,7 +240,7 @@ impl Drop for LockGuard {
 }
 
 fn damaged(what: impl std::fmt::Display) -> io::Error {
-    let next = "nothing was changed; replace this store, and its replicas are made again from their peers";
+    let next = "nothing was changed; replace this store, and its replicas are rebuilt from other stores";
     io::Error::new(ErrorKind::InvalidData, format!("{what}: {next}"))
 }
 

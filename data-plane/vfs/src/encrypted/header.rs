@@ -37,7 +37,7 @@ pub(super) struct Header {
 
 /// Found inside an `io::Error` for which [`is_unreadable`] holds.
 #[derive(Debug, thiserror::Error)]
-#[error("both copies of its encryption header are damaged, or it is not encrypted")]
+#[error("both copies of its encryption header are corrupted, or it is not encrypted")]
 pub(crate) struct HeaderDamaged;
 
 impl Header {

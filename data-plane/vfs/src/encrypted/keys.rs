@@ -43,13 +43,13 @@ pub struct WrappedKeys {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// A line of the key file is no key.
-    #[error("line {line} is no key, which is 64 digits of base 16")]
+    #[error("line {line} is not a key of 64 hexadecimal digits")]
     Malformed {
         /// From 1.
         line: usize,
     },
     /// The key file has none.
-    #[error("there is no key in it")]
+    #[error("it contains no key")]
     Empty,
     /// The key file lacks the one that is needed.
     #[error("it has {found}, but not key {wanted}")]
@@ -64,7 +64,8 @@ pub enum KeyError {
     Damaged,
     /// A file is newer than the data keys, or is of another directory.
     #[error(
-        "its data key {0} is not among those of this directory: identity.json is older than it, or of another store"
+        "its data key {0} is not among this directory's keys: identity.json is older than the file, or \
+         belongs to another store"
     )]
     UnknownDataKey(KeyId),
 }
@@ -193,7 +194,7 @@ pub(super) fn random<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     SystemRandom::new()
         .fill(&mut bytes)
-        .map_err(|_| io::Error::other("the system gives no random numbers"))?;
+        .map_err(|_| io::Error::other("the system's random number generator failed"))?;
     Ok(bytes)
 }
 

@@ -54,8 +54,8 @@ pub fn prepare(fs: &dyn Fs, engine_dir: &Path, manifest: &Manifest) -> Result<()
         return Ok(());
     }
     let what = format!(
-        "converting the indexes of an older build: it needs {needed} bytes, and {free} are free. Nothing was changed: \
-         make room, or start the older build"
+        "converting the indexes of an older build: it needs {needed} bytes, but only {free} are free. \
+         Nothing was changed: free some space, or start the older build"
     );
     Err(EngineError::DiskFull { what })
 }
@@ -83,7 +83,7 @@ pub fn convert(shared: &Arc<Shared>) -> Result<()> {
         let content = Arc::new(Content::new(&shared.index, group, tree.generation));
         match copy(shared, &shared.tree_dir(group, tree.generation), &content) {
             Err(EngineError::Corrupt { what, detail }) => {
-                tracing::error!(%group, what, detail, "damaged tree is not converted");
+                tracing::error!(%group, what, detail, "corrupted tree was not converted");
                 content.condemn(&format!("{what}: {detail}"));
                 Ok(())
             }

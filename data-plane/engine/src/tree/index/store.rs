@@ -100,7 +100,7 @@ impl StoreIndex {
             None | Some(Holding::Whole) => Ok(None),
             Some(Holding::Shared(share)) => Ok(Some(Arc::clone(share))),
             Some(Holding::Unknown) => {
-                Err(EngineError::corrupt(format!("tree of {group}"), "which keys it has cannot be read"))
+                Err(EngineError::corrupt(format!("tree of {group}"), "its key range cannot be read"))
             }
         }
     }
@@ -217,7 +217,7 @@ impl StoreIndex {
         match self.index.step_full() {
             // IMPORTANT: no failure, as in `compact`.
             Err(error) if error.is_out_of_descriptors() => {
-                Ok(FullCompaction::Stopped("the process has no file descriptor left"))
+                Ok(FullCompaction::Stopped("the process is out of file descriptors"))
             }
             progress => Ok(progress?),
         }
@@ -292,7 +292,7 @@ pub(super) struct Whole;
 impl Drop for Whole {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            tracing::error!("a change of the store's index panicked half way: the process ends");
+            tracing::error!("an update of the store's index panicked partway through; aborting the process");
             std::process::abort();
         }
     }

@@ -50,7 +50,7 @@ fn remove_torn_snapshots(shared: &Shared, dir: &Path) -> Result<()> {
     let failed = |e| EngineError::io("sled: clean up", e);
     for name in shared.fs.list(dir).map_err(failed)? {
         if name.starts_with("snap.") && name.ends_with(".generating") {
-            tracing::warn!(dir = %dir.display(), name, "torn snapshot of sled removed");
+            tracing::warn!(dir = %dir.display(), name, "removed an incomplete sled snapshot");
             shared.fs.remove_file(&dir.join(name)).map_err(failed)?;
         }
     }

@@ -48,7 +48,9 @@ impl Client {
     async fn refill_alone(&self, vote: Vote, acked: LogId) {
         let (group, to) = (self.from, self.to);
         match self.send_again(vote, acked).await {
-            Ok(()) => tracing::warn!(%group, to, "a replica has back what it had acknowledged and lost"),
+            Ok(()) => {
+                tracing::warn!(%group, to, "restored the entries that a replica had acknowledged and lost")
+            }
             Err(error) => {
                 tracing::error!(%group, to, %error, "a replica has lost entries that it acknowledged");
                 // The next heartbeat finds the same. Once in a while is enough.
@@ -70,21 +72,21 @@ impl Client {
             // The log hands out what is left of a range. A gap would stop the follower.
             let follows = entries.first().is_some_and(|entry| entry.log_id.index == next);
             let Some(last) = entries.last().map(|entry| entry.log_id).filter(|_| follows) else {
-                return Err(unreachable("what it lacks was purged meanwhile"));
+                return Err(unreachable("the missing entries have been purged"));
             };
             // IMPORTANT: after the read, see above.
             if !log.follows(&vote) {
-                return Err(unreachable("somebody else leads by now"));
+                return Err(unreachable("another replica has become the leader"));
             }
             let request = AppendEntriesRequest { vote, prev_log_id: prev, entries, leader_commit: None };
             let body = Body::Append(codec::encode_append(&request));
             let within = self.timing.election_max * 2;
             let answer = self.ask(Traffic::Entries, RPCTypes::AppendEntries, body, within).await?;
             let Body::AppendReply(reply) = answer else {
-                return Err(unreachable("an answer of another kind"));
+                return Err(unreachable("unexpected response type"));
             };
             if !matches!(codec::decode_append_reply(reply)?, AppendEntriesResponse::Success) {
-                return Err(unreachable("it does not take what it lacks"));
+                return Err(unreachable("it rejected the missing entries"));
             }
             prev = Some(last);
         }
@@ -98,12 +100,12 @@ impl Client {
         let Some(snapshot) = snapshot else { return Ok(None) };
         // IMPORTANT: after it was taken. One with entries of a later leader, sent as this one's, is a panic there.
         if !own.log.follows(&vote) {
-            return Err(unreachable("somebody else leads by now"));
+            return Err(unreachable("another replica has become the leader"));
         }
         let last = snapshot.meta.last_log_id;
         match self.send_snapshot(vote, snapshot).await?.vote == vote {
             true => Ok(last),
-            false => Err(unreachable("it follows somebody else by now")),
+            false => Err(unreachable("it now follows another leader")),
         }
     }
 
@@ -112,12 +114,14 @@ impl Client {
         let (body, within) = (Body::Position(Default::default()), self.timing.election_max);
         let answer = self.ask(Traffic::Control, RPCTypes::AppendEntries, body, within).await?;
         let Body::PositionReply(position) = answer else {
-            return Err(unreachable("an answer of another kind"));
+            return Err(unreachable("unexpected response type"));
         };
         let position = codec::decode_position(position)?.position;
         match position.in_doubt {
             true => Ok(position.last),
-            false => Err(unreachable("it does not know of its loss; it must be replaced under a new id")),
+            false => {
+                Err(unreachable("it has not detected its own data loss; it must be replaced under a new id"))
+            }
         }
     }
 }
