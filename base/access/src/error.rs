@@ -6,14 +6,14 @@ use undb_proto::{v1, wire_error};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// Not made by this cluster's access.
-    #[error("the ticket is not one of this cluster; log in at its access address")]
+    #[error("the signed access token was not issued by this cluster; log in at the cluster's access address")]
     Forged,
     /// The key is gone, or this process has not heard of it yet.
-    #[error("the ticket is signed by a key that is not known here; log in again")]
+    #[error("the signed access token uses a signing key that is not known here; log in again")]
     UnknownKey,
-    #[error("the ticket has expired; log in again")]
+    #[error("the signed access token has expired; log in again")]
     Expired,
-    #[error("rights have changed since the ticket was made; log in again")]
+    #[error("permissions have changed since the signed access token was issued; log in again")]
     Withdrawn,
 }
 

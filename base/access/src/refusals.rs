@@ -75,7 +75,7 @@ impl Refusals {
             is_refusal: true,
             who: UNKNOWN.into(),
             what: "other requests".into(),
-            result: "too many different refusals to name each".into(),
+            result: "too many different refusals to list individually".into(),
             ..Default::default()
         }));
         entries

@@ -21,7 +21,10 @@ pub struct Caller {
 impl Caller {
     /// As the entrance has found it. A service without one serves nobody.
     pub fn of(extensions: &Extensions) -> Result<Self, Status> {
-        extensions.get::<Self>().cloned().ok_or_else(|| Status::internal("nobody has asked who calls"))
+        extensions
+            .get::<Self>()
+            .cloned()
+            .ok_or_else(|| Status::internal("the caller has not been authenticated"))
     }
 
     /// None: it has a token of the cluster.
@@ -54,7 +57,7 @@ impl Entrance {
 
     fn user(&self, text: &str, peer: Option<&Peer>) -> Result<Arc<Pass>, Status> {
         if peer.is_some_and(Peer::is_guessing) {
-            return Err(Status::unavailable("too many forged tickets came over this connection"));
+            return Err(Status::unavailable("too many forged access tokens were sent on this connection"));
         }
         let from = peer.map(|peer| peer.address.ip());
         let pass = self.guard.verify(&ticket_of_text(text).unwrap_or_default(), from).map_err(|refused| {
@@ -82,7 +85,11 @@ impl Interceptor for Entrance {
             Some(_) => request,
             None => self.tokens.call(request).inspect_err(|status| {
                 if status.code() == Code::Unauthenticated {
-                    self.guard.note_stranger(from, "connect", "no token of the cluster, and no ticket");
+                    self.guard.note_stranger(
+                        from,
+                        "connect",
+                        "neither a cluster token nor a signed access token",
+                    );
                 }
             })?,
         };

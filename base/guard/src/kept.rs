@@ -18,7 +18,10 @@ impl Guard {
     pub fn recall(&self, file: &[u8]) {
         match decode(file) {
             Some(trust) => self.learn(&trust),
-            None => tracing::warn!("trust record not read; users wait for the control plane"),
+            None => tracing::warn!(
+                "failed to read the saved trust record; users cannot connect until the control plane is \
+                 reachable"
+            ),
         }
     }
 
@@ -40,7 +43,8 @@ impl Guard {
                 Ok(()) => (kept, has_failed) = (now, false),
                 // It is tried again when the time moves on.
                 Err(error) if !std::mem::replace(&mut has_failed, true) => {
-                    tracing::warn!(%error, "trust record not written; a restart would begin with an older one");
+                    tracing::warn!(%error, "failed to save the trust record; a restart would use an older \
+                                            one");
                 }
                 Err(_) => {}
             }

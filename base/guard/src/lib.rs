@@ -98,9 +98,11 @@ impl Guard {
         self.count(refused.word());
         match refused {
             Refused::Forged => {
-                self.note_stranger(from, "show a ticket", "it is forged, or of another cluster")
+                self.note_stranger(from, "show a ticket", "it is forged, or belongs to another cluster")
             }
-            Refused::UnknownKey => self.note_stranger(from, "show a ticket", "its key is not known here"),
+            Refused::UnknownKey => {
+                self.note_stranger(from, "show a ticket", "its signing key is not known here")
+            }
             Refused::Expired | Refused::Withdrawn => {}
         }
         Err(refused)
@@ -117,7 +119,8 @@ impl Guard {
         let v1::Ticket { tenant, subject, .. } = pass.ticket();
         self.count("denied");
         self.note(Refusal { tenant, who: subject, from, what, why });
-        let message = format!("{subject} may not {what}: {why}; `undb access whoami` shows its rights");
+        let message =
+            format!("{subject} may not {what}: {why}; `undb access whoami` shows the caller's permissions");
         wire_error(ErrorCode::PermissionDenied, message)
     }
 

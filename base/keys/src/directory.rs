@@ -43,23 +43,24 @@ impl Encryption {
         let Encryption { key_id, data_keys } = self.clone();
         let Some(key_file) = key_file else {
             let problem = format!(
-                "is encrypted with key {key_id}: name the file that has it with encryption_key_file, or --encryption-key-file"
+                "is encrypted with key {key_id}: name the file that contains this key with \
+                 encryption_key_file or --encryption-key-file"
             );
             return Err(WrongKey { path: dir.to_owned(), problem });
         };
         let keys = key_file.keys.open(&WrappedKeys { key_id, data_keys }).map_err(|error| {
             let next = match error {
-                KeyError::Missing { .. } => "add that key as a further line; the data is whole",
-                _ => "start the release that wrote identity.json, or bring that file back as it was",
+                KeyError::Missing { .. } => "add that key on an additional line; the data is intact",
+                _ => "start the release that wrote identity.json, or restore the original identity.json",
             };
-            key_file.refuse(format!("does not open {} ({error}): {next}", dir.display()))
+            key_file.refuse(format!("cannot decrypt {} ({error}): {next}", dir.display()))
         })?;
         Ok(Unlocked { fs: EncryptedFs::new(below, keys), key_id: self.key_id.clone(), in_doubt: None })
     }
 
     /// Making keys and wrapping them fail alike: only where the system gives no random numbers.
     fn wrap(key_file: &KeyFile, keys: io::Result<DataKeys>) -> Result<(Self, DataKeys), WrongKey> {
-        let failed = |error: io::Error| key_file.refuse(format!("cannot be taken up: {error}"));
+        let failed = |error: io::Error| key_file.refuse(format!("cannot be used: {error}"));
         let keys = keys.map_err(failed)?;
         let WrappedKeys { key_id, data_keys } = key_file.keys.wrap(&keys).map_err(failed)?;
         Ok((Self { key_id, data_keys }, keys))
@@ -85,7 +86,8 @@ impl Unlocked {
         // IMPORTANT: all replicas may share the file. A stranger's that is there for seconds would be the only one to open them.
         if !key_file.follows(in_use) && !self.in_doubt.as_ref().is_some_and(|id| key_file.follows(id)) {
             let problem = format!(
-                "lacks key {in_use}, which is in use: add it as a further line, or if it is lost the line `{REPLACES}{in_use}`"
+                "lacks key {in_use}, which is in use: add it on an additional line or, if the key is lost, \
+                 add the line `{REPLACES}{in_use}`"
             );
             return Err(key_file.refuse(problem).into());
         }

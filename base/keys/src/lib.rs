@@ -45,12 +45,13 @@ impl KeyFile {
         let refuse = |problem| WrongKey { path: path.to_owned(), problem };
         let bytes = read_file(&OsFs::default(), path).map_err(|error| {
             refuse(format!(
-                "cannot be read ({error}): bring the key file back; if nothing is encrypted yet, `undb key new` makes one"
+                "cannot be read ({error}): restore the key file; if nothing is encrypted yet, create one \
+                 with `undb key new`"
             ))
         })?;
         let text = String::from_utf8_lossy(&bytes);
         let keys = MasterKeys::parse(&text).map_err(|error| {
-            refuse(format!("is no key file ({error}): correct it, or name the right one"))
+            refuse(format!("is not a valid key file ({error}): correct it, or name the right file"))
         })?;
         let replaced = text.lines().filter_map(|line| line.trim().strip_prefix(REPLACES));
         let replaced = replaced.map(|id| id.trim().to_owned()).collect();

@@ -2,7 +2,7 @@
 
 use crate::error::{Error, Result};
 
-const CUT_OFF: Error = Error::Malformed("it ends too early");
+const CUT_OFF: Error = Error::Malformed("it is truncated");
 
 pub fn put_number(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
@@ -50,5 +50,5 @@ pub fn take_text<'a>(rest: &mut &'a [u8]) -> Result<&'a str> {
 }
 
 pub fn text(bytes: &[u8]) -> Result<&str> {
-    std::str::from_utf8(bytes).map_err(|_| Error::Malformed("a text is not UTF-8"))
+    std::str::from_utf8(bytes).map_err(|_| Error::Malformed("a string is not valid UTF-8"))
 }

@@ -77,7 +77,7 @@ fn take_raw<'a>(key: &mut &'a [u8]) -> Result<Raw<'a>> {
         TEXT => return take_escaped(key).map(Raw::Escaped),
         tag @ ZERO..=0x28 => (tag - ZERO, 0),
         tag @ 0x17..=MINUS_ONE => (MINUS_ONE - tag, -1),
-        _ => return Err(Error::Malformed("a column of a key is neither an integer nor a text")),
+        _ => return Err(Error::Malformed("a key column is neither an integer nor a string")),
     };
     let int = take_exactly(key, len.into())?.iter().fold(sign, |int: i64, byte| int << 8 | i64::from(*byte));
     // Else two keys would be the same row.
@@ -93,7 +93,9 @@ fn take_escaped<'a>(key: &mut &'a [u8]) -> Result<&'a str> {
         match key[len..] {
             [0, ..] => return text(&take_exactly(key, len + 1)?[..len]),
             [ESCAPE, 1 | 2, ..] => len += 2,
-            [] | [ESCAPE, ..] => return Err(Error::Malformed("a text in a key has no end, or a bad escape")),
+            [] | [ESCAPE, ..] => {
+                return Err(Error::Malformed("a string in a key is unterminated or has an invalid escape"));
+            }
             _ => len += 1,
         }
     }

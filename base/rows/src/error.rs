@@ -8,6 +8,6 @@ pub enum Error {
     Malformed(&'static str),
     #[error("too large: {0}")]
     TooLarge(&'static str),
-    #[error("format {0} is not one that this build knows; if a newer build wrote it, upgrade this one")]
+    #[error("format {0} is not supported by this version; if a newer version wrote it, upgrade this process")]
     Unknown(u8),
 }

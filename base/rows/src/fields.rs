@@ -59,7 +59,7 @@ pub(crate) struct Room {
 
 impl Room {
     pub fn of_value() -> Self {
-        Room { items: ITEMS_MAX, too_many: "a value has more than 262,144 fields and items of lists" }
+        Room { items: ITEMS_MAX, too_many: "a value has more than 262,144 fields and list items" }
     }
 
     pub fn enter(&mut self, depth: usize) -> Result<()> {
@@ -85,7 +85,7 @@ pub(crate) fn each_field<'a>(
         room.enter(0)?;
         let name = take_text(&mut rest)?;
         if last.replace(name).is_some_and(|last| last >= name) {
-            return Err(Error::Malformed("the names of fields are not in order"));
+            return Err(Error::Malformed("field names are not sorted"));
         }
         let whole = rest;
         match take_byte(&mut rest)? {
@@ -93,7 +93,7 @@ pub(crate) fn each_field<'a>(
             INT => _ = take_number(&mut rest)?,
             FLOAT => _ = take_exactly(&mut rest, 8)?,
             TEXT | BYTES | LIST => _ = take_bytes(&mut rest)?,
-            _ => return Err(Error::Malformed("a field is of no known type")),
+            _ => return Err(Error::Malformed("a field has an unknown type")),
         }
         visit(name, &whole[..whole.len() - rest.len()])?;
     }
@@ -148,6 +148,6 @@ pub(crate) fn take_value(rest: &mut &[u8], room: &mut Room, depth: usize) -> Res
             }
             Value::List(items)
         }
-        _ => return Err(Error::Malformed("a value is of no known type")),
+        _ => return Err(Error::Malformed("a value has an unknown type")),
     })
 }

@@ -23,7 +23,7 @@ const BYTES_MAX: usize = 1 << 20;
 const DISTINCT_MAX: usize = 16;
 
 const FORMAT: u8 = 1;
-const UNKNOWN: Error = Error::Malformed("a plan has a part that this build does not know");
+const UNKNOWN: Error = Error::Malformed("a plan has a part that this version does not support");
 /// By their numbers on the wire.
 const COMPARES: [Compare; 6] = [
     Compare::Equal,
@@ -65,16 +65,16 @@ fn room() -> Room {
 
 fn check(plans: &[Plan], bytes: usize) -> Result<()> {
     if bytes > BYTES_MAX || plans.len() > PLANS_MAX {
-        return Err(Error::TooLarge("a query has more than 16 plans, or they have more than 1 MiB"));
+        return Err(Error::TooLarge("a query has more than 16 plans, or its plans exceed 1 MiB"));
     }
     for Plan { layout, distinct, .. } in plans {
         if distinct.len() > DISTINCT_MAX {
-            return Err(Error::TooLarge("a plan tells rows apart by more than 16 columns and fields"));
+            return Err(Error::TooLarge("a plan deduplicates rows by more than 16 columns and fields"));
         }
         if distinct.iter().any(|source| matches!(source, Source::Column(nth) if *nth >= layout.columns.len()))
         {
             return Err(Error::Malformed(
-                "a plan tells rows apart by a column that its layout does not have",
+                "a plan deduplicates rows by a column that its layout does not have",
             ));
         }
     }

@@ -58,7 +58,7 @@ fn install() -> PrometheusHandle {
         }
     });
     if let Err(error) = spawned {
-        tracing::warn!(%error, "metrics upkeep thread not started");
+        tracing::warn!(%error, "failed to start the metrics maintenance thread");
     }
     handle
 }

@@ -163,15 +163,24 @@ fn count_guess(peer: Option<&Peer>) {
     }
     if let Some(count) = UNLOGGED.due() {
         let from = peer.map(|peer| peer.address);
-        tracing::warn!(count, ?from, "calls with a wrong token refused; somebody guesses, or has an old one");
+        tracing::warn!(
+            count,
+            ?from,
+            "rejected calls with an invalid token; a client is guessing tokens or using an old one"
+        );
     }
 }
 
 const TOKENS_REFUSED: &str = "undb_rpc_tokens_refused_total";
-const ONE_TOKEN: &str = "the clients' token also deletes tables and removes stores; an administrators' token file keeps them apart";
-const FOR_ADMINISTRATORS: &str = "the clients' token opens tables only; for this call give that of administrators (the servers' admin_token_file) with --token-file FILE or UNDB_TOKEN";
-const GUESSING: &str = "too many wrong tokens came over this connection; connect again with the right one";
-const NEEDS_CERTIFICATE: &str = "this service asks for a client certificate of the cluster's CA; set cert_file and key_file in [tls] of the caller (undb: --cert-file and --cert-key-file)";
+const ONE_TOKEN: &str = "the client token can also delete tables and remove stores; configure an \
+                         administrators' token file to separate the two roles";
+const FOR_ADMINISTRATORS: &str = "the client token gives access to tables only; for this call, pass the \
+                                  administrators' token (the servers' admin_token_file) with --token-file \
+                                  FILE or UNDB_TOKEN";
+const GUESSING: &str = "too many invalid tokens were sent on this connection; reconnect with a valid token";
+const NEEDS_CERTIFICATE: &str = "this service requires a client certificate signed by the cluster's CA; \
+                                 set cert_file and key_file in the caller's [tls] section (undb: \
+                                 --cert-file and --cert-key-file)";
 
 #[cfg(test)]
 mod tests {

@@ -13,7 +13,8 @@ pub enum RuntimeError {
     Config { path: PathBuf, line: usize, column: usize, message: String },
     /// The address to listen on belongs to somebody else.
     #[error(
-        "cannot listen on {address}: the port is in use; stop the process that holds it (`ss -ltnp` names it), or choose another address for {what}"
+        "cannot listen on {address}: the port is in use; stop the process that holds it (`ss -ltnp` shows \
+         which), or choose another address for {what}"
     )]
     PortInUse { what: String, address: String },
     /// The address to listen on is not one.
@@ -21,14 +22,17 @@ pub enum RuntimeError {
     Bind { what: String, address: String, source: std::io::Error },
     /// Anybody could come in from outside.
     #[error(
-        "refusing to listen on {address} ({what}) while nothing is asked of callers: everybody who reaches it could read, change and delete everything; set token_file and admin_token_file, or [tls], or listen on 127.0.0.1"
+        "refusing to listen on {address} ({what}) without authentication: anybody who can reach it could \
+         read, change and delete all data; set token_file and admin_token_file, or [tls], or listen on \
+         127.0.0.1"
     )]
     Open { what: String, address: std::net::SocketAddr },
     /// An address to connect to that is not one.
     #[error("`{address}` is not an address: {reason}; write HOST:PORT, for example 127.0.0.1:7380")]
     Address { address: String, reason: String },
     /// A token file that holds no token.
-    #[error("token file {} {problem}; put a line of 8 to 8192 visible characters into it, for example the output of `head -c 32 /dev/urandom | base64`", path.display())]
+    #[error("token file {} {problem}; put a line of 8 to 8192 printable characters into it, for example \
+             the output of `head -c 32 /dev/urandom | base64`", path.display())]
     Token { path: PathBuf, problem: &'static str },
     /// A certificate, a key or a CA that cannot be used.
     #[error("TLS: {} {problem}", file.display())]
@@ -37,6 +41,6 @@ pub enum RuntimeError {
     #[error("`{filter}` is not a log filter: {reason}; write for example `info` or `info,undb_store=debug`")]
     Filter { filter: String, reason: String },
     /// A listener that stopped serving.
-    #[error("serving ended: {0}")]
+    #[error("the server stopped: {0}")]
     Serve(String),
 }

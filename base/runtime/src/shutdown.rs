@@ -35,7 +35,7 @@ impl Shutdown {
             tracing::info!(grace_s = grace.as_secs(), "signal received, ending");
             ours.begin();
             next_signal().await;
-            tracing::warn!("second signal received, ending at once");
+            tracing::warn!("second signal received, exiting immediately");
             std::process::exit(EXIT_SECOND_SIGNAL);
         });
         shutdown
@@ -98,7 +98,7 @@ async fn next_signal() {
             }
         }
         Err(error) => {
-            tracing::warn!(%error, "sigterm cannot be awaited");
+            tracing::warn!(%error, "failed to install the SIGTERM handler");
             let _sigint = tokio::signal::ctrl_c().await;
         }
     }

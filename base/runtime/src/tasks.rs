@@ -23,7 +23,7 @@ pub enum TaskFailure {
     #[error("{task} panicked: {message}")]
     Panicked { task: String, message: String },
     /// The grace time was over before these had ended; they were cut off.
-    #[error("cut off at the end of the grace time: {}", tasks.join(", "))]
+    #[error("aborted at the end of the shutdown grace period: {}", tasks.join(", "))]
     TooSlow { tasks: Vec<String> },
 }
 

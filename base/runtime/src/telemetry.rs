@@ -24,7 +24,7 @@ impl std::str::FromStr for Format {
         match text {
             "text" => Ok(Self::Text),
             "json" => Ok(Self::Json),
-            other => Err(format!("log format `{other}` is not known; write text or json")),
+            other => Err(format!("unknown log format `{other}`; use text or json")),
         }
     }
 }

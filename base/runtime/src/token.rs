@@ -43,7 +43,7 @@ fn read(path: &Path) -> Result<Vec<String>, RuntimeError> {
         return refuse("is empty");
     }
     if tokens.iter().any(|token| !(TOKEN_CHARS_MIN..=TOKEN_CHARS_MAX).contains(&token.len())) {
-        return refuse("holds a token of a wrong length");
+        return refuse("holds a token of invalid length");
     }
     if !tokens.iter().all(|token| token.bytes().all(|b| b.is_ascii_graphic())) {
         return refuse("holds characters that cannot be sent");
@@ -188,7 +188,7 @@ impl TokenCheck {
         match sent(metadata) {
             Some(token) if self.matches(token) => Ok(()),
             Some(_) => Err(Status::unauthenticated(
-                "the token is not the right one; use the file that the servers were started with",
+                "the token is invalid; use the token file that the servers were started with",
             )),
             None => {
                 Err(Status::unauthenticated("a token is needed; give --token-file FILE or set UNDB_TOKEN"))
@@ -237,7 +237,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("temp dir");
         let path = dir.path().join("token");
         for (text, want) in
-            [("\n", "is empty"), ("short", "wrong length"), ("with space in", "cannot be sent")]
+            [("\n", "is empty"), ("short", "invalid length"), ("with space in", "cannot be sent")]
         {
             std::fs::write(&path, text).expect("write");
             let error = read_token_file(&path).expect_err("refused").to_string();

@@ -62,7 +62,11 @@ impl Watch {
                 self.failures.increment(1);
                 let error = error.to_string();
                 if problem.as_ref() != Some(&error) {
-                    tracing::error!(what = self.what, error, "not read again, the old one stays in use");
+                    tracing::error!(
+                        what = self.what,
+                        error,
+                        "reload failed; the previous version stays in use"
+                    );
                     *problem = Some(error);
                 }
             }

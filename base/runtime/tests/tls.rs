@@ -180,10 +180,10 @@ async fn another_ca_is_refused_by_either_end() {
     let (ours, other) = (ca("ours"), ca("other"));
     let server = Server::start(Some(Files::new(&[&ours], &ours).open())).await;
     let stranger = Files::new(&[&other], &other).open();
-    says(server.ask("open", Some(&stranger)).await, "its certificate is of another CA");
+    says(server.ask("open", Some(&stranger)).await, "its certificate is signed by another CA");
     // Knows our CA, but shows a certificate of another one.
     let pretender = Files::new(&[&ours], &other).open();
-    says(server.ask("open", Some(&pretender)).await, "it refuses our certificate (UnknownCA)");
+    says(server.ask("open", Some(&pretender)).await, "it rejected our certificate (UnknownCA)");
 }
 
 #[tokio::test]
@@ -196,8 +196,8 @@ async fn an_expired_certificate_and_another_name_are_named() {
     says(server.ask("open", Some(&client)).await, "has expired");
     files.identify(&ours, &["store-1.example", "10.0.0.1"], 2099);
     let server = Server::start(Some(files.open())).await;
-    says(server.ask("open", Some(&client)).await, "not for the name that was dialled");
-    says(call(server.dial("localhost", Some(&client)), "open").await, "not for the name that was dialled");
+    says(server.ask("open", Some(&client)).await, "not valid for the name that was used");
+    says(call(server.dial("localhost", Some(&client)), "open").await, "not valid for the name that was used");
 }
 
 #[tokio::test]
@@ -291,7 +291,7 @@ async fn a_bad_new_file_keeps_the_old_certificate() {
         ("tls.crt", "no PEM", "holds no certificate"),
         ("tls.key", "", "holds no private key"),
         ("tls.key", other_key.as_str(), "does not belong to the certificate"),
-        ("ca.crt", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n", "no CA certificate"),
+        ("ca.crt", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n", "not a CA certificate"),
     ] {
         files.write(file, text);
         let error = tls.reload().expect_err("bad").to_string();

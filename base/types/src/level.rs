@@ -41,8 +41,8 @@ impl Feature {
     /// For whoever asked for `what` in a cluster of a lower level.
     pub fn refusal(self, what: &str, cluster_level: u32) -> String {
         format!(
-            "{what} needs level {}, and this cluster is at level {cluster_level}; upgrade what `undb status` names as \
-             holding it back",
+            "{what} needs cluster level {}, but this cluster is at level {cluster_level}; upgrade the \
+             processes that `undb status` lists as holding it back",
             self.level()
         )
     }

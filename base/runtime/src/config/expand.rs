@@ -106,7 +106,7 @@ fn replace(
         let inner = text[found + 2..to].split(['}', '\n']).next().unwrap_or_default();
         let end = found + 2 + inner.len();
         if !text[end..to].starts_with('}') {
-            return Err(refuse("`${` without its `}`; write $${ for the characters themselves".into()));
+            return Err(refuse("`${` has no closing `}`; write $${ for the literal characters".into()));
         }
         let value = value_of(inner, lookup).map_err(refuse)?;
         out.push_str(&quoted(inner, &value, quote).map_err(refuse)?);
@@ -125,14 +125,14 @@ fn value_of(inner: &str, lookup: &impl Fn(&str) -> Option<String>) -> Result<Str
     }
     let value = lookup(name).ok_or_else(|| {
         format!(
-            "the environment variable {name} is not set; set it, or write $${{ for the characters themselves"
+            "the environment variable {name} is not set; set it, or write $${{ for the literal characters"
         )
     })?;
     let Some(plus) = plus else { return Ok(value) };
     let number = value.trim().parse::<i64>().ok().zip(plus.trim().parse::<i64>().ok());
     match number.and_then(|(value, plus)| value.checked_add(plus)) {
         Some(sum) => Ok(sum.to_string()),
-        None => Err(format!("`${{{inner}}}` adds whole numbers, but {name} is `{value}`")),
+        None => Err(format!("`${{{inner}}}` adds integers, but {name} is `{value}`")),
     }
 }
 
@@ -141,14 +141,14 @@ fn quoted(inner: &str, value: &str, quote: Quote) -> Result<String, String> {
         Quote::Basic => Ok(value.chars().map(escaped).collect()),
         Quote::Literal if !value.contains(|c: char| c == '\'' || c.is_control()) => Ok(value.into()),
         Quote::Literal => {
-            Err(format!("the value of {inner} does not fit between single quotes; use double quotes"))
+            Err(format!("the value of {inner} cannot be put in single quotes; use double quotes"))
         }
         Quote::Bare => {
             let fits = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'+' | b'-');
             match !value.is_empty() && value.bytes().all(fits) {
                 true => Ok(value.into()),
                 false => {
-                    Err(format!("the value of {inner} is no number; put \"${{{inner}}}\" between quotes"))
+                    Err(format!("the value of {inner} is not a number; put \"${{{inner}}}\" between quotes"))
                 }
             }
         }

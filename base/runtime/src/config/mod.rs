@@ -41,7 +41,7 @@ fn parse_known<T: DeserializeOwned>(mut text: String, path: &Path) -> Result<T, 
         let Some(unknown) = unknown.and_then(|span| setting_at(&text, span.start)) else { break };
         tracing::warn!(
             setting = text[unknown.clone()].lines().next(),
-            "this build does not know a setting and goes on without it"
+            "ignoring a setting that this version does not recognize"
         );
         text.replace_range(unknown, "");
     }

@@ -18,7 +18,7 @@ pub fn raise_descriptor_limit() -> u64 {
             Ok(()) => hard,
             Err(error) => {
                 let soft = before.current.unwrap_or(hard);
-                tracing::warn!(%error, soft, hard, "limit of open files not raised");
+                tracing::warn!(%error, soft, hard, "failed to raise the limit of open files");
                 soft
             }
         }

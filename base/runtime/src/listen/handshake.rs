@@ -77,7 +77,7 @@ async fn shake(stream: TcpStream, tls: &Certificates, speaks: Speaks) -> Result<
         return Err(Failed::Plain);
     }
     let Some(config) = tls.config(speaks) else {
-        return Err(Failed::Tls(io::Error::other("there is no certificate to show")));
+        return Err(Failed::Tls(io::Error::other("no certificate is configured")));
     };
     let accepting = TlsAcceptor::from(config).accept(stream);
     let inner = in_turns(TURNS.clone(), accepting).await.map_err(Failed::Tls)?;

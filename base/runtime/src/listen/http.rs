@@ -95,7 +95,9 @@ async fn refuse_other_hosts(request: Request, next: Next) -> Response {
 }
 
 /// What such a call is told.
-pub const OTHER_HOST: &str = "without a token this port answers only calls to an IP address or to localhost, and none that a web page of another site makes; with a token it answers all";
+pub const OTHER_HOST: &str = "without a token, this port accepts only requests addressed to an IP address \
+                              or to localhost, and no cross-site requests from web pages; configure a \
+                              token to accept other requests";
 
 /// True for a call that no web page's name has led here, and that no page of another site makes.
 pub fn is_for_this_machine(headers: &HeaderMap) -> bool {

@@ -112,7 +112,8 @@ impl Listener {
         let pushed_out = self.slots.push_out();
         if self.logged.is_none_or(|at| at.elapsed() > LOG_AGAIN) {
             self.logged = Some(Instant::now());
-            tracing::error!(%error, pushed_out, "no connection accepted for want of descriptors; raise the hard limit of open files");
+            tracing::error!(%error, pushed_out, "cannot accept connections: out of file descriptors; \
+                                                 raise the hard limit of open files");
         }
         tokio::time::sleep(ACCEPT_AGAIN).await;
     }

@@ -18,7 +18,7 @@ pub struct Pace {
 
 impl Pace {
     /// The rule, for messages and documents.
-    pub const RULE: &str = "1 MiB a second, without a pause of 3 s";
+    pub const RULE: &str = "1 MiB per second, with no pause of 3 s";
 
     /// Of a sender that begins now.
     pub fn begin() -> Self {

@@ -12,7 +12,8 @@ use hyper_util::service::TowerToHyperService;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
-const RPC: &str = "this port speaks TLS and the call came without; give --ca-file FILE (undb), Options.tls (SDK), or [tls] in the configuration (a role)";
+const RPC: &str = "this port speaks TLS, but the call was made without TLS; pass --ca-file FILE (undb), \
+                   set Options.tls (SDK), or add [tls] to the configuration (server roles)";
 const HTTP: &str = "this port speaks TLS: use https:// and the CA of this server\n";
 const RESP: &[u8] =
     b"-ERR this port speaks TLS: connect with rediss:// or `redis-cli --tls --cacert FILE`\r\n";

@@ -32,9 +32,7 @@ pub enum Standing {
 
 /// As many clients as may be are connected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "this process serves as many clients as it may; close connections that are not used, or add processes"
-)]
+#[error("this process has reached its connection limit; close unused connections, or add processes")]
 pub struct Full;
 
 /// Bounds, as numbers of connections.

@@ -11,11 +11,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The status lines of hyper's own answers, and what they are about.
 const UNREAD: [(&str, &str); 3] = [
-    ("HTTP/1.1 400 Bad Request\r\n", "this is no valid HTTP/1.1 request"),
-    ("HTTP/1.1 414 URI Too Long\r\n", "an address holds less than 64 KiB"),
+    ("HTTP/1.1 400 Bad Request\r\n", "this is not a valid HTTP/1.1 request"),
+    ("HTTP/1.1 414 URI Too Long\r\n", "the URL must be shorter than 64 KiB"),
     (
         "HTTP/1.1 431 Request Header Fields Too Large\r\n",
-        "a request has at most 100 headers of 96 KiB together",
+        "a request can have at most 100 headers, of 96 KiB in total",
     ),
 ];
 const NO_BODY: &str = "\r\ncontent-length: 0\r\n";

@@ -29,7 +29,7 @@ pub fn channel_over(address: &str, tls: Option<&Tls>) -> Result<Channel, Runtime
     let refuse = |reason: &str| RuntimeError::Address { address: address.into(), reason: reason.into() };
     let (host, port) = address.rsplit_once(':').ok_or_else(|| refuse("it has no port"))?;
     if host.is_empty() || host.contains(['/', '@', '?', '#']) {
-        return Err(refuse("its host is not a name or a number"));
+        return Err(refuse("its host is not a host name or an IP address"));
     }
     port.parse::<u16>().map_err(|_| refuse("its port is not a number up to 65535"))?;
     let scheme = if tls.is_some() { "https" } else { "http" };
@@ -46,7 +46,7 @@ pub fn channel_over(address: &str, tls: Option<&Tls>) -> Result<Channel, Runtime
         .keep_alive_while_idle(true);
     let Some(tls) = tls else { return Ok(endpoint.connect_lazy()) };
     let dialer = Dialer::new(address, host, tls.clone());
-    let dialer = dialer.ok_or_else(|| refuse("its host cannot stand in a certificate"))?;
+    let dialer = dialer.ok_or_else(|| refuse("its host is not a valid name for a TLS certificate"))?;
     Ok(endpoint.connect_with_connector_lazy(dialer))
 }
 

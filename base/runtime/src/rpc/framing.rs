@@ -26,12 +26,12 @@ fn messages_in(
     stream::try_unfold(Reader { pieces, rest: Bytes::new() }, move |mut reader| async move {
         let Some(head) = reader.take(HEAD_BYTES).await? else { return Ok(None) };
         if head[0] != 0 {
-            return Err(Status::unimplemented("compressed messages are not taken"));
+            return Err(Status::unimplemented("compressed messages are not supported"));
         }
         let len = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;
         if len > bytes_max {
             return Err(Status::out_of_range(format!(
-                "a message of {len} bytes is too large; at most {bytes_max}"
+                "a message of {len} bytes is too large; the limit is {bytes_max}"
             )));
         }
         Ok(Some((reader.take(len).await?.ok_or_else(cut_off)?, reader)))
@@ -69,7 +69,7 @@ impl<S: Stream<Item = Result<Bytes, Status>> + Unpin> Reader<S> {
 }
 
 fn cut_off() -> Status {
-    Status::invalid_argument("the request ends inside of a message")
+    Status::invalid_argument("the request ends in the middle of a message")
 }
 
 /// A message that is written field by field, so that what is large in it goes to the socket from where it lies.

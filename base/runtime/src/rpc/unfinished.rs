@@ -52,9 +52,9 @@ const UNIT_BYTES: usize = 1 << 10;
 const HEAD_BYTES: usize = 5;
 
 const REFUSED: &str = "undb_rpc_messages_refused_total";
-const NO_ROOM: &str = "too many large messages come in at once; try again";
-const TOO_SLOW: &str = "a large message came in too slowly while others waited; try again";
-const PUSHED_OUT: &str = "too many messages have come in only in part, and this was the oldest; try again";
+const NO_ROOM: &str = "too many large messages are being received at once; try again";
+const TOO_SLOW: &str = "a large message arrived too slowly while others were waiting; try again";
+const PUSHED_OUT: &str = "too many messages were only partly received, and this was the oldest; try again";
 
 /// Room for the messages of a process.
 struct Rooms {

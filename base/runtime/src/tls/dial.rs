@@ -114,7 +114,7 @@ fn problem(error: &io::Error) -> String {
     match tls {
         Some(Error::InvalidCertificate(bad)) => match bad {
             Bad::UnknownIssuer | Bad::BadSignature => {
-                "its certificate is of another CA; give the CA file of this cluster".into()
+                "its certificate is signed by another CA; use the CA file of this cluster".into()
             }
             Bad::Expired | Bad::ExpiredContext { .. } => {
                 "its certificate has expired; renew it, or check the clocks".into()
@@ -124,14 +124,15 @@ fn problem(error: &io::Error) -> String {
             }
             Bad::NotValidForName | Bad::NotValidForNameContext { .. } => {
                 format!(
-                    "its certificate is not for the name that was dialled ({tls}); dial one of its names, or add this one to it",
+                    "its certificate is not valid for the name that was used to connect ({tls}); connect \
+                     with one of its names, or add this name to the certificate",
                     tls = bad
                 )
             }
             other => format!("its certificate is not accepted: {other}"),
         },
         Some(Error::InvalidMessage(_)) => {
-            "it does not speak TLS; leave --ca-file or [tls] away, or configure [tls] there".into()
+            "it does not speak TLS; omit --ca-file or [tls], or configure [tls] on the server".into()
         }
         Some(Error::AlertReceived(alert)) => refused(*alert),
         Some(other) => format!("TLS: {other}"),
@@ -147,8 +148,10 @@ fn refused(alert: AlertDescription) -> String {
         | A::DecryptError
         | A::CertificateExpired
         | A::CertificateUnknown => {
-            format!("it refuses our certificate ({alert:?}); give one that is valid and of its CA")
+            format!(
+                "it rejected our certificate ({alert:?}); use a valid certificate that is signed by its CA"
+            )
         }
-        other => format!("it refuses the TLS handshake ({other:?})"),
+        other => format!("it rejected the TLS handshake ({other:?})"),
     }
 }

@@ -94,7 +94,8 @@ impl Identity {
         metrics::gauge!("undb_tls_certificate_expiry_seconds").set(end as f64);
         if self.has_expired() {
             let file = self.name();
-            tracing::error!(file = %file.display(), "the certificate has expired, peers refuse it; renew it");
+            tracing::error!(file = %file.display(), "the certificate has expired, so peers reject it; \
+                                                     renew it");
         }
     }
 }
@@ -146,7 +147,7 @@ fn refuse<T>(file: &Path, problem: impl Into<String>) -> Result<T, RuntimeError>
 fn certificates(pem: &[u8], file: &Path) -> Result<Vec<CertificateDer<'static>>, RuntimeError> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     match found {
-        Err(error) => refuse(file, format!("is no PEM file: {error}")),
+        Err(error) => refuse(file, format!("is not a PEM file: {error}")),
         Ok(found) if found.is_empty() => refuse(file, "holds no certificate; it must be PEM"),
         Ok(found) => Ok(found),
     }
@@ -156,7 +157,7 @@ fn roots(pem: &[u8], file: &Path) -> Result<RootCertStore, RuntimeError> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(pem, file)? {
         if let Err(error) = roots.add(certificate) {
-            return refuse(file, format!("holds something that is no CA certificate: {error}"));
+            return refuse(file, format!("holds something that is not a CA certificate: {error}"));
         }
     }
     Ok(roots)

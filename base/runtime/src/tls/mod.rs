@@ -126,7 +126,7 @@ impl Tls {
             false => Err(RuntimeError::Tls {
                 file: "[tls]".into(),
                 problem:
-                    "names no certificate, and a process that listens needs one: set cert_file and key_file"
+                    "names no certificate, but a process that listens needs one: set cert_file and key_file"
                         .into(),
             }),
         }
@@ -150,7 +150,7 @@ impl Tls {
             return Ok(false);
         }
         if next.has_expired() && !old.has_expired() {
-            let problem = "has expired already; the certificate of before stays in use";
+            let problem = "has expired already; the previous certificate stays in use";
             return Err(RuntimeError::Tls { file: next.name(), problem: problem.into() });
         }
         next.report();
