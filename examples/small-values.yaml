@@ -1,5 +1,6 @@
-# A class of stores for values of up to some 32 KB: from 1 KiB on, a value stays in the log and the
-# index only points at it.
+# A group of stores with key-value separation: values of 1 KiB or more stay in the log, and the index
+# holds only a pointer to them. The file works with both `undb apply` and `kubectl apply`.
+# kubernetes/every-field.yaml shows the Kubernetes-only fields, such as volume size and memory.
 #
 #   undb apply -f examples/
 #   undb get storeclusters,tables
@@ -8,5 +9,4 @@ kind: StoreCluster
 metadata: {name: small-values}
 spec:
   replicas: 3
-  engine: {type: separated, separation: {threshold: 1Ki}, memory: 512Mi}   # type: separated | lsm | sled
-  storage: {size: 20Gi, class: standard}
+  engine: {type: separated, separation: {threshold: 1Ki}}   # type: separated | lsm | sled

@@ -1,4 +1,4 @@
-# Ordered by key and cut in three, so that a load does not start on one shard. Prefix scans work.
+# A range table: ordered by key, so prefix scans work. It is pre-split into three shards to spread the initial load.
 apiVersion: undb.io/v1alpha1
 kind: Table
 metadata: {name: packages}
@@ -10,7 +10,7 @@ spec:
   quota: {bytes: 10Gi, requestsPerSecond: 20000}
   deletionPolicy: Retain
 ---
-# Spread by a hash: load is even whatever the keys look like. Records go after an hour.
+# A hash table: keys are spread evenly over the shards. Records expire after an hour.
 apiVersion: undb.io/v1alpha1
 kind: Table
 metadata: {name: sessions}

@@ -1,4 +1,4 @@
-# A tenant, a table of it, and who may do what (docs/access.md).
+# A tenant, one of its tables, and an access policy (docs/operate/access-control.md).
 apiVersion: undb.io/v1alpha1
 kind: Tenant
 metadata: {name: shop}

@@ -22,11 +22,11 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Prints {"package", "version", "architecture", "stanza"} a line.
+    /// Prints {"package", "version", "architecture", "stanza"} as one JSON object per line.
     Convert {
         /// An index, uncompressed.
         file: PathBuf,
-        /// Only so many stanzas; 0: all.
+        /// Use only this many stanzas; 0 uses all.
         #[arg(long, default_value_t = 0)]
         part: usize,
     },
@@ -34,13 +34,13 @@ enum Command {
     Verify {
         /// The index that was imported.
         file: PathBuf,
-        /// Only so many stanzas; 0: all.
+        /// Use only this many stanzas; 0 uses all.
         #[arg(long, default_value_t = 0)]
         part: usize,
         /// The table.
         #[arg(long, default_value = "packages")]
         table: String,
-        /// Where the cluster is.
+        /// Addresses of the cluster's access servers.
         #[arg(long, env = "UNDB_ENDPOINT", default_value = "127.0.0.1:7380", value_delimiter = ',')]
         endpoint: Vec<String>,
         /// The token, if the cluster asks for one.
@@ -49,13 +49,13 @@ enum Command {
         /// File that holds the token.
         #[arg(long, env = "UNDB_TOKEN_FILE")]
         token_file: Option<PathBuf>,
-        /// Certificates that the cluster's are signed by: the connection is TLS.
+        /// CA certificate of the cluster (PEM); enables TLS.
         #[arg(long, env = "UNDB_CA_FILE")]
         ca_file: Option<PathBuf>,
-        /// Prefix scans.
+        /// Number of prefix scans.
         #[arg(long, default_value_t = 200)]
         scans: usize,
-        /// Everything random comes from it.
+        /// Random seed.
         #[arg(long, default_value_t = 1)]
         seed: u64,
     },

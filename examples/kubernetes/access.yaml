@@ -1,5 +1,5 @@
-# A tenant with a table and a Router of its own, and an application that may write that table and nothing else.
-# For the namespace `undb` of the chart's first database; docs/access.md explains it.
+# A tenant with a table and a dedicated Router, and an application that may write only that table.
+# It assumes the chart's first database in the namespace `undb`. See docs/operate/access-control.md.
 apiVersion: undb.io/v1alpha1
 kind: Table
 metadata: {name: shop-orders}
@@ -17,8 +17,8 @@ metadata: {name: shop-web}
 spec:
   tenant: shop
   subjects:
-    - serviceAccount: undb/shop-web        # NAMESPACE/NAME: its Pods need no token of ours
-  secretName: shop-web-undb                # endpoint, ca.crt, user, token; for Redis clients, too
+    - serviceAccount: undb/shop-web        # NAMESPACE/NAME: its Pods need no UNDB token
+  secretName: shop-web-undb                # receives endpoint, ca.crt, user and token; also for Redis clients
   rules:
     - {tables: [shop-orders], allKeys: true, role: write} # or only some keys: prefixes: [eu/]
 ---
@@ -27,6 +27,6 @@ kind: Router
 metadata: {name: shop}
 spec:
   tenants: [shop]
-  limits: {connections: 1000}              # of each tenant at each process
-  routing: {replicas: 1}                   # default: 2, as you want for more than a try
+  limits: {connections: 1000}              # per tenant and process
+  routing: {replicas: 1}                   # default: 2; use at least 2 in production
   proxy: {replicas: 1, tables: [shop-orders]}

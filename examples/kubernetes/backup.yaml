@@ -1,21 +1,22 @@
-# Every night all tables go to a bucket; one is also taken by hand to a volume, and restored beside itself. See docs/backup-kubernetes.md.
+# A nightly backup of all tables to a bucket, a one-off backup of one table to a volume, and a restore of that
+# table under a new name. See docs/operate/backup-and-restore.md.
 #
 #   kubectl create secret generic backup-bucket --from-env-file=bucket.env      AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION
-#   undb key new keys && kubectl create secret generic backup-keys --from-file=keys      keep that file elsewhere, too
-#   kubectl apply -f examples/kubernetes/backup.yaml                            it needs a PersistentVolumeClaim `backups`, too
+#   undb key new keys && kubectl create secret generic backup-keys --from-file=keys      keep a copy of the key file elsewhere
+#   kubectl apply -f examples/kubernetes/backup.yaml                            also needs a PersistentVolumeClaim `backups`
 #   kubectl get backupschedules,backups,restores
 apiVersion: undb.io/v1alpha1
 kind: BackupSchedule
 metadata: {name: nightly}
 spec:
-  schedule: "30 2 * * *"        # UTC; the first Backup is made at once
+  schedule: "30 2 * * *"        # UTC; the first Backup is created immediately
   keep: {last: 3, daily: 14, weekly: 8}
   backup:
     to:
-      url: s3://my-bucket/undb  # they lie in undb/NAMESPACE/nightly
+      url: s3://my-bucket/undb  # backups are stored under undb/NAMESPACE/nightly
       secretName: backup-bucket
       encryption: {secretName: backup-keys}
-      elsewhere: true           # the bucket outlives this site
+      elsewhere: true           # the bucket survives the loss of this site
     bytesPerSecond: 50Mi
 ---
 apiVersion: undb.io/v1alpha1
@@ -29,5 +30,5 @@ apiVersion: undb.io/v1alpha1
 kind: Restore
 metadata: {name: look-back}
 spec:
-  from: {backup: before-upgrade}  # of another cluster: {place: {url: ..., secretName: ...}, id: 20270131-235959-0a1b2c3d}
+  from: {backup: before-upgrade}  # from another cluster: {place: {url: ..., secretName: ...}, id: 20270131-235959-0a1b2c3d}
   newName: default-before

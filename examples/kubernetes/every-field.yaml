@@ -1,27 +1,27 @@
-# Every field there is, with its default unless a comment says otherwise. Take what you need.
+# The fields of each kind, set to their defaults unless a comment says otherwise. Copy what you need.
 apiVersion: undb.io/v1alpha1
 kind: ControlPlane
 metadata: {name: undb}
 spec:
-  # image: localhost/undb:0.1.0            # unset: the operator's, kept from the first Pod on
+  # image: localhost/undb:0.1.0            # default: the operator's image when the first Pod is created
   metadata:
     replicas: 3                            # 1, 3 or 5
     storage: {size: 1Gi}                   # class: the cluster's default
     resources: {requests: {cpu: 100m, memory: 256Mi}}   # default: none
-    # coldBackup: {secretName: undb-database, key: url}   # default: none; docs/recovery.md
+    # coldBackup: {secretName: undb-database, key: url}   # default: none; docs/operate/disaster-recovery.md
   control: {replicas: 2}
   access: {replicas: 2}
-  # tokenReview: {serviceAccountName: undb-access}   # default: none; the chart makes that ServiceAccount
+  # tokenReview: {serviceAccountName: undb-access}   # default: none; the chart creates that ServiceAccount
   tls: {enabled: true}
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain}
-  tuning: {balanceReplicas: true, disconnectedSeconds: 20, downSeconds: 1800, sharesWork: false}   # sharesWork: true from 3 of control on
+  tuning: {balanceReplicas: true, disconnectedSeconds: 20, downSeconds: 1800, sharesWork: false}   # sharesWork defaults to true with 3 or more control replicas
   paused: false
 ---
 apiVersion: undb.io/v1alpha1
 kind: StoreCluster
 metadata: {name: large-values}
 spec:
-  controlPlaneRef: {name: undb}            # default: the only one of the namespace, or undb
+  controlPlaneRef: {name: undb}            # default: the namespace's only ControlPlane, or undb
   replicas: 3
   engine:
     type: separated
@@ -45,7 +45,7 @@ apiVersion: undb.io/v1alpha1
 kind: Router
 metadata: {name: undb}
 spec:
-  # tenants: [shop]                        # default: everybody; access.yaml has it, a Tenant and an AccessPolicy
+  # tenants: [shop]                        # default: all tenants; see access.yaml for a complete example
   routing: {replicas: 2}
   proxy:
     replicas: 2

@@ -1,4 +1,4 @@
-# A whole UNDB in one namespace: three members of metadata, three stores, two proxies, one table.
+# A complete UNDB cluster in one namespace: three metadata members, three stores, two proxies and one table.
 #
 #   kubectl apply -f examples/kubernetes/first.yaml
 #   kubectl wait --for=condition=Ready --timeout=5m controlplane/undb storecluster/default router/undb table/default
@@ -9,7 +9,7 @@ metadata: {name: undb}
 spec:
   metadata: {replicas: 3, storage: {size: 1Gi}}
 ---
-# The names `default` are what commands and Redis clients reach when they name no table.
+# Commands and Redis clients use the table `default` unless they select another. Tables use the StoreCluster `default`.
 apiVersion: undb.io/v1alpha1
 kind: StoreCluster
 metadata: {name: default}

@@ -43,6 +43,12 @@ pub fn put_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
     };
 }
 
+/// A count and its noun: `1 row`, `2 rows`. The noun must form its plural with `s`.
+pub fn counted(count: impl std::fmt::Display, noun: &str) -> String {
+    let count = count.to_string();
+    if count == "1" { format!("1 {noun}") } else { format!("{count} {noun}s") }
+}
+
 /// 1.5 GiB.
 pub fn size(bytes: u64) -> String {
     const UNITS: [&str; 6] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
@@ -77,6 +83,11 @@ mod tests {
     fn escaped_text_has_one_line_and_hides_nothing() {
         assert_eq!(escaped("grün\t\n\\".as_bytes()), "grün\\t\\n\\\\");
         assert_eq!(escaped(b"a\x00\xff\x1bz"), "a\\x00\\xff\\x1bz");
+    }
+
+    #[test]
+    fn only_a_count_of_one_is_singular() {
+        assert_eq!([0, 1, 11].map(|count| counted(count, "row")), ["0 rows", "1 row", "11 rows"]);
     }
 
     #[test]

@@ -8,18 +8,18 @@ use clap::{Parser, Subcommand};
 
 const EXAMPLES: &str = "\
 Examples:
-  undb dev                                    a whole cluster in one process, data in ./undb-data
+  undb dev                                    run a local cluster, with data in ./undb-data
   undb apply -f examples/                     create StoreClusters and Tables from YAML
-  undb kv put greeting 'hello'                write; `undb kv get greeting` reads it back
+  undb kv put greeting 'hello'                write a value; `undb kv get greeting` reads it
   undb import --table packages --key package packages.jsonl
-  undb backup create /mnt/backups --all       `undb restore` brings it back
-  undb status                                 what is where, is it fine, and if not why
-  undb drain store 3 --wait                   move everything from a store; `undb explain store 3`
-  undb bench kv --workload a --duration 30    throughput and latencies
+  undb backup create /mnt/backups --all       back up all tables; `undb restore` restores them
+  undb status                                 show cluster health and any problems
+  undb drain store 3 --wait                   move all replicas off a store
+  undb bench kv --workload a --duration 30    measure throughput and latency
 
-`undb help COMMAND` says more; `undb help exit-codes` lists what scripts can rely on.";
+Run `undb help COMMAND` for details, and `undb help exit-codes` for the exit codes.";
 
-/// A durable, replicated key-value store for values of up to some 32 KB
+/// A distributed, replicated key-value store for values of up to 16 MiB
 #[derive(Debug, Parser)]
 #[command(name = "undb", version, after_help = EXAMPLES, disable_help_subcommand = true)]
 pub struct Cli {
@@ -41,9 +41,9 @@ pub enum Command {
     Explain(explain::Args),
     Mode(crate::command::intercept::ModeArgs),
     Allow(crate::command::intercept::AllowArgs),
-    /// Place nothing new on a store
+    /// Stop placing new replicas and leaders on a store
     Cordon(cordon::Args),
-    /// Let a store take replicas and leaders again; cancels a drain
+    /// Allow new replicas and leaders on a store again, and cancel its drain
     Uncordon(cordon::Args),
     Drain(drain::Args),
     Compact(crate::command::compact::Args),
@@ -66,7 +66,7 @@ pub enum Command {
     Inspect(inspect::Args),
     Key(key::Args),
     Completions(crate::command::completions::Args),
-    /// Explain a command, or a topic: exit-codes, config
+    /// Show help for a command, or for the topic exit-codes or config
     Help(crate::command::help::Args),
     #[command(flatten)]
     Unsupported(unsupported::Command),
@@ -75,7 +75,7 @@ pub enum Command {
 /// What can be moved.
 #[derive(Debug, Subcommand)]
 pub enum Move {
-    /// Move a table to another StoreCluster or replication factor, while it is used
+    /// Move a table to another StoreCluster or change its replication factor, without downtime
     #[command(alias = "tables", after_help = move_table::EXAMPLES)]
     Table(move_table::Args),
     #[command(alias = "replicas")]

@@ -10,12 +10,12 @@ use undb_sdk::{Admin, Client, Options, Table, Timeouts, TlsFiles, TlsOptions};
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Connection")]
 pub struct Connect {
-    /// Access addresses HOST:PORT, separated by commas; any one that answers is enough
+    /// Comma-separated HOST:PORT addresses of access servers; one reachable address is enough
     #[arg(long, env = "UNDB_ENDPOINT", default_value = "127.0.0.1:7380", value_delimiter = ',')]
     pub endpoint: Vec<String>,
     #[command(flatten)]
     pub credentials: Credentials,
-    /// Give up after this many seconds
+    /// Request timeout in seconds
     #[arg(long, default_value_t = 10.0, value_name = "SECONDS")]
     pub timeout: f64,
 }
@@ -24,16 +24,16 @@ pub struct Connect {
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Connection")]
 pub struct Credentials {
-    /// File that holds the token; UNDB_TOKEN may hold the token itself
+    /// File that contains the token; alternatively, set UNDB_TOKEN to the token itself
     #[arg(long, env = "UNDB_TOKEN_FILE", value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// CA of a cluster that speaks TLS, a PEM file; without it everything is plain
+    /// CA certificate of the cluster (PEM); enables TLS
     #[arg(long, env = "UNDB_CA_FILE", value_name = "FILE")]
     pub ca_file: Option<PathBuf>,
-    /// Certificate to show to the cluster, a PEM file
+    /// Client certificate (PEM)
     #[arg(long, env = "UNDB_CERT_FILE", value_name = "FILE")]
     pub cert_file: Option<PathBuf>,
-    /// Its private key, a PEM file
+    /// Private key of the client certificate (PEM)
     #[arg(long, env = "UNDB_KEY_FILE", value_name = "FILE")]
     pub cert_key_file: Option<PathBuf>,
 }
@@ -42,7 +42,7 @@ pub struct Credentials {
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Connection")]
 pub struct OnTable {
-    /// The table
+    /// Table name
     #[arg(long, default_value = "default", value_name = "NAME")]
     pub table: String,
     #[command(flatten)]
@@ -97,7 +97,7 @@ impl Credentials {
         match &self.ca_file {
             Some(ca_file) => Ok(Some(TlsFiles { ca_file: ca_file.clone(), cert_file, key_file }.into())),
             None if cert_file.is_some() || key_file.is_some() => {
-                Err(Failure::usage("--cert-file and --cert-key-file are for TLS: give --ca-file FILE too"))
+                Err(Failure::usage("--cert-file and --cert-key-file require TLS: give --ca-file FILE too"))
             }
             None => Ok(None),
         }
@@ -114,7 +114,9 @@ impl OnTable {
 /// What `--timeout` says.
 pub fn seconds(timeout: f64) -> Outcome<Duration> {
     if !(timeout.is_finite() && timeout > 0.0) {
-        return Err(Failure::usage(format!("--timeout {timeout}: write seconds above 0")));
+        return Err(Failure::usage(format!(
+            "--timeout {timeout}: the number of seconds must be greater than 0"
+        )));
     }
     Ok(Duration::from_secs_f64(timeout.min(86_400.0)))
 }

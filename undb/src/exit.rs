@@ -45,22 +45,22 @@ pub enum Exit {
 
 /// For `undb help exit-codes`.
 pub const TABLE: &str = "\
-0   done
-1   the key is not there (kv get, kv ttl, kv del of one key)
-2   the command line is wrong; nothing was done
-3   nobody answers in time, or the cluster cannot do it now; the same call may succeed later
-4   the token is missing or wrong
-5   the table, or another object, does not exist
-6   what was given is refused and will be again: YAML, sizes, types, a change that is not allowed
-7   the condition of a write did not hold (kv cas, kv put --if-...); nothing was changed
-8   the write may or may not have happened; read before you decide
+0   success
+1   the key does not exist (kv get, kv ttl, kv del), or the reply is nil (resp)
+2   invalid command line; nothing was done
+3   the cluster is unreachable, timed out or is temporarily unavailable; a retry may succeed
+4   the token is missing or wrong, or permission was denied
+5   the table or another object does not exist
+6   the input was rejected (YAML, a size, a type, a forbidden change); a retry will fail again
+7   a condition was not met (kv cas, kv put --if-..., remove store); nothing was changed
+8   the write may or may not have been applied; read the record before you retry
 9   not supported yet
-10  partly done: import rejected rows (they are in a file), apply failed for some objects, a backup lacks tables
-11  this machine stands in the way: port in use, directory in use or of another cluster, a file
-12  data is damaged, a backup is not whole, or `inspect verify` found that it does not fit together
-13  status: the cluster answers, but something is not fine
-20  a fault of UNDB itself; please report it
-130 ended by Ctrl-C before it was done
+10  partial success: import rejected rows, apply failed for some objects, or a backup lacks tables
+11  local problem: a port or directory is in use, or a file cannot be read or written
+12  data is corrupt, a backup is incomplete, or a verification found an inconsistency
+13  the cluster is reachable but unhealthy (status), or a wait ended before the operation did
+20  internal error in UNDB; please report it
+130 interrupted by Ctrl-C
 ";
 
 /// Why a command failed, for a person, and the code for a script.
@@ -125,10 +125,10 @@ pub fn exit_of(code: ErrorCode) -> Exit {
 fn next_step(code: ErrorCode) -> &'static str {
     match code {
         ErrorCode::TableNotFound => {
-            "; `undb get tables` lists those that exist, `undb apply -f FILE` creates one"
+            "; `undb get tables` lists the tables, and `undb apply -f FILE` creates one"
         }
         ErrorCode::Unauthenticated => "; give --token-file FILE or set UNDB_TOKEN",
-        ErrorCode::Ambiguous => "; read the record before you decide to repeat it",
+        ErrorCode::Ambiguous => "; read the record before you retry",
         ErrorCode::DiskFull => "; `undb get stores` shows which store is full",
         _ => "",
     }
@@ -143,7 +143,12 @@ impl From<undb_sdk::Error> for Failure {
             _ if code == ErrorCode::DiskFull && message.contains("metadata") => "",
             _ if message.contains("-file") || message.contains("undb ") => "",
             undb_sdk::Error::Unreachable { .. } => {
-                "; `undb dev` starts a cluster and prints its address as `api`: give that as --endpoint"
+                "; check --endpoint. To start a local cluster, run `undb dev` and use the address that \
+                 it prints as `api`"
+            }
+            undb_sdk::Error::TableNotFound { table } if table == "default" => {
+                "; a new cluster creates it automatically once enough stores have joined. `undb status` \
+                 shows the stores"
             }
             _ => next_step(code),
         };
@@ -197,6 +202,14 @@ mod tests {
             let code = format!("{:<4}", exit as u8);
             assert!(TABLE.lines().any(|line| line.starts_with(&code)), "{exit:?}");
         }
+    }
+
+    #[test]
+    fn nobody_is_told_to_create_the_default_table() {
+        let message =
+            |name: &str| Failure::from(undb_sdk::Error::TableNotFound { table: name.into() }).message;
+        assert!(message("default").contains("automatically") && !message("default").contains("undb apply"));
+        assert!(message("orders").contains("undb apply"));
     }
 
     #[test]

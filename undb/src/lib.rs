@@ -13,6 +13,8 @@ mod command;
 mod connect;
 mod exit;
 mod output;
+#[cfg(test)]
+mod reference;
 
 use clap::Parser;
 use std::process::ExitCode;
@@ -27,7 +29,9 @@ pub fn main() -> ExitCode {
     }
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return exit::report(exit::Failure::internal(format!("no runtime: {error}"))),
+        Err(error) => {
+            return exit::report(exit::Failure::internal(format!("cannot start the async runtime: {error}")));
+        }
     };
     let result = runtime.block_on(command::run(cli.command));
     // Blocking reads of stdin and the like must not hold up the end.

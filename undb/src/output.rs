@@ -7,13 +7,13 @@ use std::io::{ErrorKind, IsTerminal, Write};
 /// How objects are shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// Columns
+    /// Aligned columns
     Table,
-    /// More columns
+    /// Aligned columns, with additional fields
     Wide,
     /// One JSON document
     Json,
-    /// YAML documents that `undb apply` takes back
+    /// YAML documents that `undb apply` accepts
     Yaml,
 }
 

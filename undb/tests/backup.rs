@@ -53,7 +53,7 @@ async fn all_tables_go_into_another_cluster_with_their_specs_expiries_and_redis_
     let refusals: [(&[&str], i32, &str); 5] = [
         (&["restore", &place, &id], 6, "overwrites nothing"),
         (&["restore", &place, &id, "--as", "one"], 6, "say which with --table"),
-        (&["restore", &place, "latest"], 5, "undb backup list"),
+        (&["restore", &place, "no-such-id"], 5, "undb backup list"),
         (&["backup", "create", &place, "--table", "none"], 5, "no table none"),
         (&["backup", "create", "s3:/bucket/undb", "--all"], 6, "write s3://BUCKET"),
     ];
@@ -62,6 +62,9 @@ async fn all_tables_go_into_another_cluster_with_their_specs_expiries_and_redis_
         assert!(ran.code == code && ran.stderr.contains(words), "{args:?}: {} {}", ran.code, ran.stderr);
     }
     old.dev.good(&["backup", "create", &place, "--all"]);
+    let newest = listed(&place)[1]["id"].as_str().expect("an id").to_owned();
+    let restored = new.dev.good(&["restore", &place, "latest", "--table", "timed", "--as", "newest"]);
+    assert!(restored.contains(&format!("backup {newest} is restored")), "{restored}");
     std::fs::write(format!("{place}/notes.txt"), "not ours").expect("written");
     assert!(undb(&["backup", "prune", &place, "--keep-last", "1", "--dry-run"]).text().contains(&id));
     assert_eq!(listed(&place).len(), 2);
@@ -72,6 +75,8 @@ async fn all_tables_go_into_another_cluster_with_their_specs_expiries_and_redis_
     assert!(ran.code == 12 && ran.stderr.contains("is missing"), "{}", ran.stderr);
     assert_eq!(undb(&["backup", "delete", &place, listed(&place)[0]["id"].as_str().expect("an id")]).code, 0);
     assert_eq!(std::fs::read_dir(&place).expect("there").count(), 1, "only what is not ours");
+    let ran = new.dev.run(&["restore", &place, "latest"]);
+    assert!(ran.code == 5 && ran.stderr.contains("no finished backup"), "{}", ran.stderr);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,7 +11,7 @@ fn a_load_on_a_table_of_so_many_shards_ends_by_its_duration() {
     // The second time the table is there.
     for _ in 0..2 {
         let ran = dev.run(&load.split(' ').collect::<Vec<_>>());
-        assert!(ran.code == 0 && ran.stderr.contains("the time was over after"), "{}", ran.stderr);
+        assert!(ran.code == 0 && ran.stderr.contains("--duration elapsed after"), "{}", ran.stderr);
         let report: Value = serde_json::from_str(&ran.text()).expect("JSON");
         assert!(report["write"]["count"].as_u64() > Some(0), "{report}");
     }

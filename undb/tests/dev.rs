@@ -161,6 +161,7 @@ fn a_hash_is_named_and_its_header_is_not_shown(dev: &Dev) {
     assert_eq!(undb(&["resp", "--proxy", &dev.resp, "HSET", "ada", "born", "1815"]).code, 0);
     let scan = ["kv", "scan", "--key", "ada", "--limit", "1"];
     assert_eq!(dev.good(&scan), "ada\t(hash)\n");
+    assert_eq!(dev.good(&["kv", "scan", "--key", "ada"]), "ada\t(hash)\nada\tborn\t1815\n");
     assert!(dev.good(&[&scan[..], &["--raw"]].concat()).starts_with("ada\t\x01"));
     let got = dev.run(&["kv", "get", "ada"]);
     assert!(got.code != 0 && got.stdout.is_empty() && got.stderr.contains("is a hash"), "{}", got.stderr);
@@ -189,12 +190,22 @@ fn objects(dev: &Dev) {
     assert_eq!(applied.code, 0, "{}", applied.stderr);
     assert!(applied.text().contains("storecluster/small-values created"), "{}", applied.text());
     assert!(applied.text().contains("table/packages created"), "{}", applied.text());
-    assert!(applied.stderr.contains("warning:"), "{}", applied.stderr);
+    assert!(!applied.stderr.contains("small-values.yaml"), "{}", applied.stderr);
+    let sized = "apiVersion: undb.io/v1alpha1\nkind: StoreCluster\nmetadata: {name: sized}\n\
+                 spec: {replicas: 3, storage: {size: 20Gi}}\n";
+    let warned = dev.run_fed(&["apply", "-f", "-", "--dry-run"], sized.as_bytes());
+    assert!(warned.stderr.contains("warning:"), "{}", warned.stderr);
     assert!(dev.good(&["apply", "-f", examples]).contains("table/packages unchanged"));
 
     assert!(dev.good(&["get", "tables"]).contains("packages"));
     assert_eq!(dev.good(&["get", "stores"]).lines().count(), 4);
     assert_eq!(dev.good(&["get", "shards", "--table", "packages"]).lines().count(), 4);
+    let shards = dev.good(&["get", "shards"]);
+    for range in ["(min)..g ", "g..n ", "n..(max) ", "hash:0%..25% ", "hash:25%..50% ", "hash:75%..100% "] {
+        assert!(shards.contains(range), "{range}: {shards}");
+    }
+    let status = dev.run(&["status"]).text();
+    assert!(status.contains("(cluster version") && status.contains("lively (normal operation)"), "{status}");
     let yaml = dev.good(&["get", "table", "sessions", "-o", "yaml"]);
     assert!(undb_spec::parse_yaml(&yaml, "get").is_ok(), "{yaml}");
     assert_eq!(dev.run(&["get", "table", "nothing"]).code, 5);
@@ -230,7 +241,7 @@ fn import(dev: &Dev, dir: &Path) {
     let ran = dev.run(&["import", "--table", "letters", "--key", "letter", "--value", "number", &file]);
     assert_eq!(ran.code, 10, "{}", ran.stderr);
     let rejected = std::fs::read_to_string(format!("{file}.rejected.jsonl")).expect("rejected rows");
-    assert!(rejected.contains("\"line\":28") && rejected.contains("1 columns"), "{rejected}");
+    assert!(rejected.contains("\"line\":28") && rejected.contains("1 column, "), "{rejected}");
     assert_eq!(dev.good(&["kv", "get", "--table", "letters", "c"]), "2");
 }
 

@@ -68,7 +68,7 @@ fn a_key_is_made_rotated_and_asked_for_by_a_start_and_by_the_tools() {
     let config = dir.path().join("store.toml").display().to_string();
     std::fs::write(&config, format!("dir = {store:?}\ncontrol = [{api:?}]\n")).expect("write");
     assert!(
-        undb(&["run", "store", "--config", &config, "--encrypted"]).stderr.contains("--encrypted is for")
+        undb(&["run", "store", "--config", &config, "--encrypted"]).stderr.contains("--encrypted requires")
     );
     let identity = format!("{store}/identity.json");
     assert!(undb(&["key", "new", &identity]).stderr.contains("is no key file"));

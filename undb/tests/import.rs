@@ -68,9 +68,9 @@ fn a_bulk_import_fills_empty_shards_may_be_repeated_and_leaves_other_records_alo
         ])
     };
     let first = import("a");
-    assert!(first.code == 10 && first.stderr.contains("1 rows were rejected"), "{}", first.stderr);
+    assert!(first.code == 10 && first.stderr.contains("1 row rejected"), "{}", first.stderr);
     let again = import("a");
-    assert_eq!(again.stderr.matches("has its records already").count(), 3, "{}", again.stderr);
+    assert_eq!(again.stderr.matches("is already loaded").count(), 3, "{}", again.stderr);
     let other = import("b");
     assert!(other.code == 6 && other.stderr.contains("has other records"), "{}", other.stderr);
     assert_eq!(dev.good(&["kv", "get", "k7", "--table", "t"]), format!("a{}", ROWS + 7));
@@ -156,7 +156,7 @@ fn a_bulk_import_goes_on_in_a_shard_that_was_merged_of_a_loaded_and_an_empty_one
     let rest = import("abc");
     assert!(rest.code == 0 && rest.stderr.contains("1200 more written"), "{}", rest.stderr);
     assert_eq!(dev.good(&["kv", "scan", "--count", "--table", "t"]).trim(), (3 * ROWS).to_string());
-    assert_eq!(import("abc").stderr.matches("has its records already").count(), 2);
+    assert_eq!(import("abc").stderr.matches("is already loaded").count(), 2);
     // A record behind its last row is somebody else's.
     dev.good(&["kv", "put", "cz", "theirs", "--table", "t"]);
     assert_eq!(import("abcd").code, 6);

@@ -69,7 +69,7 @@ fn a_table_moves_pauses_and_comes_back_and_only_its_spec_says_where_it_belongs()
     let ran = dev.run(&["move", "table", "t", "--to", "trial"]);
     assert!(ran.code != 0 && ran.stderr.contains("by migration m"), "{}", ran.stderr);
     let out = dev.good(&["move", "table", "t", "--resume", "--wait"]);
-    assert!(out.contains("Done, 3 copies with equal checksums"), "{out}");
+    assert!(out.contains("Done, 3 replicas with equal checksums"), "{out}");
     assert_eq!(engines(&dev), [0, 3, 0]);
 
     // At one byte a second only the first copy is made, and the shard splits with two engines.
@@ -80,7 +80,7 @@ fn a_table_moves_pauses_and_comes_back_and_only_its_spec_says_where_it_belongs()
     assert!(waits.contains("waits: its turn in migration") && waits.contains("--bandwidth 0"), "{waits}");
     dev.good(&["split", "shard", shard()["metadata"]["name"].as_str().expect("a number"), "--at", "m"]);
     assert_eq!(engines(&dev), [0, 4, 2]);
-    assert!(dev.good(&["get", "shards", "--table", "t"]).contains("-..m "));
+    assert!(dev.good(&["get", "shards", "--table", "t"]).contains("(min)..m "));
     let out = dev.good(&["move", "table", "t", "--cancel", "--bandwidth", "0", "--wait"]);
     assert!(out.contains("Cancelled"), "{out}");
     assert_eq!(
@@ -129,12 +129,12 @@ fn a_table_moves_onto_devices_splits_there_and_comes_back_to_file_systems() {
         dev.good(&["get", "stores", "-o", "json"]).matches("\"raw\"").count() == 3
     });
     let out = dev.good(&["move", "table", "t", "--to", "raw", "--wait"]);
-    assert!(out.contains("Done, 3 copies with equal checksums"), "{out}");
+    assert!(out.contains("Done, 3 replicas with equal checksums"), "{out}");
     let shard = get(&dev, &["shards", "--table", "t"]);
     assert_eq!(shard.to_string().matches("\"device\"").count(), 3, "{shard}");
     dev.good(&["split", "shard", shard["metadata"]["name"].as_str().expect("a number"), "--at", "z"]);
     let out = dev.good(&["move", "table", "t", "--to", "default", "--wait"]);
-    assert!(out.contains("Done, 6 copies with equal checksums"), "{out}");
+    assert!(out.contains("Done, 6 replicas with equal checksums"), "{out}");
     drop(roles);
     assert_eq!(engines(&dev), [6, 0, 0]);
     for key in ["a", "z"] {

@@ -112,7 +112,7 @@ fn tables_outlive_the_disks_of_most_metadata_members() {
     let findings = cluster.until(|cluster| cluster.recover(&[]), |ran| ran.code == 0);
     assert!(findings.contains("May be lost") && findings.contains("Nothing was changed"), "{findings}");
     let done = cluster.until(|cluster| cluster.recover(&["--yes"]), |ran| ran.code == 0);
-    assert!(done.contains("Done: metadata serves again"), "{done}");
+    assert!(done.contains("Done: metadata is available again"), "{done}");
 
     for member in ["meta-2", "meta-3"] {
         let address = cluster.addresses[member].clone();

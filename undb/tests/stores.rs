@@ -64,7 +64,7 @@ fn refusals(dev: &Dev) {
         (&["cordon", "table", "t"], 2, "works on stores"),
         (&["explain", "shard", "99999"], 5, "undb get shards"),
         (&["explain", "table", "nope"], 5, "undb get tables"),
-        (&["explain", "lease", "1"], 2, "ask for a shard"),
+        (&["explain", "lease", "1"], 2, "specify a shard"),
         (&["remove", "store", &holds], 6, "undb drain store"),
         (&["remove", "store", &holds, "--lost"], 6, "it is not lost"),
         (&["move", "replica", "--shard", "99999", "--from", "1", "--to", "2"], 5, "there is no"),
@@ -132,7 +132,7 @@ fn a_drain_without_a_target(dev: &Dev, drained: &str) {
     let stuck = ids.iter().map(u64::to_string).find(|id| id != drained).expect("four stores");
     let ran = dev.run(&["drain", "store", &stuck, "--wait"]);
     assert_eq!(ran.code, 3, "{}", ran.stderr);
-    for words in ["start more stores", "the drain goes on", &format!("undb uncordon store {stuck}")] {
+    for words in ["start more stores", "the drain remains active", &format!("undb uncordon store {stuck}")] {
         assert!(ran.stderr.contains(words), "{words}: {}", ran.stderr);
     }
     let explained = dev.good(&["explain", "store", &stuck]);

@@ -13,18 +13,18 @@ use undb_sdk::Admin;
 
 const EXAMPLES: &str = "\
 Examples:
-  undb apply -f examples/access/shop.yaml           a Tenant and its AccessPolicy
+  undb apply -f examples/access/shop.yaml           create a Tenant and its AccessPolicy
   undb access add-user ann --tenant shop
   undb access token ann --ttl 90d > ann.token       shown once; the cluster keeps only its hash
   undb access whoami --token-file ann.token
   undb access can-i write shop-carts ann/1 --token-file ann.token
-  undb access tokens ann                            then: undb access revoke ann ID
+  undb access tokens ann                            list IDs for `undb access revoke ann ID`
   undb access audit --refusals
-  undb get tenants,accesspolicies,users             `undb delete user ann` ends one
+  undb get tenants,accesspolicies,users             `undb delete user ann` deletes a user
 
-Users are held to their rights only in a cluster that asks everybody for a token.";
+Permissions are enforced only in a cluster that requires a token from every client.";
 
-/// Users and their tokens, who may do what, and the audit log
+/// Manage users and tokens, check permissions, and read the audit log
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -34,27 +34,27 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Make a user of a tenant; an AccessPolicy gives it rights
+    /// Create a user in a tenant; an AccessPolicy grants its permissions
     AddUser {
-        /// Its name, the only one of the cluster
+        /// User name, unique in the cluster
         name: String,
-        /// The Tenant that it is of
+        /// Tenant that the user belongs to
         #[arg(long, value_name = "NAME")]
         tenant: String,
-        /// It is an application, not a person
+        /// Mark the user as an application rather than a person
         #[arg(long)]
         service: bool,
         #[command(flatten)]
         connect: Connect,
     },
-    /// Make another token of a user and print it; those that it has stay valid
+    /// Create and print a new token for a user; existing tokens stay valid
     Token {
-        /// Whose
+        /// User name
         user: String,
-        /// It expires after this time, such as 12h or 90d; unset: never
+        /// Lifetime of the token, such as 12h or 90d [default: no expiry]
         #[arg(long, value_parser = duration, value_name = "TIME")]
         ttl: Option<Duration>,
-        /// What it is for
+        /// Description of the token's purpose
         #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
         note: String,
         #[command(flatten)]
@@ -62,42 +62,42 @@ enum Command {
     },
     /// List the tokens of a user
     Tokens {
-        /// Whose
+        /// User name
         user: String,
         #[command(flatten)]
         connect: Connect,
     },
-    /// End a token, also in the sessions that are open
+    /// Revoke a token, including in open sessions
     Revoke {
-        /// Whose
+        /// User name
         user: String,
-        /// As `undb access tokens` lists it; or the token itself, where one has leaked
+        /// Token ID from `undb access tokens`, or the token itself
         id: String,
         #[command(flatten)]
         connect: Connect,
     },
-    /// Show who the token or certificate says that you are, and your rights
+    /// Show the identity and permissions of your token or certificate
     Whoami {
         #[command(flatten)]
         connect: Connect,
     },
-    /// Ask whether you may do something; the exit code says it too
+    /// Check whether you may perform an action; exits with code 4 if not
     CanI {
-        /// What
+        /// Action to check
         #[arg(value_enum)]
         verb: Wish,
-        /// With which table
+        /// Table name
         table: String,
-        /// With which key; unset: with all
+        /// Key to check [default: all keys]
         key: Option<String>,
         #[command(flatten)]
         connect: Connect,
     },
-    /// Show administrative acts and refusals, oldest first
+    /// Show audit events (administrative actions and denied requests), oldest first
     Audit(AuditArgs),
-    /// Replace the key that signs tickets; no client notices
+    /// Rotate the key that signs access tokens (tickets), without disrupting clients
     RotateKey {
-        /// The old key is in wrong hands: its tickets end now, and clients log in again
+        /// Invalidate tickets signed by the old key immediately; use this if the key is compromised
         #[arg(long)]
         at_once: bool,
         #[command(flatten)]
@@ -114,22 +114,22 @@ enum Wish {
 
 #[derive(Debug, clap::Args)]
 struct AuditArgs {
-    /// The newest so many
+    /// Show only the newest COUNT events
     #[arg(long, default_value_t = 100, value_name = "COUNT")]
     limit: u32,
-    /// Only of the users of this tenant
+    /// Show only events of this tenant's users
     #[arg(long, value_name = "NAME")]
     tenant: Option<String>,
-    /// Only of this subject: NAME, cert:NAME or sa:NAMESPACE/NAME
+    /// Show only events of this subject: NAME, cert:NAME or sa:NAMESPACE/NAME
     #[arg(long, value_name = "SUBJECT")]
     who: Option<String>,
-    /// Only refusals
+    /// Show only denied requests
     #[arg(long, conflicts_with = "acts")]
     refusals: bool,
-    /// Only administrative acts
+    /// Show only administrative actions
     #[arg(long)]
     acts: bool,
-    /// One JSON object a line
+    /// Print one JSON object per line
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -162,7 +162,11 @@ pub async fn run(args: Args) -> Outcome {
         Command::Audit(args) => audit(args).await?,
         Command::RotateKey { at_once, connect } => {
             connect.admin()?.change_access(Change::RotateKey(v1::RotateKey { at_once })).await?;
-            output::line(if at_once { "the key is replaced" } else { "a new key signs in half a minute" })?;
+            output::line(if at_once {
+                "the signing key was replaced"
+            } else {
+                "the new signing key takes effect in 30 seconds"
+            })?;
         }
     }
     Ok(Exit::Ok)
@@ -171,7 +175,10 @@ pub async fn run(args: Args) -> Outcome {
 async fn token(admin: &Admin, user: String, ttl: Option<Duration>, note: String) -> Outcome<()> {
     let token = new_token(&user, rand::random());
     let hash = token_hash(&token);
-    let told = format!("token {} of {user}; it is not shown again", token_id(&hash));
+    let told = format!(
+        "created token {} for {user}; save it now, because it cannot be shown again",
+        token_id(&hash)
+    );
     let ttl_ms = ttl.map_or(0, |ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
     admin.change_access(Change::AddToken(v1::AddToken { user, hash, ttl_ms, note })).await?;
     output::note(told);
@@ -194,7 +201,7 @@ async fn whoami(admin: &Admin) -> Outcome<()> {
     let login = admin.log_in("").await?;
     let Some(ticket) = read_unverified(&login.ticket).filter(|_| !login.ticket.is_empty()) else {
         return output::line(
-            "no user: you have the powers of a token of the cluster, which opens every table",
+            "no user: you have the permissions of a cluster token, which grants access to every table",
         );
     };
     let (subject, tenant, tables) = (ticket.subject, ticket.tenant, login.tenant_tables.join(", "));
@@ -244,7 +251,7 @@ async fn audit(args: AuditArgs) -> Outcome<()> {
     };
     let entries = args.connect.admin()?.read_audit(request).await?;
     if entries.is_empty() {
-        output::note("no entry of the audit log fits");
+        output::note("no audit events match");
         return Ok(());
     }
     let entries: Vec<Value> = entries.iter().map(entry).collect();

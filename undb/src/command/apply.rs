@@ -1,6 +1,7 @@
 //! `undb apply`: objects from YAML files to the cluster.
 
 use super::get::{Kind, fetch};
+use crate::bytes_text::counted;
 use crate::connect::Connect;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
@@ -12,27 +13,27 @@ use undb_spec::{Object, Parsed};
 
 const EXAMPLES: &str = "\
 Examples:
-  undb apply -f examples/                     every *.yaml and *.yml of a directory, none below it
+  undb apply -f examples/                     apply every *.yaml and *.yml file (not recursive)
   undb apply -f cluster.yaml -f tables.yaml
   cat tables.yaml | undb apply -f -
-  undb apply -f examples/ --dry-run           check them against the cluster, change nothing
+  undb apply -f examples/ --dry-run           validate against the cluster without changing it
 
-Everything is read and checked before the first object is sent. StoreClusters go first.";
+All files are validated before the first object is sent. StoreClusters are applied first.";
 
-/// Create or change StoreClusters, Tables and TableMigrations from YAML or JSON files
+/// Create or update tables and other objects from YAML or JSON files
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// A file, a directory, or - for stdin; may be repeated
     #[arg(short, long = "file", value_name = "FILE|DIR", required = true)]
     file: Vec<PathBuf>,
-    /// Say what would happen, change nothing
+    /// Show what would happen without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// Do not wait until the tables can be used
+    /// Do not wait for the tables to become ready
     #[arg(long)]
     no_wait: bool,
-    /// Wait at most this long for them
+    /// Maximum time to wait for the tables to become ready
     #[arg(long, default_value_t = 60, value_name = "SECONDS")]
     wait: u64,
     #[command(flatten)]
@@ -54,7 +55,7 @@ pub async fn run(args: Args) -> Outcome {
         return Err(Failure::invalid(format!("nothing was applied:\n{}", wrong.join("\n"))));
     }
     if objects.is_empty() {
-        return Err(Failure::invalid("the files hold no object; see `undb help apply`"));
+        return Err(Failure::invalid("the files contain no objects; see `undb help apply`"));
     }
     // A table needs its StoreCluster, and a migration its table; the order within a kind stays.
     objects.sort_by_key(|(_, parsed)| match parsed.object {
@@ -103,10 +104,13 @@ pub async fn run(args: Args) -> Outcome {
         _ if failed.iter().any(|f| f.exit == Exit::Unavailable || f.exit == Exit::Denied) => {
             Err(Failure::new(
                 failed[failed.len() - 1].exit,
-                "not everything was applied; the same command goes on",
+                "some objects were not applied; run the same command again to apply the rest",
             ))
         }
-        _ => Err(Failure::new(Exit::Partial, format!("{} of {total} objects were refused", failed.len()))),
+        _ => Err(Failure::new(
+            Exit::Partial,
+            format!("{} of {total} objects could not be applied", failed.len()),
+        )),
     }
 }
 
@@ -123,7 +127,8 @@ pub(super) async fn wait_until_usable(connect: &Connect, tables: &[String], limi
         while let Some(reason) = not_usable(&admin, &client, table).await? {
             if begun.elapsed() >= limit {
                 let message = format!(
-                    "table/{table} is applied but not ready yet: {reason}; `undb describe table {table}` shows how far it is"
+                    "table/{table} was applied but is not ready yet: {reason}; `undb describe table \
+                     {table}` shows its progress"
                 );
                 return Err(Failure::new(Exit::Unhealthy, message));
             }
@@ -150,11 +155,13 @@ async fn not_usable(admin: &Admin, client: &Client, table: &str) -> Outcome<Opti
         return Ok(Some(reason.to_owned()));
     }
     if let Some(count) = status["shardsWithOldOptions"].as_u64() {
-        return Ok(Some(format!("{count} shards have not taken its changed options yet")));
+        return Ok(Some(format!("the new options have not reached {} yet", counted(count, "shard"))));
     }
     match client.table(table).await {
         Ok(_) => Ok(None),
-        Err(error @ undb_sdk::Error::TableNotFound { .. }) => Ok(Some(format!("a router says that {error}"))),
+        Err(error @ undb_sdk::Error::TableNotFound { .. }) => {
+            Ok(Some(format!("a router reports that {error}")))
+        }
         Err(error) => Err(error.into()),
     }
 }
@@ -177,7 +184,7 @@ fn files(named: &[PathBuf]) -> Outcome<Vec<PathBuf>> {
             }
         }
         if found.is_empty() {
-            return Err(Failure::invalid(format!("{} holds no *.yaml file", path.display())));
+            return Err(Failure::invalid(format!("{} contains no *.yaml or *.yml file", path.display())));
         }
         found.sort();
         out.extend(found);

@@ -11,25 +11,26 @@ use undb_sdk::Admin;
 
 const EXAMPLES: &str = "\
 Examples:
-  undb compact store 3      waits until it is done, with the progress on stderr
-  undb compact --all        every store that is up, one after the other
+  undb compact store 3      compact one store and wait, with progress on stderr
+  undb compact --all        compact every store that is up, one after another
 
-Stores compact by themselves, as far as that pays. Ask for all of it before a measurement, or after
-a large load or delete: a read then looks into one sorted run, not into several.
-The store goes on serving. It may write its whole index anew, in steps of some 64 MiB, and rests as
-long as it has worked. What is written meanwhile is left out, and so are separated values and sled.
-After Ctrl-C it goes on, and the same command waits for it again. A restart of the store ends it.";
+Stores compact automatically. A full compaction is useful before a benchmark, or after a large load
+or delete, because a read then searches one sorted run instead of several.
+The store keeps serving. It may rewrite its entire index, in steps of about 64 MiB, and pauses after
+each step for as long as the step took. Concurrent writes, separated values and sled tables are not
+compacted. After Ctrl-C the compaction continues, and the same command waits for it again.
+Restarting the store cancels it.";
 
 const POLL: Duration = Duration::from_millis(250);
 
-/// Merge the index of a store into one sorted run
+/// Compact a store's index into one sorted run
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// store and its number
+    /// The word `store` and the store ID
     #[arg(required_unless_present = "all", num_args = 1..=2, value_name = "store N")]
     store: Vec<String>,
-    /// Every store that is up, one after the other
+    /// Compact every store that is up, one after another
     #[arg(long, conflicts_with = "store")]
     all: bool,
     #[command(flatten)]
@@ -49,7 +50,9 @@ pub async fn run(args: Args) -> Outcome {
         tokio::select! {
             ended = compact(&admin, id) => ended?,
             () = signal.begun() => {
-                let why = format!("stopped waiting; store {id} goes on: `undb compact store {id}` waits for it");
+                let why = format!(
+                    "stopped waiting; the compaction continues, and `undb compact store {id}` waits for it"
+                );
                 return Err(Failure::new(Exit::Interrupted, why));
             }
         }
@@ -61,7 +64,7 @@ async fn stores_that_are_up(admin: &Admin) -> Outcome<Vec<u64>> {
     let stores = admin.status().await?.stores.into_iter().filter(|status| status.alive);
     let ids: Vec<u64> = stores.filter_map(|status| Some(status.store?.store_id)).collect();
     if ids.is_empty() {
-        return Err(Failure::new(Exit::Unavailable, "no store is up; `undb status` says why"));
+        return Err(Failure::new(Exit::Unavailable, "no store is up; `undb status` shows why"));
     }
     Ok(ids)
 }
@@ -72,7 +75,7 @@ async fn compact(admin: &Admin, id: u64) -> Outcome<()> {
     loop {
         let progress = match answer.phase() {
             CompactionPhase::CompactionFlushing => "flushing".to_owned(),
-            CompactionPhase::CompactionMerging => format!("merging, {} left", mib(answer.left_bytes)),
+            CompactionPhase::CompactionMerging => format!("compacting, {} left", mib(answer.left_bytes)),
             CompactionPhase::CompactionDone => break,
             CompactionPhase::CompactionStopped => return Err(ended_early(id, &answer.why_stopped)),
             CompactionPhase::CompactionNone => return Err(ended_early(id, "the store was restarted")),
@@ -97,8 +100,8 @@ async fn compact(admin: &Admin, id: u64) -> Outcome<()> {
 
 fn ended_early(id: u64, why: &str) -> Failure {
     let next =
-        format!("nothing is lost; see `undb explain store {id}`, then run `undb compact store {id}` again");
-    Failure::new(Exit::Unavailable, format!("the compaction of store {id} has ended early: {why}; {next}"))
+        format!("no data was lost; see `undb explain store {id}`, then run `undb compact store {id}` again");
+    Failure::new(Exit::Unavailable, format!("the compaction of store {id} ended early: {why}; {next}"))
 }
 
 fn mib(bytes: u64) -> String {

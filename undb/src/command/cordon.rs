@@ -8,14 +8,14 @@ use undb_proto::v1::StoreAction;
 
 const EXAMPLES: &str = "\
 Examples:
-  undb cordon store 3        it keeps what it has, and gets no new replicas and no leaders
-  undb uncordon store 3      ends a cordon, and cancels a drain";
+  undb cordon store 3        the store keeps its replicas, but gets no new replicas or leaders
+  undb uncordon store 3      remove the cordon, and cancel a drain";
 
 /// Which store.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// store and its number
+    /// The word `store` and the store ID
     #[arg(required = true, num_args = 1..=2, value_name = "store N")]
     store: Vec<String>,
     #[command(flatten)]

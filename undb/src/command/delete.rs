@@ -7,26 +7,26 @@ use crate::output;
 
 const EXAMPLES: &str = "\
 Examples:
-  undb delete table sessions          its data stays for seven days; `undb undelete table sessions`
-  undb delete table sessions --now    at once and for ever
+  undb delete table sessions          keep the data for seven days, for `undb undelete`
+  undb delete table sessions --now    delete the data immediately and permanently
   undb delete table sessions --now --kept
-                                      what is still kept of deleted ones; a table that exists stays
+                                      purge deleted tables of this name, but not an existing one
   undb delete accesspolicy shop-staff
-                                      its rights end within seconds, also in open sessions
+                                      revoke its permissions within seconds, even in open sessions
   undb delete storecluster small-values";
 
-/// Delete a table, or an object of another kind
+/// Delete a table or another object
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// table, storecluster, routergroup, tenant, accesspolicy or user
     kind: String,
-    /// Its name
+    /// Object name
     name: String,
-    /// Do not keep a table's data for seven days
+    /// Delete a table's data immediately instead of keeping it for seven days
     #[arg(long)]
     now: bool,
-    /// Only what is still kept of tables that were deleted before
+    /// Purge only the retained data of previously deleted tables with this name
     #[arg(long, requires = "now")]
     kept: bool,
     #[command(flatten)]
@@ -38,12 +38,13 @@ pub async fn run(args: Args) -> Outcome {
     let kind = Kind::parse(&args.kind)?;
     if matches!(kind, Kind::Stores | Kind::Shards | Kind::Leases | Kind::Migrations) {
         return Err(Failure::usage(format!(
-            "{} are not deleted by hand; delete a table, storecluster, routergroup, tenant, accesspolicy or user",
+            "{} cannot be deleted with this command; it deletes a table, storecluster, routergroup, \
+             tenant, accesspolicy or user",
             kind.as_str()
         )));
     }
     if args.kept && !matches!(kind, Kind::Tables) {
-        return Err(Failure::usage("only tables are kept after their deletion; leave out --kept"));
+        return Err(Failure::usage("--kept applies only to tables"));
     }
     let admin = args.connect.admin()?;
     let message = match args.kept {

@@ -1,7 +1,7 @@
 //! `undb describe`: one object with everything that is known of it, and what it depends on.
 
-use super::get::{Kind, fetch, replica_stores};
-use crate::bytes_text;
+use super::get::{Kind, fetch, replica_stores, shard_range};
+use crate::bytes_text::{self, counted};
 use crate::connect::Connect;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output::{self, field};
@@ -9,17 +9,17 @@ use serde_json::Value;
 
 const EXAMPLES: &str = "\
 Examples:
-  undb describe table packages        its settings, state, move, and each of its shards
+  undb describe table packages        show its spec, status, migration and shards
   undb describe store 2
   undb describe shard 7";
 
-/// Show one object with its state and the reasons for it
+/// Show the spec and status of one object in detail
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// table, store, shard, storecluster or migration
     kind: String,
-    /// Its name or number
+    /// Object name or ID
     name: String,
     #[command(flatten)]
     connect: Connect,
@@ -61,13 +61,12 @@ fn shard_line(shard: &Value) -> String {
     let reason = field(shard, "/status/reason");
     let reason = if reason == "-" { String::new() } else { format!("  {reason}") };
     format!(
-        "  {:<6} {}..{}  leader: store {}  stores: {}  {} keys{reason}\n",
+        "  {:<6} {}  leader: store {}  stores: {}  {}{reason}\n",
         field(shard, "/metadata/name"),
-        field(shard, "/spec/start"),
-        field(shard, "/spec/end"),
+        shard_range(shard),
         field(shard, "/status/leader/store"),
         replica_stores(shard),
-        field(shard, "/status/liveKeys"),
+        counted(field(shard, "/status/liveKeys"), "key")
     )
 }
 

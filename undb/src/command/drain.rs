@@ -11,30 +11,30 @@ use undb_sdk::Admin;
 
 const EXAMPLES: &str = "\
 Examples:
-  undb drain store 3                       begins; asked again, it says what is left
-  undb drain store 3 --wait                until the store holds nothing
-  undb drain store 3 --wait --within 600   for at most ten minutes; then exit code 13
-  undb uncordon store 3                    cancels it
-  undb remove store 3                      ends the empty store for ever
+  undb drain store 3                       start the drain; run it again to see what is left
+  undb drain store 3 --wait                wait until the store is empty
+  undb drain store 3 --wait --within 600   wait at most ten minutes, then exit with code 13
+  undb uncordon store 3                    cancel the drain
+  undb remove store 3                      permanently remove the empty store
 
-When no other store can take the rest, --wait ends with exit code 3; with --within it waits for
-one. The drain goes on until it is cancelled, also after Ctrl-C.";
+If no other store can take the remaining replicas, --wait exits with code 3; with --within it keeps
+waiting for such a store. The drain continues until it is cancelled, even after Ctrl-C.";
 
 const POLL: Duration = Duration::from_secs(1);
 /// While nothing moves, the reason is asked for this often. A store that only starts again is back by then.
 const ASK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Move everything from a store to others
+/// Move all replicas and leaders off a store
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// store and its number
+    /// The word `store` and the store ID
     #[arg(required = true, num_args = 1..=2, value_name = "store N")]
     store: Vec<String>,
-    /// Wait until the store holds nothing, with the progress on stderr
+    /// Wait until the store is empty, with progress on stderr
     #[arg(long)]
     wait: bool,
-    /// Wait for at most this long; the drain goes on
+    /// Maximum time to wait; the drain continues afterwards
     #[arg(long, value_name = "SECONDS", requires = "wait")]
     within: Option<u64>,
     #[command(flatten)]
@@ -84,7 +84,7 @@ async fn emptied(
         }
         if !moved && !answer.blocked.is_empty() && within.is_none() {
             let is_news = answer.message != before.message;
-            let why: &str = if is_news { &answer.message } else { "nothing moves any more" };
+            let why: &str = if is_news { &answer.message } else { "the drain is blocked" };
             return Err(goes_on(Exit::Unavailable, id, why));
         }
         if answer.message != before.message {
@@ -101,12 +101,16 @@ async fn replicas_left(admin: &Admin, id: u64) -> Outcome<u64> {
     let state = found.and_then(|s| s.store.as_ref()).map(|s| s.state());
     match (found, state) {
         (Some(found), Some(StoreState::StoreDraining)) => Ok(found.replicas),
-        _ => Err(Failure::new(Exit::Condition, format!("the drain of store {id} was cancelled meanwhile"))),
+        _ => {
+            Err(Failure::new(Exit::Condition, format!("the drain of store {id} was cancelled while waiting")))
+        }
     }
 }
 
 fn goes_on(exit: Exit, id: u64, why: &str) -> Failure {
-    let next =
-        format!("`undb explain store {id}` says what it waits for, `undb uncordon store {id}` cancels it");
-    Failure::new(exit, format!("{why}; the drain goes on: {next}"))
+    let next = format!(
+        "`undb explain store {id}` shows what it is waiting for, and `undb uncordon store {id}` \
+         cancels it"
+    );
+    Failure::new(exit, format!("{why}; the drain remains active: {next}"))
 }

@@ -11,13 +11,13 @@ Examples:
   undb explain store 3
   undb explain table packages";
 
-/// Say why a shard, a store or a table is as it is, and what happens next
+/// Explain the state of a shard, store or table, and what the cluster will do next
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// shard, store or table
     kind: String,
-    /// Its number or name
+    /// Shard ID, store ID or table name
     name: Option<String>,
     #[command(flatten)]
     connect: Connect,
@@ -27,12 +27,13 @@ pub struct Args {
 pub async fn run(args: Args) -> Outcome {
     let kind = Kind::parse(&args.kind)?;
     if !matches!(kind, Kind::Shards | Kind::Stores | Kind::Tables) {
-        let message = format!("{} cannot be explained; ask for a shard, a store or a table", kind.as_str());
+        let message = format!("cannot explain {}; specify a shard, a store or a table", kind.as_str());
         return Err(Failure::usage(message));
     }
     let Some(name) = args.name else {
         let (kind, all) = (&args.kind, kind.as_str());
-        let message = format!("which one? write `undb explain {kind} NAME`; `undb get {all}` lists them");
+        let message =
+            format!("missing name: use `undb explain {kind} NAME`; `undb get {all}` lists the names");
         return Err(Failure::usage(message));
     };
     let lines = args.connect.admin()?.explain(kind.as_str(), &name).await?;

@@ -11,27 +11,30 @@ Examples:
   undb get tables
   undb get stores -o wide
   undb get shards --table packages
-  undb get table packages -o yaml > packages.yaml     `undb apply -f packages.yaml` takes it back
+  undb get table packages -o yaml > packages.yaml     a file that `undb apply -f` accepts
   undb get storeclusters,tables
-  undb get routergroups                               who serves which tenants, and who is leaving
-  undb get migrations                                 tables that move, and how far they are
-  undb get tenants,accesspolicies,users               who may do what; see `undb help access`
-  undb get leases                                     who may have which stores down";
+  undb get routergroups                               which routers serve which tenants
+  undb get migrations                                 table moves and their progress
+  undb get tenants,accesspolicies,users               permissions; see `undb help access`
+  undb get leases                                     disruption leases, which let stores be stopped
 
-/// List tables, stores, shards, or objects of another kind
+The RANGE of a shard includes its start and excludes its end. For a hash table it is a share of the
+hash space, such as hash:0%..25%. Use -o json for the exact bounds.";
+
+/// List tables, stores, shards or other objects
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// tables, stores, shards, storeclusters, leases, migrations, routergroups, tenants, accesspolicies or users;
-    /// several separated by commas
+    /// One or more of tables, stores, shards, storeclusters, leases, migrations, routergroups, tenants,
+    /// accesspolicies and users, separated by commas
     #[arg(value_name = "KIND")]
     kinds: String,
-    /// Only the one of this name or number
+    /// Show only the object with this name or ID
     name: Option<String>,
-    /// How to print
+    /// Output format
     #[arg(short, long, default_value = "table", value_enum)]
     output: Format,
-    /// Only shards or migrations of this table
+    /// Show only the shards or migrations of this table
     #[arg(long, value_name = "NAME")]
     table: Option<String>,
     #[command(flatten)]
@@ -68,7 +71,8 @@ impl Kind {
             "lease" | "leases" => Ok(Self::Leases),
             "migration" | "migrations" | "tablemigration" | "tablemigrations" => Ok(Self::Migrations),
             _ => Err(Failure::usage(format!(
-                "`{text}` is not a kind; write tables, stores, shards, or another of `undb help get`"
+                "`{text}` is not a kind of object; use tables, stores, shards or another kind listed by \
+                 `undb help get`"
             ))),
         }
     }
@@ -109,7 +113,7 @@ impl Kind {
 pub async fn run(args: Args) -> Outcome {
     let kinds: Vec<Kind> = args.kinds.split(',').map(Kind::parse).collect::<Outcome<_>>()?;
     if args.name.is_some() && kinds.len() > 1 {
-        return Err(Failure::usage("a name goes with one kind only"));
+        return Err(Failure::usage("a name can be given with only one kind"));
     }
     let admin = args.connect.admin()?;
     let name = args.name.as_deref().unwrap_or_default();
@@ -142,8 +146,10 @@ pub async fn fetch(admin: &undb_sdk::Admin, kind: Kind, name: &str, table: &str)
     if objects.is_empty() && !name.is_empty() {
         return Err(not_found(kind, name));
     }
-    let parse =
-        |json: &String| serde_json::from_str(json).map_err(|e| Failure::internal(format!("bad object: {e}")));
+    let parse = |json: &String| {
+        serde_json::from_str(json)
+            .map_err(|e| Failure::internal(format!("cannot parse an object from the server: {e}")))
+    };
     objects.iter().map(parse).collect()
 }
 
@@ -188,6 +194,29 @@ pub fn replica_stores(shard: &Value) -> String {
     stores.filter(|s| !s.is_empty()).unwrap_or("-".into())
 }
 
+/// The keys of a shard for display: `(min)..g` in a range table, and `hash:0%..25%` in a hash table.
+pub fn shard_range(shard: &Value) -> String {
+    let start = shard["spec"]["start"].as_str().unwrap_or_default();
+    let end = shard["spec"]["end"].as_str().unwrap_or_default();
+    match (hash_percent(start), hash_percent(end)) {
+        (Some(from), Some(to)) => format!("hash:{from}%..{to}%"),
+        (None, Some(to)) if start.is_empty() => format!("hash:0%..{to}%"),
+        (Some(from), None) if end.is_empty() => format!("hash:{from}%..100%"),
+        _ => {
+            let start = if start.is_empty() { "(min)" } else { start };
+            let end = if end.is_empty() { "(max)" } else { end };
+            format!("{start}..{end}")
+        }
+    }
+}
+
+/// The position in the hash space, to three decimals, of a bound that is `#` and 16 hexadecimal digits.
+fn hash_percent(bound: &str) -> Option<f64> {
+    let digits = bound.strip_prefix('#').filter(|digits| digits.len() == 16)?;
+    let hash = u64::from_str_radix(digits, 16).ok()?;
+    Some((hash as f64 / u64::MAX as f64 * 100_000.0).round() / 1000.0)
+}
+
 const TABLES: &[Column] = &[
     NAME,
     READY,
@@ -224,7 +253,7 @@ const SHARDS: &[Column] = &[
     NAME,
     READY,
     column("TABLE", |o| field(o, "/spec/table")),
-    column("RANGE", |o| format!("{}..{}", field(o, "/spec/start"), field(o, "/spec/end"))),
+    column("RANGE", shard_range),
     column("LEADER", |o| field(o, "/status/leader/store")),
     column("STORES", replica_stores),
     column("KEYS", |o| field(o, "/status/liveKeys")),

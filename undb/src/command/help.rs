@@ -8,7 +8,7 @@ use clap::CommandFactory;
 /// What to explain.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// A command (`kv put`) or a topic (`exit-codes`, `config`)
+    /// A command (such as `kv put`) or a topic (`exit-codes`, `config`)
     words: Vec<String>,
 }
 
@@ -43,20 +43,22 @@ fn command_help(words: &[&str]) -> Outcome<()> {
 }
 
 const CONFIG: &str = "\
-Each role is a process of its own and reads one TOML file:
+Each role runs as a separate process and reads one TOML file:
 
-  undb run ROLE --config FILE          ROLE: meta | control | router | access | store | proxy
-  undb run ROLE --print-config         every field with its unit and default
+  undb run ROLE --config FILE      ROLE: meta | control | router | access | store | proxy | graph
+  undb run ROLE --print-config     print every setting with its unit and default
 
-Unknown fields are refused with file, line and column. `undb dev` is these six roles in one process.
-Values may name environment variables: \"${NAME}\" is replaced by NAME, ${NAME+1} by a number and one more,
-$${ stands for ${ itself. A variable that is not set is an error.
+Unknown settings are rejected, with file, line and column. `undb dev` runs all roles in one process.
+Values can refer to environment variables: \"${NAME}\" is replaced by the value of NAME, ${NAME+1}
+by its numeric value plus one, and $${ by a literal ${. A variable that is not set is an error.
 
-Clients read these variables; a flag wins over its variable:
-  UNDB_ENDPOINT     HOST:PORT[,HOST:PORT...] of access           (--endpoint)
+Client commands read these environment variables. A flag overrides its variable.
+
+  UNDB_ENDPOINT     HOST:PORT[,HOST:PORT...] of access servers   (--endpoint)
+  UNDB_PROXY        HOST:PORT of a proxy, for `undb resp`        (--proxy)
   UNDB_TOKEN        the token itself
-  UNDB_TOKEN_FILE   a file that holds it                         (--token-file)
-  UNDB_CA_FILE      CA of a cluster that speaks TLS              (--ca-file)
-  UNDB_CERT_FILE    certificate to show to it                    (--cert-file)
-  UNDB_KEY_FILE     its private key                              (--cert-key-file)
+  UNDB_TOKEN_FILE   file that contains the token                 (--token-file)
+  UNDB_CA_FILE      CA certificate of the cluster; enables TLS   (--ca-file)
+  UNDB_CERT_FILE    client certificate                           (--cert-file)
+  UNDB_KEY_FILE     private key of the client certificate        (--cert-key-file)
 ";

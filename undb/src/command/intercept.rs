@@ -7,36 +7,36 @@ use undb_proto::v1;
 
 const MODE_EXAMPLES: &str = "\
 Examples:
-  undb mode                                      the mode, and who has decided what
+  undb mode                                      show the mode and the recorded decisions
   undb mode steady --reason 'sale until Monday'
-  undb mode frozen --reason 'network is rebuilt'
-  undb mode lively --reason 'zone b is gone for good, we know'
+  undb mode frozen --reason 'network maintenance'
+  undb mode lively --reason 'zone b is permanently lost'
 
-In every mode clients are served and lost copies are made again. The cluster freezes itself while
-more than a third of its stores are gone at once; any mode that is set ends that.";
+In every mode, clients are served and lost replicas are rebuilt. The cluster freezes automatically
+while more than a third of its stores are down at once; setting any mode ends that freeze.";
 
 const ALLOW_EXAMPLES: &str = "\
 Examples:
-  undb allow one_copy --table scratch --reason 'it is rebuilt every night'      then apply it again
-  undb allow too_large --reason 'fifty new stores are to be filled tonight'
-  undb allow many_silent --reason 'zone b has burnt down'
-  undb allow too_large --table users --reason 'its old stores are lost for good'
-  undb allow empties_table --table old --reason 'it was made after the copy that we restored'
+  undb allow one_copy --table scratch --reason 'rebuilt every night'      then apply the table again
+  undb allow too_large --reason 'filling fifty new stores tonight'
+  undb allow many_silent --reason 'zone b is permanently lost'
+  undb allow too_large --table users --reason 'its old stores are permanently lost'
+  undb allow empties_table --table old --reason 'created after the restored metadata copy'
 
-For an hour the rule holds no such change. `undb status` says what was held, where, and what to do;
-what the other rules stop is never right, or passes by itself.";
+`undb status` shows which changes are blocked and what to do. Other safety checks cannot be
+overridden: they block changes that are never valid, or they clear automatically.";
 
-/// Show or set how much the cluster does by itself
+/// Show or set the cluster mode, which limits automatic data movement
 #[derive(Debug, clap::Args)]
 #[command(after_help = MODE_EXAMPLES)]
 pub struct ModeArgs {
-    /// Without it: only show
+    /// Mode to set; omit it to show the current mode
     #[arg(requires = "reason")]
     mode: Option<Mode>,
-    /// Why, for those who come after you; it is kept in metadata
+    /// Reason for the decision, recorded in the metadata
     #[arg(long, value_name = "WHY", requires = "mode")]
     reason: Option<String>,
-    /// Who decides [default: $USER]
+    /// Name to record with the decision [default: $USER]
     #[arg(long, value_name = "NAME")]
     who: Option<String>,
     #[command(flatten)]
@@ -45,27 +45,27 @@ pub struct ModeArgs {
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum Mode {
-    /// Everything: repair, moves, balance, splits and merges
+    /// Normal operation: repairs, moves, rebalancing, splits and merges
     Lively,
-    /// Repair, and what people ask for; no balance, no split or merge by itself
+    /// Repairs and requested operations only; no automatic rebalancing, splits or merges
     Steady,
-    /// Repair only: no drain, move or purge, and no store that runs may be stopped
+    /// Repairs only; no drains, moves or purges, and no running store may be stopped
     Frozen,
 }
 
-/// Let a change through that a rule holds
+/// Override a safety check for one hour
 #[derive(Debug, clap::Args)]
 #[command(after_help = ALLOW_EXAMPLES)]
 pub struct AllowArgs {
-    /// As the refusal names it
+    /// The check to override, as named in the error
     rule: Rule,
-    /// Of which a change is held
+    /// The table that the override applies to
     #[arg(long, value_name = "NAME", required_if_eq_any = [("rule", "one_copy"), ("rule", "quota_below_use"), ("rule", "empties_table")])]
     table: Option<String>,
-    /// Why, for those who come after you; it is kept in metadata
+    /// Reason for the decision, recorded in the metadata
     #[arg(long, value_name = "WHY")]
     reason: String,
-    /// Who decides [default: $USER]
+    /// Name to record with the decision [default: $USER]
     #[arg(long, value_name = "NAME")]
     who: Option<String>,
     #[command(flatten)]
@@ -75,15 +75,16 @@ pub struct AllowArgs {
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 #[value(rename_all = "snake_case")]
 enum Rule {
-    /// A replication factor that goes down to 1
+    /// Reducing the replication factor to 1
     OneCopy,
-    /// A quota of fewer bytes than the table holds
+    /// Setting a quota below the table's current size
     QuotaBelowUse,
-    /// With --table: a route that loses many shards. Without: more moves, splits and merges than a minute's budget
+    /// With --table, a route update that drops many shards; without it, exceeding the per-minute budget of
+    /// moves, splits and merges
     TooLarge,
-    /// A table that metadata lacks, and whose route routers and clients keep
+    /// Dropping the route of a table that is missing from the metadata
     EmptiesTable,
-    /// Giving up silent stores while more than 35 % are silent; without --table
+    /// Declaring unresponsive stores lost while more than 35% are unresponsive; takes no --table
     ManySilent,
 }
 
@@ -101,7 +102,8 @@ pub async fn mode(args: ModeArgs) -> Outcome {
             return Ok(Exit::Ok);
         }
     };
-    let reason = args.reason.ok_or_else(|| Failure::usage("say why, with --reason".to_owned()))?;
+    let reason =
+        args.reason.ok_or_else(|| Failure::usage("setting the mode requires --reason".to_owned()))?;
     output::line(admin.set_mode(mode, &who(args.who), &reason).await?)?;
     Ok(Exit::Ok)
 }

@@ -14,16 +14,16 @@ use undb_vfs::{MasterKeys, OsFs};
 
 const EXAMPLES: &str = "\
 Examples:
-  undb key new keys                      makes the file, or puts a new first key into it
+  undb key new keys                      create the key file, or add a new first key to it
   undb dev --encryption-key-file keys
-  undb key show keys ./undb-data         the keys of the file, and the one that each directory needs
-  undb backup list PLACE                 the one that each backup needs
+  undb key show keys ./undb-data         list the file's keys and the key that each directory needs
+  undb backup list PLACE                 show the key that each backup needs
 
-Stores and metadata go over to a new first key within seconds. Delete the line of an old key when
-none of them needs it, no backup, and no copy of a disk. What a lost key has encrypted is lost: keep
-the file elsewhere too.";
+Stores and metadata members switch to a new first key within seconds. Delete an old key's line only
+when no store, member, backup or disk snapshot needs it. Data encrypted with a lost key cannot be
+recovered, so keep a copy of the key file elsewhere.";
 
-/// Make a key for encryption at rest, or see which keys are in use
+/// Generate keys for encryption at rest, or show which keys are in use
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, disable_help_subcommand = true)]
 pub struct Args {
@@ -33,16 +33,17 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Action {
-    /// Put a new key before those of a key file, which is made if it is not there
+    /// Add a new first key to a key file, creating the file if necessary
     #[command(after_help = EXAMPLES)]
     New {
         /// The key file
         file: PathBuf,
     },
-    /// Name the keys of key files, and the key that each store and metadata member needs; they may be running
+    /// List the key IDs in key files, and the key that each store or metadata member needs; they may be
+    /// running
     #[command(after_help = EXAMPLES)]
     Show {
-        /// Key files, and directories of stores, of metadata members or of `undb dev`
+        /// Key files, or data directories of stores, metadata members or `undb dev`
         #[arg(required = true)]
         paths: Vec<PathBuf>,
     },
@@ -71,7 +72,7 @@ fn new(file: &Path) -> Outcome<()> {
     undb_runtime::make_files_private();
     replace(&path, &text, before.as_ref()).map_err(failed)?;
     let id = KeyFile::read(&path)?.keys().first();
-    let place = if before.is_some() { "the first of" } else { "the only one of the NEW file" };
+    let place = if before.is_some() { "now the first key in" } else { "the only key in the NEW file" };
     output::line(format!("key {id} is {place} {}; keep a copy of that file elsewhere", file.display()))
 }
 
@@ -100,7 +101,7 @@ fn show(paths: &[PathBuf]) -> Outcome<()> {
     for path in paths {
         if !path.is_dir() {
             for (nth, id) in KeyFile::read(path)?.keys().ids().enumerate() {
-                add(id.to_string(), path, if nth == 0 { "all go over to it" } else { "opens what needs it" });
+                add(id.to_string(), path, if nth == 0 { "active key" } else { "decryption only" });
             }
             continue;
         }
@@ -109,7 +110,8 @@ fn show(paths: &[PathBuf]) -> Outcome<()> {
         if parts.is_empty() {
             let path = path.display();
             return Err(Failure::invalid(format!(
-                "{path} has no store and no metadata; name the directory of one, or of `undb dev`"
+                "{path} contains no store or metadata member; specify the data directory of one, or of \
+                 `undb dev`"
             )));
         }
         for part in parts {

@@ -1,7 +1,7 @@
 //! `undb meta`: the members of the metadata group, and its cold backup.
 
 use super::recover;
-use crate::bytes_text::span;
+use crate::bytes_text::{counted, span};
 use crate::connect::Connect;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
@@ -10,17 +10,18 @@ use undb_proto::v1;
 
 const EXAMPLES: &str = "\
 Examples:
-  undb meta members                    who they are, who leads, who is behind, who lost its disk
-  undb meta replace 2                  member 2 lost its disk: the process that waits at its
-                                       address with an empty directory takes its place
-  undb meta replace 2 meta-4:7390      the same, at another address
-  undb meta add meta-4:7390            one more: start it first, with `join` in its configuration
+  undb meta members                    list the members, with role, lag and lost disks
+  undb meta replace 2                  replace member 2, which lost its disk, with the process
+                                       that waits at its address with an empty directory
+  undb meta replace 2 meta-4:7390      replace it with a process at another address
+  undb meta add meta-4:7390            add a member; start it first, with `join` configured
   undb meta remove 2
-  undb meta verify-backup              is the cold backup in SQL as metadata is?
-  undb meta recover --config meta.toml most members lost their disks, or all: bring it back
-The group serves all the while. A command that ended without an answer can be given again.";
+  undb meta verify-backup              compare the SQL copy (cold backup) with the metadata
+  undb meta recover --config meta.toml recover after most or all members lost their disks
 
-/// Show or change the members of the metadata group, check its cold backup, bring it back
+The group stays available during membership changes. If a command times out, it is safe to repeat.";
+
+/// Manage the members of the metadata group, verify its SQL copy, or recover it
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -30,42 +31,43 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Show the members
+    /// List the metadata members
     Members {
-        /// One JSON object a line
+        /// Print one JSON object per line
         #[arg(long)]
         json: bool,
         #[command(flatten)]
         connect: Connect,
     },
-    /// Make a process with an empty directory one more member
+    /// Add a member; its process must be running with an empty directory
     Add {
-        /// Where it listens
+        /// Address of the new member
         #[arg(value_name = "HOST:PORT")]
         address: String,
         #[command(flatten)]
         connect: Connect,
     },
-    /// Take a member's vote away for ever
+    /// Permanently remove a member
     Remove {
-        /// Its number
+        /// Member ID
         member: u64,
         #[command(flatten)]
         connect: Connect,
     },
-    /// Give the vote of a member to a process with an empty directory
+    /// Replace a member with a process that has an empty directory
     Replace {
-        /// Its number
+        /// Member ID
         member: u64,
-        /// Where the new one listens; without it: at the address of the old one
+        /// Address of the new member [default: the old member's address]
         #[arg(value_name = "HOST:PORT")]
         address: Option<String>,
         #[command(flatten)]
         connect: Connect,
     },
-    /// Compare the cold backup with metadata; exit code 12 if they differ, and what differs is written anew
+    /// Compare the SQL copy (cold backup) with the metadata; rows that differ are rewritten, with exit code
+    /// 12
     VerifyBackup {
-        /// One JSON object
+        /// Print one JSON object
         #[arg(long)]
         json: bool,
         #[command(flatten)]
@@ -139,11 +141,17 @@ fn show_backup(found: &v1::VerifyColdBackupResponse, json: bool) -> Outcome<()> 
     }
     found.differences.iter().try_for_each(output::line)?;
     for row in &found.left_over {
-        output::line(format!("{row} is of an earlier incarnation and not in metadata; its row is kept"))?;
+        output::line(format!(
+            "{row} predates a metadata recovery and is not in the metadata; its row is kept"
+        ))?;
     }
-    let verdict = if found.differences.is_empty() { "is as metadata" } else { "differs from metadata" };
+    let verdict =
+        if found.differences.is_empty() { "matches the metadata" } else { "differs from the metadata" };
     let (database, rows, revision) = (&found.database, found.rows, found.revision);
-    output::line(format!("The cold backup in {database} {verdict}: {rows} rows, as of revision {revision}."))
+    output::line(format!(
+        "The cold backup in {database} {verdict}: {}, as of revision {revision}.",
+        counted(rows, "row")
+    ))
 }
 
 fn show(found: &v1::MetaMembersResponse, json: bool) -> Outcome<()> {

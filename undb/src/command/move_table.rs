@@ -3,7 +3,7 @@
 //! Each form reads the table's last migration and applies a TableMigration: a file can do whatever this can.
 
 use super::get::{Kind, fetch};
-use crate::bytes_text;
+use crate::bytes_text::{self, counted};
 use crate::connect::Connect;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
@@ -17,12 +17,13 @@ pub(crate) const EXAMPLES: &str = "\
 Examples:
   undb move table orders --to fast --wait
   undb move table orders --to fast --bandwidth 50Mi --window 22:00-06:00
-  undb move table orders --factor 5                more copies, or fewer, where it is
-  undb move table orders --bandwidth 200Mi         another pace for the move under way
-  undb move table orders --pause                   --resume goes on; --cancel brings it back
-  undb get migrations                              how far moves are
+  undb move table orders --factor 5                change only the replication factor
+  undb move table orders --bandwidth 200Mi         change the rate limit of a move in progress
+  undb move table orders --pause                   --resume continues; --cancel moves it back
+  undb get migrations                              show the progress of moves
 
-It edits spec.storeCluster of the Table. Edit your file too, or applying it moves the table back.";
+This command changes the Table's spec.storeCluster. Update your YAML file too, or applying it will
+move the table back.";
 
 const ASK_EVERY: Duration = Duration::from_millis(250);
 /// Of the table's name, in that of its migration.
@@ -31,33 +32,33 @@ const NAME_PART_LEN_MAX: usize = 40;
 /// What can be typed.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Its name
+    /// Table name
     table: String,
-    /// Where it is to be
+    /// Destination StoreCluster
     #[arg(long, value_name = "STORECLUSTER")]
     to: Option<String>,
-    /// How many copies it is to have: 1, 3, 5 or 7
+    /// New replication factor: 1, 3, 5 or 7
     #[arg(long, value_name = "N")]
     factor: Option<u32>,
-    /// Bytes a second, on average, for example 50Mi; 0: no limit
+    /// Average rate limit in bytes per second, such as 50Mi; 0 for no limit
     #[arg(long, value_name = "BYTES")]
     bandwidth: Option<ByteSize>,
-    /// The hours in which copies begin, in UTC, for example 22:00-06:00; `always`: all day
+    /// Daily UTC window in which replica copies may start, such as 22:00-06:00, or `always`
     #[arg(long, value_name = "FROM-UNTIL", value_parser = window)]
     window: Option<String>,
-    /// Shards that move at a time [default: 4]
+    /// Number of shards to move concurrently [default: 4]
     #[arg(long, value_name = "N")]
     concurrency: Option<u32>,
-    /// Begin no more copies
+    /// Pause the move: start no new replica copies
     #[arg(long, conflicts_with_all = ["resume", "wait"])]
     pause: bool,
-    /// Go on after a pause, or after checksums differed
+    /// Resume after a pause or a checksum mismatch
     #[arg(long)]
     resume: bool,
-    /// Put the table back; what has moved returns
+    /// Cancel the move, and move the table back
     #[arg(long, conflicts_with_all = ["to", "factor"])]
     cancel: bool,
-    /// Stay until it is over, and say how far it is
+    /// Wait until the move ends, and show its progress
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
@@ -102,7 +103,10 @@ pub async fn run(args: Args) -> Outcome {
             known
         }
         None if is_at_rest && args.names_place() && args.is_place_of(&table) => {
-            output::line(format!("table {} is there already; nothing moves", args.table))?;
+            output::line(format!(
+                "table {} already has this StoreCluster and replication factor; nothing moves",
+                args.table
+            ))?;
             return Ok(Exit::Ok);
         }
         None => new(&args, &table)?,
@@ -116,7 +120,7 @@ fn new(args: &Args, table: &serde_json::Value) -> Outcome<TableMigration> {
     let name = &args.table;
     if !args.names_place() {
         let message = format!(
-            "table {name} is not being moved; `undb move table {name} --to STORECLUSTER` begins that"
+            "table {name} is not being moved; start a move with `undb move table {name} --to STORECLUSTER`"
         );
         return Err(Failure::new(Exit::NotFound, message));
     }
@@ -150,7 +154,9 @@ async fn read(
     table: &str,
 ) -> Outcome<Option<(TableMigration, MigrationProgress)>> {
     let Some(object) = fetch(admin, Kind::Migrations, name, table).await?.pop() else { return Ok(None) };
-    let bad = |error: serde_json::Error| Failure::internal(format!("bad object: {error}"));
+    let bad = |error: serde_json::Error| {
+        Failure::internal(format!("cannot parse an object from the server: {error}"))
+    };
     let mut migration: TableMigration = serde_json::from_value(object).map_err(bad)?;
     let progress = serde_json::from_value(migration.status.take().unwrap_or_default()).map_err(bad)?;
     Ok(Some((migration, progress)))
@@ -168,7 +174,7 @@ async fn read_again(
             Err(failure) if waits && failure.exit == Exit::Unavailable => {
                 if !std::mem::replace(&mut has_said, true) {
                     output::note(format_args!(
-                        "{}; asking again, Ctrl-C ends the waiting only",
+                        "{}; retrying (Ctrl-C stops waiting, but does not cancel the move)",
                         failure.message
                     ));
                 }
@@ -192,7 +198,10 @@ async fn follow(admin: &Admin, name: &str, args: &Args) -> Outcome {
             MigrationPhase::Done => break,
             MigrationPhase::Cancelled if args.cancel || args.to.is_none() => break,
             MigrationPhase::Halted | MigrationPhase::Cancelled | MigrationPhase::Superseded => {
-                return Err(Failure::new(Exit::Unhealthy, format!("table {} has not arrived", args.table)));
+                return Err(Failure::new(
+                    Exit::Unhealthy,
+                    format!("the move of table {} did not complete; see `undb get migrations`", args.table),
+                ));
             }
             _ => tokio::time::sleep(ASK_EVERY).await,
         }
@@ -206,15 +215,18 @@ fn line(migration: &TableMigration, progress: &MigrationProgress) -> String {
     let (name, table, to) = (migration.name(), &migration.spec.table, &migration.spec.to);
     let mut way = if from == to { format!("in {to}") } else { format!("{from} -> {to}") };
     let factors = migration.spec.replication_factor.map(|factor| (progress.from_replication_factor, factor));
-    way.extend(factors.filter(|(from, to)| from != to).map(|(from, to)| format!(", {from} -> {to} copies")));
+    way.extend(
+        factors.filter(|(from, to)| from != to).map(|(from, to)| format!(", {from} -> {to} replicas")),
+    );
     let mut line = format!("migration {name}: table {table}, {way}: {phase:?}");
     if !progress.ready {
-        line += &format!(", {percent} %, {shards_done} of {shards} shards");
+        line += &format!(", {percent} %, {shards_done} of {}", counted(shards, "shard"));
     }
     if *replicas_compared > 0 {
         let (moved, rate) =
             (bytes_text::size(progress.moved_bytes), bytes_text::size(progress.bytes_per_second));
-        line += &format!(", {replicas_compared} copies with equal checksums, {moved} at {rate}/s");
+        line +=
+            &format!(", {} with equal checksums, {moved} at {rate}/s", counted(replicas_compared, "replica"));
     }
     line.extend(progress.seconds_left.map(|seconds| format!(", {} left", about(seconds))));
     if reason.is_empty() { line } else { format!("{line}; {reason}") }

@@ -12,24 +12,27 @@ use undb_runtime::config;
 use undb_server::{meta, routing};
 
 const EXAMPLES: &str = "\
-Examples, on the machine of a member, while it runs:
-  undb meta recover --config meta.toml          says what may be lost; changes nothing
-  undb meta recover --config meta.toml --yes    does it
-FILE is the one that `undb run meta --config FILE` has, with the same environment; on Kubernetes:
+Examples (run them on the machine of a running member):
+  undb meta recover --config meta.toml          dry run: report what may be lost
+  undb meta recover --config meta.toml --yes    perform the recovery
+
+Use the same file and environment as for `undb run meta --config FILE`. On Kubernetes:
   kubectl -n undb exec undb-meta-0 -- /undb meta recover --config /etc/undb/config.toml
 
-Where a member still has its disk, give the command there: it keeps all that it knows.
-Where none has, start them with empty directories (without a cold backup also with a `begun_file`,
-so that they wait) and give it on any: metadata is rebuilt from the cold backup, from what cluster
-control last saw (leave it running), and from what the stores have.
-Keys that no store has are holes. They close when their store comes back; to give them
-up instead, afterwards and on the leader:
+If a member still has its disk, run the command on that member, which keeps all of its metadata.
+
+If no member has its disk, start the members with empty directories and run the command on any of
+them. Without a SQL copy (cold backup), also set `begun_file` so that they wait. The metadata is
+rebuilt from the SQL copy, the last state seen by cluster control (leave it running) and the stores.
+Key ranges that no store has are reported as holes. A hole closes when its store returns. To give
+up the data instead, run this on the leader after the recovery:
   undb meta recover --config meta.toml --accept-data-loss users --yes
 
-The member goes on at once as the only one. Then `undb meta add` takes in the others, with empty
-directories. docs/recovery.md has the whole way.
-Exit code 7: refused, because a majority still has its disks, another member knows more, or what the
-report names needs --reason.";
+The recovered member immediately serves as the only member. Add the others, with empty directories,
+using `undb meta add`. The full procedure is in docs/operate/disaster-recovery.md.
+
+Exit code 7: refused, because a majority of members still have their disks, another member has newer
+metadata, or a finding in the report requires --reason.";
 
 /// A long log takes its time.
 const WITHIN: Duration = Duration::from_secs(60);
@@ -37,30 +40,30 @@ const POLL: Duration = Duration::from_millis(500);
 /// Of each kind, in the report for people.
 const DETAILS_SHOWN_MAX: usize = 20;
 
-/// Bring metadata back when most of its members have lost their disks, or all
+/// Recover the metadata after most or all members have lost their disks
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The file with which the member runs
+    /// Configuration file of the running member
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
-    /// Do it; without this it only says what would happen
+    /// Perform the recovery; without this flag the command is a dry run
     #[arg(long)]
     yes: bool,
-    /// Do it although it is refused, and why; the member's log keeps that
+    /// Override a refusal; the reason is recorded in the member's log
     #[arg(long, value_name = "WHY")]
     reason: Option<String>,
-    /// A store to ask that the cold backup does not name; one is enough, since it names the others
+    /// Address of a store that the SQL copy does not list; one is enough to discover the others
     #[arg(long, value_name = "HOST:PORT")]
     store: Vec<String>,
-    /// A router's `last_good_file`: it may remember shards whose stores are missing
+    /// A router's `last_good_file`, which may list shards whose stores are missing
     #[arg(long, value_name = "FILE")]
     routes: Vec<PathBuf>,
-    /// Once metadata is back: make empty shards for the holes of this table
+    /// After recovery, replace this table's missing key ranges (holes) with empty shards
     #[arg(long, value_name = "TABLE", conflicts_with_all = ["store", "routes"])]
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     accept_data_loss: Option<String>,
-    /// The report as one JSON object, with every finding
+    /// Print the full report as one JSON object
     #[arg(long)]
     json: bool,
 }
@@ -79,7 +82,8 @@ pub async fn run(args: Args) -> Outcome {
         ..Default::default()
     };
     output::note(format_args!(
-        "the member at {} asks who has what; silent ones take seconds",
+        "the member at {} is collecting the cluster's state; unresponsive processes delay this by some \
+         seconds",
         member.address()
     ));
     let report = member.recover(request).await.map_err(refused)?;
@@ -87,10 +91,13 @@ pub async fn run(args: Args) -> Outcome {
         show(&report)?;
     }
     let end = match (args.yes, args.accept_data_loss) {
-        (false, _) => "Nothing was changed. Give the same command with --yes to do it.".into(),
-        (true, Some(table)) => format!("Done: `undb get table {table}` says when its new shards are ready."),
+        (false, _) => "Nothing was changed. Run the same command with --yes to proceed.".into(),
+        (true, Some(table)) => format!("Done: `undb get table {table}` shows when the new shards are ready."),
         (true, None) => {
-            format!("Done: metadata serves again, with member {} alone.", serves(&member, before).await?)
+            format!(
+                "Done: metadata is available again, with member {} as the only member.",
+                serves(&member, before).await?
+            )
         }
     };
     output::line(if args.json { as_json(&report, args.yes).to_string() } else { end })?;
@@ -101,7 +108,7 @@ fn read_routes(file: &Path) -> Outcome<v1::LastGoodRoutes> {
     let bytes = std::fs::read(file).map_err(|error| Failure::file(file, &error))?;
     routing::read_routes(&bytes, file).map_err(|_| {
         Failure::invalid(format!(
-            "{} is no file of routes that this build can read; leave it out",
+            "{} is not a routes file that this build can read; omit it from --routes",
             file.display()
         ))
     })
@@ -117,7 +124,7 @@ async fn serves(member: &meta::Own, before: u32) -> Outcome<u64> {
         }
         tokio::time::sleep(POLL).await;
     }
-    let message = format!("the member at {} does not serve yet; its log says why", member.address());
+    let message = format!("the member at {} is not serving yet; check its log", member.address());
     Err(Failure::new(Exit::Unavailable, message))
 }
 
@@ -130,7 +137,7 @@ fn show(report: &v1::RecoverMetaResponse) -> Outcome<()> {
         }
         if kind.len() > DETAILS_SHOWN_MAX {
             let more = kind.len() - DETAILS_SHOWN_MAX;
-            output::line(format!("{}: and {more} more; --json has all", kind[0].kind))?;
+            output::line(format!("{}: and {more} more; use --json to list all", kind[0].kind))?;
         }
     }
     report.findings.iter().try_for_each(output::line)
@@ -139,7 +146,7 @@ fn show(report: &v1::RecoverMetaResponse) -> Outcome<()> {
 fn keys(range: &v1::KeyRange) -> String {
     let bound =
         |key: &[u8], open: &str| if key.is_empty() { open.into() } else { format!("`{}`", escaped(key)) };
-    format!("keys from {} to {}", bound(&range.start, "the first"), bound(&range.end, "the last"))
+    format!("keys from {} to {}", bound(&range.start, "the start"), bound(&range.end, "the end"))
 }
 
 fn as_json(report: &v1::RecoverMetaResponse, done: bool) -> serde_json::Value {

@@ -10,22 +10,23 @@ use undb_runtime::Clock;
 
 const EXAMPLES: &str = "\
 Example:
-  undb release lease 17    `undb get leases` lists them
+  undb release lease 17    `undb get leases` lists the IDs
 
-Only a lease that has expired: until then its holder is there and ends it itself. Exit code 7: a
-store of it is not proven up, or a shard on it has not caught up; nothing else was changed.";
+Only an expired lease can be released; the holder of an active lease releases it itself.
+Exit code 7: one of the lease's stores is not confirmed to be up, or one of its shards has not
+caught up. Nothing else was changed.";
 
 /// Two heartbeats after the lease says that its stores are back, and some more.
 const WITHIN: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_secs(1);
 
-/// End an expired disruption lease whose holder is gone
+/// Release an expired disruption lease whose holder is no longer running
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// lease
+    /// The word `lease`
     kind: String,
-    /// Its number
+    /// Lease ID
     lease: u64,
     #[command(flatten)]
     connect: Connect,
@@ -46,7 +47,7 @@ pub async fn run(args: Args) -> Outcome {
     let left_ms = lease.expires_at_ms.saturating_sub(Clock::real().now_ms());
     if left_ms > 0 {
         let message = format!(
-            "disruption lease {id} is kept alive by {}; it expires {} s after that ends",
+            "disruption lease {id} is kept alive by {}; it expires in {} s unless it is renewed",
             lease.holder,
             left_ms.div_ceil(1000)
         );
@@ -63,14 +64,14 @@ pub async fn run(args: Args) -> Outcome {
         let answer = admin.release_disruption(id, lease.token).await?;
         if answer.done {
             output::line(format!(
-                "disruption lease {id} has ended; its stores get leaders and replicas again"
+                "disruption lease {id} was released; its stores can receive leaders and replicas again"
             ))?;
             return Ok(Exit::Ok);
         }
         if begun.elapsed() >= WITHIN {
             let message = format!(
-                "disruption lease {id} stays, because its stores are not proven up. Start them, or `undb remove store N \
-                 --lost` where the disk is gone. {}",
+                "cannot release disruption lease {id}: its stores are not confirmed to be up. Start \
+                 them, or run `undb remove store N --lost` if a disk is lost. {}",
                 answer.refusal
             );
             return Err(Failure::new(Exit::Condition, message + &lines(&answer.blocking)));

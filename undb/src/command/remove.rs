@@ -8,19 +8,20 @@ use undb_proto::v1::{StoreAction, StoreState};
 
 const EXAMPLES: &str = "\
 Examples:
-  undb remove store 3          refused while it holds replicas: `undb drain store 3` first
-  undb remove store 3 --lost   its process and disk are gone: its replicas are made again from
-                               the others; refused where a shard would not bear it, with its name
-Exit code 7: refused; nothing was changed.";
+  undb remove store 3          refused while it holds replicas; run `undb drain store 3` first
+  undb remove store 3 --lost   its process and disk are lost: rebuild its replicas on other stores.
+                               Refused if a shard would be left with too few replicas
 
-/// Remove a store for ever
+Exit code 7: the removal was refused and nothing was changed.";
+
+/// Permanently remove a store from the cluster
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// store and its number
+    /// The word `store` and the store ID
     #[arg(required = true, num_args = 1..=2, value_name = "store N")]
     store: Vec<String>,
-    /// Its process and its disk are gone; what it holds is given up
+    /// Declare the store's process and disk lost, and rebuild its replicas on other stores
     #[arg(long)]
     lost: bool,
     #[command(flatten)]

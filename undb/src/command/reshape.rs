@@ -9,34 +9,34 @@ use undb_sdk::Admin;
 
 const SPLIT_EXAMPLES: &str = "\
 Examples:
-  undb get shards --table orders          their ids, keys and sizes
-  undb split shard 12                     in the middle of its bytes
-  undb split shard 12 --at user-5000      this key and those behind it go to the new shard
+  undb get shards --table orders          list shard IDs, key ranges and sizes
+  undb split shard 12                     split into two halves of equal size
+  undb split shard 12 --at user-5000      this key and all later keys go to the new shard
 
-Shards split by themselves when they are large or busy. What you split is never merged by itself.";
+Large or busy shards split automatically. Shards that you split are never merged automatically.";
 
 const MERGE_EXAMPLES: &str = "\
 Examples:
-  undb merge shard 17                     its keys go to the shard before it
+  undb merge shard 17                     move its keys to the preceding shard
 
-It may have 16 MiB, and the shard before it 64 MiB.";
+The shard may hold at most 16 MiB, and the preceding shard at most 64 MiB.";
 
 const POLL: Duration = Duration::from_millis(200);
 /// Cluster control gives up after one minute, if it can reach the shard.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// Cut a shard in two, while it is used
+/// Split a shard in two, without downtime
 #[derive(Debug, clap::Args)]
 #[command(after_help = SPLIT_EXAMPLES)]
 pub struct SplitArgs {
     #[command(flatten)]
     shard: Shard,
-    /// The first key of the right half; of a hash table, the key whose hash is
+    /// First key of the new shard; in a hash table, the split point is this key's hash
     #[arg(long, value_name = "KEY")]
     at: Option<String>,
 }
 
-/// Join a small shard to its left neighbour, while it is used
+/// Merge a small shard into the preceding shard, without downtime
 #[derive(Debug, clap::Args)]
 #[command(after_help = MERGE_EXAMPLES)]
 pub struct MergeArgs {
@@ -49,7 +49,7 @@ struct Shard {
     /// The word `shard`
     #[arg(value_parser = ["shard", "shards"], value_name = "shard", hide_possible_values = true)]
     _kind: String,
-    /// Its number
+    /// Shard ID
     id: u64,
     #[command(flatten)]
     connect: Connect,
@@ -62,8 +62,8 @@ pub async fn split(SplitArgs { shard, at }: SplitArgs) -> Outcome {
     settled(&admin, id).await?;
     let new = find(&admin, right).await?.ok_or_else(|| given_up("split", id))?;
     output::line(format!(
-        "shard {id} is split: the keys from {} on are shard {right}",
-        new["spec"]["start"].as_str().unwrap_or_default()
+        "shard {id} is split: the new shard {right} has the range {}",
+        super::get::shard_range(&new)
     ))?;
     Ok(Exit::Ok)
 }
@@ -83,7 +83,7 @@ fn given_up(what: &str, id: u64) -> Failure {
     Failure::new(
         Exit::Unavailable,
         format!(
-            "the {what} was given up, and nothing has changed; see `undb explain shard {id}`, and try again"
+            "the {what} was aborted and nothing was changed; see `undb explain shard {id}`, then try again"
         ),
     )
 }
@@ -99,7 +99,7 @@ async fn settled(admin: &Admin, id: u64) -> Outcome<Option<Value>> {
     }
     Err(Failure::new(
         Exit::Unhealthy,
-        format!("it is not over yet, and goes on; `undb explain shard {id}` says what it waits for"),
+        format!("the operation is still in progress; `undb explain shard {id}` shows what it is waiting for"),
     ))
 }
 

@@ -18,34 +18,37 @@ use undb_runtime::tls::{self, DialError};
 /// For a proxy that starts; less than the whole, so that the answer has some of it.
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(200);
+const DEFAULT_PROXY: &str = "127.0.0.1:7379";
 
 const EXAMPLES: &str = "\
 Examples:
-  undb resp SET greeting hello               through the proxy of `undb dev`
+  undb resp SET greeting hello               use the proxy of `undb dev`
   undb resp GET greeting
-  undb resp --table packages HGETALL curl    of another table than the proxy's first
+  undb resp --table packages HGETALL curl    use a table other than the proxy's first
   undb resp --proxy undb-proxy:6379 --ca-file ca.crt --token-file token PING
-  undb resp --proxy undb-proxy:6379 --plain PING     although UNDB_CA_FILE is set
-For images and Pods where there is no redis-cli; any Redis client does the same.
-Exit codes: 0 answered, 1 the answer is nil, 3 no proxy, 4 a wrong token, 6 the proxy refused it.";
+  undb resp --proxy undb-proxy:6379 --plain PING     without TLS, although UNDB_CA_FILE is set
 
-/// Send one Redis command to a proxy and print the answer
+This is a minimal Redis client for images and Pods without redis-cli. It connects to a proxy, so its
+address comes from --proxy or UNDB_PROXY, and not from UNDB_ENDPOINT.
+Exit codes: 0 success, 1 nil reply, 3 proxy unreachable, 4 wrong token, 6 error reply.";
+
+/// Send one Redis command to a proxy and print the reply
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The command and what it takes
+    /// The Redis command and its arguments
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
     command: Vec<OsString>,
-    /// Where the proxy takes Redis clients, HOST:PORT
-    #[arg(long, env = "UNDB_PROXY", default_value = "127.0.0.1:7379", value_name = "HOST:PORT")]
+    /// Redis address of the proxy; UNDB_ENDPOINT is not used
+    #[arg(long, env = "UNDB_PROXY", default_value = DEFAULT_PROXY, value_name = "HOST:PORT")]
     proxy: String,
-    /// Speak plain, whatever CA is named for the cluster
+    /// Connect without TLS, even if a CA file is configured
     #[arg(long)]
     plain: bool,
-    /// The table; without it the proxy's first
+    /// Table name [default: the proxy's first table]
     #[arg(long, value_name = "NAME")]
     table: Option<String>,
-    /// Give up after this many seconds
+    /// Request timeout in seconds
     #[arg(long, default_value_t = 10.0, value_name = "SECONDS")]
     timeout: f64,
     #[command(flatten)]
@@ -54,6 +57,13 @@ pub struct Args {
 
 /// Sends it and prints what comes back.
 pub async fn run(args: Args) -> Outcome {
+    let endpoint = std::env::var("UNDB_ENDPOINT").unwrap_or_default();
+    if may_be_another_cluster(&args.proxy, &endpoint) {
+        output::note(format_args!(
+            "warning: connecting to the proxy at {DEFAULT_PROXY}, which may not belong to the cluster at \
+             UNDB_ENDPOINT ({endpoint}); set --proxy or UNDB_PROXY to that cluster's Redis address"
+        ));
+    }
     let within = crate::connect::seconds(args.timeout)?;
     let answer = tokio::time::timeout(within, ask(&args, within)).await;
     let answer =
@@ -65,6 +75,12 @@ pub async fn run(args: Args) -> Outcome {
     print(&answer, 0, &mut text);
     output::bytes(&text)?;
     Ok(Exit::Ok)
+}
+
+/// True if the proxy is the default one, but the other commands are pointed away from the default cluster.
+/// An endpoint is the address of an access server, so the proxy's address cannot be derived from it.
+fn may_be_another_cluster(proxy: &str, endpoint: &str) -> bool {
+    proxy == DEFAULT_PROXY && !["", "127.0.0.1:7380", "localhost:7380"].contains(&endpoint)
 }
 
 async fn ask(args: &Args, within: Duration) -> Outcome<Value> {
@@ -124,7 +140,7 @@ where
 }
 
 fn unreachable(problem: impl Display) -> Failure {
-    let next = "is a proxy running there? `undb dev` starts one, --proxy or UNDB_PROXY names another";
+    let next = "check that a proxy is running there (`undb dev` starts one), or set --proxy or UNDB_PROXY";
     Failure::new(Exit::Unavailable, format!("{problem}; {next}"))
 }
 
@@ -179,6 +195,14 @@ fn is_nested(value: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_default_proxy_is_questioned_only_when_the_endpoint_is_not_the_default() {
+        assert!(may_be_another_cluster(DEFAULT_PROXY, "db.example:7380"));
+        assert!(!may_be_another_cluster("db.example:7379", "db.example:7380"));
+        assert!(!may_be_another_cluster(DEFAULT_PROXY, "127.0.0.1:7380"));
+        assert!(!may_be_another_cluster(DEFAULT_PROXY, ""));
+    }
 
     #[test]
     fn answers_are_printed_a_line_a_value() {

@@ -1,5 +1,6 @@
 //! `undb rollout plan`: the waves in which the stores of a StoreCluster would restart, and how long that takes.
 
+use crate::bytes_text::counted;
 use crate::connect::Connect;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
@@ -8,28 +9,29 @@ use undb_spec::MaxUnavailable;
 
 const EXAMPLES: &str = "\
 Examples:
-  undb rollout plan                            the stores of the StoreCluster `default`
+  undb rollout plan                            plan for the StoreCluster `default`
   undb rollout plan fast --max-unavailable 25% --minutes 5
 
-It changes nothing, and takes every shard to be well. Exit code 7: a store could never restart.";
+The plan changes nothing, and assumes that every shard is healthy.
+Exit code 7: at least one store could never be restarted safely.";
 
 /// Ids that a line shows.
 const NAMED_MAX: usize = 8;
 
-/// Show in which waves stores would restart, and how long that takes
+/// Show the waves and the estimated duration of a rolling update
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// plan
+    /// The word `plan`
     #[arg(value_parser = ["plan"], hide_possible_values = true)]
     what: String,
-    /// The StoreCluster
+    /// StoreCluster name
     #[arg(default_value = "default")]
     store_cluster: String,
-    /// Stores of a wave at most, as a number or a share: updateStrategy.maxUnavailable
+    /// Maximum stores per wave, as a number or a percentage (updateStrategy.maxUnavailable)
     #[arg(long, default_value_t, value_name = "N|N%")]
     max_unavailable: MaxUnavailable,
-    /// What one store takes to hand its leaders over, start again and catch up
+    /// Minutes that one store needs to transfer its leaders, restart and catch up
     #[arg(long, default_value_t = 3)]
     minutes: u32,
     #[command(flatten)]
@@ -52,8 +54,10 @@ pub async fn run(args: Args) -> Outcome {
     let plan = args.connect.admin()?.plan_rollout(request).await?;
     if plan.waves.is_empty() && plan.stuck.is_empty() {
         let name = args.store_cluster;
-        let message =
-            format!("storecluster {name} has no stores of its own; `undb get stores` says whose they are");
+        let message = format!(
+            "storecluster {name} has no stores of its own; `undb get stores -o wide` shows each \
+             store's StoreCluster"
+        );
         return Err(Failure::new(Exit::NotFound, message));
     }
     output::line(text(&plan, args.minutes))?;
@@ -68,7 +72,9 @@ pub async fn run(args: Args) -> Outcome {
         lines if lines.is_empty() => Ok(Exit::Ok),
         lines => Err(Failure::new(
             Exit::Condition,
-            format!("the roll would never end; these cannot restart:{lines}"),
+            format!(
+                "the rolling update would never finish, because these stores cannot be restarted:{lines}"
+            ),
         )),
     }
 }
@@ -88,9 +94,10 @@ fn text(plan: &v1::PlanRolloutResponse, minutes: u32) -> String {
     }
     let stores: usize = plan.waves.iter().map(|wave| wave.stores.len()).sum();
     format!(
-        "{}\n{stores} stores in {} waves of at most {}: about {}; one by one {}",
+        "{}\n{} in {} of at most {}: about {}; one by one {}",
         output::aligned(&rows).trim_end(),
-        plan.waves.len(),
+        counted(stores, "store"),
+        counted(plan.waves.len(), "wave"),
         plan.wave_stores_max,
         after(plan.waves.len()),
         after(stores)

@@ -11,13 +11,15 @@ const EXAMPLES: &str = "\
 Examples:
   undb status
   undb status --json | jq .problems
-Exit code 13: the cluster answers, but something is not fine.";
+`level` is the cluster version, which enables new features once every process supports them.
+`mode` limits automatic data movement; see `undb help mode`.
+Exit code 13: the cluster is reachable but not healthy.";
 
-/// Show whether the cluster is fine, and if not why
+/// Show the health of the cluster and any problems
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// One JSON object
+    /// Print one JSON object
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -38,7 +40,7 @@ pub async fn run(args: Args) -> Outcome {
 
 fn as_text(s: &v1::StatusResponse) -> String {
     let mut out = format!("cluster   {}\n", s.cluster_id);
-    out.push_str(&format!("state     {}\n", if s.healthy { "fine" } else { "not fine" }));
+    out.push_str(&format!("state     {}\n", if s.healthy { "healthy" } else { "not healthy" }));
     for problem in &s.problems {
         out.push_str(&format!("  - {problem}\n"));
     }
@@ -81,29 +83,38 @@ fn as_text(s: &v1::StatusResponse) -> String {
 
 fn level_lines(s: &v1::StatusResponse) -> String {
     if s.level >= s.level_wanted {
-        return format!("level     {}\n", s.level);
+        return format!("level     {} (cluster version; all features are enabled)\n", s.level);
     }
     let why = if s.level_holders.is_empty() {
-        "it is being raised"
+        "the upgrade is being finalized"
     } else {
-        "held back, so the new features wait:"
+        "new features stay disabled until these are resolved:"
     };
     let holders: String = s.level_holders.iter().map(|holder| format!("  - {holder}\n")).collect();
-    format!("level     {} of {}; {why}\n{holders}", s.level, s.level_wanted)
+    format!("level     {} of {} (cluster version); {why}\n{holders}", s.level, s.level_wanted)
 }
 
 /// Of decisions only the last; `undb mode` has all.
 fn mode_lines(s: &v1::StatusResponse) -> String {
     let decided = s.decisions.last().map(|line| format!("  - {line}\n"));
-    let stopped = s.intercepted.iter().map(|line| format!("  - intercepted by {line}\n"));
-    format!("mode      {}\n{}", s.mode().name(), decided.into_iter().chain(stopped).collect::<String>())
+    let stopped = s.intercepted.iter().map(|line| format!("  - blocked by {line}\n"));
+    let meaning = match s.mode() {
+        v1::Mode::Unspecified | v1::Mode::Lively => "normal operation",
+        v1::Mode::Steady => "no automatic rebalancing, splits or merges",
+        v1::Mode::Frozen => "repairs only",
+    };
+    let details: String = decided.into_iter().chain(stopped).collect();
+    format!("mode      {} ({meaning})\n{details}", s.mode().name())
 }
 
 fn store_row(s: &v1::StoreStatus) -> Vec<String> {
     let record = s.store.clone().unwrap_or_default();
     let stats = s.stats.unwrap_or_default();
-    let alive =
-        if s.alive { "yes".into() } else { format!("no, silent {}", span(s.silent_ms as f64 / 1000.0)) };
+    let alive = if s.alive {
+        "yes".into()
+    } else {
+        format!("no, last seen {} ago", span(s.silent_ms as f64 / 1000.0))
+    };
     let zone = if record.zone.is_empty() { "-".into() } else { record.zone };
     vec![
         format!("  {}", record.store_id),

@@ -9,7 +9,7 @@ pub fn store_id(command: &str, words: &[String]) -> Outcome<u64> {
     let usage = || {
         let given = words.join(" ");
         Failure::usage(format!(
-            "`{given}` names no store; write `undb {command} store N`, `undb get stores` lists them"
+            "`{given}` is not a store; use `undb {command} store N`. `undb get stores` lists the store IDs"
         ))
     };
     let (kind, number) = match words {

@@ -6,13 +6,13 @@ use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use std::time::Duration;
 
-/// Bring a deleted table back, within seven days
+/// Restore a table that was deleted within the last seven days
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  undb undelete table sessions")]
 pub struct Args {
-    /// table
+    /// The word `table`
     kind: String,
-    /// Its name
+    /// Table name
     name: String,
     #[command(flatten)]
     connect: Connect,
@@ -23,7 +23,7 @@ const WAIT: Duration = Duration::from_secs(60);
 /// Brings it back.
 pub async fn run(args: Args) -> Outcome {
     if !matches!(args.kind.as_str(), "table" | "tables") {
-        return Err(Failure::usage(format!("`{}` cannot be brought back; only a table can", args.kind)));
+        return Err(Failure::usage(format!("`{}` cannot be undeleted; only a table can", args.kind)));
     }
     let message = args.connect.admin()?.undelete(&args.name).await?;
     // Routers hear of it a moment later; the next command of a script should find it.

@@ -98,7 +98,7 @@ async fn after_kill_9_it_goes_on_and_no_row_is_lost_or_doubled() {
     assert_eq!(child.wait().expect("it ends").code(), None, "it was still at work");
 
     let ran = import(dir.path(), "import-killed", &slow[..2]);
-    assert!(ran.code == 10 && ran.stderr.contains("e.csv: going on after row"), "{}", ran.stderr);
+    assert!(ran.code == 10 && ran.stderr.contains("e.csv: resuming after row"), "{}", ran.stderr);
     let figures: serde_json::Value = serde_json::from_slice(&ran.stdout).expect("JSON");
     assert_eq!([&figures["vertices"], &figures["edges"], &figures["rejected"]], [VERTICES, EDGES - 8, 8]);
     let line = |text: &str| serde_json::from_str::<serde_json::Value>(text).expect("JSON")["line"].as_i64();

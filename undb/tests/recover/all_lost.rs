@@ -207,7 +207,7 @@ fn lost_with_stale_sources(
     });
     assert_eq!(cluster.recover(&["--yes"]).code, 7, "holes need a reason");
     let done = cluster.recover(&["--yes", "--reason", "two machines are away", "--routes", routes]);
-    assert!(done.text().contains("Done: metadata serves again"), "{}{}", done.text(), done.stderr);
+    assert!(done.text().contains("Done: metadata is available again"), "{}{}", done.text(), done.stderr);
 
     // It is on the disk; and processes that start without a mirror know only what was rebuilt.
     ["meta-1", "control-2", "router"].into_iter().for_each(|name| cluster.roles.kill(name));
@@ -255,7 +255,7 @@ fn lost_again_with_an_overlap(cluster: &mut Cluster, away: &impl Fn(), back: &im
     assert_eq!(findings(&report), ["DeletedTable dropped", "Overlap burnt"], "{report}");
     assert!(report.contains("not from a cold backup: policy p-second, table late."), "{report}");
     let done = cluster.recover(&["--yes"]);
-    assert!(done.text().contains("Done: metadata serves again"), "{}{}", done.text(), done.stderr);
+    assert!(done.text().contains("Done: metadata is available again"), "{}{}", done.text(), done.stderr);
     // The very first answer is of the rebuilt metadata, though control ran all the time.
     let mode = cluster.good(&["mode"]);
     assert!(mode.contains("metadata was rebuilt") && !mode.contains("the report was read"), "{mode}");

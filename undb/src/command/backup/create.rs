@@ -2,7 +2,7 @@
 
 use super::place::Keys;
 use super::{pace, report_lacking, resumable};
-use crate::bytes_text::{size, span};
+use crate::bytes_text::{counted, size, span};
 use crate::connect::Connect;
 use crate::exit::Outcome;
 use crate::output;
@@ -14,28 +14,29 @@ Examples:
   undb backup create /mnt/backups --all
   undb backup create s3://bucket/undb --table orders --table users --rate 50Mi
   undb backup create /mnt/backups --all --encryption-key-file keys
-  undb backup create /mnt/backups --resume ID       one that was cut off; its shards so far stay
+  undb backup create /mnt/backups --resume ID       resume an interrupted backup
 
-It reads all records, and writes what differs from the last backup of the table in that place.
-All that it writes or shares is read back before it is called whole.
-Each backup can be restored and deleted without any other. Only --encryption-key-file encrypts it.";
+Backups are incremental: all records are read, but only changes since the table's last backup in
+the same location are written. Every file is read back before the backup counts as complete.
+Each backup can be restored or deleted independently. It is encrypted only if you pass
+--encryption-key-file.";
 
-/// Take a backup, or go on with one
+/// Create a backup, or resume an interrupted one
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, group = clap::ArgGroup::new("what").required(true))]
 pub struct Args {
-    /// A directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX
+    /// Backup location: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX
     place: String,
-    /// This table; may be given several times
+    /// Table to back up; may be repeated
     #[arg(long, value_name = "NAME", group = "what")]
     table: Vec<String>,
-    /// Every table; one that cannot be read is left out and named, and the exit code is 10
+    /// Back up every table; unreadable tables are skipped and reported with exit code 10
     #[arg(long, group = "what")]
     all: bool,
-    /// Go on with this backup, which was cut off
+    /// Resume the interrupted backup with this ID
     #[arg(long, value_name = "ID", group = "what")]
     resume: Option<String>,
-    /// Share no file with earlier backups
+    /// Create a full backup that shares no files with earlier backups
     #[arg(long, conflicts_with = "resume")]
     full: bool,
     #[command(flatten)]
@@ -57,25 +58,26 @@ pub async fn run(args: Args) -> Outcome {
             let id = undb_backup::begin(&client, &place, &wanted).await?;
             let name = &args.place;
             output::note(format_args!(
-                "backup {id} has begun; if it is cut off, `undb backup create {name} --resume {id}` goes on"
+                "backup {id} has started; if it is interrupted, resume it with `undb backup create \
+                 {name} --resume {id}`"
             ));
             (place, id)
         }
     };
-    let how = format!("`undb backup create {} --resume {id}` goes on", args.place);
+    let how = format!("resume with `undb backup create {} --resume {id}`", args.place);
     let done = undb_backup::finish(&client, &place, &id, &args.pace.pace()).await;
     let done = done.map_err(|error| resumable(error, &how))?;
-    let (all, state) = (done.size(), if done.lacking.is_empty() { "whole" } else { "PARTIAL" });
+    let (all, state) = (done.size(), if done.lacking.is_empty() { "complete" } else { "PARTIAL" });
     output::line(format!(
-        "backup {id} is {state} after {}: {} tables, {} records, {}; {} written",
+        "backup {id} is {state} after {}: {}, {}, {}; {} written",
         span(started.elapsed().as_secs_f64()),
-        done.tables.len(),
-        all.records,
+        counted(done.tables.len(), "table"),
+        counted(all.records, "record"),
         size(all.bytes),
         size(all.written_bytes)
     ))?;
     if !done.gone.is_empty() {
-        output::line(format!("deleted meanwhile, and not in it: {}", done.gone.join(", ")))?;
+        output::line(format!("deleted during the backup and not included: {}", done.gone.join(", ")))?;
     }
     report_lacking(&done)
 }

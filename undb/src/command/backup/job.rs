@@ -16,12 +16,12 @@ use undb_spec::job::{KeepSpec, Order, RESTORED_BY, Report, Take, Target, Work};
 /// Ids that are named to somebody who asked for one that is not there.
 const OFFERED_MAX: usize = 5;
 
-/// Carry out an order of the operator; given again, it goes on
+/// Run or resume a backup or restore job for the Kubernetes operator
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// As JSON
+    /// Job description, as JSON
     order: String,
-    /// Where the result is written, as JSON; also that of a failure
+    /// File to which the result or failure is written, as JSON
     #[arg(long, value_name = "FILE")]
     report: PathBuf,
     #[command(flatten)]
@@ -47,7 +47,9 @@ pub async fn run(args: Args) -> Outcome {
 
 async fn carry_out(args: &Args) -> Outcome<Report> {
     let order: Order = serde_json::from_str(&args.order).map_err(|error| {
-        Failure::usage(format!("this undb cannot read the order ({error}); upgrade the ControlPlane's image"))
+        Failure::usage(format!(
+            "this undb version cannot parse the job description ({error}); upgrade the ControlPlane's image"
+        ))
     })?;
     let (client, pace) = (args.connect.client().await?, args.pace.pace());
     let (keys, place) = (&args.keys, &order.place);
@@ -83,7 +85,8 @@ async fn take(client: &Client, place: Place, order: &Order, how: &Take, pace: &P
         // Else its object would say that it can be restored.
         if !left.contains(&order.id) {
             return Err(Failure::invalid(format!(
-                "backup {} was pruned at once, since others are dated later; see to the clocks of the nodes",
+                "backup {} was pruned immediately because other backups have later timestamps; check \
+                 the clocks of the nodes",
                 order.id
             )));
         }
@@ -123,7 +126,8 @@ async fn check(client: &Client, place: Place, order: &Order, target: &Target) ->
         if names.len() != 1 {
             let (id, count) = (&order.id, names.len());
             return Err(Failure::invalid(format!(
-                "backup {id} has {count} tables, and spec.newName is for one; say which in spec.tables"
+                "backup {id} has {count} tables, but spec.newName applies to only one; select it in \
+                 spec.tables"
             )));
         }
         names = vec![name.clone()];
@@ -134,15 +138,19 @@ async fn check(client: &Client, place: Place, order: &Order, target: &Target) ->
         object["metadata"]["name"].as_str().map(String::from)
     };
     let there: Option<BTreeSet<String>> = all.iter().map(name_of).collect();
-    let there = there.ok_or_else(|| Failure::internal("the cluster describes a table without its name"))?;
+    let there = there.ok_or_else(|| Failure::internal("the cluster returned a table without a name"))?;
     for name in names.iter().filter(|name| there.contains(*name)) {
         // Whatever the reason: it may only have no route yet.
         let unknown = |error: undb_sdk::Error| {
-            Failure::new(Exit::Unavailable, format!("it is unknown whether table {name} is empty: {error}"))
+            Failure::new(
+                Exit::Unavailable,
+                format!("cannot determine whether table {name} is empty: {error}"),
+            )
         };
         if has_records(client, name).await.map_err(unknown)? {
             return Err(Failure::invalid(format!(
-                "table {name} has records, and a Restore overwrites nothing; write spec.newName, or delete the Table first"
+                "table {name} has records, and a Restore overwrites nothing; set spec.newName, or \
+                 delete the Table first"
             )));
         }
     }
@@ -170,7 +178,10 @@ async fn find(place: &Place, id: &str) -> Outcome<Done> {
     let whole = all.iter().rev().filter(|backup| matches!(backup.state, State::Whole(..)));
     let newest: Vec<&str> = whole.take(OFFERED_MAX).map(|backup| backup.id.as_str()).collect();
     let offer = match newest.is_empty() {
-        true => "it has none; those of a BackupSchedule lie in the folder NAMESPACE/NAME of its place".into(),
+        true => {
+            "it has no complete backups; a BackupSchedule stores its backups in the subfolder NAMESPACE/NAME"
+                .into()
+        }
         false => format!("its newest are {}", newest.join(", ")),
     };
     Err(Failure::new(Exit::NotFound, format!("{} has no backup {id}: {offer}", place.name())))

@@ -1,7 +1,7 @@
 //! `undb backup prune` and `undb backup delete`.
 
 use super::place::Keys;
-use crate::bytes_text::size;
+use crate::bytes_text::{counted, size};
 use crate::exit::{Exit, Outcome};
 use crate::output;
 use undb_backup::{Backup, Freed, Policy, State};
@@ -10,41 +10,41 @@ const EXAMPLES: &str = "\
 Examples:
   undb backup prune /mnt/backups --keep-last 3 --keep-daily 14 --keep-weekly 8 --dry-run
 
-A backup stays if any rule keeps it, and the newest always does. Backups of other tables or of
-another cluster are counted apart. Hours, days and weeks without a backup do not count.
-It may run while backups are taken. Unfinished ones stay: `undb backup delete` gives one up.";
+A backup is kept if any rule keeps it, and the newest backup is always kept. Backups of different
+tables or clusters are counted separately. Hours, days and weeks without a backup do not count.
+Pruning is safe while backups run. It keeps unfinished backups; use `undb backup delete` for them.";
 
-/// Delete the backups that a policy does not keep
+/// Delete backups according to a retention policy
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, group = clap::ArgGroup::new("policy").required(true).multiple(true))]
 pub struct PruneArgs {
-    /// A directory, or the URL of an object store
+    /// Backup location: a directory or an object store URL
     place: String,
-    /// Keep so many of the newest
+    /// Keep the newest N backups
     #[arg(long, value_name = "N", group = "policy")]
     keep_last: Option<usize>,
-    /// Keep the last of each of so many hours
+    /// Keep the last backup of each of N hours
     #[arg(long, value_name = "N", group = "policy")]
     keep_hourly: Option<usize>,
-    /// Keep the last of each of so many days (UTC)
+    /// Keep the last backup of each of N days (UTC)
     #[arg(long, value_name = "N", group = "policy")]
     keep_daily: Option<usize>,
-    /// Keep the last of each of so many weeks
+    /// Keep the last backup of each of N weeks
     #[arg(long, value_name = "N", group = "policy")]
     keep_weekly: Option<usize>,
-    /// Only say which would go
+    /// List the backups that would be deleted without deleting them
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
     keys: Keys,
 }
 
-/// Delete backups by name; what others share with them stays
+/// Delete backups by ID; files that other backups share are kept
 #[derive(Debug, clap::Args)]
 pub struct DeleteArgs {
-    /// A directory, or the URL of an object store
+    /// Backup location: a directory or an object store URL
     place: String,
-    /// Which; also unfinished and damaged ones
+    /// Backups to delete; they may be unfinished or corrupt
     #[arg(value_name = "ID", required = true)]
     ids: Vec<String>,
     #[command(flatten)]
@@ -67,7 +67,8 @@ pub async fn prune(args: PruneArgs) -> Outcome {
             if matches!(state, State::Unfinished(_)) {
                 let name = &args.place;
                 output::note(format_args!(
-                    "backup {id} is unfinished and stays; unless it runs, `undb backup delete {name} {id}` frees its room"
+                    "backup {id} is unfinished and was kept; if it is no longer running, free its space \
+                     with `undb backup delete {name} {id}`"
                 ));
             }
         }
@@ -75,7 +76,7 @@ pub async fn prune(args: PruneArgs) -> Outcome {
     }
     let ids = undb_backup::unwanted(&place, &policy).await?;
     ids.iter().try_for_each(|id| output::line(format!("backup {id} would be deleted")))?;
-    output::line(format!("{} backups would go; nothing was changed", ids.len()))?;
+    output::line(format!("{} would be deleted; nothing was changed", counted(ids.len(), "backup")))?;
     Ok(Exit::Ok)
 }
 
@@ -86,6 +87,6 @@ pub async fn delete(args: DeleteArgs) -> Outcome {
 
 fn report(freed: &Freed) -> Outcome {
     freed.backups.iter().try_for_each(|id| output::line(format!("backup {id} is deleted")))?;
-    output::line(format!("{} files with {} are removed", freed.files, size(freed.bytes)))?;
+    output::line(format!("removed {} ({})", counted(freed.files, "file"), size(freed.bytes)))?;
     Ok(Exit::Ok)
 }

@@ -2,7 +2,7 @@
 
 use super::place::Keys;
 use super::{pace, report_lacking};
-use crate::bytes_text::size;
+use crate::bytes_text::{counted, size};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use serde_json::{Value, json};
@@ -13,24 +13,24 @@ use undb_backup::{Backup, Error, State};
 /// More are counted, in a column.
 const NAMED_MAX: usize = 4;
 
-/// Show the backups of a place, oldest first
+/// List the backups in a location, oldest first
 #[derive(Debug, clap::Args)]
 pub struct ListArgs {
-    /// A directory, or the URL of an object store
+    /// Backup location: a directory or an object store URL
     place: String,
-    /// One JSON object a line, with all tables
+    /// Print one JSON object per line, with all table names
     #[arg(long)]
     json: bool,
     #[command(flatten)]
     keys: Keys,
 }
 
-/// Read backups back, every record, and check them
+/// Verify backups by reading every record
 #[derive(Debug, clap::Args)]
 pub struct VerifyArgs {
-    /// A directory, or the URL of an object store
+    /// Backup location: a directory or an object store URL
     place: String,
-    /// Which; none: all but those that are unfinished
+    /// Backups to verify [default: all finished backups]
     #[arg(value_name = "ID")]
     ids: Vec<String>,
     #[command(flatten)]
@@ -45,7 +45,7 @@ pub async fn list(args: ListArgs) -> Outcome {
     let shown: Vec<Value> = backups.iter().filter_map(describe).collect();
     if shown.is_empty() {
         output::note(format_args!(
-            "{} has no backups; give the place as `undb backup create` got it",
+            "{} has no backups; use the same location that you passed to `undb backup create`",
             args.place
         ));
     }
@@ -114,7 +114,7 @@ pub async fn verify(args: VerifyArgs) -> Outcome {
         ids.extend(undb_backup::list(&place).await?.into_iter().filter(has_ended).map(|backup| backup.id));
     }
     if ids.is_empty() {
-        return Err(Failure::new(Exit::NotFound, format!("{} has no backup that has ended", args.place)));
+        return Err(Failure::new(Exit::NotFound, format!("{} has no finished backup", args.place)));
     }
     let mut exit = Exit::Ok;
     for id in ids {
@@ -123,8 +123,8 @@ pub async fn verify(args: VerifyArgs) -> Outcome {
             Ok(done) => {
                 let all = done.size();
                 output::line(format!(
-                    "backup {id} is good: {} records, {}",
-                    all.records,
+                    "backup {id} is good: {}, {}",
+                    counted(all.records, "record"),
                     pace::speed(all.bytes, started)
                 ))?;
                 // Said, but no damage.

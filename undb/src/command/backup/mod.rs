@@ -17,23 +17,24 @@ use undb_sdk::ErrorCode;
 
 const EXAMPLES: &str = "\
 Examples:
-  undb backup create /mnt/backups --all             every table; writes only what has changed
+  undb backup create /mnt/backups --all             incremental backup of every table
   undb backup create s3://bucket/undb --table orders --rate 50Mi
   undb backup list /mnt/backups
-  undb backup verify /mnt/backups ID                reads all of it back
+  undb backup verify /mnt/backups ID                read and check every record
   undb backup prune /mnt/backups --keep-last 3 --keep-daily 14
   undb restore /mnt/backups ID --table orders --as orders-before
 
-A PLACE is a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. Object
-stores take their settings from the environment: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY,
-AWS_REGION, AWS_ENDPOINT, AWS_ALLOW_HTTP; GOOGLE_SERVICE_ACCOUNT; AZURE_STORAGE_ACCOUNT_NAME, ...
-Profiles in ~/.aws are not read. SSL_CERT_FILE names the authority of a server of your own.
+PLACE is the backup location: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
+az://CONTAINER/PREFIX. Object stores are configured by environment variables: AWS_ACCESS_KEY_ID,
+AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT, AWS_ALLOW_HTTP; GOOGLE_SERVICE_ACCOUNT;
+AZURE_STORAGE_ACCOUNT_NAME and others. Profiles in ~/.aws are not read. Set SSL_CERT_FILE to trust
+a private CA.
 
-Each shard is read as of one moment; different shards have different ones.
-With --encryption-key-file a backup is encrypted, and every command needs that file. Without it
-it is NOT, also where the stores are: who can read the place can read every record.";
+Each shard is a consistent snapshot, but different shards are read at different times.
+With --encryption-key-file the backup is encrypted, and every command needs that file. Without it
+the backup is NOT encrypted, even if the stores are: anyone who can read it can read every record.";
 
-/// Back tables up while they are used; list, verify and prune backups
+/// Create, list, verify and prune online backups
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -81,7 +82,7 @@ impl From<Error> for Failure {
 /// Names the tables that could not be read for a backup.
 fn report_lacking(done: &Done) -> Outcome {
     for Lacking { name, why } in &done.lacking {
-        output::line(format!("table {name} is NOT in it, since it could not be read: {why}"))?;
+        output::line(format!("table {name} is NOT in the backup, because it could not be read: {why}"))?;
     }
     Ok(if done.lacking.is_empty() { Exit::Ok } else { Exit::Partial })
 }

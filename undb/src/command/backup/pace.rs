@@ -14,16 +14,16 @@ const SAYS_EVERY_S: u64 = 5;
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Pace")]
 pub struct Flags {
-    /// Most bytes of keys and values a second, such as 50Mi; unset: as fast as it goes
+    /// Maximum bytes of keys and values per second, such as 50Mi [default: unlimited]
     #[arg(long, value_name = "BYTES")]
     rate: Option<ByteSize>,
-    /// Shards at once
+    /// Number of shards to process concurrently
     #[arg(long, default_value_t = 4, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     parallel: u16,
-    /// Give up when a shard has failed for so long
+    /// Give up when a shard has been failing for this long
     #[arg(long, default_value_t = 300, value_name = "SECONDS")]
     retry_for: u64,
-    /// Print no progress, only warnings
+    /// Print only warnings, not progress
     #[arg(long)]
     quiet: bool,
 }

@@ -8,7 +8,7 @@ use undb_keys::KeyFile;
 /// What opens encrypted backups.
 #[derive(Debug, clap::Args)]
 pub struct Keys {
-    /// File with keys, as `undb key new` makes it: the first encrypts a new backup, and any opens older ones
+    /// Key file from `undb key new`; the first key encrypts new backups, and any key can decrypt
     #[arg(long, value_name = "FILE", env = "UNDB_BACKUP_KEY_FILE")]
     encryption_key_file: Option<PathBuf>,
 }

@@ -2,54 +2,55 @@
 
 use super::place::Keys;
 use super::{pace, report_lacking, resumable};
+use crate::bytes_text::counted;
 use crate::connect::Connect;
-use crate::exit::{Exit, Outcome};
+use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use std::time::Instant;
-use undb_backup::{Restore, Restored};
+use undb_backup::{Place, Restore, Restored, State};
 
 const EXAMPLES: &str = "\
 Examples:
-  undb backup list /mnt/backups                                their ids
-  undb restore /mnt/backups ID                                 all its tables, under their names
+  undb backup list /mnt/backups                     list the backup IDs
+  undb restore /mnt/backups latest                  restore all tables of the newest backup
   undb restore /mnt/backups ID --table orders --as orders-before
   undb restore s3://bucket/undb ID --shards 64 --endpoint other:7380
 
-A table is made, or must be empty: a restore overwrites nothing. Let nobody use it before the
-command has ended well; until then it is not ready, and `undb status` says so. One that was cut off
-leaves some shards empty, and goes on with --resume.
-Records expire when they would have. Their versions are new.";
+A restore never overwrites data: each table is created, or must be empty. Do not use a table before
+the command has succeeded; until then `undb status` reports it as not ready. An interrupted restore
+leaves some shards empty; continue it with --resume and the backup's ID.
+Records keep their expiry times and get new versions.";
 
-/// Bring tables of a backup into this or another cluster
+/// Restore tables from a backup into this or another cluster
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// A directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX
+    /// Backup location: a directory or an object store URL
     place: String,
-    /// Of the backup
+    /// Backup ID, or `latest` for the newest finished backup
     id: String,
-    /// Only this table of it; may be given several times
+    /// Restore only this table; may be repeated
     #[arg(long, value_name = "NAME")]
     table: Vec<String>,
-    /// Give the one table this name
+    /// Restore a single table under this name
     #[arg(long = "as", value_name = "NAME")]
     name: Option<String>,
-    /// Make it with so many shards; unset: as its spec says, or more if it has outgrown that
+    /// Number of shards of the new table [default: as in its spec, or more if the data needs them]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1024))]
     shards: Option<u32>,
-    /// Make it on these stores
+    /// StoreCluster of the new table
     #[arg(long, value_name = "NAME")]
     store_cluster: Option<String>,
-    /// Make it with so many copies
+    /// Replication factor of the new table
     #[arg(long, value_name = "N")]
     replication: Option<u32>,
-    /// Go on with a restore that was cut off; all that the table has is compared with the backup first
+    /// Resume an interrupted restore; existing records are first compared with the backup
     #[arg(long)]
     resume: bool,
-    /// Do not read the backup beforehand; damage then ends the restore half way
+    /// Do not verify the backup first; corruption then stops the restore partway
     #[arg(long)]
     no_verify: bool,
-    /// Also where one table is from before Redis's hash tags and the other is not
+    /// Restore even if only one of the two tables predates support for Redis hash tags
     #[arg(long)]
     ignore_hash_tags: bool,
     #[command(flatten)]
@@ -63,7 +64,8 @@ pub struct Args {
 /// Restores.
 pub async fn run(args: Args) -> Outcome {
     let (place, started) = (args.keys.open(&args.place)?, Instant::now());
-    let (_, done) = undb_backup::find_whole(&place, &args.id).await?;
+    let id = if args.id == "latest" { latest(&place).await? } else { args.id };
+    let (_, done) = undb_backup::find_whole(&place, &id).await?;
     let client = args.connect.client().await?;
     let wanted = Restore {
         tables: args.table,
@@ -76,16 +78,31 @@ pub async fn run(args: Args) -> Outcome {
         skips_verify: args.no_verify,
         ignores_hash_tags: args.ignore_hash_tags,
     };
-    let how = "the restore is NOT whole; the same command with --resume goes on";
-    let restored = undb_backup::restore(&client, &place, &args.id, &wanted, &args.pace.pace()).await;
-    let restored = restored.map_err(|error| resumable(error, how))?;
+    let how = format!("the restore of backup {id} is NOT complete; run it again with this ID and --resume");
+    let restored = undb_backup::restore(&client, &place, &id, &wanted, &args.pace.pace()).await;
+    let restored = restored.map_err(|error| resumable(error, &how))?;
     for Restored { name, shards, tally } in &restored {
         output::line(format!(
-            "table {name} is restored, in {shards} shards: {} records written, {} were there, {} have expired since",
-            tally.written, tally.found, tally.expired
+            "table {name} is restored, in {}: {} written, {} already present, {} expired",
+            counted(shards, "shard"),
+            counted(tally.written, "record"),
+            tally.found,
+            tally.expired
         ))?;
     }
     let bytes = restored.iter().map(|table| table.tally.written_bytes).sum();
-    output::line(format!("backup {} is restored: {}", args.id, pace::speed(bytes, started)))?;
+    output::line(format!("backup {id} is restored: {}", pace::speed(bytes, started)))?;
     if wanted.tables.is_empty() { report_lacking(&done) } else { Ok(Exit::Ok) }
+}
+
+/// The ID of the newest finished backup. An unreadable backup counts too, so that a missing key or
+/// corruption fails the restore instead of silently selecting older data.
+async fn latest(place: &Place) -> Outcome<String> {
+    let mut backups = undb_backup::list(place).await?;
+    backups.retain(|backup| matches!(backup.state, State::Whole(..) | State::Unreadable(_)));
+    let Some(newest) = backups.pop() else {
+        return Err(Failure::new(Exit::NotFound, format!("{} has no finished backup", place.name())));
+    };
+    output::note(format_args!("the latest backup is {}", newest.id));
+    Ok(newest.id)
 }

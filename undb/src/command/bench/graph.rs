@@ -18,77 +18,78 @@ const SHARDS: u32 = 8;
 
 const EXAMPLES: &str = "\
 Examples:
-  undb bench graph --load --persons 10000 --data data2     into the table bench-graph
-  undb bench graph --check                                 is it balanced and compacted?
-  undb compact --all                                       compacts it
+  undb bench graph --load --persons 10000 --data data2     load the table bench-graph
+  undb bench graph --check                                 check that it is balanced and compacted
+  undb compact --all                                       compact it
   undb bench graph --persons 10000 --query go1,go2,go3 --returns small
   undb bench graph --persons 10000 --query match --bolt 127.0.0.1:7687 --concurrency 16 --json
-  undb bench graph --csv social --persons 10000            for `undb import graph`
+  undb bench graph --csv social --persons 10000            write files for `undb import graph`
 
-The network follows from --persons, --data and --seed: give the same ones when you load and when you
-measure. A person comes with 10 posts and comments, and some 36 edges.
-Without --bolt this process reads the stores as a proxy does, with no cache. With it the queries
-go as openCypher to any server that has the network and indexes on the property id of Person, Post
-and Comment. Two servers agree when `digest` in --json is the same for the same --count.
-Each of --concurrency workers asks again when it has its answer. docs/graph.md has the queries.";
+--persons, --data and --seed determine the network, so use the same values to load and to measure.
+Each person adds 10 posts and comments, and about 36 edges.
+Without --bolt, this process reads the stores directly, like a graph proxy without a cache. With
+--bolt, it sends openCypher to any server that holds the network and has indexes on the property
+`id` of Person, Post and Comment. Two servers returned the same results if `digest` in the --json
+output is equal for the same --count. Each worker sends its next query as soon as it has a result.
+docs/benchmarks/graph.md describes the queries.";
 
-/// Queries on a social network
+/// Benchmark graph queries on a generated social network
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 #[command(group = clap::ArgGroup::new("work").required(true).multiple(true).args(["query", "load", "csv", "check"]))]
 pub struct Args {
-    /// What to measure; several, separated by commas, one after the other
+    /// Comma-separated queries to measure, one after another
     #[arg(long, value_enum, value_delimiter = ',')]
     query: Vec<Query>,
-    /// Which properties an answer has
+    /// Properties that the queries return
     #[arg(long, value_enum, default_value = "ids")]
     returns: Returns,
-    /// Which edges are followed [default: reply-of for large properties, else knows]
+    /// Edge type to traverse [default: reply-of for large properties, otherwise knows]
     #[arg(long, value_enum)]
     over: Option<Over>,
-    /// Write the network into the table first, which is made if it is not there
+    /// Load the network first, creating the table if necessary
     #[arg(long)]
     load: bool,
-    /// Shards of a table that --load makes [default: 8]
+    /// Number of shards of a table that --load creates [default: 8]
     #[arg(long, requires = "load", value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1024))]
     shards: Option<u32>,
     /// Write the network as CSV files with a mapping; needs no cluster
     #[arg(long, value_name = "DIR", conflicts_with_all = ["query", "load", "check"])]
     csv: Option<PathBuf>,
-    /// End with code 13 unless the table is balanced and compacted; without it that is only said
+    /// Exit with code 13, instead of warning, unless the table is balanced and compacted
     #[arg(long)]
     check: bool,
-    /// The size of the network
+    /// Number of persons in the network
     #[arg(long, default_value_t = 1000, value_name = "N", value_parser = clap::value_parser!(u64).range(2..=1_000_000_000))]
     persons: u64,
-    /// The sizes of its values
+    /// Data set, which determines the value sizes
     #[arg(long, value_enum, default_value = "data1")]
     data: Mix,
-    /// The network and the queries follow from it
+    /// Random seed for the network and the queries
     #[arg(long, default_value_t = 1, value_name = "N")]
     seed: u64,
-    /// Queries under way at once
+    /// Number of concurrent queries
     #[arg(long, default_value_t = 4, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=10_000))]
     concurrency: u16,
-    /// Seconds of queries that do not count, before each measurement
+    /// Warm-up time before each measurement
     #[arg(long, default_value_t = 3, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(..=86_400))]
     warm_up: u64,
-    /// Seconds of each measurement [default: 10, or until --count is reached]
+    /// Duration of each measurement [default: 10, or until --count is reached]
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     duration: Option<u64>,
-    /// End each measurement after so many queries
+    /// End each measurement after N queries
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     count: Option<u64>,
-    /// Ask this server in openCypher, without TLS
+    /// Send openCypher queries to this Bolt server, without TLS
     #[arg(long, value_name = "HOST:PORT", requires = "query")]
     bolt: Option<String>,
-    /// Log in there as this user; the password is the token (--token-file, UNDB_TOKEN)
+    /// Bolt user name; the token (--token-file, UNDB_TOKEN) is the password
     #[arg(long, value_name = "NAME", requires = "bolt")]
     bolt_user: Option<String>,
-    /// The table; with --bolt, the database, which Neo4j calls neo4j
+    /// Table name; with --bolt, the database name (neo4j for Neo4j)
     #[arg(long, default_value = TABLE, value_name = "NAME")]
     table: String,
-    /// A JSON object for each query, a line each
+    /// Print one JSON object per query
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -128,7 +129,8 @@ pub async fn run(args: Args) -> Outcome {
         let mut object = serde_json::to_value(&report).map_err(Failure::internal)?;
         object["doubts"] = doubts.clone().into();
         output::line(if args.json { object.to_string() } else { report.row() })?;
-        let said = |error| format!("{} of {} failed, one of them: {error}", report.errors, report.query);
+        let said =
+            |error| format!("{} of the {} queries failed, for example: {error}", report.errors, report.query);
         failed = report.error.as_ref().map(said).or(failed);
     }
     failed.map_or(Ok(Exit::Ok), |why| Err(Failure::new(Exit::Partial, why)))
@@ -149,7 +151,7 @@ async fn load(args: &Args, social: Social) -> Outcome<()> {
     bar.finish_and_clear();
     let (rows, table) = (loaded.map_err(unavailable)?, &args.table);
     output::note(format_args!(
-        "{rows} vertices and edges in {:.1} s; `undb delete table {table} --now` removes them",
+        "loaded {rows} vertices and edges in {:.1} s; `undb delete table {table} --now` removes them",
         began.elapsed().as_secs_f64()
     ));
     Ok(())
@@ -160,7 +162,7 @@ async fn doubts(args: &Args) -> Outcome<Vec<String>> {
     let client = args.connect.client().await?;
     match client.table(&args.table).await.map_err(Failure::from) {
         Err(failure) if failure.exit == Exit::NotFound => {
-            let why = format!("table {} does not exist; --load makes it", args.table);
+            let why = format!("table {} does not exist; --load creates it", args.table);
             return Err(Failure::new(Exit::NotFound, why));
         }
         there => drop(there?),
@@ -168,13 +170,16 @@ async fn doubts(args: &Args) -> Outcome<Vec<String>> {
     let doubts: Vec<String> = match check(&client.admin(), &args.table).await {
         Ok(doubts) => doubts.iter().map(ToString::to_string).collect(),
         Err(error) if args.check => return Err(error.into()),
-        Err(error) => vec![format!("balance and compaction are not known: {error}")],
+        Err(error) => vec![format!("cannot check balance and compaction: {error}")],
     };
-    doubts.iter().for_each(|doubt| output::note(format_args!("not at rest: {doubt}")));
+    doubts.iter().for_each(|doubt| output::note(format_args!("not in a steady state: {doubt}")));
     if doubts.is_empty() {
         output::note(format_args!("table {} is balanced and compacted", args.table));
     } else if args.check {
-        return Err(Failure::new(Exit::Unhealthy, "figures would not be those of a table at rest"));
+        return Err(Failure::new(
+            Exit::Unhealthy,
+            "the table is not balanced and compacted, so results would not be representative",
+        ));
     }
     Ok(doubts)
 }
@@ -197,8 +202,9 @@ async fn asked(args: &Args, social: Social) -> Outcome<Arc<dyn Asked>> {
     let graph = Direct::open(table).await.map_err(unavailable)?;
     if !graph.has(social).await.map_err(unavailable)? {
         let (table, persons) = (&args.table, social.persons);
-        let why =
-            format!("table {table} has no network of {persons} persons; give the --persons of its --load");
+        let why = format!(
+            "table {table} has no network of {persons} persons; use the same --persons as with --load"
+        );
         return Err(Failure::invalid(why));
     }
     Ok(Arc::new(graph))

@@ -2,6 +2,7 @@
 
 mod graph;
 
+use crate::bytes_text::counted;
 use crate::connect::OnTable;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
@@ -18,16 +19,16 @@ Examples:
   undb bench kv --workload load --value-size 4096 --keys 100000
   undb bench kv --workload a --value-size 4096 --keys 100000 --threads 32 --duration 60
   undb bench kv --workload load --keys 10000000 --duration 20 --shards 64
-  undb bench kv --workload b --rate 5000 --json      latencies at 5,000 requests a second
+  undb bench kv --workload b --rate 5000 --json      latency at 5,000 requests per second
 
-Workloads (YCSB): a 50% reads 50% updates, b 95/5, c reads only, f 50% read-modify-write, load
-inserts every key once. Keys are drawn by a scrambled zipf distribution (0.99).
-Half of the time a closed loop finds the throughput, half of it an open loop measures latencies at
---rate (without it: 70% of the throughput). There a request's latency begins when it was due, so a
-stall counts for every request that it delayed. WA and SA are bytes written and held for each byte
-of keys and values, per replica, from the stores' own counters.";
+YCSB workloads: a is 50% reads and 50% updates, b is 95% reads, c is read-only, f is 50%
+read-modify-write, and load inserts every key once. Keys follow a scrambled Zipf(0.99) distribution.
+The first half of the run is a closed loop that measures throughput. The second half is an open loop
+that measures latency at --rate, from the time at which each request was due, so a stall counts for
+every request that it delayed. WA and SA are write and space amplification per replica, taken from
+the stores' own counters.";
 
-/// Measure throughput and latencies
+/// Measure the throughput and latency of a running cluster
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -44,38 +45,39 @@ enum Command {
     Graph(graph::Args),
 }
 
-/// Key-value workloads
+/// Run a YCSB key-value workload
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct KvArgs {
-    /// a, b, c, f or load
+    /// YCSB workload
     #[arg(long, value_enum, default_value = "a")]
     workload: Workload,
-    /// Bytes of a value
+    /// Size of each value
     #[arg(long, default_value_t = 4096, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..=16_777_216))]
     value_size: u64,
-    /// Records
+    /// Number of records
     #[arg(long, default_value_t = 10_000, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     keys: u64,
-    /// Requests under way at once
+    /// Number of concurrent requests
     #[arg(long, default_value_t = 16, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=10_000))]
     threads: u64,
-    /// Seconds of both loops together [default: 30]; `load` ends then or with its keys, without it only with its keys
+    /// Total duration [default: 30; `load` runs until all keys are inserted]
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     duration: Option<u64>,
-    /// Make a hash table of so many shards and measure that; it stays, and is called bench-N unless --table names it
+    /// Create and measure a hash table with N shards, named bench-N unless --table is set; it is kept
+    /// afterwards
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1024))]
     shards: Option<u32>,
-    /// Requests a second in the open loop
+    /// Requests per second while measuring latency [default: 70% of the measured throughput]
     #[arg(long, value_name = "N")]
     rate: Option<PerSecond>,
-    /// The records are there already: do not load them first
+    /// Skip loading, because the records already exist
     #[arg(long)]
     no_load: bool,
-    /// Everything that is random comes from it
+    /// Random seed
     #[arg(long, default_value_t = 1, value_name = "N")]
     seed: u64,
-    /// One JSON object
+    /// Print one JSON object
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -92,7 +94,7 @@ impl FromStr for PerSecond {
     fn from_str(text: &str) -> Result<Self, String> {
         match text.parse::<f64>() {
             Ok(rate) if rate.is_finite() && rate > 0.0 => Ok(Self(rate)),
-            _ => Err("write requests a second, above 0".into()),
+            _ => Err("expected a number of requests per second greater than 0".into()),
         }
     }
 }
@@ -111,7 +113,8 @@ async fn kv(args: KvArgs) -> Outcome {
     if let Some(shards) = args.shards {
         undb_load::make_table(&client.admin(), &name, shards).await?;
         output::note(format_args!(
-            "table {name} has {shards} shards; `undb delete table {name} --now` removes it"
+            "table {name} has {}; `undb delete table {name} --now` removes it",
+            counted(shards, "shard")
         ));
     }
     let table = client.table(&name).await?;
@@ -135,7 +138,7 @@ async fn kv(args: KvArgs) -> Outcome {
     let report = report.map_err(|e| Failure::new(Exit::Unavailable, e))?;
     let tried = report.write.count + report.errors;
     if plan.workload == Workload::Load && tried < plan.keys {
-        output::note(format_args!("the time was over after {tried} of {} keys", plan.keys));
+        output::note(format_args!("--duration elapsed after {tried} of {} keys", plan.keys));
     }
     if args.json {
         output::line(serde_json::to_string(&report).map_err(Failure::internal)?)?;
@@ -146,7 +149,7 @@ async fn kv(args: KvArgs) -> Outcome {
     match &report.error {
         Some(error) => Err(Failure::new(
             Exit::Partial,
-            format!("{} requests failed, one of them: {error}", report.errors),
+            format!("{} failed, for example: {error}", counted(report.errors, "request")),
         )),
         None => Ok(Exit::Ok),
     }

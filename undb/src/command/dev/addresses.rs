@@ -40,7 +40,8 @@ impl Addresses {
             let resolved = resolve(flag, address).await?;
             if args.token_file.is_none() && resolved.iter().any(|a| !a.ip().is_loopback()) {
                 return Err(Failure::usage(format!(
-                    "{flag} {address} can be reached from other machines, and without a token everybody there could read and write; give --token-file FILE, or listen on 127.0.0.1"
+                    "{flag} {address} is reachable from other machines, and without a token anyone \
+                     could read and write; give --token-file FILE, or listen on 127.0.0.1"
                 )));
             }
             // Held until all are bound, so that two of them on one port are found out too.
@@ -49,7 +50,7 @@ impl Addresses {
         let api = resolve("--api", &args.api).await?;
         if api.iter().any(|a| a.ip().is_unspecified() && a.port() == 0) {
             return Err(Failure::usage(
-                "--api on all interfaces needs a port of its own; write for example 0.0.0.0:7380",
+                "--api needs an explicit port when it listens on all interfaces, for example 0.0.0.0:7380",
             ));
         }
         let api_advertise = api.first().filter(|a| a.ip().is_unspecified()).map(|a| match a {
@@ -70,9 +71,9 @@ impl Addresses {
 
 async fn resolve(flag: &str, address: &str) -> Outcome<Vec<SocketAddr>> {
     let refuse = |why: String| {
-        Failure::usage(format!("{flag} {address}: {why}; write HOST:PORT, for example 127.0.0.1:7380"))
+        Failure::usage(format!("{flag} {address}: {why}; expected HOST:PORT, for example 127.0.0.1:7380"))
     };
     let found: Vec<SocketAddr> =
         tokio::net::lookup_host(address).await.map_err(|e| refuse(e.to_string()))?.collect();
-    if found.is_empty() { Err(refuse("it names no address".into())) } else { Ok(found) }
+    if found.is_empty() { Err(refuse("the name does not resolve to an address".into())) } else { Ok(found) }
 }

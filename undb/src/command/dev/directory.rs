@@ -27,8 +27,11 @@ impl Directory {
     pub fn open(path: &Path, stores: Option<u32>) -> Outcome<Self> {
         let fs = OsFs::new(path);
         let failed = |e: std::io::Error| {
-            let why = if path.is_file() { "a file of this name is there".into() } else { e.to_string() };
-            Failure::local(format!("cannot make the directory {}: {why}; give --dir another", path.display()))
+            let why = if path.is_file() { "a file with this name exists".into() } else { e.to_string() };
+            Failure::local(format!(
+                "cannot create the directory {}: {why}; choose another with --dir",
+                path.display()
+            ))
         };
         refuse_foreign(path)?;
         undb_vfs::create_dir(&fs, path).map_err(failed)?;
@@ -55,10 +58,13 @@ fn refuse_foreign(path: &Path) -> Outcome<()> {
     if path.join("dev.json").exists() || entries.all(|entry| entry.is_ok_and(|e| begun(&e.file_name()))) {
         return Ok(());
     }
-    let what =
-        if path.join("identity.json").exists() { "is that of a single role" } else { "holds other files" };
+    let what = if path.join("identity.json").exists() {
+        "is the data directory of a single role"
+    } else {
+        "holds other files"
+    };
     Err(Failure::local(format!(
-        "{} {what}; give --dir a directory that is empty or was made by `undb dev`",
+        "{} {what}; set --dir to an empty directory or to one that `undb dev` created",
         path.display()
     )))
 }
@@ -69,7 +75,7 @@ fn in_use(path: &Path, error: &std::io::Error) -> Failure {
         Some(locked) => {
             let holder = locked.pid.map_or("another process".into(), |pid| format!("process {pid}"));
             Failure::local(format!(
-                "{} is in use by {holder}; stop it, or give --dir another directory",
+                "{} is in use by {holder}; stop that process, or choose another directory with --dir",
                 path.display()
             ))
         }
@@ -84,10 +90,11 @@ fn read(file: &Path) -> Outcome<Option<Layout>> {
         Err(e) => return Err(Failure::file(file, &e)),
     };
     let layout: Layout = serde_json::from_str(&text)
-        .map_err(|e| Failure::new(Exit::Corrupt, format!("{} is damaged: {e}", file.display())))?;
+        .map_err(|e| Failure::new(Exit::Corrupt, format!("{} is corrupt: {e}", file.display())))?;
     if layout.format_version > FORMAT_VERSION {
         return Err(Failure::local(format!(
-            "{} has format version {}, this build knows up to {FORMAT_VERSION}; start the build that wrote it, or a newer one",
+            "{} has format version {}, but this build supports only up to {FORMAT_VERSION}; use the \
+             build that wrote it, or a newer one",
             file.display(),
             layout.format_version
         )));
@@ -98,7 +105,8 @@ fn read(file: &Path) -> Outcome<Option<Layout>> {
 fn count(path: &Path, known: Option<u32>, wanted: Option<u32>) -> Outcome<u32> {
     match (known, wanted) {
         (Some(known), Some(wanted)) if wanted < known => Err(Failure::usage(format!(
-            "--stores {wanted}: {} has {known} stores with data; give {known} or more, or another --dir",
+            "--stores {wanted}: {} already has {known} stores with data; use {known} or more, or \
+             another --dir",
             path.display()
         ))),
         (known, wanted) => Ok(wanted.or(known).unwrap_or(STORES_DEFAULT)),
@@ -132,7 +140,7 @@ mod tests {
         let failure = Directory::open(other.path(), None).err().expect("foreign");
         assert!(failure.message.contains("holds other files"), "{failure:?}");
         let failure = Directory::open(&other.path().join("photo.jpg"), None).err().expect("a file");
-        assert!(failure.message.contains("a file of this name is there"), "{failure:?}");
+        assert!(failure.message.contains("a file with this name exists"), "{failure:?}");
     }
 
     #[test]

@@ -23,8 +23,9 @@ pub fn way_back(directory: &Directory, member: &Member<'_>) -> Outcome<Option<St
     let dir = directory.path.display();
     if !has("metadata.sqlite") {
         return Err(Failure::local(format!(
-            "{dir} has stores, but neither their metadata (control/meta) nor its cold backup (metadata.sqlite). Put \
-             one of the two back, or rebuild metadata from the stores (docs/recovery.md); their data is untouched"
+            "{dir} has stores, but neither their metadata (control/meta) nor its SQL copy \
+             (metadata.sqlite). Restore one of the two, or rebuild the metadata from the stores \
+             (docs/operate/disaster-recovery.md). The stores' data is untouched"
         )));
     }
     // A string of JSON is one of TOML too.
@@ -38,7 +39,7 @@ pub fn way_back(directory: &Directory, member: &Member<'_>) -> Outcome<Option<St
     let file = directory.path.join("recover.toml");
     std::fs::write(&file, config).map_err(|error| Failure::file(&file, &error))?;
     Ok(Some(format!(
-        "{dir} has lost its metadata. While this waits, rebuild it from another terminal:\n  \
+        "{dir} has lost its metadata. Leave this process running, and rebuild it from another terminal:\n  \
          undb meta recover --config {} --yes --reason dev",
         file.display()
     )))
@@ -64,7 +65,7 @@ mod tests {
 
         put("store-2/identity.json");
         let failure = way_back(&directory, &member).expect_err("there is no backup");
-        assert!(failure.message.contains("docs/recovery.md"), "{failure:?}");
+        assert!(failure.message.contains("docs/operate/disaster-recovery.md"), "{failure:?}");
 
         put("metadata.sqlite");
         let said = way_back(&directory, &member).expect("there is one").expect("a way");

@@ -21,6 +21,7 @@ mod lost;
 mod start;
 mod storage;
 
+use crate::bytes_text::counted;
 use crate::command::run::LogFlags;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
@@ -36,7 +37,7 @@ const EXAMPLES: &str = "\
 Examples:
   undb dev                                   three stores on 127.0.0.1, data in ./undb-data
   undb dev --dir /tmp/try --stores 5
-  undb dev --tables default,sessions         redis://localhost:7379/1 is the table `sessions`
+  undb dev --tables default,sessions         redis://localhost:7379/1 selects the table `sessions`
   undb dev --api 0.0.0.0:7380 --token-file token
 
 Then, in another terminal:
@@ -46,44 +47,46 @@ Then, in another terminal:
   curl --json '{\"query\": \"CREATE (n:Hello) RETURN n\"}' http://127.0.0.1:7382/v1/graphs/graph/cypher
   undb status
 
-Data is kept across restarts; Ctrl-C ends it in order, twice at once. UNDB_LOG=info shows what it
-does.";
+Data is kept across restarts. Ctrl-C shuts down gracefully, and a second Ctrl-C exits immediately.
+Set UNDB_LOG=info for more log output.";
 
-/// Run a whole cluster in this process, for development and first steps
+/// Run a complete cluster in one process, for development and evaluation
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Where data is kept
+    /// Data directory
     #[arg(long, default_value = "./undb-data", value_name = "DIR")]
     pub dir: PathBuf,
-    /// Address of the API: what clients take as --endpoint
+    /// Listen address of the API, which clients pass as --endpoint
     #[arg(long, default_value = "127.0.0.1:7380", value_name = "HOST:PORT")]
     pub api: String,
-    /// Address of the Redis protocol
+    /// Listen address for Redis clients
     #[arg(long, default_value = "127.0.0.1:7379", value_name = "HOST:PORT")]
     pub resp: String,
-    /// Address of HTTP: keys, /metrics, /healthz, /readyz
+    /// Listen address for the HTTP API, /metrics, /healthz and /readyz
     #[arg(long, default_value = "127.0.0.1:7381", value_name = "HOST:PORT")]
     pub http: String,
-    /// Address of Bolt, for Neo4j's drivers [default: 127.0.0.1:7687; a free port if that of --api is not 7380]
+    /// Listen address for Bolt (Neo4j drivers) [default: 127.0.0.1:7687, or a free port if the --api port is
+    /// not 7380]
     #[arg(long, value_name = "HOST:PORT")]
     pub bolt: Option<String>,
-    /// Address of HTTP for graphs [default: 127.0.0.1:7382; a free port if that of --api is not 7380]
+    /// Listen address for the graph HTTP API [default: 127.0.0.1:7382, or a free port if the --api port is
+    /// not 7380]
     #[arg(long, value_name = "HOST:PORT")]
     pub graph_http: Option<String>,
-    /// Number of stores; may grow later, not shrink [default: 3, or as before]
+    /// Number of stores; can be increased later but not reduced [default: 3, or the previous number]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=16))]
     pub stores: Option<u32>,
-    /// Tables by their number in the Redis protocol, made where they are not there; others go by name
+    /// Tables to create if missing, in the order of their Redis database numbers
     #[arg(long, value_name = "NAME", value_delimiter = ',', default_value = "default", value_parser = table_name)]
     pub tables: Vec<String>,
-    /// File with the token that every client must give; needed for addresses beyond this machine
+    /// File with the token that clients must present; required for non-loopback addresses
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// File with the token for administrators, for all but Redis and HTTP; without it the clients' does
+    /// File with the administrator token, not valid for Redis or HTTP [default: the client token]
     #[arg(long, value_name = "FILE", requires = "token_file")]
     pub admin_token_file: Option<PathBuf>,
-    /// File with the keys that encrypt the stores and metadata, from their first start on; `undb key new` makes it
+    /// Key file from `undb key new` that encrypts the stores and metadata; set it from the first start
     #[arg(long, value_name = "FILE")]
     pub encryption_key_file: Option<PathBuf>,
     #[command(flatten)]
@@ -130,7 +133,7 @@ pub async fn run(args: Args) -> Outcome {
     let starting = start::start(&args, &addresses, &directory);
     let cluster = tokio::select! {
         started = starting => started?,
-        () = signal.begun() => return Err(Failure::new(Exit::Interrupted, "ended while starting")),
+        () = signal.begun() => return Err(Failure::new(Exit::Interrupted, "interrupted during startup")),
     };
     announce(&cluster, &args)?;
     let failed = tokio::select! {
@@ -163,8 +166,8 @@ fn announce(cluster: &Cluster, args: &Args) -> Outcome<()> {
     };
     let port = cluster.resp.rsplit(':').next().unwrap_or_default();
     output::line(format!(
-        "{} stores, data in {}; try in another terminal:\n  {program} kv put hello world{client}\n  {program} kv get hello{client}\n  {program} status{admin}\n  redis-cli -p {port} get hello\n  {program} apply -f examples/{admin}",
-        cluster.stores(),
+        "{}, data in {}; try in another terminal:\n  {program} kv put hello world{client}\n  {program} kv get hello{client}\n  {program} status{admin}\n  redis-cli -p {port} get hello\n  {program} apply -f examples/{admin}",
+        counted(cluster.stores(), "store"),
         args.dir.display(),
     ))?;
     output::line(format!(

@@ -179,7 +179,7 @@ fn key_file_of_metadata(args: &Args, directory: &Directory) -> Outcome<Option<st
     let dir = directory.path.join("control/meta");
     let is_known = args.encryption_key_file.is_some() && dir.join("identity.json").exists();
     if is_known && undb_server::meta::encryption_of(&dir).map_err(server_failed)?.is_none() {
-        output::note(format_args!("{} was begun without a key, and stays in the clear", dir.display()));
+        output::note(format_args!("{} was created without a key and remains unencrypted", dir.display()));
         return Ok(None);
     }
     Ok(args.encryption_key_file.clone())
@@ -257,8 +257,10 @@ fn set_aside(dir: &std::path::Path, name: &str) {
     let free = (1..).map(|n| dir.with_extension(format!("removed-{n}"))).find(|path| !path.exists());
     let Some(aside) = free else { return };
     output::note(match std::fs::rename(dir, &aside) {
-        Ok(()) => format!("{name} was removed; what it had is in {}", aside.display()),
-        Err(error) => format!("{name} was removed; move its directory away: {error}"),
+        Ok(()) => format!("{name} was removed; its data was moved to {}", aside.display()),
+        Err(error) => format!(
+            "{name} was removed, but its directory could not be renamed; move it away manually: {error}"
+        ),
     });
 }
 
@@ -342,7 +344,7 @@ impl Patience {
 
 async fn table_is_ready(admin: &Admin, name: &str) -> Result<(), String> {
     let objects = admin.get("tables", name, "").await.map_err(|e| e.to_string())?;
-    let Some(json) = objects.first() else { return Err(format!("the table `{name}` is not there yet")) };
+    let Some(json) = objects.first() else { return Err(format!("the table `{name}` does not exist yet")) };
     let object: serde_json::Value = serde_json::from_str(json).map_err(|e| e.to_string())?;
     let status = &object["status"];
     if status["ready"].as_bool() == Some(true) {
@@ -355,8 +357,8 @@ async fn table_is_ready(admin: &Admin, name: &str) -> Result<(), String> {
 fn refuse_ended(parts: &[Part]) -> Outcome<()> {
     let ended = parts.iter().find_map(|part| Some((&part.name, part.ended.borrow().clone()?)));
     let Some((name, result)) = ended else { return Ok(()) };
-    let reason = result.err().unwrap_or_else(|| "without a reason".into());
-    Err(Failure::local(format!("{name} ended: {reason}")))
+    let reason = result.err().unwrap_or_else(|| "no reason given".into());
+    Err(Failure::local(format!("{name} stopped: {reason}")))
 }
 
 impl Cluster {
@@ -370,8 +372,8 @@ impl Cluster {
         let parts = self.stores.iter().chain([&self.proxy, &self.graph, &self.control]);
         let ends = parts.map(|part| Box::pin(async move { (part.name.clone(), part.ended().await) }));
         let ((name, result), _, _) = select_all(ends).await;
-        let reason = result.err().unwrap_or_else(|| "without a reason".into());
-        Failure::local(format!("{name} ended: {reason}"))
+        let reason = result.err().unwrap_or_else(|| "no reason given".into());
+        Failure::local(format!("{name} stopped: {reason}"))
     }
 
     /// Ends what clients use first and what stores need last.

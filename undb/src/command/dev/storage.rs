@@ -5,21 +5,21 @@ use undb_spec::ByteSize;
 use undb_store::StorageConfig;
 
 #[derive(Debug, clap::Args)]
-#[command(next_help_heading = "Storage (give the same at every start)")]
+#[command(next_help_heading = "Storage (use the same values at every start)")]
 pub struct StorageFlags {
-    /// Keep the stores' logs below this directory (storage.log)
+    /// Parent directory for the stores' logs (storage.log)
     #[arg(long, value_name = "DIR")]
     storage_log: Option<PathBuf>,
-    /// Keep values that have left the logs below this directory (storage.values)
+    /// Parent directory for values moved out of the logs (storage.values)
     #[arg(long, value_name = "DIR")]
     storage_values: Option<PathBuf>,
-    /// Cache index blocks and values below this directory (storage.cache)
+    /// Parent directory for the disk cache of index blocks and values (storage.cache)
     #[arg(long, value_name = "DIR")]
     storage_cache: Option<PathBuf>,
-    /// Size of each store's cache there
+    /// Size of each store's disk cache
     #[arg(long, value_name = "SIZE", default_value = "256Mi")]
     storage_cache_size: ByteSize,
-    /// Keep each store's data in one file of this size, as on a block device (storage.device)
+    /// Keep each store's data in one file of this size, like a block device (storage.device)
     #[arg(long, value_name = "SIZE", conflicts_with_all = ["storage_log", "storage_values"])]
     storage_device: Option<ByteSize>,
 }

@@ -9,6 +9,7 @@ use super::progress::Progress;
 use super::row::{Rejected, Row};
 use super::sort::{Run, Sorter};
 use super::source::Source;
+use crate::bytes_text::counted;
 use crate::exit::{Exit, Failure, Outcome};
 use bytes::Bytes;
 use std::path::PathBuf;
@@ -93,7 +94,8 @@ impl Bulk {
         if bytes > quota.bytes() {
             let size = crate::bytes_text::size(bytes);
             return Err(Failure::invalid(format!(
-                "the rows have {size}, and the table's quota is {quota}; nothing was loaded. Raise spec.quota.bytes"
+                "the rows total {size}, which exceeds the table's quota of {quota}; nothing was loaded. \
+                 Raise spec.quota.bytes"
             )));
         }
         sorted.go_to(start).map_err(|e| self.failed(&e))
@@ -149,8 +151,10 @@ impl Bulk {
             }
             if failing.get_or_insert_with(Instant::now).elapsed() > self.retry_for {
                 let seconds = self.retry_for.as_secs();
-                let message =
-                    format!("no progress for {seconds}s: {error}; the same command goes on with this shard");
+                let message = format!(
+                    "no progress for {seconds}s: {error}; run the same command again to resume at \
+                     this shard"
+                );
                 return Err(Failure::new(Exit::Unavailable, message));
             }
             progress.say(&format!("{error}; trying this shard again"));
@@ -177,7 +181,7 @@ impl Bulk {
             rows += 1;
         }
         loader.commit(self.ttl).await?;
-        Ok(Loaded { words: format!("shard {shard}: {rows} records installed"), last_key })
+        Ok(Loaded { words: format!("shard {shard}: {} loaded", counted(rows, "record")), last_key })
     }
 
     async fn compare(
@@ -215,12 +219,12 @@ impl Bulk {
             last_key = there.key.clone();
             if !self.expires_as_wanted(there.expire_at_ms, expire_at_ms, now_ms) {
                 return Err(Stop::Final(Failure::invalid(format!(
-                    "shard {shard} has these records with another expiry, which --bulk does not change. \
-                     Give the --ttl of the first run, or import without --bulk"
+                    "shard {shard} already has these records with another expiry time, which --bulk \
+                     cannot change. Use the same --ttl as in the first run, or import without --bulk"
                 ))));
             }
         }
-        Ok(Loaded { words: format!("shard {shard} has its records already"), last_key })
+        Ok(Loaded { words: format!("shard {shard} is already loaded"), last_key })
     }
 
     /// One batch after the other, so that after any interruption the shard again ends with a row, and has all before it.
@@ -251,7 +255,7 @@ impl Bulk {
             }
             last_key = records.last().map_or(last_key, |record| record.key.clone());
         }
-        let words = format!("shard {shard} had its first records: {rows} more written through its log");
+        let words = format!("shard {shard} was partly loaded: {rows} more written through its log");
         Ok(Loaded { words, last_key })
     }
 
@@ -306,7 +310,10 @@ impl Bulk {
     }
 
     fn failed(&self, error: &std::io::Error) -> Failure {
-        Failure::local(format!("sorting in {}: {error}; --sort-dir names another place", self.dir.display()))
+        Failure::local(format!(
+            "cannot sort in {}: {error}; choose another directory with --sort-dir",
+            self.dir.display()
+        ))
     }
 }
 
@@ -316,8 +323,8 @@ fn has_expired(table: &Table, record: &BulkRecord) -> bool {
 
 fn has_others(shard: u64) -> Stop {
     Stop::Final(Failure::invalid(format!(
-        "shard {shard} has other records, and --bulk is for empty ones; those before it in key order are loaded. \
-         Import without --bulk, or into a new table"
+        "shard {shard} has other records, but --bulk requires empty shards; the shards before it in key \
+         order are loaded. Import without --bulk, or into a new table"
     )))
 }
 
@@ -326,7 +333,7 @@ fn record(row: Row, partitioning: Partitioning) -> Result<BulkRecord, Rejected> 
     let key = row.key.encode(partitioning).map_err(|error| rejected(error.to_string()))?;
     if row.value.len() > VALUE_BYTES_MAX {
         return Err(rejected(format!(
-            "{} bytes of a value are too many; at most {VALUE_BYTES_MAX} fit",
+            "the value has {} bytes; the limit is {VALUE_BYTES_MAX}",
             row.value.len()
         )));
     }

@@ -43,7 +43,7 @@ impl Checkpoint {
             Err(e) => return Err(Failure::file(path, &e)),
         };
         let refuse = |why: String| {
-            let how = "give --restart to begin anew, or --checkpoint with another file";
+            let how = "use --restart to start over, or use --checkpoint with another file";
             Err(Failure::new(Exit::Invalid, format!("checkpoint {}: {why}; {how}", path.display())))
         };
         let found: Self = match serde_json::from_str(&text) {
@@ -51,7 +51,10 @@ impl Checkpoint {
             Err(e) => return refuse(format!("cannot be read: {e}")),
         };
         if found.format_version != FORMAT_VERSION {
-            return refuse(format!("is of format {}, this is {FORMAT_VERSION}", found.format_version));
+            return refuse(format!(
+                "has format version {}, but this build uses {FORMAT_VERSION}",
+                found.format_version
+            ));
         }
         // Nothing was done: the next attempt may be another one, as after a slip in the name of a column.
         if found.offset == 0 {
@@ -62,7 +65,7 @@ impl Checkpoint {
         }
         let now = sample(file, found.offset).map_err(|e| Failure::file(file, &e))?;
         if now != Some(found.sample) {
-            return refuse(format!("{} has changed since", file.display()));
+            return refuse(format!("{} has changed since the checkpoint was written", file.display()));
         }
         Ok(Some(found))
     }

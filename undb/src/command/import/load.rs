@@ -102,7 +102,7 @@ pub async fn load(
                 let now = Instant::now();
                 let last = trouble.borrow().clone();
                 if stall.is_too_long(now) {
-                    return Err(no_progress(writing, &last.unwrap_or_else(|| "nobody answers".into())));
+                    return Err(no_progress(writing, &last.unwrap_or_else(|| "no response".into())));
                 }
                 progress.say(&stall.words(now, last.as_deref()));
             }

@@ -30,7 +30,7 @@ mod stall;
 mod template;
 mod window;
 
-use crate::bytes_text::{size, span};
+use crate::bytes_text::{counted, size, span};
 use crate::command::kv::io::duration;
 use crate::connect::OnTable;
 use crate::exit::{Exit, Failure, Outcome};
@@ -52,18 +52,16 @@ Examples:
   undb import --key '{package}/{version}' --value stanza packages.jsonl
   undb import --key user --sort-key date --value amount sales.csv  one column is the value
   zcat big.jsonl.gz | undb import --key id --format jsonl -
-  undb import --bulk --table empty --key id big.jsonl              sorted, past the log
-  undb kv scan --json > table.jsonl; undb import --table copy table.jsonl      a table as it was
+  undb import --bulk --table empty --key id big.jsonl              bulk load, bypassing the log
+  undb kv scan --json > table.jsonl; undb import --table copy table.jsonl      copy a table
   undb import graph --mapping social.yaml                          vertices and edges
 
---key and --sort-key take a column, or a template with {column}s. Of a CSV file the whole row
-becomes a JSON object.
-
-Without --key the file is what `undb kv scan --json` wrote: each record comes back with its sort
-key, its value, the time at which it expires, and its kind (hashes of Redis, content types of HTTP).
-Versions are new. In a table with ttlSeconds, records without an expiry get that one.
-
-When it is interrupted, the same command goes on where it stopped. Rows that cannot be written go to
+--key and --sort-key take a column name, or a template with {column} placeholders. Without --value,
+a CSV row is stored as a JSON object.
+Without --key, the file must be the output of `undb kv scan --json`. Each record keeps its sort key,
+value, expiry time and kind (Redis hash, HTTP content type), and gets a new version. In a table with
+ttlSeconds, records without an expiry time get the table's TTL.
+To resume an interrupted import, run the same command again. Rejected rows are written to
 FILE.rejected.jsonl with the reason, and the exit code is 10.";
 
 /// Load a CSV or JSONL file into a table, or CSV files into a graph
@@ -73,49 +71,50 @@ FILE.rejected.jsonl with the reason, and the exit code is 10.";
 pub struct Args {
     #[command(subcommand)]
     model: Option<Model>,
-    /// The file, or - for stdin
+    /// Input file, or - for stdin
     #[arg(required = true)]
     file: Option<PathBuf>,
-    /// Column of the key, or a template: '{package}/{version}'; leave it out for what `undb kv scan --json` wrote
+    /// Key column, or a template such as '{package}/{version}'; omit it for the output of `undb kv scan
+    /// --json`
     #[arg(long, value_name = "COLUMN|TEMPLATE")]
     key: Option<Template>,
-    /// Column or template of the sort key
+    /// Sort key column or template
     #[arg(long, value_name = "COLUMN|TEMPLATE", requires = "key")]
     sort_key: Option<Template>,
-    /// Column of the value; without it the whole row is
+    /// Value column [default: the whole row]
     #[arg(long, value_name = "COLUMN", requires = "key")]
     value: Option<String>,
-    /// What the file holds; without it its name decides
+    /// Input format [default: from the file extension]
     #[arg(long, value_enum)]
     format: Option<Format>,
-    /// What separates the columns of a CSV file
+    /// CSV column delimiter
     #[arg(long, default_value = ",", value_name = "CHAR")]
     delimiter: String,
-    /// Records vanish after this time: 30s, 10m, 2h, 7d
+    /// Time to live of the records, such as 30s, 10m, 2h or 7d
     #[arg(long, value_parser = duration, value_name = "TIME", requires = "key")]
     ttl: Option<Duration>,
-    /// Most batches under way at once; fewer when the stores are busy
+    /// Maximum number of concurrent batches; reduced automatically when stores are busy
     #[arg(long, default_value_t = 16, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=256))]
     concurrency: u32,
-    /// Give up when no write went through for this long; the same command then goes on there
+    /// Give up when no write has succeeded for this long
     #[arg(long, default_value_t = 300, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     retry_for: u64,
-    /// Where to note how far it came [default: FILE.undb-checkpoint]
+    /// Checkpoint file for resuming [default: FILE.undb-checkpoint]
     #[arg(long, value_name = "FILE")]
     checkpoint: Option<PathBuf>,
-    /// Where to put rows that cannot be written [default: FILE.rejected.jsonl]
+    /// File for rejected rows [default: FILE.rejected.jsonl]
     #[arg(long, value_name = "FILE")]
     rejected: Option<PathBuf>,
-    /// Begin at the first row, whatever the checkpoint says
+    /// Ignore the checkpoint and start from the first row
     #[arg(long)]
     restart: bool,
-    /// Into empty shards: sort all rows first, and give each shard its own at once, past the log
+    /// Bulk-load empty shards: sort all rows, then install each shard's data, bypassing the log
     #[arg(long, conflicts_with_all = ["checkpoint", "restart", "concurrency"])]
     bulk: bool,
-    /// Where --bulk sorts; it needs room for the rows twice [default: beside FILE]
+    /// Directory in which --bulk sorts; needs twice the size of the data [default: FILE's directory]
     #[arg(long, value_name = "DIR", requires = "bulk")]
     sort_dir: Option<PathBuf>,
-    /// No progress
+    /// Do not show progress
     #[arg(long, short)]
     quiet: bool,
     #[command(flatten)]
@@ -131,9 +130,9 @@ enum Model {
 /// What a file holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// Comma-separated, the first line names the columns
+    /// Comma-separated values with a header line
     Csv,
-    /// One JSON object a line
+    /// One JSON object per line
     Jsonl,
 }
 
@@ -142,7 +141,7 @@ pub async fn run(args: Args) -> Outcome {
     if let Some(Model::Graph(args)) = args.model {
         return graph::run(args).await;
     }
-    let file = args.file.clone().ok_or_else(|| Failure::usage("which file? give FILE, or - for stdin"))?;
+    let file = args.file.clone().ok_or_else(|| Failure::usage("missing input: give FILE, or - for stdin"))?;
     let stdin = file.as_os_str() == "-";
     let rows = rows_of(&args)?;
     // Connect first: a wrong table is found out before a large file is looked at.
@@ -163,7 +162,7 @@ pub async fn run(args: Args) -> Outcome {
     };
     if start.offset > 0 {
         let (done, bytes) = (start.rows, size(start.offset));
-        output::note(format_args!("going on after row {done} ({bytes}); --restart begins anew"));
+        output::note(format_args!("resuming after row {done} ({bytes}); use --restart to start over"));
     }
     let source = Source::open(&file, rows, start.offset, start.lines)?;
     let progress = Progress::new(source.total_bytes(), start.offset, start.rows, args.quiet);
@@ -195,7 +194,7 @@ fn report(
     imported_before: u64,
 ) -> Outcome {
     let state = ledger.state();
-    let again = if ledger.can_resume() { "; the same command goes on there" } else { "" };
+    let again = if ledger.can_resume() { "; run the same command again to resume" } else { "" };
     let ended = ended.map_err(|failure| match state.rows {
         0 => failure,
         rows => Failure::new(failure.exit, format!("{} (after row {rows}{again})", failure.message)),
@@ -209,7 +208,7 @@ fn report(
     if state.rejected > 0 {
         return Err(Failure::new(
             Exit::Partial,
-            format!("{} rows were rejected; see {}", state.rejected, ledger.rejected_path().display()),
+            format!("{} rejected; see {}", counted(state.rejected, "row"), ledger.rejected_path().display()),
         ));
     }
     ledger.done()?;
@@ -220,13 +219,14 @@ fn report(
 fn summary(imported: u64, now: u64, bytes: u64, elapsed: Duration) -> String {
     let seconds = elapsed.as_secs_f64();
     let a_second = |n: u64| n as f64 / seconds.max(0.001);
-    let earlier = if now == imported { String::new() } else { format!("{now} of them now, ") };
+    let earlier = if now == imported { String::new() } else { format!("{now} in this run, ") };
     format!(
-        "{imported} rows imported ({earlier}{} in {}, {:.0} rows/s, {}/s)",
+        "{} imported ({earlier}{} in {}, {:.0} rows/s, {}/s)",
+        counted(imported, "row"),
         size(bytes),
         span(seconds),
         a_second(now),
-        size(a_second(bytes) as u64),
+        size(a_second(bytes) as u64)
     )
 }
 
@@ -246,10 +246,12 @@ fn rows_of(args: &Args) -> Outcome<Rows> {
             delimiter: delimiter(&args.delimiter)?,
             expiry: args.ttl.map_or(Expiry::Never, Expiry::After),
         })),
-        (Some(_), None) => {
-            Err(Failure::usage("the file's name does not say what it holds; give --format csv or jsonl"))
+        (Some(_), None) => Err(Failure::usage(
+            "cannot infer the format from the file name; give --format csv or --format jsonl",
+        )),
+        (None, Some(Format::Csv)) => {
+            Err(Failure::usage("a CSV import needs a key column; give --key COLUMN"))
         }
-        (None, Some(Format::Csv)) => Err(Failure::usage("which column is the key? give --key COLUMN")),
         (None, _) => Ok(Rows::Records),
     }
 }
@@ -281,6 +283,6 @@ mod tests {
         let second = Duration::from_secs(1);
         assert_eq!(summary(0, 0, 2048, second), "0 rows imported (2.0 KiB in 1.0s, 0 rows/s, 2.0 KiB/s)");
         let resumed = summary(11, 4, 2048, second);
-        assert!(resumed.starts_with("11 rows imported (4 of them now, 2.0 KiB"), "{resumed}");
+        assert!(resumed.starts_with("11 rows imported (4 in this run, 2.0 KiB"), "{resumed}");
     }
 }

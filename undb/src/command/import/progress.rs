@@ -1,6 +1,6 @@
 //! How far it is and how long it will take: a bar on a terminal, a plain line now and then elsewhere.
 
-use crate::bytes_text::{size, span};
+use crate::bytes_text::{counted, size, span};
 use crate::output;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
@@ -48,7 +48,7 @@ impl Progress {
         let rate = now as f64 / self.elapsed().as_secs_f64().max(0.001);
         if let Some(bar) = &self.bar {
             bar.set_position(offset);
-            bar.set_message(format!("{rows} rows, {rate:.0}/s, {window} batches under way"));
+            bar.set_message(format!("{}, {rate:.0}/s, batches in flight: {window}", counted(rows, "row")));
         }
         if self.plain {
             self.plain_line(offset, rows, rate);
@@ -81,7 +81,7 @@ impl Progress {
                 span(seconds)
             )
         });
-        output::note(format_args!("{rows} rows, {rate:.0} rows/s{left}"));
+        output::note(format_args!("{}, {rate:.0} rows/s{left}", counted(rows, "row")));
     }
 
     /// Rows and bytes of this run.

@@ -33,9 +33,9 @@ pub fn row(line: u64, text: &[u8]) -> Result<Row, Rejected> {
 
 fn parse(line: u64, text: &[u8]) -> Result<Row, String> {
     let printed: Printed =
-        serde_json::from_slice(text).map_err(|e| format!("no record of `undb kv scan --json`: {e}"))?;
+        serde_json::from_slice(text).map_err(|e| format!("not a record from `undb kv scan --json`: {e}"))?;
     if printed.value_len.is_some() {
-        return Err("a record without its value; scan without --keys-only".into());
+        return Err("the record has no value; scan without --keys-only".into());
     }
     let hash = bytes("key", printed.key, printed.key_base64)?.ok_or("no field `key`")?;
     let sort = bytes("sort_key", printed.sort_key, printed.sort_key_base64)?.unwrap_or_default();
@@ -54,7 +54,7 @@ fn bytes(name: &str, text: Option<String>, base64: Option<String>) -> Result<Opt
         (Some(text), None) => Ok(Some(text.into_bytes())),
         (None, Some(text)) => from_base64(&text).map(Some).map_err(|e| format!("field `{name}_base64`: {e}")),
         (None, None) => Ok(None),
-        (Some(_), Some(_)) => Err(format!("both `{name}` and `{name}_base64`")),
+        (Some(_), Some(_)) => Err(format!("both `{name}` and `{name}_base64` are set")),
     }
 }
 
@@ -95,7 +95,7 @@ mod tests {
             (r#"{"value":"v","version":1}"#, "no field `key`"),
             (r#"{"key":"k","value":"v","value_base64":"dg==","version":1}"#, "both `value`"),
             (r#"{"key":"k","value_base64":"%","version":1}"#, "not base64"),
-            ("{", "no record of `undb kv scan --json`"),
+            ("{", "not a record from `undb kv scan --json`"),
         ] {
             let rejected = row(9, text.as_bytes()).expect_err(text);
             assert!(rejected.reason.contains(why) && rejected.line == 9, "{text}: {}", rejected.reason);

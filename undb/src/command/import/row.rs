@@ -3,7 +3,7 @@
 use super::Format;
 use super::record;
 use super::template::{Piece, Template};
-use crate::bytes_text;
+use crate::bytes_text::{self, counted};
 use bytes::Bytes;
 use serde_json::{Map, Value};
 use undb_sdk::{Expiry, Key, PutOptions};
@@ -108,7 +108,11 @@ impl Mapping {
     ) -> Result<Row, Rejected> {
         let refuse = |reason: String| Rejected { line, reason, row: joined(row, self.delimiter) };
         if row.len() != header.len() {
-            return Err(refuse(format!("{} columns, the first line has {}", row.len(), header.len())));
+            return Err(refuse(format!(
+                "{}, but the header has {}",
+                counted(row.len(), "column"),
+                header.len()
+            )));
         }
         let column = |name: &str| csv_column(header, row, name);
         let value = match &self.value {
@@ -231,6 +235,6 @@ mod tests {
         assert_eq!(&column.value[..], b"Ada");
         let short = csv::ByteRecord::from(vec!["7"]);
         let rejected = mapping(Format::Csv, "id", None).csv_row(2, &header, &short).expect_err("short");
-        assert_eq!(rejected.reason, "1 columns, the first line has 2");
+        assert_eq!(rejected.reason, "1 column, but the header has 2");
     }
 }

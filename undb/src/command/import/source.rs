@@ -61,7 +61,7 @@ impl Source {
             let mut file = File::open(path).map_err(failed)?;
             let meta = file.metadata().map_err(failed)?;
             if meta.is_dir() {
-                return Err(Failure::local(format!("{} is a directory; name a file", path.display())));
+                return Err(Failure::local(format!("{} is a directory; specify a file", path.display())));
             }
             source.total = Some(meta.len());
             if let Rows::Mapped(mapping) = &source.rows
@@ -125,7 +125,7 @@ impl Source {
             let row = match too_long {
                 true => Err(Rejected {
                     line: lines,
-                    reason: format!("a line above {LINE_BYTES_MAX} bytes holds no value that fits"),
+                    reason: format!("the line is longer than the limit of {LINE_BYTES_MAX} bytes"),
                     row: line[..1000].to_vec(),
                 }),
                 false if line.iter().all(u8::is_ascii_whitespace) => {
@@ -194,7 +194,7 @@ fn check_columns(header: &csv::ByteRecord, mapping: &Mapping) -> Outcome<()> {
         if !header.iter().any(|h| h == name.as_bytes()) {
             let columns: Vec<_> = header.iter().map(String::from_utf8_lossy).collect();
             return Err(Failure::invalid(format!(
-                "there is no column `{name}`; the first line has: {}",
+                "there is no column `{name}`; the header has: {}",
                 columns.join(", ")
             )));
         }
@@ -211,8 +211,8 @@ fn check_first(rows: &Rows, line: &[u8], row: &Result<Row, Rejected>) -> Outcome
         ))),
         (Rows::Mapped(_), Ok(_)) if record::row(1, line).is_ok() => {
             output::note(
-                "warning: this looks like the output of `undb kv scan --json`; it comes back whole without --key, \
-                 --sort-key and --value, and with them loses expiry and kinds",
+                "warning: this looks like the output of `undb kv scan --json`; omit --key, --sort-key \
+                 and --value to preserve expiry times and record kinds",
             );
             Ok(())
         }

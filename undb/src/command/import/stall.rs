@@ -40,7 +40,7 @@ impl Stall {
         self.next_note = now + NOTE_INTERVAL;
         let lasted_s = now.saturating_duration_since(self.since).as_secs();
         let left_s = self.limit.as_secs().saturating_sub(lasted_s);
-        let last = last.unwrap_or("nobody answers");
+        let last = last.unwrap_or("no response");
         format!("no write went through for {lasted_s}s, trying for another {left_s}s (--retry-for): {last}")
     }
 }
@@ -57,7 +57,7 @@ mod tests {
         assert_eq!(stall.next(), at(3));
         assert_eq!(
             stall.words(at(3), None),
-            "no write went through for 3s, trying for another 27s (--retry-for): nobody answers"
+            "no write went through for 3s, trying for another 27s (--retry-for): no response"
         );
         assert_eq!(stall.next(), at(18));
         assert!(stall.words(at(18), Some("busy")).ends_with("for another 12s (--retry-for): busy"));

@@ -29,7 +29,7 @@ impl FromStr for Template {
     /// `{{` and `}}` are literal braces.
     fn from_str(text: &str) -> Result<Self, String> {
         if text.is_empty() {
-            return Err("name a column".into());
+            return Err("expected a column name".into());
         }
         if !text.contains(['{', '}']) {
             return Ok(Self { text: text.into(), pieces: vec![Piece::Column(text.into())] });
@@ -53,7 +53,7 @@ impl FromStr for Template {
                 pieces.push(Piece::Column(column.into()));
                 rest = behind;
             } else if c == '}' {
-                return Err(format!("a }} without {{ in `{text}`; write }}}} for the character"));
+                return Err(format!("unmatched }} in `{text}`; use }}}} for a literal brace"));
             } else {
                 literal.push(c);
                 rest = &rest[c.len_utf8()..];

@@ -16,7 +16,7 @@ pub fn print(fs: &dyn Fs, dir: &Path, out: &mut String) -> Outcome<()> {
     if exists(&manifest)? {
         print_manifest(fs, &manifest, out)?;
     } else {
-        out.push_str("no MANIFEST: a new engine\n");
+        out.push_str("no MANIFEST: the engine is new\n");
     }
     for (name, what) in [("trees", "tree"), ("data", "data file"), ("trash", "being deleted")] {
         let path = dir.join(name);

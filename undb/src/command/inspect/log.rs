@@ -1,7 +1,7 @@
 //! Log directories and segments.
 
 use super::damaged;
-use crate::bytes_text::size;
+use crate::bytes_text::{counted, size};
 use crate::exit::{Failure, Outcome};
 use crate::output::aligned;
 use std::path::Path;
@@ -31,13 +31,15 @@ pub fn print(fs: &dyn Fs, dir: &Path, out: &mut String) -> Outcome<()> {
     rows.extend(segments.iter().map(segment_row));
     out.push_str(&aligned(&rows));
     if let Some((segment, offset, why)) = &summary.cut {
-        out.push_str(&format!("the next start cuts segment {segment} at {offset}: {why}\n"));
+        out.push_str(&format!("the next start truncates segment {segment} at {offset}: {why}\n"));
     }
     for segment in &summary.torn {
-        out.push_str(&format!("segment {segment}: its beginning never reached the disk\n"));
+        out.push_str(&format!("segment {segment}: torn write; its start never reached the disk\n"));
     }
     for group in &summary.forgotten {
-        out.push_str(&format!("group {group}: may lack entries; a leader gives them back\n"));
+        out.push_str(&format!(
+            "group {group}: entries may be missing; the leader will replicate them again\n"
+        ));
     }
     let mut rows = vec![["GROUP", "PURGED", "LAST", "COMMITTED", "VOTE"].map(String::from).to_vec()];
     for (group, state) in &summary.groups {
@@ -88,10 +90,7 @@ pub fn print_segment(fs: &dyn Fs, dir: &Path, path: &Path, entries: bool, out: &
     let segments = inspect::segments(fs, dir).map_err(|e| damaged(dir, e))?;
     let known = segments.into_iter().find(|s| s.path.file_name() == path.file_name());
     let segment = known.ok_or_else(|| {
-        Failure::invalid(format!(
-            "{} is no file that UNDB writes; `undb help inspect` lists them",
-            path.display()
-        ))
+        Failure::invalid(format!("{} is not a UNDB data file; see `undb help inspect`", path.display()))
     })?;
     let header = segment.header.map_err(|what| damaged(path, what))?;
     out.push_str(&format!(
@@ -107,7 +106,12 @@ pub fn print_segment(fs: &dyn Fs, dir: &Path, path: &Path, entries: bool, out: &
     for frame in &frames.frames {
         print_frame(frame, entries, out);
     }
-    out.push_str(&format!("{} good frames end at {}: {}\n", frames.frames.len(), frames.end, frames.why));
+    out.push_str(&format!(
+        "{}, ending at {}: {}\n",
+        counted(frames.frames.len(), "valid frame"),
+        frames.end,
+        frames.why
+    ));
     Ok(())
 }
 
@@ -115,12 +119,13 @@ fn print_frame(frame: &FrameReport, entries: bool, out: &mut String) {
     let h = &frame.header;
     let found = frame.entries();
     out.push_str(&format!(
-        "frame {} at {}: {} bytes, {} records, {} entries, durable through {}\n",
+        "frame {} at {}: {} bytes, {}, {} {}, durable through {}\n",
         h.seq,
         h.offset,
         h.body_len,
-        frame.records.len(),
+        counted(frame.records.len(), "record"),
         found.len(),
+        if found.len() == 1 { "entry" } else { "entries" },
         h.durable_seq
     ));
     if entries {

@@ -20,26 +20,26 @@ use undb_vfs::Fs;
 
 const EXAMPLES: &str = "\
 Examples:
-  undb inspect ./undb-data                          everything of `undb dev`, one section a part
-  undb inspect ./undb-data/store-1/log              segments, groups, where a torn tail would be cut
+  undb inspect ./undb-data                          every component of an `undb dev` directory
+  undb inspect ./undb-data/store-1/log              segments, Raft groups and any torn tail
   undb inspect ./undb-data/store-1/log/SEGMENT --entries
   undb inspect ./undb-data/store-1/engine
-  undb inspect verify ./undb-data/store-1           exit 12 if something does not fit together
+  undb inspect verify ./undb-data/store-1           exit with code 12 if the data is inconsistent
   undb inspect ./undb-data/store-1 --encryption-key-file keys
 
-Inspecting changes nothing. `verify` opens a stopped store as a start would, so it also repairs what
-a start would repair (a torn tail is cut), and refuses a store that is running.";
+`inspect` is read-only. `inspect verify` requires a stopped store and opens it as a normal start
+would, so it also performs crash recovery, such as truncating a torn log tail.";
 
-/// Read files of a store or a metadata member offline
+/// Inspect the files of a store or metadata member offline
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, args_conflicts_with_subcommands = true, subcommand_negates_reqs = true, disable_help_subcommand = true)]
 pub struct Args {
-    /// A directory or a file of one
+    /// A data directory, or a file in one
     #[arg(required = true)]
     path: Option<PathBuf>,
     #[command(subcommand)]
     action: Option<Action>,
-    /// Of a log segment: every entry, not only frames
+    /// For a log segment, list every entry as well as the frames
     #[arg(long)]
     entries: bool,
     #[command(flatten)]
@@ -48,17 +48,17 @@ pub struct Args {
 
 #[derive(Debug, clap::Args)]
 struct KeyFlag {
-    /// File with the key of an encrypted store or metadata member
+    /// Key file of an encrypted store or metadata member
     #[arg(long, value_name = "FILE")]
     encryption_key_file: Option<PathBuf>,
 }
 
 #[derive(Debug, clap::Subcommand)]
 enum Action {
-    /// Read all records and log entries of a stopped store, and count anew what is alive
+    /// Verify all records and log entries of a stopped store, and recount its live data
     #[command(after_help = EXAMPLES)]
     Verify {
-        /// The directory of a store, or of `undb dev`
+        /// Data directory of a store or of `undb dev`
         path: PathBuf,
         #[command(flatten)]
         keys: KeyFlag,
@@ -70,7 +70,7 @@ pub fn run(args: Args) -> Outcome {
     let (path, keys) = match (&args.action, &args.path) {
         (Some(Action::Verify { path, keys }), _) => (path, keys),
         (None, Some(path)) => (path, &args.keys),
-        (None, None) => return Err(Failure::invalid("name a directory or a file")),
+        (None, None) => return Err(Failure::invalid("specify a directory or a file")),
     };
     let key_file = keys.encryption_key_file.as_deref().map(KeyFile::read).transpose()?;
     let meta = std::fs::metadata(path).map_err(|e| Failure::file(path, &e))?;
@@ -86,7 +86,8 @@ pub fn run(args: Args) -> Outcome {
     }
     if parts.is_empty() {
         return Err(Failure::invalid(format!(
-            "{} is no directory of UNDB; name that of `undb dev`, a store, a metadata member, a log or an engine",
+            "{} is not a UNDB directory; specify the directory of `undb dev`, a store, a metadata \
+             member, a log or an engine",
             path.display()
         )));
     }
@@ -180,7 +181,7 @@ fn file(fs: &dyn Fs, path: &Path, args: &Args, out: &mut String) -> Outcome<()> 
 fn print_json(fs: &dyn Fs, path: &Path, out: &mut String) -> Outcome<()> {
     let bytes = undb_vfs::read_file(fs, path).map_err(|e| Failure::file(path, &e))?;
     let value: serde_json::Value = serde_json::from_slice(&bytes)
-        .map_err(|e| Failure::new(Exit::Corrupt, format!("{} is damaged: {e}", path.display())))?;
+        .map_err(|e| Failure::new(Exit::Corrupt, format!("{} is corrupt: {e}", path.display())))?;
     out.push_str(&serde_json::to_string_pretty(&value).map_err(Failure::internal)?);
     out.push('\n');
     Ok(())

@@ -40,7 +40,8 @@ pub fn files_around(path: &Path, key_file: Option<&KeyFile>) -> Outcome<Arc<dyn 
         }
         Some(dir) => decrypted_files_of(dir, key_file).map_err(store_failed),
         None => Err(Failure::invalid(format!(
-            "{} is encrypted, and its keys are in the identity.json of its store; name that store's directory",
+            "{} is encrypted, and its keys are in its store's identity.json; specify the store's \
+             directory instead",
             path.display()
         ))),
     }

@@ -2,6 +2,7 @@
 //! are made anew.
 
 use super::{Kind, Part, damaged};
+use crate::bytes_text::counted;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use std::path::Path;
@@ -16,18 +17,18 @@ pub fn run(parts: &[Part], path: &Path, key_file: Option<&KeyFile>) -> Outcome {
     let stores: Vec<&Part> = parts.iter().filter(|p| p.kind == Kind::Store).collect();
     if stores.is_empty() {
         return Err(Failure::invalid(format!(
-            "{} is no store's directory; `verify` takes that of a store, or of `undb dev`",
+            "{} is not a store directory; `verify` takes the directory of a store or of `undb dev`",
             path.display()
         )));
     }
     let mut problems = 0;
     for part in stores {
         let report = check(&part.path, key_file)?;
-        let verdict = if report.problems.is_empty() { "good" } else { "does not fit together" };
+        let verdict = if report.problems.is_empty() { "good" } else { "inconsistent" };
         output::line(format!(
-            "{}: {} keys, {} of them in the log or data files, {} live bytes: {verdict}",
+            "{}: {}, {} of them in the log or data files, {} live bytes: {verdict}",
             part.path.display(),
-            report.keys,
+            counted(report.keys, "key"),
             report.pointers,
             report.live_bytes
         ))?;
@@ -41,8 +42,10 @@ pub fn run(parts: &[Part], path: &Path, key_file: Option<&KeyFile>) -> Outcome {
         n => Err(Failure::new(
             Exit::Corrupt,
             format!(
-                "{n} problems; keep a copy of the directory and start the store: it mends values from other replicas. Let it \
-                 come back empty only if each of its shards has a majority on other stores (`undb get shards`)"
+                "found {}. Keep a copy of the directory and start the store: it repairs corrupt values \
+                 from other replicas. Wipe the store only if each of its shards has a majority of \
+                 replicas on other stores (`undb get shards`)",
+                counted(n, "problem")
             ),
         )),
     }

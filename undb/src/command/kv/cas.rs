@@ -11,33 +11,34 @@ use undb_sdk::{Expect, Expiry, PutOptions};
 const EXAMPLES: &str = "\
 Examples:
   undb kv cas greeting 'hi' --expect 'hello'      only if the value is `hello`
-  undb kv cas greeting 'hi' --version 12          only if nobody wrote since version 12
-  undb kv cas greeting 'hi' --absent              only if there is no record
-Exit 7: the condition did not hold and nothing was changed. The record keeps its time to live.";
+  undb kv cas greeting 'hi' --version 12          only if the record is still at version 12
+  undb kv cas greeting 'hi' --absent              only if the record does not exist
 
-/// Write a value if the record is as expected
+The record keeps its time to live. Exit code 7: the condition was not met and nothing was changed.";
+
+/// Compare and set: write a value only if the record is in the expected state
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 #[command(group = clap::ArgGroup::new("expected").required(true).args(["expect", "expect_file", "version", "absent"]))]
 pub struct Args {
     /// The key
     key: Option<OsString>,
-    /// The new value; without it and without --file: what is piped in
+    /// The new value [default: read from --file or stdin]
     #[arg(allow_hyphen_values = true)]
     value: Option<OsString>,
-    /// Take the new value from a file (- for stdin)
+    /// Read the new value from a file (- for stdin)
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// The value that must be there
+    /// Expected current value
     #[arg(long, value_name = "VALUE", allow_hyphen_values = true)]
     expect: Option<OsString>,
-    /// A file with the value that must be there
+    /// File that contains the expected current value
     #[arg(long, value_name = "FILE")]
     expect_file: Option<PathBuf>,
-    /// The version that must be there (`kv get --json` prints it)
+    /// Expected current version, as printed by `undb kv get --json`
     #[arg(long)]
     version: Option<u64>,
-    /// There must be no record
+    /// Expect that the record does not exist
     #[arg(long)]
     absent: bool,
     /// Print the outcome as JSON
@@ -59,7 +60,11 @@ pub async fn run(args: Args) -> Outcome {
         (_, Some(path), ..) => Expect::Value(args.flags.value(None, Some(&path))?),
         (_, _, Some(version), _) => Expect::Version(version),
         (_, _, _, true) => Expect::Absent,
-        _ => return Err(Failure::usage("what must be there? give --expect, --version or --absent")),
+        _ => {
+            return Err(Failure::usage(
+                "missing condition: give --expect, --expect-file, --version or --absent",
+            ));
+        }
     };
     let options = PutOptions::new().when(expect).expiry(Expiry::Keep).return_previous();
     let outcome = args.on.open().await?.put_with(&key, value, options).await?;

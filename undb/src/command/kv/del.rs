@@ -10,8 +10,8 @@ use undb_sdk::Span;
 const EXAMPLES: &str = "\
 Examples:
   undb kv del greeting
-  undb kv del a b c                 exit 1 if one of them was not there; the others are gone
-  undb kv del --prefix tmp:         all keys that begin so; prints how many";
+  undb kv del a b c                 exit code 1 if any key did not exist; the others are deleted
+  undb kv del --prefix tmp:         delete all keys with this prefix and print the count";
 
 /// Delete records
 #[derive(Debug, clap::Args)]
@@ -19,7 +19,7 @@ Examples:
 pub struct Args {
     /// The keys
     keys: Vec<OsString>,
-    /// All keys that begin so, in steps of 1,000; each step is atomic, the whole is not
+    /// Delete all keys with this prefix, in batches of 1,000; only each batch is atomic
     #[arg(long, value_name = "PREFIX")]
     prefix: Option<OsString>,
     #[command(flatten)]
@@ -37,7 +37,7 @@ pub async fn run(args: Args) -> Outcome {
         let prefix = args.flags.argument(prefix, "--prefix")?;
         if prefix.is_empty() {
             return Err(Failure::usage(
-                "an empty prefix would delete the whole table; `undb delete table` does that",
+                "an empty prefix would delete every record; use `undb delete table` for that",
             ));
         }
         let removed = args.on.open().await?.delete_range(Span::Prefix(prefix)).await?;

@@ -9,11 +9,11 @@ use std::ffi::OsString;
 
 const EXAMPLES: &str = "\
 Examples:
-  undb kv get greeting              raw bytes; a newline only on a terminal
+  undb kv get greeting              print the raw bytes, with a newline only on a terminal
   undb kv get photo > photo.webp
   undb kv get greeting --json       with version and expiry
   undb kv get greeting --stale-ms 500
-An absent key: exit 1, one line on stderr, nothing on stdout.";
+If the key does not exist, the exit code is 1, with one line on stderr and nothing on stdout.";
 
 /// Print the value of a key
 #[derive(Debug, clap::Args)]
@@ -24,7 +24,7 @@ pub struct Args {
     /// Print one JSON object with value, version and expiry
     #[arg(long)]
     json: bool,
-    /// Any replica may answer, with what is at most this many milliseconds old; `any`: however old
+    /// Allow a read from any replica that is at most MS milliseconds stale; `any` for no bound
     #[arg(long, value_name = "MS")]
     stale_ms: Option<undb_sdk::Consistency>,
     #[command(flatten)]
@@ -44,7 +44,8 @@ pub async fn run(args: Args) -> Outcome {
         output::line(bytes_text::to_base64(&record.value))?;
     } else if record.kind == io::REDIS_HASH {
         return Err(Failure::invalid(format!(
-            "`{}` is a hash of the Redis protocol; `redis-cli hgetall` reads it, `undb kv scan --key` shows its records",
+            "`{}` is a hash (Redis data type); read it with `redis-cli hgetall`, or list its records \
+             with `undb kv scan --key`",
             io::shown(&key)
         )));
     } else {

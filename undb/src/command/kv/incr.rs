@@ -11,24 +11,24 @@ use undb_sdk::IncrementOptions;
 
 const EXAMPLES: &str = "\
 Examples:
-  undb kv incr visits            prints the sum
+  undb kv incr visits            print the new value
   undb kv incr stock -3
-  undb kv incr quota --ttl 1h    a counter that starts anew every hour
-Exactly once, also when an answer is lost on the way.";
+  undb kv incr quota --ttl 1h    a counter that resets every hour
+The increment is applied exactly once, even if a response is lost and the request is retried.";
 
-/// Add to a number and print the sum
+/// Atomically increment an integer and print the new value
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// The key
     key: Option<OsString>,
-    /// How much; may be negative
+    /// Amount to add; may be negative
     #[arg(default_value_t = 1, allow_negative_numbers = true)]
     by: i64,
-    /// What an absent record counts as
+    /// Starting value if the record does not exist
     #[arg(long, default_value_t = 0, allow_negative_numbers = true, value_name = "N")]
     initial: i64,
-    /// Lifetime of a record that this creates
+    /// Time to live, if this command creates the record
     #[arg(long, value_parser = io::duration, value_name = "TIME")]
     ttl: Option<Duration>,
     #[command(flatten)]

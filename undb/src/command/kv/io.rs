@@ -13,18 +13,20 @@ use undb_sdk::{Key, Record, WriteOutcome};
 
 /// Kind of the record that stands for a hash (`router/proxy/src/command/model.rs`). It holds no value.
 pub const REDIS_HASH: u32 = 1;
+/// Kind of the record that holds one field of a hash. Its sort key is `01 | generation u64 | field name`.
+pub const REDIS_FIELD: u32 = 2;
 
 /// Which record, beside the KEY argument.
 #[derive(clap::Args, Clone, Debug)]
-#[command(next_help_heading = "Key and form")]
+#[command(next_help_heading = "Key and encoding")]
 pub struct KeyFlags {
-    /// The second part of the key: records of one KEY stay together and in its order
+    /// Second part of the key; records with the same KEY are stored together in sort key order
     #[arg(long, value_name = "SORT")]
     pub sort_key: Option<OsString>,
-    /// Take the KEY from a file (- for stdin), byte for byte, in place of the argument
+    /// Read KEY from a file (- for stdin), byte for byte
     #[arg(long, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
-    /// Keys and values are base64, given and printed
+    /// Read and print keys and values as base64
     #[arg(long)]
     pub base64: bool,
 }
@@ -45,7 +47,7 @@ impl KeyFlags {
             (Some(path), None) => self.decode(read(path)?, "the key file")?,
             (None, Some(key)) => self.argument(key, "KEY")?,
             (Some(_), Some(_)) => return Err(Failure::usage("give the KEY or --key-file, not both")),
-            (None, None) => return Err(Failure::usage("which key? give KEY or --key-file FILE")),
+            (None, None) => return Err(Failure::usage("missing key: give KEY or --key-file FILE")),
         };
         let sort = self.sort_key.clone().map(|s| self.argument(s, "--sort-key")).transpose()?;
         Ok(Key::new(hash, sort.unwrap_or_default()))
@@ -72,13 +74,13 @@ impl KeyFlags {
             (Some(value), None) => self.argument(value, "VALUE"),
             (None, Some(path)) => self.decode(read(path)?, "the file"),
             (None, None) if std::io::stdin().is_terminal() => {
-                Err(Failure::usage("which value? give VALUE, --file FILE, or pipe it in"))
+                Err(Failure::usage("missing value: give VALUE or --file FILE, or pipe the value to stdin"))
             }
             (None, None) => {
                 let bytes = read(Path::new("-"))?;
                 if bytes.is_empty() {
                     // A forgotten argument in a script must not overwrite a record with nothing.
-                    return Err(Failure::usage("stdin is empty; write VALUE '' if an empty value is meant"));
+                    return Err(Failure::usage("stdin is empty; to store an empty value, pass '' as VALUE"));
                 }
                 self.decode(bytes, "stdin")
             }
@@ -111,14 +113,14 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         _ => None,
     };
     match ms {
-        Some(0) => Err("0 is no time to live; leave it out for records that never expire".into()),
+        Some(0) => Err("the time to live must be greater than 0; omit it for no expiry".into()),
         Some(ms) => Ok(Duration::from_millis(ms)),
         None => Err(help(text)),
     }
 }
 
 fn help(text: &str) -> String {
-    format!("`{text}` is not a time; write seconds, or a number with ms, s, m, h or d")
+    format!("`{text}` is not a duration; use seconds, or a number followed by ms, s, m, h or d")
 }
 
 /// A record as JSON: text as text, other bytes as base64 under `..._base64`.

@@ -13,17 +13,17 @@ use crate::exit::Outcome;
 
 const EXAMPLES: &str = "\
 Examples:
-  undb kv put greeting 'hello'            write
-  undb kv get greeting                    the raw bytes and nothing else
-  undb kv put photo --file photo.webp     from a file; `--file -` or a pipe for stdin
+  undb kv put greeting 'hello'            write a value
+  undb kv get greeting                    print its raw bytes
+  undb kv put photo --file photo.webp     read the value from a file; use a pipe for stdin
   undb kv get photo > copy.webp
-  undb kv put user:1 --sort-key name Ada  all records of one key stay together
-  undb kv scan --prefix user: --json      JSON lines that `undb import` reads
+  undb kv put user:1 --sort-key name Ada  records with the same key are stored together
+  undb kv scan --prefix user: --json      print JSON lines that `undb import` accepts
   undb kv cas greeting 'hi' --expect 'hello'
   undb kv incr visits
 
-Keys and values are bytes. --base64 takes and prints them as base64, --json prints JSON.
-Exit codes: 0 done, 1 absent, 7 condition not met; `undb help exit-codes` lists all.";
+Keys and values are arbitrary bytes. --base64 reads and prints them as base64; --json prints JSON.
+Exit codes: 0 success, 1 key not found, 7 condition not met. `undb help exit-codes` lists all.";
 
 /// Read and write records
 #[derive(Debug, clap::Args)]

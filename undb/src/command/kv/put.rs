@@ -14,7 +14,7 @@ Examples:
   undb kv put greeting 'hello'
   undb kv put photo --file photo.webp
   date | undb kv put now --ttl 1h
-  undb kv put lock me --if-absent --ttl 30s     exit 7 if somebody holds it
+  undb kv put lock me --if-absent --ttl 30s     exit code 7 if the key exists
   undb kv put --base64 AAEC /wA=";
 
 /// Write a value
@@ -23,25 +23,25 @@ Examples:
 pub struct Args {
     /// The key
     key: Option<OsString>,
-    /// The value; without it and without --file: what is piped in
+    /// The value [default: read from --file or stdin]
     #[arg(allow_hyphen_values = true)]
     value: Option<OsString>,
-    /// Take the value from a file (- for stdin)
+    /// Read the value from a file (- for stdin)
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// The record vanishes after this time: 30s, 10m, 2h, 7d
+    /// Time to live, such as 30s, 10m, 2h or 7d
     #[arg(long, value_parser = io::duration, value_name = "TIME")]
     ttl: Option<Duration>,
-    /// Keep the time to live of the record that is replaced
+    /// Keep the existing record's time to live
     #[arg(long, conflicts_with = "ttl")]
     keep_ttl: bool,
-    /// Only if there is no record
+    /// Write only if the record does not exist
     #[arg(long, group = "condition")]
     if_absent: bool,
-    /// Only if there is a record
+    /// Write only if the record exists
     #[arg(long, group = "condition")]
     if_present: bool,
-    /// Only if the record has this version
+    /// Write only if the record has this version
     #[arg(long, group = "condition", value_name = "VERSION")]
     if_version: Option<u64>,
     /// Print the new version as JSON

@@ -12,51 +12,54 @@ use undb_sdk::{Key, Record, ScanOptions, Span};
 
 const EXAMPLES: &str = "\
 Examples:
-  undb kv scan                            KEY, a tab, VALUE; \\n and \\xNN for other bytes
+  undb kv scan                            KEY, tab, VALUE; unprintable bytes as \\n or \\xNN
   undb kv scan --prefix user: --limit 10
   undb kv scan --from a --to f --reverse
-  undb kv scan --key user:1               the sort keys of one key
-  undb kv scan --json > table.jsonl       `undb import table.jsonl` reads it back
-  undb kv scan --count";
+  undb kv scan --key user:1               the records of one key, by sort key
+  undb kv scan --json > table.jsonl       export a file for `undb import`
+  undb kv scan --count
+
+A Redis hash is shown as one line with `(hash)`, and one line per field with KEY, FIELD and VALUE.
+--raw, --base64 and --json print its records as they are stored.";
 
 /// List records in key order
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Only keys that begin so (with --key: only sort keys that begin so)
+    /// List only keys with this prefix (with --key, only sort keys with this prefix)
     #[arg(long, value_name = "PREFIX", conflicts_with_all = ["from", "to"])]
     prefix: Option<OsString>,
-    /// From this key on
+    /// Start at this key (inclusive)
     #[arg(long, value_name = "KEY")]
     from: Option<OsString>,
-    /// Up to and without this key
+    /// End at this key (exclusive)
     #[arg(long, value_name = "KEY")]
     to: Option<OsString>,
-    /// Only records of this key, in the order of their sort keys
+    /// List only the records of this key, in sort key order
     #[arg(long, value_name = "KEY")]
     key: Option<OsString>,
-    /// From the last to the first
+    /// List in reverse order
     #[arg(long)]
     reverse: bool,
-    /// At most so many records
+    /// Maximum number of records
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
-    /// Without values
+    /// Omit the values
     #[arg(long)]
     keys_only: bool,
-    /// Print how many there are and nothing else
+    /// Print only the number of records
     #[arg(long, conflicts_with = "json")]
     count: bool,
-    /// One JSON object a line
+    /// Print one JSON object per line
     #[arg(long)]
     json: bool,
-    /// Bytes as they are; lines cannot be told apart if there are newlines in them
+    /// Print bytes unescaped; the output is ambiguous if they contain newlines
     #[arg(long, conflicts_with = "json")]
     raw: bool,
-    /// Keys and values are base64, given and printed
+    /// Read and print keys and values as base64
     #[arg(long)]
     base64: bool,
-    /// Any replica may answer, with what is at most this many milliseconds old; `any`: however old
+    /// Allow a read from any replica that is at most MS milliseconds stale; `any` for no bound
     #[arg(long, value_name = "MS")]
     stale_ms: Option<undb_sdk::Consistency>,
     #[command(flatten)]
@@ -110,7 +113,7 @@ fn span(args: &Args) -> Outcome<Span> {
         && from > to
     {
         return Err(Failure::usage(
-            "--from comes after --to; swap them, and add --reverse for the other order",
+            "--from sorts after --to; swap them, and add --reverse for descending order",
         ));
     }
     Ok(match (bytes(&args.key, "--key")?, prefix, from, to) {
@@ -143,10 +146,15 @@ fn write_record(out: &mut Vec<u8>, args: &Args, key: &Key, record: &Record, with
     // People are spared the header of a hash; who asks for bytes gets them all.
     let is_plain = !args.raw && !args.base64;
     let value: &[u8] = if is_plain && record.kind == io::REDIS_HASH { b"(hash)" } else { &record.value };
+    let is_field = is_plain && record.kind == io::REDIS_FIELD;
+    let sort: &[u8] = match &key.sort[..] {
+        [1, _, _, _, _, _, _, _, _, name @ ..] if is_field => name,
+        stored => stored,
+    };
     part(out, &key.hash);
     if !key.sort.is_empty() {
         out.push(b'\t');
-        part(out, &key.sort);
+        part(out, sort);
     }
     if with_value {
         out.push(b'\t');

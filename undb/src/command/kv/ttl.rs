@@ -13,18 +13,18 @@ const EXAMPLES: &str = "\
 Examples:
   undb kv ttl session:7              seconds left, or `never`
   undb kv ttl session:7 --set 30m
-  undb kv ttl session:7 --persist    it stays";
+  undb kv ttl session:7 --persist    remove the expiry";
 
-/// Show or set how long a record still lives
+/// Show or set a record's time to live
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// The key
     key: Option<OsString>,
-    /// Let it vanish after this time: 30s, 10m, 2h, 7d
+    /// Set the time to live, such as 30s, 10m, 2h or 7d
     #[arg(long, value_parser = io::duration, value_name = "TIME")]
     set: Option<Duration>,
-    /// Let it stay
+    /// Remove the expiry
     #[arg(long, conflicts_with = "set")]
     persist: bool,
     #[command(flatten)]

@@ -12,34 +12,32 @@ use undb_runtime::{Shutdown, Tasks, rpc, telemetry};
 
 const EXAMPLES: &str = "\
 Examples:
-  undb run store --print-config > store.toml      every field with its unit and default
+  undb run store --print-config > store.toml      every setting with its unit and default
   undb run store --config store.toml --admin 127.0.0.1:9101
   UNDB_LOG=info,undb_store=debug undb run store --config store.toml --log-format json
 
-Roles: meta (what exists), control (decides and repairs), router (tells clients where shards are),
-access (where clients begin), store (keeps data), proxy (Redis and HTTP), graph (openCypher).
-Values of the file may name environment variables: \"${NAME}\" is replaced by NAME, ${NAME+1} by a
-number and one more, $${ stands for ${ itself; keys and comments stay. A variable that is not set
-is an error with its line. The table [tls] of every role names PEM files; they are read again when
-they change, within 10 seconds and without a restart.
+Values in the file can refer to environment variables: \"${NAME}\" is replaced by the value of NAME,
+${NAME+1} by its numeric value plus one, and $${ by a literal ${. Keys and comments are not
+expanded. A variable that is not set is an error. The PEM files in a role's [tls] section are
+reloaded within 10 seconds of a change, without a restart.
 
-SIGTERM ends a role in order: a store moves its leaders away and flushes first. A second one ends
-it at once.";
+SIGTERM shuts a role down gracefully: a store first transfers its leaders and flushes. A second
+SIGTERM exits immediately.";
 
 /// Run one role: meta, control, router, access, store, proxy or graph
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Which role
+    /// Role to run
     #[arg(value_enum)]
     role: Role,
-    /// Its TOML file; fields that do not exist are refused
+    /// TOML configuration file; unknown settings are rejected
     #[arg(long, value_name = "FILE", required_unless_present = "print_config")]
     config: Option<PathBuf>,
     /// Print the documented default configuration
     #[arg(long)]
     print_config: bool,
-    /// Refuse to run a store or a metadata member without encryption_key_file; so does a release that would ignore that setting
+    /// Refuse to start a store or metadata member unless encryption_key_file is set and supported
     #[arg(long)]
     encrypted: bool,
     #[command(flatten)]
@@ -50,7 +48,8 @@ pub struct Args {
 #[derive(clap::Args, Clone, Debug)]
 #[command(next_help_heading = "Process")]
 pub struct Process {
-    /// HOST:PORT of /metrics, /healthz and /readyz, for a store also /replicas (proxy and graph have them at their HTTP address)
+    /// Listen address for /metrics, /healthz, /readyz and a store's /replicas; proxy and graph serve the
+    /// first three on their HTTP address
     #[arg(long, env = "UNDB_ADMIN", value_name = "HOST:PORT")]
     pub admin: Option<String>,
     #[command(flatten)]
@@ -61,10 +60,10 @@ pub struct Process {
 #[derive(clap::Args, Clone, Debug)]
 #[command(next_help_heading = "Process")]
 pub struct LogFlags {
-    /// text or json
+    /// Log format: text or json
     #[arg(long, env = "UNDB_LOG_FORMAT", value_name = "FORMAT", default_value = "text")]
     pub log_format: telemetry::Format,
-    /// What to log, for example info,undb_store=debug
+    /// Log filter, such as info,undb_store=debug
     #[arg(long, env = "UNDB_LOG", value_name = "FILTER")]
     pub log: Option<String>,
 }
@@ -89,7 +88,8 @@ pub async fn run(args: Args) -> Outcome {
     }
     let path = args.config.ok_or_else(|| Failure::usage("give --config FILE"))?;
     if args.encrypted && !args.role.is_encrypted(&path)? {
-        let message = "--encrypted is for a store or a metadata member whose configuration has encryption_key_file (docs/encryption.md)";
+        let message = "--encrypted requires a store or metadata member with encryption_key_file in its \
+             configuration (docs/operate/encryption.md)";
         return Err(Failure::invalid(message));
     }
     // openraft warns of each message that fails: a thousand lines a second for one store that is away. Our links say it once.

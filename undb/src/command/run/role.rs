@@ -10,19 +10,19 @@ use undb_store::StoreError;
 /// What a process can be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Role {
-    /// What exists: a member of the metadata group
+    /// Member of the Raft group that stores the cluster metadata
     Meta,
-    /// Decides and repairs
+    /// Cluster control, which places, rebalances and repairs replicas
     Control,
-    /// Tells clients where shards are
+    /// Routing server, which tells clients where shards are
     Router,
-    /// Where clients begin
+    /// Access server, the entry point for clients and tools
     Access,
-    /// Keeps data
+    /// Storage node, which holds shard replicas
     Store,
-    /// Redis and HTTP in front of the cluster
+    /// Proxy for Redis and HTTP clients
     Proxy,
-    /// Graphs: openCypher over Bolt, and HTTP
+    /// Graph proxy, which serves openCypher over Bolt and HTTP
     Graph,
 }
 

@@ -1,6 +1,6 @@
 //! The cells of one row to a vertex or an edge. Pure.
 
-use crate::bytes_text::from_base64;
+use crate::bytes_text::{counted, from_base64};
 use csv::ByteRecord;
 use serde::Deserialize;
 use std::collections::BTreeSet;
@@ -83,7 +83,7 @@ impl Rows {
         if let Some(width) = self.width
             && (row.len() < width || row.iter().skip(width).any(|cell| !cell.trim_ascii().is_empty()))
         {
-            return Err(format!("{} columns, the header has {width}", row.len()));
+            return Err(format!("{}, but the header has {width}", counted(row.len(), "column")));
         }
         let mut properties = Fields::new();
         for property in &self.properties {
@@ -110,7 +110,7 @@ impl Column {
         let parsed = match row.get(self.at).map(std::str::from_utf8) {
             Some(Ok(cell)) => parse(cell),
             Some(Err(_)) => Err("not UTF-8; save the file as CSV in UTF-8".into()),
-            None => Err(format!("the row has only {}", row.len())),
+            None => Err(format!("the row has only {}", counted(row.len(), "column"))),
         };
         parsed.map_err(|why| format!("column `{}`: {why}", self.name))
     }
@@ -167,13 +167,13 @@ impl Type {
 }
 
 fn int(cell: &str) -> Result<i64, String> {
-    cell.trim().parse().map_err(|_| format!("`{cell:.40}` is not a whole number of 64 bits"))
+    cell.trim().parse().map_err(|_| format!("`{cell:.40}` is not a 64-bit integer"))
 }
 
 fn own_number(cell: &str) -> Result<i64, String> {
     match int(cell)? {
         number if number < FRESH_FROM => Ok(number),
-        number => Err(format!("{number} is not below 2^52, where the numbers that the graph gives begin")),
+        number => Err(format!("{number} is too large: numbers from 2^52 up are reserved for generated IDs")),
     }
 }
 
@@ -214,13 +214,13 @@ mod tests {
     #[test]
     fn nothing_is_guessed() {
         for (value_type, cells, why) in [
-            (Type::Int, &["1", "1.23457E+11"][..], "column `1`: `1.23457E+11` is not a whole number"),
+            (Type::Int, &["1", "1.23457E+11"][..], "column `1`: `1.23457E+11` is not a 64-bit integer"),
             (Type::Float, &["1", "1,234"], "float-comma"),
             (Type::Float, &["1", "NaN"], "not a number"),
             (Type::FloatComma, &["1", "1.234"], "not a number"),
             (Type::Text, &["", "a"], "the id is empty"),
             (Type::Text, &["4503599627370496", "a"], "2^52"),
-            (Type::Text, &["1"], "1 columns, the header has 2"),
+            (Type::Text, &["1"], "1 column, but the header has 2"),
             (Type::Text, &["1", "a", "b"], "3 columns"),
         ] {
             let reason = vertex(value_type, None, cells).expect_err(why);

@@ -8,6 +8,7 @@ use super::super::stall::Stall;
 use super::super::window::Met;
 use super::feed::{Batch, Feed};
 use super::pace::Pace;
+use crate::bytes_text::counted;
 use crate::exit::{Exit, Failure, Outcome};
 use std::collections::{HashSet, VecDeque};
 use std::ops::Range;
@@ -104,7 +105,7 @@ impl Loader {
                 () = until(stall.next()), if !open.under_way.is_empty() => {
                     let last = trouble.last.borrow().clone();
                     if stall.is_too_long(Instant::now()) {
-                        return Err(self.patience.too_long(last.as_deref().unwrap_or("nobody answers")));
+                        return Err(self.patience.too_long(last.as_deref().unwrap_or("no response")));
                     }
                     progress.say(&stall.words(Instant::now(), last.as_deref()));
                 }
@@ -206,7 +207,7 @@ impl Attempts {
             Error::Damaged(_) => return Err(Failure::new(Exit::Corrupt, error)),
         }
         if self.failures > self.patience.retry {
-            let message = format!("a write has failed {} times (--retry): {error}", self.failures);
+            let message = format!("a write failed {} (--retry): {error}", counted(self.failures, "time"));
             return Err(Failure::new(Exit::Unavailable, message));
         }
         if self.since.elapsed() > self.patience.retry_for {

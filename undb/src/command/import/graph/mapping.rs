@@ -114,7 +114,7 @@ pub fn load(path: &Path) -> Outcome<Mapping> {
         std::fs::File::open(path).and_then(|f| f.take(MAPPING_BYTES_MAX + 1).read_to_string(&mut text));
     if read.map_err(|e| Failure::file(path, &e))? as u64 > MAPPING_BYTES_MAX {
         return Err(Failure::invalid(format!(
-            "{} is too large for a mapping; is it the CSV?",
+            "{} is too large to be a mapping; --mapping takes the YAML file, not the CSV",
             path.display()
         )));
     }
@@ -132,7 +132,10 @@ pub fn load(path: &Path) -> Outcome<Mapping> {
         mapping.parts.push(entry("edges", at).edges(edges)?);
     }
     if mapping.parts.is_empty() {
-        return Err(Failure::invalid(format!("{}: no file; give `vertices` or `edges`", path.display())));
+        return Err(Failure::invalid(format!(
+            "{}: the mapping lists no files; add `vertices` or `edges`",
+            path.display()
+        )));
     }
     Ok(mapping)
 }
@@ -187,7 +190,7 @@ impl Entry<'_> {
     fn open(&self, file: &Text, delimiter: Option<&Text>, header: Option<bool>) -> Outcome<Opened> {
         let delimiter = delimiter.map(|text| match super::super::delimiter(&text.value) {
             Ok(byte) if !b"\"\r\n".contains(&byte) => Ok(byte),
-            _ => Err(self.wrong("delimiter", text, "write one character, like \",\" or \"\\t\"")),
+            _ => Err(self.wrong("delimiter", text, "expected one character, such as \",\" or \"\\t\"")),
         });
         let path = self.mapping.parent().unwrap_or(Path::new("")).join(&file.value);
         let placed =
@@ -198,7 +201,7 @@ impl Entry<'_> {
         }
         let mut row = csv::ByteRecord::new();
         if sheet.read(&mut row).map_err(placed)?.is_none() {
-            return Err(self.wrong("file", file, "it is empty, and has not even a header"));
+            return Err(self.wrong("file", file, "the file is empty and has no header"));
         }
         let mut names: Vec<String> =
             row.iter().map(|cell| String::from_utf8_lossy(cell).trim().into()).collect();
@@ -214,10 +217,14 @@ impl Entry<'_> {
             let field = |name: &str| format!("properties[{at}].{name}");
             let name = self.name(&field("name"), &property.name)?;
             if properties.iter().any(|other| other.name == name) {
-                return Err(self.wrong(&field("name"), &property.name, format!("`{name}` is there twice")));
+                return Err(self.wrong(&field("name"), &property.name, format!("`{name}` is listed twice")));
             }
             if let Some(empty) = property.separator.as_ref().filter(|text| text.value.is_empty()) {
-                return Err(self.wrong(&field("separator"), empty, "it is empty; leave it out"));
+                return Err(self.wrong(
+                    &field("separator"),
+                    empty,
+                    "the separator is empty; remove the field",
+                ));
             }
             let column = match &property.column {
                 Some(column) => self.column(&file, &field("column"), column)?,
@@ -238,7 +245,7 @@ impl Entry<'_> {
             return Err(self.wrong(
                 &format!("{field}.prefix"),
                 prefix,
-                "a number has none; add `type: text`",
+                "an integer ID cannot have a prefix; add `type: text`",
             ));
         }
         Ok(Id {
@@ -252,7 +259,7 @@ impl Entry<'_> {
         let name = text.value.clone();
         let Some(header) = &file.header else {
             let at = name.parse::<usize>().ok().and_then(|number| number.checked_sub(1));
-            let why = "with `header: false` give `column` as a number, from 1";
+            let why = "with `header: false`, `column` must be a number, counted from 1";
             return Ok(Column { at: at.ok_or_else(|| self.wrong(field, text, why))?, name });
         };
         let mut found = (0..header.len()).filter(|at| header[*at] == name);
@@ -270,7 +277,7 @@ impl Entry<'_> {
             return Err(self.wrong(
                 field,
                 text,
-                format!("a name has 1 to {NAME_BYTES_MAX} bytes, none of them 0"),
+                format!("a name must have 1 to {NAME_BYTES_MAX} bytes and no NUL byte"),
             ));
         }
         Ok(text.value.as_str().into())

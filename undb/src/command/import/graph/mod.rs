@@ -18,6 +18,7 @@ use super::checkpoint::{Checkpoint, Print};
 use super::ledger::Ledger;
 use super::load::{Ended, stop_on_signal};
 use super::progress::Progress;
+use crate::bytes_text::counted;
 use crate::connect::Connect;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
@@ -35,9 +36,9 @@ use undb_sdk::{ErrorCode, Table};
 const EXAMPLES: &str = "\
 Examples:
   undb import graph --mapping examples/graph/mapping.yaml --create-table
-  undb import graph --mapping social.yaml --table social --rate-limit 20000     beside other work
+  undb import graph --mapping social.yaml --table social --rate-limit 20000     limit the load
 
-A mapping; its files are found from where it is (all fields: docs/import.md):
+Example mapping, with paths relative to the mapping file (all fields: docs/develop/import.md):
   indexes: [{label: Person, property: name}]
   vertices:
     - file: people.csv
@@ -47,57 +48,56 @@ A mapping; its files are found from where it is (all fields: docs/import.md):
   edges:
     - {file: knows.csv, type: KNOWS, from: {column: from}, to: {column: to}}
 
-Concurrency and batch size are found by measuring, unless they are given. Given ones are upper
-bounds: no more is under way than the cluster bears.
+Concurrency and batch size adapt to what the cluster can handle; the flags set upper bounds.
 
-When it is interrupted, the same command goes on where it stopped. Rows that cannot be written go to
-a file with line and reason, and the exit code is 10.";
+To resume an interrupted import, run the same command again. Rejected rows are written to a file
+with their line number and the reason, and the exit code is 10.";
 
 /// Load vertices and edges from CSV files into a graph
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 #[group(id = "graph")]
 pub struct Args {
-    /// YAML that says which files hold which vertices and edges
+    /// YAML file that maps CSV files to vertices and edges
     #[arg(long, value_name = "FILE")]
     mapping: PathBuf,
-    /// The table of the graph
+    /// Table that stores the graph
     #[arg(long, default_value = "graph", value_name = "NAME")]
     table: String,
-    /// Create the table if it is not there
+    /// Create the table if it does not exist
     #[arg(long)]
     create_table: bool,
-    /// Shards of a table that is created
+    /// Number of shards of a newly created table
     #[arg(long, default_value_t = 6, value_name = "N", requires = "create_table")]
     shards: u32,
-    /// Batches under way at once [default: found by measuring]
+    /// Maximum number of concurrent batches [default: automatic]
     #[arg(long, value_name = "N", value_parser = count(10_000))]
     concurrency: Option<usize>,
-    /// Rows of a batch [default: found by measuring]
+    /// Maximum rows per batch [default: automatic]
     #[arg(long, value_name = "ROWS", value_parser = count(1_000_000))]
     batch_size: Option<usize>,
-    /// Rows that are read and parsed ahead
+    /// Number of rows to read and parse ahead
     #[arg(long, default_value_t = 20_000, value_name = "ROWS", value_parser = count(10_000_000))]
     channel_buffer: usize,
-    /// How often in a row a write is repeated after a failure; a busy cluster is waited for
+    /// Maximum consecutive retries of a failed write; waiting for a busy cluster does not count
     #[arg(long, default_value_t = 20, value_name = "N")]
     retry: u32,
-    /// Give up when no write went through for this long; the same command then goes on there
+    /// Give up when no write has succeeded for this long
     #[arg(long, default_value_t = 300, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     retry_for: u64,
-    /// Most rows a second
+    /// Maximum rows per second
     #[arg(long, value_name = "ROWS", value_parser = count(1_000_000_000))]
     rate_limit: Option<usize>,
-    /// Where to put rejected rows, and to note how far it came [default: beside the mapping]
+    /// Directory for rejected rows and checkpoints [default: the mapping's directory]
     #[arg(long, value_name = "DIR")]
     fail_data_path: Option<PathBuf>,
-    /// Begin at the first row of the first file, whatever the checkpoints say
+    /// Ignore the checkpoints and start from the first row
     #[arg(long)]
     restart: bool,
-    /// No progress
+    /// Do not show progress
     #[arg(long, short)]
     quiet: bool,
-    /// Print the figures of the run as JSON
+    /// Print the import's statistics as JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -211,7 +211,7 @@ async fn load_part(
     let progress = Progress::new(Some(part.total_bytes), before.offset, before.rows, args.quiet);
     let mut start = part.start;
     if before.offset > 0 {
-        output::note(format_args!("{file}: going on after row {}; --restart begins anew", before.rows));
+        output::note(format_args!("{file}: resuming after row {}; use --restart to start over", before.rows));
         start = Place { offset: before.offset, lines: before.lines };
     }
     let sheet = Sheet::at(&part.path, part.rows.delimiter, start)?;
@@ -220,7 +220,7 @@ async fn load_part(
     ledger.save(true)?;
     progress.finish();
     let state = ledger.state();
-    let at = format!("after row {} of {file}; the same command goes on there", state.rows);
+    let at = format!("after row {} of {file}; run the same command again to resume", state.rows);
     match ended {
         Ok(Ended::Complete) => {}
         Ok(Ended::Stopped) => return Err(Failure::new(Exit::Interrupted, format!("stopped {at}"))),
@@ -228,8 +228,10 @@ async fn load_part(
     }
     let imported = state.rows - state.rejected;
     let (total, what) = match part.rows.shape {
-        cells::Shape::Vertex { .. } => (&mut totals.vertices, "vertices"),
-        cells::Shape::Edge { .. } => (&mut totals.edges, "edges"),
+        cells::Shape::Vertex { .. } => {
+            (&mut totals.vertices, if imported == 1 { "vertex" } else { "vertices" })
+        }
+        cells::Shape::Edge { .. } => (&mut totals.edges, if imported == 1 { "edge" } else { "edges" }),
     };
     *total += imported;
     totals.rejected += state.rejected;
@@ -244,7 +246,8 @@ async fn load_part(
 fn report(args: &Args, totals: &Totals, pace: &Pace, elapsed: Duration) -> Outcome<()> {
     let (rows, found, cuts) = (totals.vertices + totals.edges, pace.knobs(), pace.cuts());
     let summary = super::summary(rows, totals.now, totals.bytes, elapsed);
-    let backed_off = if cuts == 0 { String::new() } else { format!(", backed off {cuts} times") };
+    let backed_off =
+        if cuts == 0 { String::new() } else { format!(", backed off {}", counted(cuts, "time")) };
     let knobs = format!("--concurrency {} --batch-size {}", found.concurrency, found.batch_size);
     output::note(format_args!("{summary} with {knobs}{backed_off}"));
     if !args.json {
@@ -264,7 +267,7 @@ fn finish(ledgers: &[Ledger], totals: &Totals) -> Outcome {
         let with_rejected = ledgers.iter().filter(|ledger| ledger.state().rejected > 0);
         let files: Vec<_> =
             with_rejected.map(|ledger| ledger.rejected_path().display().to_string()).collect();
-        let message = format!("{} rows were rejected; see {}", totals.rejected, files.join(", "));
+        let message = format!("{} rejected; see {}", counted(totals.rejected, "row"), files.join(", "));
         return Err(Failure::new(Exit::Partial, message));
     }
     // The last first: were an earlier file written again alone, it would replace what a later one has written.

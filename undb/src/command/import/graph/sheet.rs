@@ -34,7 +34,10 @@ impl Sheet {
     pub fn open(path: &Path, delimiter: Option<u8>) -> Outcome<Self> {
         let failed = |e: io::Error| Failure::file(path, &e);
         if !std::fs::metadata(path).map_err(failed)?.is_file() {
-            return Err(Failure::local(format!("{} is no file that can be read twice", path.display())));
+            return Err(Failure::local(format!(
+                "{} is not a regular file; the import must be able to read it twice",
+                path.display()
+            )));
         }
         let mut first = Vec::new();
         File::open(path).and_then(|f| f.take(LOOKED_AT_BYTES).read_to_end(&mut first)).map_err(failed)?;
@@ -131,7 +134,7 @@ struct Lines {
 impl Read for Lines {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         if self.row_bytes > ROW_BYTES_MAX {
-            let why = format!("a row of more than {ROW_BYTES_MAX} bytes; is a quote never closed?");
+            let why = format!("a row of more than {ROW_BYTES_MAX} bytes; check for an unclosed quote");
             return Err(io::Error::other(why));
         }
         let ahead = self.file.fill_buf()?;
