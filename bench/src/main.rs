@@ -13,9 +13,9 @@ use tokio::signal::unix::{SignalKind, signal};
 
 type Result<T, E = Box<dyn std::error::Error + Send + Sync>> = std::result::Result<T, E>;
 
-/// Measures UNDB beside others on this machine, with a sync before every answered write
+/// Compare UNDB with other systems on this machine, syncing every write before it is acknowledged
 ///
-/// To measure a cluster that runs, take `undb bench`.
+/// To measure a running cluster, use `undb bench`.
 #[derive(Parser)]
 struct Args {
     #[command(subcommand)]
@@ -28,7 +28,7 @@ enum Command {
     Engines(engines::Args),
     Servers(servers::Args),
     Shards(shards::Args),
-    /// One engine, in the process that `engines` starts for it
+    /// Measure one engine, as a child process of `engines`
     #[command(hide = true)]
     Measure {
         /// As JSON.

@@ -29,24 +29,24 @@ Examples:
 
 Parts:
   quiet    a minute in which nothing happens, with a hundredth of the shards and tables and with all
-  zone     one zone of five is lost, until its copies are made again; with each number of workers
-  stores   a third of the stores is lost, drawn by chance; with the most workers
-  workers  a zone is lost, and during the repair half of the workers
-  roll     the waves in which all stores restart, and what it costs the gate to judge one store and each wave
+  zone     one zone of five is lost, until its replicas are rebuilt; with each number of workers
+  stores   a third of the stores is lost, chosen at random; with the most workers
+  workers  a zone is lost, and half of the workers are lost during the repair
+  roll     the waves in which all stores restart, and the cost of the availability check per store and wave
   proxies  500 Redis clients read from 200 stores through 4 proxies
 
-docs/control.md says what is real in it and what is a model.";
+docs/benchmarks/control-plane.md explains which parts are real and which are simulated.";
 
-/// Cluster control with very many shards, simulated: what it costs, and what more workers bring
+/// Simulate cluster control with very many shards, and measure its cost and how it scales with workers
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Which parts
+    /// Parts of the benchmark to run
     #[arg(long, value_delimiter = ',', value_enum, default_value = "quiet,zone,stores,workers,roll,proxies")]
     only: Vec<Part>,
     #[command(flatten)]
     size: Size,
-    /// Processes of cluster control
+    /// Numbers of cluster control processes to measure
     #[arg(long, value_delimiter = ',', default_value = "1,2,4", value_parser = clap::value_parser!(u8).range(1..=64))]
     workers: Vec<u8>,
     #[command(flatten)]
@@ -55,13 +55,13 @@ pub struct Args {
 
 #[derive(clap::Args, Clone, Copy)]
 struct Size {
-    /// Of all tables together, three copies each
+    /// Total number of shards, with three replicas each
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     shards: u64,
-    /// With as many shards each
+    /// Number of tables, among which the shards are divided equally
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
     tables: u64,
-    /// In five zones of the same size
+    /// Number of stores, spread over five equal zones
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(5..=100_000))]
     stores: u64,
 }

@@ -43,51 +43,51 @@ Examples:
 With RocksDB and BlobDB (half an hour to compile, needs clang):
   cargo run --release -p undb-bench --features rocksdb -- engines
 
-What is done: every key is written once; then keys are read and overwritten 1:1, drawn by a zipf
+The workload: every key is written once; then keys are read and overwritten 1:1, drawn by a zipf
 distribution (0.99); then ranges of 100 records are read by one thread. Values are random bytes.
 
 The columns:
   write amp.       bytes written to the disk in the mixed phase for each byte of keys and values
   space amp.       bytes of files for each byte of keys and values that can be read
-  memory           resident at most, without the page cache, which counts for --memory too
+  memory           peak resident memory, without the page cache (which also counts towards --memory)
   write rate kept  how fast the last tenth of the keys was loaded, compared with the first
-Space says little when the data is small: files of 4 to 64 MiB wait to be deleted. Take 16GiB for it.
+Measure space with --data 16GiB: with little data, files of 4 to 64 MiB that await deletion distort it.
 Engines that take turns are all on the disk at once, with up to three times --data each.
-To see how much is noise, name one twice: --engines undb,undb";
+To estimate the noise, list one engine twice: --engines undb,undb";
 
-/// UNDB's engine beside embedded ones: amplification, throughput, latencies
+/// Compare UNDB's storage engine with embedded engines: amplification, throughput and latency
 ///
-/// Each runs alone, in a process of its own with the same memory (page cache included, in a control group; that
-/// needs root). A write is answered when it is synced, and writers that wait share a sync. --dir must be on the disk
-/// that is to be measured: nothing is counted on tmpfs.
+/// Each engine runs alone in its own process, with the same memory limit. The limit is a cgroup that includes
+/// the page cache, and needs root. A write is acknowledged after it is synced, and concurrent writers share a
+/// sync. --dir must be on the disk to be measured: I/O on tmpfs is not counted.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Which, in this order
+    /// Engines to measure, in this order
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Peer::value_variants().to_vec())]
     engines: Vec<Peer>,
-    /// Keys and values that are loaded
+    /// Total size of the keys and values to load
     #[arg(long, value_name = "SIZE", value_parser = size::parse, default_value = "512MiB")]
     data: u64,
-    /// How often the data is overwritten after that
+    /// Number of times that the data is overwritten after the load
     #[arg(long, value_name = "TIMES", default_value_t = 2.0)]
     overwrite: f64,
-    /// Bytes of a value; a table's part for each
+    /// Value sizes in bytes; each size gets its own section of the results
     #[arg(long, value_name = "SIZES", value_parser = size::parse, value_delimiter = ',', default_value = "4KiB")]
     values: Vec<u64>,
-    /// Memory of an engine; it may cache a quarter of that by itself
+    /// Memory limit of each engine, of which its own cache may use a quarter
     #[arg(long, value_name = "SIZE", value_parser = size::parse, default_value = "256MiB")]
     memory: u64,
-    /// Reads and writes under way at once
+    /// Number of concurrent reads and writes
     #[arg(long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u16).range(1..))]
     threads: u16,
-    /// Seconds after which an engine's load ends, and after which its mixed phase does; such a row has a *
+    /// Time limit in seconds for an engine's load, and for its mixed phase; a row that hits it is marked *
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
     limit: u64,
-    /// Shorter limits for the other engines: seconds of their load, and of their mixed phase
+    /// Shorter time limits in seconds for the other engines: one for the load, one for the mixed phase
     #[arg(long, value_names = ["LOAD", "MIXED"], num_args = 2)]
     peer_limits: Vec<u64>,
-    /// Peers that these do not hold for
+    /// Engines that are exempt from --peer-limits
     #[arg(
         long,
         value_enum,
@@ -97,22 +97,22 @@ pub struct Args {
         hide_possible_values = true
     )]
     in_full: Vec<Peer>,
-    /// Seconds that an engine runs before it is stopped and another goes on; 0: one after the other
+    /// Seconds that an engine runs before it is paused for the next one; 0 runs them one after another
     #[arg(long, value_name = "SECONDS", default_value_t = 2)]
     turn: u64,
-    /// Other builds of this program; each runs the first of --engines too. Shows what a change has done
+    /// Other builds of this program to compare with; each also runs the first of --engines
     #[arg(long, value_name = "PROGRAMS", value_delimiter = ',')]
     against: Vec<PathBuf>,
-    /// Everything that is random comes from it
+    /// Random seed
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
-    /// Where the engines' files go; they are deleted after each run
+    /// Directory for the engines' files, which are deleted after each run
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
     /// Draw latency and amplification over time, as SVG files in this directory
     #[arg(long, value_name = "DIR")]
     svg: Option<PathBuf>,
-    /// One JSON object an engine instead of the table
+    /// Print one JSON object per engine instead of the table
     #[arg(long)]
     json: bool,
 }

@@ -22,30 +22,30 @@ Example:
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Who: undb, redis, etcd. One that is not installed is left out, with a line that says so
+    /// Systems to measure: undb, redis, etcd. A system that is not installed is skipped with a notice
     #[arg(long, value_delimiter = ',', default_value = "undb,redis,etcd")]
     peers: Vec<String>,
-    /// What
+    /// YCSB workloads to run
     #[arg(long, value_delimiter = ',', value_enum, default_value = "load,a,b,c,f")]
     workloads: Vec<Workload>,
-    /// Bytes of a value
+    /// Value sizes in bytes
     #[arg(long, value_delimiter = ',', default_value = "1024,4096,16384,32768")]
     sizes: Vec<usize>,
     /// Data per run: the number of keys is this divided by the value's size
     #[arg(long, default_value_t = 64)]
     data_mib: u64,
-    /// Of each run, half in the closed and half in the open loop
+    /// Duration of each run, half in the closed loop and half in the open loop
     #[arg(long, default_value_t = 20)]
     seconds: u64,
-    /// Requests under way
+    /// Number of concurrent requests
     #[arg(long, default_value_t = 64)]
     threads: usize,
-    /// Where keys and values come from
+    /// Random seed for keys and values
     #[arg(long, default_value_t = 1)]
     seed: u64,
     #[command(flatten)]
     undb: program::Program,
-    /// One JSON object a run instead of the table
+    /// Print one JSON object per run instead of the table
     #[arg(long)]
     json: bool,
 }

@@ -8,7 +8,8 @@ use std::process::Command;
 /// The option.
 #[derive(clap::Args)]
 pub struct Program {
-    /// The binary to measure [default: the one beside this program, which `cargo run` builds first]
+    /// The undb binary to measure [default: the one in this program's directory, which `cargo run` builds
+    /// first]
     #[arg(long, value_name = "PATH")]
     undb: Option<PathBuf>,
 }

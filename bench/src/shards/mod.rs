@@ -37,20 +37,21 @@ Parts:
             written to files any more
   restart   a store is killed at the end of a write load and started at once; until it says that all its replicas
             have caught up, and every shard has answered a write
-  failover  all leaders are moved to one store and left to fall asleep; from its kill until every shard has
+  failover  all leaders are moved to one store and left to become quiescent; from its kill until every shard has
             answered a write
 
-Each figure is the median of the rounds; a ratio is taken within each round. Files lie below the current
-directory, which needs room for three times --idle-data, and go at the end.";
+Each figure is the median of the rounds; a ratio is taken within each round. Files are created below the
+current directory, which needs three times --idle-data of free space, and are deleted at the end.";
 
-/// What a shard costs: tables of few and many shards beside etcd and redis-server
+/// Measure the cost of shards: compare tables of few and many shards with etcd and redis-server
 ///
-/// UNDB runs as three stores and a control plane, etcd as three members, Redis alone with `appendfsync always`: each
-/// a process of its own, all on this machine's disk and processors, with the same load from this process.
+/// UNDB runs as three stores and a control plane, etcd as three members, and Redis alone with `appendfsync
+/// always`. Each is a separate process on this machine's disk and processors, and gets the same load from
+/// this process.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Which parts
+    /// Parts of the benchmark to run
     #[arg(
         long,
         value_delimiter = ',',
@@ -58,25 +59,25 @@ pub struct Args {
         default_value = "writes,reads,latency,idle,restart,failover"
     )]
     only: Vec<Part>,
-    /// Shards of each table
+    /// Number of shards of each table
     #[arg(long, value_delimiter = ',', default_value = "1,64,1000", value_parser = clap::value_parser!(u32).range(1..=1024))]
     shards: Vec<u32>,
-    /// How often everything is measured
+    /// Number of times that each measurement is repeated
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
     rounds: u64,
-    /// Of each measurement
+    /// Duration of each measurement
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
-    /// Requests under way
+    /// Number of concurrent requests
     #[arg(long, default_value_t = 512)]
     in_flight: usize,
-    /// Records of each table and peer
+    /// Number of records in each table and in each other system
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     keys: u64,
-    /// What each store holds while it is idle, and from then on
+    /// Amount of data on each store for the idle measurement and those after it
     #[arg(long, default_value = "16GiB", value_parser = size::parse, value_name = "SIZE")]
     idle_data: u64,
-    /// Without etcd and redis-server
+    /// Skip etcd and redis-server
     #[arg(long)]
     no_peers: bool,
     #[command(flatten)]

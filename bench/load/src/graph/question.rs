@@ -17,11 +17,11 @@ const INSERTED_FROM: u64 = 1 << 40;
 pub enum Query {
     /// The vertices one hop away
     Go1,
-    /// Those at the end of two hops, each once
+    /// The distinct vertices two hops away
     Go2,
-    /// Of three
+    /// The distinct vertices three hops away
     Go3,
-    /// Of five
+    /// The distinct vertices five hops away
     Go5,
     /// A shortest path of up to five hops
     Path,
@@ -39,13 +39,13 @@ pub enum Returns {
     Small,
     /// The content of posts and comments
     Large,
-    /// The dates of the last edges
+    /// The dates of the last edges traversed
     Edge,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Over {
-    /// From a person to those whom it knows
+    /// From a person to the persons that they know
     Knows,
     /// From a comment to what it replies to
     ReplyOf,
