@@ -104,6 +104,6 @@ mod tests {
         let dev = |tables: &str| Cli::try_parse_from(["undb", "dev", "--tables", tables]);
         assert!(dev("default,sessions").is_ok());
         let refused = dev("default,Sessions").expect_err("a capital letter").to_string();
-        assert!(refused.contains("`Sessions` is not a name"), "{refused}");
+        assert!(refused.contains("`Sessions` is not a valid name"), "{refused}");
     }
 }

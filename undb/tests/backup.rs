@@ -134,7 +134,7 @@ async fn a_restore_changes_no_record_and_fills_in_only_beside_those_of_its_backu
     let tally = world.restore(&place, &id, &resumed).await.expect("filled in")[0].tally;
     assert!((tally.written, tally.found) == (5, 95) && world.content("t").await == content, "{tally:?}");
     let refused = world.restore(&place, &id, &named("default")).await.expect_err("a range table");
-    assert!(refused.to_string().contains("another type of partitioning"), "{refused}");
+    assert!(refused.to_string().contains("different partitioning type"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -71,6 +71,6 @@ fn a_key_is_made_rotated_and_asked_for_by_a_start_and_by_the_tools() {
         undb(&["run", "store", "--config", &config, "--encrypted"]).stderr.contains("--encrypted requires")
     );
     let identity = format!("{store}/identity.json");
-    assert!(undb(&["key", "new", &identity]).stderr.contains("is no key file"));
+    assert!(undb(&["key", "new", &identity]).stderr.contains("is not a valid key file"));
     assert!(good(&["inspect", &identity]).contains(&new));
 }

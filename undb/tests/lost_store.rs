@@ -51,7 +51,7 @@ async fn a_lost_store_is_given_up_when_its_shards_bear_it() {
         other => Err(format!("{other:?}")),
     })
     .await;
-    assert!(removed.message.contains("removed for ever"), "{removed:?}");
+    assert!(removed.message.contains("permanently removed"), "{removed:?}");
     eventually("three replicas again", async || {
         let status = admin.status().await.map_err(|e| e.to_string())?;
         let now = holders(&status);
@@ -110,7 +110,7 @@ async fn below_the_level_a_lost_store_is_replaced_though_metadata_changes_while_
     roles.kill("store-1");
     eventually("the removal", async || {
         let answer = give_up(&admin, id_at(1)).await?;
-        answer.message.contains("removed for ever").then_some(()).ok_or(answer.message)
+        answer.message.contains("permanently removed").then_some(()).ok_or(answer.message)
     })
     .await;
     until_replaced(id_at(1)).await;

@@ -35,10 +35,10 @@ fn replicas_move_and_stores_are_drained_and_removed_while_data_stays() {
     a_drain_without_a_target(&dev, &victim);
 
     let out = dev.good(&["remove", "store", &victim]);
-    assert!(out.contains("removed for ever"), "{out}");
+    assert!(out.contains("permanently removed"), "{out}");
     assert_eq!(dev.good(&["remove", "store", &victim]), out, "again: the same");
     let ran = dev.run(&["uncordon", "store", &victim]);
-    assert!(ran.code != 0 && ran.stderr.contains("removed for ever"), "{} {}", ran.code, ran.stderr);
+    assert!(ran.code != 0 && ran.stderr.contains("permanently removed"), "{} {}", ran.code, ran.stderr);
     let data = dir.path().join("data");
     until("its directory to be set aside", || {
         let names = std::fs::read_dir(&data).expect("there").flatten().map(|e| e.file_name());

@@ -262,7 +262,7 @@ async fn a_worker_that_stores_cannot_reach_gives_its_partitions_up() {
     cluster.run(WORKERS[1], &listen, &format!("advertise = {nobody:?}\n{}", cluster.worker));
     cluster.until_logged(WORKERS[1], "control partitions changed").await;
     cluster.make_tables(0..8).await;
-    assert!(cluster.roles.log(WORKERS[1]).contains("control partitions given up"));
+    assert!(cluster.roles.log(WORKERS[1]).contains("released its control partitions"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -111,7 +111,7 @@ fn a_users_backup_of_all_pushes_out_none_that_has_more_and_slips_are_named() {
     let place = dir.path().join("backups").to_string_lossy().into_owned();
     let of_all = ["backup", "create", &place, "--all"];
     cluster.good(ADMIN, &of_all);
-    assert!(cluster.run(&ann, &of_all).stderr.contains("admin on no table"));
+    assert!(cluster.run(&ann, &of_all).stderr.contains("not an admin of any table"));
     cluster.good(&ann, &["apply", "-f", &cluster.table("shop-test-1", "ttlSeconds: 0")]);
     cluster.good(&ann, &of_all);
     assert_eq!(cluster.audited("ann", &format!("begin a backup of all tables to {place}"), "act"), 1);
@@ -122,7 +122,7 @@ fn a_users_backup_of_all_pushes_out_none_that_has_more_and_slips_are_named() {
     assert!(!cluster.good(ADMIN, &["get", "accesspolicies"]).contains("NotOfTenant"));
     let slips = std::fs::read_to_string(SHOP).expect("read").replace("[shop-carts]", "[shpo-carts]");
     let slips = put(dir.path(), "slips.yaml", &slips.replace("[ann/]", "[ann/*]"));
-    assert!(cluster.run(ADMIN, &["apply", "-f", &slips]).stderr.contains("no wildcard"));
+    assert!(cluster.run(ADMIN, &["apply", "-f", &slips]).stderr.contains("is not a wildcard"));
     assert!(cluster.good(ADMIN, &["get", "accesspolicies"]).contains("NotOfTenant: shpo-carts"));
 
     cluster.good(ADMIN, &["access", "revoke", "ann", ann.trim()]);

@@ -206,8 +206,8 @@ fn http_writes_and_answers_each_kind_of_question() {
         ("hops", json!({"from": 1, "max": 1, "type": "TO"}), 400, "only budget, from"),
         ("hops", json!({"from": 1.5, "max": 1}), 400, "whole number"),
         ("hops", json!({"from": 1, "max": 1, "budget": {"edges": u64::MAX}}), 400, "at most"),
-        ("cypher", json!({"query": "CREATE ()", "read_only": true}), 400, "for reading"),
-        ("walk", json!({}), 404, "served are"),
+        ("cypher", json!({"query": "CREATE ()", "read_only": true}), 400, "is read-only"),
+        ("walk", json!({}), 404, "this proxy serves"),
     ];
     for (what, body, status, words) in wrong {
         let answer = ask(what, body);
@@ -286,7 +286,7 @@ fn a_user_has_its_rights_on_the_whole_graph_or_none_and_loses_them_within_a_tran
         "no sign that it is valid"
     );
     until("the audit log has the wrong name", || {
-        admin(&["access", "audit"]).text().contains("that of another user")
+        admin(&["access", "audit"]).text().contains("belongs to another user")
     });
     let [mut writer, mut reader, mut narrow] =
         tokens.each_ref().map(|token| log_in("neo4j", token).expect("a user"));

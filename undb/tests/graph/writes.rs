@@ -85,7 +85,7 @@ fn refusal<T>(outcome: Result<T, Error>) -> String {
 async fn a_table_that_is_unfit_is_refused() {
     let used = world::table("writes-used", 2).await;
     used.put("key", "value").await.expect("written");
-    assert!(refusal(GraphTable::open(used, PATIENT).await).contains("something else than a graph"));
+    assert!(refusal(GraphTable::open(used, PATIENT).await).contains("data that is not a graph"));
 
     let ranges = world::table_with("writes-ranges", json!({"partitioning": {"type": "range"}})).await;
     assert!(refusal(GraphTable::open(ranges, PATIENT).await).contains("is a range table"));
@@ -114,7 +114,7 @@ async fn what_can_never_be_applied_is_refused_whole() {
         .edges
         .extend((0..3).map(|to| (edge_id(5, to), EdgeChange::Put { properties: large("c"), is_new: false })));
     for (changes, said) in
-        [(long_id, "1025 bytes"), (grown, "properties of"), (many, "50000 fit"), (heavy, "twice")]
+        [(long_id, "1025 bytes"), (grown, "properties of"), (many, "limit is 50000"), (heavy, "twice")]
     {
         let text = refusal(graph.commit(&changes).await);
         assert!(text.contains(said), "{text}");

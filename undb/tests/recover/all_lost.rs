@@ -225,14 +225,17 @@ fn lost_with_stale_sources(
 
 /// One as its store comes back, and one that a person gives up.
 fn holes_close(cluster: &mut Cluster, missing: &str) {
-    cluster.until(|cluster| cluster.run(&["status"]), |ran| ran.text().contains("table burnt has 1 holes"));
+    cluster.until(
+        |cluster| cluster.run(&["status"]),
+        |ran| ran.text().contains("table burnt has 1 missing key ranges"),
+    );
     // The gate would see nothing on it.
     let stays = |ran: &Ran| ran.code != 0 && ran.stderr.contains("it may have the keys");
     cluster.until(|cluster| cluster.run(&["remove", "store", missing, "--lost"]), stays);
 
     ["store-2", "store-4"].into_iter().for_each(|name| cluster.begin(name));
     cluster.assert_has_its_key("returns");
-    let has_none = |ran: &Ran| ran.code == 7 && ran.stderr.contains("has no hole");
+    let has_none = |ran: &Ran| ran.code == 7 && ran.stderr.contains("has no missing key range");
     cluster.until(|cluster| cluster.recover(&["--accept-data-loss", "returns"]), has_none);
 
     assert!(cluster.recover(&["--accept-data-loss", "burnt"]).text().contains("Nothing was changed"));

@@ -152,7 +152,7 @@ pub(super) async fn by_hand(stage: &Stage, users: &Users) -> Result<(), Failure>
             answers.push(enter(store, &ticket_text(bad)).await);
         }
         let is_refused =
-            |answer: &Result<(), String>| answer.as_ref().is_err_and(|why| why.contains("not one of"));
+            |answer: &Result<(), String>| answer.as_ref().is_err_and(|why| why.contains("not issued by"));
         expect(answers.iter().all(is_refused), &format!("a forged or foreign ticket: {answers:?}"))?;
     }
     let with_token = enter(&stage.stores[0], &users.ada).await;

@@ -27,7 +27,7 @@ const STEPS: [&str; 10] = [
     "place_replicas",
     "create_replica",
     "a new replica joins",
-    "is to give its replica away",
+    "its replica is moving to another store",
     "compare_replicas",
     "are equal",
     "the new replica has caught up",

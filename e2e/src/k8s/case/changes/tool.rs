@@ -19,7 +19,7 @@ pub(super) async fn cordon(stage: &Stage, client: &Client) -> Result<(), Failure
     let (shard, holders, store) = shard_and_store(stage, client).await?;
     let on: Vec<String> = holders.iter().map(|store| format!("on store {store}: ")).collect();
     let mut words: Vec<&str> = on.iter().map(String::as_str).collect();
-    words.extend(["of table load", "leader", "is fine", "wanted: 3 replicas", "next: "]);
+    words.extend(["of table load", "leader", "is healthy", "wanted: 3 replicas", "next: "]);
     until_says(stage, client, &format!("explain shard {shard}"), &words).await?;
     let table = ["table load: ready", "0 lack a replica", "wanted: 3 replicas", "next: "];
     until_says(stage, client, &format!("explain table {LOADED}"), &table).await?;
@@ -27,7 +27,7 @@ pub(super) async fn cordon(stage: &Stage, client: &Client) -> Result<(), Failure
     until_says(stage, client, &explain, &["StoreCluster default", "is Up", " leaders", "next: "]).await?;
 
     let output = run_logged(stage, client, &format!("cordon store {store}")).await?;
-    contains_all("cordon", &output, &[&format!("store {store} is cordoned"), "gets nothing new"])?;
+    contains_all("cordon", &output, &[&format!("store {store} is cordoned"), "gets no new replicas"])?;
     until_says(stage, client, &explain, &["is Cordoned", "it takes no new replicas now"]).await?;
     until_says(stage, client, "get stores", &["Cordoned"]).await?;
     let output = run_logged(stage, client, &format!("uncordon store {store}")).await?;
@@ -45,7 +45,7 @@ pub(super) async fn drain(stage: &Stage, client: &Client) -> Result<(), Failure>
     // Whatever was said, it must not stay so.
     let undone = run_logged(stage, client, &format!("uncordon store {store}")).await?;
     let draining = format!("store {store} is being drained");
-    contains_all("drain", &output?, &[&draining, "are to move", "start more stores"])?;
+    contains_all("drain", &output?, &[&draining, "are still to move", "start more stores"])?;
     explained?;
     contains_all("uncordon", &undone, &[&format!("the drain of store {store} is cancelled")])?;
     until_says(stage, client, &explain, &["is Up"]).await?;
