@@ -1,4 +1,4 @@
-//! Readings of sensors: a data model of its own, of which the stores know nothing (docs/pushdown.md).
+//! Readings of sensors: a data model of its own, of which the stores know nothing (docs/develop/pushdown.md).
 //!
 //! ```text
 //! hash key   sort key      value

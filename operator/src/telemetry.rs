@@ -1,7 +1,7 @@
 //! Metrics of the operator: what it did, what it was refused, and how old what it knows is.
 //!
 //! Labels come from closed sets; the two gauges that name objects (a StoreCluster, a ControlPlane) have one
-//! value for each of the few that there are. docs/metrics.md says what each means.
+//! value for each of the few that there are. docs/reference/metrics.md says what each means.
 
 use crate::error::Error;
 use std::future::Future;

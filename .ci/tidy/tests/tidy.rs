@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const FILE_LINES_MAX: usize = 800;
-const MAP_LINES_MAX: usize = 400;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
@@ -252,19 +251,6 @@ fn a_spawn_is_found_however_it_is_spelled_and_also_below_tests() {
     }
 }
 
-fn map() -> String {
-    std::fs::read_to_string(root().join("ARCHITECTURE.md")).expect("ARCHITECTURE.md")
-}
-
-#[test]
-fn the_map_stays_short() {
-    let lines = map().lines().count();
-    assert!(
-        lines <= MAP_LINES_MAX,
-        "ARCHITECTURE.md has {lines} lines, at most {MAP_LINES_MAX}: a detail belongs to the `//!` of its crate"
-    );
-}
-
 /// Every `path/file.rs: function` of a text.
 fn places(text: &str) -> Vec<(&str, &str)> {
     let spans = text.lines().flat_map(|line| line.split('`').skip(1).step_by(2));
@@ -295,8 +281,7 @@ fn every_function_that_the_map_names_is_there() {
 
 #[test]
 fn every_test_that_a_scenario_names_is_there() {
-    assert_functions_are_there("docs/scenarios.md");
-    assert_functions_are_there("docs/interception.md");
+    assert_functions_are_there("docs/internals/testing.md");
 }
 
 #[test]
@@ -347,6 +332,21 @@ fn every_link_in_the_documents_leads_somewhere() {
     assert!(links > 10, "only {links} links found: has their form changed?");
 }
 
+#[test]
+fn every_page_that_a_message_or_comment_names_exists() {
+    let mut checked = 0;
+    for path in ["rs", "proto", "toml", "yaml", "txt", "json"].into_iter().flat_map(files) {
+        let text = std::fs::read_to_string(&path).expect("readable text");
+        let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"/-_.".contains(c));
+        let pages = words.map(|word| word.trim_end_matches('.'));
+        for page in pages.filter(|word| word.starts_with("docs/") && word.ends_with(".md")) {
+            assert!(root().join(page).exists(), "{} names {page}, which does not exist", path.display());
+            checked += 1;
+        }
+    }
+    assert!(checked > 50, "only {checked} references found");
+}
+
 /// Names of metrics in a text: between quotes in sources, between backticks in the page.
 fn metric_names(text: &str, quote: char) -> std::collections::BTreeSet<String> {
     let opening = format!("{quote}undb_");
@@ -354,15 +354,13 @@ fn metric_names(text: &str, quote: char) -> std::collections::BTreeSet<String> {
     let name = |rest: &str| {
         rest.split(|c: char| !c.is_ascii_lowercase() && c != '_').next().unwrap_or_default().to_string()
     };
-    let kinds = ["_total", "_seconds", "_bytes", "_ratio", "_full", "_groups", "_connections", "_commands"];
-    let kinds = kinds.into_iter().chain(["_revision", "_held", "_tasks", "_tables", "_subscribers"]);
-    let kinds: Vec<&str> = kinds.collect();
-    starts.map(name).filter(|n| kinds.iter().any(|kind| n.ends_with(kind))).collect()
+    starts.map(name).filter(|name| !name.ends_with('_')).collect()
 }
 
 #[test]
 fn every_metric_is_documented_and_every_documented_one_is_there() {
-    let page = std::fs::read_to_string(root().join("docs/metrics.md")).expect("docs/metrics.md");
+    let page =
+        std::fs::read_to_string(root().join("docs/reference/metrics.md")).expect("docs/reference/metrics.md");
     let mut found = std::collections::BTreeSet::new();
     for path in files("rs") {
         found.append(&mut metric_names(&std::fs::read_to_string(path).expect("readable source"), '"'));

@@ -1,4 +1,4 @@
-//! Tickets: how they are signed and judged, and which keys they open (docs/access.md).
+//! Tickets: how they are signed and judged, and which keys they open (docs/operate/access-control.md).
 //!
 //! ```text
 //! token --Login--> access: Signer::sign --ticket--> client --> store, router, proxy: Verifier::verify --> Pass

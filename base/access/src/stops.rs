@@ -1,4 +1,4 @@
-//! What rules of interception have stopped, on its way to `undb status` (docs/interception.md).
+//! What rules of interception have stopped, on its way to `undb status` (docs/concepts/safety-checks.md).
 //!
 //! It travels as refusals do: counted where it happens, one entry for each place and rule, so nobody can make it large.
 

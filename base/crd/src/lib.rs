@@ -9,7 +9,7 @@
 //! ```text
 //! types --> crds.rs: made structural, with rules.rs and columns.rs --> definitions
 //! definitions --> crds/, and copies in both charts
-//!             |-> docs/crds.md
+//!             |-> docs/reference/crds.md
 //!             '-> charts/undb/values.schema.json
 //! ```
 //! What `undb apply` allows and Kubernetes does not: long names, since Pods are named after objects; storage

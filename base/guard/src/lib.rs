@@ -1,4 +1,4 @@
-//! How stores, routers and proxies judge tickets by themselves (docs/access.md).
+//! How stores, routers and proxies judge tickets by themselves (docs/operate/access-control.md).
 //!
 //! ```text
 //! heartbeats, routers --Trust--> Guard --> a file, for a start without the control plane (`kept`)

@@ -1,4 +1,4 @@
-//! Key files, as stores, metadata and backups use them (docs/encryption.md).
+//! Key files, as stores, metadata and backups use them (docs/operate/encryption.md).
 //!
 //! ```text
 //! identity.json, "encryption"    the id of a key of the key file, and the data keys wrapped by that one

@@ -1,4 +1,4 @@
-//! Records seen as rows: how a data model lays them out, and what a store filters beside the data (docs/pushdown.md).
+//! Records seen as rows: how a data model lays them out, and what a store filters beside the data (docs/develop/pushdown.md).
 //!
 //! **What it does.** Encodes the [`Fields`] of a value and the [`Column`]s of a sort key. A [`Plan`] says how records decode
 //! into rows and which are wanted; an [`Evaluation`] runs plans over whatever gives it [`Records`].

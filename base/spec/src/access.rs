@@ -1,4 +1,4 @@
-//! Tenant and AccessPolicy: whose tables are whose, and who may do what with them (docs/access.md).
+//! Tenant and AccessPolicy: whose tables are whose, and who may do what with them (docs/operate/access-control.md).
 
 use crate::Manifest;
 use crate::check::{Rules, name};

@@ -2,7 +2,7 @@
 //!
 //! Every process says its [`LEVEL`]; builds from before there were levels say 0. A cluster has the level that all its
 //! processes have had at one time, and never a lower one again. Until then it writes nothing that the older ones could
-//! not read, so every process can be taken back (docs/upgrades.md).
+//! not read, so every process can be taken back (docs/operate/upgrade.md).
 
 /// Of this build. Whoever adds a log command, a record of metadata or a format on a disk after a release raises it by
 /// one, and adds a [`Feature`].

@@ -1,4 +1,4 @@
-//! What is held back though it could be done, and how a person lets it through (docs/interception.md).
+//! What is held back though it could be done, and how a person lets it through (docs/concepts/safety-checks.md).
 //!
 //! ```text
 //! a person:  lively <--> steady <--> frozen            with a reason; stays until a person sets another

@@ -1,4 +1,4 @@
-//! Modes and the rules of the control plane (docs/interception.md).
+//! Modes and the rules of the control plane (docs/concepts/safety-checks.md).
 //!
 //! What would happen without a rule is shown on a twin: a cluster below the level has no mode, and a mirror takes any
 //! change unchecked.

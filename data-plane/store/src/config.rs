@@ -57,7 +57,7 @@ pub struct Config {
     /// Certificates for what it serves and dials; absent: everything is plain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsFiles>,
-    /// A file with the keys that encrypt all it keeps (docs/encryption.md); absent: nothing is. Fixed at its first start.
+    /// A file with the keys that encrypt all it keeps (docs/operate/encryption.md); absent: nothing is. Fixed at its first start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption_key_file: Option<PathBuf>,
     /// Space the store may use in `dir`, in bytes; 0: the whole file system.
@@ -104,7 +104,7 @@ pub struct Config {
     pub rules_off: Vec<undb_proto::v1::Rule>,
 }
 
-/// Parts of a store on disks of their own (docs/storage.md). Which there are is fixed at its first start, but for the cache.
+/// Parts of a store on disks of their own (docs/operate/storage-tiers.md). Which there are is fixed at its first start, but for the cache.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct StorageConfig {

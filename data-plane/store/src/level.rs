@@ -1,4 +1,4 @@
-//! The level of the cluster, as this store has heard it (docs/upgrades.md).
+//! The level of the cluster, as this store has heard it (docs/operate/upgrade.md).
 
 use crate::store::Store;
 use std::sync::Arc;

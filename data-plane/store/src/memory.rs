@@ -1,4 +1,4 @@
-//! The budgets of a store, cut to what its process may use (docs/engine.md, "Memory").
+//! The budgets of a store, cut to what its process may use (docs/operate/sizing.md, "Memory").
 
 use crate::config::{CacheMode, Config};
 use crate::store::Store;

@@ -1,4 +1,4 @@
-//! What users may do here (docs/access.md). Whoever has a token of the cluster passes none of this.
+//! What users may do here (docs/operate/access-control.md). Whoever has a token of the cluster passes none of this.
 //!
 //! A request brings its ticket in the header once; later ones of that session and table bring none. So a request costs
 //! a look into a small map, one atomic load, and a comparison of each key with the prefixes.

@@ -193,7 +193,7 @@ pub fn check_key(key: &Bytes, range: &KeyRange) -> Result<(), v1::Error> {
     Ok(())
 }
 
-/// Counts a change that a rule has stopped here (docs/interception.md), and says so to its sender.
+/// Counts a change that a rule has stopped here (docs/concepts/safety-checks.md), and says so to its sender.
 pub fn intercepted(rule: v1::Rule, code: ErrorCode, message: impl Into<String>) -> v1::Error {
     metrics::counter!("undb_intercepted_changes_total", "place" => "store", "rule" => rule.name())
         .increment(1);

@@ -1,4 +1,4 @@
-//! What a commit costs when hot and cold values are written to different places (ARCHITECTURE.md, decisions).
+//! What a commit costs when hot and cold values are written to different places (docs/internals/design-decisions.md).
 //!
 //! `cargo run --release -p undb-vfs --example regions`, in a directory of the disk that is to be measured.
 

@@ -1,5 +1,5 @@
 //! All metadata members lose their disks under load, and one store does. A person brings the cluster back by the commands
-//! of docs/recovery.md, from PostgreSQL and the other stores.
+//! of docs/operate/disaster-recovery.md, from PostgreSQL and the other stores.
 //!
 //! Control, router, access, the other stores and the clients run throughout. In the end one more store is stopped, so that
 //! quorums need the copies that were made again, and everything that was ever acknowledged is read back.

@@ -1,4 +1,4 @@
-//! The users among the clients (docs/access.md).
+//! The users among the clients (docs/operate/access-control.md).
 //!
 //! ```text
 //! a client's secret --> access --tickets--> User --pass--> the table, by the proxy's own token

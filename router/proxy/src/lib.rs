@@ -18,7 +18,7 @@
 //! commands reach a table only through `users`.
 //!
 //! **Where to start**: `command/table.rs`, then `command/model.rs`. A new command is a line in the one, a
-//! function beside its likes, and a line in `command/help.rs`, from which docs/redis.md is made.
+//! function beside its likes, and a line in `command/help.rs`, from which docs/reference/redis-commands.md is made.
 
 mod command;
 mod config;

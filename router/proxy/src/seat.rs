@@ -1,4 +1,4 @@
-//! What a Redis connection costs its tenant (docs/tenants.md). One with a token of the cluster costs nobody.
+//! What a Redis connection costs its tenant (docs/operate/tenant-isolation.md). One with a token of the cluster costs nobody.
 
 use crate::resp::Reply;
 use std::sync::Arc;

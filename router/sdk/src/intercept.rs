@@ -1,4 +1,4 @@
-//! What rules have stopped in this client, and what a person has let through (docs/interception.md).
+//! What rules have stopped in this client, and what a person has let through (docs/concepts/safety-checks.md).
 //!
 //! Both go with the digests of a router: they bring the passes, and are answered with what was stopped, if anything was.
 

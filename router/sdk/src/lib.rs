@@ -60,6 +60,11 @@
 //! # Ok(()) }
 //! ```
 
+/// Compiles the examples of the manual.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/develop/rust-sdk.md")]
+struct Manual;
+
 mod admin;
 mod bulk;
 mod client;

@@ -159,7 +159,7 @@ async fn ask_both(
     cluster_id: &str,
     credentials: &Credentials,
 ) -> (Said, Said) {
-    // Keys that no store had when metadata was rebuilt (docs/recovery.md).
+    // Keys that no store had when metadata was rebuilt (docs/operate/disaster-recovery.md).
     let is_hole = new.as_ref().is_some_and(|new| new.stores.is_empty() && new.epoch == v1::Epoch::default());
     let new = match new {
         Some(new) => ask(new, cluster_id, credentials).await,

@@ -1,4 +1,4 @@
-//! `undb key`: the keys of encrypted stores, metadata and backups (docs/encryption.md). Needs no cluster, and never prints a key.
+//! `undb key`: the keys of encrypted stores, metadata and backups (docs/operate/encryption.md). Needs no cluster, and never prints a key.
 
 use crate::command::inspect::{Kind, Part, parts_of};
 use crate::command::run::role::{server_failed, store_failed};

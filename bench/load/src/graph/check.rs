@@ -62,7 +62,7 @@ fn of_stores(stores: &[StoreStatus]) -> Vec<Doubt> {
     let replicas: Vec<_> = alive.iter().map(|status| (status.replicas, id(status))).collect();
     let leaders: Vec<_> = alive.iter().map(|status| (status.leaders, id(status))).collect();
     for (what, counts) in [("replicas", replicas), ("leaders", leaders)] {
-        // More than cluster control leaves alone (docs/balance.md), so that waiting helps.
+        // More than cluster control leaves alone (docs/concepts/sharding-and-replication.md), so that waiting helps.
         if let (Some(&(len, store)), Some(&(least, _))) = (counts.iter().max(), counts.iter().min())
             && len > least + 2 + least / 10
         {

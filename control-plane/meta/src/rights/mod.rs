@@ -1,4 +1,4 @@
-//! Who may do what: tenants, users, policies, and what follows from them (docs/access.md).
+//! Who may do what: tenants, users, policies, and what follows from them (docs/operate/access-control.md).
 //!
 //! ```text
 //! token --user_by_token--> Identity --ticket(table)--> v1::Ticket, for access to sign

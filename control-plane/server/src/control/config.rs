@@ -66,7 +66,7 @@ pub struct Tuning {
     /// How often the plan is made when nothing happens, in milliseconds.
     pub plan_interval_ms: u64,
     /// This process plans for a part of the tables, beside all others that have this set. Otherwise one process does
-    /// everything and the others stand by. For when one processor is not enough: see docs/control.md.
+    /// everything and the others stand by. For when one processor is not enough: see docs/concepts/control-plane.md.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub shares_work: bool,
     /// How many stores the cluster begins with: the `default` table is made when this many are there,

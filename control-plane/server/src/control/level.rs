@@ -1,4 +1,4 @@
-//! Raising the level of the cluster once every process has it (docs/upgrades.md). Control knows the builds of the stores;
+//! Raising the level of the cluster once every process has it (docs/operate/upgrade.md). Control knows the builds of the stores;
 //! those of all other processes the leader of metadata knows, and it refuses for them.
 //!
 //! Costs nothing at the level of this build; below it a pass over the stores twice a second.

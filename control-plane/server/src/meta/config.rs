@@ -16,7 +16,7 @@ pub struct Config {
     pub advertise: Option<String>,
     /// Its own directory: `LOCK`, `identity.json`, `image`, `log/`.
     pub dir: PathBuf,
-    /// A file with the keys that encrypt log and image (docs/encryption.md); absent: nothing is. Fixed at its first start.
+    /// A file with the keys that encrypt log and image (docs/operate/encryption.md); absent: nothing is. Fixed at its first start.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub encryption_key_file: Option<PathBuf>,
     /// The id of the cluster, the same in every member's file. May be absent with one member: then it

@@ -1,4 +1,4 @@
-//! Whether a member's log and images are encrypted (docs/encryption.md): by the same layer and keys as a store's files.
+//! Whether a member's log and images are encrypted (docs/operate/encryption.md): by the same layer and keys as a store's files.
 //!
 //! A directory is encrypted from its first start, or never. Without its key it is refused before log or image are opened:
 //! nothing can take them for damaged, or for lost.

@@ -1,4 +1,4 @@
-//! Whether a store's files are encrypted (docs/encryption.md). Its keys are in its identity, and rotate as `undb_keys` says.
+//! Whether a store's files are encrypted (docs/operate/encryption.md). Its keys are in its identity, and rotate as `undb_keys` says.
 //!
 //! ## Invariants
 //! - A store is encrypted from its first start, or never. All its files are, but for the identity, the marks of tiers and locks.

@@ -1,4 +1,4 @@
-//! The rules of stores (docs/interception.md): each refuses, and in a twin whose stores lack the rule the damage is done.
+//! The rules of stores (docs/concepts/safety-checks.md): each refuses, and in a twin whose stores lack the rule the damage is done.
 
 use crate::support::{Cluster, PATIENCE};
 use std::time::Duration;

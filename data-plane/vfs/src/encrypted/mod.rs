@@ -1,4 +1,4 @@
-//! Files whose bytes are encrypted below, and plain to their callers (docs/encryption.md).
+//! Files whose bytes are encrypted below, and plain to their callers (docs/operate/encryption.md).
 //!
 //! ```text
 //! key file ── first key ── wraps ──> data keys ── newest, and the salt of a header ──> key of one file ──> AES-256-XTS

@@ -1,4 +1,4 @@
-//! Users, tickets and the audit log, with real processes (docs/access.md).
+//! Users, tickets and the audit log, with real processes (docs/operate/access-control.md).
 //!
 //! 1. Two tenants; each user gets what its policy says, by the SDK, redis-cli, HTTP and tickets made by hand (`confined`).
 //! 2. Under load a token is revoked and a policy withdrawn; policies of others change, and no request fails. The audit log has it all.

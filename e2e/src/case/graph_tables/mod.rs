@@ -5,7 +5,7 @@
 //! for page cache, block cache, direct:  restart so ─▶ compact ─▶ warm ─▶ each row: one query to each of four, in turn
 //! inserts
 //! ```
-//! `--seconds` is the time of it all, and decides the size. The method is in docs/graph.md. It fails on a wrong or
+//! `--seconds` is the time of it all, and decides the size. The method is in docs/benchmarks/graph.md. It fails on a wrong or
 //! missing answer, never on a figure.
 
 mod book;

@@ -1,4 +1,4 @@
-//! What the figures say, in words: so the sentences of docs/graph.md are always those of its tables.
+//! What the figures say, in words: so the sentences of the report are always those of its tables.
 
 use super::mode::Mode;
 

@@ -142,7 +142,7 @@ impl Family {
     }
 }
 
-/// All that the book has, as docs/graph.md takes it.
+/// All that the book has, as Markdown.
 pub fn markdown(book: &Book, persons: u64, duration: Duration) -> String {
     let (seconds, cells, all) = (duration.as_secs(), book.cells().count(), super::topics().len() * CONTROL);
     let mut text = format!(

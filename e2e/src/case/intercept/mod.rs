@@ -1,4 +1,4 @@
-//! Interception and static stability, under load (docs/interception.md).
+//! Interception and static stability, under load (docs/concepts/safety-checks.md).
 //!
 //! 1. Two of five stores are killed: the cluster freezes itself, says why, refuses a move, and thaws when they are back.
 //! 2. A table is to have one copy: that is held, and let through with a reason. The status tells whom a store has refused.

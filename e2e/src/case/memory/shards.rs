@@ -9,7 +9,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 use undb_sdk::{Admin, Options};
 
-/// What docs/shards.md says to give a store for each.
+/// What docs/operate/sizing.md says to give a store for each.
 const REPLICA_BYTES: u64 = 2 << 20;
 const BUDGET: &str = "undb_store_memory_budget_bytes";
 const MESSAGES: &str = "undb_raft_messages_total";

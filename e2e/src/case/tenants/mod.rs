@@ -1,4 +1,4 @@
-//! Router groups (docs/tenants.md).
+//! Router groups (docs/operate/tenant-isolation.md).
 //!
 //! ```text
 //! first core   quiet tenant: its client, router and proxy (group a); stores, control, metadata

@@ -1,4 +1,4 @@
-//! This version beside the one before, as docs/upgrades.md tells it.
+//! This version beside the one before, as docs/operate/upgrade.md tells it.
 //!
 //! ```text
 //! old --> mixed --> all new, the level held --> all old again --> all new --> the level rises --> no old one starts

@@ -1,4 +1,4 @@
-//! What an HTTP request costs its tenant (docs/tenants.md).
+//! What an HTTP request costs its tenant (docs/operate/tenant-isolation.md).
 
 use super::problem;
 use crate::server::Shared;

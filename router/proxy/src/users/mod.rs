@@ -1,4 +1,4 @@
-//! The users among the clients (docs/access.md); who they are, `undb-front` finds out.
+//! The users among the clients (docs/operate/access-control.md); who they are, `undb-front` finds out.
 //!
 //! **Invariant.** A user reaches a table only through [`Guarded`], which asks its ticket at every call.
 

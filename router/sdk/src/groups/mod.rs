@@ -1,5 +1,5 @@
 //! The door of a routing process, a proxy or an access process: which tenants it serves, and how much of it each may take
-//! (docs/tenants.md).
+//! (docs/operate/tenant-isolation.md).
 //!
 //! ```text
 //! call of a tenant --> is this its group? --> a seat for its connection --> a stream --> its turn --> Pass

@@ -1,4 +1,4 @@
-//! The tickets of one user: one for each table, and one that only says who it is (docs/access.md).
+//! The tickets of one user: one for each table, and one that only says who it is (docs/operate/access-control.md).
 //!
 //! ```text
 //! none --Login--> held --half of its time is over, or somebody refuses it--Login--> another

@@ -1,4 +1,4 @@
-//! Queries: many ranges of a table, filtered beside the data (docs/pushdown.md). `work.rs` (pure) knows what is left of each
+//! Queries: many ranges of a table, filtered beside the data (docs/develop/pushdown.md). `work.rs` (pure) knows what is left of each
 //! range; `invoke/query.rs` asks the stores for it.
 
 mod work;

@@ -1,4 +1,4 @@
-//! Balance: what is moved though nothing is broken (docs/balance.md). It comes after everything else.
+//! Balance: what is moved though nothing is broken (docs/concepts/sharding-and-replication.md). It comes after everything else.
 //!
 //! | | moves | when |
 //! |---|---|---|

@@ -1,4 +1,4 @@
-//! Queries (docs/pushdown.md): plans over many ranges of many shards, in one request.
+//! Queries (docs/develop/pushdown.md): plans over many ranges of many shards, in one request.
 //!
 //! ```text
 //! rights ─> each part: epoch, quota ─> all barriers at once ─> one turn of a thread for all parts ─> answer

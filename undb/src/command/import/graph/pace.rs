@@ -2,7 +2,7 @@
 //! to bear: a window as that of `window.rs`, but of rows, since one batch may be too much already. It doubles each round
 //! until a batch takes a second, is halved when one meets a busy store or is slow, and grows slowly from there. Pure.
 //!
-//! The window is filled with few, large batches, since a row costs less in a large one (the curve in docs/graph.md).
+//! The window is filled with few, large batches, since a row costs less in a large one (the curve in docs/benchmarks/graph.md).
 //! Rates of different settings are not compared: from one second to the next they differ by more than the settings do.
 
 use super::super::window::{Met, SLOW};
