@@ -4,7 +4,7 @@ use crate::catalog::find_whole;
 use crate::format::{Done, Part, TableDone};
 use crate::pace::Pacer;
 use crate::{Error, Pace, Place, Result, read};
-use futures::future::BoxFuture;
+use futures::future::LocalBoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::pin::pin;
 
@@ -12,7 +12,7 @@ use std::pin::pin;
 const NAMED_MAX: usize = 10;
 
 /// Gives its end, if every record of it can be restored.
-pub fn verify<'a>(place: &'a Place, id: &'a str, pace: &'a Pace) -> BoxFuture<'a, Result<Done>> {
+pub fn verify<'a>(place: &'a Place, id: &'a str, pace: &'a Pace) -> LocalBoxFuture<'a, Result<Done>> {
     Box::pin(async move {
         let (_, done) = find_whole(place, id).await?;
         verify_tables(place, id, &done.tables, &Pacer::new(pace)).await?;

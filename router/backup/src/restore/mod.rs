@@ -19,7 +19,7 @@ use crate::pace::Pacer;
 use crate::verify::verify_tables;
 use crate::{Error, Pace, Place, Result, read};
 use fill::{Filling, Left};
-use futures::future::BoxFuture;
+use futures::future::LocalBoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use undb_sdk::{Client, Table};
 use undb_spec::{Object, RESTORING, Table as TableObject};
@@ -66,7 +66,7 @@ pub fn restore<'a>(
     id: &'a str,
     wanted: &'a Restore,
     pace: &'a Pace,
-) -> BoxFuture<'a, Result<Vec<Restored>>> {
+) -> LocalBoxFuture<'a, Result<Vec<Restored>>> {
     Box::pin(async move {
         let (head, done) = find_whole(place, id).await?;
         place.refuse_plain(&head)?;

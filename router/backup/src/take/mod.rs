@@ -11,7 +11,7 @@ use crate::format::{Body, Done, Head, Index, Lacking, Link, Part, Size, TableDon
 use crate::pace::Pacer;
 use crate::place::{head_path, parts_path};
 use crate::{Error, Pace, Place, Result, cover, read};
-use futures::future::BoxFuture;
+use futures::future::LocalBoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::ObjectMeta;
 use part::Reading;
@@ -48,7 +48,7 @@ pub fn begin_as<'a>(
     place: &'a Place,
     wanted: &'a Wanted,
     id: &'a str,
-) -> BoxFuture<'a, Result<()>> {
+) -> LocalBoxFuture<'a, Result<()>> {
     Box::pin(async move {
         if !crate::format::is_id(id) {
             return Err(Error::Invalid(format!(
@@ -114,7 +114,7 @@ pub fn finish<'a>(
     place: &'a Place,
     id: &'a str,
     pace: &'a Pace,
-) -> BoxFuture<'a, Result<Done>> {
+) -> LocalBoxFuture<'a, Result<Done>> {
     Box::pin(async move {
         let head = match catalog::find(place, id).await? {
             (_, Some(done)) => return Ok(done),
