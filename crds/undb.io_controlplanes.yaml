@@ -57,25 +57,25 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: Metadata, cluster control and access of one UNDB.
+        description: The metadata service, cluster control and access service of one UNDB cluster.
         properties:
           spec:
-            description: What is wanted of a control plane.
+            description: Desired state of the ControlPlane.
             properties:
               access:
                 default:
                   replicas: 2
-                description: The processes that clients and the operator ask.
+                description: The access service, which clients and the operator call.
                 properties:
                   replicas:
                     default: 2
-                    description: How many.
+                    description: Number of Pods.
                     format: int64
                     maximum: 100.0
                     minimum: 1.0
                     type: integer
                   resources:
-                    description: CPU and memory of each.
+                    description: CPU and memory of each Pod.
                     properties:
                       limits:
                         additionalProperties:
@@ -83,7 +83,7 @@ spec:
                           maxLength: 32
                           pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
                           x-kubernetes-int-or-string: true
-                        description: What the container may use at most.
+                        description: Resource limits.
                         maxProperties: 8
                         type: object
                       requests:
@@ -92,7 +92,7 @@ spec:
                           maxLength: 32
                           pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
                           x-kubernetes-int-or-string: true
-                        description: "What the scheduler sets aside, for example `{cpu: \"1\", memory: 2Gi}`."
+                        description: "Resource requests, for example `{cpu: \"1\", memory: 2Gi}`."
                         maxProperties: 8
                         type: object
                     type: object
@@ -105,19 +105,19 @@ spec:
               control:
                 default:
                   replicas: 2
-                description: >-
-                  The processes that place and repair shards; one of them leads, and three or
-                  more share the tables.
+                description: |-
+                  Cluster control, which places and repairs shards. One process leads; three or more divide the tables among
+                  them.
                 properties:
                   replicas:
                     default: 2
-                    description: How many.
+                    description: Number of Pods.
                     format: int64
                     maximum: 9.0
                     minimum: 1.0
                     type: integer
                   resources:
-                    description: CPU and memory of each.
+                    description: CPU and memory of each Pod.
                     properties:
                       limits:
                         additionalProperties:
@@ -125,7 +125,7 @@ spec:
                           maxLength: 32
                           pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
                           x-kubernetes-int-or-string: true
-                        description: What the container may use at most.
+                        description: Resource limits.
                         maxProperties: 8
                         type: object
                       requests:
@@ -134,7 +134,7 @@ spec:
                           maxLength: 32
                           pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
                           x-kubernetes-int-or-string: true
-                        description: "What the scheduler sets aside, for example `{cpu: \"1\", memory: 2Gi}`."
+                        description: "Resource requests, for example `{cpu: \"1\", memory: 2Gi}`."
                         maxProperties: 8
                         type: object
                     type: object
@@ -145,7 +145,7 @@ spec:
                       rule: "!has(self.requests) || !has(self.limits) || self.requests.all(k, !(k in self.limits) || quantity(string(self.requests[k])).compareTo(quantity(string(self.limits[k]))) <= 0)"
                 type: object
               image:
-                description: "The container image; unset: what the operator had when the first Pod began."
+                description: "Container image. Default: the operator's default image when the first Pod started."
                 maxLength: 512
                 minLength: 1
                 pattern: ^[^\s]+$
@@ -155,21 +155,23 @@ spec:
                   replicas: 3
                   storage:
                     size: 1Gi
-                description: The members that keep metadata.
+                description: The members of the metadata service.
                 properties:
                   coldBackup:
-                    description: "Where what people have declared is kept too, for the day when all volumes are lost; unset: nowhere."
+                    description: |-
+                      Keeps an SQL copy of the declared objects in PostgreSQL, for recovery after all volumes are lost. Default:
+                      none.
                     properties:
                       key:
                         default: url
-                        description: The entry with the URL.
+                        description: The Secret's entry that holds the URL.
                         maxLength: 253
                         minLength: 1
                         type: string
                       secretName:
                         description: |-
-                          A Secret of this namespace with `postgres://USER@HOST:PORT/DATABASE`. The password is in the URL, or in the entry
-                          `password`. Another URL restarts the members one by one, another password none.
+                          A Secret in this namespace with a URL, `postgres://USER@HOST:PORT/DATABASE`. The password is in the URL or in
+                          the entry `password`. Changing the URL restarts the members one at a time; changing the password does not.
                         maxLength: 253
                         minLength: 1
                         type: string
@@ -177,12 +179,12 @@ spec:
                     - secretName
                     type: object
                   encryption:
-                    description: "Encrypts what the members keep on their volumes; it cannot be added or taken away later; unset: nothing is."
+                    description: "Encrypts the members' volumes. Cannot be added or removed later. Default: no encryption."
                     properties:
                       secretName:
                         description: |-
-                          A Secret of this namespace whose entry `keys` is a key file, as `undb key new` makes it. Its changes are taken up
-                          without a restart.
+                          A Secret in this namespace whose entry `keys` is a key file from `undb key new`. Changes to its contents need
+                          no restart.
                         maxLength: 253
                         minLength: 1
                         type: string
@@ -191,20 +193,22 @@ spec:
                     type: object
                   replicas:
                     default: 3
-                    description: 1, 3 or 5; it cannot be changed later yet.
+                    description: "Number of members: 1, 3 or 5. Immutable."
                     format: int64
                     maximum: 5.0
                     minimum: 1.0
                     type: integer
                     x-kubernetes-validations:
-                    - message: "metadata needs an odd number of members: write 1, 3 or 5 (an even number survives no more failures than the odd one below)"
+                    - message: >-
+                        the number of metadata members must be 1, 3 or 5 (an even number tolerates no
+                        more failures than the odd number below it)
                       rule: self in [1, 3, 5]
                     - message: >-
-                        changing the number of metadata members is not supported yet; it stays as it
-                        was created
+                        changing the number of metadata members is not supported yet; keep the original
+                        number
                       rule: self == oldSelf
                   resources:
-                    description: CPU and memory of each.
+                    description: CPU and memory of each member.
                     properties:
                       limits:
                         additionalProperties:
@@ -212,7 +216,7 @@ spec:
                           maxLength: 32
                           pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
                           x-kubernetes-int-or-string: true
-                        description: What the container may use at most.
+                        description: Resource limits.
                         maxProperties: 8
                         type: object
                       requests:
@@ -221,7 +225,7 @@ spec:
                           maxLength: 32
                           pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
                           x-kubernetes-int-or-string: true
-                        description: "What the scheduler sets aside, for example `{cpu: \"1\", memory: 2Gi}`."
+                        description: "Resource requests, for example `{cpu: \"1\", memory: 2Gi}`."
                         maxProperties: 8
                         type: object
                     type: object
@@ -233,32 +237,32 @@ spec:
                   storage:
                     default:
                       size: 1Gi
-                    description: The volume of each.
+                    description: The volume of each member.
                     properties:
                       class:
-                        description: "The StorageClass; unset: the cluster's default."
+                        description: "StorageClass. Default: the cluster's default."
                         maxLength: 253
                         minLength: 1
                         type: string
                       size:
                         default: 1Gi
-                        description: Its size; it cannot be changed later yet.
+                        description: Volume size. Immutable.
                         maxLength: 32
                         pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                         x-kubernetes-int-or-string: true
                     type: object
                     x-kubernetes-validations:
                     - fieldPath: .size
-                      message: the volume is too small for metadata; write 64Mi or more
+                      message: the volume is too small for metadata; use 64Mi or more
                       rule: quantity(string(self.size)).compareTo(quantity('64Mi')) >= 0
                     - fieldPath: .size
-                      message: volume growth is not supported yet; leave the size as it was created
+                      message: volume growth is not supported yet; keep the original size
                       rule: quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) <= 0
                     - fieldPath: .size
-                      message: a volume cannot shrink; leave the size as it was created
+                      message: a volume cannot shrink; keep the original size
                       rule: quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) >= 0
                     - fieldPath: .class
-                      message: the StorageClass cannot be changed; members keep their volumes
+                      message: the StorageClass cannot be changed, because members keep their volumes
                       rule: >-
                         has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class ==
                         oldSelf.class)
@@ -266,25 +270,25 @@ spec:
                 x-kubernetes-validations:
                 - fieldPath: .encryption
                   message: >-
-                    encryption of metadata cannot be switched on or off later; create another
-                    ControlPlane, and restore a backup there
+                    metadata encryption cannot be enabled or disabled after creation; create
+                    another ControlPlane and restore a backup there
                   rule: has(self.encryption) == has(oldSelf.encryption)
               paused:
-                description: "The operator changes nothing while it is true; unset: false."
+                description: "Stops the operator from making changes. Default: false."
                 type: boolean
               persistentVolumeClaimRetentionPolicy:
-                description: What happens to the volumes of the members.
+                description: Retention of the metadata volumes.
                 properties:
                   whenDeleted:
                     default: Retain
-                    description: Whether they stay when the ControlPlane is deleted.
+                    description: Whether volumes are kept when the ControlPlane is deleted.
                     enum:
                     - Retain
                     - Delete
                     type: string
                 type: object
               podTemplate:
-                description: What else the Pods should have.
+                description: Additions to the Pods.
                 properties:
                   metadata:
                     default: {}
@@ -293,46 +297,50 @@ spec:
                       annotations:
                         additionalProperties:
                           type: string
-                        description: Those of the operator win.
+                        description: Extra annotations. The operator's own take precedence.
                         maxProperties: 64
                         type: object
                       labels:
                         additionalProperties:
                           type: string
-                        description: Those of the operator win.
+                        description: Extra labels. The operator's own take precedence.
                         maxProperties: 64
                         type: object
                         x-kubernetes-validations:
-                        - message: labels that begin with undb.io/ belong to the operator; use another prefix
+                        - message: >-
+                            labels that begin with undb.io/ are reserved for the operator; use another
+                            prefix
                           rule: self.all(k, !k.startsWith('undb.io/'))
                     type: object
                   spec:
                     default: {}
-                    description: "Parts of a Pod's spec: nodeSelector, tolerations, imagePullSecrets, containers and others."
+                    description: |-
+                      Fields of a Pod spec, such as nodeSelector, tolerations or containers. Backups and Restores allow only
+                      scheduling and security fields.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                 type: object
               tls:
                 default:
                   enabled: true
-                description: Certificates between all processes and for clients.
+                description: TLS between all processes and for clients.
                 properties:
                   enabled:
                     default: true
-                    description: >-
-                      Whether processes speak TLS, with certificates that the operator makes and
-                      renews.
+                    description: Enables TLS, with certificates that the operator issues and renews. Immutable.
                     type: boolean
                     x-kubernetes-validations:
-                    - message: "TLS cannot be switched on or off later: processes of both kinds would not understand each other; create another ControlPlane"
+                    - message: >-
+                        TLS cannot be enabled or disabled after creation, because old and new processes
+                        could not communicate; create another ControlPlane
                       rule: self == oldSelf
                 type: object
               tokenReview:
-                description: "Lets Pods log in with tokens of their ServiceAccounts, for the audience `NAME-access.NAMESPACE.svc`; unset: they cannot."
+                description: "Lets Pods log in with ServiceAccount tokens for the audience `NAME-access.NAMESPACE.svc`. Default: disabled."
                 properties:
                   serviceAccountName:
                     description: >-
-                      The ServiceAccount of the access Pods; it must be allowed to create
+                      The ServiceAccount of the access Pods. It must be allowed to create
                       TokenReviews.
                     maxLength: 253
                     minLength: 1
@@ -341,81 +349,81 @@ spec:
                 - serviceAccountName
                 type: object
               tuning:
-                description: What cluster control decides by.
+                description: Settings of cluster control.
                 properties:
                   balanceReplicas:
-                    description: "Whether replicas move by themselves for balance, zones and roll groups; unset: they do."
+                    description: "Whether replicas are rebalanced automatically across stores, zones and roll groups. Default: true."
                     type: boolean
                   disconnectedSeconds:
-                    description: "Seconds of silence until nothing new is placed on it; unset: 20."
+                    description: "How long a store may be unresponsive before it gets no new replicas. Default: 20."
                     format: int64
                     maximum: 3600.0
                     minimum: 2.0
                     type: integer
                   downSeconds:
-                    description: "Seconds of silence until its replicas are made again elsewhere; unset: 1800."
+                    description: "How long a store may be unresponsive before its replicas are rebuilt elsewhere. Default: 1800."
                     format: int64
                     maximum: 604800.0
                     minimum: 10.0
                     type: integer
                   sharesWork:
                     description: |-
-                      Whether the processes of control share the tables, or one does everything and the others stand by; unset: three or
-                      more share them.
+                      Whether control processes divide the tables among them, instead of standing by for one leader. Default: true
+                      with three or more.
                     type: boolean
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .downSeconds
-                  message: >-
-                    a store is disconnected before it is down; write downSeconds (1800 if unset)
-                    greater than disconnectedSeconds (20 if unset)
+                  message: downSeconds (default 1800) must be greater than disconnectedSeconds (default 20)
                   rule: "(has(self.disconnectedSeconds) ? self.disconnectedSeconds : 20) < (has(self.downSeconds) ? self.downSeconds : 1800)"
             type: object
           status:
-            description: What is.
+            description: Observed state of the ControlPlane.
             properties:
               accessReadyReplicas:
-                description: Access processes that are ready.
+                description: Ready access processes.
                 format: int64
                 minimum: 0.0
                 type: integer
               clientSecret:
-                description: "The Secret with what a client needs: endpoint, token, ca.crt."
+                description: The Secret with `endpoint`, `token` and `ca.crt` for clients.
                 type: string
               clusterId:
-                description: Identity of this UNDB; stores of another one are refused.
+                description: Identity of this cluster. Stores of other clusters are rejected.
                 type: string
               coldBackupLagSeconds:
-                description: "For how long the cold backup has been behind, in steps of ten; unset: there is none, or nobody can tell."
+                description: >-
+                  Lag of the SQL copy, in steps of ten seconds. Unset if there is no copy or the
+                  lag is unknown.
                 format: int64
                 minimum: 0.0
                 type: integer
               conditions:
                 description: >-
-                  Ready, Reconciling, Stalled, Degraded; ColdBackupCurrent if there is one;
-                  MetadataLost once it was.
+                  Ready, Reconciling, Stalled, Degraded; ColdBackupCurrent with an SQL copy;
+                  MetadataLost after a loss.
                 items:
-                  description: One aspect of the state.
+                  description: One aspect of the object's state.
                   properties:
                     lastTransitionTime:
-                      description: Since when it has this status.
+                      description: When the status last changed.
                       format: date-time
                       type: string
                     message:
-                      description: A sentence on why, and what to do.
+                      description: Human-readable explanation, with any action to take.
                       type: string
                     observedGeneration:
-                      description: The generation of the spec that it is about.
+                      description: The spec generation that the condition describes.
                       format: int64
                       type: integer
                     reason:
-                      description: One word on why.
+                      description: Machine-readable reason for the status.
                       type: string
                     status:
                       description: True, False or Unknown.
                       type: string
                     type:
-                      description: Which aspect.
+                      description: Type of the condition.
                       type: string
                   required:
                   - lastTransitionTime
@@ -430,34 +438,34 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               controlReadyReplicas:
-                description: Control processes that are ready.
+                description: Ready control processes.
                 format: int64
                 minimum: 0.0
                 type: integer
               endpoint:
-                description: "Where clients ask: HOST:PORT inside the cluster."
+                description: HOST:PORT for clients inside Kubernetes.
                 type: string
               image:
                 description: The image in use.
                 type: string
               members:
-                description: All members of metadata.
+                description: All metadata members.
                 items:
-                  description: A member of metadata.
+                  description: A metadata member.
                   properties:
                     image:
                       description: The image that it runs.
                       type: string
                     leader:
-                      description: Whether it leads.
+                      description: Whether it is the leader.
                       type: boolean
                     memberId:
-                      description: Its id in the group.
+                      description: Its id in the Raft group.
                       format: int64
                       minimum: 0.0
                       type: integer
                     name:
-                      description: Its Pod.
+                      description: The member's Pod.
                       type: string
                     ready:
                       description: Whether it is caught up.
@@ -466,47 +474,49 @@ spec:
                 maxItems: 9
                 type: array
               mode:
-                description: "How much cluster control does by itself: lively, steady or frozen; unset: nobody can tell."
+                description: "Mode of cluster control: lively (normal), steady (no rebalancing) or frozen (repair only). Unset if unknown."
                 type: string
               observedGeneration:
-                description: The generation of the spec that this status is about.
+                description: The spec generation that this status describes.
                 format: int64
                 type: integer
               readyMembers:
-                description: Members of metadata that are caught up.
+                description: Metadata members that are caught up.
                 format: int64
                 minimum: 0.0
                 type: integer
               recovery:
-                description: Of the last time that all volumes of metadata were lost.
+                description: The recovery report for the last loss of all metadata volumes.
                 properties:
                   doubts:
-                    description: What speaks against a recovery now. Who approves it accepts that.
+                    description: Risks of recovering now. Approving the report accepts them.
                     items:
                       type: string
                     type: array
                   holes:
-                    description: Ranges of keys that no store had.
+                    description: Number of key ranges that no store has.
                     format: int64
                     minimum: 0.0
                     type: integer
                   id:
-                    description: "What the annotation `undb.io/recover` must say. It is of this loss and this report; unset: there is nothing to approve."
+                    description: |-
+                      Set the annotation `undb.io/recover` to this value to approve this report. Unset if there is nothing to
+                      approve.
                     type: string
                   report:
-                    description: What the dry run has found, for a person.
+                    description: Human-readable findings of the dry run.
                     items:
                       type: string
                     type: array
                   reportedAt:
                     description: >-
-                      When the report was made, the last time that metadata was seen lost. An older
-                      Table is never made anew, empty.
+                      When metadata was last seen lost and the report was made. An older Table is
+                      never recreated empty.
                     format: date-time
                     type: string
                 type: object
               version:
-                description: The tag of the image, once every process runs it.
+                description: The image tag, once every process runs it.
                 type: string
             type: object
         required:
@@ -514,8 +524,8 @@ spec:
         type: object
         x-kubernetes-validations:
         - message: >-
-            metadata.name must have 1 to 40 of a-z, 0-9 and -, begin with a letter and end
-            with a letter or digit; names of Pods and Services are made from it
+            metadata.name must be 1 to 40 characters from a-z, 0-9 and -, begin with a
+            letter and end with a letter or digit; Pod and Service names are derived from it
           rule: >-
             self.metadata.name.size() <= 40 &&
             self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')

@@ -57,22 +57,22 @@ spec:
     schema:
       openAPIV3Schema:
         description: >-
-          Brings tables of a backup back, by a Job, and gives each a Table. It overwrites
-          nothing.
+          Restores tables from a backup with a Job, and creates a Table for each. It
+          never overwrites data.
         properties:
           spec:
-            description: "What is brought back, and as what. A table is made, or must be empty: nothing is overwritten."
+            description: The backup and tables to restore. Each target table must be absent or empty.
             properties:
               bytesPerSecond:
-                description: "Of keys and values; unset: as fast as it goes."
+                description: "Rate limit for keys and values. Default: no limit."
                 maxLength: 32
                 pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                 x-kubernetes-int-or-string: true
               controlPlaneRef:
-                description: "Which ControlPlane; unset: the oldest of the namespace."
+                description: "The ControlPlane to use. Default: the oldest in the namespace."
                 properties:
                   name:
-                    description: Its name.
+                    description: Name of a ControlPlane in the same namespace.
                     maxLength: 40
                     minLength: 1
                     type: string
@@ -80,43 +80,47 @@ spec:
                 - name
                 type: object
               from:
-                description: Which backup.
+                description: The backup to restore.
                 properties:
                   backup:
-                    description: A Backup of this namespace. If it still runs, it is waited for.
+                    description: A Backup in this namespace. If it is still running, the Restore waits.
                     maxLength: 63
                     minLength: 1
                     type: string
                   id:
                     description: >-
-                      Of the backup in that place. One that is not there is answered with the newest
-                      that are.
+                      The backup's id in that location. If it is not found, the error lists the
+                      newest ids.
                     maxLength: 64
                     minLength: 1
                     type: string
                     x-kubernetes-validations:
                     - message: >-
-                        an id looks like 20270131-235959-0a1b2c3d; status.backupId of a Backup has it,
-                        and `undb backup list PLACE`
+                        a backup id looks like 20270131-235959-0a1b2c3d; find it in status.backupId of
+                        a Backup, or with `undb backup list PLACE`
                       rule: self.matches('^[0-9]{8}-[0-9]{6}-[0-9a-f]{8}$')
                   place:
-                    description: A place, also one that another cluster wrote. It is only read.
+                    description: |-
+                      A backup location, with the same fields as `to` of a Backup. It is only read, and may belong to another
+                      cluster.
                     properties:
                       claimName:
-                        description: A PersistentVolumeClaim of this namespace.
+                        description: A PersistentVolumeClaim in this namespace.
                         maxLength: 253
                         minLength: 1
                         type: string
                       elsewhere:
-                        description: "Your word that it outlives the site of this cluster, for the condition ThreeTwoOne; unset: it does not."
+                        description: "Declares the location off-site, for the ThreeTwoOne condition. Nothing verifies this. Default: false."
                         type: boolean
                       encryption:
-                        description: "Its first key encrypts a new backup, and any opens older ones; unset: backups are in the clear."
+                        description: |-
+                          Encryption keys. The first key encrypts new backups, and any key can decrypt older ones. Default: no
+                          encryption.
                         properties:
                           secretName:
                             description: |-
-                              A Secret of this namespace whose entry `keys` is a key file, as `undb key new` makes it. Its changes are taken up
-                              without a restart.
+                              A Secret in this namespace whose entry `keys` is a key file from `undb key new`. Changes to its contents need
+                              no restart.
                             maxLength: 253
                             minLength: 1
                             type: string
@@ -124,14 +128,14 @@ spec:
                         - secretName
                         type: object
                       path:
-                        description: "A folder on the volume, or below the URL; unset: the top."
+                        description: "A directory on the volume or below the URL. Default: the root."
                         maxLength: 512
                         pattern: ^[A-Za-z0-9_][-A-Za-z0-9_.]*(/[A-Za-z0-9_][-A-Za-z0-9_.]*)*$
                         type: string
                       secretName:
                         description: |-
-                          A Secret whose keys become the environment of the Job: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION,
-                          AWS_ENDPOINT and their likes.
+                          A Secret with the object store's settings, such as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and
+                          AWS_ENDPOINT.
                         maxLength: 253
                         minLength: 1
                         type: string
@@ -142,26 +146,26 @@ spec:
                         type: string
                         x-kubernetes-validations:
                         - message: >-
-                            write s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX;
-                            credentials belong in the Secret of secretName
+                            use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX; put
+                            credentials in the Secret named by secretName
                           rule: self.matches('^(s3|gs|az)://[-a-z0-9._]+(/[^ ?#$]*)?$')
                     type: object
                     x-kubernetes-validations:
-                    - message: a place is a volume or an object store; write claimName or url, not both
+                    - message: >-
+                        a backup location is a volume or an object store; set exactly one of claimName
+                        and url
                       rule: has(self.claimName) != has(self.url)
                 type: object
                 x-kubernetes-validations:
-                - message: write backup, the name of a Backup; or place and id
+                - message: set either backup (the name of a Backup), or both place and id
                   rule: has(self.backup) != has(self.place) && has(self.place) == has(self.id)
               newName:
-                description: Another name, for one table.
+                description: Restores a single table under this name.
                 maxLength: 63
                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                 type: string
               podTemplate:
-                description: >-
-                  What else that Pod should have, for example a serviceAccountName that has a
-                  role in the cloud.
+                description: Additions to the Job's Pod, with the same restrictions as in a Backup.
                 properties:
                   metadata:
                     default: {}
@@ -170,31 +174,33 @@ spec:
                       annotations:
                         additionalProperties:
                           type: string
-                        description: Those of the operator win.
+                        description: Extra annotations. The operator's own take precedence.
                         maxProperties: 64
                         type: object
                       labels:
                         additionalProperties:
                           type: string
-                        description: Those of the operator win.
+                        description: Extra labels. The operator's own take precedence.
                         maxProperties: 64
                         type: object
                     type: object
                   spec:
                     default: {}
-                    description: "Parts of a Pod's spec: nodeSelector, tolerations, imagePullSecrets, containers and others."
+                    description: |-
+                      Fields of a Pod spec, such as nodeSelector, tolerations or containers. Backups and Restores allow only
+                      scheduling and security fields.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                 type: object
               replicationFactor:
-                description: "Of a table that is made; unset: as it was."
+                description: "Replication factor of a newly created table. Default: as in the backup."
                 format: int64
                 minimum: 0.0
                 type: integer
                 x-kubernetes-validations:
                 - message: >-
-                    write 1, 3, 5 or 7 (an even number survives no more failures than the odd one
-                    below)
+                    use 1, 3, 5 or 7 (an even number tolerates no more failures than the odd number
+                    below it)
                   rule: self in [1, 3, 5, 7]
               resources:
                 description: CPU and memory of the Job's Pod.
@@ -205,7 +211,7 @@ spec:
                       maxLength: 32
                       pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
                       x-kubernetes-int-or-string: true
-                    description: What the container may use at most.
+                    description: Resource limits.
                     maxProperties: 8
                     type: object
                   requests:
@@ -214,23 +220,23 @@ spec:
                       maxLength: 32
                       pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
                       x-kubernetes-int-or-string: true
-                    description: "What the scheduler sets aside, for example `{cpu: \"1\", memory: 2Gi}`."
+                    description: "Resource requests, for example `{cpu: \"1\", memory: 2Gi}`."
                     maxProperties: 8
                     type: object
                 type: object
               shards:
-                description: "Of a table that is made; unset: as its spec says, or more if it has outgrown that."
+                description: "Number of shards of a newly created table. Default: as in its spec, or more if the table has outgrown that."
                 format: int64
                 maximum: 1024.0
                 minimum: 1.0
                 type: integer
               storeCluster:
-                description: "Of a table that is made; unset: as it was."
+                description: "StoreCluster of a newly created table. Default: as in the backup."
                 maxLength: 40
                 minLength: 1
                 type: string
               tables:
-                description: "By their names in the backup; unset: all that it has."
+                description: "Table names as they are in the backup. Default: all."
                 items:
                   maxLength: 63
                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -243,63 +249,65 @@ spec:
             - from
             type: object
             x-kubernetes-validations:
-            - message: a Restore cannot be changed; apply another one, under another name
+            - message: a Restore cannot be changed; apply a new one with a different name
               rule: self == oldSelf
             - fieldPath: .bytesPerSecond
-              message: 0 would copy nothing; leave it out for no limit
+              message: 0 would copy nothing; omit the field for no limit
               rule: "!has(self.bytesPerSecond) || quantity(string(self.bytesPerSecond)).compareTo(quantity('1')) >= 0"
             - fieldPath: .newName
-              message: another name is for one table; name only that one in tables
+              message: newName applies to a single table; list only that table in tables
               rule: "!has(self.newName) || !has(self.tables) || self.tables.size() <= 1"
           status:
-            description: What is.
+            description: Observed state of the Restore.
             properties:
               attempts:
-                description: Pods that its Job has begun. Each goes on where the last was cut off.
+                description: >-
+                  Number of Pods that the Job started. Each resumes where the previous one
+                  stopped.
                 format: int64
                 minimum: 0.0
                 type: integer
               backupId:
-                description: The id of the backup in its place, as `undb backup list` shows it.
+                description: The backup's id, as shown by `undb backup list`.
                 type: string
               bytes:
-                description: Of their keys and values.
+                description: Total size of keys and values.
                 format: int64
                 minimum: 0.0
                 type: integer
               checked:
-                description: >-
-                  Its tables were found absent or empty. From then on, records of the backup in
-                  them are taken for its own work.
+                description: |-
+                  The target tables were found absent or empty. From then on, records that match the backup count as already
+                  restored.
                 type: boolean
               completedAt:
-                description: When it ended.
+                description: End time.
                 format: date-time
                 type: string
               conditions:
-                description: Ready (its tables may be used), Reconciling, Stalled.
+                description: Ready (the tables can be used), Reconciling, Stalled.
                 items:
-                  description: One aspect of the state.
+                  description: One aspect of the object's state.
                   properties:
                     lastTransitionTime:
-                      description: Since when it has this status.
+                      description: When the status last changed.
                       format: date-time
                       type: string
                     message:
-                      description: A sentence on why, and what to do.
+                      description: Human-readable explanation, with any action to take.
                       type: string
                     observedGeneration:
-                      description: The generation of the spec that it is about.
+                      description: The spec generation that the condition describes.
                       format: int64
                       type: integer
                     reason:
-                      description: One word on why.
+                      description: Machine-readable reason for the status.
                       type: string
                     status:
                       description: True, False or Unknown.
                       type: string
                     type:
-                      description: Which aspect.
+                      description: Type of the condition.
                       type: string
                   required:
                   - lastTransitionTime
@@ -314,34 +322,34 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               message:
-                description: How it stands; of a failure also what to do.
+                description: Current progress or, after a failure, what to do.
                 type: string
               observedGeneration:
-                description: The generation of the spec that this status is about.
+                description: The spec generation that this status describes.
                 format: int64
                 type: integer
               phase:
-                description: >-
-                  Pending, Checking (a Restore), Running; at its end Completed, Partial (the
-                  backup lacks tables) or Failed.
+                description: |-
+                  Pending, Checking (Restore only) or Running; finally Completed, Partial (tables are missing from the backup)
+                  or Failed.
                 type: string
               records:
-                description: How many records.
+                description: Number of records.
                 format: int64
                 minimum: 0.0
                 type: integer
               size:
-                description: The same, for people.
+                description: "`bytes` in human-readable form."
                 type: string
               speed:
-                description: Bytes of keys and values a second, for people.
+                description: Throughput in human-readable form.
                 type: string
               startedAt:
-                description: When it began.
+                description: Start time.
                 format: date-time
                 type: string
               tables:
-                description: How many tables.
+                description: Number of tables.
                 format: int64
                 minimum: 0.0
                 type: integer
@@ -351,8 +359,8 @@ spec:
         type: object
         x-kubernetes-validations:
         - message: >-
-            metadata.name must have 1 to 63 of a-z, 0-9 and -, with a letter or digit at
-            both ends
+            metadata.name must be 1 to 63 characters from a-z, 0-9 and -, with a letter or
+            digit at both ends
           rule: >-
             self.metadata.name.size() <= 63 &&
             self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')

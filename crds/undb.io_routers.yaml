@@ -49,16 +49,18 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: Processes that hand out routes, and proxies that speak Redis and HTTP.
+        description: >-
+          Routing processes that serve shard routes, and proxies for Redis, HTTP and
+          graph clients.
         properties:
           spec:
-            description: What is wanted of a router group.
+            description: Desired state of the Router.
             properties:
               controlPlaneRef:
-                description: "Which ControlPlane; unset: the oldest of the namespace."
+                description: "The ControlPlane to use. Default: the oldest in the namespace."
                 properties:
                   name:
-                    description: Its name.
+                    description: Name of a ControlPlane in the same namespace.
                     maxLength: 40
                     minLength: 1
                     type: string
@@ -67,23 +69,23 @@ spec:
                 type: object
               graceSeconds:
                 description: |-
-                  A tenant that was struck from `tenants` is refused so many seconds after its move, or after this was changed. Unset: it
-                  is served on, since its Redis, HTTP and Bolt clients may know no other proxies.
+                  A tenant removed from `tenants` is rejected this long after its move, or after this field changed. Default: it
+                  is still served, because its Redis, HTTP and Bolt clients may know no other proxies.
                 format: int64
                 minimum: 0.0
                 type: integer
               graph:
-                description: "The graph proxies, which speak openCypher over Bolt, and HTTP; unset: none."
+                description: "The graph proxies, which serve openCypher over Bolt, and HTTP. Default: none."
                 properties:
                   replicas:
                     default: 2
-                    description: How many.
+                    description: Number of Pods.
                     format: int64
                     maximum: 1000.0
                     minimum: 0.0
                     type: integer
                   resources:
-                    description: CPU and memory of each.
+                    description: CPU and memory of each Pod.
                     properties:
                       limits:
                         additionalProperties:
@@ -91,7 +93,7 @@ spec:
                           maxLength: 32
                           pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
                           x-kubernetes-int-or-string: true
-                        description: What the container may use at most.
+                        description: Resource limits.
                         maxProperties: 8
                         type: object
                       requests:
@@ -100,7 +102,7 @@ spec:
                           maxLength: 32
                           pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
                           x-kubernetes-int-or-string: true
-                        description: "What the scheduler sets aside, for example `{cpu: \"1\", memory: 2Gi}`."
+                        description: "Resource requests, for example `{cpu: \"1\", memory: 2Gi}`."
                         maxProperties: 8
                         type: object
                     type: object
@@ -116,7 +118,7 @@ spec:
                     maxProperties: 64
                     type: object
                   serviceType:
-                    description: "How the Service of the proxies is reached; unset: ClusterIP."
+                    description: "Type of the proxies' Service. Default: ClusterIP."
                     enum:
                     - ClusterIP
                     - NodePort
@@ -124,8 +126,8 @@ spec:
                     type: string
                   tables:
                     description: |-
-                      The Tables that are served; the first is that of `SELECT 0`, or of a Bolt client that names no database. Unset:
-                      `default`, and for graph proxies `graph`.
+                      The Tables to serve. The first is used for `SELECT 0` and for Bolt clients that name no database. Default:
+                      `default`, or `graph` for graph proxies.
                     items:
                       maxLength: 63
                       minLength: 1
@@ -134,57 +136,59 @@ spec:
                     type: array
                     x-kubernetes-list-type: atomic
                     x-kubernetes-validations:
-                    - message: "these are names of Tables: a-z, 0-9 and -, with a letter or digit at both ends"
+                    - message: "each entry must be a Table name: a-z, 0-9 and -, with a letter or digit at both ends"
                       rule: self.all(t, t.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'))
                   tls:
-                    description: TLS towards their clients.
+                    description: TLS for client connections.
                     properties:
                       enabled:
                         default: false
-                        description: Whether these clients must speak TLS.
+                        description: Whether clients must use TLS.
                         type: boolean
                     type: object
                 type: object
               image:
-                description: "The container image; unset: that of the ControlPlane when the first Pod began."
+                description: "Container image. Default: the ControlPlane's image when the first Pod started."
                 maxLength: 512
                 minLength: 1
                 pattern: ^[^\s]+$
                 type: string
               limits:
-                description: What each of these tenants may take of each process.
+                description: Limits for each listed tenant, per process.
                 properties:
                   commandsPerSecond:
-                    description: "Redis commands and HTTP requests in a second; unset: no limit."
+                    description: "Redis commands and HTTP requests per second. Default: no limit."
                     format: int64
                     minimum: 1.0
                     type: integer
                   connections:
-                    description: "Connections; unset: 1000."
+                    description: "Open connections. Default: 1000."
                     format: int64
                     minimum: 1.0
                     type: integer
                   memory:
-                    description: "Commands, unread answers and subscribed names that are held for it, at least 1Mi; unset: 128Mi."
+                    description: "Memory for buffered commands, unread responses and subscribed names. At least 1Mi. Default: 128Mi."
                     maxLength: 32
                     pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                     x-kubernetes-int-or-string: true
                   requestsPerSecond:
-                    description: "Questions for routes, discoveries and logins in a second; a route counts once more for each 500 shards; unset: 1000."
+                    description: |-
+                      Route lookups, discoveries and logins per second. A lookup counts once more for every 500 shards. Default:
+                      1000.
                     format: int64
                     minimum: 1.0
                     type: integer
                   streams:
-                    description: "Subscriptions to routes, and calls and HTTP requests under way; unset: 2000."
+                    description: "Route subscriptions, calls and HTTP requests in progress. Default: 2000."
                     format: int64
                     minimum: 1.0
                     type: integer
                 type: object
               paused:
-                description: "The operator changes nothing while it is true; unset: false."
+                description: "Stops the operator from making changes. Default: false."
                 type: boolean
               podTemplate:
-                description: What else the Pods should have.
+                description: Additions to the Pods.
                 properties:
                   metadata:
                     default: {}
@@ -193,39 +197,43 @@ spec:
                       annotations:
                         additionalProperties:
                           type: string
-                        description: Those of the operator win.
+                        description: Extra annotations. The operator's own take precedence.
                         maxProperties: 64
                         type: object
                       labels:
                         additionalProperties:
                           type: string
-                        description: Those of the operator win.
+                        description: Extra labels. The operator's own take precedence.
                         maxProperties: 64
                         type: object
                         x-kubernetes-validations:
-                        - message: labels that begin with undb.io/ belong to the operator; use another prefix
+                        - message: >-
+                            labels that begin with undb.io/ are reserved for the operator; use another
+                            prefix
                           rule: self.all(k, !k.startsWith('undb.io/'))
                     type: object
                   spec:
                     default: {}
-                    description: "Parts of a Pod's spec: nodeSelector, tolerations, imagePullSecrets, containers and others."
+                    description: |-
+                      Fields of a Pod spec, such as nodeSelector, tolerations or containers. Backups and Restores allow only
+                      scheduling and security fields.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                 type: object
               proxy:
                 default:
                   replicas: 2
-                description: The proxies, which speak the Redis protocol and HTTP.
+                description: The Redis and HTTP proxies.
                 properties:
                   replicas:
                     default: 2
-                    description: How many.
+                    description: Number of Pods.
                     format: int64
                     maximum: 1000.0
                     minimum: 0.0
                     type: integer
                   resources:
-                    description: CPU and memory of each.
+                    description: CPU and memory of each Pod.
                     properties:
                       limits:
                         additionalProperties:
@@ -233,7 +241,7 @@ spec:
                           maxLength: 32
                           pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
                           x-kubernetes-int-or-string: true
-                        description: What the container may use at most.
+                        description: Resource limits.
                         maxProperties: 8
                         type: object
                       requests:
@@ -242,7 +250,7 @@ spec:
                           maxLength: 32
                           pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
                           x-kubernetes-int-or-string: true
-                        description: "What the scheduler sets aside, for example `{cpu: \"1\", memory: 2Gi}`."
+                        description: "Resource requests, for example `{cpu: \"1\", memory: 2Gi}`."
                         maxProperties: 8
                         type: object
                     type: object
@@ -258,7 +266,7 @@ spec:
                     maxProperties: 64
                     type: object
                   serviceType:
-                    description: "How the Service of the proxies is reached; unset: ClusterIP."
+                    description: "Type of the proxies' Service. Default: ClusterIP."
                     enum:
                     - ClusterIP
                     - NodePort
@@ -266,8 +274,8 @@ spec:
                     type: string
                   tables:
                     description: |-
-                      The Tables that are served; the first is that of `SELECT 0`, or of a Bolt client that names no database. Unset:
-                      `default`, and for graph proxies `graph`.
+                      The Tables to serve. The first is used for `SELECT 0` and for Bolt clients that name no database. Default:
+                      `default`, or `graph` for graph proxies.
                     items:
                       maxLength: 63
                       minLength: 1
@@ -276,31 +284,31 @@ spec:
                     type: array
                     x-kubernetes-list-type: atomic
                     x-kubernetes-validations:
-                    - message: "these are names of Tables: a-z, 0-9 and -, with a letter or digit at both ends"
+                    - message: "each entry must be a Table name: a-z, 0-9 and -, with a letter or digit at both ends"
                       rule: self.all(t, t.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'))
                   tls:
-                    description: TLS towards their clients.
+                    description: TLS for client connections.
                     properties:
                       enabled:
                         default: false
-                        description: Whether these clients must speak TLS.
+                        description: Whether clients must use TLS.
                         type: boolean
                     type: object
                 type: object
               routing:
                 default:
                   replicas: 2
-                description: The processes that hand out routes to SDKs and proxies.
+                description: The processes that serve routes to SDKs and proxies.
                 properties:
                   replicas:
                     default: 2
-                    description: How many.
+                    description: Number of Pods.
                     format: int64
                     maximum: 100.0
                     minimum: 1.0
                     type: integer
                   resources:
-                    description: CPU and memory of each.
+                    description: CPU and memory of each Pod.
                     properties:
                       limits:
                         additionalProperties:
@@ -308,7 +316,7 @@ spec:
                           maxLength: 32
                           pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
                           x-kubernetes-int-or-string: true
-                        description: What the container may use at most.
+                        description: Resource limits.
                         maxProperties: 8
                         type: object
                       requests:
@@ -317,7 +325,7 @@ spec:
                           maxLength: 32
                           pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
                           x-kubernetes-int-or-string: true
-                        description: "What the scheduler sets aside, for example `{cpu: \"1\", memory: 2Gi}`."
+                        description: "Resource requests, for example `{cpu: \"1\", memory: 2Gi}`."
                         maxProperties: 8
                         type: object
                     type: object
@@ -329,8 +337,8 @@ spec:
                 type: object
               tenants:
                 description: |-
-                  The tenants that it serves, and no other Router does; unset: all that no Router names. The list may change, but cannot be
-                  added or left out later.
+                  Tenants that only this Router serves. The list may change, but the field cannot be added or removed later.
+                  Default: all tenants that no Router lists.
                 items:
                   maxLength: 63
                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -342,50 +350,48 @@ spec:
             type: object
             x-kubernetes-validations:
             - fieldPath: .controlPlaneRef
-              message: a Router cannot go over to another ControlPlane; create another Router
+              message: a Router cannot move to another ControlPlane; create another Router
               rule: "!has(oldSelf.controlPlaneRef) || (has(self.controlPlaneRef) && self.controlPlaneRef.name == oldSelf.controlPlaneRef.name)"
             - fieldPath: .tenants
               message: >-
-                a Router serves some tenants or everybody else from its start; create another
+                the tenants field cannot be added or removed after creation; create another
                 Router
               rule: has(self.tenants) == has(oldSelf.tenants)
             - fieldPath: .limits
-              message: >-
-                limits are those of the tenants of this Router; name them in tenants, or leave
-                limits out
+              message: limits requires tenants; list this Router's tenants, or remove limits
               rule: "!has(self.limits) || has(self.tenants)"
             - fieldPath: .graceSeconds
               message: >-
-                graceSeconds is for tenants that leave this Router; for those that no Router
-                named, set it in the RouterGroup default with undb apply
+                graceSeconds requires tenants; for tenants that no Router lists, set it in the
+                RouterGroup named default with undb apply
               rule: "!has(self.graceSeconds) || has(self.tenants)"
           status:
-            description: What is.
+            description: Observed state of the Router.
             properties:
               conditions:
                 description: Ready, Reconciling, Stalled; with tenants also TenantsServed.
                 items:
-                  description: One aspect of the state.
+                  description: One aspect of the object's state.
                   properties:
                     lastTransitionTime:
-                      description: Since when it has this status.
+                      description: When the status last changed.
                       format: date-time
                       type: string
                     message:
-                      description: A sentence on why, and what to do.
+                      description: Human-readable explanation, with any action to take.
                       type: string
                     observedGeneration:
-                      description: The generation of the spec that it is about.
+                      description: The spec generation that the condition describes.
                       format: int64
                       type: integer
                     reason:
-                      description: One word on why.
+                      description: Machine-readable reason for the status.
                       type: string
                     status:
                       description: True, False or Unknown.
                       type: string
                     type:
-                      description: Which aspect.
+                      description: Type of the condition.
                       type: string
                   required:
                   - lastTransitionTime
@@ -400,13 +406,13 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               endpoint:
-                description: "Where Redis clients connect: HOST:PORT inside the cluster."
+                description: HOST:PORT for Redis clients inside Kubernetes.
                 type: string
               graphEndpoint:
-                description: "Where Bolt clients connect: HOST:PORT inside the cluster."
+                description: HOST:PORT for Bolt clients inside Kubernetes.
                 type: string
               graphReadyReplicas:
-                description: Of them, graph proxies; unset without `spec.graph`.
+                description: Ready graph proxies. Unset without `spec.graph`.
                 format: int64
                 minimum: 0.0
                 type: integer
@@ -414,26 +420,26 @@ spec:
                 description: The image in use.
                 type: string
               observedGeneration:
-                description: The generation of the spec that this status is about.
+                description: The spec generation that this status describes.
                 format: int64
                 type: integer
               proxyReadyReplicas:
-                description: Of them, proxies.
+                description: Ready proxies.
                 format: int64
                 minimum: 0.0
                 type: integer
               readyReplicas:
-                description: Routing and proxy processes that are ready.
+                description: Ready routing and proxy processes.
                 format: int64
                 minimum: 0.0
                 type: integer
               routingReadyReplicas:
-                description: Of them, routing.
+                description: Ready routing processes.
                 format: int64
                 minimum: 0.0
                 type: integer
               selector:
-                description: Labels of the proxies' Pods, as one selector.
+                description: Label selector of the proxy Pods.
                 type: string
             type: object
         required:
@@ -441,14 +447,14 @@ spec:
         type: object
         x-kubernetes-validations:
         - message: >-
-            metadata.name must have 1 to 40 of a-z, 0-9 and -, begin with a letter and end
-            with a letter or digit; names of Pods and Services are made from it
+            metadata.name must be 1 to 40 characters from a-z, 0-9 and -, begin with a
+            letter and end with a letter or digit; Pod and Service names are derived from it
           rule: >-
             self.metadata.name.size() <= 40 &&
             self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
         - message: >-
-            default is the group of all tenants that no Router names; give a Router with
-            tenants another name
+            the name default is reserved for the group of tenants that no Router lists;
+            give a Router with tenants another name
           rule: self.metadata.name != 'default' || !has(self.spec.tenants)
     selectableFields:
     - jsonPath: .spec.controlPlaneRef.name

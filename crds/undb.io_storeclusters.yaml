@@ -55,16 +55,16 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: "A class of stores: how many, which engine, which volumes."
+        description: A group of stores that have the same storage engine and volumes.
         properties:
           spec:
-            description: What is wanted of a class of stores.
+            description: Desired state of the StoreCluster.
             properties:
               controlPlaneRef:
-                description: "Kubernetes only: which ControlPlane; unset: the oldest of the namespace."
+                description: "Kubernetes only. The ControlPlane to use. Default: the oldest in the namespace."
                 properties:
                   name:
-                    description: Its name.
+                    description: Name of a ControlPlane in the same namespace.
                     maxLength: 40
                     minLength: 1
                     type: string
@@ -72,23 +72,23 @@ spec:
                 - name
                 type: object
               disruptionPolicy:
-                description: "Kubernetes only: what guards shards while Pods go."
+                description: Kubernetes only. How evictions are handled.
                 properties:
                   evictionWebhook:
                     default: Enforce
-                    description: "Enforce: an eviction begins a restart in order. Off: it is refused, and nothing begins."
+                    description: "`Enforce`: an eviction starts a graceful restart. `Off`: evictions are rejected and start nothing."
                     enum:
                     - Enforce
                     - "Off"
                     type: string
                 type: object
               encryption:
-                description: "Kubernetes only: encrypts all that the stores keep; it cannot be added or taken away later; unset: nothing is."
+                description: "Kubernetes only. Encrypts all data of the stores. Cannot be added or removed later. Default: no encryption."
                 properties:
                   secretName:
                     description: |-
-                      A Secret of this namespace whose entry `keys` is a key file, as `undb key new` makes it. Its changes are taken up
-                      without a restart.
+                      A Secret in this namespace whose entry `keys` is a key file from `undb key new`. Changes to its contents need
+                      no restart.
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -100,7 +100,7 @@ spec:
                   separation:
                     threshold: 1Ki
                   type: separated
-                description: How they keep data.
+                description: The storage engine.
                 properties:
                   cache:
                     description: Where values are cached.
@@ -111,28 +111,28 @@ spec:
                     type: string
                   diskBytesPerSecond:
                     description: |-
-                      Kubernetes only: what a store may read from its disk and write to it together, for disks that it shares with
-                      others; at least 8Mi; unset: no limit.
+                      Kubernetes only. Limit on each store's disk reads plus writes, for shared disks. At least 8Mi. Default: no
+                      limit.
                     maxLength: 32
                     pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                     x-kubernetes-int-or-string: true
                   memory:
                     description: |-
-                      Kubernetes only: memory for the caches and write buffers of one store; unset: two fifths of its memory limit,
-                      or 256Mi without a limit.
+                      Kubernetes only. Memory for each store's caches and write buffers. Default: 40% of its memory limit, or 256Mi
+                      without a limit.
                     maxLength: 32
                     pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                     x-kubernetes-int-or-string: true
                   separation:
                     default:
                       threshold: 1Ki
-                    description: "For `separated`: from which size on."
+                    description: Settings of key-value separation.
                     properties:
                       threshold:
                         default: 1Ki
                         description: >-
-                          Values of this size and more stay out of the index; at most 1Mi. A change holds
-                          for new tables.
+                          Values of at least this size are stored outside the index. At most 1Mi. A
+                          change affects only new tables.
                         maxLength: 32
                         pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                         x-kubernetes-int-or-string: true
@@ -140,14 +140,14 @@ spec:
                     x-kubernetes-validations:
                     - fieldPath: .threshold
                       message: >-
-                        this is too large; write at most 1Mi, or engine type lsm to keep every value in
-                        the index
+                        the threshold is too large; use at most 1Mi, or engine type lsm to keep every
+                        value in the index
                       rule: quantity(string(self.threshold)).compareTo(quantity('1Mi')) <= 0
                   type:
                     default: separated
                     description: |-
-                      How values are kept; it cannot be changed later. `separated` writes them once and suits 1 to 32 KB; `lsm` suits a
-                      few bytes; `device` is `separated` on a block device, without a file system; `sled` is experimental.
+                      Immutable. `separated` uses key-value separation, writes values once, and suits values of 1 to 32 KB. `lsm`
+                      suits values of a few bytes. `device` is `separated` on a raw block device. `sled` is experimental.
                     enum:
                     - separated
                     - lsm
@@ -155,45 +155,47 @@ spec:
                     - device
                     type: string
                     x-kubernetes-validations:
-                    - message: the engine cannot be changed; create another StoreCluster and tables there
+                    - message: >-
+                        the engine cannot be changed; create another StoreCluster and move the tables
+                        there
                       rule: self == oldSelf
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .memory
-                  message: this is too little for a store to run; write 16Mi or more
+                  message: this is too little memory for a store to run; use 16Mi or more
                   rule: "!has(self.memory) || quantity(string(self.memory)).compareTo(quantity('16Mi')) >= 0"
                 - fieldPath: .diskBytesPerSecond
-                  message: a large value would not be written in time; write 8Mi or more
+                  message: this rate is too slow to write a large value in time; use 8Mi or more
                   rule: "!has(self.diskBytesPerSecond) || quantity(string(self.diskBytesPerSecond)).compareTo(quantity('8Mi')) >= 0"
               image:
-                description: "Kubernetes only: the container image; unset: that of the ControlPlane when the first store began."
+                description: "Kubernetes only. Container image. Default: the ControlPlane's image when the first store started."
                 maxLength: 512
                 minLength: 1
                 pattern: ^[^\s]+$
                 type: string
               paused:
-                description: "Kubernetes only: the operator begins nothing new while it is true; unset: false."
+                description: "Kubernetes only. Stops the operator from starting new changes. Default: false."
                 type: boolean
               persistentVolumeClaimRetentionPolicy:
-                description: "Kubernetes only: what happens to volumes."
+                description: Kubernetes only. Retention of the stores' volumes.
                 properties:
                   whenDeleted:
                     default: Retain
-                    description: Whether they stay when the StoreCluster is deleted.
+                    description: Whether volumes are kept when the StoreCluster is deleted.
                     enum:
                     - Retain
                     - Delete
                     type: string
                   whenScaled:
                     default: Retain
-                    description: Whether its volume stays when a store leaves because there are to be fewer.
+                    description: Whether a store's volume is kept after a scale-down.
                     enum:
                     - Retain
                     - Delete
                     type: string
                 type: object
               podTemplate:
-                description: "Kubernetes only: what else the Pods should have."
+                description: Kubernetes only. Additions to the Pods.
                 properties:
                   metadata:
                     default: {}
@@ -202,40 +204,44 @@ spec:
                       annotations:
                         additionalProperties:
                           type: string
-                        description: Those of the operator win.
+                        description: Extra annotations. The operator's own take precedence.
                         maxProperties: 64
                         type: object
                       labels:
                         additionalProperties:
                           type: string
-                        description: Those of the operator win.
+                        description: Extra labels. The operator's own take precedence.
                         maxProperties: 64
                         type: object
                         x-kubernetes-validations:
-                        - message: labels that begin with undb.io/ belong to the operator; use another prefix
+                        - message: >-
+                            labels that begin with undb.io/ are reserved for the operator; use another
+                            prefix
                           rule: self.all(k, !k.startsWith('undb.io/'))
                     type: object
                   spec:
                     default: {}
-                    description: "Parts of a Pod's spec: nodeSelector, tolerations, imagePullSecrets, containers and others."
+                    description: |-
+                      Fields of a Pod spec, such as nodeSelector, tolerations or containers. Backups and Restores allow only
+                      scheduling and security fields.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                 type: object
               replacementPolicy:
-                description: "Kubernetes only: when a lost store is replaced."
+                description: Kubernetes only. When a lost store is replaced.
                 properties:
                   afterSeconds:
                     default: 1800
                     description: >-
-                      Seconds for which its node is NotReady or gone before it counts as lost. Never
-                      a cordoned node.
+                      How long a node must be NotReady or deleted before its store counts as lost.
+                      Cordoning does not count.
                     format: int64
                     maximum: 604800.0
                     minimum: 60.0
                     type: integer
                   mode:
                     default: Automatic
-                    description: "`Automatic`: by the operator. `Manual`: by you, with `offline: true` of the Store."
+                    description: "`Automatic`: the operator replaces a lost store. `Manual`: you set `offline: true` on the Store."
                     enum:
                     - Automatic
                     - Manual
@@ -243,15 +249,15 @@ spec:
                 type: object
               replicas:
                 default: 3
-                description: |-
-                  How many stores, 1 to 1000. Outside Kubernetes nobody starts them: fewer show as
-                  InsufficientStores.
+                description: >-
+                  Number of stores. Outside Kubernetes you start them yourself, and too few are
+                  reported as InsufficientStores.
                 format: int64
                 maximum: 1000.0
                 minimum: 1.0
                 type: integer
               resources:
-                description: "Kubernetes only: CPU and memory of each store."
+                description: Kubernetes only. CPU and memory of each store.
                 properties:
                   limits:
                     additionalProperties:
@@ -259,7 +265,7 @@ spec:
                       maxLength: 32
                       pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
                       x-kubernetes-int-or-string: true
-                    description: What the container may use at most.
+                    description: Resource limits.
                     maxProperties: 8
                     type: object
                   requests:
@@ -268,7 +274,7 @@ spec:
                       maxLength: 32
                       pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
                       x-kubernetes-int-or-string: true
-                    description: "What the scheduler sets aside, for example `{cpu: \"1\", memory: 2Gi}`."
+                    description: "Resource requests, for example `{cpu: \"1\", memory: 2Gi}`."
                     maxProperties: 8
                     type: object
                 type: object
@@ -280,21 +286,21 @@ spec:
               storage:
                 default:
                   size: 10Gi
-                description: Where they keep it.
+                description: The volumes of each store.
                 properties:
                   cache:
-                    description: "Kubernetes only: a cache of index blocks and values, on a volume that comes and goes with the Pod; unset: none."
+                    description: "Kubernetes only. A cache of index blocks and values on an ephemeral volume. Default: none."
                     properties:
                       class:
-                        description: "The StorageClass; unset: the cluster's default."
+                        description: "StorageClass. Default: the cluster's default."
                         maxLength: 253
                         minLength: 1
                         type: string
                       inMemory:
-                        description: "True: in memory, as a part of the store's limit, and not on a volume of `class`; unset: false."
+                        description: "Keeps the cache in memory, within the store's memory limit, instead of on a volume. Default: false."
                         type: boolean
                       size:
-                        description: Its size, 16Mi or more.
+                        description: Cache size, at least 16Mi.
                         maxLength: 32
                         pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                         x-kubernetes-int-or-string: true
@@ -303,23 +309,25 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - fieldPath: .size
-                      message: this is too little for a cache; write 16Mi or more
+                      message: the cache is too small; use 16Mi or more
                       rule: quantity(string(self.size)).compareTo(quantity('16Mi')) >= 0
                   class:
-                    description: "Kubernetes only: the StorageClass; unset: the cluster's default."
+                    description: "Kubernetes only. StorageClass. Default: the cluster's default."
                     maxLength: 253
                     minLength: 1
                     type: string
                   device:
-                    description: "Kubernetes only: the block volume of engine type `device`, for log, index and values."
+                    description: >-
+                      Kubernetes only. The block volume of engine type `device`, which holds the log,
+                      index and values.
                     properties:
                       class:
-                        description: "The StorageClass; unset: the cluster's default."
+                        description: "StorageClass. Default: the cluster's default."
                         maxLength: 253
                         minLength: 1
                         type: string
                       size:
-                        description: Its size, 256Mi or more; it cannot be changed later yet.
+                        description: Volume size, at least 256Mi. Immutable.
                         maxLength: 32
                         pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                         x-kubernetes-int-or-string: true
@@ -327,24 +335,26 @@ spec:
                     - size
                     type: object
                     x-kubernetes-validations:
-                    - message: "log, values and device stay as they were created: stores keep their volumes; create another StoreCluster"
+                    - message: >-
+                        the log, values and device volumes cannot be added, removed or changed; create
+                        another StoreCluster
                       rule: >-
                         quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) == 0 &&
                         has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class ==
                         oldSelf.class)
                     - fieldPath: .size
-                      message: this volume is too small for a store; write 256Mi or more
+                      message: this volume is too small for a store; use 256Mi or more
                       rule: quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0
                   log:
-                    description: "Kubernetes only: a volume for the log, on a disk that syncs fast; unset: it lies on the store's volume."
+                    description: "Kubernetes only. A volume for the write-ahead log, on a disk with fast syncs. Default: the main volume."
                     properties:
                       class:
-                        description: "The StorageClass; unset: the cluster's default."
+                        description: "StorageClass. Default: the cluster's default."
                         maxLength: 253
                         minLength: 1
                         type: string
                       size:
-                        description: Its size, 256Mi or more; it cannot be changed later yet.
+                        description: Volume size, at least 256Mi. Immutable.
                         maxLength: 32
                         pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                         x-kubernetes-int-or-string: true
@@ -352,30 +362,32 @@ spec:
                     - size
                     type: object
                     x-kubernetes-validations:
-                    - message: "log, values and device stay as they were created: stores keep their volumes; create another StoreCluster"
+                    - message: >-
+                        the log, values and device volumes cannot be added, removed or changed; create
+                        another StoreCluster
                       rule: >-
                         quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) == 0 &&
                         has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class ==
                         oldSelf.class)
                     - fieldPath: .size
-                      message: this volume is too small for a store; write 256Mi or more
+                      message: this volume is too small for a store; use 256Mi or more
                       rule: quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0
                   size:
                     default: 10Gi
-                    description: "Kubernetes only: the size of each store's volume; it cannot be changed later yet."
+                    description: Kubernetes only. Size of each store's main volume. Immutable.
                     maxLength: 32
                     pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                     x-kubernetes-int-or-string: true
                   values:
-                    description: "Kubernetes only: a volume for the values that have left the log; unset: they lie on the store's volume."
+                    description: "Kubernetes only. A volume for values that have left the log. Default: the main volume."
                     properties:
                       class:
-                        description: "The StorageClass; unset: the cluster's default."
+                        description: "StorageClass. Default: the cluster's default."
                         maxLength: 253
                         minLength: 1
                         type: string
                       size:
-                        description: Its size, 256Mi or more; it cannot be changed later yet.
+                        description: Volume size, at least 256Mi. Immutable.
                         maxLength: 32
                         pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                         x-kubernetes-int-or-string: true
@@ -383,18 +395,20 @@ spec:
                     - size
                     type: object
                     x-kubernetes-validations:
-                    - message: "log, values and device stay as they were created: stores keep their volumes; create another StoreCluster"
+                    - message: >-
+                        the log, values and device volumes cannot be added, removed or changed; create
+                        another StoreCluster
                       rule: >-
                         quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) == 0 &&
                         has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class ==
                         oldSelf.class)
                     - fieldPath: .size
-                      message: this volume is too small for a store; write 256Mi or more
+                      message: this volume is too small for a store; use 256Mi or more
                       rule: quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .size
-                  message: this is too little for a log of several segments; write 256Mi or more
+                  message: the volume is too small for a log of several segments; use 256Mi or more
                   rule: quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0
                 - fieldPath: .size
                   message: >-
@@ -405,53 +419,55 @@ spec:
                   message: a volume cannot shrink; create another StoreCluster with smaller volumes
                   rule: quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) >= 0
                 - fieldPath: .class
-                  message: "the StorageClass cannot be changed: stores keep their volumes; create another StoreCluster"
+                  message: >-
+                    the StorageClass cannot be changed, because stores keep their volumes; create
+                    another StoreCluster
                   rule: >-
                     has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class ==
                     oldSelf.class)
-                - message: "log, values and device stay as they were created: stores keep their volumes; create another StoreCluster"
+                - message: >-
+                    the log, values and device volumes cannot be added, removed or changed; create
+                    another StoreCluster
                   rule: has(self.log) == has(oldSelf.log) && has(self.values) == has(oldSelf.values)
-                - message: a device holds log and values too; leave storage.log and storage.values out
+                - message: a device also holds the log and values; remove storage.log and storage.values
                   rule: "!has(self.device) || (!has(self.log) && !has(self.values))"
               topology:
-                description: "Kubernetes only: where Pods may run."
+                description: Kubernetes only. How Pods are spread across nodes.
                 properties:
                   spread:
                     default: topology.kubernetes.io/zone
                     description: |-
-                      The node label over whose values stores are spread evenly, for example the zone. Copies of a
-                      shard are kept in different ones while there are enough.
+                      The node label across whose values stores are spread evenly. A shard's replicas are placed in different values
+                      while there are enough.
                     maxLength: 316
                     minLength: 1
                     type: string
                     x-kubernetes-validations:
                     - message: >-
-                        this is the key of a node label, for example topology.kubernetes.io/zone or
+                        must be a node label key, for example topology.kubernetes.io/zone or
                         kubernetes.io/hostname
                       rule: >-
                         self.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?$')
                 type: object
               updateStrategy:
-                description: "Kubernetes only: how a change rolls out."
+                description: Kubernetes only. How changes to Pods are rolled out.
                 properties:
                   maxUnavailable:
-                    description: A number of stores or a share of them, for example 3 or 10%.
+                    description: A number or percentage of stores, for example 3 or 10%.
                     maxLength: 32
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
-                    - message: write a number of stores, 1 or more, or a share of them, 1% to 100%
+                    - message: use a number of stores (1 or more) or a percentage (1% to 100%)
                       rule: string(self).matches('^([1-9][0-9]{0,5}|([1-9][0-9]?|100)%)$')
                   onTimeout:
                     default: Block
-                    description: "Has one value and changes nothing: a roll has no timeout, and waits until the gate lets a store restart."
+                    description: "Has no effect: a rolling update never times out, and waits for the availability gate."
                     enum:
                     - Block
                     type: string
                   type:
                     default: RollingUpdate
-                    description: |-
-                      `RollingUpdate`: the operator restarts stores, in waves. `OnDelete`: a store restarts when somebody
-                      evicts its Pod.
+                    description: "`RollingUpdate`: the operator restarts stores in waves. `OnDelete`: a store restarts when its Pod is evicted."
                     enum:
                     - RollingUpdate
                     - OnDelete
@@ -460,58 +476,56 @@ spec:
             type: object
             x-kubernetes-validations:
             - fieldPath: .controlPlaneRef
-              message: "stores cannot go over to another ControlPlane: their data belongs to this one; create another StoreCluster"
+              message: >-
+                stores cannot move to another ControlPlane, because their data belongs to this
+                one; create another StoreCluster
               rule: "!has(oldSelf.controlPlaneRef) || (has(self.controlPlaneRef) && self.controlPlaneRef.name == oldSelf.controlPlaneRef.name)"
             - fieldPath: .storage.device
-              message: >-
-                engine type device needs storage.device, and no other engine takes it; write
-                both or neither
+              message: engine type device and storage.device require each other; set both or neither
               rule: (self.engine.type == 'device') == has(self.storage.device)
             - fieldPath: .storage.cache.size
               message: >-
-                a cache in memory is a part of the container's limit; give it half of that at
-                most
+                an in-memory cache counts toward the container's memory limit; use at most half
+                of the limit
               rule: "!has(self.storage.cache) || !has(self.storage.cache.inMemory) || !self.storage.cache.inMemory || !has(self.resources) || !has(self.resources.limits) || !('memory' in self.resources.limits) || quantity(string(self.storage.cache.size)).add(quantity(string(self.storage.cache.size))).compareTo(quantity(string(self.resources.limits['memory']))) <= 0"
             - fieldPath: .engine.memory
               message: >-
-                the engine's memory must be less than the container's limit, or the store is
-                killed; leave about half of it to connections and the log
+                engine.memory must be less than the container's memory limit, or the store is
+                OOM-killed; leave about half of the limit for connections and the log
               rule: "!has(self.engine.memory) || !has(self.resources) || !has(self.resources.limits) || !('memory' in self.resources.limits) || quantity(string(self.engine.memory)).isLessThan(quantity(string(self.resources.limits['memory'])))"
             - fieldPath: .encryption
               message: >-
-                encryption cannot be switched on or off later; create another StoreCluster, and
-                move the tables there
+                encryption cannot be enabled or disabled after creation; create another
+                StoreCluster and move the tables there
               rule: has(self.encryption) == has(oldSelf.encryption)
             - fieldPath: .engine.type
-              message: >-
-                engine type sled writes its files by itself, and they would not be encrypted;
-                take another engine
+              message: engine type sled does not support encryption; use another engine
               rule: "!has(self.encryption) || self.engine.type != 'sled'"
           status:
-            description: What is.
+            description: Observed state of the StoreCluster.
             properties:
               activeLeases:
-                description: Permissions to stop stores that are held now.
+                description: Disruption leases (permissions to stop stores) that are currently held.
                 items:
-                  description: A permission to stop stores.
+                  description: "A disruption lease: a permission to stop stores."
                   properties:
                     expiresAt:
-                      description: When it ends without a heartbeat.
+                      description: When the lease expires unless renewed.
                       format: date-time
                       type: string
                     holder:
-                      description: Who holds it.
+                      description: The holder of the lease.
                       type: string
                     kind:
                       description: RESTART, REMOVE or REPLACE.
                       type: string
                     leaseId:
-                      description: Its number in the control plane.
+                      description: The lease's id in the control plane.
                       format: int64
                       minimum: 0.0
                       type: integer
                     phase:
-                      description: How far the disruption is.
+                      description: Phase of the disruption.
                       type: string
                     stores:
                       description: Names of the Stores.
@@ -522,35 +536,35 @@ spec:
                 maxItems: 16
                 type: array
               availableReplicas:
-                description: Of them, those that serve and are not being drained.
+                description: Stores that are serving and not being drained.
                 format: int64
                 minimum: 0.0
                 type: integer
               blockedBy:
-                description: What forbids the next step, the first ten.
+                description: The first ten reasons that block the next step.
                 items:
-                  description: One thing that forbids the next step.
+                  description: One reason that blocks the next step.
                   properties:
                     message:
-                      description: A sentence with what is there and what is needed.
+                      description: The current state and what is required.
                       type: string
                     range:
-                      description: Its keys.
+                      description: The shard's key range.
                       type: string
                     reason:
-                      description: One word, for example TooFewVoters.
+                      description: Machine-readable reason, such as TooFewVoters.
                       type: string
                     shard:
-                      description: The shard, if it is one.
+                      description: The blocking shard, if any.
                       format: int64
                       minimum: 0.0
                       type: integer
                     since:
-                      description: Since when.
+                      description: When the block started.
                       format: date-time
                       type: string
                     table:
-                      description: Its table.
+                      description: The shard's table.
                       type: string
                   type: object
                 maxItems: 10
@@ -560,27 +574,27 @@ spec:
                   Ready, Available, Progressing, Degraded, DisruptionAllowed, InUse, Reconciling,
                   Stalled.
                 items:
-                  description: One aspect of the state.
+                  description: One aspect of the object's state.
                   properties:
                     lastTransitionTime:
-                      description: Since when it has this status.
+                      description: When the status last changed.
                       format: date-time
                       type: string
                     message:
-                      description: A sentence on why, and what to do.
+                      description: Human-readable explanation, with any action to take.
                       type: string
                     observedGeneration:
-                      description: The generation of the spec that it is about.
+                      description: The spec generation that the condition describes.
                       format: int64
                       type: integer
                     reason:
-                      description: One word on why.
+                      description: Machine-readable reason for the status.
                       type: string
                     status:
                       description: True, False or Unknown.
                       type: string
                     type:
-                      description: Which aspect.
+                      description: Type of the condition.
                       type: string
                   required:
                   - lastTransitionTime
@@ -595,70 +609,70 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               currentRevision:
-                description: The template that stores ran before the change in progress.
+                description: The Pod template before the current rolling update.
                 type: string
               image:
                 description: The image in use.
                 type: string
               message:
-                description: One sentence on what happens now.
+                description: Summary of the current state.
                 type: string
               nextOrdinal:
-                description: The number of the next store; numbers are never used again.
+                description: The ordinal of the next new store.
                 format: int64
                 minimum: 0.0
                 type: integer
               observedGeneration:
-                description: The generation of the spec that this status is about.
+                description: The spec generation that this status describes.
                 format: int64
                 type: integer
               offlineReplicas:
-                description: Of them, those that are leaving.
+                description: Stores that are being removed.
                 format: int64
                 minimum: 0.0
                 type: integer
               readyReplicas:
-                description: "Of them, those whose Pod is Ready: every shard was caught up once since it began."
+                description: "Stores whose Pod is Ready: every shard has caught up since it started."
                 format: int64
                 minimum: 0.0
                 type: integer
               replicas:
-                description: Stores that exist.
+                description: Number of stores.
                 format: int64
                 minimum: 0.0
                 type: integer
               selector:
-                description: Labels of the stores' Pods, as one selector.
+                description: Label selector of the store Pods.
                 type: string
               shards:
-                description: The shards that these stores keep.
+                description: Counts of the shards on these stores.
                 properties:
                   available:
-                    description: Those with a majority of copies that are caught up.
+                    description: Shards with a majority of replicas caught up.
                     format: int64
                     minimum: 0.0
                     type: integer
                   degraded:
-                    description: Those that lack a copy.
+                    description: Shards that are missing a replica.
                     format: int64
                     minimum: 0.0
                     type: integer
                   total:
-                    description: All.
+                    description: All shards.
                     format: int64
                     minimum: 0.0
                     type: integer
                   unavailable:
-                    description: Those that no majority serves.
+                    description: Shards without a quorum.
                     format: int64
                     minimum: 0.0
                     type: integer
                 type: object
               updateRevision:
-                description: The template that stores get.
+                description: The Pod template that stores are updated to.
                 type: string
               updatedReplicas:
-                description: Of them, those whose Pod is as the spec wants it.
+                description: Stores whose Pod matches the spec.
                 format: int64
                 minimum: 0.0
                 type: integer
@@ -668,8 +682,8 @@ spec:
         type: object
         x-kubernetes-validations:
         - message: >-
-            metadata.name must have 1 to 40 of a-z, 0-9 and -, begin with a letter and end
-            with a letter or digit; names of Pods and Services are made from it
+            metadata.name must be 1 to 40 characters from a-z, 0-9 and -, begin with a
+            letter and end with a letter or digit; Pod and Service names are derived from it
           rule: >-
             self.metadata.name.size() <= 40 &&
             self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')

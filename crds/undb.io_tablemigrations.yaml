@@ -54,55 +54,55 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: "A move of a Table to another StoreCluster: it edits the Table, sets the pace, and says how far it is."
+        description: "Moves a Table to another StoreCluster: it updates the Table, limits the pace of the move, and reports progress."
         properties:
           spec:
-            description: What is wanted of a move.
+            description: Desired state of the TableMigration.
             properties:
               bytesPerSecond:
-                description: "What is copied in a second, on average and all copies together; unset: as fast as the stores' budgets allow."
+                description: "Average copy rate, summed over all replicas. Default: as fast as the stores' limits allow."
                 maxLength: 32
                 pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                 x-kubernetes-int-or-string: true
               cancel:
-                description: "True puts the Table back where it was, and what has moved returns; it cannot be undone; unset: false."
+                description: "Moves the Table back to its source. Cannot be undone. Default: false."
                 type: boolean
               concurrency:
-                description: "Shards that move at a time, 1 to 1024; unset: 4."
+                description: "Number of shards that move at once. Default: 4."
                 format: int64
                 maximum: 1024.0
                 minimum: 1.0
                 type: integer
               paused:
-                description: "No copy begins while it is true; those under way are finished; unset: false."
+                description: "Stops new copies from starting. Running copies finish. Default: false."
                 type: boolean
               replicationFactor:
-                description: "Copies of each shard afterwards: 1, 3, 5 or 7; it cannot be changed later; unset: as many as now."
+                description: "Replication factor after the move: 1, 3, 5 or 7. Immutable. Default: unchanged."
                 format: int64
                 maximum: 7.0
                 minimum: 1.0
                 type: integer
                 x-kubernetes-validations:
                 - message: >-
-                    write 1, 3, 5 or 7 (an even number survives no more failures than the odd one
-                    below)
+                    use 1, 3, 5 or 7 (an even number tolerates no more failures than the odd number
+                    below it)
                   rule: self in [1, 3, 5, 7]
               table:
-                description: The Table that moves; it cannot be changed later.
+                description: The Table to move. Immutable.
                 maxLength: 63
                 minLength: 1
                 type: string
               to:
-                description: The StoreCluster that it goes to; it cannot be changed later.
+                description: The destination StoreCluster. Immutable.
                 maxLength: 40
                 minLength: 1
                 type: string
               window:
-                description: "The hours of each day in which copies begin, in UTC, for example `22:00-06:00`; unset: all day."
+                description: "Daily period in UTC in which copies may start, for example `22:00-06:00`. Default: all day."
                 maxLength: 32
                 type: string
                 x-kubernetes-validations:
-                - message: write two different times of the day in UTC, for example 22:00-06:00
+                - message: use two different times of day in UTC, for example 22:00-06:00
                   rule: >-
                     self.matches('^([01][0-9]|2[0-3]):[0-5][0-9]-([01][0-9]|2[0-3]):[0-5][0-9]$')
                     && self.split('-')[0] != self.split('-')[1]
@@ -112,59 +112,61 @@ spec:
             type: object
             x-kubernetes-validations:
             - message: >-
-                table, to and replicationFactor cannot be changed; apply another
-                TableMigration, under another name
+                table, to and replicationFactor cannot be changed; apply a new TableMigration
+                with a different name
               rule: "self.table == oldSelf.table && self.to == oldSelf.to && (has(self.replicationFactor) ? self.replicationFactor : 0) == (has(oldSelf.replicationFactor) ? oldSelf.replicationFactor : 0)"
             - fieldPath: .cancel
-              message: a cancel cannot be undone; apply another TableMigration, under another name
+              message: >-
+                a cancellation cannot be undone; apply a new TableMigration with a different
+                name
               rule: "!has(oldSelf.cancel) || !oldSelf.cancel || (has(self.cancel) && self.cancel)"
             - fieldPath: .bytesPerSecond
-              message: "0 would move nothing; leave it out for no limit, or write paused: true"
+              message: "0 would move nothing; omit the field for no limit, or set paused: true"
               rule: "!has(self.bytesPerSecond) || quantity(string(self.bytesPerSecond)).compareTo(quantity('1')) >= 0"
           status:
-            description: What is.
+            description: Observed state of the TableMigration.
             properties:
               before:
-                description: What the Table said before it was edited.
+                description: The Table's spec before the migration changed it.
                 properties:
                   factor:
-                    description: Its `spec.replication.factor`.
+                    description: The previous `spec.replication.factor`.
                     format: int64
                     minimum: 0.0
                     type: integer
                   minAvailable:
-                    description: Its `spec.replication.minAvailable`.
+                    description: The previous `spec.replication.minAvailable`.
                     format: int64
                     minimum: 0.0
                     type: integer
                   storeCluster:
-                    description: Its `spec.storeCluster`.
+                    description: The previous `spec.storeCluster`.
                     type: string
                 type: object
               conditions:
-                description: Ready (it has ended), Reconciling, Stalled.
+                description: Ready (the migration has ended), Reconciling, Stalled.
                 items:
-                  description: One aspect of the state.
+                  description: One aspect of the object's state.
                   properties:
                     lastTransitionTime:
-                      description: Since when it has this status.
+                      description: When the status last changed.
                       format: date-time
                       type: string
                     message:
-                      description: A sentence on why, and what to do.
+                      description: Human-readable explanation, with any action to take.
                       type: string
                     observedGeneration:
-                      description: The generation of the spec that it is about.
+                      description: The spec generation that the condition describes.
                       format: int64
                       type: integer
                     reason:
-                      description: One word on why.
+                      description: Machine-readable reason for the status.
                       type: string
                     status:
                       description: True, False or Unknown.
                       type: string
                     type:
-                      description: Which aspect.
+                      description: Type of the condition.
                       type: string
                   required:
                   - lastTransitionTime
@@ -179,47 +181,47 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               observedGeneration:
-                description: The generation of the spec that this status is about.
+                description: The spec generation that this status describes.
                 format: int64
                 type: integer
               phase:
                 description: >-
-                  Pending, Moving, Paused, Halted, Returning; at its end Done, Cancelled or
+                  Pending, Moving, Paused, Halted or Returning; finally Done, Cancelled or
                   Superseded.
                 type: string
               progress:
-                description: How far it is, once the control plane has it.
+                description: Progress as reported by the control plane.
                 properties:
                   bytesPerSecond:
-                    description: How fast they were copied and compared, pauses left out.
+                    description: Rate of copying and verifying, excluding pauses.
                     format: int64
                     minimum: 0.0
                     type: integer
                   from:
-                    description: The StoreCluster that the table came from, where a cancel puts it back.
+                    description: The source StoreCluster, to which a cancellation returns the table.
                     type: string
                   fromReplicationFactor:
-                    description: The replication factor that it had there.
+                    description: The replication factor before the move.
                     format: int64
                     minimum: 0.0
                     type: integer
                   leftBytes:
-                    description: Keys and values that are still to be copied, each copy counted.
+                    description: Bytes of keys and values left to copy, summed over all replicas.
                     format: int64
                     minimum: 0.0
                     type: integer
                   movedBytes:
-                    description: What these held.
+                    description: Bytes in the verified replicas.
                     format: int64
                     minimum: 0.0
                     type: integer
                   percent:
-                    description: Of the bytes, 0 to 100; after a cancel, of the way back.
+                    description: Percentage of bytes moved or, after a cancellation, moved back.
                     format: int64
                     minimum: 0.0
                     type: integer
                   phase:
-                    description: What it does.
+                    description: Phase of the move.
                     enum:
                     - Moving
                     - Paused
@@ -230,38 +232,40 @@ spec:
                     - Superseded
                     type: string
                   ready:
-                    description: It has ended, in whatever way.
+                    description: Whether the move has ended, with any outcome.
                     type: boolean
                   reason:
-                    description: "What it waits for, or why it has stopped; empty: nothing."
+                    description: What the move is waiting for or why it stopped, if anything.
                     type: string
                   replicasCompared:
-                    description: New copies whose checksums were found equal to the old ones'.
+                    description: New replicas whose checksums matched the old replicas.
                     format: int64
                     minimum: 0.0
                     type: integer
                   secondsElapsed:
-                    description: From its beginning until now, or until its end.
+                    description: Duration of the move so far.
                     format: int64
                     minimum: 0.0
                     type: integer
                   secondsLeft:
-                    description: "An estimate, hours outside the window included; unset: not known, or it stands still."
+                    description: >-
+                      Estimated time left, including hours outside the window. Unset if unknown or
+                      stopped.
                     format: int64
                     minimum: 0.0
                     type: integer
                   shards:
-                    description: The table's shards now; they may split meanwhile.
+                    description: Current number of shards. Shards may split during the move.
                     format: int64
                     minimum: 0.0
                     type: integer
                   shardsDone:
-                    description: Those whose replicas are all where they belong.
+                    description: Shards whose replicas are all at the destination.
                     format: int64
                     minimum: 0.0
                     type: integer
                   shardsMoving:
-                    description: Those of which a copy is on its way.
+                    description: Shards with a copy in progress.
                     format: int64
                     minimum: 0.0
                     type: integer
@@ -272,8 +276,8 @@ spec:
         type: object
         x-kubernetes-validations:
         - message: >-
-            metadata.name must have 1 to 63 of a-z, 0-9 and -, with a letter or digit at
-            both ends
+            metadata.name must be 1 to 63 characters from a-z, 0-9 and -, with a letter or
+            digit at both ends
           rule: >-
             self.metadata.name.size() <= 63 &&
             self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')

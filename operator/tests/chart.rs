@@ -1,5 +1,5 @@
 //! The chart's values are checked by the same schemas as the resources. `UPDATE=1 cargo test -p
-//! undb-operator --test chart` writes them again.
+//! undb-operator chart::` writes them again.
 
 use serde_json::{Map, Value, json};
 use std::path::Path;

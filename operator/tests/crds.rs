@@ -1,4 +1,4 @@
-//! The committed definitions are those of the code. `UPDATE=1 cargo test -p undb-operator --test crds`
+//! The committed definitions are those of the code. `UPDATE=1 cargo test -p undb-operator crds::`
 //! writes them again.
 
 use std::collections::BTreeSet;

@@ -85,7 +85,7 @@ fn rows(path: &str, of: &Value, out: &mut String) {
 
 fn fields() -> String {
     let mut out = format!("\n### Shared fields\n\n{HEADER}\n");
-    let with_all = undb_spec::k8s::crds::schema("StoreCluster").expect("a kind of ours");
+    let with_all = undb_crd::crds::schema("StoreCluster").expect("a kind of ours");
     for name in SHARED {
         rows(name, &with_all["properties"]["spec"]["properties"][name], &mut out);
     }

@@ -48,16 +48,18 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: Who may do what with the tables of a Tenant, and the Secret of an application.
+        description: >-
+          Grants roles on the tables of a Tenant, and can create a Secret with
+          credentials for an application.
         properties:
           spec:
-            description: Who may do what. Policies only add to one another.
+            description: "Desired state of the AccessPolicy. Policies are additive: none takes a right away."
             properties:
               controlPlaneRef:
-                description: "Which ControlPlane; unset: the oldest of the namespace."
+                description: "The ControlPlane to use. Default: the oldest in the namespace."
                 properties:
                   name:
-                    description: Its name.
+                    description: Name of a ControlPlane in the same namespace.
                     maxLength: 40
                     minLength: 1
                     type: string
@@ -65,17 +67,17 @@ spec:
                 - name
                 type: object
               rules:
-                description: What they may do.
+                description: The rights to grant.
                 items:
                   description: A role on tables, or on some of their keys.
                   properties:
                     allKeys:
-                      description: Every key of these tables, which the role `admin` always has.
+                      description: Applies the rule to every key. The `admin` role always does.
                       type: boolean
                     prefixes:
                       description: >-
-                        Only keys that begin with one of these. A rule that reads or writes has either
-                        this or `allKeys`.
+                        Limits the rule to keys with these prefixes. A `read` or `write` rule needs
+                        either this or `allKeys`.
                       items:
                         maxLength: 128
                         minLength: 1
@@ -84,14 +86,14 @@ spec:
                       minItems: 1
                       type: array
                     role:
-                      description: "`read`; `write`, which also reads; `admin`, which also applies and deletes the tables."
+                      description: "`write` includes `read`. `admin` can also apply and delete the tables."
                       enum:
                       - read
                       - write
                       - admin
                       type: string
                     tables:
-                      description: "Names, or beginnings such as `shop-*`; `*`: all of the tenant."
+                      description: Table names, or prefixes such as `shop-*`. `*` means all of the tenant's tables.
                       items:
                         maxLength: 64
                         minLength: 1
@@ -106,57 +108,57 @@ spec:
                   type: object
                   x-kubernetes-validations:
                   - fieldPath: .prefixes
-                    message: "say which keys: write either prefixes, or allKeys: true"
+                    message: "the rule must specify its keys: set either prefixes or allKeys: true"
                     rule: >-
                       self.role == 'admin' || has(self.prefixes) != (has(self.allKeys) &&
                       self.allKeys)
                   - fieldPath: .prefixes
-                    message: "who may delete a table is not confined to keys; write role: write, or leave prefixes out"
+                    message: "the admin role cannot be limited to key prefixes; use role: write, or remove prefixes"
                     rule: self.role != 'admin' || !has(self.prefixes)
                 maxItems: 64
                 minItems: 1
                 type: array
               secretName:
-                description: >-
-                  A Secret to make, with `endpoint`, `ca.crt`, `user` and a `token` that has the
-                  rights too. It goes with the policy.
+                description: |-
+                  A Secret to create, with `endpoint`, `ca.crt`, `user` and a `token` that has these rights. It is deleted with
+                  the policy.
                 maxLength: 253
                 pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
                 type: string
               subjects:
-                description: Who gets the rights. Each is of one tenant.
+                description: The identities that get the rights. Each belongs to one tenant.
                 items:
-                  description: "Somebody who gets rights: exactly one of the fields."
+                  description: An identity that gets rights. Set exactly one field.
                   properties:
                     certificate:
-                      description: The common name of a client certificate of the cluster's CA.
+                      description: The common name of a client certificate issued by the cluster's CA.
                       maxLength: 185
                       minLength: 1
                       type: string
                     serviceAccount:
-                      description: A ServiceAccount of Kubernetes, as `NAMESPACE/NAME`.
+                      description: A Kubernetes ServiceAccount, as `NAMESPACE/NAME`.
                       maxLength: 187
                       pattern: ^[^/]+/[^/]+$
                       type: string
                     user:
-                      description: A user, who shows one of its tokens.
+                      description: A user who authenticates with a token.
                       maxLength: 63
                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                       type: string
                   type: object
                   x-kubernetes-validations:
-                  - message: write exactly one of user, certificate, serviceAccount
+                  - message: set exactly one of user, certificate, serviceAccount
                     rule: "(has(self.user) ? 1 : 0) + (has(self.certificate) ? 1 : 0) + (has(self.serviceAccount) ? 1 : 0) == 1"
                 maxItems: 63
                 minItems: 1
                 type: array
               tenant:
-                description: The tenant of the subjects and the tables; it cannot be changed later.
+                description: The tenant that owns the subjects and the tables. Immutable.
                 maxLength: 63
                 pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                 type: string
                 x-kubernetes-validations:
-                - message: a policy stays with its tenant; create another AccessPolicy
+                - message: the tenant of a policy cannot be changed; create another AccessPolicy
                   rule: self == oldSelf
             required:
             - rules
@@ -164,51 +166,49 @@ spec:
             type: object
             x-kubernetes-validations:
             - fieldPath: .controlPlaneRef
-              message: >-
-                an AccessPolicy cannot go over to another ControlPlane, where it would be
-                withdrawn instead; create another AccessPolicy
+              message: an AccessPolicy cannot move to another ControlPlane; create another AccessPolicy
               rule: "!has(oldSelf.controlPlaneRef) || (has(self.controlPlaneRef) && self.controlPlaneRef.name == oldSelf.controlPlaneRef.name)"
             - fieldPath: .subjects
-              message: nobody gets these rights; write subjects, or a secretName
+              message: the policy grants access to nobody; set subjects or secretName
               rule: has(self.subjects) || has(self.secretName)
             - fieldPath: .secretName
               message: >-
-                a Secret stays as long as its policy; create another AccessPolicy, and delete
-                this one
+                secretName cannot be changed or removed once set; create another AccessPolicy
+                and delete this one
               rule: "!has(oldSelf.secretName) || (has(self.secretName) && self.secretName == oldSelf.secretName)"
           status:
-            description: What is, of an object that the control plane only has to know.
+            description: Observed state of the object.
             properties:
               appliedGeneration:
                 description: >-
-                  The last generation that was taken as a whole. If a later one is refused, this
-                  one stays in force.
+                  The last generation that was fully applied. It stays in effect if a later one
+                  is rejected.
                 format: int64
                 type: integer
               conditions:
                 description: Ready, Reconciling, Stalled.
                 items:
-                  description: One aspect of the state.
+                  description: One aspect of the object's state.
                   properties:
                     lastTransitionTime:
-                      description: Since when it has this status.
+                      description: When the status last changed.
                       format: date-time
                       type: string
                     message:
-                      description: A sentence on why, and what to do.
+                      description: Human-readable explanation, with any action to take.
                       type: string
                     observedGeneration:
-                      description: The generation of the spec that it is about.
+                      description: The spec generation that the condition describes.
                       format: int64
                       type: integer
                     reason:
-                      description: One word on why.
+                      description: Machine-readable reason for the status.
                       type: string
                     status:
                       description: True, False or Unknown.
                       type: string
                     type:
-                      description: Which aspect.
+                      description: Type of the condition.
                       type: string
                   required:
                   - lastTransitionTime
@@ -223,7 +223,7 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               observedGeneration:
-                description: The generation of the spec that this status is about.
+                description: The spec generation that this status describes.
                 format: int64
                 type: integer
             type: object
@@ -232,8 +232,8 @@ spec:
         type: object
         x-kubernetes-validations:
         - message: >-
-            metadata.name must have 1 to 56 of a-z, 0-9 and -, with a letter or digit at
-            both ends; the name of a user is made from it
+            metadata.name must be 1 to 56 characters from a-z, 0-9 and -, with a letter or
+            digit at both ends; a user name is derived from it
           rule: >-
             self.metadata.name.size() <= 56 &&
             self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')

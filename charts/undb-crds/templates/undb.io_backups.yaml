@@ -61,21 +61,23 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: One backup of tables, taken by a Job. Deleting the object deletes no data.
+        description: >-
+          A single backup of tables, taken by a Job. Deleting the object does not delete
+          the backup data.
         properties:
           spec:
-            description: What is backed up, and where to.
+            description: The tables to back up, and the backup location.
             properties:
               bytesPerSecond:
-                description: "Of keys and values; unset: as fast as it goes."
+                description: "Rate limit for keys and values. Default: no limit."
                 maxLength: 32
                 pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                 x-kubernetes-int-or-string: true
               controlPlaneRef:
-                description: "Which ControlPlane; unset: the oldest of the namespace."
+                description: "The ControlPlane to use. Default: the oldest in the namespace."
                 properties:
                   name:
-                    description: Its name.
+                    description: Name of a ControlPlane in the same namespace.
                     maxLength: 40
                     minLength: 1
                     type: string
@@ -83,18 +85,18 @@ spec:
                 - name
                 type: object
               freshForSeconds:
-                description: "For so long after it began it counts for the condition ThreeTwoOne of its Tables; unset: two days."
+                description: "How long after its start the backup counts toward the ThreeTwoOne condition of its Tables. Default: two days."
                 format: int64
                 maximum: 315576000.0
                 minimum: 1.0
                 type: integer
               full:
-                description: "It shares no file with earlier backups of its place; unset: it writes only what has changed."
+                description: "Takes a full backup, which shares no files with earlier ones. Default: incremental."
                 type: boolean
               podTemplate:
-                description: >-
-                  What else that Pod should have, for example a serviceAccountName that has a
-                  role in the cloud.
+                description: |-
+                  Additions to the Job's Pod, such as a serviceAccountName with a cloud role. Only labels and the scheduling and
+                  security fields are allowed.
                 properties:
                   metadata:
                     default: {}
@@ -103,19 +105,21 @@ spec:
                       annotations:
                         additionalProperties:
                           type: string
-                        description: Those of the operator win.
+                        description: Extra annotations. The operator's own take precedence.
                         maxProperties: 64
                         type: object
                       labels:
                         additionalProperties:
                           type: string
-                        description: Those of the operator win.
+                        description: Extra labels. The operator's own take precedence.
                         maxProperties: 64
                         type: object
                     type: object
                   spec:
                     default: {}
-                    description: "Parts of a Pod's spec: nodeSelector, tolerations, imagePullSecrets, containers and others."
+                    description: |-
+                      Fields of a Pod spec, such as nodeSelector, tolerations or containers. Backups and Restores allow only
+                      scheduling and security fields.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                 type: object
@@ -128,7 +132,7 @@ spec:
                       maxLength: 32
                       pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
                       x-kubernetes-int-or-string: true
-                    description: What the container may use at most.
+                    description: Resource limits.
                     maxProperties: 8
                     type: object
                   requests:
@@ -137,12 +141,12 @@ spec:
                       maxLength: 32
                       pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
                       x-kubernetes-int-or-string: true
-                    description: "What the scheduler sets aside, for example `{cpu: \"1\", memory: 2Gi}`."
+                    description: "Resource requests, for example `{cpu: \"1\", memory: 2Gi}`."
                     maxProperties: 8
                     type: object
                 type: object
               tables:
-                description: "By name; unset: all that the ControlPlane has."
+                description: "Names of the tables to back up. Default: all tables of the ControlPlane."
                 items:
                   maxLength: 63
                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -152,23 +156,25 @@ spec:
                 type: array
                 x-kubernetes-list-type: set
               to:
-                description: Where it is written.
+                description: The backup location.
                 properties:
                   claimName:
-                    description: A PersistentVolumeClaim of this namespace.
+                    description: A PersistentVolumeClaim in this namespace.
                     maxLength: 253
                     minLength: 1
                     type: string
                   elsewhere:
-                    description: "Your word that it outlives the site of this cluster, for the condition ThreeTwoOne; unset: it does not."
+                    description: "Declares the location off-site, for the ThreeTwoOne condition. Nothing verifies this. Default: false."
                     type: boolean
                   encryption:
-                    description: "Its first key encrypts a new backup, and any opens older ones; unset: backups are in the clear."
+                    description: |-
+                      Encryption keys. The first key encrypts new backups, and any key can decrypt older ones. Default: no
+                      encryption.
                     properties:
                       secretName:
                         description: |-
-                          A Secret of this namespace whose entry `keys` is a key file, as `undb key new` makes it. Its changes are taken up
-                          without a restart.
+                          A Secret in this namespace whose entry `keys` is a key file from `undb key new`. Changes to its contents need
+                          no restart.
                         maxLength: 253
                         minLength: 1
                         type: string
@@ -176,14 +182,14 @@ spec:
                     - secretName
                     type: object
                   path:
-                    description: "A folder on the volume, or below the URL; unset: the top."
+                    description: "A directory on the volume or below the URL. Default: the root."
                     maxLength: 512
                     pattern: ^[A-Za-z0-9_][-A-Za-z0-9_.]*(/[A-Za-z0-9_][-A-Za-z0-9_.]*)*$
                     type: string
                   secretName:
                     description: |-
-                      A Secret whose keys become the environment of the Job: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION,
-                      AWS_ENDPOINT and their likes.
+                      A Secret with the object store's settings, such as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and
+                      AWS_ENDPOINT.
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -194,66 +200,70 @@ spec:
                     type: string
                     x-kubernetes-validations:
                     - message: >-
-                        write s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX;
-                        credentials belong in the Secret of secretName
+                        use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX; put
+                        credentials in the Secret named by secretName
                       rule: self.matches('^(s3|gs|az)://[-a-z0-9._]+(/[^ ?#$]*)?$')
                 type: object
                 x-kubernetes-validations:
-                - message: a place is a volume or an object store; write claimName or url, not both
+                - message: >-
+                    a backup location is a volume or an object store; set exactly one of claimName
+                    and url
                   rule: has(self.claimName) != has(self.url)
             required:
             - to
             type: object
             x-kubernetes-validations:
-            - message: a Backup cannot be changed; apply another one, under another name
+            - message: a Backup cannot be changed; apply a new one with a different name
               rule: self == oldSelf
             - fieldPath: .bytesPerSecond
-              message: 0 would copy nothing; leave it out for no limit
+              message: 0 would copy nothing; omit the field for no limit
               rule: "!has(self.bytesPerSecond) || quantity(string(self.bytesPerSecond)).compareTo(quantity('1')) >= 0"
           status:
-            description: What is.
+            description: Observed state of the Backup.
             properties:
               attempts:
-                description: Pods that its Job has begun. Each goes on where the last was cut off.
+                description: >-
+                  Number of Pods that the Job started. Each resumes where the previous one
+                  stopped.
                 format: int64
                 minimum: 0.0
                 type: integer
               backupId:
-                description: The id of the backup in its place, as `undb backup list` shows it.
+                description: The backup's id, as shown by `undb backup list`.
                 type: string
               bytes:
-                description: Of their keys and values.
+                description: Total size of keys and values.
                 format: int64
                 minimum: 0.0
                 type: integer
               completedAt:
-                description: When it ended.
+                description: End time.
                 format: date-time
                 type: string
               conditions:
-                description: Ready (it is whole), Reconciling, Stalled.
+                description: Ready (the backup is complete), Reconciling, Stalled.
                 items:
-                  description: One aspect of the state.
+                  description: One aspect of the object's state.
                   properties:
                     lastTransitionTime:
-                      description: Since when it has this status.
+                      description: When the status last changed.
                       format: date-time
                       type: string
                     message:
-                      description: A sentence on why, and what to do.
+                      description: Human-readable explanation, with any action to take.
                       type: string
                     observedGeneration:
-                      description: The generation of the spec that it is about.
+                      description: The spec generation that the condition describes.
                       format: int64
                       type: integer
                     reason:
-                      description: One word on why.
+                      description: Machine-readable reason for the status.
                       type: string
                     status:
                       description: True, False or Unknown.
                       type: string
                     type:
-                      description: Which aspect.
+                      description: Type of the condition.
                       type: string
                   required:
                   - lastTransitionTime
@@ -268,68 +278,70 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               controlPlane:
-                description: Whose tables it has.
+                description: The ControlPlane that was backed up.
                 type: string
               lacking:
-                description: The first ten of them.
+                description: The first ten missing tables.
                 items:
                   type: string
                 type: array
               lackingCount:
-                description: Tables that could not be read, and are not in it.
+                description: Number of tables that could not be read and are missing from the backup.
                 format: int64
                 minimum: 0.0
                 type: integer
               message:
-                description: How it stands; of a failure also what to do.
+                description: Current progress or, after a failure, what to do.
                 type: string
               observedGeneration:
-                description: The generation of the spec that this status is about.
+                description: The spec generation that this status describes.
                 format: int64
                 type: integer
               phase:
-                description: >-
-                  Pending, Checking (a Restore), Running; at its end Completed, Partial (the
-                  backup lacks tables) or Failed.
+                description: |-
+                  Pending, Checking (Restore only) or Running; finally Completed, Partial (tables are missing from the backup)
+                  or Failed.
                 type: string
               pruneError:
-                description: Why that policy could not be carried out. This backup is good all the same.
+                description: Why the retention policy could not be applied. This backup is still valid.
                 type: string
               pruned:
-                description: "Of a schedule's Backup: ids of earlier ones whose data has gone by the policy."
+                description: >-
+                  For a scheduled Backup, ids of earlier backups that the retention policy
+                  deleted.
                 items:
                   type: string
                 type: array
               records:
-                description: How many records.
+                description: Number of records.
                 format: int64
                 minimum: 0.0
                 type: integer
               size:
-                description: The same, for people.
+                description: "`bytes` in human-readable form."
                 type: string
               speed:
-                description: Bytes of keys and values a second, for people.
+                description: Throughput in human-readable form.
                 type: string
               startedAt:
-                description: When it began.
+                description: Start time.
                 format: date-time
                 type: string
               tableIdMax:
-                description: A table with a higher id is younger than it.
+                description: Tables with a higher id were created after the backup started.
                 format: int64
                 minimum: 0.0
                 type: integer
               tables:
-                description: How many tables.
+                description: Number of tables.
                 format: int64
                 minimum: 0.0
                 type: integer
               written:
-                description: The same, for people.
+                description: "`writtenBytes` in human-readable form."
                 type: string
               writtenBytes:
-                description: What it has added to its place.
+                description: Bytes added to the backup location.
                 format: int64
                 minimum: 0.0
                 type: integer
@@ -339,8 +351,8 @@ spec:
         type: object
         x-kubernetes-validations:
         - message: >-
-            metadata.name must have 1 to 63 of a-z, 0-9 and -, with a letter or digit at
-            both ends
+            metadata.name must be 1 to 63 characters from a-z, 0-9 and -, with a letter or
+            digit at both ends
           rule: >-
             self.metadata.name.size() <= 63 &&
             self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')

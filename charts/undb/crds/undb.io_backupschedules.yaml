@@ -51,27 +51,27 @@ spec:
     schema:
       openAPIV3Schema:
         description: >-
-          Makes Backups at its times, one at a time, and deletes those that its policy
-          does not keep.
+          Creates Backups on a schedule, one at a time, and deletes those that its
+          retention policy does not keep.
         properties:
           spec:
-            description: When Backups are made, and which stay.
+            description: When Backups are created, and which are kept.
             properties:
               backup:
-                description: >-
-                  What each Backup is. They lie in the folder NAMESPACE/NAME of its place, which
-                  belongs to this schedule alone.
+                description: |-
+                  The spec of each Backup. Backups are stored in the directory NAMESPACE/NAME of the location, which only this
+                  schedule may use.
                 properties:
                   bytesPerSecond:
-                    description: "Of keys and values; unset: as fast as it goes."
+                    description: "Rate limit for keys and values. Default: no limit."
                     maxLength: 32
                     pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                     x-kubernetes-int-or-string: true
                   controlPlaneRef:
-                    description: "Which ControlPlane; unset: the oldest of the namespace."
+                    description: "The ControlPlane to use. Default: the oldest in the namespace."
                     properties:
                       name:
-                        description: Its name.
+                        description: Name of a ControlPlane in the same namespace.
                         maxLength: 40
                         minLength: 1
                         type: string
@@ -79,18 +79,18 @@ spec:
                     - name
                     type: object
                   freshForSeconds:
-                    description: "For so long after it began it counts for the condition ThreeTwoOne of its Tables; unset: two days."
+                    description: "How long after its start the backup counts toward the ThreeTwoOne condition of its Tables. Default: two days."
                     format: int64
                     maximum: 315576000.0
                     minimum: 1.0
                     type: integer
                   full:
-                    description: "It shares no file with earlier backups of its place; unset: it writes only what has changed."
+                    description: "Takes a full backup, which shares no files with earlier ones. Default: incremental."
                     type: boolean
                   podTemplate:
-                    description: >-
-                      What else that Pod should have, for example a serviceAccountName that has a
-                      role in the cloud.
+                    description: |-
+                      Additions to the Job's Pod, such as a serviceAccountName with a cloud role. Only labels and the scheduling and
+                      security fields are allowed.
                     properties:
                       metadata:
                         default: {}
@@ -99,17 +99,19 @@ spec:
                           annotations:
                             additionalProperties:
                               type: string
-                            description: Those of the operator win.
+                            description: Extra annotations. The operator's own take precedence.
                             type: object
                           labels:
                             additionalProperties:
                               type: string
-                            description: Those of the operator win.
+                            description: Extra labels. The operator's own take precedence.
                             type: object
                         type: object
                       spec:
                         default: {}
-                        description: "Parts of a Pod's spec: nodeSelector, tolerations, imagePullSecrets, containers and others."
+                        description: |-
+                          Fields of a Pod spec, such as nodeSelector, tolerations or containers. Backups and Restores allow only
+                          scheduling and security fields.
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                     type: object
@@ -122,7 +124,7 @@ spec:
                           maxLength: 32
                           pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
                           x-kubernetes-int-or-string: true
-                        description: What the container may use at most.
+                        description: Resource limits.
                         type: object
                       requests:
                         additionalProperties:
@@ -130,11 +132,11 @@ spec:
                           maxLength: 32
                           pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
                           x-kubernetes-int-or-string: true
-                        description: "What the scheduler sets aside, for example `{cpu: \"1\", memory: 2Gi}`."
+                        description: "Resource requests, for example `{cpu: \"1\", memory: 2Gi}`."
                         type: object
                     type: object
                   tables:
-                    description: "By name; unset: all that the ControlPlane has."
+                    description: "Names of the tables to back up. Default: all tables of the ControlPlane."
                     items:
                       maxLength: 63
                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -144,23 +146,25 @@ spec:
                     type: array
                     x-kubernetes-list-type: set
                   to:
-                    description: Where it is written.
+                    description: The backup location.
                     properties:
                       claimName:
-                        description: A PersistentVolumeClaim of this namespace.
+                        description: A PersistentVolumeClaim in this namespace.
                         maxLength: 253
                         minLength: 1
                         type: string
                       elsewhere:
-                        description: "Your word that it outlives the site of this cluster, for the condition ThreeTwoOne; unset: it does not."
+                        description: "Declares the location off-site, for the ThreeTwoOne condition. Nothing verifies this. Default: false."
                         type: boolean
                       encryption:
-                        description: "Its first key encrypts a new backup, and any opens older ones; unset: backups are in the clear."
+                        description: |-
+                          Encryption keys. The first key encrypts new backups, and any key can decrypt older ones. Default: no
+                          encryption.
                         properties:
                           secretName:
                             description: |-
-                              A Secret of this namespace whose entry `keys` is a key file, as `undb key new` makes it. Its changes are taken up
-                              without a restart.
+                              A Secret in this namespace whose entry `keys` is a key file from `undb key new`. Changes to its contents need
+                              no restart.
                             maxLength: 253
                             minLength: 1
                             type: string
@@ -168,14 +172,14 @@ spec:
                         - secretName
                         type: object
                       path:
-                        description: "A folder on the volume, or below the URL; unset: the top."
+                        description: "A directory on the volume or below the URL. Default: the root."
                         maxLength: 256
                         pattern: ^[A-Za-z0-9_][-A-Za-z0-9_.]*(/[A-Za-z0-9_][-A-Za-z0-9_.]*)*$
                         type: string
                       secretName:
                         description: |-
-                          A Secret whose keys become the environment of the Job: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION,
-                          AWS_ENDPOINT and their likes.
+                          A Secret with the object store's settings, such as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and
+                          AWS_ENDPOINT.
                         maxLength: 253
                         minLength: 1
                         type: string
@@ -186,71 +190,75 @@ spec:
                         type: string
                         x-kubernetes-validations:
                         - message: >-
-                            write s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX;
-                            credentials belong in the Secret of secretName
+                            use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX; put
+                            credentials in the Secret named by secretName
                           rule: self.matches('^(s3|gs|az)://[-a-z0-9._]+(/[^ ?#$]*)?$')
                     type: object
                     x-kubernetes-validations:
-                    - message: a place is a volume or an object store; write claimName or url, not both
+                    - message: >-
+                        a backup location is a volume or an object store; set exactly one of claimName
+                        and url
                       rule: has(self.claimName) != has(self.url)
                 required:
                 - to
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .bytesPerSecond
-                  message: 0 would copy nothing; leave it out for no limit
+                  message: 0 would copy nothing; omit the field for no limit
                   rule: "!has(self.bytesPerSecond) || quantity(string(self.bytesPerSecond)).compareTo(quantity('1')) >= 0"
               keep:
-                description: Which stay. After each backup the others are deleted, data and objects.
+                description: >-
+                  Retention policy. After each backup, the data and objects of backups that no
+                  rule keeps are deleted.
                 properties:
                   daily:
                     default: 0
-                    description: The same for days, in UTC.
+                    description: Like `hourly`, for days in UTC.
                     format: int64
                     maximum: 250.0
                     minimum: 0.0
                     type: integer
                   hourly:
                     default: 0
-                    description: The last of each of so many hours that have one.
+                    description: Keeps the last backup of each of the N latest hours that have one.
                     format: int64
                     maximum: 250.0
                     minimum: 0.0
                     type: integer
                   last:
                     default: 0
-                    description: So many of the newest.
+                    description: Keeps the N newest backups.
                     format: int64
                     maximum: 250.0
                     minimum: 0.0
                     type: integer
                   weekly:
                     default: 0
-                    description: The same for weeks, from Monday.
+                    description: Like `hourly`, for weeks that start on Monday.
                     format: int64
                     maximum: 250.0
                     minimum: 0.0
                     type: integer
                 type: object
                 x-kubernetes-validations:
-                - message: "this would keep only the newest backup; write last, hourly, daily or weekly (last: 1 if that is meant)"
+                - message: "set last, hourly, daily or weekly; to keep only the newest backup, set last: 1"
                   rule: >-
                     (has(self.last) && self.last > 0) || (has(self.hourly) && self.hourly > 0) ||
                     (has(self.daily) && self.daily > 0) || (has(self.weekly) && self.weekly > 0)
               schedule:
                 description: |-
-                  As cron has it, in UTC: minute, hour, day, month, day of the week; or @hourly, @daily, @weekly, @monthly. The first
-                  Backup is made at once.
+                  A five-field cron expression in UTC, or @hourly, @daily, @weekly or @monthly. The first Backup starts
+                  immediately.
                 maxLength: 256
                 minLength: 1
                 type: string
                 x-kubernetes-validations:
                 - message: >-
-                    write five fields as cron has them, for example 30 2 * * *, or @hourly, @daily,
-                    @weekly or @monthly
+                    use five cron fields, for example 30 2 * * *, or @hourly, @daily, @weekly or
+                    @monthly
                   rule: self.matches('^(@(hourly|daily|weekly|monthly)|[^ ]+( +[^ ]+){4})$')
               suspend:
-                description: No Backup is begun while it is true; one that runs goes on.
+                description: Stops new Backups from starting. A running Backup continues.
                 type: boolean
             required:
             - backup
@@ -258,37 +266,37 @@ spec:
             - schedule
             type: object
           status:
-            description: What is.
+            description: Observed state of the BackupSchedule.
             properties:
               active:
-                description: Its Backup that has not ended.
+                description: The Backup in progress.
                 type: string
               conditions:
                 description: >-
-                  Ready (the last Backup is whole, and the policy was carried out), Reconciling,
+                  Ready (the last Backup is complete and retention was applied), Reconciling,
                   Stalled.
                 items:
-                  description: One aspect of the state.
+                  description: One aspect of the object's state.
                   properties:
                     lastTransitionTime:
-                      description: Since when it has this status.
+                      description: When the status last changed.
                       format: date-time
                       type: string
                     message:
-                      description: A sentence on why, and what to do.
+                      description: Human-readable explanation, with any action to take.
                       type: string
                     observedGeneration:
-                      description: The generation of the spec that it is about.
+                      description: The spec generation that the condition describes.
                       format: int64
                       type: integer
                     reason:
-                      description: One word on why.
+                      description: Machine-readable reason for the status.
                       type: string
                     status:
                       description: True, False or Unknown.
                       type: string
                     type:
-                      description: Which aspect.
+                      description: Type of the condition.
                       type: string
                   required:
                   - lastTransitionTime
@@ -303,27 +311,27 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               kept:
-                description: Its Backups that can be restored.
+                description: Number of restorable Backups.
                 format: int64
                 minimum: 0.0
                 type: integer
               lastScheduleTime:
-                description: The time for which its last Backup was made.
+                description: The scheduled time of the latest Backup.
                 format: date-time
                 type: string
               lastSuccessful:
-                description: Its newest Backup that is whole.
+                description: The newest complete Backup.
                 type: string
               lastSuccessfulTime:
-                description: When that began.
+                description: When that Backup started.
                 format: date-time
                 type: string
               nextScheduleTime:
-                description: When the next is due; unset while it is suspended.
+                description: When the next Backup is due. Unset while suspended.
                 format: date-time
                 type: string
               observedGeneration:
-                description: The generation of the spec that this status is about.
+                description: The spec generation that this status describes.
                 format: int64
                 type: integer
             type: object
@@ -332,8 +340,8 @@ spec:
         type: object
         x-kubernetes-validations:
         - message: >-
-            metadata.name must have 1 to 40 of a-z, 0-9 and -, with a letter or digit at
-            both ends; names of Backups are made from it
+            metadata.name must be 1 to 40 characters from a-z, 0-9 and -, with a letter or
+            digit at both ends; Backup names are derived from it
           rule: >-
             self.metadata.name.size() <= 40 &&
             self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')

@@ -58,46 +58,46 @@ spec:
     schema:
       openAPIV3Schema:
         description: >-
-          One store of a StoreCluster, made by the operator. Only spec.offline may be
+          One store of a StoreCluster, created by the operator. Only spec.offline may be
           changed.
         properties:
           spec:
-            description: What is wanted of a store.
+            description: Desired state of the Store.
             properties:
               offline:
                 default: false
-                description: "True: its data moves to other stores, then it goes and another takes its place."
+                description: Set to true to drain the store, remove it and replace it with a new one.
                 type: boolean
               ordinal:
-                description: Its number there, never used again.
+                description: The store's number in its StoreCluster. Never reused.
                 format: int64
                 minimum: 0.0
                 type: integer
                 x-kubernetes-validations:
-                - message: a Store keeps its number; only offline may be changed
+                - message: the ordinal of a Store is fixed; only offline may be changed
                   rule: self == oldSelf
               replicas:
                 default: 1
-                description: "Always 1: lets a PodDisruptionBudget count its Pod."
+                description: Always 1, so that a PodDisruptionBudget can count the Pod.
                 format: int64
                 minimum: 0.0
                 type: integer
                 x-kubernetes-validations:
-                - message: a Store is one Pod; change replicas of its StoreCluster
+                - message: a Store always has one Pod; change replicas of its StoreCluster instead
                   rule: self == 1
               storeCluster:
-                description: The StoreCluster that it belongs to.
+                description: The StoreCluster that owns the store.
                 maxLength: 40
                 minLength: 1
                 type: string
                 x-kubernetes-validations:
-                - message: a Store stays in its StoreCluster; only offline may be changed
+                - message: a Store cannot move to another StoreCluster; only offline may be changed
                   rule: self == oldSelf
               templateHash:
                 default: ""
                 description: >-
-                  Hash of what its Pod is to look like; a Pod with another one is restarted in
-                  order.
+                  Hash of the desired Pod template. A Pod with another hash is restarted
+                  gracefully.
                 maxLength: 63
                 type: string
             required:
@@ -105,32 +105,32 @@ spec:
             - storeCluster
             type: object
           status:
-            description: What is.
+            description: Observed state of the Store.
             properties:
               conditions:
                 description: Ready, Serving, Drained, Reconciling, Stalled.
                 items:
-                  description: One aspect of the state.
+                  description: One aspect of the object's state.
                   properties:
                     lastTransitionTime:
-                      description: Since when it has this status.
+                      description: When the status last changed.
                       format: date-time
                       type: string
                     message:
-                      description: A sentence on why, and what to do.
+                      description: Human-readable explanation, with any action to take.
                       type: string
                     observedGeneration:
-                      description: The generation of the spec that it is about.
+                      description: The spec generation that the condition describes.
                       format: int64
                       type: integer
                     reason:
-                      description: One word on why.
+                      description: Machine-readable reason for the status.
                       type: string
                     status:
                       description: True, False or Unknown.
                       type: string
                     type:
-                      description: Which aspect.
+                      description: Type of the condition.
                       type: string
                   required:
                   - lastTransitionTime
@@ -145,49 +145,49 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               drainProgressPercent:
-                description: "While it drains: 0 to 100."
+                description: Progress of a drain, 0 to 100.
                 format: int64
                 minimum: 0.0
                 type: integer
               leaders:
-                description: Shards that it leads.
+                description: Shards that the store leads.
                 format: int64
                 minimum: 0.0
                 type: integer
               message:
-                description: A sentence on it.
+                description: Human-readable explanation of the reason.
                 type: string
               nodeName:
-                description: The node of its Pod.
+                description: The node that runs the Pod.
                 type: string
               observedGeneration:
-                description: The generation of the spec that this status is about.
+                description: The spec generation that this status describes.
                 format: int64
                 type: integer
               phase:
                 description: Pending, Starting, Serving, Stopping, Draining, Drained, Lost or Unknown.
                 type: string
               podUid:
-                description: Its Pod.
+                description: UID of the store's Pod.
                 type: string
               reason:
-                description: One word on why it is not Serving.
+                description: Machine-readable reason why the store is not Serving.
                 type: string
               replicas:
-                description: "Pods that it has: 0 or 1."
+                description: "Number of Pods: 0 or 1."
                 format: int64
                 minimum: 0.0
                 type: integer
               selector:
-                description: Labels of its Pod, as one selector.
+                description: Label selector of the Pod.
                 type: string
               shards:
-                description: Shards that it keeps a copy of.
+                description: Shards with a replica on the store.
                 format: int64
                 minimum: 0.0
                 type: integer
               storeId:
-                description: Its id in the control plane, written on its disk.
+                description: The store's id in the control plane, also stored on its disk.
                 format: int64
                 minimum: 0.0
                 type: integer
@@ -197,8 +197,8 @@ spec:
         type: object
         x-kubernetes-validations:
         - message: >-
-            Stores are made by the operator, with metadata.name <storeCluster>-<ordinal>;
-            raise replicas of the StoreCluster to get another one
+            the operator creates Stores and names them <storeCluster>-<ordinal>; to add a
+            store, raise replicas of the StoreCluster
           rule: >-
             self.metadata.name.startsWith(self.spec.storeCluster + '-') &&
             self.metadata.name.matches('-(0|[1-9][0-9]*)$')

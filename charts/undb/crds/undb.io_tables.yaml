@@ -55,17 +55,17 @@ spec:
     schema:
       openAPIV3Schema:
         description: >-
-          Records under (hash key, sort key), cut into shards that are replicated over
-          stores.
+          A table of records addressed by hash key and sort key, divided into shards that
+          are replicated across stores.
         properties:
           spec:
-            description: What is wanted of a table.
+            description: Desired state of the Table.
             properties:
               controlPlaneRef:
-                description: "Kubernetes only: which ControlPlane; unset: the oldest of the namespace."
+                description: "Kubernetes only. The ControlPlane to use. Default: the oldest in the namespace."
                 properties:
                   name:
-                    description: Its name.
+                    description: Name of a ControlPlane in the same namespace.
                     maxLength: 40
                     minLength: 1
                     type: string
@@ -75,8 +75,8 @@ spec:
               deletionPolicy:
                 default: Retain
                 description: |-
-                  What happens to data when the object is deleted: it stays for seven days and can be brought back, or it goes at
-                  once.
+                  When the Table is deleted, `Retain` keeps its data recoverable for seven days, and `Delete` removes it
+                  immediately.
                 enum:
                 - Retain
                 - Delete
@@ -84,16 +84,16 @@ spec:
               partitioning:
                 default:
                   type: range
-                description: How keys are spread over shards; it cannot be changed later.
+                description: How keys are distributed across shards. Immutable.
                 properties:
                   shards:
-                    description: "For `hash`: how many equal shards, 1 to 1024; unset: 8."
+                    description: "For `hash`, the number of equal shards, 1 to 1024. Default: 8."
                     format: int64
                     maximum: 1024.0
                     minimum: 1.0
                     type: integer
                   splitKeys:
-                    description: "For `range`: the hash keys at which a new shard begins, ascending; unset: one shard."
+                    description: "For `range`, the hash keys at which shards begin, in ascending order. Default: one shard."
                     items:
                       maxLength: 1024
                       minLength: 1
@@ -106,96 +106,102 @@ spec:
                       rule: self.isSorted()
                   type:
                     default: range
-                    description: "`range`: in key order, so that keys with one prefix can be scanned. `hash`: evenly, whatever the keys are."
+                    description: "`range` keeps keys in order, which allows prefix scans. `hash` distributes keys evenly."
                     enum:
                     - range
                     - hash
                     type: string
                 type: object
                 x-kubernetes-validations:
-                - message: the layout of a Table cannot be changed; create another Table and import into it
+                - message: >-
+                    the partitioning of a Table cannot be changed; create another Table and import
+                    into it
                   rule: "self.type == oldSelf.type && (has(self.splitKeys) ? self.splitKeys : []) == (has(oldSelf.splitKeys) ? oldSelf.splitKeys : []) && (has(self.shards) ? self.shards : 8) == (has(oldSelf.shards) ? oldSelf.shards : 8)"
                 - fieldPath: .splitKeys
-                  message: "a hash Table has no split keys; write shards: 8, or type: range"
+                  message: "splitKeys applies only to range partitioning; set shards, or type: range"
                   rule: self.type != 'hash' || !has(self.splitKeys) || self.splitKeys.size() == 0
                 - fieldPath: .shards
-                  message: "a range Table has no number of shards; write splitKeys, or type: hash"
+                  message: "shards applies only to hash partitioning; set splitKeys, or type: hash"
                   rule: self.type != 'range' || !has(self.shards)
               quota:
-                description: Upper bounds for the table as a whole; they may be changed at any time.
+                description: Limits for the whole table. They can be changed at any time.
                 properties:
                   bytes:
-                    description: "Size of keys and values, one copy counted, from which on it takes deletes and no other writes; unset: no bound."
+                    description: |-
+                      Size of keys and values, counting one replica, at which writes other than deletes are rejected. Default: no
+                      limit.
                     maxLength: 32
                     pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                     x-kubernetes-int-or-string: true
                   bytesPerSecond:
-                    description: "Keys and values that are read and written in a second; unset: no bound."
+                    description: "Bytes of keys and values read plus written per second. Default: no limit."
                     maxLength: 32
                     pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                     x-kubernetes-int-or-string: true
                   requestsPerSecond:
-                    description: "Reads and writes together, each key of a request counted; more are told how long to wait. Unset: no bound."
+                    description: "Reads plus writes per second, counting each key. Excess requests are told how long to wait. Default: no limit."
                     format: int64
                     minimum: 1.0
                     type: integer
                   softBytes:
-                    description: "The size from which on its status warns, at most `bytes`; unset: it does not."
+                    description: "Size at which the status shows a warning, at most `bytes`. Default: no warning."
                     maxLength: 32
                     pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                     x-kubernetes-int-or-string: true
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .bytes
-                  message: 0 would refuse every write; leave it out for no bound
+                  message: 0 would reject every write; omit the field for no limit
                   rule: "!has(self.bytes) || quantity(string(self.bytes)).compareTo(quantity('1')) >= 0"
                 - fieldPath: .bytesPerSecond
-                  message: 0 would refuse every request; leave it out for no bound
+                  message: 0 would reject every request; omit the field for no limit
                   rule: "!has(self.bytesPerSecond) || quantity(string(self.bytesPerSecond)).compareTo(quantity('1')) >= 0"
                 - fieldPath: .softBytes
-                  message: the warning would come after writes are refused; write at most as much as bytes
+                  message: >-
+                    softBytes must not exceed bytes, or the warning would come after writes are
+                    rejected
                   rule: "!has(self.softBytes) || !has(self.bytes) || quantity(string(self.softBytes)).compareTo(quantity(string(self.bytes))) <= 0"
               replication:
                 default:
                   factor: 3
-                description: How many copies.
+                description: Replication of the table's shards.
                 properties:
                   factor:
                     default: 3
-                    description: "Copies of each shard, on different stores: 1, 3, 5 or 7."
+                    description: "Replicas of each shard, on different stores: 1, 3, 5 or 7."
                     format: int64
                     maximum: 7.0
                     minimum: 1.0
                     type: integer
                     x-kubernetes-validations:
                     - message: >-
-                        write 1, 3, 5 or 7 (an even number survives no more failures than the odd one
-                        below)
+                        use 1, 3, 5 or 7 (an even number tolerates no more failures than the odd number
+                        below it)
                       rule: self in [1, 3, 5, 7]
                   minAvailable:
                     description: |-
-                      Copies that a planned disruption leaves, at most `factor`; unset: the majority. 0, with a factor of 1
-                      only: planned restarts may take the one copy away, and its shards are not served meanwhile.
+                      Replicas that must stay available during planned disruptions, at most `factor`. Default: a majority. 0 is
+                      allowed only with factor 1, and lets planned restarts make shards unavailable.
                     format: int64
                     minimum: 0.0
                     type: integer
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .minAvailable
-                  message: write 1 to the factor, or leave it out for the majority
+                  message: use a value from 1 to factor, or omit the field for a majority
                   rule: "!has(self.minAvailable) || ((self.minAvailable >= 1 || self.factor == 1) && self.minAvailable <= self.factor)"
               storeCluster:
                 default: default
-                description: The class of stores that keep it.
+                description: The StoreCluster that stores the table.
                 maxLength: 40
                 minLength: 1
                 type: string
                 x-kubernetes-validations:
-                - message: "this is the name of a StoreCluster: 1 to 40 of a-z, 0-9 and -"
+                - message: "must be a StoreCluster name: 1 to 40 characters from a-z, 0-9 and -"
                   rule: self.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
               ttlSeconds:
                 default: 0
-                description: "Seconds until a record that sets no TTL of its own expires; 0: never."
+                description: TTL of records that set none of their own. 0 means that they never expire.
                 format: int64
                 maximum: 3155760000.0
                 minimum: 0.0
@@ -204,40 +210,40 @@ spec:
             x-kubernetes-validations:
             - fieldPath: .controlPlaneRef
               message: >-
-                a Table cannot go over to another ControlPlane; create another Table and import
+                a Table cannot move to another ControlPlane; create another Table and import
                 into it
               rule: "!has(oldSelf.controlPlaneRef) || (has(self.controlPlaneRef) && self.controlPlaneRef.name == oldSelf.controlPlaneRef.name)"
           status:
-            description: What is.
+            description: Observed state of the Table.
             properties:
               appliedGeneration:
-                description: The last generation of the spec that the control plane has taken.
+                description: The last generation that the control plane accepted.
                 format: int64
                 type: integer
               conditions:
                 description: Ready, FullyReplicated, Placed, ThreeTwoOne, Reconciling, Stalled.
                 items:
-                  description: One aspect of the state.
+                  description: One aspect of the object's state.
                   properties:
                     lastTransitionTime:
-                      description: Since when it has this status.
+                      description: When the status last changed.
                       format: date-time
                       type: string
                     message:
-                      description: A sentence on why, and what to do.
+                      description: Human-readable explanation, with any action to take.
                       type: string
                     observedGeneration:
-                      description: The generation of the spec that it is about.
+                      description: The spec generation that the condition describes.
                       format: int64
                       type: integer
                     reason:
-                      description: One word on why.
+                      description: Machine-readable reason for the status.
                       type: string
                     status:
                       description: True, False or Unknown.
                       type: string
                     type:
-                      description: Which aspect.
+                      description: Type of the condition.
                       type: string
                   required:
                   - lastTransitionTime
@@ -253,34 +259,34 @@ spec:
                 x-kubernetes-list-type: map
               lastPlace:
                 description: |-
-                  The place that the control plane showed last; unset while it is being told another one. A move that is begun there
-                  afterwards is written into the spec. In every other case the spec wins.
+                  The placement that the control plane last reported; unset while a new one is being applied. A move started
+                  later outside Kubernetes is copied into the spec. Otherwise the spec wins.
                 properties:
                   factor:
-                    description: Its number of copies.
+                    description: The replication factor.
                     format: int64
                     minimum: 0.0
                     type: integer
                   revision:
-                    description: "Of metadata, when it was sent there; 0: it has never moved."
+                    description: The metadata revision that set this placement; 0 if the table never moved.
                     format: int64
                     minimum: 0.0
                     type: integer
                   storeCluster:
-                    description: Its StoreCluster.
+                    description: The StoreCluster.
                     type: string
                 type: object
               migration:
-                description: Its move, while one is under way.
+                description: The move in progress, if any.
                 properties:
                   from:
-                    description: The StoreCluster where it began.
+                    description: The source StoreCluster.
                     type: string
                   name:
-                    description: Of its TableMigration, or the one that the control plane gave it.
+                    description: Name of the TableMigration, or a name generated by the control plane.
                     type: string
                   percent:
-                    description: Of the bytes, 0 to 100.
+                    description: Percentage of bytes moved.
                     format: int64
                     minimum: 0.0
                     type: integer
@@ -288,11 +294,11 @@ spec:
                     description: Moving, Paused, Halted, Returning.
                     type: string
                   reason:
-                    description: "What it waits for; empty: nothing."
+                    description: What the move is waiting for, if anything.
                     type: string
                 type: object
               observedGeneration:
-                description: The generation of the spec that this status is about.
+                description: The spec generation that this status describes.
                 format: int64
                 type: integer
               phase:
@@ -300,38 +306,38 @@ spec:
                 type: string
               quota:
                 description: |-
-                  How it stands with `spec.quota`: Within, Throttled (requests are told to wait), OverSoft, Full (it takes deletes and no
-                  other writes), NotEnforced (an upgrade is not over).
+                  State of the quota: Within, Throttled (requests must wait), OverSoft, Full (writes other than deletes are
+                  rejected) or NotEnforced (an upgrade is unfinished).
                 type: string
               shards:
-                description: Its shards.
+                description: Counts of the table's shards.
                 properties:
                   available:
-                    description: Those with a majority of copies that are caught up.
+                    description: Shards with a majority of replicas caught up.
                     format: int64
                     minimum: 0.0
                     type: integer
                   degraded:
-                    description: Those that lack a copy.
+                    description: Shards that are missing a replica.
                     format: int64
                     minimum: 0.0
                     type: integer
                   total:
-                    description: All.
+                    description: All shards.
                     format: int64
                     minimum: 0.0
                     type: integer
                   unavailable:
-                    description: Those that no majority serves.
+                    description: Shards without a quorum.
                     format: int64
                     minimum: 0.0
                     type: integer
                 type: object
               storeCluster:
-                description: Where the control plane keeps it, or moves it to.
+                description: The StoreCluster that stores the table, or that it is moving to.
                 type: string
               tableId:
-                description: Its id in the control plane.
+                description: The table's id in the control plane.
                 format: int64
                 minimum: 0.0
                 type: integer
@@ -341,8 +347,8 @@ spec:
         type: object
         x-kubernetes-validations:
         - message: >-
-            metadata.name must have 1 to 63 of a-z, 0-9 and -, with a letter or digit at
-            both ends
+            metadata.name must be 1 to 63 characters from a-z, 0-9 and -, with a letter or
+            digit at both ends
           rule: >-
             self.metadata.name.size() <= 63 &&
             self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')

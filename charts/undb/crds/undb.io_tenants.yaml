@@ -37,16 +37,18 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: A team or a business with tables of its own, which bound all its policies.
+        description: >-
+          A team or business that owns a set of tables. Its AccessPolicies apply only to
+          those tables.
         properties:
           spec:
-            description: A team or a business with tables of its own.
+            description: Desired state of the Tenant.
             properties:
               controlPlaneRef:
-                description: "Which ControlPlane; unset: the oldest of the namespace."
+                description: "The ControlPlane to use. Default: the oldest in the namespace."
                 properties:
                   name:
-                    description: Its name.
+                    description: Name of a ControlPlane in the same namespace.
                     maxLength: 40
                     minLength: 1
                     type: string
@@ -54,7 +56,9 @@ spec:
                 - name
                 type: object
               tables:
-                description: "Its tables: names, or beginnings such as `shop-*`. No policy of the tenant reaches beyond them."
+                description: >-
+                  Table names, or prefixes such as `shop-*`. The tenant's policies apply only to
+                  these tables.
                 items:
                   maxLength: 64
                   minLength: 1
@@ -68,41 +72,41 @@ spec:
             type: object
             x-kubernetes-validations:
             - fieldPath: .controlPlaneRef
-              message: a Tenant cannot go over to another ControlPlane; create another Tenant there
+              message: a Tenant cannot move to another ControlPlane; create another Tenant there
               rule: "!has(oldSelf.controlPlaneRef) || (has(self.controlPlaneRef) && self.controlPlaneRef.name == oldSelf.controlPlaneRef.name)"
           status:
-            description: What is, of an object that the control plane only has to know.
+            description: Observed state of the object.
             properties:
               appliedGeneration:
                 description: >-
-                  The last generation that was taken as a whole. If a later one is refused, this
-                  one stays in force.
+                  The last generation that was fully applied. It stays in effect if a later one
+                  is rejected.
                 format: int64
                 type: integer
               conditions:
                 description: Ready, Reconciling, Stalled.
                 items:
-                  description: One aspect of the state.
+                  description: One aspect of the object's state.
                   properties:
                     lastTransitionTime:
-                      description: Since when it has this status.
+                      description: When the status last changed.
                       format: date-time
                       type: string
                     message:
-                      description: A sentence on why, and what to do.
+                      description: Human-readable explanation, with any action to take.
                       type: string
                     observedGeneration:
-                      description: The generation of the spec that it is about.
+                      description: The spec generation that the condition describes.
                       format: int64
                       type: integer
                     reason:
-                      description: One word on why.
+                      description: Machine-readable reason for the status.
                       type: string
                     status:
                       description: True, False or Unknown.
                       type: string
                     type:
-                      description: Which aspect.
+                      description: Type of the condition.
                       type: string
                   required:
                   - lastTransitionTime
@@ -117,7 +121,7 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               observedGeneration:
-                description: The generation of the spec that this status is about.
+                description: The spec generation that this status describes.
                 format: int64
                 type: integer
             type: object
@@ -126,8 +130,8 @@ spec:
         type: object
         x-kubernetes-validations:
         - message: >-
-            metadata.name must have 1 to 63 of a-z, 0-9 and -, with a letter or digit at
-            both ends
+            metadata.name must be 1 to 63 characters from a-z, 0-9 and -, with a letter or
+            digit at both ends
           rule: >-
             self.metadata.name.size() <= 63 &&
             self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')
