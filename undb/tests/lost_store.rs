@@ -142,7 +142,7 @@ async fn under_a_lease(admin: &Admin, id: u64) {
     .await;
     let lines = admin.explain("store", &id.to_string()).await.expect("an answer").join("\n");
     assert!(
-        lines.contains("is under disruption lease") && lines.contains("RESTART, DRAINING, of test"),
+        lines.contains("is under disruption lease") && lines.contains("RESTART, DRAINING, held by test"),
         "{lines}"
     );
     let leases = admin.get("leases", "", "").await.expect("an answer");

@@ -202,7 +202,7 @@ fn broken_yaml_is_told_what_to_do_about_it() {
     );
     assert_advice("  partitioning:\n    type:hash\n    shards: 4\n", "7:11", "put a space after every `:`");
     assert_advice("  partitioning: {splitKeys: [a, b}\n", "5:29", "; close every `{` and `[`");
-    assert_advice("  partitioning:\n    type: \"hash\n", "6:11", "unclosed quote; close it");
+    assert_advice("  partitioning:\n    type: \"hash\n", "6:11", "unclosed quote; close the quote");
     assert_advice("  partitioning: @hash\n", "5:17", "; put the text in quotes");
     assert_advice("  partitioning: *x\n", "5:17", "; put text that begins with `*` in quotes");
     assert_advice("  partitioning:\n    type hash\n", "6:5", "; write fields here, each as `name: value`");

@@ -459,7 +459,7 @@ mod tests {
         let results = vec![MutationResult { previous, ..Default::default() }];
         let error = outcome_to_wire(Outcome::Applied { results }).expect_err("no empty values");
         assert_eq!(error.code(), ErrorCode::Ambiguous);
-        assert!(error.message.starts_with("applied"), "{}", error.message);
+        assert!(error.message.starts_with("the write was applied"), "{}", error.message);
     }
 
     #[test]

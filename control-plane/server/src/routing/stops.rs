@@ -96,7 +96,7 @@ mod tests {
         };
         let stops = Stops::default();
         stops.note_of_client(&Caller { pass: None, from: None }, &[said(Rule::Frozen), said(Rule::Hole)]);
-        let what = r#"a client says "a\nb""#.into();
+        let what = r#"a client reports "a\nb""#.into();
         assert_eq!(stops.take(), [v1::Intercepted { place: Place::Client as i32, what, ..said(Rule::Hole) }]);
     }
 }
