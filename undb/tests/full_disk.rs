@@ -51,13 +51,14 @@ fn run(program: &str, args: &[&str]) -> Result<(), String> {
 /// The value of a key, unlike that of any other.
 fn value(n: usize) -> Vec<u8> {
     let mut state = n as u64 + 1;
-    let next = || {
+    let mut value = Vec::with_capacity(VALUE_BYTES);
+    while value.len() < VALUE_BYTES {
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;
-        state.to_le_bytes()
-    };
-    std::iter::repeat_with(next).flatten().take(VALUE_BYTES).collect()
+        value.extend_from_slice(&state.to_le_bytes());
+    }
+    value
 }
 
 fn put(dev: &Dev, n: usize) -> i32 {

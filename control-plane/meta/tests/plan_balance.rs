@@ -1,6 +1,7 @@
 //! Replicas, bytes, leaders and load become even, shards are spread, and then nothing moves.
 
 use crate::world::run::Run;
+use crate::world::seed_count;
 use crate::world::weighed::Weighed;
 use rand::Rng;
 use std::collections::BTreeSet;
@@ -85,7 +86,7 @@ impl Weighed {
 
 #[test]
 fn a_dozen_shards_on_three_stores_are_even_on_five_within_a_minute() {
-    for seed in 0..12 {
+    for seed in 0..seed_count(3, 12) {
         let zones = if seed % 2 == 0 { [""; 5] } else { ["a", "b", "c", "d", "e"] };
         let mut cluster = Weighed::filled(seed, &zones[..3], 12);
         cluster.run.settings.leader_cooldown_ms = 1000;
@@ -114,7 +115,7 @@ fn a_new_store_gets_its_share_of_large_shards_of_empty_ones_and_of_leaders_and_n
 
 #[test]
 fn balance_ends_whatever_step_control_dies_at() {
-    for seed in 0..4 {
+    for seed in 0..seed_count(1, 4) {
         let mut cluster = Weighed::filled(seed, &[""; 3], 16);
         cluster.add_store("");
         for _ in 0..60 {
@@ -359,7 +360,8 @@ fn what_a_person_has_moved_stays_for_minutes_and_explain_says_why_things_move() 
     cluster.settle(2);
     let moving = said(&cluster, cluster.moves[0].shard_id);
     assert!(
-        moving.contains("it moves because store") && moving.contains(&format!("MiB, store {new} 0 KiB")),
+        moving.contains("it moves because store")
+            && moving.contains(&format!("MiB, store {new} holds 0 KiB")),
         "{moving}"
     );
 }
@@ -474,7 +476,7 @@ fn three_thousand_leaders_leave_a_drained_store_in_seconds() {
 /// Scenario 19, cockroachdb/cockroach#93540.
 #[test]
 fn nothing_moves_after_five_minutes_of_noisy_late_reports_and_a_store_that_comes_and_goes() {
-    for seed in 0..4 {
+    for seed in 0..seed_count(1, 4) {
         let mut cluster = Weighed::filled(seed, &[""; 5], 25);
         (cluster.noise_percent, cluster.delay_s) = (10, 30);
         cluster.run.settings.suspect_ms = 60_000;

@@ -2,6 +2,7 @@
 //! replicas, without ever destroying a member or asking a group to lose its quorum.
 
 use crate::world::run::Run;
+use crate::world::seed_count;
 use rand::Rng;
 use undb_proto::v1::{self, StoreState, TableState};
 
@@ -23,7 +24,7 @@ fn a_new_table_gets_its_replicas_whatever_step_control_dies_at() {
 
 #[test]
 fn shards_come_back_to_three_replicas_after_any_misfortune() {
-    for seed in 0..60 {
+    for seed in 0..seed_count(6, 60) {
         let mut run = Run::new(seed);
         for _ in 0..4 {
             run.add_store();

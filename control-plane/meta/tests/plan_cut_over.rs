@@ -3,6 +3,7 @@
 
 use crate::world;
 use crate::world::run::Run;
+use crate::world::seed_count;
 use rand::Rng;
 use rand::seq::IteratorRandom;
 use std::collections::{BTreeMap, BTreeSet};
@@ -215,7 +216,9 @@ impl Cluster {
 #[test]
 fn no_change_of_members_however_late_takes_the_quorum_that_a_lease_counts_on() {
     let mut counts = BTreeMap::new();
-    for seed in 0..std::env::var("UNDB_GATE_WORLDS").ok().and_then(|n| n.parse().ok()).unwrap_or(40) {
+    for seed in
+        0..std::env::var("UNDB_GATE_WORLDS").ok().and_then(|n| n.parse().ok()).unwrap_or(seed_count(10, 40))
+    {
         let mut cluster = Cluster { counts, ..Cluster::new(seed, 2) };
         for _ in 0..300 {
             cluster.run.hear();
@@ -247,7 +250,10 @@ fn no_change_of_members_however_late_takes_the_quorum_that_a_lease_counts_on() {
         counts = cluster.counts;
     }
     let all = ["cut over", "lease in the middle of a move", "stopped"];
-    assert!(all.iter().all(|what| counts.get(what).is_some_and(|count| *count > 10)), "{counts:?}");
+    assert!(
+        all.iter().all(|what| counts.get(what).is_some_and(|count| *count > seed_count(2, 10) as _)),
+        "{counts:?}"
+    );
 }
 
 #[test]

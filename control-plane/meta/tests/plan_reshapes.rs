@@ -1,6 +1,7 @@
 //! Splits and merges in a model of the stores, while control dies, stores go away and orders come late.
 
 use crate::world::run::Run;
+use crate::world::seed_count;
 use bytes::Bytes;
 use rand::Rng;
 use rand::seq::IteratorRandom;
@@ -116,7 +117,7 @@ fn a_shard_that_lacks_a_replica_is_not_split_and_says_so() {
 #[test]
 fn whatever_dies_and_however_late_orders_come_a_key_has_one_owner_and_all_ends() {
     let (mut done, mut given_up) = (0, 0);
-    for seed in 0..40 {
+    for seed in 0..seed_count(10, 40) {
         let (mut run, mut orders) = (cluster(seed, 4), Vec::new());
         for _ in 0..150 {
             let (shards, before) = (ids(&run), run.state.shards().filter(|r| is_reshaping(r)).count());
@@ -153,7 +154,10 @@ fn whatever_dies_and_however_late_orders_come_a_key_has_one_owner_and_all_ends()
         }
         assert_over(&mut run, seed);
     }
-    assert!(done > 100 && given_up > 20, "{done} done, {given_up} given up");
+    assert!(
+        done > seed_count(25, 100) as _ && given_up > seed_count(5, 20) as _,
+        "{done} done, {given_up} given up"
+    );
 }
 
 /// tikv#3868: a late report of a shard that was merged away made it a route again.

@@ -4,6 +4,7 @@
 mod rebuilt;
 
 use crate::world::run::Run;
+use crate::world::seed_count;
 use rand::Rng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use undb_meta::plan::{Action, Observations, plan, plan_and_waits};
@@ -142,7 +143,8 @@ fn wrong_after(run: &mut Run, restless: u32, rounds: u32, may_serve: impl Fn(u64
 /// More of them: `UNDB_RESTORES=20000`.
 #[test]
 fn metadata_from_the_middle_of_a_split_or_merge_leaves_no_key_frozen_destroyed_or_served_twice() {
-    let seeds = std::env::var("UNDB_RESTORES").ok().and_then(|n| n.parse().ok()).unwrap_or(150);
+    let seeds =
+        std::env::var("UNDB_RESTORES").ok().and_then(|n| n.parse().ok()).unwrap_or(seed_count(40, 150));
     let (mut wrong, mut midway) = (Vec::new(), 0);
     for seed in 0..seeds {
         let (found, is_midway) = outcome(seed);

@@ -2,6 +2,7 @@
 //! moves: the plan does what is wanted and nothing else.
 
 use crate::world::run::Run;
+use crate::world::seed_count;
 use rand::Rng;
 use std::collections::BTreeSet;
 use undb_meta::State;
@@ -86,7 +87,7 @@ impl Run {
 
 #[test]
 fn leaders_leave_a_store_under_a_lease_at_once_and_its_shards_keep_their_members() {
-    for seed in 0..20 {
+    for seed in 0..seed_count(4, 20) {
         let mut run = begun(seed, 5, 12);
         let victim = run.ids()[0];
         let before = run.members();
@@ -210,7 +211,7 @@ fn a_drain_stops_before_it_fills_a_disk_and_says_so() {
 
 #[test]
 fn a_drain_empties_a_store_a_few_replicas_at_a_time_whatever_step_control_dies_at() {
-    for seed in 0..20 {
+    for seed in 0..seed_count(4, 20) {
         let mut run = begun(seed, 4, 16);
         let victim = run.ids()[0];
         run.set(victim, StoreState::StoreDraining);
@@ -231,7 +232,7 @@ fn a_drain_empties_a_store_a_few_replicas_at_a_time_whatever_step_control_dies_a
 
 #[test]
 fn a_cancelled_drain_stops_and_leaves_whole_shards() {
-    for seed in 0..20 {
+    for seed in 0..seed_count(4, 20) {
         let mut run = begun(seed, 4, 16);
         let victim = run.ids()[0];
         let held = run.store(victim).replicas.len();

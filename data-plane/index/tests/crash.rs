@@ -115,7 +115,7 @@ fn after_a_crash_at_any_operation_the_last_flush_is_there() {
         }
     }
     println!("{points} crash points");
-    assert!(points > 300, "only {points} crash points");
+    assert!(points > 150 * seeds(2).count(), "only {points} crash points");
 }
 
 /// Callers purge their logs by what they find.

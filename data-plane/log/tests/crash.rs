@@ -1,6 +1,7 @@
 //! Every file operation of a scripted run is a crash point.
 
 use crate::support;
+use crate::support::seed_count;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -123,7 +124,7 @@ fn every_acknowledged_thing_survives_a_crash_at_every_file_operation() {
     drop(fs);
     recover_and_check(&mut model, dir.path());
     for op in 0..ops + 4 {
-        for seed in 0..4 {
+        for seed in 0..seed_count(2, 4) {
             let dir = tempfile::tempdir().expect("tempdir");
             let root = dir.path().join("store");
             std::fs::create_dir(&root).expect("root");
@@ -167,7 +168,7 @@ fn a_crash_during_recovery_is_recovered_from() {
 #[test]
 fn what_a_restart_found_in_the_page_cache_is_durable_once_it_is_open() {
     for op in 5..90 {
-        for seed in 0..3 {
+        for seed in 0..seed_count(1, 3) {
             let dir = tempfile::tempdir().expect("tempdir");
             let root = dir.path().join("store");
             std::fs::create_dir(&root).expect("root");
@@ -209,7 +210,7 @@ fn the_state_of_many_groups_survives_a_crash_while_a_segment_is_begun() {
     let created = |line: &String| line.contains("Create ") && line.contains("0002.seg");
     let begins = fs.history().iter().position(created).expect("the script begins a second segment") as u64;
     for op in begins..begins + 8 {
-        for seed in 0..24 {
+        for seed in 0..seed_count(4, 24) {
             let dir = tempfile::tempdir().expect("tempdir");
             let root = dir.path().join("store");
             std::fs::create_dir(&root).expect("root");

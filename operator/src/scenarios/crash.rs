@@ -77,15 +77,15 @@ impl Story {
 
 /// Later ones only repeat status writes.
 const WRITES_MAX: usize = 120;
-/// Deaths a story, unless UNDB_EVERY_DEATH is set: each is a whole life of a cluster.
-const DEATHS: usize = 5;
+/// Deaths a story, unless UNDB_EVERY_DEATH or UNDB_LONG is set: each is a whole life of a cluster.
+const DEATHS: usize = 3;
 
 fn stride(writes: usize) -> usize {
     if is_every_death() { 1 } else { (writes.min(WRITES_MAX) / DEATHS).max(1) }
 }
 
 fn is_every_death() -> bool {
-    std::env::var_os("UNDB_EVERY_DEATH").is_some()
+    ["UNDB_EVERY_DEATH", "UNDB_LONG"].iter().any(|name| std::env::var_os(name).is_some())
 }
 
 #[tokio::test(start_paused = true)]

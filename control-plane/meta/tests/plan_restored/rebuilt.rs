@@ -7,6 +7,7 @@ use super::{
     bad_round, begin, begin_some_change, cluster, good_round, shards, some_store_comes_or_goes, wrong_after,
 };
 use crate::world::run::Run;
+use crate::world::seed_count;
 use rand::Rng;
 use undb_meta::cold::Backup;
 use undb_meta::plan::Observations;
@@ -366,7 +367,8 @@ fn outcome(seed: u64) -> (Option<String>, Vec<String>) {
 /// More of them: `UNDB_RESTORES=20000`.
 #[test]
 fn metadata_rebuilt_amid_splits_merges_and_moves_with_stores_missing_loses_nothing() {
-    let seeds = std::env::var("UNDB_RESTORES").ok().and_then(|n| n.parse().ok()).unwrap_or(150);
+    let seeds =
+        std::env::var("UNDB_RESTORES").ok().and_then(|n| n.parse().ok()).unwrap_or(seed_count(40, 150));
     let (mut wrong, mut kinds) = (Vec::new(), Vec::new());
     for seed in 0..seeds {
         let (found, its_kinds) = outcome(seed);

@@ -267,3 +267,8 @@ impl World {
         store.replicas.iter().map(report).collect()
     }
 }
+
+/// How many seeds a test runs: `long` if UNDB_LONG is set.
+pub fn seed_count(short: u64, long: u64) -> u64 {
+    if std::env::var_os("UNDB_LONG").is_some() { long } else { short }
+}

@@ -111,9 +111,10 @@ pub fn assert_holds(view: &View, model: &Model) {
     }
 }
 
-/// So many runs that differ, or those of `UNDB_INDEX_SEEDS=FROM..TO`.
+/// `usual` seeds with UNDB_LONG and a third of them without, or those of `UNDB_INDEX_SEEDS=FROM..TO`.
 pub fn seeds(usual: u64) -> std::ops::Range<u64> {
     let text = std::env::var("UNDB_INDEX_SEEDS").unwrap_or_default();
     let range = text.split_once("..").map(|(from, to)| (from.parse(), to.parse()));
-    if let Some((Ok(from), Ok(to))) = range { from..to } else { 0..usual }
+    let count = if std::env::var_os("UNDB_LONG").is_some() { usual } else { usual.div_ceil(3) };
+    if let Some((Ok(from), Ok(to))) = range { from..to } else { 0..count }
 }

@@ -93,3 +93,8 @@ pub fn segment_files(dir: &Path) -> Vec<PathBuf> {
     files.sort();
     files
 }
+
+/// How many seeds a test runs: `long` if UNDB_LONG is set.
+pub fn seed_count(short: u64, long: u64) -> u64 {
+    if std::env::var_os("UNDB_LONG").is_some() { long } else { short }
+}

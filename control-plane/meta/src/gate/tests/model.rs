@@ -696,7 +696,8 @@ fn search(broken: Broken, worlds: u64) -> (Option<String>, Counts) {
 
 /// More of them: `UNDB_GATE_WORLDS=20000 cargo test --release -p undb-meta no_grant_ever`.
 fn worlds() -> u64 {
-    std::env::var("UNDB_GATE_WORLDS").ok().and_then(|n| n.parse().ok()).unwrap_or(300)
+    let usual = if std::env::var_os("UNDB_LONG").is_some() { 300 } else { 100 };
+    std::env::var("UNDB_GATE_WORLDS").ok().and_then(|n| n.parse().ok()).unwrap_or(usual)
 }
 
 #[test]
@@ -704,7 +705,8 @@ fn no_grant_ever_breaks_a_quorum() {
     let (wrong, counts) = search(Broken::Nothing, worlds());
     assert_eq!(wrong, None);
     // A gate that denies everything is safe too.
-    let often = |what: &str| counts.get(what).copied().unwrap_or(0);
+    // The bounds below are for 300 worlds, so a shorter search is scaled up.
+    let often = |what: &str| counts.get(what).copied().unwrap_or(0) as u64 * 300 / worlds().min(300);
     assert!(often("granted by asking") + often("granted by hearing") > 1000, "{counts:?}");
     let all = ["granted by asking", "granted after other changes", "released", "split", "merged", "migrated"];
     assert!(all.iter().all(|what| often(what) > 100), "{counts:?}");
