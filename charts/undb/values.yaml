@@ -1,16 +1,16 @@
 # The registry of both images, for example registry.example/team. Empty: `localhost`, where `images/build --kind` loads them.
-# It has no effect on an image whose `repository` is set to something else than the default.
+# It has no effect on an image whose `repository` is set to anything other than its default.
 imageRegistry: ""
 # Pull Secrets for the operator and for every Pod that it creates, as in a Pod: [{name: my-registry}].
 # They must exist in each namespace that has a database. A resource's podTemplate can name others.
 imagePullSecrets: []
 
-# The image of all roles where a resource names none. A resource keeps the image that it began with:
-# changing it here, or upgrading this chart, restarts no store. Set spec.image to change a version.
+# The default image for resources that set none. A resource keeps the image that it started with, so changing this
+# value or upgrading the chart restarts no store. To upgrade a resource, set its spec.image.
 image:
   repository: localhost/undb
   tag: ""                        # default: the chart's appVersion
-  pullPolicy: IfNotPresent       # of the helm test's Pods
+  pullPolicy: IfNotPresent       # for the Pods of `helm test`
 
 operator:
   image:
