@@ -43,11 +43,7 @@ pub fn put_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
     };
 }
 
-/// A count and its noun: `1 row`, `2 rows`. The noun must form its plural with `s`.
-pub fn counted(count: impl std::fmt::Display, noun: &str) -> String {
-    let count = count.to_string();
-    if count == "1" { format!("1 {noun}") } else { format!("{count} {noun}s") }
-}
+pub use undb_types::counted;
 
 /// 1.5 GiB.
 pub fn size(bytes: u64) -> String {

@@ -158,7 +158,7 @@ impl Page {
             *made = Some((Instant::now(), status, text.clone()));
             (status, text)
         });
-        let broken = Bytes::from_static(b"this page could not be made; the log says why\n");
+        let broken = Bytes::from_static(b"cannot generate this page; see the log for the cause\n");
         making.await.unwrap_or((StatusCode::INTERNAL_SERVER_ERROR, broken))
     }
 }

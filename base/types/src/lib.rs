@@ -9,6 +9,7 @@ mod limit;
 mod log_id;
 mod partition;
 mod rate_limit;
+mod text;
 
 pub use id::{ReplicaId, ShardId, StoreId, TableId};
 pub use key::{
@@ -22,3 +23,4 @@ pub use limit::{
 pub use log_id::{Epoch, GroupId, LogId};
 pub use partition::{PARTITIONS, partition_of, partitions_in};
 pub use rate_limit::RateLimit;
+pub use text::counted;

@@ -16,6 +16,7 @@ use crate::State;
 use crate::apply::replicas;
 use std::collections::BTreeSet;
 use undb_proto::v1::{self, StoreState, TableState};
+use undb_types::counted;
 
 /// Why a deleted table must be kept, by the time of metadata and by what the clocks of most stores say (0:
 /// unknown); none: its time is over.
@@ -87,8 +88,9 @@ impl StoreHolds {
         match self {
             Self::Nothing => None,
             Self::Replicas(count) => Some(format!(
-                "store {store_id} still holds {count} replicas; move them to other stores first with `undb \
-                 drain store {store_id}`. `undb status` lists any replicas that metadata does not know"
+                "store {store_id} still holds {}; move its replicas to other stores first with `undb \
+                 drain store {store_id}`. `undb status` lists any replicas that metadata does not know",
+                counted(count, "replica")
             )),
             Self::Unknown => Some(format!(
                 "store {store_id} has not reported its replicas: start it, or declare it lost with `undb \

@@ -113,7 +113,7 @@ impl Engine {
         let data = self.shared.data_files().0;
         dangling.retain(|segment, _| segment.origin == Origin::Log || !data.contains_key(&segment.id));
         for (segment, count) in dangling {
-            report.problems.push(format!("{group}: {count} pointers into {segment:?}, which is not there"));
+            report.problems.push(format!("{group}: {count} pointers into {segment:?}, which is missing"));
         }
         if kept.counts != counted.counts {
             report.problems.push(format!("{group}: counts {:?}, index {:?}", kept.counts, counted.counts));

@@ -147,7 +147,8 @@ impl Manifest {
     pub fn decode(path: &Path, bytes: &[u8]) -> Result<Manifest> {
         let bad = |detail: &str| EngineError::corrupt(path.display().to_string(), detail);
         let word = |at: usize| -> Result<u32> {
-            let word = bytes.get(at..at + 4).and_then(|b| b.try_into().ok()).ok_or_else(|| bad("cut off"))?;
+            let word =
+                bytes.get(at..at + 4).and_then(|b| b.try_into().ok()).ok_or_else(|| bad("truncated"))?;
             Ok(u32::from_le_bytes(word))
         };
         if bytes.get(..8) != Some(&MAGIC[..]) {
@@ -160,7 +161,7 @@ impl Manifest {
         if found > SPLITS_FORMAT {
             return Err(EngineError::NewerFormat { path: path.into(), found, supported: SPLITS_FORMAT });
         }
-        let body = bytes.get(HEADER_LEN..).ok_or_else(|| bad("cut off"))?;
+        let body = bytes.get(HEADER_LEN..).ok_or_else(|| bad("truncated"))?;
         if body.len() != word(12)? as usize || checksum(found, &bytes[8..16], body) != word(16)? {
             return Err(bad("checksum differs"));
         }

@@ -62,7 +62,7 @@ pub fn decode_record(bytes: &Bytes) -> Result<Record> {
 
 /// The same without a look at its checksum.
 pub(crate) fn split_record(bytes: &Bytes) -> Result<Record> {
-    let short = || EngineError::corrupt("value record", format!("cut off at {} bytes", bytes.len()));
+    let short = || EngineError::corrupt("value record", format!("truncated at {} bytes", bytes.len()));
     let word = |at: usize| -> Result<u32> {
         let b: [u8; 4] = bytes.get(at..at + 4).and_then(|b| b.try_into().ok()).ok_or_else(short)?;
         Ok(u32::from_le_bytes(b))

@@ -394,7 +394,7 @@ fn read_frame(
 ) -> Result<Result<ScannedFrame, String>, LogError> {
     let (log_id, id, offset) = (segment.log_id, segment.segment, at.offset);
     let Some(bytes) = window.get(offset, FRAME_HEADER_LEN)? else {
-        return Ok(Err("frame header cut off".into()));
+        return Ok(Err("frame header truncated".into()));
     };
     let header = match FrameHeader::decode(bytes, log_id, id, offset) {
         Ok(header) => header,
@@ -408,7 +408,7 @@ fn read_frame(
         )));
     }
     if offset.checked_add(header.frame_len()).is_none_or(|end| end > limit) {
-        return Ok(Err("frame cut off".into()));
+        return Ok(Err("frame truncated".into()));
     }
     if bodies == Bodies::Read {
         // All of it, or the window would jump to the directory and back.
@@ -417,7 +417,7 @@ fn read_frame(
     let body_at = offset + FRAME_HEADER_LEN as u64;
     let directory_at = body_at + u64::from(header.body_len);
     let Some(directory) = window.get(directory_at, header.dir_len as usize)? else {
-        return Ok(Err("frame directory cut off".into()));
+        return Ok(Err("frame directory truncated".into()));
     };
     if FrameHeader::directory_crc(log_id, id, offset, directory) != header.dir_crc {
         return Ok(Err("frame directory checksum".into()));
@@ -431,7 +431,7 @@ fn read_frame(
     }
     if bodies == Bodies::Verify {
         let Some(body) = window.get(body_at, header.body_len as usize)? else {
-            return Ok(Err("frame body cut off".into()));
+            return Ok(Err("frame body truncated".into()));
         };
         if let Err(index) = verify_body(segment, body_at, &records, body) {
             return Ok(Err(format!("checksum of entry {index}")));

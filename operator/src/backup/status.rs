@@ -5,6 +5,7 @@ use crate::conditions::{Condition, time};
 use crate::driver::Event;
 use undb_crd::RunStatus;
 use undb_spec::job::Report;
+use undb_types::counted;
 
 pub(super) const PENDING: &str = "Pending";
 pub(super) const CHECKING: &str = "Checking";
@@ -53,7 +54,7 @@ fn complete(run: &mut RunStatus, report: &Report) {
     (run.tables, run.records, run.bytes) = (Some(report.tables), Some(report.records), Some(report.bytes));
     run.speed = Some(format!("{}/s", size(report.bytes.saturating_mul(1000) / took_ms)));
     run.completed_at = Some(time(report.ended_ms));
-    let has = format!("{} tables, {} records, {all}", report.tables, report.records);
+    let has = format!("{}, {}, {all}", counted(report.tables, "table"), counted(report.records, "record"));
     run.size = Some(all);
     if report.lacking_count == 0 {
         return say(run, COMPLETED, has);

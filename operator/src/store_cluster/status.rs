@@ -282,7 +282,7 @@ fn available(pass: &Pass<'_>) -> Condition {
         "Available",
         true,
         "AllShardsAvailable",
-        format!("all {} shards are available", shards.total),
+        format!("every shard is available ({} in total)", shards.total),
     )
 }
 

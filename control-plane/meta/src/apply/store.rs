@@ -20,6 +20,7 @@ use crate::destruction::is_superseded;
 use crate::rebuild::is_nameless;
 use crate::{Reject, State};
 use undb_proto::v1::{self, ErrorCode, StoreState};
+use undb_types::counted;
 
 impl State {
     pub(super) fn register_store(&mut self, op: v1::RegisterStore) -> Done {
@@ -160,7 +161,8 @@ impl State {
     fn refuse_while_listed(&self, store_id: u64) -> Result<(), Reject> {
         let count = self.replica_count(store_id);
         if count > 0 {
-            let message = format!("store {store_id} still holds {count} replicas; drain it first");
+            let message =
+                format!("store {store_id} still holds {}; drain it first", counted(count, "replica"));
             return Err(Reject::conflict(message).by(v1::Rule::LastCopy));
         }
         Ok(())

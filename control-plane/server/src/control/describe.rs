@@ -10,6 +10,7 @@ use undb_meta::plan::{Lost, View, move_step};
 use undb_proto::v1::{self, ErrorCode, Role, StoreState, TableState};
 use undb_proto::wire_error;
 use undb_spec::API_VERSION;
+use undb_types::counted;
 
 /// The objects of a kind, or the one of a name; `table` narrows shards down.
 pub(super) fn objects(view: &View<'_>, kind: Kind, name: &str, table: &str) -> Result<Vec<Value>, v1::Error> {
@@ -219,7 +220,9 @@ fn life(view: &View<'_>, store: &v1::StoreRecord) -> (&'static str, String) {
 fn draining(view: &View<'_>, store_id: u64) -> String {
     match store_counts(view, store_id) {
         (0, _) => format!("it is empty; remove it with `undb remove store {store_id}`"),
-        (replicas, leaders) => format!("{replicas} replicas and {leaders} leaders are still to move"),
+        (replicas, leaders) => {
+            format!("{} and {} are still to move", counted(replicas, "replica"), counted(leaders, "leader"))
+        }
     }
 }
 

@@ -8,6 +8,7 @@ use undb_meta::plan::{
 };
 use undb_proto::v1::{self, ErrorCode, Role, TableState};
 use undb_proto::wire_error;
+use undb_types::counted;
 
 /// Lines of one sort in an answer; the rest is counted.
 const LINES_MAX: usize = 20;
@@ -56,8 +57,10 @@ fn explain_shard(view: &View<'_>, plan: &Plan, id: u64) -> Result<Vec<String>, v
         false => format!("is not healthy: {reason}"),
     });
     lines.push(format!(
-        "wanted: {} replicas (voters) on stores of StoreCluster {}; at least {} of them available",
-        table.replication, table.store_cluster, table.min_available
+        "wanted: {} (voters) on stores of StoreCluster {}; at least {} of them available",
+        counted(table.replication, "replica"),
+        table.store_cluster,
+        table.min_available
     ));
     if let Some(found) = view.state.replica_move(id) {
         lines.push(format!(
@@ -156,7 +159,7 @@ fn explain_store(view: &View<'_>, plan: &Plan, id: u64) -> Result<Vec<String>, v
             "store {id} at {}, StoreCluster {}, zone `{}`",
             store.address, store.store_cluster, store.zone
         ),
-        format!("is {condition}{reason}; {replicas} replicas, {leaders} leaders"),
+        format!("is {condition}{reason}; {}, {}", counted(replicas, "replica"), counted(leaders, "leader")),
     ];
     lines.extend(balance_of_store(view, store));
     lines.extend(lease_line(view, id));
@@ -207,8 +210,10 @@ fn explain_table(view: &View<'_>, plan: &Plan, name: &str) -> Result<Vec<String>
         health.available, health.shards, health.under_replicated
     )];
     lines.push(format!(
-        "wanted: {} replicas of each shard on stores of StoreCluster {}, at least {} of them available",
-        table.replication, table.store_cluster, table.min_available
+        "wanted: {} of each shard on stores of StoreCluster {}, at least {} of them available",
+        counted(table.replication, "replica"),
+        table.store_cluster,
+        table.min_available
     ));
     lines.extend(super::migrations::line(view, table));
     let all: Vec<&v1::Shard> =

@@ -10,6 +10,7 @@ use undb_meta::plan::{Held, Subject};
 use undb_meta::{DEFAULT_NAME, State};
 use undb_proto::v1::{self, DisruptionKind, ErrorCode, StoreState, meta_command::Op};
 use undb_proto::wire_error;
+use undb_types::counted;
 
 /// How often a registration is made again while metadata changes under it.
 const ATTEMPTS_MAX: usize = 8;
@@ -147,7 +148,10 @@ impl Control {
             Decision::Denied(denial) => {
                 let why = match denial.refusal.is_empty() {
                     false => denial.refusal,
-                    true => format!("{} shards would be left with too few replicas", denial.blocking_count),
+                    true => format!(
+                        "{} would be left with too few replicas",
+                        counted(denial.blocking_count, "shard")
+                    ),
                 };
                 Err(again(&format!(
                     "this store is empty, but store {id} used the address {} before: {why}. If the disk is \

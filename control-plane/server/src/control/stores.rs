@@ -12,6 +12,7 @@ use undb_meta::gate::{Decision, Denial};
 use undb_meta::plan::plan_and_waits;
 use undb_proto::v1::{self, ErrorCode, StoreAction, StoreState, meta_command::Op};
 use undb_proto::wire_error;
+use undb_types::counted;
 
 type Answer = Result<v1::SetStoreResponse, v1::Error>;
 
@@ -130,9 +131,9 @@ impl Control {
         let message = match denial.refusal.is_empty() {
             false => format!("cannot remove store {id}: {}", denial.refusal),
             true => format!(
-                "cannot remove store {id}: {} shards would be left with too few replicas; bring their \
+                "cannot remove store {id}: {} would be left with too few replicas; bring their \
                  other replicas back first",
-                denial.blocking_count
+                counted(denial.blocking_count, "shard")
             ),
         };
         let blocking = denial.blocking.into_iter().map(blocking_shard).collect();
@@ -163,10 +164,16 @@ impl Control {
                 format!("store {id} is being drained, so it already gets no new replicas")
             }
             StoreAction::StoreCordon => {
-                format!("store {id} is cordoned: it keeps its {replicas} replicas and gets no new replicas")
+                format!(
+                    "store {id} is cordoned: it keeps its {} and gets no new replicas",
+                    counted(replicas, "replica")
+                )
             }
             StoreAction::StoreUncordon if before == StoreState::StoreDraining => {
-                format!("the drain of store {id} is cancelled; it keeps the {replicas} replicas that it has")
+                format!(
+                    "the drain of store {id} is cancelled; it keeps the {} that it has",
+                    counted(replicas, "replica")
+                )
             }
             StoreAction::StoreUncordon => format!("store {id} takes replicas and leaders"),
             StoreAction::StoreDrain if replicas == 0 => {
@@ -178,8 +185,9 @@ impl Control {
             StoreAction::StoreDrain => {
                 let why = if blocked.is_empty() { String::new() } else { format!("; {blocked}") };
                 format!(
-                    "store {id} is being drained: {replicas} replicas and {leaders} leaders are still to \
-                     move{why}"
+                    "store {id} is being drained: {} and {} are still to move{why}",
+                    counted(replicas, "replica"),
+                    counted(leaders, "leader")
                 )
             }
             StoreAction::StoreRemove | StoreAction::Unspecified => {

@@ -17,7 +17,7 @@ pub enum FormatError {
         known: u8,
     },
     /// Ends too early.
-    #[error("{what} is cut off at byte {at}")]
+    #[error("{what} is truncated at byte {at}")]
     Short {
         /// What was read.
         what: &'static str,

@@ -212,7 +212,7 @@ impl DataReader {
         file.advise(0..len, Advice::Random);
         let bad = |detail: &str| EngineError::corrupt(path.display().to_string(), detail);
         if len < (HEADER_LEN + TRAILER_LEN) as u64 {
-            return Err(bad("cut off"));
+            return Err(bad("truncated"));
         }
         let header = read(&*file, 0, HEADER_LEN)?;
         if header[..8] != MAGIC {
@@ -220,7 +220,7 @@ impl DataReader {
         }
         let dictionary_len = le_u32(&header, 32);
         if u64::from(dictionary_len) > len - HEADER_LEN as u64 {
-            return Err(bad("dictionary cut off"));
+            return Err(bad("dictionary truncated"));
         }
         let dictionary = read(&*file, HEADER_LEN as u64, dictionary_len as usize)?;
         if crc32c::crc32c_append(crc32c::crc32c(&header[..36]), &dictionary) != le_u32(&header, 36) {

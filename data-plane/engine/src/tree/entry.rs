@@ -256,7 +256,7 @@ pub(crate) struct Input<'a>(pub &'a [u8]);
 impl Input<'_> {
     #[cold]
     fn short() -> EngineError {
-        EngineError::corrupt("index record", "cut off")
+        EngineError::corrupt("index record", "truncated")
     }
 
     #[cold]

@@ -89,7 +89,7 @@ impl FrameHeader {
         segment: u64,
         offset: u64,
     ) -> Result<Self, &'static str> {
-        let bytes = bytes.get(..FRAME_HEADER_LEN).ok_or("frame header cut off")?;
+        let bytes = bytes.get(..FRAME_HEADER_LEN).ok_or("frame header truncated")?;
         if bytes[..4] != FRAME_MAGIC {
             return Err("no frame begins here");
         }

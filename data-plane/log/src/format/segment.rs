@@ -81,7 +81,7 @@ impl SegmentHeader {
     }
 
     fn decode_up_to(newest: u32, bytes: &[u8]) -> Result<Self, HeaderError> {
-        let bytes = bytes.get(..SEGMENT_HEADER_LEN).ok_or(HeaderError::Bad("segment header cut off"))?;
+        let bytes = bytes.get(..SEGMENT_HEADER_LEN).ok_or(HeaderError::Bad("segment header truncated"))?;
         if bytes[..8] != MAGIC {
             return Err(HeaderError::Bad("segment magic"));
         }

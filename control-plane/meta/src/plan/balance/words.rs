@@ -5,6 +5,7 @@ use crate::plan::View;
 use crate::roll_group;
 use crate::state::shard_of;
 use undb_proto::v1::{self, MoveCause};
+use undb_types::counted;
 
 /// Why a replica goes from one store to the other, with the figures of then.
 pub fn move_reason(why: &v1::MoveWhy, from: u64, to: u64) -> String {
@@ -48,13 +49,13 @@ pub fn balance_of_store(view: &View<'_>, store: &v1::StoreRecord) -> Vec<String>
         return lines;
     };
     lines.push(format!(
-        "balance: {} (mean {}), {} replicas (mean {:.1}), {} leaders (mean {:.1}), {} requests per second \
+        "balance: {} (mean {}), {} (mean {:.1}), {} (mean {:.1}), {} requests per second \
          (mean {:.0})",
         size(seen.stats.live_bytes),
         size(pool.bytes_mean as u64),
-        view.state.replica_count(id),
+        counted(view.state.replica_count(id), "replica"),
         pool.replicas_mean,
-        view.led_count(id),
+        counted(view.led_count(id), "leader"),
         means.led_mean,
         seen.stats.load_per_s,
         means.load_mean
