@@ -52,7 +52,7 @@ pub const TABLE: &str = "\
 4   the token is missing or wrong, or permission was denied
 5   the table or another object does not exist
 6   the input was rejected (YAML, a size, a type, a forbidden change); a retry will fail again
-7   a condition was not met (kv cas, kv put --if-..., remove store); nothing was changed
+7   a condition was not met (kv cas, kv put --if-..., remove store --lost); nothing was changed
 8   the write may or may not have been applied; read the record before you retry
 9   not supported yet
 10  partial success: import rejected rows, apply failed for some objects, or a backup lacks tables

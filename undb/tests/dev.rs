@@ -195,6 +195,12 @@ fn objects(dev: &Dev) {
                  spec: {replicas: 3, storage: {size: 20Gi}}\n";
     let warned = dev.run_fed(&["apply", "-f", "-", "--dry-run"], sized.as_bytes());
     assert!(warned.stderr.contains("warning:"), "{}", warned.stderr);
+    let with_table = format!(
+        "{sized}---\napiVersion: undb.io/v1alpha1\nkind: Table\nmetadata: {{name: on-sized}}\nspec: {{storeCluster: sized}}\n"
+    );
+    let dry = dev.run_fed(&["apply", "-f", "-", "--dry-run"], with_table.as_bytes());
+    assert!(dry.code == 0 && dry.text().contains("until storecluster/sized exists"), "{}", dry.stderr);
+    assert!(!dev.good(&["get", "tables"]).contains("on-sized"));
     assert!(dev.good(&["apply", "-f", examples]).contains("table/packages unchanged"));
 
     assert!(dev.good(&["get", "tables"]).contains("packages"));

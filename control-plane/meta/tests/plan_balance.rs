@@ -317,7 +317,7 @@ fn a_lease_ends_the_moves_of_its_shards_and_none_begins_until_it_is_over() {
     let said =
         balance_of_store(&cluster.view(), cluster.run.state.store(cluster.stores()[3]).expect("there"))
             .join("\n");
-    assert!(said.contains("no replicas are being moved now: disruption lease"), "{said}");
+    assert!(said.contains("no replicas are being rebalanced now: disruption lease"), "{said}");
     let shard_revision = cluster.run.state.shard(cluster.moves[0].shard_id).expect("there").revision;
     let late = cluster.run.try_apply(Op::Balance(v1::Balance { shard_revision, ..cluster.moves[0] }));
     assert!(late.expect_err("decided just before").message.contains("is paused during disruption lease"));

@@ -498,7 +498,7 @@ mod tests {
         let removed = refused(ErrorCode::Fenced).expect("it never serves again").to_string();
         assert_eq!(
             removed,
-            "store 3 was removed from the cluster permanently: move /d away to start as an empty store"
+            "store 3 was removed from the cluster permanently: to start a new store here, delete or rename the directory /d"
         );
         assert!(matches!(refused(ErrorCode::AlreadyExists), Some(StoreError::Refused(_))));
         assert!(refused(ErrorCode::Unavailable).is_none());

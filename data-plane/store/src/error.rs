@@ -33,8 +33,8 @@ pub enum StoreError {
     #[error("encryption: {} {problem}", path.display())]
     WrongKey { path: PathBuf, problem: String },
     /// Another store took this one's place; it must never serve again.
-    #[error("{} was removed from the cluster permanently{detail}: move {} away to start as an empty \
-             store", named(*store_id), path.display())]
+    #[error("{} was removed from the cluster permanently{detail}: to start a new store here, delete or \
+             rename the directory {}", named(*store_id), path.display())]
     Removed { store_id: u64, detail: String, path: PathBuf },
     /// Cluster control refused the registration.
     #[error("cluster control refused this store: {0}")]

@@ -43,7 +43,7 @@ pub enum Error {
     /// It was cut off, or still runs.
     #[error(
         "backup {id} is incomplete: it was interrupted, or is still running. Continue it with `undb backup \
-         create PLACE --resume {id}`"
+         create LOCATION --resume {id}`"
     )]
     Unfinished {
         /// Of the backup.

@@ -35,7 +35,7 @@ impl Place {
         let Some((scheme, rest)) = name.split_once("://") else {
             check_is_no_url(name)?;
             if !std::path::Path::new(name).is_dir() {
-                return Err(Error::NotFound(format!("{name} is not a directory")));
+                return Err(Error::NotFound(format!("{name} does not exist, or is not a directory")));
             }
             let directory = LocalFileSystem::new_with_prefix(name).map_err(|error| refused(&error))?;
             return Ok(Place::of(Arc::new(directory.with_fsync(true).with_automatic_cleanup(true)), name));

@@ -5,6 +5,7 @@ use crate::bytes_text::counted;
 use crate::connect::Connect;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -67,10 +68,18 @@ pub async fn run(args: Args) -> Outcome {
     let mut failed: Vec<Failure> = Vec::new();
     let mut tables = Vec::new();
     let total = objects.len();
+    let mut not_yet_created: HashSet<String> = HashSet::new();
     for (file, Parsed { object, warnings, line }) in objects {
         let name = format!("{}/{}", object.kind().to_lowercase(), object.name());
         for warning in &warnings {
             output::note(format_args!("warning: {}:{line}: {name}: {warning}", file.display()));
+        }
+        if let Some(needed) = references(&object).iter().find(|needed| not_yet_created.contains(*needed)) {
+            output::line(format!(
+                "{name} is valid, but cannot be checked against the cluster until {needed} exists (dry run)"
+            ))?;
+            not_yet_created.insert(name);
+            continue;
         }
         match admin.apply(object.to_json(), args.dry_run).await {
             Ok(done) => {
@@ -78,6 +87,9 @@ pub async fn run(args: Args) -> Outcome {
                 new_warnings.for_each(|w| output::note(format_args!("warning: {name}: {w}")));
                 let dry = if args.dry_run { " (dry run)" } else { "" };
                 output::line(format!("{name} {}{dry}", done.result))?;
+                if args.dry_run && done.result == "created" {
+                    not_yet_created.insert(name);
+                }
                 if matches!(object, Object::Table(_)) {
                     tables.push(object.name().to_owned());
                 }
@@ -111,6 +123,18 @@ pub async fn run(args: Args) -> Outcome {
             Exit::Partial,
             format!("{} of {total} objects could not be applied", failed.len()),
         )),
+    }
+}
+
+/// The objects that must exist before this one is applied, as `kind/name`.
+fn references(object: &Object) -> Vec<String> {
+    match object {
+        Object::Table(table) => vec![format!("storecluster/{}", table.spec.store_cluster)],
+        Object::AccessPolicy(policy) => vec![format!("tenant/{}", policy.spec.tenant)],
+        Object::TableMigration(migration) => {
+            vec![format!("table/{}", migration.spec.table), format!("storecluster/{}", migration.spec.to)]
+        }
+        Object::StoreCluster(_) | Object::Tenant(_) | Object::RouterGroup(_) => Vec::new(),
     }
 }
 

@@ -23,7 +23,7 @@ Restarting the store cancels it.";
 
 const POLL: Duration = Duration::from_millis(250);
 
-/// Compact a store's index into one sorted run
+/// Compact a store's index, to speed up reads after a large import or delete
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {

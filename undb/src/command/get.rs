@@ -72,7 +72,7 @@ impl Kind {
             "migration" | "migrations" | "tablemigration" | "tablemigrations" => Ok(Self::Migrations),
             _ => Err(Failure::usage(format!(
                 "`{text}` is not a kind of object; use tables, stores, shards or another kind listed by \
-                 `undb help get`"
+                 `undb help get`. To read a record, use `undb kv get KEY`"
             ))),
         }
     }

@@ -17,7 +17,7 @@ Examples:
   undb key new keys                      create the key file, or add a new first key to it
   undb dev --encryption-key-file keys
   undb key show keys ./undb-data         list the file's keys and the key that each directory needs
-  undb backup list PLACE                 show the key that each backup needs
+  undb backup list LOCATION              show the key that each backup needs
 
 Stores and metadata members switch to a new first key within seconds. Delete an old key's line only
 when no store, member, backup or disk snapshot needs it. Data encrypted with a lost key cannot be

@@ -12,7 +12,8 @@ Examples:
   undb remove store 3 --lost   its process and disk are lost: rebuild its replicas on other stores.
                                Refused if a shard would be left with too few replicas
 
-Exit code 7: the removal was refused and nothing was changed.";
+A refusal changes nothing. It has exit code 7 if a shard would be left with too few replicas, and
+exit code 6 for any other reason, such as replicas that have not been drained.";
 
 /// Permanently remove a store from the cluster
 #[derive(Debug, clap::Args)]

@@ -9,7 +9,7 @@ pub fn store_id(command: &str, words: &[String]) -> Outcome<u64> {
     let usage = || {
         let given = words.join(" ");
         Failure::usage(format!(
-            "`{given}` is not a store; use `undb {command} store N`. `undb get stores` lists the store IDs"
+            "expected the word `store` and an ID, as in `undb {command} store 3`, not `{given}`; `undb get stores` lists the IDs"
         ))
     };
     let (kind, number) = match words {

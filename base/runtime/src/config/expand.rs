@@ -125,7 +125,7 @@ fn value_of(inner: &str, lookup: &impl Fn(&str) -> Option<String>) -> Result<Str
     }
     let value = lookup(name).ok_or_else(|| {
         format!(
-            "the environment variable {name} is not set; set it, or write $${{ for the literal characters"
+            "the environment variable {name} is not set; set it before you start the process, or write $${{ if this is not a variable"
         )
     })?;
     let Some(plus) = plus else { return Ok(value) };

@@ -144,8 +144,10 @@ impl State {
             if self.deleted_table(&op.name).is_none() {
                 return unchanged(table_result(live));
             }
-            let message =
-                format!("a table {} already exists; delete it before restoring the deleted table", op.name);
+            let message = format!(
+                "table {} already exists; undelete needs the name to be free, and brings back only the table that was deleted last",
+                op.name
+            );
             return Err(Reject::new(ErrorCode::AlreadyExists, message));
         }
         let known = self.deleted_table(&op.name).cloned().ok_or_else(|| not_found(&op.name))?;

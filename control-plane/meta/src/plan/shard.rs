@@ -345,7 +345,11 @@ impl<'a> Planner<'a> {
             }
             Choice::Short(..) => {
                 self.note_short_of_spare(table, reason);
-                self.wait(id, from, format!("{reason}; there is no other store that can take its replica"));
+                self.wait(
+                    id,
+                    from,
+                    format!("{reason}; there is no other store that can take its replica, so add a store"),
+                );
             }
         }
     }

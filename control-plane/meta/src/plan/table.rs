@@ -19,7 +19,7 @@ impl Planner<'_> {
 
     pub(super) fn note_short_of_spare(&mut self, table: &v1::TableRecord, reason: &str) {
         let condition = format!(
-            "InsufficientStores: {reason}, and store cluster {} has no other store to take its replicas",
+            "InsufficientStores: {reason}, and store cluster {} has no other store that can take its replicas (a store holds at most one replica of a shard)",
             table.store_cluster
         );
         self.plan.short.insert(table.table_id, condition);

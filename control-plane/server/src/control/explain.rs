@@ -154,11 +154,9 @@ fn explain_store(view: &View<'_>, plan: &Plan, id: u64) -> Result<Vec<String>, v
     let (condition, reason) = store_condition(view, store);
     let (replicas, leaders) = store_counts(view, id);
     let reason = if reason.is_empty() { reason } else { format!(": {reason}") };
+    let zone = if store.zone.is_empty() { "no zone".to_owned() } else { format!("zone `{}`", store.zone) };
     let mut lines = vec![
-        format!(
-            "store {id} at {}, StoreCluster {}, zone `{}`",
-            store.address, store.store_cluster, store.zone
-        ),
+        format!("store {id} at {}, StoreCluster {}, {zone}", store.address, store.store_cluster),
         format!("is {condition}{reason}; {}, {}", counted(replicas, "replica"), counted(leaders, "leader")),
     ];
     lines.extend(balance_of_store(view, store));

@@ -31,7 +31,7 @@ pub(super) fn carried_over(known: &v1::TableRecord, wanted: &Table) -> Table {
 
 pub(super) fn words(backup: &str) -> String {
     format!(
-        "backup {backup} is not fully restored; if no restore is running, continue with `undb restore PLACE \
+        "backup {backup} is not fully restored; if no restore is running, continue with `undb restore LOCATION \
          {backup} --resume`"
     )
 }

@@ -17,7 +17,8 @@ use undb_types::{KeyRange, decode_key};
 /// Under way at once: each has a condition, and so is a request of its own.
 const PUTS_MAX: usize = 256;
 const HAS_RECORDS: &str = "has records, and a restore overwrites nothing. Restore under another name with \
-                           --as or, if an earlier restore of this backup was interrupted, add --resume";
+                           --as, or delete the table first. To continue an interrupted restore of this backup, \
+                           add --resume";
 const HAS_OTHERS: &str = "has records that are not from this backup; they are kept, and the table is NOT \
                           fully restored. Restore under another name with --as, and do not write to that \
                           table until the restore has finished";

@@ -158,7 +158,7 @@ impl Restoring<'_> {
             self.pacer.patiently(|| target::try_out(self.client, &object)).await?;
             return Ok(Plan { done, object, found: None });
         };
-        self.pacer.say(format!("table {} exists, and keeps its spec", table.name()));
+        self.pacer.say(format!("table {} already exists; its spec stays unchanged", table.name()));
         let found = self.look_at(table, &object, done).await?;
         Ok(Plan { done, object, found: Some(found) })
     }

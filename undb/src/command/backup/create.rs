@@ -26,6 +26,7 @@ Each backup can be restored or deleted independently. It is encrypted only if yo
 #[command(after_help = EXAMPLES, group = clap::ArgGroup::new("what").required(true))]
 pub struct Args {
     /// Backup location: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX
+    #[arg(value_name = "LOCATION")]
     place: String,
     /// Table to back up; may be repeated
     #[arg(long, value_name = "NAME", group = "what")]

@@ -19,6 +19,7 @@ Pruning is safe while backups run. It keeps unfinished backups; use `undb backup
 #[command(after_help = EXAMPLES, group = clap::ArgGroup::new("policy").required(true).multiple(true))]
 pub struct PruneArgs {
     /// Backup location: a directory or an object store URL
+    #[arg(value_name = "LOCATION")]
     place: String,
     /// Keep the newest N backups
     #[arg(long, value_name = "N", group = "policy")]
@@ -43,6 +44,7 @@ pub struct PruneArgs {
 #[derive(Debug, clap::Args)]
 pub struct DeleteArgs {
     /// Backup location: a directory or an object store URL
+    #[arg(value_name = "LOCATION")]
     place: String,
     /// Backups to delete; they may be unfinished or corrupt
     #[arg(value_name = "ID", required = true)]

@@ -17,6 +17,7 @@ const NAMED_MAX: usize = 4;
 #[derive(Debug, clap::Args)]
 pub struct ListArgs {
     /// Backup location: a directory or an object store URL
+    #[arg(value_name = "LOCATION")]
     place: String,
     /// Print one JSON object per line, with all table names
     #[arg(long)]
@@ -29,6 +30,7 @@ pub struct ListArgs {
 #[derive(Debug, clap::Args)]
 pub struct VerifyArgs {
     /// Backup location: a directory or an object store URL
+    #[arg(value_name = "LOCATION")]
     place: String,
     /// Backups to verify [default: all finished backups]
     #[arg(value_name = "ID")]

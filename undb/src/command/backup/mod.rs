@@ -24,7 +24,7 @@ Examples:
   undb backup prune /mnt/backups --keep-last 3 --keep-daily 14
   undb restore /mnt/backups ID --table orders --as orders-before
 
-PLACE is the backup location: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
+LOCATION is a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
 az://CONTAINER/PREFIX. Object stores are configured by environment variables: AWS_ACCESS_KEY_ID,
 AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT, AWS_ALLOW_HTTP; GOOGLE_SERVICE_ACCOUNT;
 AZURE_STORAGE_ACCOUNT_NAME and others. Profiles in ~/.aws are not read. Set SSL_CERT_FILE to trust

@@ -26,8 +26,10 @@ Records keep their expiry times and get new versions.";
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Backup location: a directory or an object store URL
+    #[arg(value_name = "LOCATION")]
     place: String,
     /// Backup ID, or `latest` for the newest finished backup
+    #[arg(value_name = "ID|latest")]
     id: String,
     /// Restore only this table; may be repeated
     #[arg(long, value_name = "NAME")]

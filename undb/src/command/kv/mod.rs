@@ -35,6 +35,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
+    #[command(alias = "set")]
     Put(put::Args),
     Get(get::Args),
     Del(del::Args),

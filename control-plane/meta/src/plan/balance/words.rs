@@ -72,7 +72,7 @@ pub fn balance_of_store(view: &View<'_>, store: &v1::StoreRecord) -> Vec<String>
         view.why_replicas_stay()
             .or_else(lease)
             .or_else(left_out)
-            .map(|why| format!("balance: no replicas are being moved now: {why}")),
+            .map(|why| format!("balance: no replicas are being rebalanced now: {why}")),
     );
     for found in view.state.replica_moves().filter(|m| [m.from_store_id, m.to_store_id].contains(&id)) {
         let (shard_id, from, to) = (found.shard_id, found.from_store_id, found.to_store_id);
