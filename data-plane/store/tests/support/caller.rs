@@ -138,7 +138,11 @@ impl Caller {
             let error = match self.attempt(store, header, op.clone()).await {
                 Some(Ok(answer)) => return Ok(answer),
                 Some(Err(error)) => error,
-                None => undb_proto::wire_error(ErrorCode::Ambiguous, "the connection broke"),
+                None => {
+                    // The store may be down. The caller's next write must not ask it again.
+                    self.guess_the_store_after(store);
+                    undb_proto::wire_error(ErrorCode::Ambiguous, "the connection broke")
+                }
             };
             let unknown = matches!(error.code(), ErrorCode::Ambiguous | ErrorCode::DeadlineExceeded);
             if unknown && !read && id.is_none() {
@@ -151,10 +155,7 @@ impl Caller {
                 ErrorCode::NotLeader
                 | ErrorCode::Unavailable
                 | ErrorCode::Ambiguous
-                | ErrorCode::ShardNotFound => {
-                    let stores = self.inner.control.state.lock().stores.len() as u64;
-                    self.inner.guess.store(store % stores + 1, Ordering::Relaxed);
-                }
+                | ErrorCode::ShardNotFound => self.guess_the_store_after(store),
                 // This store has not heard yet of what the caller knows.
                 ErrorCode::EpochNotMatch if self.is_ahead_of(&error) => {}
                 ErrorCode::ServerBusy
@@ -165,6 +166,11 @@ impl Caller {
             }
             self.inner.control.next_heartbeat().await;
         }
+    }
+
+    fn guess_the_store_after(&self, store: u64) {
+        let stores = self.inner.control.state.lock().stores.len() as u64;
+        self.inner.guess.store(store % stores + 1, Ordering::Relaxed);
     }
 
     fn is_ahead_of(&self, error: &v1::Error) -> bool {
