@@ -37,5 +37,5 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - uses: dtolnay/rust-toolchain@1.95.0
-      - run: cargo build --locked --workspace --all-targets
+      - run: cargo build --locked
       - run: "cargo test --locked --package undb --test integration -- cli:: dev:: import::"

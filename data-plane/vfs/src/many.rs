@@ -21,6 +21,7 @@ pub struct Part<'a> {
 
 /// Where the kernel finds such bytes.
 #[derive(Clone, Copy, Debug)]
+#[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only io_uring reads use it"))]
 pub struct Located<'a> {
     pub(crate) descriptor: BorrowedFd<'a>,
     pub(crate) offset: u64,
@@ -33,6 +34,7 @@ pub struct Located<'a> {
 /// Gives `each` the number of every part and what [`File::read_exact_at`] would give, in any order, while the disk reads others.
 /// Nobody may cut these bytes off their files meanwhile.
 pub fn read_many(parts: &[Part<'_>], mut each: impl FnMut(usize, io::Result<Bytes>)) {
+    #[cfg_attr(not(target_os = "linux"), allow(unused_mut))]
     let mut is_read = vec![false; parts.len()];
     #[cfg(target_os = "linux")]
     if parts.len() > 1 {

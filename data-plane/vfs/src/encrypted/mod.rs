@@ -31,6 +31,7 @@ use file::{EncryptedFile, Node};
 pub(crate) use header::HeaderDamaged;
 use header::{Header, Salt};
 pub use keys::{DataKeys, KeyError, KeyId, MasterKeys, WrappedKeys};
+#[cfg_attr(not(target_os = "linux"), allow(unused_imports, reason = "only io_uring reads use BLOCK"))]
 pub(crate) use xts::{BLOCK, Xts};
 
 /// Encrypts all files of another file system. Clones share everything.
