@@ -25,6 +25,8 @@ const SECONDS_BUCKETS: [f64; 16] =
     [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 const BYTES_BUCKETS: [f64; 8] =
     [256.0, 1024.0, 4096.0, 16_384.0, 65_536.0, 262_144.0, 1_048_576.0, 16_777_216.0];
+/// For every other histogram. Without buckets, the exporter would publish it as a summary.
+const COUNT_BUCKETS: [f64; 9] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 256.0, 1024.0];
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// Long, and scraped every few seconds at most.
 const METRICS_FRESH_FOR: Duration = Duration::from_secs(1);
@@ -43,6 +45,7 @@ fn install() -> PrometheusHandle {
     let builder = PrometheusBuilder::new()
         .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &SECONDS_BUCKETS)
         .and_then(|b| b.set_buckets_for_metric(Matcher::Suffix("_bytes".into()), &BYTES_BUCKETS))
+        .and_then(|b| b.set_buckets(&COUNT_BUCKETS))
         .expect("the buckets are not empty");
     let recorder = builder.build_recorder();
     let handle = recorder.handle();
@@ -216,6 +219,19 @@ mod tests {
     use super::*;
     use std::sync::atomic::{AtomicU32, Ordering};
     use tower::ServiceExt;
+
+    #[test]
+    fn every_histogram_has_buckets_for_its_unit() {
+        let handle = install_metrics();
+        for (name, bound) in
+            [("test_batch_commands", "64"), ("test_call_seconds", "0.25"), ("test_call_bytes", "4096")]
+        {
+            metrics::histogram!(name).record(1.0);
+            let page = handle.render();
+            assert!(page.contains(&format!("# TYPE {name} histogram")), "{page}");
+            assert!(page.contains(&format!("{name}_bucket{{le=\"{bound}\"}}")), "{page}");
+        }
+    }
 
     async fn ask(router: &Router, path: &str) -> (StatusCode, String) {
         let request = axum::http::Request::get(path).body(axum::body::Body::empty()).expect("request");
