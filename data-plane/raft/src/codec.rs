@@ -12,7 +12,7 @@ use crate::kinds::{
 use bytes::{BufMut, Bytes, BytesMut};
 use openraft::EntryPayload;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
 use openraft::raft::{TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse};
 use prost::Message;
@@ -161,6 +161,9 @@ struct WireVoteRequest {
     last: Option<WireLogId>,
     #[prost(bool, tag = "3")]
     transfer: bool,
+    /// The leader that transferred its leadership. Older releases neither send nor read it.
+    #[prost(message, optional, tag = "4")]
+    transfer_from: Option<WireVote>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -380,28 +383,65 @@ pub(crate) fn decode_append(bytes: Bytes) -> Result<AppendEntriesRequest<Kinds>,
     Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit: wire.commit.map(log_id_in) })
 }
 
-pub(crate) fn encode_append_reply(reply: &AppendEntriesResponse<Kinds>) -> Bytes {
+/// A follower's answer to an append request, without the log ids that the request already names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AppendReply {
+    Success,
+    /// Only the entries up to this one were accepted.
+    PartialSuccess(Option<LogId>),
+    Conflict,
+    HigherVote(Vote),
+}
+
+impl AppendReply {
+    /// Converts openraft's result for a request that ends at `last`.
+    pub fn of(result: AppendResult<Kinds>, last: Option<LogId>) -> Self {
+        match result {
+            Ok(matched) if matched == last => Self::Success,
+            Ok(matched) => Self::PartialSuccess(matched),
+            Err(AppendError::Conflict { log_id: _, hint: _ }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
+        }
+    }
+
+    /// Returns openraft's result for a request with the entries after `prev` up to `last`.
+    pub fn into_result(
+        self,
+        prev: Option<LogId>,
+        last: Option<LogId>,
+    ) -> Result<AppendResult<Kinds>, CodecError> {
+        Ok(match (self, prev) {
+            (Self::Success, _) => Ok(last),
+            (Self::PartialSuccess(matched), _) => Ok(matched.min(last)),
+            (Self::Conflict, Some(log_id)) => Err(AppendError::Conflict { log_id, hint: None }),
+            (Self::Conflict, None) => {
+                return Err(malformed("append reply", "it reports a conflict before the first entry"));
+            }
+            (Self::HigherVote(vote), _) => Err(AppendError::HigherVote(vote)),
+        })
+    }
+}
+
+pub(crate) fn encode_append_reply(reply: &AppendReply) -> Bytes {
     let none = WireAppendReply::default();
     seal(&match reply {
-        AppendEntriesResponse::Success => WireAppendReply { outcome: 1, ..none },
-        AppendEntriesResponse::PartialSuccess(matched) => {
+        AppendReply::Success => WireAppendReply { outcome: 1, ..none },
+        AppendReply::PartialSuccess(matched) => {
             WireAppendReply { outcome: 2, matched: matched.as_ref().map(log_id_out), ..none }
         }
-        AppendEntriesResponse::Conflict => WireAppendReply { outcome: 3, ..none },
-        AppendEntriesResponse::HigherVote(vote) => {
-            WireAppendReply { outcome: 4, vote: Some(vote_out(vote)), ..none }
-        }
+        AppendReply::Conflict => WireAppendReply { outcome: 3, ..none },
+        AppendReply::HigherVote(vote) => WireAppendReply { outcome: 4, vote: Some(vote_out(vote)), ..none },
     })
 }
 
-pub(crate) fn decode_append_reply(bytes: Bytes) -> Result<AppendEntriesResponse<Kinds>, CodecError> {
+pub(crate) fn decode_append_reply(bytes: Bytes) -> Result<AppendReply, CodecError> {
     const WHAT: &str = "append reply";
     let wire: WireAppendReply = unseal(WHAT, bytes)?;
     Ok(match wire.outcome {
-        1 => AppendEntriesResponse::Success,
-        2 => AppendEntriesResponse::PartialSuccess(wire.matched.map(log_id_in)),
-        3 => AppendEntriesResponse::Conflict,
-        4 => AppendEntriesResponse::HigherVote(vote_in(WHAT, wire.vote)?),
+        1 => AppendReply::Success,
+        2 => AppendReply::PartialSuccess(wire.matched.map(log_id_in)),
+        3 => AppendReply::Conflict,
+        4 => AppendReply::HigherVote(vote_in(WHAT, wire.vote)?),
         other => return Err(malformed(WHAT, format!("outcome {other} is not known"))),
     })
 }
@@ -410,15 +450,22 @@ pub(crate) fn encode_vote_request(request: &VoteRequest<Kinds>) -> Bytes {
     seal(&WireVoteRequest {
         vote: Some(vote_out(&request.vote)),
         last: request.last_log_id.as_ref().map(log_id_out),
-        transfer: request.leadership_transfer,
+        transfer: request.leadership_transfer_from.is_some(),
+        transfer_from: request.leadership_transfer_from.as_ref().map(vote_out),
     })
 }
 
-pub(crate) fn decode_vote_request(bytes: Bytes) -> Result<VoteRequest<Kinds>, CodecError> {
+/// `own` is the receiver's vote. An older release marks a leadership transfer without naming the leader, who is always of the
+/// term before the candidate's.
+pub(crate) fn decode_vote_request(bytes: Bytes, own: Vote) -> Result<VoteRequest<Kinds>, CodecError> {
     const WHAT: &str = "vote request";
     let wire: WireVoteRequest = unseal(WHAT, bytes)?;
-    let mut request = VoteRequest::new(vote_in(WHAT, wire.vote)?, wire.last.map(log_id_in));
-    request.leadership_transfer = wire.transfer;
+    let mut request = VoteRequest::<Kinds>::new(vote_in(WHAT, wire.vote)?, wire.last.map(log_id_in));
+    let is_next_term = own.leader_id().term.checked_add(1) == Some(request.vote.leader_id().term);
+    request.leadership_transfer_from = match wire.transfer_from {
+        Some(from) => Some(vote_in(WHAT, Some(from))?),
+        None => (wire.transfer && is_next_term).then_some(own),
+    };
     Ok(request)
 }
 

@@ -111,6 +111,7 @@ pub(crate) fn raft_config(cluster_id: &str, timing: &Timing) -> Result<Config, R
         // Heartbeats and elections are timed by `pulse`. So the next two say only how long their answers are waited for, and
         // that is long: a store that is overloaded must not throw away the answers that it has worked for.
         enable_tick: false,
+        enable_elect: false,
         heartbeat_interval: election_max / 2,
         election_timeout_min: election_max - 1,
         election_timeout_max: election_max,
@@ -128,7 +129,7 @@ pub(crate) fn raft_config(cluster_id: &str, timing: &Timing) -> Result<Config, R
         max_in_snapshot_log_to_keep: u64::MAX,
         max_payload_entries: 512,
         install_snapshot_timeout: 3_600_000,
-        backoff: "50ms 100ms ...1s".to_owned(),
+        backoff: Some("50ms 100ms ...1s".to_owned()),
         ..Config::default()
     };
     config.validate().map_err(|e| RaftError::Refused(format!("timing: {e}")))

@@ -75,6 +75,9 @@ impl Group {
                 Err(openraft::errors::RaftError::APIError(InitializeError::NotInMembers(e))) => {
                     Err(RaftError::Refused(format!("replica {} is not among the first voters", e.node_id)))
                 }
+                Err(openraft::errors::RaftError::APIError(InitializeError::InvalidMembership(e))) => {
+                    Err(RaftError::Refused(e.to_string()))
+                }
                 Err(openraft::errors::RaftError::Fatal(e)) => Err(self.stopped(&e)),
             }
         })
@@ -258,7 +261,7 @@ impl Group {
     }
 
     pub(crate) async fn stop(&self) {
-        if let Err(error) = self.inner.raft.shutdown().await {
+        if let Err(error) = self.inner.raft.try_shutdown().await {
             tracing::warn!(group = %self.inner.id, %error, "group did not shut down cleanly");
         }
     }

@@ -266,7 +266,7 @@ impl Host {
             Ok(until) => until,
             Err(error) => {
                 // The group is not kept, and openraft must not run on its log a second time.
-                let _ = raft.shutdown().await;
+                let _ = raft.try_shutdown().await;
                 return Err(error);
             }
         };

@@ -68,7 +68,8 @@ pub struct PeerStatus {
     pub store: u64,
     /// Its log is known to agree with the leader's up to here.
     pub matched: Option<u64>,
-    /// Since it last answered, or its store for it while the group slept; `None`: never.
+    /// Since it last answered, or its store for it while the group slept; `None`: never. While it has entries to sync,
+    /// answers to heartbeats do not count.
     pub ack_age: Option<Duration>,
     /// The group sleeps and this replica has everything: `ack_age` is that of its store in `Host::pairs`, and follows it.
     pub is_asleep: bool,
@@ -98,7 +99,8 @@ pub(crate) fn now(watch: &Receiver<Metrics>, pulse: &Pulse) -> GroupStatus {
     for peer in &mut status.peers {
         let Some(seen) = view.peers.iter().find(|seen| seen.replica == peer.replica) else { continue };
         let vouched = memory.vouched_until(view.id, seen);
-        peer.ack_age = younger(peer.ack_age, vouched);
+        let stalled = memory.stalls.since(peer.replica, view.id, peer.matched).map(|at| at.elapsed());
+        peer.ack_age = younger(peer.ack_age, vouched).map(|age| age.max(stalled.unwrap_or_default()));
         peer.is_asleep = status.is_asleep && seen.has_all && vouched.is_some();
     }
     status

@@ -2,6 +2,8 @@
 
 #[path = "disk/laggards.rs"]
 mod laggards;
+#[path = "disk/stalls.rs"]
+mod stalls;
 #[path = "disk/votes.rs"]
 mod votes;
 

@@ -28,13 +28,19 @@ fn append() -> AppendEntriesRequest<Kinds> {
     }
 }
 
+/// The vote request with which the first two releases follow a leadership transfer.
+fn older_transfer_vote() -> Bytes {
+    let (vote, last) = (Some(vote_out(&Vote::new(4, 3))), Some(log_id_out(&id(3, 2, 9))));
+    seal(&WireVoteRequest { vote, last, transfer: true, transfer_from: None })
+}
+
 /// Every encoding of this version, by name.
 fn samples() -> Vec<(&'static str, Bytes)> {
     let stored = StoredMembership::new(Some(id(3, 2, 9)), joint());
     let mut vote = VoteRequest::new(Vote::new(4, 3), Some(id(3, 2, 9)));
-    vote.leadership_transfer = true;
+    vote.leadership_transfer_from = Some(Vote::new_committed(3, 2));
     let meta = SnapshotMeta { last_log_id: Some(id(3, 2, 9)), last_membership: stored.clone() };
-    let higher = AppendEntriesResponse::HigherVote(Vote::new_committed(9, 1));
+    let higher = AppendReply::HigherVote(Vote::new_committed(9, 1));
     let changed =
         TransferLeaderError::VoteChanged { expected: Vote::new_committed(3, 2), actual: Vote::new(5, 1) };
     vec![
@@ -42,15 +48,16 @@ fn samples() -> Vec<(&'static str, Bytes)> {
         ("membership", encode_membership(&stored)),
         ("membership entry", encode_payload(&append().entries[2]).1),
         ("append", encode_append(&append())),
-        ("append success", encode_append_reply(&AppendEntriesResponse::Success)),
-        ("append conflict", encode_append_reply(&AppendEntriesResponse::Conflict)),
+        ("append success", encode_append_reply(&AppendReply::Success)),
+        ("append conflict", encode_append_reply(&AppendReply::Conflict)),
         ("append higher vote", encode_append_reply(&higher)),
-        ("vote request", encode_vote_request(&vote)),
+        ("vote request", older_transfer_vote()),
         ("vote reply", encode_vote_reply(&VoteResponse::new(Vote::new(4, 3), Some(id(3, 2, 9)), true))),
         ("transfer", encode_transfer(&TransferLeaderRequest::new(Vote::new_committed(3, 2), 40, None))),
         ("transfer accepted", encode_transfer_reply(&Ok(()))),
         ("transfer refused", encode_transfer_reply(&Err(changed))),
         ("snapshot header", encode_snapshot_meta(&meta)),
+        ("vote request that names the leader", encode_vote_request(&vote)),
     ]
 }
 
@@ -77,7 +84,7 @@ fn requests_decode_to_what_was_encoded() {
     );
     assert_eq!(sent.entries, got.entries);
     let vote = VoteRequest::new(Vote::new(4, 3), None);
-    assert_eq!(decode_vote_request(encode_vote_request(&vote)).expect("decodes"), vote);
+    assert_eq!(decode_vote_request(encode_vote_request(&vote), Vote::new(3, 2)).expect("decodes"), vote);
     let transfer = TransferLeaderRequest::new(Vote::new_committed(3, 2), 40, Some(id(3, 2, 9)));
     assert_eq!(decode_transfer(encode_transfer(&transfer)).expect("decodes"), transfer);
     let stored = StoredMembership::new(Some(id(3, 2, 9)), joint());
@@ -90,10 +97,10 @@ fn requests_decode_to_what_was_encoded() {
 #[test]
 fn replies_decode_to_what_was_encoded() {
     for reply in [
-        AppendEntriesResponse::Success,
-        AppendEntriesResponse::PartialSuccess(Some(id(1, 1, 1))),
-        AppendEntriesResponse::Conflict,
-        AppendEntriesResponse::HigherVote(Vote::new(7, 1)),
+        AppendReply::Success,
+        AppendReply::PartialSuccess(Some(id(1, 1, 1))),
+        AppendReply::Conflict,
+        AppendReply::HigherVote(Vote::new(7, 1)),
     ] {
         assert_eq!(decode_append_reply(encode_append_reply(&reply)).expect("decodes"), reply);
     }
@@ -103,6 +110,28 @@ fn replies_decode_to_what_was_encoded() {
     for reply in [Ok(()), Err(flushed)] {
         assert_eq!(decode_transfer_reply(encode_transfer_reply(&reply)).expect("decodes"), reply);
     }
+}
+
+#[test]
+fn a_leadership_transfer_overrides_only_the_lease_of_the_leader_that_began_it() {
+    let (leader, newer) = (Vote::new_committed(3, 2), Vote::new_committed(4, 1));
+    let from = |bytes, own| decode_vote_request(bytes, own).expect("decodes").leadership_transfer_from;
+    assert_eq!(from(older_transfer_vote(), leader), Some(leader));
+    assert_eq!(from(older_transfer_vote(), newer), None);
+    let mut request = VoteRequest::new(Vote::new(4, 3), Some(id(3, 2, 9)));
+    request.leadership_transfer_from = Some(leader);
+    let bytes = encode_vote_request(&request);
+    assert!(bytes.starts_with(&older_transfer_vote()), "older releases read the fields that they know");
+    assert_eq!(from(bytes, newer), Some(leader));
+}
+
+#[test]
+fn an_append_reply_never_acknowledges_more_than_was_sent() {
+    let (prev, last) = (Some(id(1, 1, 4)), Some(id(1, 1, 6)));
+    assert_eq!(AppendReply::of(Ok(last), last).into_result(prev, last), Ok(Ok(last)));
+    assert_eq!(AppendReply::of(Ok(prev), last).into_result(prev, last), Ok(Ok(prev)));
+    assert_eq!(AppendReply::PartialSuccess(Some(id(1, 1, 9))).into_result(prev, last), Ok(Ok(last)));
+    assert!(AppendReply::Conflict.into_result(None, last).is_err());
 }
 
 #[test]
@@ -127,7 +156,7 @@ proptest::proptest! {
             let _ = decode_membership(bytes.clone());
             let _ = decode_append(bytes.clone());
             let _ = decode_append_reply(bytes.clone());
-            let _ = decode_vote_request(bytes.clone());
+            let _ = decode_vote_request(bytes.clone(), Vote::new(u64::MAX, 1));
             let _ = decode_vote_reply(bytes.clone());
             let _ = decode_transfer(bytes.clone());
             let _ = decode_transfer_reply(bytes.clone());

@@ -106,8 +106,14 @@ async fn raise_vote(group: &Group, to: Option<LeaderId>) -> bool {
     tracing::info!(group = %group.id(), term = to.term, "vote raised to the highest of the other voters");
     let longest = LogId { leader_id: to, index: u64::MAX };
     let mut request = VoteRequest::new(Vote::new(to.term, to.node_id), Some(longest));
-    request.leadership_transfer = true;
-    group.inner.raft.vote(request).await.is_ok()
+    loop {
+        let Ok(reply) = group.inner.raft.vote(request.clone()).await else { return false };
+        if *reply.vote.leader_id() >= to {
+            return true;
+        }
+        // openraft honours the lease of the current vote, unless the request names that vote.
+        request.leadership_transfer_from = Some(reply.vote);
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! When a group sends heartbeats, stands for election, or sleeps. openraft's own timer is off: it would wake every replica twenty
-//! times a second.
+//! When a group sends heartbeats, stands for election, or sleeps. openraft's own timer is off: it would send heartbeats in
+//! every idle group.
 //!
 //! ```text
 //!  anything that the group does ──┐                       ┌── heartbeat, election, "do you lead?"
@@ -26,6 +26,7 @@ mod election;
 mod pacemaker;
 mod pairs;
 mod rules;
+mod stalls;
 
 pub(crate) use awake::Awake;
 pub use awake::Changes;
@@ -55,8 +56,8 @@ pub(crate) struct Pulse {
     is_standing: AtomicBool,
     /// Voters that have not given their vote in that election.
     pub refusals: AtomicUsize,
-    /// `Memory::purge_index` has risen.
-    pub purges: Notify,
+    /// Signals that a wait for a silent store may have to end: a purge is due, or the leader or the members have changed.
+    pub replans: Notify,
     // Rank: after the group's metrics and after `Pairs`.
     memory: Mutex<Memory>,
 }
@@ -72,7 +73,7 @@ impl Pulse {
             is_busy: AtomicBool::new(false),
             is_standing: AtomicBool::new(false),
             refusals: AtomicUsize::new(0),
-            purges: Notify::new(),
+            replans: Notify::new(),
             memory,
         })
     }
@@ -93,7 +94,7 @@ impl Pulse {
         let mut memory = self.memory();
         memory.purge_index = memory.purge_index.max(Some(index));
         drop(memory);
-        self.purges.notify_waiters();
+        self.replans.notify_waiters();
     }
 
     /// Keeps the group awake until the write has its outcome. openraft tells nothing while it waits for a disk that hangs, so

@@ -104,6 +104,7 @@ impl Pacemaker {
         };
         if pulse.memory().take_alarm() {
             pulse.pairs.raise_alarm(pulse.id.shard);
+            pulse.replans.notify_waiters();
         }
         self.begin(step, &group, &metrics);
         drop(metrics);
@@ -125,6 +126,7 @@ impl Pacemaker {
         let before = std::mem::replace(&mut pulse.memory().watched, stores().collect());
         let gone = before.iter().filter(|store| stores().all(|now| now != **store));
         gone.for_each(|store| pulse.pairs.leave(*store, pulse));
+        pulse.replans.notify_waiters();
         for (_, member) in others(metrics).filter(|(_, member)| !before.contains(&member.store)) {
             if pulse.pairs.join(member, pulse) {
                 self.errands
@@ -166,6 +168,7 @@ fn end(pulse: &Arc<Pulse>) -> bool {
     watched.into_iter().for_each(|store| pulse.pairs.leave(store, pulse));
     // Also when it ended before its first look: it may have acknowledged something by then.
     pulse.pairs.raise_alarm(pulse.id.shard);
+    pulse.replans.notify_waiters();
     true
 }
 

@@ -142,6 +142,7 @@ impl Pairs {
     /// Lets go of all groups, which hold this in turn.
     pub fn clear(&self) {
         self.by_store.lock().clear();
+        self.changed.notify_waiters();
     }
 
     /// Pings a store until no group here has a replica there.

@@ -1,5 +1,6 @@
 //! What a replica remembers of its peers' answers, and what it does next. Pure.
 
+use super::stalls::Stalls;
 use crate::config::Timing;
 use crate::kinds::LeaderId;
 use std::collections::BTreeSet;
@@ -118,6 +119,7 @@ pub(crate) struct Memory {
 
     /// The newest of each peer.
     acks: Vec<Ack>,
+    pub stalls: Stalls,
     beat: Option<Instant>,
     /// Those that have no outcome yet.
     pub writes: usize,
@@ -159,6 +161,7 @@ impl Memory {
             woke: None,
             voted: now,
             acks: Vec::new(),
+            stalls: Stalls::default(),
             beat: None,
             writes: 0,
             purge_index: None,
@@ -295,6 +298,14 @@ impl Memory {
     /// True when it was found leading and not faltering. Should that end, an alarm follows.
     pub fn leads_as(&self, leader: LeaderId) -> bool {
         self.posture == Some(Posture::Leads(leader))
+    }
+
+    /// Returns the leadership under which this replica sends entries to a store, if it does.
+    pub fn replicates_to(&self, store: u64) -> Option<LeaderId> {
+        match self.posture {
+            Some(Posture::Leads(id) | Posture::Falters(id)) if self.watched.contains(&store) => Some(id),
+            _ => None,
+        }
     }
 
     pub fn falters_as(&self, leader: LeaderId) -> bool {

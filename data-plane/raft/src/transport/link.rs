@@ -35,7 +35,7 @@ pub(crate) enum LinkError {
     #[error("store {store} is not reachable: {reason}")]
     Down { store: u64, reason: String },
     #[error("store {store} refuses: {reason}")]
-    Refused { store: u64, reason: String },
+    Refused { store: u64, code: ErrorCode, reason: String },
     #[error("no answer within {0:?}")]
     TooLate(Duration),
 }
@@ -304,12 +304,12 @@ impl Session {
                 let code = error.code();
                 let wrong = matches!(code, ErrorCode::StoreMismatch | ErrorCode::ClusterMismatch);
                 let wrong = wrong.then(|| Status::failed_precondition(error.message.clone()));
-                (Err(LinkError::Refused { store: self.store, reason: error.message }), wrong)
+                (Err(LinkError::Refused { store: self.store, code, reason: error.message }), wrong)
             }
             Some(body) => (Ok(body), None),
             None => {
                 let reason = "a response type that this version does not support".into();
-                (Err(LinkError::Refused { store: self.store, reason }), None)
+                (Err(LinkError::Refused { store: self.store, code: ErrorCode::NotSupported, reason }), None)
             }
         };
         self.waiting.answer(message.id, answer);

@@ -10,7 +10,7 @@ mod refill;
 use super::batch::Request;
 use super::link::{Link, LinkError};
 use super::peers::{Peers, Traffic};
-use crate::codec::{self, Append, CodecError};
+use crate::codec::{self, Append, AppendReply, CodecError};
 use crate::config::Timing;
 use crate::kinds::{Kinds, LogId, Snapshot, Vote};
 use crate::pulse::{Ack, Pulse};
@@ -22,10 +22,7 @@ use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{BoxStream, Stream, StreamExt};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::RPCOption;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, VoteRequest,
-    VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
@@ -39,7 +36,7 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use undb_proto::v1::raft_message::Body;
 use undb_proto::v1::raft_transport_client::RaftTransportClient;
-use undb_proto::v1::{RaftMessage, SnapshotBegin, SnapshotChunk};
+use undb_proto::v1::{ErrorCode, RaftMessage, SnapshotBegin, SnapshotChunk};
 use undb_types::GroupId;
 
 /// Append requests of one group to one peer that are on their way at once.
@@ -224,6 +221,9 @@ impl Client {
         let append = Some(Append::of(&self.filled(request).await?));
         let group = Some(self.peers.header(self.from, self.to, self.member.store));
         let message = RaftMessage { id: 0, group, body: None };
+        if let Some(last) = last.filter(|_| last != prev) {
+            self.pulse.memory().stalls.sent(self.to, ack.leader, last.index, Instant::now());
+        }
         let answer = link.send_in(share, Request { message, append }).await;
         Ok(PendingAppend { client: self, vote, prev, last, ack, answer })
     }
@@ -242,16 +242,22 @@ impl Client {
     /// as long as it is away.
     async fn until_worth_a_try(self) {
         let (pulse, store) = (&self.pulse, self.member.store);
+        let mut began_as = None;
         while self.traffic == Traffic::Entries && pulse.pairs.is_silent(store) {
             // Before the look, or a purge in between is missed.
-            let purges = pulse.purges.notified();
+            let replans = pulse.replans.notified();
+            // openraft reads a stream to its end even after it has closed it, and keeps the log open meanwhile.
+            let Some(leader) = pulse.memory().replicates_to(store) else { return };
+            if *began_as.get_or_insert(leader) != leader {
+                return;
+            }
             // IMPORTANT: openraft purges nothing that it is about to send, and looks again only when that has failed.
             if self.own().is_ok_and(|own| own.log.purged_index() < pulse.memory().purge_index) {
                 return;
             }
             tokio::select! {
                 () = pulse.pairs.while_silent(store) => {}
-                () = purges => {}
+                () = replans => {}
             }
         }
     }
@@ -282,37 +288,38 @@ struct PendingAppend {
 }
 
 impl PendingAppend {
-    async fn finish(self) -> Result<StreamAppendResult<Kinds>, RpcError> {
+    async fn finish(self) -> Result<AppendResult<Kinds>, RpcError> {
+        let Self { client, vote, prev, last, ack, answer } = self;
         // A follower may take long to sync; a lost one is noticed by the connection.
-        let within = self.client.timing.election_max * 2;
-        let body = self.answer.within(within).await;
-        match body.map_err(|e| self.client.rpc_error(e, RPCTypes::AppendEntries))? {
-            Body::AppendReply(bytes) => match codec::decode_append_reply(bytes)? {
-                // Nothing before the first entry can conflict.
-                AppendEntriesResponse::Conflict if self.prev.is_none() => {
-                    Err(unreachable("the peer reports a conflict before the first entry"))
+        let reply = match answer.within(client.timing.election_max * 2).await {
+            Ok(Body::AppendReply(bytes)) => codec::decode_append_reply(bytes)?,
+            Ok(_) => return Err(unreachable("unexpected response type")),
+            Err(error) => {
+                // A busy follower is still working on earlier entries.
+                if matches!(error, LinkError::Refused { code, .. } if code != ErrorCode::ServerBusy) {
+                    client.pulse.memory().stalls.cancel(client.to);
                 }
-                AppendEntriesResponse::Conflict
-                    if self.prev.is_some_and(|prev| has_lost(&self.client.acked, self.vote, prev)) =>
-                {
-                    self.client.refill(self.vote);
-                    Err(unreachable("the replica has lost entries that it acknowledged"))
-                }
-                reply => {
-                    let result = reply.into_stream_result(self.prev, self.last);
-                    if let Ok(matched) = &result {
-                        acknowledge(&self.client.acked, self.vote, *matched);
-                        self.client.pulse.memory().acknowledge(self.ack);
-                        // Heartbeats and questions hold nothing up.
-                        if self.last != self.prev {
-                            self.client.refuse_laggard(*matched)?;
-                        }
-                    }
-                    Ok(result)
-                }
-            },
-            _ => Err(unreachable("unexpected response type")),
+                return Err(client.rpc_error(error, RPCTypes::AppendEntries));
+            }
+        };
+        if reply == AppendReply::Conflict {
+            client.pulse.memory().stalls.cancel(client.to);
+            if prev.is_some_and(|prev| has_lost(&client.acked, vote, prev)) {
+                client.refill(vote);
+                return Err(unreachable("the replica has lost entries that it acknowledged"));
+            }
         }
+        let result = reply.into_result(prev, last)?;
+        if let Ok(matched) = result {
+            acknowledge(&client.acked, vote, matched);
+            client.pulse.memory().acknowledge(ack);
+            // Heartbeats and questions hold nothing up.
+            if let Some(synced) = matched.filter(|_| last != prev) {
+                client.pulse.memory().stalls.acknowledged(client.to, synced.index, Instant::now());
+                client.refuse_laggard(matched)?;
+            }
+        }
+        Ok(result)
     }
 }
 
@@ -322,20 +329,16 @@ impl RaftNetworkV2<Kinds> for Client {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Kinds>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Kinds>, RpcError> {
-        let body = Body::Append(codec::encode_append(&self.filled(rpc).await?));
-        match self.ask(Traffic::Entries, RPCTypes::AppendEntries, body, option.soft_ttl()).await? {
-            Body::AppendReply(bytes) => Ok(codec::decode_append_reply(bytes)?),
-            _ => Err(unreachable("unexpected response type")),
-        }
+        _option: RPCOption,
+    ) -> Result<AppendResult<Kinds>, RpcError> {
+        self.clone().start_append(rpc).await?.finish().await
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<Kinds>, RpcError>>, RpcError>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Kinds>, RpcError>>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<Kinds>> + OptionalSend + Unpin + 'static,
     {
@@ -351,7 +354,6 @@ impl RaftNetworkV2<Kinds> for Client {
             .then(move |request| client.clone().start_append(request))
             .map(|pending| async move { pending?.finish().await })
             .buffered(PIPELINE_LEN);
-        // In the stream, and not before it: only there does openraft end the wait when it leads no more.
         let answers: BoxStream<'s, _> =
             Box::pin(self.clone().until_worth_a_try().map(move |()| answers).flatten_stream());
         Box::pin(std::future::ready(Ok(answers)))
@@ -394,6 +396,7 @@ impl RaftNetworkV2<Kinds> for Client {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Kinds>, StreamingError<Kinds>> {
+        self.pulse.memory().stalls.cancel(self.to);
         if self.pulse.pairs.is_silent(self.member.store) {
             // IMPORTANT: before the wait. It pins files, and the store may be away for hours. openraft takes a new one.
             drop(snapshot);

@@ -63,7 +63,8 @@ pub(super) async fn receive(
         // count its writes backwards. One that it knows to be committed it leaves alone.
         let (prev_log_id, leader_commit) = (Some(last), Some(last));
         let commit = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit };
-        raft.append_entries(commit).await.map_err(io::Error::other)?;
+        // A rejection is repeated in the reply to the snapshot.
+        let _accepted = raft.append_entries(commit).await.map_err(io::Error::other)?;
     }
     let snapshot = crate::kinds::Snapshot { meta, snapshot: SnapshotData::Installed };
     let reply = raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;

@@ -4,7 +4,7 @@
 //! they are ready, several in one batch.
 
 use super::{BATCH_LEN_MAX, body_len, receive};
-use crate::codec;
+use crate::codec::{self, AppendReply};
 use crate::doubt::own_answer;
 use crate::group::Group;
 use crate::host::Inner;
@@ -16,7 +16,7 @@ use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{BoxStream, FuturesUnordered, StreamExt, TryStreamExt};
 use openraft::EntryPayload;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{AppendEntriesResponse, VoteResponse};
+use openraft::raft::VoteResponse;
 use prost::Message;
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -289,6 +289,7 @@ async fn answer(group: &Group, body: Option<Body>) -> Result<Body, Error> {
     let raft = &group.inner.raft;
     let stopped = |e: &dyn std::fmt::Display| wire_error(ErrorCode::Unavailable, e.to_string());
     let bad = |e: codec::CodecError| wire_error(ErrorCode::InvalidArgument, e.to_string());
+    let own_vote = || group.inner.metrics.borrow_watched().vote;
     match body {
         Some(Body::Append(bytes)) => {
             let request = codec::decode_append(bytes).map_err(bad)?;
@@ -299,18 +300,19 @@ async fn answer(group: &Group, body: Option<Body>) -> Result<Body, Error> {
             let may_follow = group.inner.doubt.may_follow();
             refuse_in_doubt(may_follow || may_listen(group))?;
             commands(&request.entries).for_each(|command| group.inner.shared.prefetch(command));
-            let reply = raft.append_entries(request).await.map_err(|e| stopped(&e))?;
-            if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
+            let last = request.last_log_id();
+            let reply = AppendReply::of(raft.append_entries(request).await.map_err(|e| stopped(&e))?, last);
+            if !matches!(reply, AppendReply::HigherVote(_)) {
                 group.inner.pulse.memory().hear_leader(Instant::now());
             }
             // One that only listens says no more than where the leader has to begin.
-            refuse_in_doubt(may_follow || matches!(reply, AppendEntriesResponse::Conflict))?;
+            refuse_in_doubt(may_follow || reply == AppendReply::Conflict)?;
             Ok(Body::AppendReply(codec::encode_append_reply(&reply)))
         }
         Some(Body::Vote(bytes)) => {
-            let request = codec::decode_vote_request(bytes).map_err(bad)?;
+            let request = codec::decode_vote_request(bytes, own_vote()).map_err(bad)?;
             // Whoever hands over has given up its lease.
-            if !request.leadership_transfer {
+            if request.leadership_transfer_from.is_none() {
                 refuse_while_quiet(group)?;
             }
             refuse_in_doubt(group.inner.doubt.may_vote(&request, true))?;
@@ -324,7 +326,7 @@ async fn answer(group: &Group, body: Option<Body>) -> Result<Body, Error> {
         }
         Some(Body::PreVote(bytes)) => {
             refuse_while_quiet(group)?;
-            let request = codec::decode_vote_request(bytes).map_err(bad)?;
+            let request = codec::decode_vote_request(bytes, own_vote()).map_err(bad)?;
             refuse_in_doubt(group.inner.doubt.may_vote(&request, false))?;
             let reply = match refuse_for_leader(group, request.vote.leader_id().node_id) {
                 Some(refusal) => refusal,

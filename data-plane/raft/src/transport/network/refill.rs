@@ -21,12 +21,12 @@
 //! follower that it takes for complete.
 
 use super::{Client, Own, RpcError, unreachable};
-use crate::codec;
+use crate::codec::{self, AppendReply};
 use crate::kinds::{LogId, Vote};
 use crate::storage::REPLICATE_BYTES_MAX;
 use crate::transport::Traffic;
 use openraft::RPCTypes;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesRequest;
 use undb_proto::v1::raft_message::Body;
 
 impl Client {
@@ -85,7 +85,7 @@ impl Client {
             let Body::AppendReply(reply) = answer else {
                 return Err(unreachable("unexpected response type"));
             };
-            if !matches!(codec::decode_append_reply(reply)?, AppendEntriesResponse::Success) {
+            if codec::decode_append_reply(reply)? != AppendReply::Success {
                 return Err(unreachable("it rejected the missing entries"));
             }
             prev = Some(last);

@@ -1,0 +1,74 @@
+//! Tracks how long each follower has left entries unacknowledged.
+//!
+//! A follower answers heartbeats while its disk hangs, which keeps the leader's lease alive. It cannot help to commit a
+//! write, however, so it must not be reported as available.
+
+use crate::kinds::LeaderId;
+use tokio::time::Instant;
+
+struct Stall {
+    replica: u64,
+    leader: LeaderId,
+    /// The index of the last entry that was sent.
+    index: u64,
+    /// When the follower last made progress, or was sent entries after it had acknowledged all earlier ones.
+    since: Instant,
+}
+
+/// The followers of one replica that have not acknowledged all entries that were sent to them.
+#[derive(Default)]
+pub(crate) struct Stalls(Vec<Stall>);
+
+impl Stalls {
+    /// Records that entries up to `index` are being sent.
+    pub fn sent(&mut self, replica: u64, leader: LeaderId, index: u64, now: Instant) {
+        self.0.retain(|stall| stall.leader >= leader);
+        match self.0.iter_mut().find(|stall| stall.replica == replica && stall.leader == leader) {
+            Some(stall) => stall.index = stall.index.max(index),
+            None => self.0.push(Stall { replica, leader, index, since: now }),
+        }
+    }
+
+    /// Records that the follower has synced the entries up to `index`.
+    pub fn acknowledged(&mut self, replica: u64, index: u64, now: Instant) {
+        self.0.retain(|stall| stall.replica != replica || stall.index > index);
+        self.0.iter_mut().filter(|stall| stall.replica == replica).for_each(|stall| stall.since = now);
+    }
+
+    /// Records that the follower rejected the entries or gets a snapshot instead, so it is not syncing them.
+    pub fn cancel(&mut self, replica: u64) {
+        self.0.retain(|stall| stall.replica != replica);
+    }
+
+    /// Returns since when a follower whose log matches up to `matched` has made no progress, if it has entries to sync.
+    pub fn since(&self, replica: u64, leader: LeaderId, matched: Option<u64>) -> Option<Instant> {
+        let stall = self.0.iter().find(|stall| stall.replica == replica && stall.leader == leader)?;
+        (matched < Some(stall.index)).then_some(stall.since)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    #[test]
+    fn a_stall_lasts_from_the_last_progress_until_everything_is_acknowledged() {
+        let (leader, start) = (LeaderId { term: 3, node_id: 1 }, Instant::now());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut stalls = Stalls::default();
+        stalls.sent(2, leader, 10, at(0));
+        stalls.sent(2, leader, 12, at(1));
+        assert_eq!(stalls.since(2, leader, Some(9)), Some(at(0)));
+        assert_eq!(stalls.since(3, leader, Some(9)), None, "another follower");
+        assert_eq!(stalls.since(2, LeaderId { term: 4, ..leader }, Some(9)), None, "a later term");
+        assert_eq!(stalls.since(2, leader, Some(12)), None, "a probe has found the entries");
+        stalls.acknowledged(2, 10, at(2));
+        assert_eq!(stalls.since(2, leader, Some(10)), Some(at(2)));
+        stalls.acknowledged(2, 12, at(3));
+        stalls.sent(2, leader, 13, at(9));
+        assert_eq!(stalls.since(2, leader, Some(12)), Some(at(9)), "idle time does not count");
+        stalls.cancel(2);
+        assert_eq!(stalls.since(2, leader, Some(12)), None);
+    }
+}
