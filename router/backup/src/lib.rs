@@ -35,6 +35,7 @@ pub mod format;
 pub mod patch;
 mod policy;
 
+mod bucket;
 mod error;
 mod pace;
 mod place;

@@ -1,5 +1,6 @@
 //! Where backups lie, and the files in it. A file is there whole and durably, or not at all.
 
+use crate::bucket::{self, Bucket};
 use crate::cipher::{self, DataKey};
 use crate::format::{BODY_BYTES_MAX, Body, Done, Head, Link, hex, is_id};
 use crate::pace::on_thread;
@@ -7,22 +8,23 @@ use crate::{Error, Result};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use object_store::aws::AmazonS3Builder;
-use object_store::azure::MicrosoftAzureBuilder;
-use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::prefix::PrefixStore;
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 use prost::Message;
+use std::ffi::OsString;
 use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use undb_keys::KeyFile;
 
 /// A directory, or a prefix in a bucket. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Place {
     store: Arc<dyn ObjectStore>,
+    with_checksums: Option<Arc<dyn ObjectStore>>,
+    /// The server has accepted an upload only with a checksum.
+    needs_checksums: Arc<AtomicBool>,
     name: String,
     keys: Option<Arc<KeyFile>>,
 }
@@ -31,6 +33,12 @@ impl Place {
     /// A directory that exists, `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. Credentials and endpoints are
     /// those of the environment: `AWS_*`, `GOOGLE_*`, `AZURE_*`.
     pub fn open(name: &str) -> Result<Place> {
+        let text =
+            |(name, value): (OsString, OsString)| name.into_string().ok().zip(value.into_string().ok());
+        Place::open_with(name, &std::env::vars_os().filter_map(text).collect::<Vec<_>>())
+    }
+
+    pub(crate) fn open_with(name: &str, variables: &[(String, String)]) -> Result<Place> {
         let refused = |why: &dyn std::fmt::Display| Error::Invalid(format!("{name}: {why}"));
         let Some((scheme, rest)) = name.split_once("://") else {
             check_is_no_url(name)?;
@@ -40,20 +48,9 @@ impl Place {
             let directory = LocalFileSystem::new_with_prefix(name).map_err(|error| refused(&error))?;
             return Ok(Place::of(Arc::new(directory.with_fsync(true).with_automatic_cleanup(true)), name));
         };
-        // The HTTP client takes that of the process.
-        let _had_one = rustls::crypto::ring::default_provider().install_default();
-        let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-        let prefix = Path::parse(prefix).map_err(|error| refused(&error))?;
-        let url = format!("{scheme}://{bucket}");
-        let store = match scheme {
-            "s3" => AmazonS3Builder::from_env().with_url(url).build().map(|store| below(store, prefix)),
-            "gs" => {
-                GoogleCloudStorageBuilder::from_env().with_url(url).build().map(|store| below(store, prefix))
-            }
-            "az" => MicrosoftAzureBuilder::from_env().with_url(url).build().map(|store| below(store, prefix)),
-            _ => return Err(refused(&"give a directory, or a URL that starts with s3://, gs:// or az://")),
-        };
-        Ok(Place::of(store.map_err(|error| refused(&error))?, name))
+        let Bucket { store, with_checksums } =
+            bucket::open(scheme, rest, variables).map_err(|why| refused(&why))?;
+        Ok(Place { with_checksums, ..Place::of(store, name) })
     }
 
     /// The same, and a directory is made if it is not there: for its owner alone, since it will hold every record.
@@ -73,7 +70,7 @@ impl Place {
 
     /// All of a store. It must list what was written before, and refuse to create what is there.
     pub fn of(store: Arc<dyn ObjectStore>, name: &str) -> Place {
-        Place { store, name: name.into(), keys: None }
+        Place { store, with_checksums: None, needs_checksums: Arc::default(), name: name.into(), keys: None }
     }
 
     /// With keys, new backups are encrypted by the first, and all of them open older ones. Plain ones are not restored.
@@ -200,13 +197,13 @@ impl Place {
     pub(crate) async fn write(&self, head: &Head, path: &Path, body: Body) -> Result<u64> {
         let file = seal(path, body, head.key.clone(), "").await?;
         let bytes = file.len() as u64;
-        self.store.put(path, file.into()).await.map_err(|error| self.failed(&error))?;
+        self.put(path, file.into(), PutMode::Overwrite).await.map_err(|error| self.failed(&error))?;
         Ok(bytes)
     }
 
     /// An empty file. It needs no block, so backups can be deleted from a disk that is full.
     pub(crate) async fn mark(&self, path: &Path) -> Result<()> {
-        self.store.put(path, PutPayload::new()).await.map(drop).map_err(|error| self.failed(&error))
+        self.put(path, PutPayload::new(), PutMode::Overwrite).await.map_err(|error| self.failed(&error))
     }
 
     /// A head that is there stays as it is.
@@ -222,11 +219,45 @@ impl Place {
     }
 
     async fn put_once(&self, path: &Path, file: Vec<u8>) -> Result<()> {
-        let options = PutOptions { mode: PutMode::Create, ..Default::default() };
-        match self.store.put_opts(path, file.into(), options).await {
-            Ok(_) | Err(object_store::Error::AlreadyExists { .. }) => Ok(()),
+        // Some servers ignore the precondition. On those, this check leaves only simultaneous writes unprotected.
+        if self.is_bucket() && self.has(path).await.is_ok_and(|exists| exists) {
+            return Ok(());
+        }
+        match self.put(path, file.into(), PutMode::Create).await {
+            Ok(()) | Err(object_store::Error::AlreadyExists { .. }) => Ok(()),
             Err(error) => Err(self.failed(&error)),
         }
+    }
+
+    /// Returns true if the server lets a create-only upload replace a file. The test uploads the unchanged head of this backup.
+    pub async fn ignores_preconditions(&self, id: &str) -> bool {
+        if !self.is_bucket() {
+            return false;
+        }
+        let path = head_path(id);
+        let Ok(Some(file)) = self.bytes(&path).await else { return false };
+        self.put(&path, file.into(), PutMode::Create).await.is_ok()
+    }
+
+    /// Uploads a file, with a checksum if the server rejects it otherwise, as S3 does under Object Lock.
+    async fn put(&self, path: &Path, file: PutPayload, mode: PutMode) -> object_store::Result<()> {
+        let Some(checked) = &self.with_checksums else {
+            return self.store.put_opts(path, file, mode.into()).await.map(drop);
+        };
+        if !self.needs_checksums.load(Ordering::Relaxed) {
+            match self.store.put_opts(path, file.clone(), mode.clone().into()).await {
+                // The library has no error kind for this status.
+                Err(error) if error.to_string().contains("400 Bad Request") => {}
+                uploaded => return uploaded.map(drop),
+            }
+        }
+        checked.put_opts(path, file, mode.into()).await?;
+        self.needs_checksums.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn is_bucket(&self) -> bool {
+        self.name.contains("://")
     }
 
     /// Into the folder of a backup, and reads it back. Gives the bytes of the file too.
@@ -270,7 +301,10 @@ impl Place {
              lists the variables to set"
         } else if said.contains("peer certificate") {
             "; if the server uses a private CA, name the CA certificate in SSL_CERT_FILE"
-        } else if self.name.contains("://") {
+        } else if self.is_bucket() && said.contains("timed out") {
+            "; if the connection is slow, lower --parallel, or allow a request more time with AWS_TIMEOUT, \
+             GOOGLE_TIMEOUT or AZURE_TIMEOUT (default 10m)"
+        } else if self.is_bucket() {
             "; check the bucket name and the settings that `undb backup --help` lists"
         } else if said.contains("No space left") {
             "; free space with `undb backup prune` or `undb backup delete`"
@@ -307,10 +341,6 @@ fn check_is_no_url(name: &str) -> Result<()> {
         ))),
         _ => Ok(()),
     }
-}
-
-fn below(store: impl ObjectStore, prefix: Path) -> Arc<dyn ObjectStore> {
-    Arc::new(PrefixStore::new(store, prefix))
 }
 
 fn make_directory(path: &std::path::Path) -> std::io::Result<()> {

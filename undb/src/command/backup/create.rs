@@ -62,6 +62,12 @@ pub async fn run(args: Args) -> Outcome {
                 "backup {id} has started; if it is interrupted, resume it with `undb backup create \
                  {name} --resume {id}`"
             ));
+            if place.ignores_preconditions(&id).await {
+                output::note(format_args!(
+                    "warning: the server of {name} ignores `If-None-Match: *`; do not prune, or resume this \
+                     backup a second time, while it runs"
+                ));
+            }
             (place, id)
         }
     };
