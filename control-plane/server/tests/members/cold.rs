@@ -116,6 +116,22 @@ async fn postgresql_gets_the_same_and_catches_up_after_a_crash() {
     assert_eq!(writer.write(&later, 0).await, Ok(1));
     assert_holds(&database, &later).await;
 
+    let with = |parameters: &str| {
+        let url = format!("{}?{parameters}", postgres.url());
+        Database::at(&url, Some(&postgres.password_file())).expect("a URL")
+    };
+    assert_holds(&with("target_session_attrs=read-write&connect_timeout=10&sslmode=allow"), &later).await;
+    let read_only = "options=-c%20default_transaction_read_only%3Don";
+    assert_holds(&with(read_only), &later).await;
+    for (parameters, cause) in [
+        (format!("{read_only}&target_session_attrs=read-write"), "target_session_attrs=read-write"),
+        // A role that may read everything but create nothing, in a schema without the tables.
+        ("options=-c%20role%3Dpg_read_all_data%20-c%20search_path%3Dpg_toast".into(), "permission denied"),
+    ] {
+        let error = with(&parameters).read().await.expect_err(cause).to_string();
+        assert!(error.contains(cause), "{error}");
+    }
+
     std::fs::write(postgres.password_file(), format!("{PASSWORD}x")).expect("written");
     let denied = database.read().await.expect_err("a wrong password").to_string();
     assert!(denied.contains("authentication failed") && !denied.contains(&PASSWORD[..6]), "{denied}");

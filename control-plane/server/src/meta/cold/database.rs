@@ -13,7 +13,7 @@ use undb_meta::State;
 use undb_meta::cold::{self, Changes, Head, Row, Rows};
 
 /// Of one statement.
-const WITHIN: Duration = Duration::from_secs(20);
+pub(super) const WITHIN: Duration = Duration::from_secs(20);
 
 const MAKE_HEAD: &str = "CREATE TABLE IF NOT EXISTS undb_head (id BIGINT PRIMARY KEY, format_version BIGINT NOT NULL, \
     cluster_id TEXT NOT NULL, history BIGINT NOT NULL, incarnation BIGINT NOT NULL, revision BIGINT NOT NULL, \
@@ -96,11 +96,18 @@ impl Database {
         }
         let mut connection = self.connect().await?;
         // A database that may only be read has them, or the next statement says so.
-        let _made_or_not = self.make_tables(&mut connection).await;
+        let made = self.make_tables(&mut connection).await;
         let begin = if self.is_postgres() { "BEGIN ISOLATION LEVEL REPEATABLE READ" } else { "BEGIN" };
         let mut transaction = within(connection.begin_with(begin)).await?;
-        let head = get_head(&mut transaction).await?;
-        let rows = get_rows(&mut transaction).await?;
+        let explain = |error: ColdError| match &made {
+            Ok(()) => error,
+            Err(why) => away(format!(
+                "cannot create the tables undb_head and undb_records: {why}; grant this user CREATE on a \
+                 schema, or make it the owner of the database (reading them failed too: {error})"
+            )),
+        };
+        let head = get_head(&mut transaction).await.map_err(explain)?;
+        let rows = get_rows(&mut transaction).await.map_err(explain)?;
         within(transaction.rollback()).await?;
         let _read_all_the_same = within(connection.close()).await;
         Ok(head.map(|(head, written_ms)| Kept { head, written_ms, rows }))
@@ -114,7 +121,10 @@ impl Database {
         sqlx::any::install_default_drivers();
         let this = self.clone();
         let options = tokio::task::spawn_blocking(move || this.options()).await.map_err(away)??;
-        within(options.connect()).await
+        match self {
+            Self::Postgres { .. } => super::postgres::connect(options).await,
+            Self::Sqlite(_) => within(options.connect()).await,
+        }
     }
 
     /// Blocks. The password is read each time, so that it can change.
@@ -268,11 +278,11 @@ fn narrow(number: i64) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
 
-async fn within<T>(call: impl Future<Output = Result<T, sqlx::Error>>) -> Result<T, ColdError> {
+pub(super) async fn within<T>(call: impl Future<Output = Result<T, sqlx::Error>>) -> Result<T, ColdError> {
     let answer = tokio::time::timeout(WITHIN, call).await;
     answer.map_err(|_| away(format!("no answer in {} s", WITHIN.as_secs())))?.map_err(away)
 }
 
-fn away(problem: impl fmt::Display) -> ColdError {
+pub(super) fn away(problem: impl fmt::Display) -> ColdError {
     ColdError::Away(problem.to_string())
 }

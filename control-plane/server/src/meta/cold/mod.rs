@@ -4,6 +4,7 @@
 //! The leader writes to PostgreSQL; a file of SQLite is on one machine, so there every member writes its own.
 
 mod database;
+mod postgres;
 
 pub use database::{ColdError, Database, Kept, Writer};
 
