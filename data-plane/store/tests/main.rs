@@ -10,7 +10,6 @@ mod faults;
 mod garbage;
 mod idle;
 mod limits;
-mod linear;
 mod moves;
 mod reshape;
 mod three_stores;

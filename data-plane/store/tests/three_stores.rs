@@ -4,7 +4,8 @@
 mod rules;
 
 use crate::support;
-use crate::support::{Caller, Cluster, linear};
+use crate::support::linear::{self, Action, Operation, Register, Verdict};
+use crate::support::{Caller, Cluster};
 use bytes::Bytes;
 use futures::StreamExt;
 use undb_proto::v1;
@@ -304,14 +305,14 @@ async fn a_register_is_linearizable_while_leaders_end() {
     for client in clients {
         history.extend(client.await.expect("a client"));
     }
-    assert!(linear::is_linearizable(&history), "{history:#?}");
+    assert_eq!(linear::check(&Register, &history, u64::MAX), Verdict::Linearizable, "{history:#?}");
 }
 
 async fn run_client(
     caller: Caller,
     clock: std::sync::Arc<std::sync::atomic::AtomicU64>,
     client: u64,
-) -> Vec<linear::Event> {
+) -> Vec<Operation<Action>> {
     let now = || clock.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
     let mut events = Vec::new();
     let mut last_read = 0;
@@ -321,11 +322,11 @@ async fn run_client(
         let (op, answered) = match round % 3 {
             0 => {
                 let written = caller.put("r", new.to_string()).await;
-                (linear::Op::Write(new), written.is_ok())
+                (Action::Write(new), written.is_ok())
             }
             1 => {
                 last_read = caller.get("r").await.map_or(0, |r| number(&r.value));
-                (linear::Op::Read(last_read), true)
+                (Action::Read(Some(last_read).filter(|value| *value != 0)), true)
             }
             _ => {
                 let want = match last_read {
@@ -335,10 +336,11 @@ async fn run_client(
                 let swap = when(put("r", &new.to_string()), want);
                 let swapped = caller.write(vec![swap], None).await;
                 let applied = swapped.as_ref().is_ok_and(|s| s.applied);
-                (linear::Op::Cas(last_read, new, applied), swapped.is_ok())
+                let expect = Some(last_read).filter(|value| *value != 0);
+                (Action::Swap { expect, new, swapped: applied }, swapped.is_ok())
             }
         };
-        events.push(linear::Event { op, called, answered: answered.then(now) });
+        events.push(Operation { op, called, returned: answered.then(now) });
     }
     events
 }

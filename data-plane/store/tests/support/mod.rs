@@ -4,6 +4,7 @@
 
 pub mod caller;
 pub mod control;
+#[path = "../../../../e2e/src/linear/mod.rs"]
 pub mod linear;
 
 pub use caller::Caller;
