@@ -13,9 +13,8 @@ const LOOKS_EVERY: Duration = Duration::from_secs(1);
 /// For the program itself and for what is on its way: messages of clients and peers, frames of the log, entries that are applied,
 /// snapshots, a job of garbage collection. Each of these holds a few of the largest values, however small the store is.
 const UNDER_WAY_BYTES: u64 = 272 << 20;
-/// What a replica can come to take. An idle one has an eighth of it, but openraft gives each group queues for thousands of commands,
-/// and one that is written to goes round through all their pages.
-const REPLICA_BYTES: u64 = 1700 << 10;
+/// The reserve for one replica's Raft state, tasks and queues. With the allocator's eighth, a replica needs 512 KiB of the limit.
+const REPLICA_BYTES: u64 = 448 << 10;
 
 /// What the budgets keep together, however many replicas there are.
 const ROOM_BYTES_MIN: u64 = 128 << 20;
@@ -125,7 +124,7 @@ mod tests {
 
     #[test]
     fn a_limit_that_is_raised_by_what_it_lacks_is_enough() {
-        let lacking = |limit| Budgets::fit(&Config::new("store", Vec::new()), limit, 1000).lacking_bytes;
+        let lacking = |limit| Budgets::fit(&Config::new("store", Vec::new()), limit, 4000).lacking_bytes;
         assert!(lacking(1 << 30) > 0);
         assert_eq!(lacking((1 << 30) + lacking(1 << 30)), 0);
     }
@@ -153,7 +152,7 @@ mod tests {
 
     #[test]
     fn a_thousand_replicas_take_their_memory_from_the_budgets() {
-        assert_eq!(mib_beside(1 << 30, 300), [56, 56, 14]);
+        assert_eq!(mib_beside(1 << 30, 1000), [82, 82, 20]);
         assert_eq!(mib_beside(4 << 30, 1000), [256, 256, 64]);
     }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use undb_sdk::{Admin, Options};
 
 /// What docs/operate/sizing.md says to give a store for each.
-const REPLICA_BYTES: u64 = 2 << 20;
+const REPLICA_BYTES: u64 = 512 << 10;
 const BUDGET: &str = "undb_store_memory_budget_bytes";
 const MESSAGES: &str = "undb_raft_messages_total";
 /// Each of three stores to two others, twice a second.
