@@ -98,7 +98,7 @@ pub enum Case {
     Tenants,
     /// Writes values of 100 B to 16 MiB (40 MB times --seconds) to stores in 512 MiB cgroups. Checks that no store is OOM-killed during load, scan, recovery, GC or snapshots
     Memory,
-    /// Adds --shards evenly written shards to running stores that have 512 MiB plus 2 MiB per shard. Checks that memory budgets shrink, no store is OOM-killed, and quiescent shards send only pings
+    /// Adds --shards evenly written shards to running stores that have 512 MiB plus 512 KiB per shard. Checks that memory budgets shrink, no store is OOM-killed, and quiescent shards send only pings
     MemoryShards,
     /// Moves a 2 GB table (33 MB times --seconds) from sled stores to separated stores under load. Checks that no request fails and the checksums match
     Move,
@@ -112,7 +112,7 @@ pub enum Case {
     SplitPause,
     /// Measures graph queries with key-value separation at 100 B, at 4 KB and off, using the page cache, the block cache and direct reads. --seconds is the total time, and an interrupted run resumes
     GraphTables,
-    /// Runs this version with the previous one (UNDB_BEFORE_BIN, or built from UNDB_BEFORE_REVISION): mixed, rolled back, then upgraded. Checks that the new features then work
+    /// Runs this version with the last release (UNDB_BEFORE_BIN, or built from UNDB_BEFORE_REVISION): mixed, rolled back, then upgraded. Checks that no request fails
     Upgrade,
     /// Kubernetes: runs `helm install` on an empty cluster, waits until it is ready, and runs `helm test`
     K8sInstall,

@@ -6,8 +6,8 @@ use crate::harness::{HarnessError, binary};
 use std::path::PathBuf;
 use std::process::Command;
 
-/// The last one of the level below `undb_types::LEVEL`.
-const REVISION: &str = "1deb115";
+/// The last release.
+const REVISION: &str = "4008654c";
 
 /// Built once for each revision, beside this version's build.
 pub(super) fn program() -> Result<PathBuf, Failure> {

@@ -3,6 +3,7 @@
 //! ```text
 //! old --> mixed --> all new, the level held --> all old again --> all new --> the level rises --> no old one starts
 //! ```
+//! If both versions have the same level, there is nothing to hold back, and the last two stages do not apply.
 //! At each stage clients read and write, and metadata is made to write its usual records: a member of the older version
 //! ends at one that it cannot read.
 
@@ -63,10 +64,14 @@ async fn work(cluster: &mut Cluster, old: PathBuf, seed: u64) -> Result<String, 
     apply(&options, &table(TABLE, json!({"partitioning": {"type": "hash", "shards": 4}}))).await?;
     let load = Load::fill(wait_for_table(&options, TABLE).await?, "k", BYTES, seed).await?;
     let mut stage = Stage { cluster, options, admin, load, old, new: binary()?, requests: 0, tables: 0 };
-    let emptied = stage.mixed().await?;
-    stage.held_and_taken_back().await?;
-    stage.upgraded(emptied).await?;
-    stage.no_old_one_starts().await?;
+    if stage.level_before().await? == undb_types::LEVEL {
+        stage.within_one_level().await?;
+    } else {
+        let emptied = stage.mixed().await?;
+        stage.held_and_taken_back().await?;
+        stage.upgraded(emptied).await?;
+        stage.no_old_one_starts().await?;
+    }
     Ok(format!(
         "mixed, taken back and upgraded to level {}; {} requests, 0 failed",
         undb_types::LEVEL,
@@ -75,6 +80,51 @@ async fn work(cluster: &mut Cluster, old: PathBuf, seed: u64) -> Result<String, 
 }
 
 impl Stage<'_> {
+    async fn level_before(&self) -> Result<u32, Failure> {
+        let level = |s: &StatusResponse| s.stores.iter().find_map(|store| Some(store.stats.as_ref()?.level));
+        let status = self.until("a report of a store", |s| level(s).is_some()).await?;
+        Ok(level(&status).unwrap_or_default())
+    }
+
+    /// Old and new replicas share their groups in both proportions, through crashes, leadership transfers, snapshots and splits.
+    async fn within_one_level(&mut self) -> Result<(), Failure> {
+        let (old, new) = (self.old.clone(), self.new.clone());
+        self.until("the level", |s| s.level == undb_types::LEVEL).await?;
+        let waves: [&[&str]; 3] =
+            [&["meta-1", "store-1"], &ORDER[1..ORDER.len() - LEFT], &ORDER[ORDER.len() - LEFT..]];
+        for wave in waves {
+            say(CASE, format_args!("upgrading {wave:?}"));
+            self.restart(wave, &new, &Env::new()).await?;
+            self.stop_each_replica_in_turn().await?;
+            self.empty_a_store().await?;
+            let shard_id = self.first_shard().await?;
+            retried("a split", async || {
+                self.admin.split_shard(shard_id, None).await.map_err(|e| e.to_string())
+            })
+            .await?;
+            self.everyday_work().await?;
+        }
+        say(CASE, "rolling every process back");
+        self.restart(&ORDER.into_iter().rev().collect::<Vec<_>>(), &old, &Env::new()).await?;
+        self.everyday_work().await?;
+        say(CASE, "upgrading every process");
+        self.restart(&ORDER, &new, &Env::new()).await?;
+        self.everyday_work().await
+    }
+
+    /// A graceful stop transfers the leaders, and the clients are served while the process is down.
+    async fn stop_each_replica_in_turn(&mut self) -> Result<(), Failure> {
+        for name in ORDER.into_iter().filter(|name| name.starts_with("store") || name.starts_with("meta")) {
+            self.process(name)?.stop().await?;
+            self.serve(Duration::from_millis(500)).await?;
+            let process = self.process(name)?;
+            process.start()?;
+            process.wait_ready().await?;
+            self.until("a healthy cluster", |s| s.healthy).await?;
+        }
+        Ok(())
+    }
+
     /// Gives a store that is left empty.
     async fn mixed(&mut self) -> Result<u64, Failure> {
         say(CASE, format_args!("upgrading all but {:?}", &ORDER[ORDER.len() - LEFT..]));
