@@ -4,6 +4,18 @@ imageRegistry: ""
 # Pull Secrets for the operator and for every Pod that it creates, as in a Pod: [{name: my-registry}].
 # They must exist in each namespace that has a database. A resource's podTemplate can name others.
 imagePullSecrets: []
+# Labels for the objects of this chart and for those that the operator creates, for example {app.kubernetes.io/part-of: shop}.
+commonLabels: {}
+
+# OpenShift assigns user and group IDs itself. With this switch, neither the chart nor the operator sets any.
+openshift:
+  enabled: false
+
+# The PriorityClass of stores and metadata members, unless a resource's podTemplate names another. It keeps Pods of a
+# lower priority from preempting them, which would bypass the PodDisruptionBudgets and the availability gate.
+priorityClass:
+  create: true                   # undb-data-NAMESPACE, with the value 1000000; `helm uninstall` keeps it
+  name: ""                       # an existing class to use instead; then none is created
 
 # The default image for resources that set none. A resource keeps the image that it started with, so changing this
 # value or upgrading the chart restarts no store. To upgrade a resource, set its spec.image.
@@ -21,7 +33,7 @@ operator:
   replicas: 2                    # one is the leader; all serve the eviction webhook
   leaseSeconds: 15               # how long until an unresponsive leader is replaced, 3 to 300
   # Namespaces to watch. Empty means the release's namespace, and ["*"] means all namespaces, including future ones.
-  # The operator gets RBAC permissions only in these namespaces. They include reading and writing Secrets.
+  # The operator can change objects only in these namespaces. Its permissions there include reading and writing Secrets.
   watchNamespaces: []
   log: info,kube=warn            # for example info,undb_operator=debug
   logFormat: json                # json or text
@@ -33,7 +45,20 @@ operator:
   affinity: {}
   priorityClassName: ""
   podAnnotations: {}
+  podLabels: {}
+  # Each field replaces that of the default context, which meets the Pod Security level `restricted`. Null removes a field.
+  podSecurityContext: {}
+  securityContext: {}
+  serviceAccount:
+    annotations: {}
   extraEnv: []                   # same format as `env` of a container
+
+# The Pods of `helm test`. They take imagePullSecrets, tolerations and nodeSelector from controlPlane.spec.podTemplate.
+tests:
+  podLabels: {}
+  podSecurityContext: {}         # as for the operator
+  securityContext: {}
+  resources: {}
 
 # When `kubectl drain` evicts a store, the webhook starts a graceful restart and reports the shards that it waits
 # for. Without the webhook, the PodDisruptionBudgets still reject the eviction, and no restart begins.
@@ -41,7 +66,7 @@ evictionWebhook:
   enabled: true
 
 # Rejects deleting a Store that still holds data, deleting a StoreCluster or ControlPlane that has Tables, and
-# changing fields that only the operator writes.
+# changing fields that only the operator writes. Without it, deleting another watched namespace can hang on finalizers.
 admissionPolicy:
   enabled: true
 
@@ -49,12 +74,15 @@ admissionPolicy:
 # ServiceAccount, NAME-access, whose only permission is to create TokenReviews.
 tokenReview:
   enabled: true
+  serviceAccount:
+    annotations: {}
 
 networkPolicy:
   enabled: true
 
 # An initial database in the release's namespace. `helm uninstall` keeps its resources, and a later install adopts
-# them unchanged. Each `spec` has the fields of its resource: see docs/reference/crds.md.
+# them. Each `spec` has the fields of its resource: see docs/reference/crds.md. An upgrade changes a field only if its
+# value here has changed, so it does not undo `kubectl scale` or a table move.
 controlPlane:
   create: true
   name: undb

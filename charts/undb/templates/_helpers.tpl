@@ -1,9 +1,50 @@
+{{/* After `helm upgrade --reuse-values`, values that are newer than the installed chart are absent. Read them as (.Values.a).b. */}}
+
 {{- define "undb.labels" -}}
-app.kubernetes.io/name: undb-operator
-app.kubernetes.io/instance: {{ .Release.Name }}
-app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
-app.kubernetes.io/managed-by: {{ .Release.Service }}
-helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
+{{- $labels := dict
+  "app.kubernetes.io/name" "undb-operator"
+  "app.kubernetes.io/instance" .Release.Name
+  "app.kubernetes.io/version" .Chart.AppVersion
+  "app.kubernetes.io/managed-by" .Release.Service
+  "helm.sh/chart" (printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | trunc 63 | trimAll "-_.") -}}
+{{- include "undb.override" (list $labels .Values.commonLabels) -}}
+{{- end }}
+
+{{/* `commonLabels` as KEY=VALUE,KEY=VALUE. */}}
+{{- define "undb.commonLabelList" -}}
+{{- $pairs := list -}}
+{{- range $key, $value := .Values.commonLabels }}{{ $pairs = append $pairs (print $key "=" $value) }}{{ end -}}
+{{- join "," $pairs -}}
+{{- end }}
+
+{{/* Takes (list DEFAULTS OVERRIDES). Each field of OVERRIDES replaces the default, and null removes it. */}}
+{{- define "undb.override" -}}
+{{- $fields := first . -}}
+{{- range $key, $value := last . -}}
+  {{- if kindIs "invalid" $value }}{{ $_ := unset $fields $key }}{{ else }}{{ $_ := set $fields $key $value }}{{ end -}}
+{{- end -}}
+{{- toYaml $fields -}}
+{{- end }}
+
+{{/* Takes (list ROOT OVERRIDES). OpenShift assigns the IDs from the namespace's range, and refuses all others. */}}
+{{- define "undb.podSecurityContext" -}}
+{{- $defaults := dict "runAsNonRoot" true "seccompProfile" (dict "type" "RuntimeDefault") -}}
+{{- if not ((first .).Values.openshift).enabled -}}
+  {{- $defaults = merge $defaults (dict "runAsUser" 65532 "runAsGroup" 65532 "fsGroup" 65532) -}}
+{{- end -}}
+{{- include "undb.override" (list $defaults (last .)) -}}
+{{- end }}
+
+{{/* Takes OVERRIDES. */}}
+{{- define "undb.containerSecurityContext" -}}
+{{- $defaults := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) -}}
+{{- include "undb.override" (list $defaults .) -}}
+{{- end }}
+
+{{/* The PriorityClass of stores and metadata members, or nothing. */}}
+{{- define "undb.priorityClass" -}}
+{{- $class := .Values.priorityClass | default dict -}}
+{{- if $class.name }}{{ $class.name }}{{ else if dig "create" true $class }}undb-data-{{ .Release.Namespace }}{{ end -}}
 {{- end }}
 
 {{- define "undb.selector" -}}
@@ -42,7 +83,27 @@ undb-operator-{{ .Release.Namespace }}
 {{- if has "*" $names }}[]{{ else }}{{ toJson $names }}{{ end -}}
 {{- end }}
 
-{{/* The same as a selector; nothing: all. */}}
+{{- /*
+The watched namespaces that were deleted since the last upgrade, as a JSON list. No Role can be created in them.
+A namespace that is new in the list is never among them, so Helm still reports a misspelled name.
+*/}}
+{{- define "undb.deletedNamespaces" -}}
+{{- $before := list -}}
+{{- $operator := lookup "apps/v1" "Deployment" .Release.Namespace "undb-operator" -}}
+{{- range dig "spec" "template" "spec" "containers" list $operator -}}
+  {{- range .env }}{{ if eq .name "UNDB_WATCH_NAMESPACES" }}{{ $before = splitList "," (.value | default "") }}{{ end }}{{ end -}}
+{{- end -}}
+{{- $deleted := list -}}
+{{- range without (include "undb.watched" . | fromJsonArray) .Release.Namespace -}}
+  {{- if has . $before -}}
+    {{- $namespace := lookup "v1" "Namespace" "" . -}}
+    {{- if or (not $namespace) $namespace.metadata.deletionTimestamp }}{{ $deleted = append $deleted . }}{{ end -}}
+  {{- end -}}
+{{- end -}}
+{{- toJson $deleted -}}
+{{- end }}
+
+{{/* The watched namespaces as a selector; nothing: all. */}}
 {{- define "undb.namespaceSelector" -}}
 {{- with include "undb.watched" . | fromJsonArray }}
 namespaceSelector:
@@ -147,6 +208,9 @@ namespaceSelector:
 - apiGroups: [networking.k8s.io]
   resources: [networkpolicies]
   verbs: [delete]
+- apiGroups: [cert-manager.io]     # for a ControlPlane with spec.tls.issuerRef
+  resources: [certificates]
+  verbs: [get, create, patch]
 - apiGroups: [events.k8s.io]
   resources: [events]
   verbs: [create, patch]

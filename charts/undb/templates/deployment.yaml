@@ -1,3 +1,10 @@
+{{- range $value, $labels := dict "commonLabels" .Values.commonLabels "operator.podLabels" .Values.operator.podLabels "tests.podLabels" (.Values.tests).podLabels }}
+{{- range $key, $_ := $labels }}
+{{- if regexMatch `^(app\.kubernetes\.io/(name|instance|managed-by)$|([^/]+\.)?undb\.io/|topology\.kubernetes\.io/)` $key }}
+{{- fail (printf "%s has the label %s, which is reserved for the chart and the operator; remove it" $value $key) }}
+{{- end }}
+{{- end }}
+{{- end }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -12,7 +19,7 @@ spec:
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
   template:
     metadata:
-      labels: {{- include "undb.labels" . | nindent 8 }}
+      labels: {{- include "undb.override" (list (include "undb.labels" . | fromYaml) .Values.operator.podLabels) | nindent 8 }}
       annotations:
         prometheus.io/scrape: "true"
         prometheus.io/port: "9090"
@@ -25,12 +32,7 @@ spec:
       imagePullSecrets: {{- toYaml . | nindent 8 }}
       {{- end }}
       terminationGracePeriodSeconds: 30
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        seccompProfile: {type: RuntimeDefault}
+      securityContext: {{- include "undb.podSecurityContext" (list . .Values.operator.podSecurityContext) | nindent 8 }}
       containers:
         - name: operator
           image: {{ include "undb.operatorImage" . | quote }}
@@ -42,6 +44,15 @@ spec:
             {{- $names := list }}
             {{- range . }}{{ $names = append $names .name }}{{ end }}
             - {name: UNDB_IMAGE_PULL_SECRETS, value: {{ join "," $names | quote }}}
+            {{- end }}
+            {{- with include "undb.priorityClass" . }}
+            - {name: UNDB_PRIORITY_CLASS, value: {{ quote . }}}
+            {{- end }}
+            {{- with include "undb.commonLabelList" . }}
+            - {name: UNDB_COMMON_LABELS, value: {{ quote . }}}
+            {{- end }}
+            {{- if (.Values.openshift).enabled }}
+            - {name: UNDB_PLATFORM_USER_IDS, value: "true"}
             {{- end }}
             - {name: UNDB_WATCH_NAMESPACES, value: {{ include "undb.watched" . | fromJsonArray | join "," | quote }}}
             - {name: UNDB_LEASE_SECONDS, value: {{ .Values.operator.leaseSeconds | quote }}}
@@ -68,10 +79,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
           resources: {{- toYaml .Values.operator.resources | nindent 12 }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+          securityContext: {{- include "undb.containerSecurityContext" .Values.operator.securityContext | nindent 12 }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname

@@ -4,6 +4,9 @@ metadata:
   name: undb-operator
   namespace: {{ .Release.Namespace }}
   labels: {{- include "undb.labels" . | nindent 4 }}
+  {{- with (.Values.operator.serviceAccount).annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
 ---
 # What has no namespace: where Pods run, and the webhook's certificate.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -21,6 +24,21 @@ rules:
   - apiGroups: [""]                # whether one is being deleted
     resources: [namespaces]
     verbs: [get]
+  - apiGroups: [apiextensions.k8s.io]     # whether they have all fields that the operator needs
+    resources: [customresourcedefinitions]
+    resourceNames:
+      - accesspolicies.undb.io
+      - backups.undb.io
+      - backupschedules.undb.io
+      - controlplanes.undb.io
+      - restores.undb.io
+      - routers.undb.io
+      - storeclusters.undb.io
+      - stores.undb.io
+      - tablemigrations.undb.io
+      - tables.undb.io
+      - tenants.undb.io
+    verbs: [get]
   - apiGroups: [admissionregistration.k8s.io]
     resources: [validatingwebhookconfigurations]
     resourceNames: [undb-eviction-{{ .Release.Namespace }}]
@@ -37,13 +55,15 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ include "undb.clusterName" . }}}
 subjects:
   - {kind: ServiceAccount, name: undb-operator, namespace: {{ .Release.Namespace }}}
+{{- $deleted := include "undb.deletedNamespaces" . | fromJsonArray }}
 {{- range include "undb.watched" . | fromJsonArray }}
+{{- if has . $deleted }}{{ continue }}{{ end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: {{ include "undb.clusterName" $ }}
-  namespace: {{ . }}
+  namespace: {{ . | quote }}
   labels: {{- include "undb.labels" $ | nindent 4 }}
 rules: {{- include "undb.rules" $ | nindent 2 }}
 ---
@@ -51,7 +71,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   name: {{ include "undb.clusterName" $ }}
-  namespace: {{ . }}
+  namespace: {{ . | quote }}
   labels: {{- include "undb.labels" $ | nindent 4 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ include "undb.clusterName" $ }}}
 subjects:
@@ -126,7 +146,7 @@ rules:
     resources: [stores]
     verbs: [patch, update]
   - apiGroups: [undb.io]
-    resources: [storeclusters/scale]
+    resources: [storeclusters/scale, routers/scale]
     verbs: [get, patch, update]
   - apiGroups: [undb.io]           # they can read the administrators' Secret anyway
     resources: [accesspolicies, tenants]

@@ -1,4 +1,4 @@
-{{- if and .Values.controlPlane.create .Values.tokenReview.enabled }}
+{{- if and .Values.controlPlane.create (.Values.tokenReview).enabled }}
 # The access Pods of the first database ask the API server whose a token is, and may do nothing else. All three are kept
 # with that database, which serves on after `helm uninstall`.
 {{- $name := printf "undb-token-review-%s" .Release.Namespace }}
@@ -8,7 +8,8 @@ metadata:
   name: {{ .Values.controlPlane.name }}-access
   namespace: {{ .Release.Namespace }}
   labels: {{- include "undb.labels" . | nindent 4 }}
-  annotations: {helm.sh/resource-policy: keep}
+  annotations:
+    {{- merge (dict "helm.sh/resource-policy" "keep") ((.Values.tokenReview.serviceAccount).annotations | default dict) | toYaml | nindent 4 }}
 automountServiceAccountToken: false
 {{- with include "undb.operatorPullSecrets" . | fromJsonArray }}
 imagePullSecrets: {{- toYaml . | nindent 2 }}

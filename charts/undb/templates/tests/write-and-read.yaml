@@ -1,6 +1,10 @@
 {{- if and .Values.controlPlane.create .Values.table.create .Values.router.create }}
 {{- $hasTls := dig "tls" "enabled" true .Values.controlPlane.spec }}
 {{- $proxyHasTls := dig "proxy" "tls" "enabled" false .Values.router.spec }}
+{{- $tests := .Values.tests | default dict }}
+{{- $labels := merge (dict "app.kubernetes.io/name" "undb-test" "app.kubernetes.io/instance" .Release.Name) (.Values.commonLabels | default dict) }}
+{{- /* These Pods need the same image and the same nodes as the ControlPlane's Pods. */}}
+{{- $template := dig "podTemplate" "spec" dict .Values.controlPlane.spec }}
 {{- $table := list "--table" .Values.table.name "--timeout" "60" }}
 {{- $resp := concat (list "resp") $table }}
 {{- range $i, $pod := list
@@ -14,22 +18,24 @@ kind: Pod
 metadata:
   name: undb-test-{{ $pod.name }}
   namespace: {{ $.Release.Namespace }}
-  labels: {app.kubernetes.io/name: undb-test, app.kubernetes.io/instance: {{ $.Release.Name }}}
+  labels: {{- include "undb.override" (list $labels $tests.podLabels) | nindent 4 }}
   annotations:
     helm.sh/hook: test
     helm.sh/hook-weight: {{ $i | quote }}
     helm.sh/hook-delete-policy: before-hook-creation
 spec:
   restartPolicy: Never
-  {{- with $.Values.imagePullSecrets }}
+  {{- with $template.imagePullSecrets | default $.Values.imagePullSecrets }}
   imagePullSecrets: {{- toYaml . | nindent 4 }}
   {{- end }}
+  {{- with $template.tolerations }}
+  tolerations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+  {{- with $template.nodeSelector }}
+  nodeSelector: {{- toYaml . | nindent 4 }}
+  {{- end }}
   automountServiceAccountToken: false
-  securityContext:
-    runAsNonRoot: true
-    runAsUser: 65532
-    runAsGroup: 65532
-    seccompProfile: {type: RuntimeDefault}
+  securityContext: {{- include "undb.podSecurityContext" (list $ $tests.podSecurityContext) | nindent 4 }}
   containers:
     - name: undb
       image: {{ include "undb.image" $ | quote }}
@@ -43,10 +49,10 @@ spec:
         {{- if $pod.tls }}
         - {name: UNDB_CA_FILE, value: /client/ca.crt}
         {{- end }}
-      securityContext:
-        allowPrivilegeEscalation: false
-        readOnlyRootFilesystem: true
-        capabilities: {drop: [ALL]}
+      {{- with $tests.resources }}
+      resources: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      securityContext: {{- include "undb.containerSecurityContext" $tests.securityContext | nindent 8 }}
       volumeMounts:
         - {name: client, mountPath: /client, readOnly: true}
   volumes:
