@@ -60,7 +60,7 @@ fn values_of_the_first_database_are_checked_like_the_resources() {
 #[test]
 fn the_operator_has_no_right_that_is_not_listed() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../charts/undb/templates");
-    for file in ["rbac.yaml", "token-review.yaml", "_helpers.tpl"] {
+    for file in ["rbac.yaml", "finalizer-rbac.yaml", "token-review.yaml", "_helpers.tpl"] {
         let text = std::fs::read_to_string(root.join(file)).expect("committed");
         for line in
             text.lines().filter(|l| ["verbs:", "resources:", "apiGroups:"].iter().any(|k| l.contains(k)))

@@ -208,6 +208,9 @@ namespaceSelector:
 - apiGroups: [networking.k8s.io]
   resources: [networkpolicies]
   verbs: [delete]
+- apiGroups: [""]          # whether a store's next Pod fits once the current one has stopped
+  resources: [resourcequotas]
+  verbs: [list]
 - apiGroups: [cert-manager.io]     # for a ControlPlane with spec.tls.issuerRef
   resources: [certificates]
   verbs: [get, create, patch]

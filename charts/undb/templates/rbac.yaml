@@ -24,6 +24,9 @@ rules:
   - apiGroups: [""]                # whether one is being deleted
     resources: [namespaces]
     verbs: [get]
+  - apiGroups: [storage.k8s.io]    # whether a volume can grow while it is mounted
+    resources: [storageclasses, csidrivers]
+    verbs: [get]
   - apiGroups: [apiextensions.k8s.io]     # whether they have all fields that the operator needs
     resources: [customresourcedefinitions]
     resourceNames:
