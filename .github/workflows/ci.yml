@@ -13,6 +13,7 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
+        with: {fetch-depth: 0} # the chart tests upgrade from the released charts
       - uses: dtolnay/rust-toolchain@1.95.0
         with: {components: "clippy, rustfmt"}
       - uses: actions/setup-go@v5 # for the test of Neo4j's Go driver

@@ -279,7 +279,7 @@ impl Stage {
             super::kube::must("kubectl", &args, ended)?;
         }
         self.refuse_others().await?;
-        let kinds = "clusterroles,clusterrolebindings,validatingwebhookconfigurations";
+        let kinds = "clusterroles,clusterrolebindings,validatingwebhookconfigurations,priorityclasses";
         let label = "app.kubernetes.io/name=undb-operator";
         self.kube.kubectl(&["delete", kinds, "-l", label, "--ignore-not-found"]).await?;
         let crds = self.definitions().await?;
