@@ -100,6 +100,7 @@ pub use many::VIEW_KEYS_MAX;
 pub use op::{Batch, Change, Expect, Expiry, Key, Mutation, PutOptions, Record, WriteOutcome};
 pub use options::{Options, Timeouts};
 pub use query::{Answer, Cut, Keys, Query, QueryRange, Row, Rows};
+pub use request_id::LANE_AHEAD_MAX;
 pub use scan::{Scan, ScanOptions, Span};
 pub use stale::Consistency;
 pub use table::{IncrementOptions, Table, Ttl};

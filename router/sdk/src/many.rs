@@ -10,7 +10,7 @@ use undb_types::BATCH_LEN_MAX;
 use crate::invoke::{Anchor, Unanswered};
 use crate::op::{Change, mutation_bytes};
 use crate::table::{ValueWanted, get_op, unfit};
-use crate::{Error, Key, Mutation, PutOptions, Record, Result, Table, WriteOutcome};
+use crate::{Batch, Error, Key, Mutation, PutOptions, Record, Result, Table, WriteOutcome};
 
 /// Most keys of one request for records. So many that lie in one shard are read at one moment, see
 /// [`Table::view_many`].
@@ -172,6 +172,11 @@ impl Table {
             regroups += usize::from(regrouped);
         }
         results.into_iter().map(|r| r.unwrap_or_else(|| Err(splitting()))).collect()
+    }
+
+    /// Writes several batches concurrently. Each batch is atomic, and has its own result at the same position.
+    pub async fn write_many(&self, batches: impl IntoIterator<Item = Batch>) -> Vec<Result<WriteOutcome>> {
+        futures::future::join_all(batches.into_iter().map(|batch| self.write(batch))).await
     }
 
     async fn write_group(

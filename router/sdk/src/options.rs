@@ -6,7 +6,7 @@ use undb_runtime::{Bearer, Credentials, Tls, TlsOptions, Tokens};
 
 use crate::{Error, Result};
 
-/// How to reach a cluster.
+/// How to reach a cluster. Start from [`Options::new`] instead of naming every field, because releases add fields.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Access addresses, `HOST:PORT`; any one that answers is enough.
@@ -23,6 +23,9 @@ pub struct Options {
     pub tenant: String,
     /// How long to wait for what.
     pub timeouts: Timeouts,
+    /// This field has no effect.
+    #[deprecated(note = "large requests automatically use a second connection; remove this setting")]
+    pub connections_per_store: usize,
     /// Directory for the last good routes and a user's tickets, so that a client can start while the control plane is away.
     /// None: memory only. One process at a time.
     pub cache_dir: Option<PathBuf>,
@@ -35,6 +38,7 @@ pub struct Options {
 
 impl Options {
     /// Defaults, at these addresses.
+    #[allow(deprecated, reason = "every field needs a value")]
     pub fn new<E: Into<String>>(endpoints: impl IntoIterator<Item = E>) -> Self {
         Self {
             endpoints: endpoints.into_iter().map(Into::into).collect(),
@@ -43,6 +47,7 @@ impl Options {
             tls: None,
             tenant: String::new(),
             timeouts: Timeouts::default(),
+            connections_per_store: 1,
             cache_dir: None,
             zone: String::new(),
             door: None,

@@ -1,6 +1,7 @@
 //! Scans: in key order, over as many shards as the span has, a page at a time.
 
 use bytes::Bytes;
+use futures::Stream;
 use std::collections::VecDeque;
 use undb_proto::v1::{self, kv_request, kv_response};
 use undb_types::{KeyRange, Partitioning, decode_key, encode_key, key_prefix, prefix_end};
@@ -185,6 +186,18 @@ impl Scan {
                 None => return Ok(None),
             }
         }
+    }
+
+    /// Returns the remaining records as a stream, which ends after its first error.
+    pub fn into_stream(self) -> impl Stream<Item = Result<(Key, Record)>> + Send {
+        futures::stream::unfold(Some(self), |scan| async move {
+            let mut scan = scan?;
+            match scan.next().await {
+                Ok(Some(record)) => Some((Ok(record), Some(scan))),
+                Ok(None) => None,
+                Err(error) => Some((Err(error), None)),
+            }
+        })
     }
 }
 
