@@ -3,7 +3,7 @@
 //! ```text
 //! GET    /v1/tables                             what is served
 //! GET    /v1/tables/{table}/kv/{key}            the value's bytes, with etag and x-undb-expire-at-ms
-//! PUT    /v1/tables/{table}/kv/{key}?ttl=S      the body is the value
+//! PUT    /v1/tables/{table}/kv/{key}?ttl=1h     the body is the value
 //! DELETE /v1/tables/{table}/kv/{key}
 //! GET    /v1/tables/{table}/scan?prefix=P&limit=N&values=true&encoding=text&cursor=C
 //! ```
@@ -244,8 +244,9 @@ fn etag(version: u64) -> String {
     format!("\"{version}\"")
 }
 
+/// Unknown parameters are ignored, because clients add them to bypass caches. A misspelled `stale_ms` is harmless: the
+/// read is then linearizable.
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
 struct ReadQuery {
     stale_ms: Option<String>,
 }
@@ -316,15 +317,17 @@ async fn change(cx: &Context, mutation: Mutation, wanted: &Wanted) -> Result<Opt
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct WriteQuery {
-    ttl: Option<u64>,
+    ttl: Option<String>,
     ttl_ms: Option<u64>,
 }
 
 impl WriteQuery {
     fn ttl(&self) -> Result<Option<Duration>, Refused> {
-        let ttl = match (self.ttl, self.ttl_ms) {
-            (Some(_), Some(_)) => return Err(bad("give ttl, in seconds, or ttl_ms, not both")),
-            (seconds, None) => seconds.map(Duration::from_secs),
+        let ttl = match (&self.ttl, self.ttl_ms) {
+            (Some(_), Some(_)) => return Err(bad("give ttl or ttl_ms, not both")),
+            (Some(text), None) => Some(parse_ttl(text).ok_or_else(|| {
+                bad("ttl must be a whole number of seconds, or a whole number followed by ms, s, m, h or d")
+            })?),
             (None, ms) => ms.map(Duration::from_millis),
         };
         match ttl {
@@ -334,6 +337,20 @@ impl WriteQuery {
             ttl => Ok(ttl),
         }
     }
+}
+
+/// Accepts the same forms as `undb kv put --ttl`.
+fn parse_ttl(text: &str) -> Option<Duration> {
+    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+    let unit_ms = match unit {
+        "ms" => 1,
+        "" | "s" => 1000,
+        "m" => 60_000,
+        "h" => 3_600_000,
+        "d" => 86_400_000,
+        _ => return None,
+    };
+    Some(Duration::from_millis(number.parse::<u64>().ok()?.saturating_mul(unit_ms)))
 }
 
 async fn write(
@@ -646,10 +663,22 @@ mod tests {
             .parse()
             .expect("a time");
         assert!(expires > 0);
-        for line in [format!("GET {K}?x=1"), format!("DELETE {K}?x=1"), "GET /v1/tables?x=1".into()] {
+        for line in [format!("DELETE {K}?x=1"), "GET /v1/tables?x=1".into()] {
             assert_eq!(api.ask(&line, &[], "").await.status, 400, "{line}");
         }
         assert_eq!(api.ask("GET /v1/tables/default/scan?reverse=true", &[], "").await.status, 400);
+    }
+
+    #[test]
+    fn a_ttl_is_a_number_with_an_optional_unit() {
+        for (text, seconds) in
+            [("90", 90), ("90s", 90), ("2000ms", 2), ("5m", 300), ("1h", 3600), ("2d", 172_800)]
+        {
+            assert_eq!(parse_ttl(text), Some(Duration::from_secs(seconds)), "{text}");
+        }
+        for text in ["", "h", "-1s", "1.5h", "1 h", "1H", "1w", "1h30m", "1µs"] {
+            assert_eq!(parse_ttl(text), None, "{text}");
+        }
     }
 
     #[tokio::test]
@@ -731,7 +760,7 @@ mod tests {
                 let named: Vec<&str> = names.collect();
                 // The refusal of an unknown one names those that there are.
                 let refused = api.ask(&format!("{} {path}?nosuch=1", method.to_uppercase()), &[], "").await;
-                if path == "/v1/openapi.json" {
+                if path == "/v1/openapi.json" || (method, path.as_str()) == ("get", K) {
                     continue;
                 }
                 let message = refused.json()["message"].as_str().expect("text").to_owned();
