@@ -93,6 +93,22 @@ fn a_route_that_is_older_or_has_a_hole_does_not_replace_the_last_good_one() {
     assert_eq!(counted, [(Rule::GoesBack, 1), (Rule::Hole, 2)]);
 }
 
+#[test]
+fn refused_updates_are_counted_by_reason() {
+    let metrics = undb_runtime::admin::install_metrics();
+    let (good, stops) = (Arc::new(route(5, &["", "m"])), Stops::default());
+    chosen(Some(&good), route(4, &["", "k"]), &stops);
+    chosen(Some(&good), route(6, &["a", "m"]), &stops);
+    let (publisher, state) = publisher();
+    let mut ahead = Published { incarnation: 2, ..publisher.now() };
+    assert!(!ahead.advance(state, IdMap::new(), true));
+    let page = metrics.render();
+    for reason in ["older", "hole", "incarnation"] {
+        let series = format!("undb_router_refused_updates_total{{reason=\"{reason}\"}} ");
+        assert!(page.contains(&series), "{page}");
+    }
+}
+
 /// Scenario 22: metadata was restored from before a table.
 #[test]
 fn a_table_that_is_merely_absent_keeps_its_route_until_its_stores_deny_it() {
