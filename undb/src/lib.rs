@@ -23,7 +23,8 @@ use std::process::ExitCode;
 pub fn main() -> ExitCode {
     // Sockets and files of a whole cluster do not fit into the usual 1,024.
     undb_runtime::listen::raise_descriptor_limit();
-    let cli = cli::Cli::parse();
+    let cli =
+        cli::Cli::parse_from(command::move_replica::with_subcommand_first(std::env::args_os().collect()));
     if matches!(cli.command, cli::Command::Run(_) | cli::Command::Dev(_)) {
         allocator::tune();
     }
