@@ -10,6 +10,9 @@ mod allocator;
 mod bytes_text;
 mod cli;
 mod command;
+#[cfg(test)]
+#[path = "../../compat/tests/undb.rs"]
+mod compat;
 mod connect;
 mod exit;
 mod output;

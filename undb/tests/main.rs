@@ -6,6 +6,7 @@ mod backup;
 mod balance;
 mod bench;
 mod cli;
+mod compat;
 mod completions;
 mod dev;
 mod encryption;

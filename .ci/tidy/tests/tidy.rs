@@ -1,5 +1,8 @@
 //! What ARCHITECTURE.md promises about the tree, proven from the tree itself.
 
+#[path = "tidy/compat.rs"]
+mod compat;
+
 use serde_json::Value;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};

@@ -1,0 +1,146 @@
+//! Programs written for a release keep working, and its data opens (compat/README.md).
+
+#[path = "../../compat/tests/lists.rs"]
+mod lists;
+#[path = "../../compat/4008654c/sdk.rs"]
+mod sdk_4008654c;
+#[path = "../../compat/45de420/sdk.rs"]
+mod sdk_45de420;
+
+use crate::harness::roles::Roles;
+use crate::harness::{Dev, undb, until};
+use serde_json::Value;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::Command;
+
+/// Sends `METHOD TARGET` and returns the status and the whole response, or `None` if nothing listens.
+fn http(address: &str, request: &str, body: &str) -> Option<(String, String)> {
+    let mut stream = TcpStream::connect(address).ok()?;
+    let headers = "host: localhost\r\nconnection: close\r\ncontent-type: application/json";
+    let request = format!("{request} HTTP/1.1\r\n{headers}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+    stream.write_all(request.as_bytes()).expect("the request is sent");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("a response");
+    Some((response.split(' ').nth(1).expect("a status line").to_owned(), response))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_program_for_each_released_sdk_runs() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let dev = Dev::start(dir.path());
+    // Spawning proves that the future of every call is `Send`.
+    tokio::spawn(sdk_45de420::run(dev.api.clone())).await.expect("no panic").expect("45de420");
+    tokio::spawn(sdk_4008654c::run(dev.api.clone())).await.expect("no panic").expect("4008654c");
+}
+
+#[test]
+fn every_released_http_request_and_command_form_is_served() {
+    let mut roles = Roles::new();
+    let dev = Dev::start(Path::new(&roles.file("dev")));
+    let admin = undb_runtime::listen::unused_address().expect("a free port").to_string();
+    let store =
+        format!("dir = \"${{TEST_DIR}}/store\"\nlisten = \"127.0.0.1:0\"\ncontrol = [\"{}\"]", dev.api);
+    roles.write("store.toml", &store);
+    roles.start_with("store", &[("UNDB_ADMIN", &admin)]);
+    until("a ready store", || http(&admin, "GET /readyz", "").is_some_and(|(status, _)| status == "200"));
+
+    let key = "/v1/tables/default/kv/k";
+    for (release, dir) in lists::releases() {
+        for entry in lists::entries(&dir, "http.txt") {
+            let mut parts = entry.splitn(5, ' ');
+            let [server, method, target, expected, body] = [(); 5].map(|()| parts.next().unwrap_or_default());
+            let address = match server {
+                "proxy" => &dev.http,
+                "graph" => &dev.graph_http,
+                "store" => &admin,
+                _ => panic!("compat/{release}/http.txt names an unknown server: {entry}"),
+            };
+            http(&dev.http, &format!("PUT {key}"), "value").expect("the proxy listens");
+            let (status, response) = http(address, &format!("{method} {target}"), body).expect("it listens");
+            assert_eq!(status, expected, "compat/{release}/http.txt: `{entry}` now fails:\n{response}");
+        }
+    }
+
+    for (ttl, seconds) in [("1h", 3600), ("900s", 900)] {
+        let expiries = [ttl.to_owned(), seconds.to_string()].map(|ttl| {
+            http(&dev.http, &format!("PUT {key}?ttl={ttl}"), "value").expect("the proxy listens");
+            let record: Value = serde_json::from_str(&dev.good(&["kv", "get", "k", "--json"])).expect("JSON");
+            record["expire_at_ms"].as_u64().expect("an expiry")
+        });
+        assert!(expiries[0].abs_diff(expiries[1]) < 300_000, "ttl={ttl} is not {seconds} s: {expiries:?}");
+    }
+
+    // The cluster, and not the parser, refuses to cancel a move that does not exist.
+    let usual = dev.run(&["move", "replica", "--shard", "999", "--cancel"]);
+    let flags_first = undb(&["move", "--endpoint", &dev.api, "--shard", "999", "replica", "--cancel"]);
+    assert_ne!(usual.code, 2, "{}", usual.stderr);
+    assert_eq!((flags_first.code, flags_first.stderr), (usual.code, usual.stderr));
+}
+
+fn unpack(release_dir: &Path) -> tempfile::TempDir {
+    let (archive, dir) = (release_dir.join("fixture.tar.gz"), tempfile::tempdir().expect("temp dir"));
+    let status = Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(dir.path()).status();
+    assert!(status.expect("tar runs").success(), "cannot unpack {}", archive.display());
+    dir
+}
+
+/// Compares every record of every table with what the release read, except for the field `ignored`.
+fn assert_same_records(dev: &Dev, release: &str, fixture: &Path, ignored: Option<&str>) {
+    let records = |lines: &str| -> Vec<Value> {
+        let parse = |line| {
+            let mut record: serde_json::Map<String, Value> = serde_json::from_str(line).expect("JSON");
+            record.retain(|field, _| Some(field.as_str()) != ignored);
+            Value::Object(record)
+        };
+        lines.lines().map(parse).collect()
+    };
+    let files: Vec<_> = std::fs::read_dir(fixture.join("records")).expect("records").collect();
+    assert!(files.len() >= 4, "the fixture of {release} lacks tables");
+    for file in files.into_iter().map(|entry| entry.expect("a file").path()) {
+        let table = file.file_stem().expect("a name").to_string_lossy();
+        let expected = records(&std::fs::read_to_string(&file).expect("text"));
+        assert!(!expected.is_empty(), "the fixture of {release} has no records of {table}");
+        let found = records(&dev.good(&["kv", "scan", "--json", "--table", &table]));
+        assert_eq!(found, expected, "table {table} of {release}");
+    }
+    if let Ok(request) = std::fs::read_to_string(fixture.join("graph/request.json")) {
+        let rows = |json: &str| serde_json::from_str::<Value>(json).expect("JSON")["rows"].take();
+        let expected = rows(&std::fs::read_to_string(fixture.join("graph/response.json")).expect("text"));
+        let (_, response) =
+            http(&dev.graph_http, "POST /v1/graphs/graph/cypher", &request).expect("it listens");
+        assert_eq!(rows(response.split_once("\r\n\r\n").expect("a body").1), expected, "graph of {release}");
+    }
+}
+
+#[test]
+fn the_data_directory_of_each_release_opens_with_every_record() {
+    for (release, dir) in lists::releases() {
+        let fixture = unpack(&dir);
+        let data = fixture.path().join("data");
+        let dev = Dev::start(&data);
+        until("a healthy cluster", || dev.run(&["status"]).code == 0);
+        assert_same_records(&dev, &release, fixture.path(), None);
+        for table in ["default", "ranged", "hashed", "sled"] {
+            assert_eq!(dev.good(&["kv", "incr", "counter", "--table", table]).trim(), "3", "{release}");
+        }
+        dev.stop();
+        let checked = undb(&["inspect", "--check", &data.to_string_lossy()]);
+        assert_eq!(checked.code, 0, "{release}: {}{}", checked.text(), checked.stderr);
+        assert_eq!(checked.text().matches("live bytes: good").count(), 3, "{}", checked.text());
+    }
+}
+
+#[test]
+fn the_backup_of_each_release_restores_every_record() {
+    // The first release had no backups.
+    for (release, dir) in lists::releases().into_iter().filter(|(release, _)| release != "45de420") {
+        let fixture = unpack(&dir);
+        let dev = Dev::start(&fixture.path().join("empty"));
+        dev.good(&["apply", "-f", &fixture.path().join("store-clusters.yaml").to_string_lossy()]);
+        dev.good(&["restore", &fixture.path().join("backup").to_string_lossy(), "latest"]);
+        // Restored records get new versions.
+        assert_same_records(&dev, &release, fixture.path(), Some("version"));
+    }
+}
