@@ -1,6 +1,7 @@
 //! The rules, field by field. Each message names the value and what to write instead.
 
 use crate::kubernetes::is_default;
+use crate::wording::excerpt;
 use crate::{
     API_VERSION, EngineType, Metadata, Object, PartitioningSpec, PartitioningType, ReplicationSpec,
     StoreClusterSpec, TableMigrationSpec, TableSpec, Violation, Window,
@@ -72,7 +73,7 @@ pub(crate) fn violations(object: &Object) -> Vec<Violation> {
 
 fn envelope(rules: &mut Rules, api_version: &str, metadata: &Metadata) {
     rules.require(api_version == API_VERSION, "apiVersion", || {
-        format!("`{api_version}` is not known to this version; use {API_VERSION}")
+        format!("`{}` is not known to this version; use {API_VERSION}", excerpt(api_version, 80))
     });
     name(rules, "metadata.name", &metadata.name);
 }
@@ -88,7 +89,7 @@ pub(crate) fn name(rules: &mut Rules, path: &str, name: &str) {
         format!(
             "`{}` is not a valid name; use 1 to {NAME_LEN_MAX} characters from a-z, 0-9 and `-`, \
              with a letter or digit at both ends",
-            name.chars().take(80).collect::<String>()
+            excerpt(name, 80)
         )
     });
 }
@@ -220,7 +221,7 @@ fn split_keys(rules: &mut Rules, keys: &[String]) {
             format!("a key of {} bytes is too long; use at most {SPLIT_KEY_BYTES_MAX}", key.len())
         });
         if let Some(before) = i.checked_sub(1).and_then(|b| keys.get(b)) {
-            let shown = |k: &str| k.chars().take(40).collect::<String>();
+            let shown = |k: &str| excerpt(k, 40);
             rules.require(before.as_bytes() < key.as_bytes(), &path, || {
                 format!(
                     "`{}` does not come after `{}` in byte order; sort the keys and remove duplicates",

@@ -22,6 +22,7 @@ pub mod job;
 mod kubernetes;
 mod manifest;
 mod migration;
+mod normalize;
 mod parse;
 mod quantity;
 mod router_group;
@@ -30,6 +31,7 @@ mod table;
 mod tree;
 mod unavailable;
 pub mod unknown;
+mod wording;
 
 pub use access::{
     AccessPolicy, AccessPolicySpec, AccessRole, AccessRule, Subject, Tenant, TenantSpec, WHICH_KEYS,
@@ -44,6 +46,7 @@ pub use kubernetes::{
 };
 pub use manifest::{API_VERSION, Manifest, Metadata, Object, Parsed};
 pub use migration::{MigrationPhase, MigrationProgress, TableMigration, TableMigrationSpec, Window};
+pub use normalize::normalize_yaml;
 pub use parse::{parse_json, parse_stored, parse_yaml};
 pub use quantity::{ByteSize, QuantityError};
 pub use router_group::{RouterGroup, RouterGroupSpec, TenantLimits};
@@ -56,3 +59,4 @@ pub use table::{
     TableSpec,
 };
 pub use unavailable::MaxUnavailable;
+pub use wording::{paste_hint, toml_cause, yaml_cause};

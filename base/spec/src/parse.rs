@@ -1,28 +1,36 @@
 //! Text to objects. A file may hold several documents; each is read on its own, so that one error
 //! does not hide those of the next.
 
-use crate::advice::{advised, missing};
+use crate::advice::missing;
 use crate::tree::{Tree, field_of};
 use crate::unknown::{self, Unknown};
+use crate::wording::{excerpt, library_message, paste_hint, yaml_cause};
 use crate::{AccessPolicy, Tenant};
 use crate::{Manifest, Object, Parsed, Problem, SpecError, StoreCluster, Table, TableMigration, Violation};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
 use std::sync::LazyLock;
 
-/// Every object of a YAML text (JSON is YAML too), or everything that is wrong with it. `file` only
-/// names the text in errors.
+const KINDS: &str = "Table, StoreCluster, TableMigration, Tenant, AccessPolicy or RouterGroup";
+
+/// Every object of a YAML text (JSON is YAML too), or everything that is wrong with it. A document is one object, or a
+/// `List` with objects in `items`. `file` only names the text in errors.
 pub fn parse_yaml(text: &str, file: &str) -> Result<Vec<Parsed>, SpecError> {
     let mut parsed = Vec::new();
     let mut problems = Vec::new();
-    for document in documents(text) {
+    let text = crate::normalize_yaml(text);
+    for document in documents(&text) {
         match parse_document(&document) {
-            Ok(object) => {
-                let line = document.first_line + blank_lines(document.text);
-                parsed.push(Parsed { warnings: object.warnings(), object, line });
+            Ok(objects) => parsed.extend(objects),
+            Err(mut found) => {
+                if let Some((first, hint)) =
+                    found.first_mut().zip(paste_hint(document.text, document.first_line))
+                {
+                    first.message = format!("{}; {hint}", first.message);
+                }
+                problems.extend(found);
             }
-            Err(found) => problems.extend(found),
         }
     }
     if problems.is_empty() { Ok(parsed) } else { Err(SpecError { file: file.into(), problems }) }
@@ -130,13 +138,10 @@ fn kind_of(head: &Head) -> Result<Kind, Problem> {
         Some(Tenant::KIND) => Ok(Kind::Tenant),
         Some(AccessPolicy::KIND) => Ok(Kind::AccessPolicy),
         Some(known @ ("ControlPlane" | "Router" | "Store" | "Backup" | "Restore")) => {
-            refuse(format!("{known} is not supported here; apply StoreCluster and Table objects"))
+            refuse(format!("{known} is not supported here; use kubectl for it, or write {KINDS}"))
         }
-        Some(other) => refuse(format!(
-            "`{}` is not known; write StoreCluster or Table",
-            other.chars().take(40).collect::<String>()
-        )),
-        None => refuse("is missing; write `kind: StoreCluster` or `kind: Table`".into()),
+        Some(other) => refuse(format!("`{}` is not known; write {KINDS}", excerpt(other, 40))),
+        None => refuse(format!("is missing; write {KINDS}")),
     }
 }
 
@@ -180,60 +185,121 @@ fn blank_lines(text: &str) -> usize {
     text.lines().take_while(|line| is_blank(line)).count()
 }
 
-fn parse_document(document: &Document<'_>) -> Result<Object, Vec<Problem>> {
+fn parse_document(document: &Document<'_>) -> Result<Vec<Parsed>, Vec<Problem>> {
     let tree = serde_yaml::from_str::<Tree>(document.text).map_err(|e| vec![problem(document, None, &e)])?;
-    let head: Head =
-        serde_yaml::from_str(document.text).map_err(|e| vec![problem(document, Some(&tree), &e)])?;
-    let object = match kind_of(&head) {
-        Ok(kind) => {
-            let slips = slips(document, &tree, kind);
-            if !slips.is_empty() {
-                return Err(slips);
-            }
-            match kind {
-                Kind::StoreCluster => Object::StoreCluster(typed(document, &tree)?),
-                Kind::RouterGroup => Object::RouterGroup(typed(document, &tree)?),
-                Kind::Table => Object::Table(typed(document, &tree)?),
-                Kind::TableMigration => Object::TableMigration(typed(document, &tree)?),
-                Kind::Tenant => Object::Tenant(typed(document, &tree)?),
-                Kind::AccessPolicy => Object::AccessPolicy(typed(document, &tree)?),
-            }
-        }
-        Err(mut refused) => {
-            refused.at =
-                Some(document.place(tree.find("kind").unwrap_or((1 + blank_lines(document.text), 1))));
-            return Err(vec![refused]);
-        }
+    let unreadable = |error: serde_yaml::Error| vec![problem(document, Some(&tree), &error)];
+    let head: Head = serde_yaml::from_str(document.text).map_err(unreadable)?;
+    let is_list = head.kind.as_deref() == Some("List");
+    let heads = match is_list {
+        true => serde_yaml::from_str::<ListHead>(document.text).map_err(unreadable)?.items,
+        false => vec![head],
     };
-    let problems: Vec<Problem> = object
-        .violations()
-        .into_iter()
-        .map(|Violation { path, message }| Problem {
-            at: tree.find(&path).map(|at| document.place(at)),
-            path,
-            message,
-        })
-        .collect();
-    if problems.is_empty() { Ok(object) } else { Err(problems) }
+    let prefix = |index: usize| if is_list { format!("items[{index}]") } else { String::new() };
+    let start = (1 + blank_lines(document.text), 1);
+    let located = |index: usize, path: &str, message: String| {
+        let path = field_of(&prefix(index), path);
+        Problem { at: Some(document.place(tree.find(&path).unwrap_or(start))), path, message }
+    };
+
+    // Unknown fields are reported before the types, which would only say that another field is missing.
+    let value = serde_yaml::from_str::<Value>(document.text).unwrap_or_default();
+    let (mut kinds, mut problems) = (Vec::new(), Vec::new());
+    for (index, head) in heads.iter().enumerate() {
+        match kind_of(head) {
+            Ok(kind) => {
+                let object = if is_list { &value["items"][index] } else { &value };
+                let unknown = unknown::fields(kind.schema(), object);
+                problems.extend(unknown.iter().map(|field| located(index, &field.name(), slip(field))));
+                kinds.push(kind);
+            }
+            Err(refused) => problems.push(located(index, &refused.path, refused.message)),
+        }
+    }
+    if !problems.is_empty() {
+        problems.sort_by_key(|problem| problem.at);
+        return Err(problems);
+    }
+
+    let objects = serde_yaml::with_deserializer_from_str(document.text, |yaml| match kinds[..] {
+        [kind] if !is_list => Ok(vec![kind.deserialize(yaml)?]),
+        _ => yaml.deserialize_map(Items(&kinds)),
+    });
+    let mut parsed = Vec::new();
+    for (index, object) in objects.map_err(unreadable)?.into_iter().enumerate() {
+        let violations = object.violations().into_iter();
+        problems.extend(violations.map(|Violation { path, message }| located(index, &path, message)));
+        let (line, _) = document.place(tree.find(&prefix(index)).unwrap_or(start));
+        parsed.push(Parsed { warnings: object.warnings(), object, line });
+    }
+    if problems.is_empty() { Ok(parsed) } else { Err(problems) }
 }
 
-/// Fields that do not exist. Asked before the types, which would only say that another one is missing.
-fn slips(document: &Document<'_>, tree: &Tree, kind: Kind) -> Vec<Problem> {
-    // What is no object at all is told by the types.
-    let Ok(value) = serde_yaml::from_str::<Value>(document.text) else { return Vec::new() };
-    let problem = |field: Unknown| {
-        let (path, name) = (field.name(), field.path.last().cloned().unwrap_or_default());
-        let message = format!("unknown field `{name}`; the known fields are {}", field.known.join(", "));
-        Problem { at: tree.find(&path).map(|at| document.place(at)), path, message }
-    };
-    let mut problems: Vec<Problem> =
-        unknown::fields(kind.schema(), &value).into_iter().map(problem).collect();
-    problems.sort_by_key(|problem| problem.at);
-    problems
+fn slip(field: &Unknown) -> String {
+    let name = excerpt(field.path.last().map_or("", String::as_str), 80);
+    format!("unknown field `{name}`; the known fields are {}", field.known.join(", "))
 }
 
-fn typed<S: DeserializeOwned>(document: &Document<'_>, tree: &Tree) -> Result<Manifest<S>, Vec<Problem>> {
-    serde_yaml::from_str(document.text).map_err(|e| vec![problem(document, Some(tree), &e)])
+impl<'de> DeserializeSeed<'de> for Kind {
+    type Value = Object;
+
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Object, D::Error> {
+        match self {
+            Self::StoreCluster => Manifest::deserialize(from).map(Object::StoreCluster),
+            Self::RouterGroup => Manifest::deserialize(from).map(Object::RouterGroup),
+            Self::Table => Manifest::deserialize(from).map(Object::Table),
+            Self::TableMigration => Manifest::deserialize(from).map(Object::TableMigration),
+            Self::Tenant => Manifest::deserialize(from).map(Object::Tenant),
+            Self::AccessPolicy => Manifest::deserialize(from).map(Object::AccessPolicy),
+        }
+    }
+}
+
+#[derive(Deserialize)]
+struct ListHead {
+    items: Vec<Head>,
+}
+
+/// Reads the items of a `List` from the text, each as its kind. A detour through a JSON value would lose the positions,
+/// and would turn text such as `n` or `007` into a boolean or a number.
+#[derive(Clone, Copy)]
+struct Items<'a>(&'a [Kind]);
+
+impl<'de> DeserializeSeed<'de> for Items<'_> {
+    type Value = Vec<Object>;
+
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Vec<Object>, D::Error> {
+        from.deserialize_seq(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Items<'_> {
+    type Value = Vec<Object>;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a list of objects")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut list: A) -> Result<Vec<Object>, A::Error> {
+        let mut objects = Vec::new();
+        while let Some(field) = list.next_key::<String>()? {
+            if field == "items" {
+                objects = list.next_value_seed(self)?;
+            } else {
+                list.next_value::<IgnoredAny>()?;
+            }
+        }
+        Ok(objects)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Vec<Object>, A::Error> {
+        let mut objects = Vec::new();
+        for kind in self.0 {
+            objects.extend(items.next_element_seed(*kind)?);
+        }
+        // Consumes the end of the list.
+        items.next_element::<IgnoredAny>()?;
+        Ok(objects)
+    }
 }
 
 impl Document<'_> {
@@ -245,19 +311,13 @@ impl Document<'_> {
 fn problem(document: &Document<'_>, tree: Option<&Tree>, error: &serde_yaml::Error) -> Problem {
     let number = |n: u64| usize::try_from(n).unwrap_or(usize::MAX);
     let at = error.location().map(|l| (number(l.line()), number(l.column())));
-    let words = message_of(error);
+    let words = library_message(error);
     let find = |path: fn(&Tree, (usize, usize)) -> String| at.zip(tree).map(|(at, tree)| path(tree, at));
     let (path, message) = match missing(&words) {
         Some((field, message)) => (field_of(&find(Tree::map_at).unwrap_or_default(), field), message),
-        None => (find(Tree::path_at).unwrap_or_default(), advised(&words)),
+        None => (find(Tree::path_at).unwrap_or_default(), yaml_cause(error)),
     };
+    let is_seconds = path.ends_with("Seconds") && words.starts_with("invalid u");
+    let message = if is_seconds { format!("{message}; write seconds, such as 3600") } else { message };
     Problem { at: at.map(|at| document.place(at)), path, message }
-}
-
-/// The library's first line without the place, which we print ourselves.
-fn message_of(error: &serde_yaml::Error) -> String {
-    let text = error.without_snippet().to_string();
-    let line = text.lines().next().unwrap_or_default();
-    let without_place = line.split(" at line ").next().unwrap_or(line);
-    without_place.trim_start_matches("error: ").to_owned()
 }

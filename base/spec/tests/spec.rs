@@ -236,7 +236,10 @@ fn only_a_table_of_one_copy_may_be_without_any_for_a_while() {
 #[test]
 fn the_line_of_a_later_document_counts_from_the_file() {
     let text = refused(&format!("# comment\n{ISSUE}---\n\nkind: Tabel\n"));
-    assert_eq!(text, "t.yaml:22:1: kind: `Tabel` is not known; write StoreCluster or Table");
+    assert_eq!(
+        text,
+        "t.yaml:22:1: kind: `Tabel` is not known; write Table, StoreCluster, TableMigration, Tenant, AccessPolicy or RouterGroup"
+    );
 }
 
 #[test]
