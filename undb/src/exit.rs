@@ -158,6 +158,20 @@ impl From<undb_sdk::Error> for Failure {
 
 impl From<RuntimeError> for Failure {
     fn from(error: RuntimeError) -> Self {
+        let error = match error {
+            RuntimeError::Config { path, line, column, message } => {
+                // Only a regular file can be read a second time.
+                let text = path.is_file().then(|| std::fs::read_to_string(&path).ok()).flatten();
+                let hint = text.and_then(|text| undb_spec::paste_hint(&text, 1));
+                let causes: Vec<_> = [undb_spec::toml_cause(&message)].into_iter().chain(hint).collect();
+                RuntimeError::Config { path, line, column, message: causes.join("; ") }
+            }
+            RuntimeError::Read { what, path, source } if source.kind() == std::io::ErrorKind::InvalidData => {
+                let cause = "is not UTF-8 text (it may be UTF-16); save it as UTF-8";
+                return Self::invalid(format!("{what} {} {cause}", path.display()));
+            }
+            other => other,
+        };
         let exit = match &error {
             RuntimeError::Config { .. } | RuntimeError::Tls { .. } | RuntimeError::Open { .. } => {
                 Exit::Invalid

@@ -1,7 +1,11 @@
 //! Writing to stdout and stderr: a closed pipe changes neither what a command does nor its exit code; tables align; JSON and YAML are exact.
+//!
+//! Text from users and servers can contain terminal control sequences, so everything is escaped here. The exceptions are
+//! [`data`] when stdout is not a terminal, and [`offer`].
 
 use crate::exit::{Failure, Outcome};
 use serde_json::Value;
+use std::borrow::Cow;
 use std::io::{ErrorKind, IsTerminal, Write};
 
 /// How objects are shown.
@@ -17,13 +21,48 @@ pub enum Format {
     Yaml,
 }
 
-/// Writes bytes to stdout and flushes them. The command goes on when nobody reads any more: else `apply | head -1`
+/// Writes text to stdout, [`printable`], and flushes it. The command goes on when nobody reads any more: else `apply | head -1`
 /// would apply a part, and `backup verify | head -1` would miss damage, both with exit code 0.
 pub fn bytes(bytes: &[u8]) -> Outcome<()> {
-    offer(bytes).map(|_is_read| ())
+    offer(printable(bytes).as_bytes()).map(|_is_read| ())
 }
 
-/// The same for a command that does nothing but print. False: whoever read us has seen enough.
+/// Writes stored bytes: unchanged to a file or a pipe, and escaped to a terminal.
+pub fn data(data: &[u8]) -> Outcome<()> {
+    if is_terminal() { bytes(data) } else { offer(data).map(|_is_read| ()) }
+}
+
+/// Escapes what a terminal would interpret, except for line feeds and tabs. JSON keeps its meaning: the characters that it
+/// can contain unescaped become `\uXXXX`.
+pub fn printable(bytes: &[u8]) -> Cow<'_, str> {
+    let is_bidi_control = |c: char| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let is_unsafe = |c: char| (c.is_control() && c != '\n' && c != '\t') || is_bidi_control(c);
+    if let Ok(text) = std::str::from_utf8(bytes)
+        && !text.contains(is_unsafe)
+    {
+        return text.into();
+    }
+    let mut out = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            match c {
+                c if !is_unsafe(c) => out.push(c),
+                '\r' => out.push_str("\\r"),
+                ..' ' => out.push_str(&format!("\\x{:02x}", u32::from(c))),
+                _ => out.push_str(&format!("\\u{:04x}", u32::from(c))),
+            }
+        }
+        chunk.invalid().iter().for_each(|byte| out.push_str(&format!("\\x{byte:02x}")));
+    }
+    out.into()
+}
+
+/// Escapes line feeds and tabs too, so that a value cannot pass for another line or column.
+pub fn one_line(text: &str) -> String {
+    printable(text.as_bytes()).replace('\n', "\\n").replace('\t', "\\t")
+}
+
+/// Writes bytes as they are, for a command that does nothing but print. False: whoever read us has seen enough.
 pub fn offer(bytes: &[u8]) -> Outcome<bool> {
     let mut out = std::io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
@@ -43,7 +82,7 @@ pub fn line(text: impl AsRef<str>) -> Outcome<()> {
 /// Writes one line to stderr, for a person beside the output. What is written there can get lost: the command goes
 /// on where `eprintln!` would panic.
 pub fn note(text: impl std::fmt::Display) {
-    let _nobody_reads_it = writeln!(std::io::stderr(), "{text}");
+    let _nobody_reads_it = writeln!(std::io::stderr(), "{}", printable(text.to_string().as_bytes()));
 }
 
 /// True when a person looks at stdout.
@@ -66,7 +105,7 @@ pub fn objects(objects: &[Value], format: Format, columns: &[Column]) -> Outcome
         }
         Format::Yaml => {
             let documents: Result<Vec<String>, _> = objects.iter().map(serde_yaml::to_string).collect();
-            bytes(documents.map_err(Failure::internal)?.join("---\n").as_bytes())
+            data(documents.map_err(Failure::internal)?.join("---\n").as_bytes())
         }
         Format::Table | Format::Wide => {
             let shown: Vec<&Column> =
@@ -87,11 +126,13 @@ pub struct Column {
 
 /// Rows with every column as wide as its widest cell; the last one as it is.
 pub fn aligned(rows: &[Vec<String>]) -> String {
+    let rows: Vec<Vec<String>> =
+        rows.iter().map(|row| row.iter().map(|cell| one_line(cell)).collect()).collect();
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |c: usize| rows.iter().filter_map(|r| r.get(c)).map(|s| s.chars().count()).max().unwrap_or(0);
     let widths: Vec<usize> = (0..columns).map(width).collect();
     let mut out = String::new();
-    for row in rows {
+    for row in &rows {
         for (c, cell) in row.iter().enumerate() {
             out.push_str(cell);
             if c + 1 < row.len() {
@@ -122,6 +163,16 @@ mod tests {
     fn columns_align_and_the_last_has_no_padding() {
         let rows = vec![vec!["NAME".into(), "READY".into()], vec!["default".into(), "yes".into()]];
         assert_eq!(aligned(&rows), "NAME     READY\ndefault  yes\n");
+    }
+
+    #[test]
+    fn control_characters_are_escaped_and_json_keeps_its_meaning() {
+        assert_eq!(printable(b"a\x1b[31m\r\xff\n\t\\"), "a\\x1b[31m\\r\\xff\n\t\\");
+        let value = Value::from("\u{1b}\u{7f}\u{9b}\u{202e}\\grün");
+        let json = printable(value.to_string().as_bytes()).into_owned();
+        assert_eq!(json, r#""\u001b\u007f\u009b\u202e\\grün""#);
+        assert_eq!(serde_json::from_str::<Value>(&json).expect("JSON"), value);
+        assert_eq!(aligned(&[vec!["a\nb\x07".into(), "c".into()]]), "a\\nb\\x07  c\n");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `undb import` while its cluster goes away, and with `--bulk`.
+//! `undb import` while its cluster goes away, with `--bulk`, and with files as people save them.
 
 use crate::harness;
 use crate::harness::{Dev, command};
@@ -160,4 +160,56 @@ fn a_bulk_import_goes_on_in_a_shard_that_was_merged_of_a_loaded_and_an_empty_one
     // A record behind its last row is somebody else's.
     dev.good(&["kv", "put", "cz", "theirs", "--table", "t"]);
     assert_eq!(import("abcd").code, 6);
+}
+
+#[test]
+fn pipes_reruns_and_hostile_text_through_the_command() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let dev = Dev::start(&dir.path().join("data"));
+    let piped =
+        dev.run_fed(&["import", "--key", "id", "--value", "n", "/dev/stdin"], b"id;n\np;a\np;\xc2\x9b\n");
+    assert!(piped.code == 0 && piped.stderr.contains("1 row replaced an earlier row"), "{}", piped.stderr);
+    assert_eq!(dev.good(&["kv", "get", "p"]), "\u{9b}");
+    assert!(dev.good(&["kv", "scan", "--json"]).contains(r#""value":"\u009b""#));
+
+    // A correction in the middle of a file does not change its length or its ends.
+    let file = dir.path().join("rows.csv").display().to_string();
+    let rejected = format!("{file}.rejected.jsonl");
+    let rows: String = (0..ROWS).map(|n| format!("key{n},value{n}\n")).collect();
+    let import =
+        |flags: &[&str]| dev.run(&[&["import", "--key", "id", "--value", "n", &file], flags].concat());
+    std::fs::write(&file, format!("id,n\n{}", rows.replace("key600,", "key600;"))).expect("written");
+    assert_eq!(import(&[]).code, 10);
+    assert!(std::fs::read_to_string(&rejected).expect("kept").contains("\"line\":602"));
+    std::fs::write(&file, format!("id,n\n{rows}")).expect("written");
+    for flags in [&["--rejected", &file][..], &["--restart", "--checkpoint", &file]] {
+        assert_eq!(import(flags).code, 2, "{flags:?}");
+    }
+    assert_eq!(import(&[]).code, 0);
+    assert_eq!(dev.good(&["kv", "get", "key600"]), "value600");
+    assert!(!std::path::Path::new(&rejected).exists());
+
+    let metadata = r#"{name: t, annotations: {undb.io/restoring: "\e[31m"}}"#;
+    let table = format!("apiVersion: undb.io/v1alpha1\nkind: Table\nmetadata: {metadata}\nspec: {{}}\n");
+    assert_eq!(dev.run_fed(&["apply", "--no-wait", "-f", "-"], table.as_bytes()).code, 0);
+    for args in [&["get", "tables"][..], &["describe", "table", "t"], &["status"]] {
+        harness::until("the escaped annotation", || dev.run(args).text().contains("\\x1b[31m"));
+    }
+    let list = dev.good(&["get", "tables", "-o", "json"]);
+    let applied = dev.run_fed(&["apply", "--dry-run", "-f", "-"], list.as_bytes());
+    assert!(applied.code == 0 && applied.text().lines().count() > 1, "{}", applied.stderr);
+}
+
+#[test]
+fn a_configuration_error_names_its_cause() {
+    let file = tempfile::NamedTempFile::new().expect("temp file");
+    for (content, cause) in [
+        (&b"\xff\xfea\0"[..], "save it as UTF-8"),
+        (b"\xef\xbb\xbfconnections_max = \"1\"", "expected a whole number"),
+        (b"group =\xc2\xa0\"a\"", "no-break space"),
+    ] {
+        std::fs::write(file.path(), content).expect("written");
+        let ran = harness::undb(&["run", "proxy", "--config", file.path().to_str().expect("text")]);
+        assert!(ran.code == 6 && ran.stderr.contains(cause), "{}", ran.stderr);
+    }
 }

@@ -1,16 +1,19 @@
 //! `undb apply`: objects from YAML files to the cluster.
 
 use super::get::{Kind, fetch};
+use super::import::reader::bytes::read_document;
 use crate::bytes_text::counted;
 use crate::connect::Connect;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use std::collections::HashSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::Instant;
 use undb_sdk::{Admin, Client};
 use undb_spec::{Object, Parsed};
+
+const FILE_BYTES_MAX: u64 = 64 << 20;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -46,7 +49,7 @@ pub async fn run(args: Args) -> Outcome {
     let mut objects = Vec::new();
     let mut wrong = Vec::new();
     for file in files(&args.file)? {
-        let text = read(&file)?;
+        let text = read_document(&file, FILE_BYTES_MAX, "`undb apply`; to load records, use `undb import`")?;
         match undb_spec::parse_yaml(&text, &file.display().to_string()) {
             Ok(parsed) => objects.extend(parsed.into_iter().map(|p| (file.clone(), p))),
             Err(error) => wrong.push(error.to_string()),
@@ -202,7 +205,9 @@ fn files(named: &[PathBuf]) -> Outcome<Vec<PathBuf>> {
         let entries = std::fs::read_dir(path).map_err(|e| Failure::file(path, &e))?;
         for entry in entries {
             let file = entry.map_err(|e| Failure::file(path, &e))?.path();
-            let yaml = file.extension().is_some_and(|e| e == "yaml" || e == "yml");
+            let yaml = file
+                .extension()
+                .is_some_and(|e| e.eq_ignore_ascii_case("yaml") || e.eq_ignore_ascii_case("yml"));
             if yaml && file.is_file() {
                 found.push(file);
             }
@@ -214,13 +219,4 @@ fn files(named: &[PathBuf]) -> Outcome<Vec<PathBuf>> {
         out.extend(found);
     }
     Ok(out)
-}
-
-fn read(path: &Path) -> Outcome<String> {
-    let text = if path.as_os_str() == "-" {
-        std::io::read_to_string(std::io::stdin())
-    } else {
-        std::fs::read_to_string(path)
-    };
-    text.map_err(|e| Failure::file(path, &e))
 }

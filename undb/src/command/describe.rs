@@ -98,7 +98,7 @@ fn lines(out: &mut String, value: &Value, indent: usize, name: &str) {
 
 fn scalar(name: &str, value: &Value) -> String {
     match value {
-        Value::String(text) => text.clone(),
+        Value::String(text) => output::one_line(text),
         Value::Number(n) if name.to_lowercase().ends_with("bytes") => {
             n.as_u64().map_or_else(|| n.to_string(), |b| format!("{b} ({})", bytes_text::size(b)))
         }

@@ -73,7 +73,7 @@ pub async fn run(args: Args) -> Outcome {
     }
     let mut text = Vec::new();
     print(&answer, 0, &mut text);
-    output::bytes(&text)?;
+    output::data(&text)?;
     Ok(Exit::Ok)
 }
 

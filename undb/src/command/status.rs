@@ -42,7 +42,7 @@ fn as_text(s: &v1::StatusResponse) -> String {
     let mut out = format!("cluster   {}\n", s.cluster_id);
     out.push_str(&format!("state     {}\n", if s.healthy { "healthy" } else { "not healthy" }));
     for problem in &s.problems {
-        out.push_str(&format!("  - {problem}\n"));
+        out.push_str(&format!("  - {}\n", output::one_line(problem)));
     }
     if let Some(meta) = &s.meta {
         out.push_str(&format!(
@@ -58,7 +58,7 @@ fn as_text(s: &v1::StatusResponse) -> String {
     out.push_str(&mode_lines(s));
     out.push_str(&format!("tables    {}\n", s.tables));
     for note in &s.notes {
-        out.push_str(&format!("  - {note}\n"));
+        out.push_str(&format!("  - {}\n", output::one_line(note)));
     }
     out.push_str(&format!(
         "shards    {} of {} available, {} under-replicated\n",

@@ -114,6 +114,20 @@ async fn after_kill_9_it_goes_on_and_no_row_is_lost_or_doubled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_has_changed_before_its_checkpoint_is_imported_again() {
+    let graph = world::graph("import-changed", Settings::default()).await;
+    let dir = files(["1,x\n".to_owned()].into_iter(), ["1,1,0,\"1\n".to_owned()].into_iter());
+    let ran = import(dir.path(), "import-changed", &["--mapping", "m.yaml"]);
+    assert!(ran.code == 6 && ran.stderr.contains("e.csv:2: a quote is never closed"), "{}", ran.stderr);
+    std::fs::write(dir.path().join("v.csv"), "id,n\n1,7\n").expect("written");
+    std::fs::write(dir.path().join("e.csv"), "a,b,r,n\n1,1,0,1\n").expect("written");
+    let ran = import(dir.path(), "import-changed", &["--mapping", "m.yaml"]);
+    assert!(ran.code == 0 && ran.stderr.contains("v.csv has changed since"), "{}", ran.stderr);
+    assert_eq!(graph.ids(Some("V"), 10).await.expect("read"), [VertexId::Int(1)]);
+    assert_eq!(std::fs::read_dir(dir.path().join("state")).expect("made").count(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn of_rows_with_one_id_the_last_stays_at_any_setting() {
     const IDS: i64 = 8;
     let rows = || (0..5 * IDS).map(|n| (n / 5, n % 5));

@@ -19,7 +19,7 @@ use undb_sdk::{
     Batch, BulkRecord, ErrorCode, Expiry, Key, Kind, Loader, Mutation, Partitioning, PutOptions, Table,
 };
 use undb_spec::TableSpec;
-use undb_types::{BATCH_LEN_MAX, VALUE_BYTES_MAX, decode_key};
+use undb_types::{BATCH_LEN_MAX, decode_key};
 
 const SORT_MEMORY_BYTES: usize = 128 << 20;
 /// Between the clock of a shard and the time that routers say.
@@ -118,10 +118,9 @@ impl Bulk {
                 }
             }
             batch.rejected.sort_by_key(|rejected| rejected.line);
-            let (seq, row_count, end_offset, end_lines) =
-                (batch.seq, batch.row_count, batch.end_offset, batch.end_lines);
-            ledger.record(Done { seq, row_count, rejected: batch.rejected, end_offset, end_lines })?;
-            progress.at(end_offset, ledger.state().rows, 0);
+            let (seq, row_count, file, end) = (batch.seq, batch.row_count, batch.file, batch.end);
+            ledger.record(Done { seq, row_count, rejected: batch.rejected, file, end })?;
+            progress.at(end.offset, ledger.state().rows, 0);
         }
         sorter.finish().map_err(|e| self.failed(&e))
     }
@@ -331,12 +330,6 @@ fn has_others(shard: u64) -> Stop {
 fn record(row: Row, partitioning: Partitioning) -> Result<BulkRecord, Rejected> {
     let rejected = |reason: String| Rejected { line: row.line, reason, row: row.value.to_vec() };
     let key = row.key.encode(partitioning).map_err(|error| rejected(error.to_string()))?;
-    if row.value.len() > VALUE_BYTES_MAX {
-        return Err(rejected(format!(
-            "the value has {} bytes; the limit is {VALUE_BYTES_MAX}",
-            row.value.len()
-        )));
-    }
     // That of --ttl counts from the commit.
     let expire_at_ms = if let Expiry::AtMs(at_ms) = row.options.expiry { at_ms } else { 0 };
     Ok(BulkRecord { key, value: row.value, kind: row.options.kind, expire_at_ms })

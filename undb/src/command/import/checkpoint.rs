@@ -1,14 +1,15 @@
 //! How far an import came, in a small JSON file beside the source.
 
 use crate::exit::{Exit, Failure, Outcome};
+use crate::output;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
-use std::io::{Read, Seek, SeekFrom, Write};
-use std::path::Path;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-const FORMAT_VERSION: u32 = 1;
-/// Bytes at the beginning and before the offset that recognise the file.
-const SAMPLE_BYTES: u64 = 4096;
+/// Version 1 identified its input by a few samples, and counted rows differently.
+const FORMAT_VERSION: u32 = 2;
 
 /// What must be the same for an import to go on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,16 +19,31 @@ pub struct Print {
     pub mapping: String,
 }
 
-/// Everything before `offset` is written or rejected.
+/// The end of a row in the input.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Position {
+    /// The number of decoded bytes up to here.
+    pub offset: u64,
+    /// A hash of all rows up to here, and of how they were read.
+    pub digest: u64,
+}
+
+impl Position {
+    /// Adds a row, or the signature of a file, to the digest.
+    pub fn include(&mut self, line: u64, text: &[u8]) {
+        self.digest = xxh3_64_with_seed(text, self.digest ^ line);
+    }
+}
+
+/// The first `rows` rows are written or rejected.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Checkpoint {
     pub format_version: u32,
     pub print: Print,
-    /// Of the bytes around; recognises the file.
-    pub sample: u64,
+    /// An import resumes only if reading these rows again gives the same [`Position::digest`].
+    #[serde(default)]
+    pub digest: u64,
     pub offset: u64,
-    /// Lines before the offset, the header included.
-    pub lines: u64,
     pub rows: u64,
     pub rejected: u64,
     /// Length of the file of rejected rows; what is behind belongs to an attempt that is repeated.
@@ -35,13 +51,17 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// The checkpoint at `path`, if there is one; refuses that of another file, table or mapping.
-    pub fn load(path: &Path, file: &Path, print: &Print) -> Outcome<Option<Self>> {
-        let text = match std::fs::read_to_string(path) {
+    /// The checkpoint at `path`, if there is one that can be resumed; refuses that of another table or mapping.
+    pub fn load(path: &Path, print: &Print) -> Outcome<Option<Self>> {
+        let text = match File::open(path).and_then(|file| io::read_to_string(io::Read::take(file, 16 << 20)))
+        {
             Ok(text) => text,
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(e) => return Err(Failure::file(path, &e)),
         };
+        if text.is_empty() {
+            return Ok(None);
+        }
         let refuse = |why: String| {
             let how = "use --restart to start over, or use --checkpoint with another file";
             Err(Failure::new(Exit::Invalid, format!("checkpoint {}: {why}; {how}", path.display())))
@@ -50,85 +70,80 @@ impl Checkpoint {
             Ok(found) => found,
             Err(e) => return refuse(format!("cannot be read: {e}")),
         };
-        if found.format_version != FORMAT_VERSION {
+        if found.format_version > FORMAT_VERSION {
             return refuse(format!(
                 "has format version {}, but this build uses {FORMAT_VERSION}",
                 found.format_version
             ));
         }
         // Nothing was done: the next attempt may be another one, as after a slip in the name of a column.
-        if found.offset == 0 {
+        if found.rows == 0 {
             return Ok(None);
         }
-        if found.print != *print {
+        let is_older = found.format_version < FORMAT_VERSION;
+        if (&found.print.cluster, &found.print.table) != (&print.cluster, &print.table)
+            || (!is_older && found.print.mapping != print.mapping)
+        {
             return refuse("belongs to another cluster, table or mapping of columns".into());
         }
-        let now = sample(file, found.offset).map_err(|e| Failure::file(file, &e))?;
-        if now != Some(found.sample) {
-            return refuse(format!("{} has changed since the checkpoint was written", file.display()));
+        if is_older {
+            output::note(format_args!(
+                "{} is from an earlier release; starting from the first row",
+                path.display()
+            ));
+            return Ok(None);
         }
         Ok(Some(found))
     }
 
     /// Writes it beside itself and renames, so that a crash leaves the old or the new one.
-    pub fn save(&mut self, path: &Path, file: &Path, print: &Print) -> Outcome<()> {
+    pub fn save(&mut self, path: &Path, print: &Print) -> io::Result<()> {
         self.format_version = FORMAT_VERSION;
         self.print = print.clone();
-        self.sample = sample(file, self.offset).map_err(|e| Failure::file(file, &e))?.unwrap_or_default();
-        let mut temporary = path.as_os_str().to_owned();
-        temporary.push(".new");
-        let temporary = Path::new(&temporary);
-        let text = serde_json::to_vec_pretty(self).map_err(Failure::internal)?;
-        let written = File::create(temporary).and_then(|mut f| {
-            f.write_all(&text)?;
-            f.sync_data()
-        });
-        written.and_then(|()| std::fs::rename(temporary, path)).map_err(|e| Failure::file(path, &e))
+        let temporary = temporary(path);
+        let mut file = File::create(&temporary)?;
+        file.write_all(&serde_json::to_vec_pretty(self)?)?;
+        file.sync_data()?;
+        std::fs::rename(temporary, path)
     }
 }
 
-/// A hash of the file's beginning and of what lies before the offset; `None`: it is too short.
-fn sample(file: &Path, offset: u64) -> std::io::Result<Option<u64>> {
-    let mut file = File::open(file)?;
-    if file.metadata()?.len() < offset {
-        return Ok(None);
-    }
-    let mut bytes = Vec::new();
-    Read::by_ref(&mut file).take(SAMPLE_BYTES.min(offset)).read_to_end(&mut bytes)?;
-    file.seek(SeekFrom::Start(offset.saturating_sub(SAMPLE_BYTES)))?;
-    file.take(SAMPLE_BYTES.min(offset)).read_to_end(&mut bytes)?;
-    Ok(Some(fnv1a(&bytes)))
-}
-
-/// FNV-1a: a hash that is the same in every version of everything.
-fn fnv1a(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, b| (hash ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3))
+/// The file through which the checkpoint at `path` is replaced.
+pub fn temporary(path: &Path) -> PathBuf {
+    super::beside(path, ".new")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn print() -> Print {
+        Print { cluster: "c".into(), table: "t".into(), mapping: "m".into() }
+    }
+
     #[test]
     fn a_checkpoint_is_found_again_and_refused_for_anything_else() {
         let dir = tempfile::tempdir().expect("temp dir");
-        let (file, path) = (dir.path().join("a.csv"), dir.path().join("a.csv.undb-checkpoint"));
-        std::fs::write(&file, "id,name\n1,a\n2,b\n").expect("write");
-        let print = Print { cluster: "c".into(), table: "t".into(), mapping: "m".into() };
-        assert_eq!(Checkpoint::load(&path, &file, &print).expect("none"), None);
-        let mut checkpoint = Checkpoint { offset: 12, rows: 1, ..Checkpoint::default() };
-        checkpoint.save(&path, &file, &print).expect("save");
-        assert_eq!(Checkpoint::load(&path, &file, &print).expect("found"), Some(checkpoint.clone()));
+        let path = dir.path().join("a.csv.undb-checkpoint");
+        assert_eq!(Checkpoint::load(&path, &print()).expect("none"), None);
+        let mut checkpoint = Checkpoint { offset: 12, rows: 1, digest: u64::MAX, ..Checkpoint::default() };
+        checkpoint.save(&path, &print()).expect("save");
+        assert_eq!(Checkpoint::load(&path, &print()).expect("found"), Some(checkpoint));
 
-        let other = Print { table: "u".into(), ..print.clone() };
-        assert!(Checkpoint::load(&path, &file, &other).is_err());
-        Checkpoint::default().save(&path, &file, &print).expect("save");
-        assert_eq!(Checkpoint::load(&path, &file, &other).expect("nothing was done"), None);
-        checkpoint.save(&path, &file, &print).expect("save");
-        std::fs::write(&file, "id,name\n9,a\n2,b\n").expect("write");
-        let failure = Checkpoint::load(&path, &file, &print).expect_err("changed");
-        assert!(failure.message.contains("has changed since") && failure.message.contains("--restart"));
-        std::fs::write(&file, "id").expect("write");
-        assert!(Checkpoint::load(&path, &file, &print).is_err());
+        let other = Print { table: "u".into(), ..print() };
+        assert!(Checkpoint::load(&path, &other).is_err());
+        assert!(Checkpoint::load(&path, &Print { mapping: "n".into(), ..print() }).is_err());
+        Checkpoint::default().save(&path, &print()).expect("save");
+        assert_eq!(Checkpoint::load(&path, &other).expect("nothing was done"), None);
+    }
+
+    #[test]
+    fn a_checkpoint_of_format_1_starts_over() {
+        let file = tempfile::NamedTempFile::new().expect("temp file");
+        let released = r#"{"format_version": 1, "sample": 7, "offset": 12, "lines": 2, "rows": 1, "rejected": 0,
+            "print": {"cluster": "c", "table": "t", "mapping": "Csv key=id sort_key= value=(row) delimiter=44"},
+            "rejected_bytes": 0}"#;
+        std::fs::write(file.path(), released).expect("write");
+        assert_eq!(Checkpoint::load(file.path(), &print()).expect("accepted"), None);
     }
 }

@@ -1,12 +1,13 @@
 //! What has been done, in order: batches end in any order, the checkpoint only moves over those
 //! before which nothing is missing.
 
-use super::checkpoint::{Checkpoint, Print};
+use super::checkpoint::{Checkpoint, Position, Print};
 use super::row::Rejected;
 use crate::exit::{Failure, Outcome};
+use crate::output;
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
-use std::io::{Seek, SeekFrom, Write};
+use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -18,8 +19,9 @@ pub struct Done {
     pub seq: u64,
     pub row_count: u64,
     pub rejected: Vec<Rejected>,
-    pub end_offset: u64,
-    pub end_lines: u64,
+    /// The index of the batch's file among the inputs.
+    pub file: usize,
+    pub end: Position,
 }
 
 /// The state of an import.
@@ -28,7 +30,7 @@ pub struct Ledger {
     next_seq: u64,
     // Ended, but one before has not.
     early: BTreeMap<u64, Done>,
-    file: PathBuf,
+    inputs: Vec<PathBuf>,
     checkpoint_path: Option<PathBuf>,
     rejected_path: PathBuf,
     rejected: Option<File>,
@@ -40,32 +42,46 @@ impl Ledger {
     /// Begins at a checkpoint. Rejected rows behind it belong to what is repeated now.
     pub fn new(
         start: Checkpoint,
-        file: &Path,
+        inputs: &[PathBuf],
         checkpoint_path: Option<PathBuf>,
         rejected_path: PathBuf,
         print: Print,
     ) -> Outcome<Self> {
-        let failed = |e: std::io::Error| Failure::file(&rejected_path, &e);
-        let rejected = match rejected_path.exists() {
-            false => None,
-            true => {
-                let mut old = OpenOptions::new().write(true).open(&rejected_path).map_err(failed)?;
-                old.set_len(start.rejected_bytes).map_err(failed)?;
-                old.seek(SeekFrom::End(0)).map_err(failed)?;
-                Some(old)
-            }
-        };
-        Ok(Self {
+        let mut ledger = Self {
             state: start,
             next_seq: 0,
             early: BTreeMap::new(),
-            file: file.into(),
+            inputs: inputs.to_vec(),
             checkpoint_path,
             rejected_path,
-            rejected,
+            rejected: None,
             print,
             saved: Instant::now(),
-        })
+        };
+        ledger.cut_rejected().map_err(|e| Failure::file(&ledger.rejected_path, &e))?;
+        Ok(ledger)
+    }
+
+    /// Returns to the first row.
+    pub fn restart(&mut self) -> Outcome<()> {
+        (self.state, self.next_seq, self.rejected) = (Checkpoint::default(), 0, None);
+        self.save(true)?;
+        self.cut_rejected().map_err(|e| Failure::file(&self.rejected_path, &e))
+    }
+
+    fn cut_rejected(&mut self) -> std::io::Result<()> {
+        let path = &self.rejected_path;
+        let len =
+            std::fs::metadata(path).ok().filter(std::fs::Metadata::is_file).map_or(0, |meta| meta.len());
+        self.state.rejected_bytes = self.state.rejected_bytes.min(len);
+        if len == self.state.rejected_bytes {
+            Ok(())
+        } else if self.state.rejected_bytes == 0 && !path.is_symlink() {
+            // A pipe may be feeding the old rows to this import. Removing the file lets its reader finish.
+            std::fs::remove_file(path)
+        } else {
+            OpenOptions::new().write(true).open(path)?.set_len(self.state.rejected_bytes)
+        }
     }
 
     /// Notes a batch; saves from time to time.
@@ -74,23 +90,23 @@ impl Ledger {
         while let Some(done) = self.early.remove(&self.next_seq) {
             self.next_seq += 1;
             self.state.rows += done.row_count;
-            self.state.offset = done.end_offset;
-            self.state.lines = done.end_lines;
-            self.reject(&done.rejected)?;
+            (self.state.offset, self.state.digest) = (done.end.offset, done.end.digest);
+            self.reject(done.file, &done.rejected)?;
         }
         if self.saved.elapsed() >= SAVE_INTERVAL { self.save(false) } else { Ok(()) }
     }
 
-    fn reject(&mut self, rows: &[Rejected]) -> Outcome<()> {
+    fn reject(&mut self, input: usize, rows: &[Rejected]) -> Outcome<()> {
         if rows.is_empty() {
             return Ok(());
         }
         let failed = |e: std::io::Error| Failure::file(&self.rejected_path, &e);
         let mut text = String::new();
-        rows.iter().for_each(|row| text.push_str(&format!("{}\n", row.to_json())));
+        let name = (self.inputs.len() > 1).then(|| self.inputs[input].display().to_string());
+        rows.iter().for_each(|row| text.push_str(&format!("{}\n", row.to_json(name.as_deref()))));
         let mut file = match self.rejected.take() {
             Some(file) => file,
-            None => File::create(&self.rejected_path).map_err(failed)?,
+            None => OpenOptions::new().append(true).create(true).open(&self.rejected_path).map_err(failed)?,
         };
         file.write_all(text.as_bytes()).map_err(failed)?;
         self.rejected = Some(file);
@@ -105,28 +121,34 @@ impl Ledger {
         if !last && self.saved.elapsed() < SAVE_INTERVAL {
             return Ok(());
         }
-        if let Some(file) = &self.rejected {
+        if let Some(file) = self.rejected.as_ref().filter(|_| self.rejected_path.is_file()) {
             // IMPORTANT: before the checkpoint, which says how many of these bytes count.
             file.sync_data().map_err(|e| Failure::file(&self.rejected_path, &e))?;
         }
-        self.state.save(path, &self.file, &self.print)?;
+        match self.state.save(path, &self.print) {
+            // An input in a read-only directory can still be imported, unless an old checkpoint would go stale.
+            Err(e)
+                if matches!(e.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem)
+                    && !path.exists() =>
+            {
+                output::note(format_args!(
+                    "warning: cannot write {}: {e}; this import cannot resume",
+                    path.display()
+                ));
+                self.checkpoint_path = None;
+            }
+            saved => saved.map_err(|e| Failure::file(path, &e))?,
+        }
         self.saved = Instant::now();
         Ok(())
     }
 
-    /// Everything is in: the checkpoint goes, and an empty file of rejected rows.
+    /// Every row is written or rejected: removes the checkpoint, so that the next run reads all rows again.
     pub fn done(&self) -> Outcome<()> {
-        let mut goes: Vec<&Path> = self.checkpoint_path.iter().map(PathBuf::as_path).collect();
-        if self.rejected.is_some() && self.state.rejected_bytes == 0 {
-            goes.push(&self.rejected_path);
+        match self.checkpoint_path.as_ref().filter(|path| path.exists()) {
+            Some(path) => std::fs::remove_file(path).map_err(|e| Failure::file(path, &e)),
+            None => Ok(()),
         }
-        for path in goes {
-            match std::fs::remove_file(path) {
-                Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(Failure::file(path, &e)),
-                _ => {}
-            }
-        }
-        Ok(())
     }
 
     pub fn state(&self) -> &Checkpoint {
@@ -152,8 +174,8 @@ mod tests {
             seq,
             row_count: 10,
             rejected: vec![row; rejected],
-            end_offset: (seq + 1) * 100,
-            end_lines: (seq + 1) * 10,
+            file: 0,
+            end: Position { offset: (seq + 1) * 100, digest: seq },
         }
     }
 
@@ -162,7 +184,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("temp dir");
         let at = |name: &str| dir.path().join(name);
         let mut ledger =
-            Ledger::new(Checkpoint::default(), &at("f"), None, at("r"), Print::default()).expect("new");
+            Ledger::new(Checkpoint::default(), &[at("f")], None, at("r"), Print::default()).expect("new");
         ledger.record(done(1, 1)).expect("record");
         ledger.record(done(2, 0)).expect("record");
         assert_eq!((ledger.state().offset, ledger.state().rejected), (0, 0));
@@ -178,7 +200,7 @@ mod tests {
         let path = dir.path().join("r");
         std::fs::write(&path, "kept\nrepeated\n").expect("write");
         let start = Checkpoint { rejected_bytes: 5, rejected: 1, ..Checkpoint::default() };
-        let mut ledger = Ledger::new(start, &path, None, path.clone(), Print::default()).expect("new");
+        let mut ledger = Ledger::new(start, &[], None, path.clone(), Print::default()).expect("new");
         ledger.record(done(0, 1)).expect("record");
         let text = std::fs::read_to_string(&path).expect("file");
         assert!(text.starts_with("kept\n{\"line\":0") && !text.contains("repeated"), "{text}");

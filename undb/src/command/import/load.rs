@@ -166,8 +166,8 @@ async fn write(table: &Table, batch: Batch, writing: Writing, trouble: &Trouble)
         tokio::time::sleep(backoff.next_delay()).await;
     }
     rejected.sort_by_key(|r| r.line);
-    let Batch { seq, row_count, end_offset, end_lines, .. } = batch;
-    Ok(Written { done: Done { seq, row_count, rejected, end_offset, end_lines }, keys, met })
+    let Batch { seq, row_count, file, end, .. } = batch;
+    Ok(Written { done: Done { seq, row_count, rejected, file, end }, keys, met })
 }
 
 enum Verdict {

@@ -1,32 +1,37 @@
 //! `undb import`: CSV, JSON lines, and what `undb kv scan --json` printed, into a table.
 //!
 //! ```text
-//! source (a thread) --batches, bounded--> load (window of put_many, AIMD) --> ledger
-//!                                                                              |-> rejected rows
-//!                                                                              `-> checkpoint
+//! reader -> source (a thread) --batches, bounded--> load (window of put_many, AIMD) --> ledger
+//!                                                                                        |-> rejected rows
+//!                                                                                        `-> checkpoint
 //! ```
-//! Invariant: everything before the checkpoint's offset is acknowledged or in the file of rejected
+//! Invariant: every row before the checkpoint is acknowledged or in the file of rejected
 //! rows, and nothing behind it is in that file. So an interrupted run goes on without loss, and what
 //! is written twice is the same record again.
 //!
-//! | file | | dies |
+//! | file | | removed |
 //! |---|---|---|
-//! | `FILE.undb-checkpoint` | cluster, table, mapping, offset, counts, a hash of FILE | when all are in |
-//! | `FILE.rejected.jsonl` | line, reason, row; cut to the checkpoint when a run goes on | never |
+//! | `FILE.undb-checkpoint` | cluster, table, mapping, counts, a hash of the rows so far | when the last row is done |
+//! | `FILE.rejected.jsonl` | line, reason, row; cut to the checkpoint when a run goes on | when a run starts over |
 //!
-//! A checkpoint stays while there are rejected rows; `--restart` ignores it. `--bulk` has none (`bulk.rs`).
+//! A run resumes by reading the rows before the checkpoint again. That works for compressed files, detects any change
+//! to those rows, and restores the count of replaced rows. `--restart` ignores a checkpoint; `--bulk` has none (`bulk.rs`).
 
 mod bulk;
 mod checkpoint;
+mod flags;
 mod graph;
 mod ledger;
 mod load;
+mod overwrite;
 mod progress;
+pub mod reader;
 mod record;
 mod row;
 mod sort;
 mod source;
 mod stall;
+mod tally;
 mod template;
 mod window;
 
@@ -36,11 +41,13 @@ use crate::connect::OnTable;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use checkpoint::{Checkpoint, Print};
+use flags::FormatFlags;
 use ledger::Ledger;
 use load::Writing;
 use progress::Progress;
+use reader::bytes::is_stream;
 use row::{Mapping, Rows};
-use source::Source;
+use source::{Findings, Plan, Source};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use template::Template;
@@ -51,29 +58,32 @@ Examples:
   undb import --table packages --key package packages.jsonl        the whole line is the value
   undb import --key '{package}/{version}' --value stanza packages.jsonl
   undb import --key user --sort-key date --value amount sales.csv  one column is the value
-  zcat big.jsonl.gz | undb import --key id --format jsonl -
+  undb import --key id part-*.csv.gz                               several files, gzip or zstd
+  undb import --no-header --columns id,name --key id names.tsv
+  curl -s \"$URL\" | undb import --key id -
   undb import --bulk --table empty --key id big.jsonl              bulk load, bypassing the log
   undb kv scan --json > table.jsonl; undb import --table copy table.jsonl      copy a table
   undb import graph --mapping social.yaml                          vertices and edges
 
 --key and --sort-key take a column name, or a template with {column} placeholders. Without --value,
-a CSV row is stored as a JSON object.
+a CSV row is stored as a JSON object. Compression, UTF-16 and the CSV delimiter are detected. A file
+that could be read in two ways is refused, and the error names the flag that settles it.
 Without --key, the file must be the output of `undb kv scan --json`. Each record keeps its sort key,
 value, expiry time and kind (Redis hash, HTTP content type), and gets a new version. In a table with
 ttlSeconds, records without an expiry time get the table's TTL.
 To resume an interrupted import, run the same command again. Rejected rows are written to
 FILE.rejected.jsonl with the reason, and the exit code is 10.";
 
-/// Load a CSV or JSONL file into a table, or CSV files into a graph
+/// Load CSV or JSON files into a table, or CSV files into a graph
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 #[command(disable_help_subcommand = true)]
 pub struct Args {
     #[command(subcommand)]
     model: Option<Model>,
-    /// Input file, or - for stdin
+    /// Input files, read in this order; - for stdin
     #[arg(required = true)]
-    file: Option<PathBuf>,
+    file: Vec<PathBuf>,
     /// Key column, or a template such as '{package}/{version}'; omit it for the output of `undb kv scan
     /// --json`
     #[arg(long, value_name = "COLUMN|TEMPLATE")]
@@ -84,12 +94,9 @@ pub struct Args {
     /// Value column [default: the whole row]
     #[arg(long, value_name = "COLUMN", requires = "key")]
     value: Option<String>,
-    /// Input format [default: from the file extension]
+    /// Input format [default: from the file extension, or else from the content]
     #[arg(long, value_enum)]
     format: Option<Format>,
-    /// CSV column delimiter
-    #[arg(long, default_value = ",", value_name = "CHAR")]
-    delimiter: String,
     /// Time to live of the records, such as 30s, 10m, 2h or 7d
     #[arg(long, value_parser = duration, value_name = "TIME", requires = "key")]
     ttl: Option<Duration>,
@@ -118,6 +125,8 @@ pub struct Args {
     #[arg(long, short)]
     quiet: bool,
     #[command(flatten)]
+    format_flags: FormatFlags,
+    #[command(flatten)]
     on: OnTable,
 }
 
@@ -130,10 +139,23 @@ enum Model {
 /// What a file holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// Comma-separated values with a header line
+    /// Values separated by commas, semicolons, tabs or vertical bars
+    #[value(alias = "tsv")]
     Csv,
-    /// One JSON object per line
+    /// JSON objects, one per line or in an array
+    #[value(alias = "json")]
     Jsonl,
+}
+
+impl Format {
+    fn of_name(path: &Path) -> Option<Self> {
+        let name = path.file_name()?.to_string_lossy().to_lowercase();
+        match without_compression(&name).rsplit_once('.')?.1 {
+            "csv" | "tsv" | "tab" => Some(Self::Csv),
+            "jsonl" | "ndjson" | "json" => Some(Self::Jsonl),
+            _ => None,
+        }
+    }
 }
 
 /// Loads, or goes on loading.
@@ -141,77 +163,126 @@ pub async fn run(args: Args) -> Outcome {
     if let Some(Model::Graph(args)) = args.model {
         return graph::run(args).await;
     }
-    let file = args.file.clone().ok_or_else(|| Failure::usage("missing input: give FILE, or - for stdin"))?;
-    let stdin = file.as_os_str() == "-";
+    let first =
+        args.file.first().ok_or_else(|| Failure::usage("missing input: give FILE, or - for stdin"))?;
     let rows = rows_of(&args)?;
+    let (checkpoint_path, rejected_path) = outputs(&args, first)?;
     // Connect first: a wrong table is found out before a large file is looked at.
     let client = args.on.connect.client().await?;
     let table = client.table(&args.on.table).await?;
     let print =
         Print { cluster: client.cluster_id(), table: args.on.table.clone(), mapping: rows.describe() };
-    let at = |named: &Option<PathBuf>, suffix: &str| {
-        named.clone().or_else(|| (!stdin).then(|| beside(&file, suffix)))
+    let plan = Plan {
+        files: args.file.clone(),
+        format: args.format,
+        options: args.format_flags.options(),
+        rows,
+        partitioning: table.partitioning(),
     };
-    let checkpoint_path = at(&args.checkpoint, ".undb-checkpoint").filter(|_| !stdin && !args.bulk);
-    let rejected_path =
-        at(&args.rejected, ".rejected.jsonl").unwrap_or_else(|| "stdin.rejected.jsonl".into());
-
-    let start = match (&checkpoint_path, args.restart) {
-        (Some(path), false) => Checkpoint::load(path, &file, &print)?.unwrap_or_default(),
-        _ => Checkpoint::default(),
+    let checkpoint = match (&checkpoint_path, args.restart) {
+        (Some(path), false) => Checkpoint::load(path, &print)?,
+        _ => None,
     };
-    if start.offset > 0 {
-        let (done, bytes) = (start.rows, size(start.offset));
-        output::note(format_args!("resuming after row {done} ({bytes}); use --restart to start over"));
-    }
-    let source = Source::open(&file, rows, start.offset, start.lines)?;
+    let opening = tokio::task::spawn_blocking(move || resume(plan, checkpoint));
+    let (source, start) = opening.await.map_err(Failure::internal)??;
+    let findings = source.findings();
     let progress = Progress::new(source.total_bytes(), start.offset, start.rows, args.quiet);
-    let imported_before = start.rows - start.rejected;
-    let mut ledger = Ledger::new(start, &file, checkpoint_path, rejected_path, print)?;
+    let (imported_before, is_resumed) = (start.rows - start.rejected, start.rows > 0);
+    let mut ledger = Ledger::new(start, &args.file, checkpoint_path, rejected_path, print)?;
+    if !is_resumed {
+        // An old checkpoint must not outlive the rejected rows that it counts.
+        ledger.done()?;
+    }
     let writing = Writing { concurrency: args.concurrency, retry_for: Duration::from_secs(args.retry_for) };
     if args.bulk {
-        let dir =
-            args.sort_dir.unwrap_or_else(|| Path::new(".").join(file.parent().unwrap_or(Path::new(""))));
+        let directory = first.parent().filter(|_| !is_stream(first)).unwrap_or(Path::new(""));
+        let dir = args.sort_dir.clone().unwrap_or_else(|| Path::new(".").join(directory));
         let shown =
             super::get::fetch(&args.on.connect.admin()?, super::get::Kind::Tables, table.name(), "").await;
         let spec = shown.ok().and_then(|mut all| serde_json::from_value(all.pop()?["spec"].take()).ok());
         let bulk = bulk::Bulk { dir, ttl: args.ttl, spec, retry_for: writing.retry_for, quiet: args.quiet };
         let loaded = bulk.load(source, &table, &mut ledger, &progress).await;
         progress.finish();
-        return loaded.and_then(|()| report(Ok(load::Ended::Complete), &ledger, &progress, 0));
+        return loaded.and_then(|()| report(&ledger, &progress, 0, findings.get()));
     }
     let stop = load::stop_on_signal();
     let ended = load::load(source, &table, writing, &mut ledger, &progress, stop).await;
-    ledger.save(true)?;
     progress.finish();
-    report(ended, &ledger, &progress, imported_before)
+    if matches!(ended, Ok(load::Ended::Complete)) {
+        return report(&ledger, &progress, imported_before, findings.get());
+    }
+    let rows = ledger.state().rows;
+    if rows > 0 {
+        ledger.save(true)?;
+    }
+    let again = if ledger.can_resume() { "; run the same command again to resume" } else { "" };
+    Err(match ended {
+        Ok(_) => Failure::new(Exit::Interrupted, format!("stopped after row {rows}{again}")),
+        Err(failure) if rows == 0 => failure,
+        Err(failure) => Failure::new(failure.exit, format!("{} (after row {rows}{again})", failure.message)),
+    })
 }
 
+/// The paths of the checkpoint, if the import can resume, and of the rejected rows.
+fn outputs(args: &Args, first: &Path) -> Outcome<(Option<PathBuf>, PathBuf)> {
+    let can_resume = !args.bulk && !args.file.iter().any(|file| is_stream(file));
+    let checkpoint =
+        can_resume.then(|| args.checkpoint.clone().unwrap_or_else(|| beside(first, ".undb-checkpoint")));
+    let stem = if is_stream(first) { Path::new("stdin") } else { first };
+    let rejected = args.rejected.clone().unwrap_or_else(|| beside(stem, ".rejected.jsonl"));
+    overwrite::check_distinct(&args.file, checkpoint.as_deref(), &rejected)?;
+    if let Some(path) = &args.rejected {
+        overwrite::check_replaceable("--rejected", path, &["line", "reason"])?;
+    }
+    if let Some(path) = args.checkpoint.as_ref().filter(|_| can_resume) {
+        if path.exists() && !path.is_file() {
+            return Err(Failure::usage("--checkpoint must name a regular file"));
+        }
+        for path in [path, &checkpoint::temporary(path)] {
+            overwrite::check_replaceable("--checkpoint", path, &["format_version", "print"])?;
+        }
+    }
+    Ok((checkpoint, rejected))
+}
+
+/// Opens the input after the rows of the checkpoint, or at its start if those rows have changed.
+fn resume(plan: Plan, checkpoint: Option<Checkpoint>) -> Outcome<(Source, Checkpoint)> {
+    if let Some(checkpoint) = checkpoint {
+        let mut source = Source::open(plan.clone())?;
+        if source.skip_to(&checkpoint)? {
+            let (done, bytes) = (checkpoint.rows, size(checkpoint.offset));
+            output::note(format_args!("resuming after row {done} ({bytes}); use --restart to start over"));
+            return Ok((source, checkpoint));
+        }
+        output::note(format_args!("the input {CHANGED}"));
+    }
+    Ok((Source::open(plan)?, Checkpoint::default()))
+}
+
+const CHANGED: &str =
+    "has changed since the checkpoint was written, or is read with other options; starting over";
+
+/// Reports an import that has reached the end of its input.
 fn report(
-    ended: Outcome<load::Ended>,
     ledger: &Ledger,
     progress: &Progress,
     imported_before: u64,
+    findings: Option<&Findings>,
 ) -> Outcome {
-    let state = ledger.state();
-    let again = if ledger.can_resume() { "; run the same command again to resume" } else { "" };
-    let ended = ended.map_err(|failure| match state.rows {
-        0 => failure,
-        rows => Failure::new(failure.exit, format!("{} (after row {rows}{again})", failure.message)),
-    })?;
-    if ended == load::Ended::Stopped {
-        return Err(Failure::new(Exit::Interrupted, format!("stopped after row {}{again}", state.rows)));
-    }
+    let (state, findings) = (ledger.state(), findings.cloned().unwrap_or_default());
+    findings.warnings.iter().for_each(|warning| output::note(format_args!("warning: {warning}")));
     let imported = state.rows - state.rejected;
     let (_, bytes) = progress.since_start();
-    output::note(summary(imported, imported - imported_before, bytes, progress.elapsed()));
+    let mut sentences = vec![summary(imported, imported - imported_before, bytes, progress.elapsed())];
+    sentences.extend(findings.replaced.sentence("row", "replaced an earlier row with the same key"));
+    output::note(sentences.join("; "));
+    ledger.done()?;
     if state.rejected > 0 {
         return Err(Failure::new(
             Exit::Partial,
             format!("{} rejected; see {}", counted(state.rejected, "row"), ledger.rejected_path().display()),
         ));
     }
-    ledger.done()?;
     Ok(Exit::Ok)
 }
 
@@ -236,42 +307,33 @@ fn beside(file: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
+/// A lowercase file name without its `.gz` or `.zst`.
+fn without_compression(name: &str) -> &str {
+    [".gz", ".gzip", ".zst", ".zstd"].iter().find_map(|suffix| name.strip_suffix(suffix)).unwrap_or(name)
+}
+
 fn rows_of(args: &Args) -> Outcome<Rows> {
-    match (&args.key, format_of(args)) {
-        (Some(key), Some(format)) => Ok(Rows::Mapped(Mapping {
-            format,
-            key: key.clone(),
-            sort_key: args.sort_key.clone(),
-            value: args.value.clone(),
-            delimiter: delimiter(&args.delimiter)?,
-            expiry: args.ttl.map_or(Expiry::Never, Expiry::After),
-        })),
-        (Some(_), None) => Err(Failure::usage(
-            "cannot infer the format from the file name; give --format csv or --format jsonl",
-        )),
-        (None, Some(Format::Csv)) => {
-            Err(Failure::usage("a CSV import needs a key column; give --key COLUMN"))
+    if args.file.iter().filter(|file| file.as_os_str() == "-").count() > 1 {
+        return Err(Failure::usage("stdin can be read only once; give - once"));
+    }
+    for file in &args.file {
+        match args.format.or_else(|| Format::of_name(file)) {
+            Some(Format::Csv) if args.key.is_none() => {
+                return Err(Failure::usage("a CSV import needs a key column; give --key COLUMN"));
+            }
+            // This is more likely a stray word on the command line than a missing file.
+            None if args.key.is_some() && !is_stream(file) && matches!(file.try_exists(), Ok(false)) => {
+                return Err(Failure::usage(format!(
+                    "`{}` is neither a flag nor an existing file",
+                    file.display()
+                )));
+            }
+            _ => {}
         }
-        (None, _) => Ok(Rows::Records),
     }
-}
-
-fn format_of(args: &Args) -> Option<Format> {
-    let extension =
-        args.file.as_deref().and_then(Path::extension).and_then(|e| e.to_str()).map(str::to_ascii_lowercase);
-    args.format.or(match extension.as_deref() {
-        Some("csv" | "tsv") => Some(Format::Csv),
-        Some("jsonl" | "ndjson" | "json") => Some(Format::Jsonl),
-        _ => None,
-    })
-}
-
-fn delimiter(text: &str) -> Outcome<u8> {
-    match text.as_bytes() {
-        [one] => Ok(*one),
-        b"\\t" => Ok(b'\t'),
-        _ => Err(Failure::usage("--delimiter must be one byte, or \\t")),
-    }
+    let Some(key) = args.key.clone() else { return Ok(Rows::Records) };
+    let expiry = args.ttl.map_or(Expiry::Never, Expiry::After);
+    Ok(Rows::Mapped(Mapping::new(key, args.sort_key.clone(), args.value.clone(), expiry)))
 }
 
 #[cfg(test)]

@@ -58,7 +58,7 @@ impl Progress {
     /// A line of words, beside the bar if there is one.
     pub fn say(&self, words: &str) {
         match &self.bar {
-            Some(bar) => bar.println(words),
+            Some(bar) => bar.println(output::printable(words.as_bytes())),
             None if self.plain => output::note(words),
             None => {}
         }

@@ -1,12 +1,21 @@
 //! One line or row to a key and a value. Pure.
 
-use super::Format;
-use super::record;
+use super::reader::{Cells, Sheet, Wanted, json};
 use super::template::{Piece, Template};
-use crate::bytes_text::{self, counted};
+use crate::bytes_text::{self, to_base64};
 use bytes::Bytes;
+use serde_json::value::RawValue;
 use serde_json::{Map, Value};
+use std::borrow::Cow;
 use undb_sdk::{Expiry, Key, PutOptions};
+use undb_types::VALUE_BYTES_MAX;
+
+/// Holds the largest value even if each of its bytes is a doubled quote.
+const CSV_ROW_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX + (8 << 20);
+/// JSON takes up to six bytes for one: \u0000.
+pub const JSON_ROW_BYTES_MAX: usize = 7 * VALUE_BYTES_MAX;
+/// The file of rejected rows keeps this much of a row.
+const REJECTED_BYTES_MAX: usize = 1 << 20;
 
 /// What the rows of a file are.
 #[derive(Clone, Debug)]
@@ -20,12 +29,30 @@ pub enum Rows {
 /// How rows become records.
 #[derive(Clone, Debug)]
 pub struct Mapping {
-    pub format: Format,
-    pub key: Template,
-    pub sort_key: Option<Template>,
-    pub value: Option<String>,
-    pub delimiter: u8,
-    pub expiry: Expiry,
+    key: Template,
+    sort_key: Option<Template>,
+    value: Option<String>,
+    expiry: Expiry,
+    /// The columns that the key, the sort key and the value use, each once.
+    columns: Vec<String>,
+    /// `columns`, followed by each of them with the suffix `_base64`.
+    json_fields: Vec<String>,
+}
+
+/// Where one CSV file has the columns of a [`Mapping`].
+pub struct CsvColumns {
+    width: usize,
+    /// The position of each of the mapping's columns.
+    positions: Vec<usize>,
+    /// The fields of the JSON object, in the order of their names. Empty with `--value`.
+    fields: Vec<ObjectField>,
+}
+
+struct ObjectField {
+    at: usize,
+    /// The name as a JSON string, without its closing quote.
+    name: String,
+    is_unnamed: bool,
 }
 
 /// A record to be written.
@@ -47,12 +74,20 @@ pub struct Rejected {
 }
 
 impl Rejected {
-    /// As one line of the file of rejected rows.
-    pub fn to_json(&self) -> String {
+    /// As one line of the file of rejected rows. `file` is given if the import has several.
+    pub fn to_json(&self, file: Option<&str>) -> String {
         let mut object = Map::new();
+        object.extend(file.map(|file| ("file".to_owned(), file.into())));
         object.insert("line".into(), self.line.into());
         object.insert("reason".into(), self.reason.clone().into());
-        bytes_text::put_bytes(&mut object, "row", &self.row);
+        let kept = match std::str::from_utf8(&self.row) {
+            Ok(text) => text.floor_char_boundary(REJECTED_BYTES_MAX),
+            Err(_) => self.row.len().min(REJECTED_BYTES_MAX),
+        };
+        bytes_text::put_bytes(&mut object, "row", &self.row[..kept]);
+        if kept < self.row.len() {
+            object.insert("truncated".into(), true.into());
+        }
         Value::Object(object).to_string()
     }
 }
@@ -60,181 +95,215 @@ impl Rejected {
 impl Rows {
     /// Names them in a checkpoint: others must not go on with it.
     pub fn describe(&self) -> String {
-        match self {
-            Self::Records => "records".into(),
-            Self::Mapped(mapping) => mapping.describe(),
-        }
-    }
-
-    /// A line of JSON.
-    pub fn json_row(&self, line: u64, text: &[u8]) -> Result<Row, Rejected> {
-        match self {
-            Self::Records => record::row(line, text),
-            Self::Mapped(mapping) => mapping.json_row(line, text),
-        }
+        let Self::Mapped(mapping) = self else { return "records".into() };
+        format!(
+            "key={} sort_key={} value={}",
+            mapping.key,
+            mapping.sort_key.as_ref().map_or(String::new(), ToString::to_string),
+            mapping.value.as_deref().unwrap_or("(row)"),
+        )
     }
 }
 
 impl Mapping {
-    fn describe(&self) -> String {
-        format!(
-            "{:?} key={} sort_key={} value={} delimiter={}",
-            self.format,
-            self.key,
-            self.sort_key.as_ref().map_or(String::new(), ToString::to_string),
-            self.value.as_deref().unwrap_or("(row)"),
-            self.delimiter
-        )
+    pub fn new(key: Template, sort_key: Option<Template>, value: Option<String>, expiry: Expiry) -> Self {
+        let pieces = std::iter::once(&key).chain(&sort_key).flat_map(|template| &template.pieces);
+        let named =
+            pieces.filter_map(|piece| if let Piece::Column(name) = piece { Some(name) } else { None });
+        let mut columns: Vec<String> = named.chain(&value).cloned().collect();
+        columns.sort();
+        columns.dedup();
+        let encoded = columns.iter().map(|name| format!("{name}_base64"));
+        let json_fields = columns.iter().cloned().chain(encoded).collect();
+        Self { key, sort_key, value, expiry, columns, json_fields }
     }
 
-    fn json_row(&self, line: u64, text: &[u8]) -> Result<Row, Rejected> {
-        let refuse = |reason: String| Rejected { line, reason, row: text.to_vec() };
-        let object: Map<String, Value> =
-            serde_json::from_slice(text).map_err(|e| refuse(format!("not a JSON object: {e}")))?;
-        let column = |name: &str| json_column(&object, name);
-        let value = match &self.value {
-            Some(name) => column(name).map_err(refuse)?.into(),
-            None => Bytes::copy_from_slice(text),
+    /// What a CSV file must have.
+    pub fn wanted(&self) -> Wanted {
+        Wanted {
+            columns: self.columns.clone(),
+            is_whole_row: self.value.is_none(),
+            row_bytes_max: CSV_ROW_BYTES_MAX,
+        }
+    }
+
+    /// Finds the columns once, because a missing one would reject every row.
+    pub fn csv_columns(&self, sheet: &Sheet) -> Result<CsvColumns, String> {
+        let positions = self.columns.iter().map(|name| sheet.column(name)).collect::<Result<Vec<_>, _>>()?;
+        let (names, mut order) = (sheet.names(), Vec::new());
+        if let Some(beyond) = positions.iter().find(|at| !names.is_empty() && **at >= names.len()) {
+            let (file, width) = (sheet.text().name(), names.len());
+            return Err(format!("{file} has no column {}; its first row has {width}", beyond + 1));
+        }
+        if self.value.is_none() {
+            sheet.check_unique_names()?;
+            order.extend(0..names.len());
+            order.sort_by_key(|at| &names[*at]);
+        }
+        let field = |at: usize| {
+            let mut name = Value::from(names[at].as_str()).to_string();
+            name.pop();
+            ObjectField { at, name, is_unnamed: sheet.is_unnamed(at) }
         };
-        Ok(self.row(line, self.key_of(column).map_err(refuse)?, value))
+        Ok(CsvColumns { width: names.len(), positions, fields: order.into_iter().map(field).collect() })
     }
 
-    /// A row of CSV with its header.
-    pub fn csv_row(
+    /// A JSON object.
+    pub fn json_row(&self, line: u64, text: &[u8]) -> Result<Row, String> {
+        let fields = json::fields(text, &self.json_fields)?;
+        let column = |index: usize| {
+            json_column(&self.columns[index], fields[index], fields[self.columns.len() + index])
+        };
+        self.row(line, column, || text.to_vec())
+    }
+
+    /// A row of CSV.
+    pub fn csv_row(&self, columns: &CsvColumns, row: &Cells) -> Result<Row, String> {
+        row.check_width(columns.width)?;
+        let column = |index: usize| match columns.positions[index] {
+            at if row.is_null(at) => Err(format!("column `{}` is null", self.columns[index])),
+            at => Ok(Cow::Borrowed(row.get(at).unwrap_or_default())),
+        };
+        self.row(row.line(), column, || csv_object(&columns.fields, row))
+    }
+
+    /// `column` takes an index into `self.columns`.
+    fn row<'a>(
         &self,
         line: u64,
-        header: &csv::ByteRecord,
-        row: &csv::ByteRecord,
-    ) -> Result<Row, Rejected> {
-        let refuse = |reason: String| Rejected { line, reason, row: joined(row, self.delimiter) };
-        if row.len() != header.len() {
-            return Err(refuse(format!(
-                "{}, but the header has {}",
-                counted(row.len(), "column"),
-                header.len()
-            )));
-        }
-        let column = |name: &str| csv_column(header, row, name);
-        let value = match &self.value {
-            Some(name) => column(name).map_err(refuse)?.into(),
-            None => csv_object(header, row).map_err(refuse)?.into(),
-        };
-        Ok(self.row(line, self.key_of(column).map_err(refuse)?, value))
-    }
-
-    fn row(&self, line: u64, key: Key, value: Bytes) -> Row {
-        Row { line, key, value, options: PutOptions::new().expiry(self.expiry) }
-    }
-
-    fn key_of(&self, column: impl Fn(&str) -> Result<Vec<u8>, String>) -> Result<Key, String> {
-        let hash = filled(&self.key, &column)?;
-        if hash.is_empty() {
+        column: impl Fn(usize) -> Result<Cow<'a, [u8]>, String>,
+        whole_row: impl FnOnce() -> Vec<u8>,
+    ) -> Result<Row, String> {
+        let column = |name: &String| column(self.columns.partition_point(|other| other < name));
+        let (hash, has_content) = filled(&self.key, column)?;
+        if !has_content {
             return Err("the key is empty".into());
         }
-        let sort = self.sort_key.as_ref().map(|t| filled(t, &column)).transpose()?;
-        Ok(Key::new(hash, sort.unwrap_or_default()))
+        let sort = self.sort_key.as_ref().map(|template| filled(template, column)).transpose()?;
+        let value = match &self.value {
+            Some(name) => column(name)?.into_owned(),
+            None => whole_row(),
+        };
+        let key = Key::new(hash, sort.unwrap_or_default().0);
+        Ok(Row { line, key, value: value.into(), options: PutOptions::new().expiry(self.expiry) })
     }
 }
 
-fn filled(template: &Template, column: impl Fn(&str) -> Result<Vec<u8>, String>) -> Result<Vec<u8>, String> {
-    let mut out = Vec::new();
+/// Returns the filled template, and whether any of its columns has content.
+fn filled<'a>(
+    template: &Template,
+    column: impl Fn(&String) -> Result<Cow<'a, [u8]>, String>,
+) -> Result<(Vec<u8>, bool), String> {
+    let (mut out, mut has_content) = (Vec::new(), false);
     for piece in &template.pieces {
         match piece {
             Piece::Text(text) => out.extend_from_slice(text.as_bytes()),
-            Piece::Column(name) => out.extend(column(name)?),
+            Piece::Column(name) => {
+                let content = column(name)?;
+                has_content |= !content.is_empty();
+                out.extend_from_slice(&content);
+            }
         }
     }
-    Ok(out)
+    Ok((out, has_content))
 }
 
-/// A field as bytes: text as it is, `NAME_base64` decoded, anything else as JSON.
-fn json_column(object: &Map<String, Value>, name: &str) -> Result<Vec<u8>, String> {
-    match object.get(name) {
-        Some(Value::String(text)) => Ok(text.clone().into_bytes()),
-        Some(Value::Null) => Err(format!("field `{name}` is null")),
-        Some(other) => Ok(other.to_string().into_bytes()),
-        None => match object.get(&format!("{name}_base64")) {
-            Some(Value::String(text)) => {
-                bytes_text::from_base64(text).map_err(|e| format!("field `{name}_base64`: {e}"))
-            }
-            _ => Err(format!("no field `{name}`")),
-        },
+/// A field as bytes: a string without its quotes, `NAME_base64` decoded, and anything else as it is written.
+fn json_column<'a>(
+    name: &str,
+    field: Option<&'a RawValue>,
+    encoded: Option<&RawValue>,
+) -> Result<Cow<'a, [u8]>, String> {
+    let string =
+        |json: &str| serde_json::from_str::<String>(json).map_err(|e| format!("field `{name}`: {e}"));
+    match (field.map(RawValue::get), encoded.map(RawValue::get)) {
+        (Some("null"), _) => Err(format!("field `{name}` is null")),
+        (Some(json), _) if json.starts_with('"') => Ok(string(json)?.into_bytes().into()),
+        (Some(json), _) => Ok(json.as_bytes().into()),
+        (None, Some(json)) if json.starts_with('"') => bytes_text::from_base64(&string(json)?)
+            .map(Cow::from)
+            .map_err(|e| format!("field `{name}_base64`: {e}")),
+        (None, _) => Err(format!("no field `{name}`")),
     }
 }
 
-fn csv_column(header: &csv::ByteRecord, row: &csv::ByteRecord, name: &str) -> Result<Vec<u8>, String> {
-    let at = header.iter().position(|h| h == name.as_bytes());
-    let field = at.and_then(|i| row.get(i)).ok_or_else(|| format!("no column `{name}`"))?;
-    Ok(field.to_vec())
-}
-
-fn csv_object(header: &csv::ByteRecord, row: &csv::ByteRecord) -> Result<Vec<u8>, String> {
-    let mut object = Map::new();
-    for (name, field) in header.iter().zip(row) {
-        bytes_text::put_bytes(&mut object, &String::from_utf8_lossy(name), field);
+fn csv_object(fields: &[ObjectField], row: &Cells) -> Vec<u8> {
+    let names_len: usize = fields.iter().map(|field| field.name.len() + 4).sum();
+    let mut object = Vec::with_capacity(names_len + row.raw().len() + 2);
+    object.push(b'{');
+    for field in fields {
+        let cell = row.get(field.at).unwrap_or_default();
+        if field.is_unnamed && cell.is_empty() {
+            continue;
+        }
+        if object.len() > 1 {
+            object.push(b',');
+        }
+        object.extend_from_slice(field.name.as_bytes());
+        let (suffix, text) = match std::str::from_utf8(cell) {
+            Ok(text) => ("\":", Cow::from(text)),
+            Err(_) => ("_base64\":", Cow::from(to_base64(cell))),
+        };
+        object.extend_from_slice(suffix.as_bytes());
+        let value = (!row.is_null(field.at)).then_some(text);
+        serde_json::to_writer(&mut object, &value).expect("text can be written to a Vec");
     }
-    Ok(Value::Object(object).to_string().into_bytes())
-}
-
-/// A row as text again, good enough to be found in the file.
-fn joined(row: &csv::ByteRecord, delimiter: u8) -> Vec<u8> {
-    let fields: Vec<&[u8]> = row.iter().collect();
-    fields.join(&delimiter)
+    object.push(b'}');
+    object
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn mapping(format: Format, key: &str, value: Option<&str>) -> Mapping {
-        Mapping {
-            format,
-            key: key.parse().expect("template"),
-            sort_key: None,
-            value: value.map(Into::into),
-            delimiter: b',',
-            expiry: Expiry::Never,
-        }
+    fn mapping(key: &str, value: Option<&str>) -> Mapping {
+        Mapping::new(key.parse().expect("template"), None, value.map(Into::into), Expiry::Never)
     }
 
     #[test]
     fn a_json_line_is_a_value_as_a_whole_or_by_column() {
         let line = br#"{"p": "vim", "v": 9, "s": "text\n"}"#;
-        let row = mapping(Format::Jsonl, "{p}/{v}", None).json_row(3, line).expect("fits");
+        let row = mapping("{p}/{v}", None).json_row(3, line).expect("fits");
         assert_eq!((row.key, &row.value[..]), (Key::new("vim/9", ""), &line[..]));
-        let row = mapping(Format::Jsonl, "p", Some("s")).json_row(3, line).expect("fits");
+        let row = mapping("p", Some("s")).json_row(3, line).expect("fits");
         assert_eq!(&row.value[..], b"text\n");
-        let row = mapping(Format::Jsonl, "k", Some("b"));
+        let row = mapping("k", Some("b"));
         let row = row.json_row(1, br#"{"k_base64": "/w==", "b_base64": "AAE="}"#).expect("fits");
         assert_eq!((row.key, &row.value[..]), (Key::new(&b"\xff"[..], ""), &b"\x00\x01"[..]));
     }
 
     #[test]
-    fn a_row_that_does_not_fit_says_why() {
-        let mapping = mapping(Format::Jsonl, "p", None);
-        for (line, want) in [
-            (&b"[1]"[..], "not a JSON object"),
-            (b"{", "not a JSON object"),
-            (b"{\"q\": 1}", "no field `p`"),
-            (b"{\"p\": null}", "field `p` is null"),
-            (b"{\"p\": \"\"}", "the key is empty"),
-        ] {
-            let rejected = mapping.json_row(7, line).expect_err("does not fit");
-            assert!(rejected.reason.contains(want), "{}", rejected.reason);
-            assert_eq!(rejected.line, 7);
+    fn json_numbers_keep_their_text() {
+        let nested = r#"{"z":123456789012345678901,"a":19.90}"#;
+        for text in ["100000000000000000001", "1.10", "1e3", "1E+400", "-0", nested] {
+            let line = format!(r#"{{"n": {text} , "other": 1e999}}"#);
+            let row = mapping("n", Some("n")).json_row(1, line.as_bytes()).expect("fits");
+            assert_eq!([&row.key.hash[..], &row.value[..]], [text.as_bytes(); 2]);
         }
     }
 
     #[test]
-    fn a_csv_row_becomes_an_object_or_a_column() {
-        let header = csv::ByteRecord::from(vec!["id", "name"]);
-        let row = csv::ByteRecord::from(vec!["7", "Ada"]);
-        let whole = mapping(Format::Csv, "id", None).csv_row(2, &header, &row).expect("fits");
-        assert_eq!(&whole.value[..], br#"{"id":"7","name":"Ada"}"#);
-        let column = mapping(Format::Csv, "id", Some("name")).csv_row(2, &header, &row).expect("fits");
-        assert_eq!(&column.value[..], b"Ada");
-        let short = csv::ByteRecord::from(vec!["7"]);
-        let rejected = mapping(Format::Csv, "id", None).csv_row(2, &header, &short).expect_err("short");
-        assert_eq!(rejected.reason, "1 column, but the header has 2");
+    fn a_row_that_does_not_fit_says_why() {
+        let mapping = mapping("x/{p}", None);
+        for (line, want) in [
+            (&b"[1]"[..], "not a JSON object"),
+            (b"{", "not a JSON object"),
+            (b"{\"p\": 1}{\"p\": 2}", "not a JSON object"),
+            (b"{\"q\": 1}", "no field `p`"),
+            (b"{\"p\": null}", "field `p` is null"),
+            (b"{\"p\": \"\"}", "the key is empty"),
+            (b"{\"p\": 1, \"p\": 2}", "field `p` occurs twice"),
+            (b"{\"p\": \"K\xf6ln\"}", "--encoding"),
+        ] {
+            let reason = mapping.json_row(7, line).expect_err("does not fit");
+            assert!(reason.contains(want), "{reason}");
+        }
+    }
+
+    #[test]
+    fn a_huge_rejected_row_is_truncated() {
+        let rejected = Rejected { line: 2, reason: "r".into(), row: "€".repeat(REJECTED_BYTES_MAX).into() };
+        let json = rejected.to_json(None);
+        assert!(json.len() < REJECTED_BYTES_MAX + 100 && json.ends_with("€\",\"truncated\":true}"));
     }
 }

@@ -1,258 +1,273 @@
-//! The file, read on a thread of its own and cut into batches.
+//! The files of an import, read one after the other on a thread of their own and cut into batches.
 
-use super::row::{Mapping, Rejected, Row, Rows};
+use super::checkpoint::{Checkpoint, Position};
+use super::reader::json::{self, Objects};
+use super::reader::{Options, Sheet, Text, bytes};
+use super::row::{CsvColumns, JSON_ROW_BYTES_MAX, Rejected, Row, Rows};
+use super::tally::{SeenKeys, Tally};
 use super::{Format, record};
 use crate::exit::{Failure, Outcome};
 use crate::output;
-use std::fs::File;
-use std::io::{BufRead, BufReader, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::mpsc;
-use undb_types::VALUE_BYTES_MAX;
+use undb_sdk::Partitioning;
+use undb_types::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 const BATCH_ROWS_MAX: usize = 500;
 const BATCH_BYTES_MAX: usize = 1 << 20;
-/// A line above this cannot hold a value that fits; it is skipped, not kept in memory. JSON takes up to six bytes
-/// for one: \u0000.
-const LINE_BYTES_MAX: u64 = 7 * VALUE_BYTES_MAX as u64;
 const QUEUE_BATCHES: usize = 4;
 
-/// Consecutive rows.
+/// What is imported, and how.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    pub files: Vec<PathBuf>,
+    pub format: Option<Format>,
+    pub options: Options,
+    pub rows: Rows,
+    pub partitioning: Partitioning,
+}
+
+/// Consecutive rows of one file.
 #[derive(Debug, Default)]
 pub struct Batch {
     pub seq: u64,
+    /// The index of the file in the plan.
+    pub file: usize,
     pub rows: Vec<Row>,
     pub rejected: Vec<Rejected>,
-    /// Rows before this batch that are in neither list: none; rows of this batch.
+    /// The number of rows in both lists.
     pub row_count: u64,
-    /// Where the next batch begins.
-    pub end_offset: u64,
-    /// Lines before the end.
-    pub end_lines: u64,
+    pub end: Position,
+}
+
+/// What the summary says about the input.
+#[derive(Clone, Debug, Default)]
+pub struct Findings {
+    pub replaced: Tally,
+    pub warnings: Vec<String>,
 }
 
 /// Where rows come from.
 pub struct Source {
-    path: PathBuf,
-    rows: Rows,
-    reader: Box<dyn Read + Send>,
-    offset: u64,
-    lines: u64,
-    total: Option<u64>,
-    header: csv::ByteRecord,
+    plan: Plan,
+    total_bytes: Option<u64>,
+    /// The open file and its index in the plan.
+    reader: Reader,
+    file: usize,
+    is_first_row: bool,
+    /// The decoded length of the files before the open one.
+    earlier_bytes: u64,
+    position: Position,
+    seen: SeenKeys,
+    findings: Findings,
+    published: Arc<OnceLock<Findings>>,
+}
+
+enum Reader {
+    Csv(Box<Sheet>, CsvColumns),
+    Json(Objects),
 }
 
 impl Source {
-    /// Opens a file at a checkpoint's place, or stdin at its beginning.
-    pub fn open(path: &Path, rows: Rows, offset: u64, lines: u64) -> Outcome<Self> {
-        let failed = |e: std::io::Error| Failure::file(path, &e);
-        let mut source = Self {
-            path: path.into(),
-            rows,
-            reader: Box::new(std::io::empty()),
-            offset,
-            lines,
-            total: None,
-            header: csv::ByteRecord::new(),
-        };
-        if path.as_os_str() == "-" {
-            source.reader = Box::new(std::io::stdin());
-        } else {
-            let mut file = File::open(path).map_err(failed)?;
-            let meta = file.metadata().map_err(failed)?;
-            if meta.is_dir() {
-                return Err(Failure::local(format!("{} is a directory; specify a file", path.display())));
-            }
-            source.total = Some(meta.len());
-            if let Rows::Mapped(mapping) = &source.rows
-                && mapping.format == Format::Csv
-                && offset > 0
-            {
-                source.header = header(&mut file, mapping.delimiter).map_err(|e| csv_failed(path, &e))?;
-            }
-            file.seek(SeekFrom::Start(offset)).map_err(failed)?;
-            source.reader = Box::new(file);
+    /// Opens the first file, and checks the start of each other file that is not a pipe.
+    pub fn open(plan: Plan) -> Outcome<Self> {
+        let first =
+            plan.files.first().ok_or_else(|| Failure::usage("missing input: give FILE, or - for stdin"))?;
+        let reader = Reader::open(&plan, first)?;
+        let mut total_bytes = reader.text().total_bytes();
+        for path in &plan.files[1..] {
+            let len =
+                if bytes::is_stream(path) { None } else { Reader::open(&plan, path)?.text().total_bytes() };
+            total_bytes = total_bytes.zip(len).map(|(total, len)| total + len);
         }
-        Ok(source)
+        Ok(Self {
+            plan,
+            total_bytes,
+            reader,
+            file: 0,
+            is_first_row: true,
+            earlier_bytes: 0,
+            position: Position::default(),
+            seen: SeenKeys::default(),
+            findings: Findings::default(),
+            published: Arc::default(),
+        })
     }
 
-    /// Length of the file, if it is one.
+    /// The length of all files, if it is known.
     pub fn total_bytes(&self) -> Option<u64> {
-        self.total
+        self.total_bytes
+    }
+
+    /// Holds the findings once the last batch has been received.
+    pub fn findings(&self) -> Arc<OnceLock<Findings>> {
+        self.published.clone()
+    }
+
+    /// Reads the rows that a checkpoint covers. Returns false if they are not the rows that it was written for.
+    pub fn skip_to(&mut self, checkpoint: &Checkpoint) -> Outcome<bool> {
+        for _ in 0..checkpoint.rows {
+            if self.next_row()?.is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(self.position.digest == checkpoint.digest)
     }
 
     /// Reads on a thread until the end, an error, or the receiver goes.
     pub fn batches(self) -> mpsc::Receiver<Outcome<Batch>> {
         let (sender, receiver) = mpsc::channel(QUEUE_BATCHES);
         tokio::task::spawn_blocking(move || {
-            let failed = sender.clone();
-            let result = match self.rows.clone() {
-                Rows::Mapped(mapping) if mapping.format == Format::Csv => self.read_csv(&mapping, sender),
-                rows => self.read_jsonl(&rows, sender),
-            };
-            if let Err(failure) = result {
-                let _nobody_listens = failed.blocking_send(Err(failure));
+            // A panic must not look like the end of the file.
+            let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.send_all(&sender)));
+            if let Err(failure) = result.unwrap_or_else(|_| Err(Failure::internal("the reader has panicked")))
+            {
+                let _nobody_listens = sender.blocking_send(Err(failure));
             }
         });
         receiver
     }
 
-    fn read_jsonl(self, rows: &Rows, sender: mpsc::Sender<Outcome<Batch>>) -> Outcome<()> {
-        let Self { path, reader, mut offset, mut lines, .. } = self;
-        let mut is_first = offset == 0;
-        let mut reader = BufReader::with_capacity(1 << 20, reader);
-        let mut cut = Cutter::new(sender);
-        let mut line = Vec::new();
-        loop {
-            line.clear();
-            let got = reader
-                .by_ref()
-                .take(LINE_BYTES_MAX)
-                .read_until(b'\n', &mut line)
-                .map_err(|e| Failure::file(&path, &e))? as u64;
-            if got == 0 {
-                break;
-            }
-            offset += got;
-            lines += 1;
-            let too_long = got == LINE_BYTES_MAX && line.last() != Some(&b'\n');
-            if too_long {
-                offset += skip_line(&mut reader).map_err(|e| Failure::file(&path, &e))?;
-            }
-            while line.last().is_some_and(|b| matches!(b, b'\n' | b'\r')) {
-                line.pop();
-            }
-            let row = match too_long {
-                true => Err(Rejected {
-                    line: lines,
-                    reason: format!("the line is longer than the limit of {LINE_BYTES_MAX} bytes"),
-                    row: line[..1000].to_vec(),
-                }),
-                false if line.iter().all(u8::is_ascii_whitespace) => {
-                    cut.skipped(offset, lines);
-                    continue;
-                }
-                false => rows.json_row(lines, &line),
-            };
-            if std::mem::take(&mut is_first) {
-                check_first(rows, &line, &row)?;
-            }
-            if !cut.push(row, offset, lines) {
+    fn send_all(mut self, sender: &mpsc::Sender<Outcome<Batch>>) -> Outcome<()> {
+        let mut cutter = Cutter { sender, batch: Batch::default(), bytes: 0 };
+        while let Some(row) = self.next_row()? {
+            if !cutter.push(row, self.file, self.position) {
                 return Ok(());
             }
         }
-        cut.end();
+        cutter.send();
+        self.findings.warnings.extend(self.seen.caveat("keys"));
+        self.published.get_or_init(|| self.findings);
         Ok(())
     }
 
-    fn read_csv(self, mapping: &Mapping, sender: mpsc::Sender<Outcome<Batch>>) -> Outcome<()> {
-        let Self { path, reader, offset, lines, mut header, .. } = self;
-        let mut csv = csv_reader(reader, mapping.delimiter);
-        let mut cut = Cutter::new(sender);
-        if header.is_empty() {
-            csv.read_byte_record(&mut header).map_err(|e| csv_failed(&path, &e))?;
+    fn next_row(&mut self) -> Outcome<Option<Result<Row, Rejected>>> {
+        while !self.reader.advance()? {
+            if let Reader::Csv(sheet, _) = &mut self.reader {
+                self.findings.warnings.extend(sheet.take_warnings());
+            }
+            let Some(path) = self.plan.files.get(self.file + 1) else { return Ok(None) };
+            self.earlier_bytes += self.reader.text().offset();
+            (self.reader, self.file, self.is_first_row) =
+                (Reader::open(&self.plan, path)?, self.file + 1, true);
         }
-        check_columns(&header, mapping)?;
-        let mut row = csv::ByteRecord::new();
-        while csv.read_byte_record(&mut row).map_err(|e| csv_failed(&path, &e))? {
-            let line = lines + row.position().map_or(0, csv::Position::line);
-            let end = csv.position();
-            let parsed = mapping.csv_row(line, &header, &row);
-            if !cut.push(parsed, offset + end.byte(), lines + end.line().saturating_sub(1)) {
-                return Ok(());
+        let (line, raw) = self.reader.row();
+        let row = match (&self.reader, &self.plan.rows) {
+            (Reader::Csv(sheet, columns), Rows::Mapped(mapping)) => mapping.csv_row(columns, sheet.row()),
+            (_, Rows::Mapped(mapping)) => mapping.json_row(line, raw),
+            (_, Rows::Records) => record::row(line, raw).map_err(|rejected| rejected.reason),
+        };
+        if std::mem::take(&mut self.is_first_row) {
+            self.check_first(&row)?;
+            if let Reader::Csv(sheet, _) = &self.reader {
+                self.position.include(0, sheet.signature().as_bytes());
             }
         }
-        cut.end();
-        Ok(())
+        self.position.include(line, raw);
+        self.position.offset = self.earlier_bytes + self.reader.text().offset();
+        let place = || format!("{}:{line}", self.reader.text().name());
+        let row = row.and_then(|row| check_sizes(&row, self.plan.partitioning).map(|()| row));
+        if let Ok(row) = &row
+            && self.seen.insert(xxh3_64_with_seed(&row.key.sort, xxh3_64(&row.key.hash)))
+        {
+            self.findings.replaced.add(place);
+        }
+        Ok(Some(row.map_err(|reason| Rejected { line, reason, row: raw.to_vec() })))
+    }
+
+    /// The first row tells a file that was taken for another sort of file; better to say it once than of every row.
+    fn check_first(&self, row: &Result<Row, String>) -> Outcome<()> {
+        let (line, raw) = self.reader.row();
+        match (&self.plan.rows, row) {
+            (Rows::Records, Err(reason)) => Err(self
+                .reader
+                .text()
+                .invalid(line, format!("{reason}; for any other file give --key COLUMN"))),
+            (Rows::Mapped(_), Ok(_)) if record::row(1, raw).is_ok() => {
+                output::note(
+                    "warning: this looks like the output of `undb kv scan --json`; omit --key, --sort-key \
+                     and --value to preserve expiry times and record kinds",
+                );
+                Ok(())
+            }
+            _ => Ok(()),
+        }
     }
 }
 
-pub fn csv_reader<R: Read>(reader: R, delimiter: u8) -> csv::Reader<R> {
-    csv::ReaderBuilder::new().has_headers(false).flexible(true).delimiter(delimiter).from_reader(reader)
-}
+impl Reader {
+    fn open(plan: &Plan, path: &Path) -> Outcome<Self> {
+        let mut text = Text::open(path, plan.options.encoding)?;
+        let is_json = json::is_json(text.sample()?);
+        let format = plan.format.or_else(|| Format::of_name(path));
+        let is_csv = format.map_or(!is_json, |format| format == Format::Csv);
+        let (Rows::Mapped(mapping), true) = (&plan.rows, is_csv) else {
+            return Ok(Self::Json(Objects::open(text, JSON_ROW_BYTES_MAX)?));
+        };
+        let opened = Sheet::open(text, &plan.options, &mapping.wanted()).and_then(|sheet| {
+            let columns = mapping.csv_columns(&sheet).map_err(Failure::invalid)?;
+            Ok(Self::Csv(Box::new(sheet), columns))
+        });
+        opened.map_err(|failure| match is_json {
+            true => Failure::invalid(format!(
+                "{} looks like JSON, not CSV; use --format jsonl",
+                bytes::name(path)
+            )),
+            false => failure,
+        })
+    }
 
-fn csv_failed(path: &Path, error: &csv::Error) -> Failure {
-    Failure::local(format!("{}: {error}", path.display()))
-}
-
-/// The first row.
-fn header(file: &mut File, delimiter: u8) -> Result<csv::ByteRecord, csv::Error> {
-    let mut header = csv::ByteRecord::new();
-    csv_reader(file, delimiter).read_byte_record(&mut header)?;
-    Ok(header)
-}
-
-/// A column that is not there would reject every row; better to say it once.
-fn check_columns(header: &csv::ByteRecord, mapping: &Mapping) -> Outcome<()> {
-    use super::template::Piece;
-    let templates = std::iter::once(&mapping.key).chain(&mapping.sort_key);
-    let named = templates.flat_map(|t| &t.pieces).filter_map(|p| match p {
-        Piece::Column(name) => Some(name),
-        Piece::Text(_) => None,
-    });
-    for name in named.chain(&mapping.value) {
-        if !header.iter().any(|h| h == name.as_bytes()) {
-            let columns: Vec<_> = header.iter().map(String::from_utf8_lossy).collect();
-            return Err(Failure::invalid(format!(
-                "there is no column `{name}`; the header has: {}",
-                columns.join(", ")
-            )));
+    fn text(&self) -> &Text {
+        match self {
+            Self::Csv(sheet, _) => sheet.text(),
+            Self::Json(objects) => objects.text(),
         }
+    }
+
+    fn advance(&mut self) -> Outcome<bool> {
+        match self {
+            Self::Csv(sheet, _) => sheet.advance(),
+            Self::Json(objects) => objects.advance(),
+        }
+    }
+
+    /// The line and the text of the current row.
+    fn row(&self) -> (u64, &[u8]) {
+        match self {
+            Self::Csv(sheet, _) => (sheet.row().line(), sheet.row().raw()),
+            Self::Json(objects) => (objects.line(), objects.object()),
+        }
+    }
+}
+
+/// Rejects here what the table would reject, while the text of the row is still available.
+fn check_sizes(row: &Row, partitioning: Partitioning) -> Result<(), String> {
+    if row.value.len() > VALUE_BYTES_MAX {
+        return Err(format!("the value has {} bytes; the limit is {VALUE_BYTES_MAX}", row.value.len()));
+    }
+    // Encoding at most doubles a key and adds a few bytes, so a short key needs no check.
+    if row.key.hash.len() + row.key.sort.len() > KEY_BYTES_MAX / 4 {
+        row.key.encode(partitioning).map_err(|error| error.to_string())?;
     }
     Ok(())
 }
 
-/// The first row tells a file that was taken for another sort of file; better to say it once than of every row.
-fn check_first(rows: &Rows, line: &[u8], row: &Result<Row, Rejected>) -> Outcome<()> {
-    match (rows, row) {
-        (Rows::Records, Err(rejected)) => Err(Failure::invalid(format!(
-            "line {}: {}; for any other file give --key COLUMN",
-            rejected.line, rejected.reason
-        ))),
-        (Rows::Mapped(_), Ok(_)) if record::row(1, line).is_ok() => {
-            output::note(
-                "warning: this looks like the output of `undb kv scan --json`; omit --key, --sort-key \
-                 and --value to preserve expiry times and record kinds",
-            );
-            Ok(())
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Passes over the rest of a line.
-fn skip_line(reader: &mut impl BufRead) -> std::io::Result<u64> {
-    let mut skipped = 0;
-    loop {
-        let buffer = reader.fill_buf()?;
-        if buffer.is_empty() {
-            return Ok(skipped);
-        }
-        let end = buffer.iter().position(|b| *b == b'\n');
-        let used = end.map_or(buffer.len(), |at| at + 1);
-        reader.consume(used);
-        skipped += used as u64;
-        if end.is_some() {
-            return Ok(skipped);
-        }
-    }
-}
-
 /// Collects rows into batches.
-struct Cutter {
-    sender: mpsc::Sender<Outcome<Batch>>,
+struct Cutter<'a> {
+    sender: &'a mpsc::Sender<Outcome<Batch>>,
     batch: Batch,
     bytes: usize,
 }
 
-impl Cutter {
-    fn new(sender: mpsc::Sender<Outcome<Batch>>) -> Self {
-        Self { sender, batch: Batch::default(), bytes: 0 }
-    }
-
+impl Cutter<'_> {
     /// False: nobody listens any more.
-    fn push(&mut self, row: Result<Row, Rejected>, end_offset: u64, end_lines: u64) -> bool {
-        self.skipped(end_offset, end_lines);
+    fn push(&mut self, row: Result<Row, Rejected>, file: usize, end: Position) -> bool {
+        if file != self.batch.file && !self.send() {
+            return false;
+        }
+        (self.batch.file, self.batch.end) = (file, end);
         self.batch.row_count += 1;
         match row {
             Ok(row) => {
@@ -268,18 +283,10 @@ impl Cutter {
         !full || self.send()
     }
 
-    fn skipped(&mut self, end_offset: u64, end_lines: u64) {
-        self.batch.end_offset = end_offset;
-        self.batch.end_lines = end_lines;
-    }
-
-    fn end(&mut self) {
-        if self.batch.row_count > 0 {
-            self.send();
-        }
-    }
-
     fn send(&mut self) -> bool {
+        if self.batch.row_count == 0 {
+            return true;
+        }
         let next = Batch { seq: self.batch.seq + 1, ..Batch::default() };
         let batch = std::mem::replace(&mut self.batch, next);
         self.bytes = 0;
@@ -288,80 +295,4 @@ impl Cutter {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn mapped(format: Format) -> Rows {
-        let (key, expiry) = ("id".parse().expect("column"), undb_sdk::Expiry::Never);
-        Rows::Mapped(Mapping { format, key, sort_key: None, value: None, delimiter: b',', expiry })
-    }
-
-    async fn keys(path: &Path, format: Format, offset: u64, lines: u64) -> (Vec<String>, Vec<(u64, u64)>) {
-        let source = Source::open(path, mapped(format), offset, lines).expect("open");
-        let mut batches = source.batches();
-        let (mut keys, mut ends) = (Vec::new(), Vec::new());
-        while let Some(batch) = batches.recv().await {
-            let batch = batch.expect("reads");
-            keys.extend(batch.rows.iter().map(|r| String::from_utf8_lossy(&r.key.hash).into_owned()));
-            ends.push((batch.end_offset, batch.end_lines));
-        }
-        (keys, ends)
-    }
-
-    #[tokio::test]
-    async fn a_csv_file_goes_on_at_any_batch_end() {
-        let dir = tempfile::tempdir().expect("temp dir");
-        let path = dir.path().join("a.csv");
-        let mut text = String::from("id,text\n");
-        (0..1200).for_each(|i| text.push_str(&format!("{i},\"two\nlines, {i}\"\n")));
-        std::fs::write(&path, &text).expect("write");
-        let (all, ends) = keys(&path, Format::Csv, 0, 0).await;
-        assert_eq!((all.len(), ends.len()), (1200, 3));
-        assert_eq!(ends[2].0, text.len() as u64);
-        let (rest, _) = keys(&path, Format::Csv, ends[0].0, ends[0].1).await;
-        assert_eq!(rest, all[500..]);
-    }
-
-    #[tokio::test]
-    async fn json_lines_go_on_at_any_batch_end_and_blank_ones_are_skipped() {
-        let dir = tempfile::tempdir().expect("temp dir");
-        let path = dir.path().join("a.jsonl");
-        let mut text = String::new();
-        (0..700).for_each(|i| text.push_str(&format!("{{\"id\": {i}}}\r\n\n")));
-        text.push_str("{\"id\": \"last, no newline\"}");
-        std::fs::write(&path, &text).expect("write");
-        let (all, ends) = keys(&path, Format::Jsonl, 0, 0).await;
-        assert_eq!((all.len(), ends[1].0), (701, text.len() as u64));
-        let (rest, _) = keys(&path, Format::Jsonl, ends[0].0, ends[0].1).await;
-        assert_eq!(rest, all[500..]);
-    }
-
-    #[tokio::test]
-    async fn a_column_that_is_not_there_is_said_once() {
-        let dir = tempfile::tempdir().expect("temp dir");
-        let path = dir.path().join("a.csv");
-        std::fs::write(&path, "key,text\n1,a\n").expect("write");
-        let mut batches = Source::open(&path, mapped(Format::Csv), 0, 0).expect("open").batches();
-        let failure = batches.recv().await.expect("an answer").expect_err("no such column");
-        assert!(failure.message.contains("no column `id`") && failure.message.contains("key, text"));
-    }
-
-    #[tokio::test]
-    async fn a_file_that_is_no_scan_is_told_at_its_first_row_and_one_that_is_damaged_goes_on() {
-        let dir = tempfile::tempdir().expect("temp dir");
-        let path = dir.path().join("a.jsonl");
-        let first = async |text: &str| {
-            std::fs::write(&path, text).expect("write");
-            let mut batches = Source::open(&path, Rows::Records, 0, 0).expect("open").batches();
-            batches.recv().await.expect("an answer")
-        };
-        let failure = first("\n{\"id\": 1}\n").await.expect_err("no scan");
-        assert!(
-            failure.message.starts_with("line 2: ") && failure.message.contains("--key COLUMN"),
-            "{failure:?}"
-        );
-        let scanned = "{\"key\":\"k\",\"value\":\"v\",\"version\":7}\n{\"key\":\"k\"\n";
-        let batch = first(scanned).await.expect("a scan");
-        assert_eq!((batch.rows.len(), batch.rejected.len()), (1, 1));
-    }
-}
+mod tests;

@@ -9,7 +9,7 @@ use std::ffi::OsString;
 
 const EXAMPLES: &str = "\
 Examples:
-  undb kv get greeting              print the raw bytes, with a newline only on a terminal
+  undb kv get greeting              print the raw bytes; a terminal gets escaped text and a newline
   undb kv get photo > photo.webp
   undb kv get greeting --json       with version and expiry
   undb kv get greeting --stale-ms 500
@@ -49,7 +49,7 @@ pub async fn run(args: Args) -> Outcome {
             io::shown(&key)
         )));
     } else {
-        output::bytes(&record.value)?;
+        output::data(&record.value)?;
         if output::is_terminal() {
             output::line("")?;
         }

@@ -93,6 +93,9 @@ pub async fn run(args: Args) -> Outcome {
                 write_record(&mut out, &args, &key, &record, !keys_only);
             }
         }
+        if args.json || (!args.raw && output::is_terminal()) {
+            out = output::printable(&out).into_owned().into();
+        }
         if !output::offer(&out)? {
             break;
         }

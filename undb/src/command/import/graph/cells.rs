@@ -1,7 +1,7 @@
 //! The cells of one row to a vertex or an edge. Pure.
 
+use super::super::reader::Cells;
 use crate::bytes_text::{counted, from_base64};
-use csv::ByteRecord;
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use undb_graph_model::{Edge, EdgeId, Fields, Name, Value, Vertex, VertexId};
@@ -13,7 +13,6 @@ const LIST_LEN_MAX: usize = 65_536;
 /// What the rows of a file mean.
 #[derive(Clone, Debug)]
 pub struct Rows {
-    pub delimiter: u8,
     /// The columns of the header, if there is one.
     pub width: Option<usize>,
     pub shape: Shape,
@@ -41,7 +40,7 @@ pub struct Id {
     pub prefix: String,
 }
 
-#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum IdType {
     #[default]
@@ -79,11 +78,9 @@ pub enum Element {
 
 impl Rows {
     /// Or why the row is none.
-    pub fn element(&self, row: &ByteRecord) -> Result<Element, String> {
-        if let Some(width) = self.width
-            && (row.len() < width || row.iter().skip(width).any(|cell| !cell.trim_ascii().is_empty()))
-        {
-            return Err(format!("{}, but the header has {width}", counted(row.len(), "column")));
+    pub fn element(&self, row: &Cells) -> Result<Element, String> {
+        if let Some(width) = self.width {
+            row.check_width(width)?;
         }
         let mut properties = Fields::new();
         for property in &self.properties {
@@ -106,7 +103,7 @@ impl Rows {
 }
 
 impl Column {
-    fn read<T>(&self, row: &ByteRecord, parse: impl Fn(&str) -> Result<T, String>) -> Result<T, String> {
+    fn read<T>(&self, row: &Cells, parse: impl Fn(&str) -> Result<T, String>) -> Result<T, String> {
         let parsed = match row.get(self.at).map(std::str::from_utf8) {
             Some(Ok(cell)) => parse(cell),
             Some(Err(_)) => Err("not UTF-8; save the file as CSV in UTF-8".into()),
@@ -117,7 +114,7 @@ impl Column {
 }
 
 impl Id {
-    fn read(&self, row: &ByteRecord) -> Result<VertexId, String> {
+    fn read(&self, row: &Cells) -> Result<VertexId, String> {
         self.column.read(row, |cell| match (cell.trim(), self.id_type) {
             ("", _) => Err("the id is empty".into()),
             (cell, IdType::Int) => {
@@ -187,7 +184,7 @@ mod tests {
         let separator = separator.map(Into::into);
         let properties = vec![Property { name: "p".into(), column: column(1), value_type, separator }];
         let shape = Shape::Vertex { id, labels: BTreeSet::new() };
-        match (Rows { delimiter: b',', width: Some(2), shape, properties }).element(&cells.to_vec().into())? {
+        match (Rows { width: Some(2), shape, properties }).element(&cells.into())? {
             Element::Vertex(mut vertex) => Ok(vertex.properties.remove("p")),
             Element::Edge(edge) => panic!("{edge:?}"),
         }

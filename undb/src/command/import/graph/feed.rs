@@ -3,12 +3,11 @@
 //! Invariant: the rows between the checkpoint and the reader weigh no more than [`MEMORY_BYTES`], wherever they are: in
 //! the channel, under way, or ended behind a batch that has not.
 
+use super::super::checkpoint::Position;
 use super::super::row::Rejected;
-use super::cells::{Element, Rows};
-use super::sheet::{Place, Sheet};
+use super::cells::Element;
+use super::elements::{Elements, Parsed};
 use crate::exit::{Failure, Outcome};
-use csv::ByteRecord;
-use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
 use undb_graph_model::{Edge, Value, Vertex};
@@ -28,14 +27,14 @@ pub struct Batch {
     pub rejected: Vec<Rejected>,
     /// Hashes of the ids.
     pub keys: Vec<u64>,
-    pub end: Place,
+    pub end: Position,
     /// Of the memory.
     pub weight: usize,
 }
 
 struct Row {
-    element: Result<(Element, u64), Rejected>,
-    end: Place,
+    element: Parsed,
+    end: Position,
     weight: usize,
 }
 
@@ -47,13 +46,13 @@ pub struct Feed {
 
 impl Feed {
     /// Reads up to `ahead` rows before they are asked for.
-    pub fn start(sheet: Sheet, rows: Rows, ahead: usize) -> Self {
+    pub fn start(elements: Elements, ahead: usize) -> Self {
         let (sender, receiver) = mpsc::channel(ahead);
         let memory = Arc::new(Semaphore::new(MEMORY_BYTES));
         let shared = memory.clone();
         tokio::task::spawn_blocking(move || {
             // A panic must not look like the end of the file.
-            let reading = std::panic::AssertUnwindSafe(|| read(sheet, &rows, &sender, &shared));
+            let reading = std::panic::AssertUnwindSafe(|| read(elements, &sender, &shared));
             let result = std::panic::catch_unwind(reading);
             if let Err(failure) = result.unwrap_or_else(|_| Err(Failure::internal("the reader has panicked")))
             {
@@ -109,38 +108,21 @@ impl Batch {
     }
 }
 
-fn read(
-    mut sheet: Sheet,
-    rows: &Rows,
-    sender: &mpsc::Sender<Outcome<Row>>,
-    memory: &Semaphore,
-) -> Outcome<()> {
-    let (mut cells, hasher) = (ByteRecord::new(), RandomState::new());
-    while let Some(line) = sheet.read(&mut cells)? {
-        let element = rows.element(&cells).and_then(|element| checked(element, &hasher));
-        let element =
-            element.map_err(|reason| Rejected { line, reason, row: as_csv(&cells, rows.delimiter) });
+fn read(mut elements: Elements, sender: &mpsc::Sender<Outcome<Row>>, memory: &Semaphore) -> Outcome<()> {
+    while let Some(element) = elements.read()? {
+        let (cells, end) = elements.last();
         let beside_text = match &element {
             Ok((element, _)) => VALUE_BYTES * value_count(element),
             Err(rejected) => rejected.row.len(),
         };
-        let weight = (ROW_BYTES + cells.as_slice().len() + beside_text).min(BATCH_BYTES_MAX);
+        let weight = (ROW_BYTES + cells.raw().len() + beside_text).min(BATCH_BYTES_MAX);
         let Ok(permit) = futures::executor::block_on(memory.acquire_many(weight as u32)) else { break };
         permit.forget();
-        if sender.blocking_send(Ok(Row { element, end: sheet.place(), weight })).is_err() {
+        if sender.blocking_send(Ok(Row { element, end, weight })).is_err() {
             break;
         }
     }
     Ok(())
-}
-
-/// What the graph would refuse must not fail its whole batch.
-fn checked(element: Element, hasher: &RandomState) -> Result<(Element, u64), String> {
-    let key = match &element {
-        Element::Vertex(vertex) => undb_graph::check_vertex(vertex).map(|()| hasher.hash_one(&vertex.id)),
-        Element::Edge(edge) => undb_graph::check_edge(edge).map(|()| hasher.hash_one(&edge.id)),
-    };
-    Ok((element, key.map_err(|error| error.to_string())?))
 }
 
 fn value_count(element: &Element) -> usize {
@@ -148,30 +130,18 @@ fn value_count(element: &Element) -> usize {
     properties.values().map(|value| if let Value::List(items) = value { items.len() } else { 1 }).sum()
 }
 
-/// So that it can be mended and imported.
-fn as_csv(cells: &ByteRecord, delimiter: u8) -> Vec<u8> {
-    let mut writer = csv::WriterBuilder::new().delimiter(delimiter).from_writer(Vec::new());
-    let written = writer.write_byte_record(cells).ok().and_then(|()| writer.into_inner().ok());
-    let mut text = written.expect("a Vec takes everything");
-    text.pop();
-    text
-}
-
 #[cfg(test)]
 mod tests {
-    use super::super::cells::{Column, Id, IdType, Shape};
     use super::*;
 
     #[tokio::test]
     async fn the_reader_waits_for_memory_whatever_the_buffer_and_the_batch_size_are() {
-        let (file, row) = (tempfile::NamedTempFile::new().expect("temp file"), "1\n");
-        let count = MEMORY_BYTES / ROW_BYTES + 1000;
-        std::fs::write(file.path(), row.repeat(count)).expect("write");
-        let column = Column { at: 0, name: "1".into() };
-        let id = Id { column, id_type: IdType::Int, prefix: String::new() };
-        let shape = Shape::Vertex { id, labels: Default::default() };
-        let rows = Rows { delimiter: b',', width: None, shape, properties: Vec::new() };
-        let mut feed = Feed::start(Sheet::open(file.path(), None).expect("open"), rows, 10_000_000);
+        let dir = tempfile::tempdir().expect("temp dir");
+        let (count, path) = (MEMORY_BYTES / ROW_BYTES + 1000, dir.path().join("m.yaml"));
+        std::fs::write(dir.path().join("v.csv"), "1\n".repeat(count)).expect("write");
+        std::fs::write(&path, "vertices: [{file: v.csv, header: false, id: {column: 1}}]").expect("write");
+        let part = super::super::mapping::load(&path).expect("a mapping").parts.remove(0);
+        let mut feed = Feed::start(Elements::open(&part, Default::default()).expect("open"), 10_000_000);
         while feed.memory.available_permits() > 0 {
             tokio::task::yield_now().await;
         }

@@ -1,16 +1,16 @@
 //! The mapping: which files hold which vertices and edges. What is wrong in it is told with its line and field, before
 //! anything is written.
 
+use super::super::reader::{self, Encoding, Escape, Options, Quote, Sheet, Spelling, Wanted};
 use super::cells::{Column, Id, IdType, Property, Rows, Shape, Type};
-use super::sheet::{Place, Sheet};
 use crate::exit::{Failure, Outcome};
 use serde::Deserialize;
 use serde_yaml::Spanned;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use undb_graph_model::Name;
 
 const MAPPING_BYTES_MAX: u64 = 1 << 20;
+const ROW_BYTES_MAX: usize = 4 << 20;
 const NAME_BYTES_MAX: usize = 255;
 
 /// A mapping that fits its files.
@@ -27,11 +27,66 @@ pub struct Mapping {
 pub struct Part {
     /// Like `knows.csv.edges-0`: one file may stand in many entries.
     pub name: String,
-    pub path: PathBuf,
-    pub total_bytes: u64,
-    /// Of the first row behind the header.
-    pub start: Place,
+    pub file: CsvFile,
     pub rows: Rows,
+}
+
+/// A file, and how it is read.
+#[derive(Debug)]
+pub struct CsvFile {
+    pub path: PathBuf,
+    options: Options,
+    wanted: Wanted,
+}
+
+impl CsvFile {
+    /// Reads up to the first row of data.
+    pub fn open(&self) -> Outcome<Sheet> {
+        if reader::bytes::is_stream(&self.path) {
+            return Err(Failure::local(format!(
+                "{} is not a regular file; the import must be able to read it twice",
+                self.path.display()
+            )));
+        }
+        Sheet::open(reader::Text::open(&self.path, self.options.encoding)?, &self.options, &self.wanted)
+    }
+}
+
+impl Mapping {
+    /// Names the endpoints whose IDs cannot be those of any vertex in the mapping. This is not an error, because the graph
+    /// may have other vertices already.
+    pub fn warnings(&self) -> Vec<String> {
+        let (mut vertices, mut warnings) = (Vec::<&Id>::new(), Vec::new());
+        let form = |id: &Id| match (id.id_type, id.prefix.as_str()) {
+            (IdType::Int, _) => "`type: int`".to_owned(),
+            (IdType::Text, "") => "`type: text`".to_owned(),
+            (IdType::Text, prefix) => format!("`type: text` and the prefix `{prefix}`"),
+        };
+        let can_match = |a: &Id, b: &Id| {
+            a.id_type == b.id_type && (a.prefix.starts_with(&b.prefix) || b.prefix.starts_with(&a.prefix))
+        };
+        for (at, part) in self.parts.iter().enumerate() {
+            match &part.rows.shape {
+                Shape::Vertex { id, .. } => vertices.push(id),
+                Shape::Edge { from, to, .. } => {
+                    for (field, end) in [("from", from), ("to", to)] {
+                        if let Some(first) =
+                            vertices.first().filter(|_| !vertices.iter().any(|id| can_match(id, end)))
+                        {
+                            warnings.push(format!(
+                                "edges[{}].{field} has {}, which matches no vertex IDs of this mapping (vertices[0] has \
+                                 {}), so these edges will not connect its vertices",
+                                at - vertices.len(),
+                                form(end),
+                                form(first)
+                            ));
+                        }
+                    }
+                }
+            }
+        }
+        warnings
+    }
 }
 
 type Text = Spanned<String>;
@@ -54,32 +109,72 @@ struct WrittenIndex {
     property: Text,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct WrittenVertices {
-    file: Text,
-    delimiter: Option<Text>,
-    header: Option<bool>,
-    #[serde(default)]
-    labels: Vec<Text>,
-    id: WrittenId,
-    #[serde(default)]
-    properties: Vec<WrittenProperty>,
+/// Declares an entry with the fields that describe its file. Serde's `flatten` would lose the line numbers.
+macro_rules! entry_with_file {
+    (struct $name:ident { $($fields:tt)* }) => {
+        #[derive(Deserialize)]
+        #[serde(deny_unknown_fields, rename_all = "camelCase")]
+        struct $name {
+            file: Text,
+            encoding: Option<Text>,
+            delimiter: Option<Text>,
+            #[serde(default)]
+            quote: Quote,
+            #[serde(default)]
+            escape: Escape,
+            header: Option<bool>,
+            #[serde(default)]
+            skip_lines: u64,
+            comment: Option<Text>,
+            nulls: Option<Vec<String>>,
+            trim: Option<bool>,
+            $($fields)*
+        }
+
+        impl $name {
+            fn options(&self, entry: &Entry<'_>) -> Outcome<Options> {
+                let comment = |text: &str| match text {
+                    "" => Err("the comment marker is empty; put `#` in quotes".to_owned()),
+                    marker => Ok(marker.to_owned()),
+                };
+                Ok(Options {
+                    encoding: entry.parse("encoding", self.encoding.as_ref(), str::parse::<Encoding>)?,
+                    delimiter: entry.parse("delimiter", self.delimiter.as_ref(), reader::parse_delimiter)?,
+                    quote: self.quote,
+                    escape: self.escape,
+                    header: self.header,
+                    columns: Vec::new(),
+                    skip_lines: self.skip_lines,
+                    comment: entry.parse("comment", self.comment.as_ref(), comment)?,
+                    nulls: self.nulls.clone(),
+                    trim: self.trim,
+                    spelling: Spelling::Mapping,
+                })
+            }
+        }
+    };
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct WrittenEdges {
-    file: Text,
-    delimiter: Option<Text>,
-    header: Option<bool>,
-    #[serde(rename = "type")]
-    edge_type: Text,
-    from: WrittenId,
-    to: WrittenId,
-    rank: Option<WrittenRank>,
-    #[serde(default)]
-    properties: Vec<WrittenProperty>,
+entry_with_file! {
+    struct WrittenVertices {
+        #[serde(default)]
+        labels: Vec<Text>,
+        id: WrittenId,
+        #[serde(default)]
+        properties: Vec<WrittenProperty>,
+    }
+}
+
+entry_with_file! {
+    struct WrittenEdges {
+        #[serde(rename = "type")]
+        edge_type: Text,
+        from: WrittenId,
+        to: WrittenId,
+        rank: Option<WrittenRank>,
+        #[serde(default)]
+        properties: Vec<WrittenProperty>,
+    }
 }
 
 #[derive(Deserialize)]
@@ -109,15 +204,9 @@ struct WrittenProperty {
 
 /// Reads a mapping, and the first row of each of its files.
 pub fn load(path: &Path) -> Outcome<Mapping> {
-    let mut text = String::new();
-    let read =
-        std::fs::File::open(path).and_then(|f| f.take(MAPPING_BYTES_MAX + 1).read_to_string(&mut text));
-    if read.map_err(|e| Failure::file(path, &e))? as u64 > MAPPING_BYTES_MAX {
-        return Err(Failure::invalid(format!(
-            "{} is too large to be a mapping; --mapping takes the YAML file, not the CSV",
-            path.display()
-        )));
-    }
+    let text =
+        reader::bytes::read_document(path, MAPPING_BYTES_MAX, "a mapping; --mapping takes the YAML file")?;
+    let text = undb_spec::normalize_yaml(&text);
     let written: Written = serde_yaml::from_str(&text).map_err(|e| unreadable(path, &text, &e))?;
     let entry = |list: &'static str, at: usize| Entry { mapping: path, list, at };
     let mut mapping = Mapping { indexes: Vec::new(), parts: Vec::new() };
@@ -142,15 +231,11 @@ pub fn load(path: &Path) -> Outcome<Mapping> {
 
 /// The library names no field, so the line is shown.
 fn unreadable(path: &Path, text: &str, error: &serde_yaml::Error) -> Failure {
-    let words = error.without_snippet().to_string();
-    let why = words.lines().next().and_then(|line| line.split(" at line ").next()).unwrap_or_default();
+    let causes: Vec<_> =
+        [undb_spec::yaml_cause(error)].into_iter().chain(undb_spec::paste_hint(text, 1)).collect();
     let line = error.location().map_or(1, |at| at.line().max(1));
     let shown = text.lines().nth(line as usize - 1).unwrap_or_default().trim();
-    Failure::invalid(format!(
-        "{}:{line}: {}\n  {shown:.200}",
-        path.display(),
-        why.trim_start_matches("error: ")
-    ))
+    Failure::invalid(format!("{}:{line}: {}\n  {shown:.200}", path.display(), causes.join("; ")))
 }
 
 /// An item of one of the three lists.
@@ -162,21 +247,23 @@ struct Entry<'a> {
 
 /// A file whose header has been read.
 struct Opened {
-    path: PathBuf,
+    file: CsvFile,
     sheet: Sheet,
-    header: Option<Vec<String>>,
 }
 
 impl Entry<'_> {
     fn vertices(&self, written: &WrittenVertices) -> Outcome<Part> {
-        let file = self.open(&written.file, written.delimiter.as_ref(), written.header)?;
+        let file =
+            self.open(&written.file, written.options(self)?, &[&written.id.column], &written.properties)?;
         let labels = written.labels.iter().map(|label| self.name("labels", label)).collect::<Outcome<_>>()?;
         let shape = Shape::Vertex { id: self.id(&file, "id", &written.id)?, labels };
         self.part(file, shape, &written.properties)
     }
 
     fn edges(&self, written: &WrittenEdges) -> Outcome<Part> {
-        let file = self.open(&written.file, written.delimiter.as_ref(), written.header)?;
+        let mut ids = vec![&written.from.column, &written.to.column];
+        ids.extend(written.rank.as_ref().map(|rank| &rank.column));
+        let file = self.open(&written.file, written.options(self)?, &ids, &written.properties)?;
         let rank = written.rank.as_ref().map(|rank| self.column(&file, "rank.column", &rank.column));
         let shape = Shape::Edge {
             edge_type: self.name("type", &written.edge_type)?,
@@ -187,28 +274,30 @@ impl Entry<'_> {
         self.part(file, shape, &written.properties)
     }
 
-    fn open(&self, file: &Text, delimiter: Option<&Text>, header: Option<bool>) -> Outcome<Opened> {
-        let delimiter = delimiter.map(|text| match super::super::delimiter(&text.value) {
-            Ok(byte) if !b"\"\r\n".contains(&byte) => Ok(byte),
-            _ => Err(self.wrong("delimiter", text, "expected one character, such as \",\" or \"\\t\"")),
-        });
-        let path = self.mapping.parent().unwrap_or(Path::new("")).join(&file.value);
+    fn open(
+        &self,
+        name: &Text,
+        options: Options,
+        ids: &[&Text],
+        properties: &[WrittenProperty],
+    ) -> Outcome<Opened> {
+        let others = properties.iter().map(|property| property.column.as_ref().unwrap_or(&property.name));
+        let columns = ids.iter().copied().chain(others).map(|column| column.value.clone()).collect();
+        let wanted = Wanted { columns, is_whole_row: false, row_bytes_max: ROW_BYTES_MAX };
+        let path = self.mapping.parent().unwrap_or(Path::new("")).join(&name.value);
+        let file = CsvFile { path, options, wanted };
         let placed =
-            |failure: Failure| Failure { exit: failure.exit, ..self.wrong("file", file, failure.message) };
-        let mut sheet = Sheet::open(&path, delimiter.transpose()?).map_err(placed)?;
-        if header == Some(false) {
-            return Ok(Opened { path, sheet, header: None });
-        }
-        let mut row = csv::ByteRecord::new();
-        if sheet.read(&mut row).map_err(placed)?.is_none() {
-            return Err(self.wrong("file", file, "the file is empty and has no header"));
-        }
-        let mut names: Vec<String> =
-            row.iter().map(|cell| String::from_utf8_lossy(cell).trim().into()).collect();
-        while names.last().is_some_and(String::is_empty) {
-            names.pop();
-        }
-        Ok(Opened { path, sheet, header: Some(names) })
+            |failure: Failure| Failure { exit: failure.exit, ..self.wrong("file", name, failure.message) };
+        Ok(Opened { sheet: file.open().map_err(placed)?, file })
+    }
+
+    fn parse<T>(
+        &self,
+        field: &str,
+        text: Option<&Text>,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> Outcome<Option<T>> {
+        text.map(|text| parse(&text.value).map_err(|why| self.wrong(field, text, why))).transpose()
     }
 
     fn part(&self, file: Opened, shape: Shape, written: &[WrittenProperty]) -> Outcome<Part> {
@@ -233,11 +322,11 @@ impl Entry<'_> {
             let separator = property.separator.as_ref().map(|text| text.value.clone());
             properties.push(Property { name, column, value_type: property.value_type, separator });
         }
-        let Opened { path, sheet, header } = file;
-        let name = format!("{}.{}-{}", path.file_name().unwrap_or_default().display(), self.list, self.at);
-        let rows =
-            Rows { delimiter: sheet.delimiter(), width: header.map(|names| names.len()), shape, properties };
-        Ok(Part { name, path, total_bytes: sheet.total_bytes(), start: sheet.place(), rows })
+        let Opened { file, sheet } = file;
+        let name =
+            format!("{}.{}-{}", file.path.file_name().unwrap_or_default().display(), self.list, self.at);
+        let width = (file.options.header != Some(false)).then_some(sheet.names().len());
+        Ok(Part { name, file, rows: Rows { width, shape, properties } })
     }
 
     fn id(&self, file: &Opened, field: &str, written: &WrittenId) -> Outcome<Id> {
@@ -256,20 +345,8 @@ impl Entry<'_> {
     }
 
     fn column(&self, file: &Opened, field: &str, text: &Text) -> Outcome<Column> {
-        let name = text.value.clone();
-        let Some(header) = &file.header else {
-            let at = name.parse::<usize>().ok().and_then(|number| number.checked_sub(1));
-            let why = "with `header: false`, `column` must be a number, counted from 1";
-            return Ok(Column { at: at.ok_or_else(|| self.wrong(field, text, why))?, name });
-        };
-        let mut found = (0..header.len()).filter(|at| header[*at] == name);
-        let has = match (found.next(), found.next()) {
-            (Some(at), None) => return Ok(Column { at, name }),
-            (Some(_), Some(_)) => "more than one",
-            (None, _) => "no",
-        };
-        let (path, all) = (file.path.display(), header.join("`, `"));
-        Err(self.wrong(field, text, format!("{path} has {has} column `{name}`; its header has `{all:.500}`")))
+        let at = file.sheet.column(&text.value).map_err(|why| self.wrong(field, text, why))?;
+        Ok(Column { at, name: text.value.clone() })
     }
 
     fn name(&self, field: &str, text: &Text) -> Outcome<Name> {
@@ -305,9 +382,9 @@ mod tests {
     #[test]
     fn columns_are_found_by_name_or_number() {
         let named = loaded("id: {column: n}").expect("fits").parts.remove(0);
-        assert_eq!((named.rows.width, named.start.lines, &named.name[..]), (Some(4), 1, "a.csv.vertices-0"));
+        assert_eq!((named.rows.width, &named.name[..]), (Some(4), "a.csv.vertices-0"));
         let numbered = loaded("id: {column: 2}\nheader: false").expect("fits").parts.remove(0);
-        assert_eq!((numbered.rows.width, numbered.start.offset), (None, 0));
+        assert_eq!(numbered.rows.width, None);
         for part in [named, numbered] {
             assert!(matches!(part.rows.shape, Shape::Vertex { id, .. } if id.column.at == 1));
         }
@@ -320,9 +397,9 @@ mod tests {
             ("id: {column: id, type: uuid}", "m.yaml:3: ", "type: uuid"),
             ("labels: [A]", "m.yaml:3: ", "missing field `id`"),
             (
-                "id: {column: ID}",
+                "id: {column: key}",
                 "m.yaml:3: vertices[0].id.column: ",
-                "no column `ID`; its header has `id`, `n`",
+                "no column `key`; its header has `id`, `n`",
             ),
             ("id: {column: x}", "m.yaml:3: vertices[0].id.column: ", "more than one"),
             ("id: {column: id, prefix: p}", "m.yaml:3: vertices[0].id.prefix: ", "type: text"),

@@ -1,18 +1,21 @@
 //! `undb import graph`: vertices and edges from CSV files, as a mapping describes them.
 //!
 //! ```text
-//! mapping -> for each file: sheet -> cells -> feed (a thread) --rows, bounded--> load --> ledger
+//! mapping -> for each file: reader -> cells -> feed (a thread) --rows, bounded--> load --> ledger
 //!                                                    pace (knobs and back-pressure) --^
 //! ```
 //! Each entry of the mapping has a checkpoint and a file of rejected rows, with the invariant of `undb import`. All
 //! checkpoints stay until the last file is in. An element is named by its row alone, so one written twice is there once.
 
+mod audit;
 mod cells;
+mod elements;
 mod feed;
 mod load;
 mod mapping;
 mod pace;
-mod sheet;
+#[cfg(test)]
+mod tests;
 
 use super::checkpoint::{Checkpoint, Print};
 use super::ledger::Ledger;
@@ -23,11 +26,11 @@ use crate::connect::Connect;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use clap::builder::RangedU64ValueParser;
+use elements::{Elements, SharedAudit};
 use feed::Feed;
 use load::{Attempts, Loader, Patience};
 use mapping::{Mapping, Part};
 use pace::{Knobs, Pace};
-use sheet::{Place, Sheet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use undb_graph::{GraphTable, Settings};
@@ -109,7 +112,7 @@ fn count(max: u64) -> RangedU64ValueParser<usize> {
 }
 
 /// Rows of all files.
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Totals {
     vertices: u64,
     edges: u64,
@@ -117,11 +120,13 @@ struct Totals {
     /// Vertices and edges of this run, and the bytes that it has read.
     now: u64,
     bytes: u64,
+    audit: SharedAudit,
 }
 
 /// Loads, or goes on loading.
 pub async fn run(args: Args) -> Outcome {
     let mapping = mapping::load(&args.mapping)?;
+    mapping.warnings().iter().for_each(|warning| output::note(format_args!("warning: {warning}")));
     let client = args.connect.client().await?;
     let found = match client.table(&args.table).await {
         Err(error) if error.code() == ErrorCode::TableNotFound && args.create_table => None,
@@ -132,7 +137,9 @@ pub async fn run(args: Args) -> Outcome {
     };
     // What was noted for an earlier table of this name is not true of a new one.
     let begin = if args.restart || found.is_none() { Begin::Anew } else { Begin::AtCheckpoint };
-    let ledgers = mapping.parts.iter().map(|part| ledger(&args, part, client.cluster_id(), begin));
+    let inputs = mapping.parts.iter().map(|part| part.file.path.clone()).chain([args.mapping.clone()]);
+    let inputs: Vec<PathBuf> = inputs.collect();
+    let ledgers = mapping.parts.iter().map(|part| ledger(&args, part, &inputs, client.cluster_id(), begin));
     let mut ledgers = ledgers.collect::<Outcome<Vec<_>>>()?;
     let table = match found {
         Some(table) => table,
@@ -156,8 +163,17 @@ pub async fn run(args: Args) -> Outcome {
     };
     let pace = Pace::new(bounds, args.rate_limit, started);
     let mut loader = Loader { graph, patience, pace, stop: stop_on_signal() };
-    for (part, ledger) in mapping.parts.iter().zip(&mut ledgers) {
-        load_part(&args, &mut loader, part, ledger, &mut totals).await?;
+    let mut next = 0;
+    while let Some(part) = mapping.parts.get(next) {
+        if let Some(elements) = resume(part, ledgers[next].state().clone(), totals.audit.clone()).await? {
+            load_part(&args, &mut loader, part, elements, &mut ledgers[next], &mut totals).await?;
+            next += 1;
+        } else {
+            // All files are written again, because a row of a later file wins over a row of this one.
+            output::note(format_args!("{} {}", part.file.path.display(), super::CHANGED));
+            ledgers.iter_mut().rev().try_for_each(Ledger::restart)?;
+            (next, totals) = (0, Totals::default());
+        }
     }
     report(&args, &totals, &loader.pace, started.elapsed())?;
     finish(&ledgers, &totals)
@@ -169,22 +185,23 @@ enum Begin {
     AtCheckpoint,
 }
 
-fn ledger(args: &Args, part: &Part, cluster: String, begin: Begin) -> Outcome<Ledger> {
+fn ledger(args: &Args, part: &Part, inputs: &[PathBuf], cluster: String, begin: Begin) -> Outcome<Ledger> {
     let beside = args.mapping.parent().unwrap_or(Path::new(""));
     let dir = args.fail_data_path.as_deref().unwrap_or(beside);
     std::fs::create_dir_all(dir).map_err(|e| Failure::file(dir, &e))?;
     let at = |suffix: &str| dir.join(format!("{}.{suffix}", part.name));
     let print = Print { cluster, table: args.table.clone(), mapping: format!("{:?}", part.rows) };
-    let path = at("undb-checkpoint");
+    let (path, rejected) = (at("undb-checkpoint"), at("rejected.jsonl"));
+    super::overwrite::check_distinct(inputs, Some(&path), &rejected)?;
     let hint = |failure: Failure| Failure {
         message: failure.message.replace("--checkpoint with another file", "another --fail-data-path"),
         ..failure
     };
     let start = match begin {
-        Begin::AtCheckpoint => Checkpoint::load(&path, &part.path, &print).map_err(hint)?.unwrap_or_default(),
+        Begin::AtCheckpoint => Checkpoint::load(&path, &print).map_err(hint)?.unwrap_or_default(),
         Begin::Anew => Checkpoint::default(),
     };
-    let mut ledger = Ledger::new(start, &part.path, Some(path), at("rejected.jsonl"), print)?;
+    let mut ledger = Ledger::new(start, std::slice::from_ref(&part.file.path), Some(path), rejected, print)?;
     // At once: an old checkpoint of a later file must not outlive a run that began anew and was killed.
     ledger.save(true)?;
     Ok(ledger)
@@ -200,23 +217,28 @@ async fn prepare(table: &Table, mapping: &Mapping) -> undb_graph_model::Result<G
     Ok(graph)
 }
 
+/// Opens a file after the rows of its checkpoint. Returns `None` if those rows have changed.
+async fn resume(part: &Part, checkpoint: Checkpoint, audit: SharedAudit) -> Outcome<Option<Elements>> {
+    let mut elements = Elements::open(part, audit)?;
+    let skipping =
+        tokio::task::spawn_blocking(move || Ok(elements.skip_to(&checkpoint)?.then_some(elements)));
+    skipping.await.map_err(Failure::internal)?
+}
+
 async fn load_part(
     args: &Args,
     loader: &mut Loader,
     part: &Part,
+    elements: Elements,
     ledger: &mut Ledger,
     totals: &mut Totals,
 ) -> Outcome<()> {
-    let (before, file) = (ledger.state().clone(), part.path.display());
-    let progress = Progress::new(Some(part.total_bytes), before.offset, before.rows, args.quiet);
-    let mut start = part.start;
-    if before.offset > 0 {
+    let (before, file) = (ledger.state().clone(), part.file.path.display());
+    let progress = Progress::new(elements.total_bytes(), before.offset, before.rows, args.quiet);
+    if before.rows > 0 {
         output::note(format_args!("{file}: resuming after row {}; use --restart to start over", before.rows));
-        start = Place { offset: before.offset, lines: before.lines };
     }
-    let sheet = Sheet::at(&part.path, part.rows.delimiter, start)?;
-    let ended =
-        loader.load(Feed::start(sheet, part.rows.clone(), args.channel_buffer), ledger, &progress).await;
+    let ended = loader.load(Feed::start(elements, args.channel_buffer), ledger, &progress).await;
     ledger.save(true)?;
     progress.finish();
     let state = ledger.state();
@@ -249,13 +271,20 @@ fn report(args: &Args, totals: &Totals, pace: &Pace, elapsed: Duration) -> Outco
     let backed_off =
         if cuts == 0 { String::new() } else { format!(", backed off {}", counted(cuts, "time")) };
     let knobs = format!("--concurrency {} --batch-size {}", found.concurrency, found.batch_size);
-    output::note(format_args!("{summary} with {knobs}{backed_off}"));
+    let audit = totals.audit.lock();
+    audit.warnings().iter().for_each(|warning| output::note(format_args!("warning: {warning}")));
+    let replaced = match audit.replaced() {
+        0 => String::new(),
+        count => format!("; {} replaced an earlier row", counted(count, "row")),
+    };
+    output::note(format_args!("{summary} with {knobs}{backed_off}{replaced}"));
     if !args.json {
         return Ok(());
     }
     let seconds = elapsed.as_secs_f64().max(0.001);
     let figures = serde_json::json!({
         "rows": rows, "vertices": totals.vertices, "edges": totals.edges, "rejected": totals.rejected,
+        "replaced": audit.replaced(), "dangling_edges": audit.dangling(),
         "seconds": seconds, "rows_per_second": totals.now as f64 / seconds,
         "concurrency": found.concurrency, "batch_size": found.batch_size, "busy": cuts,
     });
@@ -263,6 +292,8 @@ fn report(args: &Args, totals: &Totals, pace: &Pace, elapsed: Duration) -> Outco
 }
 
 fn finish(ledgers: &[Ledger], totals: &Totals) -> Outcome {
+    // The last first: were an earlier file written again alone, it would replace what a later one has written.
+    ledgers.iter().rev().try_for_each(Ledger::done)?;
     if totals.rejected > 0 {
         let with_rejected = ledgers.iter().filter(|ledger| ledger.state().rejected > 0);
         let files: Vec<_> =
@@ -270,7 +301,5 @@ fn finish(ledgers: &[Ledger], totals: &Totals) -> Outcome {
         let message = format!("{} rejected; see {}", counted(totals.rejected, "row"), files.join(", "));
         return Err(Failure::new(Exit::Partial, message));
     }
-    // The last first: were an earlier file written again alone, it would replace what a later one has written.
-    ledgers.iter().rev().try_for_each(Ledger::done)?;
     Ok(Exit::Ok)
 }
