@@ -74,15 +74,22 @@ pub struct Rejected {
 }
 
 impl Rejected {
+    /// Copies only as much of a long row as [`Self::to_json`] needs.
+    pub fn new(line: u64, reason: String, row: &[u8]) -> Self {
+        Self { line, reason, row: row[..row.len().min(REJECTED_BYTES_MAX + 1)].to_vec() }
+    }
+
     /// As one line of the file of rejected rows. `file` is given if the import has several.
     pub fn to_json(&self, file: Option<&str>) -> String {
         let mut object = Map::new();
         object.extend(file.map(|file| ("file".to_owned(), file.into())));
         object.insert("line".into(), self.line.into());
         object.insert("reason".into(), self.reason.clone().into());
-        let kept = match std::str::from_utf8(&self.row) {
-            Ok(text) => text.floor_char_boundary(REJECTED_BYTES_MAX),
-            Err(_) => self.row.len().min(REJECTED_BYTES_MAX),
+        let start = &self.row[..self.row.len().min(REJECTED_BYTES_MAX)];
+        let kept = match std::str::from_utf8(start) {
+            // The cut has split a character.
+            Err(error) if error.error_len().is_none() && start.len() < self.row.len() => error.valid_up_to(),
+            _ => start.len(),
         };
         bytes_text::put_bytes(&mut object, "row", &self.row[..kept]);
         if kept < self.row.len() {
@@ -288,6 +295,9 @@ mod tests {
         for (line, want) in [
             (&b"[1]"[..], "not a JSON object"),
             (b"{", "not a JSON object"),
+            (b"// exported", "JSON has no comments"),
+            (b"{\"p\": -Infinity}", "JSON has no NaN or Infinity"),
+            (b"{\"p\": NaN}", "JSON has no NaN or Infinity"),
             (b"{\"p\": 1}{\"p\": 2}", "not a JSON object"),
             (b"{\"q\": 1}", "no field `p`"),
             (b"{\"p\": null}", "field `p` is null"),
@@ -302,7 +312,7 @@ mod tests {
 
     #[test]
     fn a_huge_rejected_row_is_truncated() {
-        let rejected = Rejected { line: 2, reason: "r".into(), row: "€".repeat(REJECTED_BYTES_MAX).into() };
+        let rejected = Rejected::new(2, "r".into(), "€".repeat(REJECTED_BYTES_MAX).as_bytes());
         let json = rejected.to_json(None);
         assert!(json.len() < REJECTED_BYTES_MAX + 100 && json.ends_with("€\",\"truncated\":true}"));
     }

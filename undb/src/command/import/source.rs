@@ -174,7 +174,7 @@ impl Source {
         {
             self.findings.replaced.add(place);
         }
-        Ok(Some(row.map_err(|reason| Rejected { line, reason, row: raw.to_vec() })))
+        Ok(Some(row.map_err(|reason| Rejected::new(line, reason, raw))))
     }
 
     /// The first row tells a file that was taken for another sort of file; better to say it once than of every row.

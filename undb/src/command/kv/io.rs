@@ -10,6 +10,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use undb_sdk::{Key, Record, WriteOutcome};
+use undb_types::VALUE_BYTES_MAX;
 
 /// Kind of the record that stands for a hash (`router/proxy/src/command/model.rs`). It holds no value.
 pub const REDIS_HASH: u32 = 1;
@@ -88,15 +89,19 @@ impl KeyFlags {
     }
 }
 
-/// A whole file, or stdin.
+/// A whole file, or stdin. Input that is too large for any key or value, even in base64, is refused without reading it all.
 pub fn read(path: &Path) -> Outcome<Vec<u8>> {
-    let mut bytes = Vec::new();
+    let (mut bytes, bytes_max) = (Vec::new(), 2 * VALUE_BYTES_MAX as u64);
     let result = if path.as_os_str() == "-" {
-        std::io::stdin().lock().read_to_end(&mut bytes)
+        std::io::stdin().lock().take(bytes_max + 1).read_to_end(&mut bytes)
     } else {
-        std::fs::File::open(path).and_then(|mut f| f.read_to_end(&mut bytes))
+        std::fs::File::open(path).and_then(|f| f.take(bytes_max + 1).read_to_end(&mut bytes))
     };
-    result.map(|_| bytes).map_err(|e| Failure::file(path, &e))
+    if result.map_err(|e| Failure::file(path, &e))? as u64 > bytes_max {
+        let limit = bytes_text::size(VALUE_BYTES_MAX as u64);
+        return Err(Failure::invalid(format!("the input is too large; a value can have at most {limit}")));
+    }
+    Ok(bytes)
 }
 
 /// `30s`, `10m`, `2h`, `7d`, `500ms`, or a number of seconds.
@@ -193,6 +198,11 @@ mod tests {
         for wrong in ["", "h", "-1", "1w", "0", "1.5h", "99999999999999999999", "18446744073709551615d"] {
             assert!(duration(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn an_endless_value_is_refused() {
+        assert_eq!(read(Path::new("/dev/zero")).map(drop).expect_err("too large").exit, Exit::Invalid);
     }
 
     #[test]

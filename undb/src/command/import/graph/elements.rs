@@ -71,7 +71,7 @@ impl Elements {
                 let hash = self.audit.lock().record(&element, text.name(), row.line());
                 Ok((element, hash))
             }
-            Err(reason) => Err(Rejected { line: row.line(), reason, row: row.raw().to_vec() }),
+            Err(reason) => Err(Rejected::new(row.line(), reason, row.raw())),
         }))
     }
 

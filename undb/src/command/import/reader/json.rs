@@ -164,7 +164,15 @@ pub fn fields<'a>(object: &'a [u8], names: &[String]) -> Result<Vec<Option<&'a R
         .map_err(|_| "the text is not UTF-8; give the file's encoding, such as `--encoding windows-1252`")?;
     let mut parser = serde_json::Deserializer::from_str(object);
     let fields = parser.deserialize_map(Fields(names)).and_then(|fields| parser.end().map(|()| fields));
-    fields.map_err(|error| format!("not a JSON object: {} at column {}", cause(&error), error.column()))
+    fields.map_err(|error| {
+        let rest = object.get(error.column().saturating_sub(1)..).unwrap_or_default();
+        let hint = match rest.as_bytes() {
+            [b'N', b'a', b'N', ..] | [b'I', b'n', b'f', ..] => "; JSON has no NaN or Infinity, so write null",
+            [b'/' | b'#' | b'`', ..] => "; JSON has no comments or code fences",
+            _ => "",
+        };
+        format!("not a JSON object: {} at column {}{hint}", cause(&error), error.column())
+    })
 }
 
 /// The library's message without its position, which is relative to the object.
