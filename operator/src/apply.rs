@@ -1,9 +1,12 @@
 //! Writes: server-side apply with one field manager, owners, hashes, and a status only when it changed.
+//!
+//! Never: changes or adopts an object that only has the name of one of ours (`check_ours`).
 
 use crate::ctx::Ctx;
 use crate::error::{Error, Result};
+use crate::workload::{LABEL_COMPONENT, LABEL_STORE};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use kube::api::{Api, Patch, PatchParams};
+use kube::api::{Api, Patch, PatchParams, PostParams};
 use kube::core::NamespaceResourceScope;
 use kube::{Resource, ResourceExt};
 use serde::Serialize;
@@ -40,21 +43,73 @@ pub fn namespace<K: Resource>(object: &K) -> Result<String> {
     object.meta().namespace.clone().ok_or_else(|| Error::invalid("metadata.namespace", "is missing"))
 }
 
-/// Makes the object what is given, and takes over the fields that it names.
+/// The labels that say which resource an object was created for, and as what. Every release has set them.
+const IDENTITY: [&str; 3] = ["app.kubernetes.io/instance", LABEL_COMPONENT, LABEL_STORE];
+
+fn identity<K: Object>(object: &K) -> impl Iterator<Item = (&String, &String)> {
+    IDENTITY.iter().filter_map(|key| object.labels().get_key_value(*key))
+}
+
+/// Whether `found` was created as `wanted`: it has the same identifying labels, or the same owner.
+///
+/// Labels are enough because volumes, keys and the cluster's id outlive their resource and have no owner.
+pub fn is_ours<K: Object>(found: &K, wanted: &K) -> bool {
+    let has_labels = wanted.labels().contains_key(LABEL_COMPONENT)
+        && identity(wanted).all(|(key, value)| found.labels().get(key) == Some(value));
+    let is_owner = |owner: &OwnerReference| found.owner_references().iter().any(|o| o.uid == owner.uid);
+    has_labels || wanted.owner_references().iter().any(is_owner)
+}
+
+/// Fails with [`Error::NotOurs`] unless `found`, which has the name of `wanted`, is ours.
+pub fn check_ours<K: Object>(found: &K, wanted: &K) -> Result<()> {
+    if is_ours(found, wanted) {
+        return Ok(());
+    }
+    let labels: Vec<String> = identity(wanted).map(|(key, value)| format!("{key}={value}")).collect();
+    Err(Error::NotOurs { kind: K::kind(&()).into_owned(), name: found.name_any(), labels: labels.join(" ") })
+}
+
+/// Reads the object that has the name of `wanted`, and fails if it is not ours.
+pub async fn get_ours<K: Object>(ctx: &Ctx, wanted: &K) -> Result<Option<K>> {
+    let found = api::<K>(ctx, &namespace(wanted)?).get_opt(&wanted.name_any()).await?;
+    found.as_ref().map_or(Ok(()), |found| check_ours(found, wanted))?;
+    Ok(found)
+}
+
+/// Creates the object. One that exists already counts as created only if it is ours.
+pub async fn create<K: Object>(ctx: &Ctx, object: &K) -> Result<()> {
+    let params = PostParams { field_manager: Some(FIELD_MANAGER.into()), dry_run: false };
+    let created = api::<K>(ctx, &namespace(object)?).create(&params, object).await;
+    match created.map_err(|error| Error::of_write::<K>(&object.name_any(), error)) {
+        // If it has gone in the meantime, the conflict makes the caller look again.
+        Err(error) if error.is_conflict() => get_ours(ctx, object).await?.map(|_| ()).ok_or(error),
+        outcome => outcome.map(|_| ()),
+    }
+}
+
+/// Makes the object what is given, and takes over the fields that it names. Fails if it is not ours.
 pub async fn server_side_apply<K: Object>(ctx: &Ctx, object: &K) -> Result<K> {
+    get_ours(ctx, object).await?;
+    force_apply(ctx, object).await
+}
+
+async fn force_apply<K: Object>(ctx: &Ctx, object: &K) -> Result<K> {
     let mut body = serde_json::to_value(object).map_err(kube::Error::SerdeError)?;
     body["apiVersion"] = Value::String(K::api_version(&()).into_owned());
     body["kind"] = Value::String(K::kind(&()).into_owned());
     let params = PatchParams::apply(FIELD_MANAGER).force();
     let patch = Patch::Apply(&body);
-    Ok(api::<K>(ctx, &namespace(object)?).patch(&object.name_any(), &params, &patch).await?)
+    let name = object.name_any();
+    let applied = api::<K>(ctx, &namespace(object)?).patch(&name, &params, &patch).await;
+    applied.map_err(|error| Error::of_write::<K>(&name, error))
 }
 
 /// The same, but nothing is written when `existing` was made from the same content.
 pub async fn apply_if_changed<K: Object>(ctx: &Ctx, object: K, existing: Option<&K>) -> Result<()> {
+    existing.map_or(Ok(()), |found| check_ours(found, &object))?;
     let (object, is_new) = stamped(object, existing);
     if is_new {
-        server_side_apply(ctx, &object).await?;
+        force_apply(ctx, &object).await?;
     }
     Ok(())
 }
@@ -131,6 +186,24 @@ mod tests {
         assert!(is_new);
         assert!(!stamped(config_map("a"), Some(&first)).1);
         assert!(stamped(config_map("b"), Some(&first)).1);
+    }
+
+    #[test]
+    fn only_our_labels_or_our_owner_make_an_object_ours() {
+        let with = |metadata: Value| -> ConfigMap {
+            serde_json::from_value(json!({"metadata": metadata})).expect("a ConfigMap")
+        };
+        let labels =
+            |component: &str| json!({"app.kubernetes.io/instance": "shop", LABEL_COMPONENT: component});
+        let owners = |uid: &str| json!([{"apiVersion": "v1", "kind": "K", "name": "shop", "uid": uid}]);
+        let wanted = with(json!({"labels": labels("meta"), "ownerReferences": owners("1")}));
+        assert!(is_ours(&with(json!({"labels": labels("meta")})), &wanted));
+        assert!(is_ours(&with(json!({"ownerReferences": owners("1")})), &wanted));
+        assert!(!is_ours(&with(json!({"labels": labels("store"), "ownerReferences": owners("2")})), &wanted));
+        assert!(!is_ours(&with(json!({})), &with(json!({}))));
+        let theirs = with(json!({"name": "shop-x", "labels": {"app.kubernetes.io/instance": "shop"}}));
+        let error = check_ours(&theirs, &wanted).expect_err("not ours");
+        assert!(error.needs_a_person() && error.to_string().starts_with("ConfigMap shop-x already exists"));
     }
 
     #[test]

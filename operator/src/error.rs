@@ -9,8 +9,28 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The API server did not do it.
-    #[error("kubernetes: {0}")]
+    #[error("kubernetes: {}", describe(.0))]
     Kube(Box<kube::Error>),
+    /// An object has a name that the operator needs, but the operator did not create it for this resource.
+    #[error(
+        "{kind} {name} already exists and does not belong to this resource, so the operator leaves it \
+         alone; delete it, or use another name for this resource. If it does belong here, give it the \
+         labels {labels}"
+    )]
+    NotOurs {
+        kind: String,
+        name: String,
+        /// The labels that identify the object as ours, as arguments of `kubectl label`.
+        labels: String,
+    },
+    /// The API server refused to create or change an object: a quota, Pod Security, a policy or validation.
+    #[error("Kubernetes refused {kind} {name}: {cause}")]
+    Refused {
+        kind: String,
+        name: String,
+        /// The message of the API server.
+        cause: String,
+    },
     /// The control plane cannot be reached: what it knows is unknown.
     #[error("control plane {namespace}/{control_plane} cannot be reached: {cause}")]
     ControlPlaneUnreachable {
@@ -58,6 +78,15 @@ pub enum Error {
     Fatal(String),
 }
 
+/// The library displays an answer of the API server together with a debug dump of it.
+fn describe(error: &kube::Error) -> String {
+    match error {
+        kube::Error::Api(status) if !status.message.is_empty() => status.message.clone(),
+        kube::Error::Api(status) => format!("{} {}", status.code, status.reason),
+        other => other.to_string(),
+    }
+}
+
 impl From<kube::Error> for Error {
     fn from(error: kube::Error) -> Self {
         Self::Kube(Box::new(error))
@@ -74,6 +103,17 @@ impl Error {
     /// A field that only the object's writer can mend.
     pub fn invalid(field: impl Into<String>, problem: impl Into<String>) -> Self {
         Self::InvalidSpec { field: field.into(), problem: problem.into() }
+    }
+
+    /// Classifies the failure of a request that creates or changes the object `name` of kind `K`.
+    pub fn of_write<K: kube::Resource<DynamicType = ()>>(name: &str, error: kube::Error) -> Self {
+        match &error {
+            // 400 is the default code of a denial by an admission webhook.
+            kube::Error::Api(status) if matches!(status.code, 400 | 403 | 422) => {
+                Self::Refused { kind: K::kind(&()).into_owned(), name: name.into(), cause: describe(&error) }
+            }
+            _ => error.into(),
+        }
     }
 
     /// The HTTP code of an answer of the API server.
@@ -119,7 +159,9 @@ impl Error {
     /// It comes back until somebody changes the object.
     pub fn needs_a_person(&self) -> bool {
         match self {
-            Self::InvalidSpec { .. } | Self::TableLost(_) => true,
+            Self::InvalidSpec { .. } | Self::TableLost(_) | Self::NotOurs { .. } | Self::Refused { .. } => {
+                true
+            }
             Self::Control(error) => matches!(
                 error,
                 SdkError::Rejected { .. } | SdkError::InvalidArgument { .. } | SdkError::TooLarge { .. }
@@ -133,6 +175,8 @@ impl Error {
         match self {
             Self::Kube(_) if self.is_conflict() => "Conflict",
             Self::Kube(_) => "KubernetesError",
+            Self::NotOurs { .. } => "NameInUse",
+            Self::Refused { .. } => "AdmissionRefused",
             Self::ControlPlaneUnreachable { .. } => "ControlPlaneUnreachable",
             Self::Control(_) if self.is_unreachable() => "ControlPlaneUnreachable",
             Self::Control(_) => "ControlPlaneRefused",
@@ -142,5 +186,27 @@ impl Error {
             Self::Certificate { .. } => "CertificateError",
             Self::Fatal(_) => "Fatal",
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use k8s_openapi::api::core::v1::Pod;
+    use kube::core::Status;
+
+    fn answer(code: u16) -> Error {
+        let status = Status::failure("exceeded quota: q", "Forbidden").with_code(code);
+        Error::of_write::<Pod>("web-0", kube::Error::Api(status.boxed()))
+    }
+
+    #[test]
+    fn a_refused_write_stalls_with_the_object_and_the_cause() {
+        for code in [400, 403, 422] {
+            assert!(answer(code).needs_a_person());
+            assert_eq!(answer(code).to_string(), "Kubernetes refused Pod web-0: exceeded quota: q");
+        }
+        assert!(answer(409).is_conflict() && !answer(500).needs_a_person());
+        assert_eq!(answer(500).to_string(), "kubernetes: exceeded quota: q");
     }
 }
