@@ -1,5 +1,7 @@
 //! The integration tests of this crate. They form one program, so that they are compiled and linked once.
 
+mod api_server;
 mod chart;
 mod crds;
 mod crds_doc;
+mod real_stores;

@@ -1,0 +1,1 @@
+//! StoreClusters against a real API server and scheduler.
