@@ -336,10 +336,10 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - message: >-
-                        the log, values and device volumes cannot be added, removed or changed; create
-                        another StoreCluster
+                        the log, values and device volumes cannot be added, removed, shrunk or given
+                        another StorageClass; create another StoreCluster
                       rule: >-
-                        quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) == 0 &&
+                        quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) >= 0 &&
                         has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class ==
                         oldSelf.class)
                     - fieldPath: .size
@@ -363,10 +363,10 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - message: >-
-                        the log, values and device volumes cannot be added, removed or changed; create
-                        another StoreCluster
+                        the log, values and device volumes cannot be added, removed, shrunk or given
+                        another StorageClass; create another StoreCluster
                       rule: >-
-                        quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) == 0 &&
+                        quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) >= 0 &&
                         has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class ==
                         oldSelf.class)
                     - fieldPath: .size
@@ -396,10 +396,10 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - message: >-
-                        the log, values and device volumes cannot be added, removed or changed; create
-                        another StoreCluster
+                        the log, values and device volumes cannot be added, removed, shrunk or given
+                        another StorageClass; create another StoreCluster
                       rule: >-
-                        quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) == 0 &&
+                        quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) >= 0 &&
                         has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class ==
                         oldSelf.class)
                     - fieldPath: .size
@@ -411,11 +411,6 @@ spec:
                   message: the volume is too small for a log of several segments; use 256Mi or more
                   rule: quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0
                 - fieldPath: .size
-                  message: >-
-                    volume growth is not supported yet; create another StoreCluster with larger
-                    volumes, or more stores
-                  rule: quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) <= 0
-                - fieldPath: .size
                   message: a volume cannot shrink; create another StoreCluster with smaller volumes
                   rule: quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) >= 0
                 - fieldPath: .class
@@ -426,8 +421,8 @@ spec:
                     has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class ==
                     oldSelf.class)
                 - message: >-
-                    the log, values and device volumes cannot be added, removed or changed; create
-                    another StoreCluster
+                    the log, values and device volumes cannot be added, removed, shrunk or given
+                    another StorageClass; create another StoreCluster
                   rule: has(self.log) == has(oldSelf.log) && has(self.values) == has(oldSelf.values)
                 - message: a device also holds the log and values; remove storage.log and storage.values
                   rule: "!has(self.device) || (!has(self.log) && !has(self.values))"
@@ -571,8 +566,8 @@ spec:
                 type: array
               conditions:
                 description: >-
-                  Ready, Available, Progressing, Degraded, DisruptionAllowed, InUse, Reconciling,
-                  Stalled.
+                  Ready, Available, Progressing, Degraded, DisruptionAllowed, DisruptionBlocked,
+                  VolumesReady, InUse, Reconciling, Stalled.
                 items:
                   description: One aspect of the object's state.
                   properties:
@@ -614,6 +609,13 @@ spec:
               image:
                 description: The image in use.
                 type: string
+              initialVolumeBytes:
+                additionalProperties:
+                  format: int64
+                  minimum: 0.0
+                  type: integer
+                description: The size in bytes that the spec first gave each volume.
+                type: object
               message:
                 description: Summary of the current state.
                 type: string

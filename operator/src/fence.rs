@@ -51,7 +51,15 @@ pub fn read(fence: &PodDisruptionBudget) -> Fence {
 
 /// Reads the fence of a store from the API server; none: there is none yet.
 pub async fn state(ctx: &Ctx, namespace: &str, store: &str) -> Result<Option<Fence>> {
-    Ok(api::<PodDisruptionBudget>(ctx, namespace).get_opt(store).await?.as_ref().map(read))
+    Ok(get(ctx, namespace, store).await?.as_ref().map(read))
+}
+
+/// Somebody else's budget that has the name of the store is not its fence, and is never written.
+async fn get(ctx: &Ctx, namespace: &str, store: &str) -> Result<Option<PodDisruptionBudget>> {
+    let found = api::<PodDisruptionBudget>(ctx, namespace).get_opt(store).await?;
+    let has_label =
+        |budget: &PodDisruptionBudget| budget.labels().get(STORE_LABEL).is_some_and(|of| of == store);
+    Ok(found.filter(|budget| has_label(budget) || is_of_one_store(budget)))
 }
 
 /// Lets the Pod of a store be evicted. `resource_version`: what [`state`] said before the gate was asked.
@@ -193,8 +201,7 @@ fn selector(fence: &PodDisruptionBudget) -> LabelSelector {
 }
 
 async fn existing(ctx: &Ctx, namespace: &str, store: &str) -> Result<PodDisruptionBudget> {
-    let found = api::<PodDisruptionBudget>(ctx, namespace).get_opt(store).await?;
-    found.ok_or_else(|| Error::Missing {
+    get(ctx, namespace, store).await?.ok_or_else(|| Error::Missing {
         what: "PodDisruptionBudget",
         name: format!("{namespace}/{store}"),
         remedy: "the operator creates it in the next reconciliation".into(),

@@ -63,9 +63,8 @@ const KEPT_CLASS: &str =
     "has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class == oldSelf.class)";
 const NOT_GROWN: &str = "quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) <= 0";
 const NOT_SHRUNK: &str = "quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) >= 0";
-const KEPT_TIER: &str = "quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) == 0 && has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class == oldSelf.class)";
-const KEPT_TIER_MESSAGE: &str =
-    "the log, values and device volumes cannot be added, removed or changed; create another StoreCluster";
+const KEPT_TIER: &str = "quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) >= 0 && has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class == oldSelf.class)";
+const KEPT_TIER_MESSAGE: &str = "the log, values and device volumes cannot be added, removed, shrunk or given another StorageClass; create another StoreCluster";
 const TIER_SIZE: &str = "quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0";
 const TIER_SIZE_MESSAGE: &str = "this volume is too small for a store; use 256Mi or more";
 
@@ -117,7 +116,6 @@ pub(super) const RULES: &[Rule] = &[
     rule(SC, "spec.engine", "!has(self.diskBytesPerSecond) || quantity(string(self.diskBytesPerSecond)).compareTo(quantity('8Mi')) >= 0", "this rate is too slow to write a large value in time; use 8Mi or more").field(".diskBytesPerSecond"),
     rule(SC, "spec.engine.separation", "quantity(string(self.threshold)).compareTo(quantity('1Mi')) <= 0", "the threshold is too large; use at most 1Mi, or engine type lsm to keep every value in the index").field(".threshold"),
     rule(SC, "spec.storage", "quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0", "the volume is too small for a log of several segments; use 256Mi or more").field(".size"),
-    rule(SC, "spec.storage", NOT_GROWN, "volume growth is not supported yet; create another StoreCluster with larger volumes, or more stores").field(".size"),
     rule(SC, "spec.storage", NOT_SHRUNK, "a volume cannot shrink; create another StoreCluster with smaller volumes").field(".size"),
     rule(SC, "spec.storage", KEPT_CLASS, "the StorageClass cannot be changed, because stores keep their volumes; create another StoreCluster").field(".class"),
     rule(SC, "spec.storage", "has(self.log) == has(oldSelf.log) && has(self.values) == has(oldSelf.values)", KEPT_TIER_MESSAGE),

@@ -73,7 +73,7 @@ pub struct StoreStatus {
     /// UID of the store's Pod.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_uid: Option<String>,
-    /// The node that runs the Pod.
+    /// The node that runs the Pod, or that ran it last.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_name: Option<String>,
     /// Shards that the store leads.

@@ -3,6 +3,7 @@
 use super::{Condition, Time};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// Observed state of the StoreCluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -26,6 +27,9 @@ pub struct StoreClusterStatus {
     pub offline_replicas: u32,
     /// The ordinal of the next new store.
     pub next_ordinal: u32,
+    /// The size in bytes that the spec first gave each volume.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub initial_volume_bytes: BTreeMap<String, u64>,
     /// Label selector of the store Pods.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub selector: Option<String>,
@@ -45,7 +49,7 @@ pub struct StoreClusterStatus {
     /// Summary of the current state.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// Ready, Available, Progressing, Degraded, DisruptionAllowed, InUse, Reconciling, Stalled.
+    /// Ready, Available, Progressing, Degraded, DisruptionAllowed, DisruptionBlocked, VolumesReady, InUse, Reconciling, Stalled.
     pub conditions: Vec<Condition>,
 }
 

@@ -150,6 +150,10 @@ fn what_may_change_later_is_not_refused() {
     };
     let after = tiered("1024Mi", json!({"size": "1Gi", "inMemory": true}));
     assert_eq!(refused(&after, Some(&tiered("1Gi", json!({"size": "8Gi"})))), BTreeSet::new());
+    let sized = |size: &str| {
+        object("StoreCluster", "small", json!({"storage": {"size": size, "values": {"size": size}}}))
+    };
+    assert_eq!(refused(&sized("2Gi"), Some(&sized("1Gi"))), BTreeSet::new());
     let store = |offline: bool, hash: &str| {
         object(
             "Store",

@@ -158,7 +158,7 @@ spec:
                 description: Human-readable explanation of the reason.
                 type: string
               nodeName:
-                description: The node that runs the Pod.
+                description: The node that runs the Pod, or that ran it last.
                 type: string
               observedGeneration:
                 description: The spec generation that this status describes.

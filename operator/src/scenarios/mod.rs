@@ -5,6 +5,7 @@
 mod crash;
 mod keys;
 mod newer;
+mod nodes;
 mod roll;
 mod sleep;
 mod stale;
@@ -192,6 +193,13 @@ impl World {
         let cluster = self.server.get(CLUSTER, NS, "main").expect("the StoreCluster");
         let conditions = cluster["status"]["conditions"].as_array().cloned().unwrap_or_default();
         conditions.into_iter().find(|c| c["type"] == type_).unwrap_or_default()
+    }
+
+    /// The reasons of all warning events.
+    fn warnings(&self) -> Vec<String> {
+        let events = self.server.with(|c| c.all(&Key::new("events.events.k8s.io", NS, "")));
+        let warnings = events.iter().filter(|(_, event)| event["type"] == "Warning");
+        warnings.filter_map(|(_, event)| event["reason"].as_str().map(String::from)).collect()
     }
 
     fn change_spec(&self, change: impl FnOnce(&mut Value)) {

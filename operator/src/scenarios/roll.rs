@@ -151,3 +151,32 @@ async fn a_second_budget_that_comes_during_a_drain_calls_it_off() {
     world.until("called off", |w| w.gate.state.lock().leases.is_empty()).await;
     assert_eq!(operator.evictions(), 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_restart_on_request_stops_each_store_once_and_warns_of_nothing() {
+    let (mut world, operator) = World::started().await;
+    let before = world.pod_uids();
+    world.server.change(CLUSTER, NS, "main", |cluster| {
+        cluster["metadata"]["annotations"] = json!({"undb.io/restartedAt": "2027-01-15T08:00:00Z"});
+    });
+    world.until("restarted", |w| operator.evictions() == 3 && w.is_settled(3, "undb:1")).await;
+    assert!(world.pod_uids().iter().all(|(name, uid)| before[name] != *uid));
+    for replicas in [4, 3] {
+        world.change_spec(|spec| spec["replicas"] = json!(replicas));
+        world.until("scaled", |w| w.is_settled(replicas, "undb:1")).await;
+    }
+    assert_eq!(operator.evictions(), 4);
+    assert_eq!(world.warnings(), Vec::<String>::new());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_roll_that_waits_for_long_warns_once() {
+    let (mut world, _operator) = World::started().await;
+    world.gate.state.lock().is_return_unnoticed = true;
+    world.change_spec(|spec| spec["image"] = json!("undb:2"));
+    world.until("blocked", |w| w.condition("DisruptionBlocked")["status"] == "True").await;
+    world.gate.state.lock().is_return_unnoticed = false;
+    world.until("rolled", |w| w.is_settled(3, "undb:2")).await;
+    assert_eq!(world.warnings(), ["DisruptionBlocked"]);
+    assert_eq!(world.condition("DisruptionBlocked")["status"], "False");
+}

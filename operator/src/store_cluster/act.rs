@@ -5,8 +5,8 @@
 //! ```
 //! Stopped between any two calls, the next pass finds in the lease and the fence how far it was.
 
-use super::model::Lease;
-use super::plan::{Action, Target};
+use super::model::{Lease, Why};
+use super::plan::{Action, EXPANSION_FAILED, Target, Wait};
 use super::wave;
 use super::world::{Offline, World};
 use crate::control::ControlApi;
@@ -17,6 +17,7 @@ use crate::permit::{self, FenceApi, Permit};
 use crate::telemetry::Source;
 use async_trait::async_trait;
 use undb_proto::v1::{DisruptionKind, DisruptionPhase as Phase, StoreAction, StoreState};
+use undb_spec::ByteSize;
 
 /// The gate's word for a shard whose copy finds no other store.
 pub const NO_TARGET: &str = "NoTarget";
@@ -26,6 +27,8 @@ pub const NO_TARGET: &str = "NoTarget";
 pub struct Effect {
     /// The gate said no, of these stores.
     pub denials: Vec<(String, Denial)>,
+    /// What Kubernetes refused. It needs an administrator, but does not hold up other steps.
+    pub refusals: Vec<Wait>,
     /// To be told: reason and note.
     pub events: Vec<(&'static str, String)>,
     /// This store was stopped; of a wave, the first.
@@ -39,9 +42,15 @@ impl Effect {
         Self { events: vec![(reason, note.into())], ..Self::default() }
     }
 
+    fn refusal(store: &str, reason: &str, message: String) -> Self {
+        let why = Why { reason: reason.into(), message };
+        Self { refusals: vec![Wait { store: store.into(), why }], ..Self::default() }
+    }
+
     /// With what came of something that was done after it, or beside it.
     pub(super) fn add(&mut self, other: Self) {
         self.denials.extend(other.denials);
+        self.refusals.extend(other.refusals);
         self.events.extend(other.events);
         self.decisions.extend(other.decisions);
         self.stopped = self.stopped.take().or(other.stopped);
@@ -68,6 +77,21 @@ pub async fn perform(world: &dyn World, cluster_uid: &str, action: &Action) -> R
         }
         Action::SetTemplate { store } => world.set_template(store).await?,
         Action::CreateClaim { store } => world.create_claim(store).await?,
+        Action::ExpandClaim { store, claim, bytes } => return expand(world, store, claim, *bytes).await,
+        Action::DeleteLeftoverClaim { store, claim } => {
+            if world.delete_leftover_claim(store, claim).await? {
+                let note =
+                    format!("recreating claim {claim} with the spec's StorageClass; it was never bound");
+                return Ok(Effect::event("ClaimRecreated", note));
+            }
+        }
+        Action::DeleteEndedPod { store, pod_uid } => {
+            world.delete_pod(store, pod_uid).await?;
+            return Ok(Effect::event(
+                "PodEnded",
+                format!("recreating Pod {store}, which the kubelet has ended"),
+            ));
+        }
         Action::CreateFence { store } => world.create_fence(store).await?,
         Action::CreatePod { store } => world.create_pod(store).await?,
         Action::WriteZone { store, pod_uid, zone } => world.write_zone(store, pod_uid, zone).await?,
@@ -121,6 +145,34 @@ pub async fn perform(world: &dyn World, cluster_uid: &str, action: &Action) -> R
         }
     }
     Ok(Effect::default())
+}
+
+async fn expand(world: &dyn World, store: &str, claim: &str, bytes: u64) -> Result<Effect> {
+    let size = ByteSize(bytes);
+    match world.expand_claim(store, claim, bytes).await {
+        Ok(true) => Ok(Effect::event("VolumeExpanding", format!("expanding claim {claim} to {size}"))),
+        Ok(false) => Ok(Effect::default()),
+        Err(Error::Refused { cause, .. }) => {
+            let message = format!(
+                "claim {claim} cannot be expanded to {size}: {cause}. If its StorageClass cannot have \
+                 allowVolumeExpansion: true, set spec.offline of the Store to replace it with a larger one"
+            );
+            Ok(Effect::refusal(store, EXPANSION_FAILED, message))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Leaves a store running because its next Pod could not be created. A lease that it has is given back, or it would
+/// block other disruptions until an administrator acts.
+pub(super) async fn keep_running(world: &dyn World, target: &Target, cause: &Error) -> Result<Effect> {
+    let message = format!("the store keeps running because its next Pod could not be created: {cause}");
+    let mut effect = Effect::refusal(&target.store, cause.reason(), message);
+    if let Some(lease) = &target.lease {
+        world.close_fence(&target.store).await?;
+        effect.add(finish(world, lease, std::slice::from_ref(&target.store)).await?);
+    }
+    Ok(effect)
 }
 
 async fn step(world: &dyn World, lease: &Lease, phase: Phase) -> Result<()> {

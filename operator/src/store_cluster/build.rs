@@ -9,9 +9,9 @@ use crate::error::{Error, Result};
 use crate::fence;
 use crate::workload::{Data, LABEL_STORE, Role, RolePod, names, selector};
 use k8s_openapi::api::core::v1::{
-    Affinity, ConfigMap, DownwardAPIVolumeFile, DownwardAPIVolumeSource, ObjectFieldSelector,
-    PersistentVolumeClaim, Pod, PodAffinityTerm, PodAntiAffinity, PodSpec, TopologySpreadConstraint, Volume,
-    VolumeMount, WeightedPodAffinityTerm,
+    Affinity, DownwardAPIVolumeFile, DownwardAPIVolumeSource, ObjectFieldSelector, PersistentVolumeClaim,
+    Pod, PodAffinityTerm, PodAntiAffinity, PodSpec, TopologySpreadConstraint, Volume, VolumeMount,
+    WeightedPodAffinityTerm,
 };
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -100,10 +100,9 @@ pub fn fence(store: &Store, desired: &Desired) -> Result<PodDisruptionBudget> {
 pub struct Spread<'a> {
     /// The node label of zones.
     pub label: &'a str,
-    /// Zones with a node that takes Pods.
-    pub zones_up: usize,
-    /// Zones in which stores are, or all that there are.
-    pub zones: usize,
+    /// Whether the scheduler must keep the zones even. That is only for a store without a volume: the scheduler would
+    /// not let a store return to its volume while another zone has fewer stores.
+    pub is_strict: bool,
 }
 
 pub fn pod(store: &Store, desired: &Desired, config_map: &str, spread: Spread<'_>) -> Result<Pod> {
@@ -167,17 +166,16 @@ fn add_zone_file(spec: &mut PodSpec) {
     }
 }
 
-/// Zones even, by force only while as many as ever take Pods; hosts different where it can be.
+/// Spreads stores over zones, and over hosts where that is possible.
 fn add_placement(spec: &mut PodSpec, desired: &Desired, spread: Spread<'_>) {
     let peers = LabelSelector {
         match_labels: Some(selector(&desired.instance, Role::Store)),
         ..LabelSelector::default()
     };
-    let is_hard = spread.zones > 1 && spread.zones_up >= spread.zones;
     let constraint = TopologySpreadConstraint {
         max_skew: 1,
         topology_key: spread.label.to_owned(),
-        when_unsatisfiable: if is_hard { "DoNotSchedule" } else { "ScheduleAnyway" }.into(),
+        when_unsatisfiable: if spread.is_strict { "DoNotSchedule" } else { "ScheduleAnyway" }.into(),
         label_selector: Some(peers.clone()),
         // A zone whose nodes take no store by their taints has none too few.
         node_taints_policy: Some("Honor".into()),
@@ -200,18 +198,20 @@ fn add_placement(spec: &mut PodSpec, desired: &Desired, spread: Spread<'_>) {
     anti.preferred_during_scheduling_ignored_during_execution.get_or_insert_default().push(apart);
 }
 
+/// Whether the operator, and not the user's template, gave this Pod a strict spread over `label`.
+pub fn has_strict_spread(pod: &Pod, desired: &Desired, label: &str) -> bool {
+    let theirs =
+        desired.pod_template.as_ref().and_then(|t| t["spec"]["topologySpreadConstraints"].as_array());
+    let mut constraints = pod.spec.iter().flat_map(|spec| spec.topology_spread_constraints.iter().flatten());
+    constraints.any(|c| c.topology_key == label && c.when_unsatisfiable == "DoNotSchedule")
+        && !theirs.into_iter().flatten().any(|constraint| constraint["topologyKey"] == label)
+}
+
 /// Which ConfigMap a Pod reads.
 pub fn config_maps_of(pod: &Pod) -> Vec<String> {
     let volumes = pod.spec.iter().flat_map(|s| s.volumes.iter().flatten());
     let projected = volumes.flat_map(|v| v.projected.iter().flat_map(|p| p.sources.iter().flatten()));
     projected.filter_map(|s| s.config_map.as_ref().map(|c| c.name.clone())).collect()
-}
-
-/// Immutable ConfigMaps of ours that no Pod reads and no new Pod would.
-pub fn unused<'a>(maps: &'a [ConfigMap], pods: &[&Pod], current: &str) -> Vec<&'a ConfigMap> {
-    let used: Vec<String> = pods.iter().flat_map(|p| config_maps_of(p)).collect();
-    let is_unused = |m: &&ConfigMap| m.name_any() != current && !used.contains(&m.name_any());
-    maps.iter().filter(is_unused).collect()
 }
 
 /// Selects the Pods of all stores, as one line.

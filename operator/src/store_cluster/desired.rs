@@ -1,13 +1,17 @@
 //! What a StoreCluster's spec comes to, once its ControlPlane is known: the image, the addresses, the
 //! hash of what a Pod must be restarted for.
 
+use super::volumes::{self, Sizes};
 use crate::error::{Error, Result};
-use crate::workload::{Instance, Restart, names, restart_hash};
+use crate::workload::{DATA_VOLUME, Instance, Restart, names, restart_hash};
 use kube::ResourceExt;
 use serde::Serialize;
 use serde_json::Value;
 use undb_crd::{ControlPlane, StoreCluster};
 use undb_spec::{CacheTierSpec, EncryptionSpec, EngineSpec, StorageSpec};
+
+/// On a StoreCluster: every change of its value restarts the stores.
+const RESTARTED_AT: &str = "undb.io/restartedAt";
 
 /// Resolved.
 #[derive(Clone, Debug, PartialEq)]
@@ -19,6 +23,8 @@ pub struct Desired {
     pub resources: Option<Value>,
     pub pod_template: Option<Value>,
     pub storage: StorageSpec,
+    /// The sizes in the spec when an operator first recorded them. Earlier releases allowed no others.
+    pub initial_sizes: Sizes,
     pub encryption: Option<EncryptionSpec>,
     pub template_hash: String,
 }
@@ -27,14 +33,17 @@ pub struct Desired {
 #[derive(Serialize)]
 struct Settings<'a> {
     engine: &'a EngineSpec,
+    /// The initial size, so that volume growth does not change the hash.
     capacity: Option<u64>,
     control_plane: &'a str,
-    /// Left out when unset, or stores from before it would restart. The other tiers cannot change.
+    /// Left out when unset, or stores from before it would restart. The other tiers can only grow.
     #[serde(skip_serializing_if = "Option::is_none")]
     cache: Option<&'a CacheTierSpec>,
     /// Another Secret is another volume.
     #[serde(skip_serializing_if = "Option::is_none")]
     encryption: Option<&'a EncryptionSpec>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    restarted_at: Option<&'a String>,
 }
 
 /// The image that is named or kept, else that of the ControlPlane. It is kept in the status, so that an
@@ -64,13 +73,17 @@ pub fn resolve(parent: &StoreCluster, control_plane: &ControlPlane, default_imag
         spec.pod_template.as_ref().map(|t| json(serde_json::to_value(t), "spec.podTemplate")).transpose()?;
     let control_plane_name = control_plane.name_any();
     let storage = spec.storage.clone().unwrap_or_default();
+    let recorded = parent.status.as_ref().map(|status| status.initial_volume_bytes.clone());
+    let initial_sizes =
+        recorded.filter(|sizes| !sizes.is_empty()).unwrap_or_else(|| volumes::sizes(&storage));
     // By name, not by uid: a ControlPlane that is made again over the same data restarts no store.
     let settings = Settings {
         engine: &spec.engine,
-        capacity: storage.size.map(|s| s.bytes()),
+        capacity: initial_sizes.get(DATA_VOLUME).copied(),
         control_plane: &control_plane_name,
         cache: storage.cache.as_ref(),
         encryption: spec.encryption.as_ref(),
+        restarted_at: parent.annotations().get(RESTARTED_AT),
     };
     let has_tls = control_plane.spec.tls.enabled;
     let template_hash = restart_hash(&Restart {
@@ -86,7 +99,17 @@ pub fn resolve(parent: &StoreCluster, control_plane: &ControlPlane, default_imag
         control_plane: control_plane_name,
     };
     let encryption = spec.encryption.clone();
-    Ok(Desired { instance, image, has_tls, resources, pod_template, storage, encryption, template_hash })
+    Ok(Desired {
+        instance,
+        image,
+        has_tls,
+        resources,
+        pod_template,
+        storage,
+        initial_sizes,
+        encryption,
+        template_hash,
+    })
 }
 
 impl Desired {
@@ -115,6 +138,7 @@ mod tests {
             control_plane: "undb",
             cache: None,
             encryption: None,
+            restarted_at: None,
         };
         let before = r#"{"engine":{"type":"separated","separation":{"threshold":"1Ki"}},"capacity":null,"control_plane":"undb"}"#;
         assert_eq!(serde_json::to_string(&settings).expect("JSON"), before);

@@ -1,10 +1,11 @@
 //! The hands of a pass on a real cluster.
 
-use super::build::{self, Spread};
+use super::build;
 use super::desired::Desired;
 use super::observe::{Children, MARK, ZONE, pod_seen};
+use super::pods::Pods;
 use super::world::{Offline, World};
-use crate::apply::{Object, api};
+use crate::apply::{self, Object, api};
 use crate::control::ControlApi;
 use crate::ctx::Ctx;
 use crate::error::{Error, Result};
@@ -19,6 +20,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use undb_crd::{Store, StoreCluster};
+use undb_spec::ByteSize;
 
 /// A fence that was just opened refuses until a controller has counted it anew, which takes moments. The
 /// gate's yes is good for seconds; after these tries it is asked again.
@@ -33,8 +35,9 @@ pub struct KubeWorld<'a> {
     pub desired: &'a Desired,
     pub children: &'a Children,
     pub control: Option<Arc<dyn ControlApi>>,
-    pub config_map: &'a str,
-    pub spread: Spread<'a>,
+    pub pods: &'a Pods<'a>,
+    /// The number of stores whose Pod is ending under a lease.
+    pub stopping: usize,
 }
 
 impl KubeWorld<'_> {
@@ -46,13 +49,20 @@ impl KubeWorld<'_> {
         })
     }
 
-    /// Creates; an object that is there already is as good.
+    /// Creates an object that the pass did not find by its labels. If it exists and an administrator has handed it
+    /// over, it gets the remaining labels.
     async fn create<K: Object>(&self, object: &K) -> Result<()> {
-        let params = PostParams { field_manager: Some(crate::apply::FIELD_MANAGER.into()), dry_run: false };
-        match api::<K>(self.ctx, self.namespace).create(&params, object).await.map_err(Error::from) {
-            Err(error) if error.is_conflict() => Ok(()),
-            outcome => outcome.map(|_| ()),
-        }
+        let Some(found) = apply::get_ours(self.ctx, object).await? else {
+            return apply::create(self.ctx, object).await;
+        };
+        let body = json!({"metadata": {"uid": found.uid(), "labels": object.labels()}});
+        let objects = api::<K>(self.ctx, self.namespace);
+        objects.patch(&object.name_any(), &PatchParams::default(), &Patch::Merge(&body)).await?;
+        Ok(())
+    }
+
+    fn claim(&self, store: &str, name: &str) -> Option<&PersistentVolumeClaim> {
+        self.children.claims_of(store).iter().find(|claim| claim.name_any() == name)
     }
 
     async fn delete<K: Object>(&self, name: &str, uid: Option<String>) -> Result<()> {
@@ -93,6 +103,7 @@ impl World for KubeWorld<'_> {
         // One of a StoreCluster of this name that was deleted may still be on its way out. It is not ours, and
         // its number is not used up: its volume comes to whom gets this number next.
         let there = api::<Store>(self.ctx, self.namespace).get_opt(&store.name_any()).await?;
+        there.as_ref().map_or(Ok(()), |there| apply::check_ours(there, &store))?;
         if there.is_some_and(|there| there.owner_references() != store.owner_references()) {
             return Err(Error::Missing {
                 what: "a free name for Store",
@@ -104,7 +115,7 @@ impl World for KubeWorld<'_> {
         let body = json!({"metadata": {"uid": self.parent.uid()}, "status": {"nextOrdinal": next}});
         let parents = api::<StoreCluster>(self.ctx, self.namespace);
         parents.patch_status(&self.parent.name_any(), &PatchParams::default(), &Patch::Merge(&body)).await?;
-        self.create(&store).await
+        apply::create(self.ctx, &store).await
     }
 
     async fn set_template(&self, store: &str) -> Result<()> {
@@ -142,6 +153,33 @@ impl World for KubeWorld<'_> {
         Ok(())
     }
 
+    async fn expand_claim(&self, store: &str, claim: &str, bytes: u64) -> Result<bool> {
+        let Some(seen) = self.claim(store, claim) else { return Ok(false) };
+        // With the version, so that a larger size that somebody has just requested is not lowered.
+        let body = json!({
+            "metadata": {"resourceVersion": seen.resource_version()},
+            "spec": {"resources": {"requests": {"storage": ByteSize(bytes).to_string()}}},
+        });
+        let claims = api::<PersistentVolumeClaim>(self.ctx, self.namespace);
+        let patched = claims.patch(claim, &PatchParams::default(), &Patch::Merge(&body)).await;
+        match patched.map_err(|error| Error::of_write::<PersistentVolumeClaim>(claim, error)) {
+            Err(error) if error.is_not_found() || error.is_conflict() => Ok(false),
+            outcome => outcome.map(|_| true),
+        }
+    }
+
+    async fn delete_leftover_claim(&self, store: &str, claim: &str) -> Result<bool> {
+        let Some(seen) = self.claim(store, claim) else { return Ok(false) };
+        // With the version, so that a claim that has just been bound stays.
+        let unchanged = Preconditions { uid: seen.uid(), resource_version: seen.resource_version() };
+        let params = DeleteParams { preconditions: Some(unchanged), ..DeleteParams::default() };
+        let claims = api::<PersistentVolumeClaim>(self.ctx, self.namespace);
+        match claims.delete(claim, &params).await.map_err(Error::from) {
+            Err(error) if error.is_not_found() || error.is_conflict() => Ok(false),
+            outcome => outcome.map(|_| true),
+        }
+    }
+
     async fn create_fence(&self, store: &str) -> Result<()> {
         self.create::<PodDisruptionBudget>(&build::fence(self.store(store)?, self.desired)?).await
     }
@@ -163,7 +201,11 @@ impl World for KubeWorld<'_> {
     }
 
     async fn create_pod(&self, store: &str) -> Result<()> {
-        self.create(&build::pod(self.store(store)?, self.desired, self.config_map, self.spread)?).await
+        self.pods.create(self.store(store)?).await
+    }
+
+    async fn check_next_pod(&self, store: &str, position: usize) -> Result<()> {
+        self.pods.check_next(self.store(store)?, self.stopping + position).await
     }
 
     async fn write_zone(&self, store: &str, pod_uid: &str, zone: &str) -> Result<()> {

@@ -7,12 +7,13 @@
 //! -> `build`; conditions -> `status`. State lives in the objects, the leases and the fences: a pass that
 //! is cut off anywhere is gone on with by the next.
 //!
-//! A pass runs every 2 s while there is something to do, else every 15 s, and on every change of a Store, Pod
-//! or Node.
+//! A pass runs every 2 s while there is something to do, else every 15 s, and on every change of a Store or
+//! Pod.
 //!
 //! - Our own leases are those of one wave of a roll (`wave`), or one of a scale-in. A roll that is refused for one wave
 //!   asks for the next. A store that has the new template and is not ready holds the roll, so a bad image stops one
 //!   store; rolling back asks the gate too, and says that the container does not run.
+//! - A running store is stopped only if Kubernetes would admit its next Pod (`admission`).
 //! - Numbers of stores are never used again. Victims of a scale-in carry the annotation `undb.io/scale-in`,
 //!   so that it can be called off without undoing what a person set (`spec.offline`).
 //! - A store is lost when its node has been NotReady or gone for `afterSeconds`, the store is silent, and
@@ -29,17 +30,22 @@
 //!   into the container, and the store waits for it (`zone_file`). Without the node's label each machine is a
 //!   zone.
 //!
-//! Never: deletes a Pod whose store is not fenced for ever, uses force, or acts on a guess: what the control
-//! plane did not answer is Unknown, in decisions and in conditions.
+//! Never: deletes a Pod that may run and whose store is not fenced for ever, uses force, or acts on a guess: what the
+//! control plane did not answer is Unknown, in decisions and in conditions.
 
 pub mod act;
+pub mod admission;
 pub mod build;
+mod claims;
 pub mod desired;
 pub mod keys;
 pub mod kube_world;
 pub mod model;
+mod nodes;
 pub mod observe;
 pub mod plan;
+pub mod pods;
+mod quota;
 mod reconcile;
 pub mod status;
 pub mod store_status;

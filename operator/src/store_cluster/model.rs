@@ -110,6 +110,7 @@ pub struct StoreSeen {
     pub lacks_claim: bool,
     /// Its volume is older than itself: what another store left on it may be all that there is of some data.
     pub is_claim_adopted: bool,
+    pub claims: Vec<ClaimSeen>,
     pub fence: Option<Fence>,
     /// Another budget that selects its Pod: while there is one, nobody can evict it.
     pub second_budget: Option<String>,
@@ -140,11 +141,70 @@ pub struct PodSeen {
     pub is_ready: bool,
     /// No container of it has ever started.
     pub is_pending: bool,
+    /// Its phase is Failed or Succeeded, so the kubelet will never run it again.
+    pub has_ended: bool,
+    /// It must be restarted to use a volume that has grown.
+    pub is_outgrown: bool,
+    /// It cannot be scheduled, and has a strict zone spread although its volume is bound.
+    pub is_overconstrained: bool,
     pub zone: Option<String>,
     /// Why its container waits: ImagePullBackOff ...
     pub waiting: Option<Why>,
     /// Why it has no node.
     pub unschedulable: Option<String>,
+}
+
+/// A volume claim of a store.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ClaimSeen {
+    pub name: String,
+    /// `data`, `log`, `values` or `device`.
+    pub volume: String,
+    pub class: Option<String>,
+    /// The StorageClass that the spec names.
+    pub wanted_class: Option<String>,
+    pub is_bound: bool,
+    /// It is older than its store, was never bound, is to get no data, and does not have the spec's StorageClass.
+    pub is_leftover: bool,
+    /// The size in the spec.
+    pub wanted_bytes: u64,
+    pub requested_bytes: u64,
+    /// The size of its volume, once it has one.
+    pub capacity_bytes: Option<u64>,
+    /// The storage driver has given up expanding it.
+    pub is_expansion_infeasible: bool,
+    /// What Kubernetes reports about its expansion.
+    pub expansion_note: Option<String>,
+}
+
+impl ClaimSeen {
+    /// The size that a store may rely on. A volume that is larger than requested counts as requested.
+    pub fn bytes(&self) -> u64 {
+        self.capacity_bytes.map_or(self.requested_bytes, |capacity| capacity.min(self.requested_bytes))
+    }
+
+    /// It requests less than the spec, and has a volume that could be expanded.
+    pub fn is_too_small(&self) -> bool {
+        self.capacity_bytes.is_some() && self.requested_bytes < self.wanted_bytes
+    }
+
+    pub fn is_expanding(&self) -> bool {
+        self.bytes() < self.requested_bytes
+    }
+
+    pub fn has_other_class(&self) -> bool {
+        self.wanted_class.is_some() && self.class != self.wanted_class
+    }
+
+    pub fn class_name(&self) -> &str {
+        self.class.as_deref().filter(|class| !class.is_empty()).unwrap_or("(none)")
+    }
+
+    /// Describes a claim for which `has_other_class` is true.
+    pub fn other_class(&self) -> String {
+        let wanted = self.wanted_class.as_deref().unwrap_or_default();
+        format!("claim {} has StorageClass {} instead of {wanted}", self.name, self.class_name())
+    }
 }
 
 /// A word for machines and a sentence for people.
@@ -209,10 +269,17 @@ pub enum State {
     Removed,
 }
 
+impl Cluster {
+    /// Whether a Pod needs no restart.
+    pub fn is_current(&self, pod: &PodSeen) -> bool {
+        pod.template_hash == self.template_hash && !pod.is_outgrown
+    }
+}
+
 impl PodSeen {
     /// Unless its container is seen waiting or ended: a status without containers says nothing.
     pub fn may_run(&self) -> bool {
-        self.is_running || (self.waiting.is_none() && !self.is_pending)
+        self.is_running || (self.waiting.is_none() && !self.is_pending && !self.has_ended)
     }
 }
 
@@ -234,7 +301,7 @@ impl StoreSeen {
 
     /// A Pod that is there to stay.
     pub fn live_pod(&self) -> Option<&PodSeen> {
-        self.pod.as_ref().filter(|p| !p.is_terminating)
+        self.pod.as_ref().filter(|p| !p.is_terminating && !p.has_ended)
     }
 
     /// Its container runs and is not told to end.

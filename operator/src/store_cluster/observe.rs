@@ -2,10 +2,9 @@
 
 use super::desired::Desired;
 use super::model::{
-    Cluster, Control, Known, Lease, Mark, NodeSeen, NodeState, Observed, PodSeen, Record, Remains, State,
-    StoreSeen, Why,
+    Cluster, Control, Known, Lease, Mark, NodeSeen, Observed, PodSeen, Record, Remains, State, StoreSeen, Why,
 };
-use super::volumes;
+use super::{build, claims, volumes};
 use crate::apply::api;
 use crate::conditions;
 use crate::control::ControlApi;
@@ -14,7 +13,7 @@ use crate::error::Result;
 use crate::fence;
 use crate::read::Named;
 use crate::workload::{ANNOTATION_TEMPLATE_HASH, LABEL_STORE, LABEL_STORE_CLUSTER, names};
-use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::{Api, ListParams};
 use kube::{Resource, ResourceExt};
@@ -30,8 +29,6 @@ pub const MARK: &str = "undb.io/scale-in";
 pub const REPLACES: &str = "undb.io/replaces";
 /// On a Pod: the zone of its node, for the store to read.
 pub const ZONE: &str = "undb.io/zone";
-/// On a volume claim: where the scheduler put it.
-const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
 /// The objects of a StoreCluster, as read.
 #[derive(Clone, Debug, Default)]
@@ -42,7 +39,6 @@ pub struct Children {
     pub fences: HashMap<String, PodDisruptionBudget>,
     /// Budgets that are nobody's fence and may select our Pods.
     pub others: Vec<PodDisruptionBudget>,
-    pub nodes: HashMap<String, Node>,
     /// Table objects that name it, at most `TABLES_MAX`. Tables of `undb apply` have none.
     pub tables: usize,
 }
@@ -75,17 +71,15 @@ pub async fn children(ctx: &Ctx, parent: &StoreCluster) -> Result<Children> {
     let (stores, pods) = (api::<Store>(ctx, &namespace), api::<Pod>(ctx, &namespace));
     let claims = api::<PersistentVolumeClaim>(ctx, &namespace);
     let fences = api::<PodDisruptionBudget>(ctx, &namespace);
-    let nodes: Api<Node> = Api::all(ctx.client.clone());
     let all = ListParams::default();
     let tables: Api<Named<Table>> = Api::namespaced(ctx.client.clone(), &namespace);
     let naming_it = ListParams::default().fields(&format!("spec.storeCluster={name}")).limit(TABLES_MAX);
-    let (stores, pods, claims, fences, nodes, tables) = tokio::try_join!(
+    let (stores, pods, claims, fences, tables) = tokio::try_join!(
         stores.list(&ours),
         pods.list(&ours),
         claims.list(&ours),
         // All: one of somebody else's may select our Pods too.
         fences.list(&all),
-        nodes.list(&all),
         tables.list(&naming_it)
     )?;
     // A Store of a StoreCluster of the same name that was deleted is not ours.
@@ -107,13 +101,14 @@ pub async fn children(ctx: &Ctx, parent: &StoreCluster) -> Result<Children> {
         claims: claims_by_store(claims.items),
         fences: fences.iter().filter(is_own).map(|f| (f.name_any(), f.clone())).collect(),
         others: fences.into_iter().filter(|f| !fence::is_of_one_store(f)).collect(),
-        nodes: nodes.items.into_iter().map(|n| (n.name_any(), n)).collect(),
         tables: tables.items.len(),
     })
 }
 
+/// A copy under another name has the labels too, and is not ours.
 fn by_store<K: Resource>(objects: Vec<K>) -> HashMap<String, K> {
-    let store = |object: &K| object.labels().get(LABEL_STORE).cloned();
+    let store =
+        |object: &K| object.labels().get(LABEL_STORE).cloned().filter(|name| *name == object.name_any());
     objects.into_iter().filter_map(|o| Some((store(&o)?, o))).collect()
 }
 
@@ -156,7 +151,7 @@ fn removed(json: &str) -> Option<v1::StoreStatus> {
     Some(v1::StoreStatus { store: Some(record), replicas, ..v1::StoreStatus::default() })
 }
 
-/// Puts it together. Pure.
+/// Puts it together. Of Nodes only the names are set: see `nodes::fill_in`. Pure.
 pub fn assemble(
     parent: &StoreCluster,
     desired: &Desired,
@@ -168,7 +163,7 @@ pub fn assemble(
     let records = answers.map(|a| Records { status: &a.status });
     let stores = children.stores.iter().map(|store| {
         let address = names::store_address(&store.name_any(), &cluster_name, &namespace);
-        store_seen(store, desired, children, records.as_ref(), &address)
+        store_seen(store, desired, children, records.as_ref(), &address, &parent.spec.topology.spread)
     });
     let control = answers.map(|a| Control { leases: a.leases.iter().cloned().map(Lease::new).collect() });
     let remains = remains(children, records.as_ref(), &cluster_name, &namespace);
@@ -218,12 +213,27 @@ fn store_seen(
     children: &Children,
     records: Option<&Records>,
     address: &str,
+    zone_label: &str,
 ) -> StoreSeen {
     let name = store.name_any();
     let pod = children.pods.get(&name);
     let (claims, wanted) = (children.claims_of(&name), volumes::claims(&desired.storage, &name));
     let status = store.status.clone().unwrap_or_default();
     let serving = conditions::find(&status.conditions, "Serving");
+    let claims_seen = claims::seen(claims, store, desired);
+    let is_pinned = claims_seen.iter().any(|claim| claim.is_bound);
+    let pod_state = pod.map(|pod| {
+        let seen = pod_seen(pod);
+        let is_stuck = is_pinned && seen.unschedulable.is_some();
+        PodSeen {
+            is_outgrown: claims::has_outgrown(&claims_seen, pod, desired),
+            is_overconstrained: is_stuck && build::has_strict_spread(pod, desired, zone_label),
+            ..seen
+        }
+    });
+    // The claim of a static local volume names no node. A Pod that cannot be scheduled waits for the previous one.
+    let is_waiting = is_pinned && pod_state.as_ref().is_some_and(|pod| pod.unschedulable.is_some());
+    let node_name = node_name(pod, claims).or(status.node_name.clone().filter(|_| is_waiting));
     StoreSeen {
         uid: store.uid().unwrap_or_default(),
         ordinal: store.spec.ordinal,
@@ -242,13 +252,14 @@ fn store_seen(
         not_serving_since_ms: serving
             .filter(|c| c.status == "False")
             .map(|c| conditions::time_ms(&c.last_transition_time)),
-        pod: pod.map(pod_seen),
+        pod: pod_state,
         has_claim: !claims.is_empty(),
         lacks_claim: wanted.iter().any(|(claim, _)| !children.has_claim(&name, claim)),
         is_claim_adopted: claims.iter().any(|c| c.creation_timestamp() < store.creation_timestamp()),
+        claims: claims_seen,
         fence: children.fences.get(&name).map(fence::read),
         second_budget: pod.and_then(|pod| fence::second(children.others.iter(), &name, pod.labels())),
-        node: node_seen(pod, claims, &children.nodes),
+        node: NodeSeen { name: node_name, ..NodeSeen::default() },
         record: records.map_or(Record::Unknown, |r| r.find(address, status.store_id)),
         name,
     }
@@ -296,7 +307,7 @@ fn known(status: &v1::StoreStatus, record: &v1::StoreRecord) -> Known {
 /// What a Pod says of itself.
 pub fn pod_seen(pod: &Pod) -> PodSeen {
     let status = pod.status.clone().unwrap_or_default();
-    let container = status.container_statuses.iter().flatten().find(|c| c.name == super::build::CONTAINER);
+    let container = status.container_statuses.iter().flatten().find(|c| c.name == build::CONTAINER);
     let state = container.and_then(|c| c.state.clone()).unwrap_or_default();
     let waiting = state.waiting.map(|w| Why {
         reason: w.reason.unwrap_or_else(|| "ContainerWaiting".into()),
@@ -309,12 +320,14 @@ pub fn pod_seen(pod: &Pod) -> PodSeen {
     let is_true =
         |type_: &str| status.conditions.iter().flatten().any(|c| c.type_ == type_ && c.status == "True");
     let scheduled = status.conditions.iter().flatten().find(|c| c.type_ == "PodScheduled");
+    let has_ended = matches!(status.phase.as_deref(), Some("Failed" | "Succeeded"));
     PodSeen {
         uid: pod.uid().unwrap_or_default(),
         template_hash: pod.annotations().get(ANNOTATION_TEMPLATE_HASH).cloned().unwrap_or_default(),
         is_terminating: pod.meta().deletion_timestamp.is_some(),
-        is_running: state.running.is_some(),
-        is_ready: is_true("Ready"),
+        is_running: state.running.is_some() && !has_ended,
+        is_ready: is_true("Ready") && !has_ended,
+        has_ended,
         is_pending: status.phase.as_deref() == Some("Pending"),
         zone: pod.annotations().get(ZONE).cloned(),
         // One that is being made may run the next moment, so it does not count as stopped (`may_run`).
@@ -322,52 +335,13 @@ pub fn pod_seen(pod: &Pod) -> PodSeen {
         unschedulable: scheduled
             .filter(|c| c.status == "False")
             .map(|c| c.message.clone().unwrap_or_else(|| "the Pod cannot be scheduled".into())),
+        ..PodSeen::default()
     }
 }
 
-fn node_seen(pod: Option<&Pod>, claims: &[PersistentVolumeClaim], nodes: &HashMap<String, Node>) -> NodeSeen {
+fn node_name(pod: Option<&Pod>, found: &[PersistentVolumeClaim]) -> Option<String> {
     let bound = pod.and_then(|p| p.spec.as_ref()?.node_name.clone());
-    let name = bound.or_else(|| claims.iter().find_map(|c| c.annotations().get(SELECTED_NODE).cloned()));
-    let Some(name) = name else { return NodeSeen::default() };
-    let Some(node) = nodes.get(&name) else {
-        return NodeSeen { name: Some(name), state: NodeState::Gone, ..NodeSeen::default() };
-    };
-    let conditions = node.status.as_ref().and_then(|s| s.conditions.as_ref());
-    let ready = conditions.and_then(|all| all.iter().find(|c| c.type_ == "Ready"));
-    // `u64::MAX`: nobody knows since when, so its store is never overdue to be replaced.
-    let state = match ready {
-        Some(ready) if ready.status == "True" => NodeState::Ready,
-        Some(ready) => NodeState::NotReady {
-            since_ms: ready.last_transition_time.as_ref().map_or(u64::MAX, conditions::time_ms),
-        },
-        None => NodeState::NotReady { since_ms: u64::MAX },
-    };
-    NodeSeen {
-        name: Some(name),
-        state,
-        is_cordoned: node.spec.as_ref().is_some_and(|s| s.unschedulable == Some(true)),
-        zone: None,
-    }
-}
-
-/// Fills in zones, by the node label that stores are spread over.
-pub fn with_zones(mut observed: Observed, nodes: &HashMap<String, Node>, label: &str) -> Observed {
-    for store in &mut observed.stores {
-        let node = store.node.name.as_ref().and_then(|name| nodes.get(name));
-        store.node.zone = node.and_then(|n| n.labels().get(label).cloned());
-    }
-    observed
-}
-
-/// How many zones have a node that takes Pods.
-pub fn zones_up(nodes: &HashMap<String, Node>, label: &str) -> usize {
-    let is_up = |node: &&Node| {
-        let conditions = node.status.iter().flat_map(|s| s.conditions.iter().flatten());
-        let is_ready = conditions.into_iter().any(|c| c.type_ == "Ready" && c.status == "True");
-        is_ready && node.spec.as_ref().is_none_or(|s| s.unschedulable != Some(true))
-    };
-    let zones = nodes.values().filter(is_up).filter_map(|n| n.labels().get(label));
-    zones.collect::<std::collections::BTreeSet<_>>().len()
+    bound.or_else(|| found.iter().find_map(|c| c.annotations().get(claims::SELECTED_NODE).cloned()))
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! upkeep   what is missing is made again, fences without a reason are closed     any number a pass
+//! claims   expanded to the size in the spec; unused leftovers are replaced
 //! leases   stopped, back, given up: each lease is brought to its end
 //! replace  a store whose node is gone: another first, then the old one for ever  \
 //! scale    more: made; fewer: one leaves, once its data has                       > one step a pass
@@ -11,6 +12,7 @@
 //! plane is unknown; no lease ends while a fence of its stores is open; we restart one wave at a time, or
 //! remove one store.
 
+mod claims;
 mod leases;
 mod replace;
 mod roll;
@@ -18,6 +20,9 @@ mod scale;
 mod upkeep;
 
 use super::model::{Lease, Observed, Why};
+
+/// The reason for conditions when a claim cannot be expanded.
+pub const EXPANSION_FAILED: &str = "VolumeExpansionFailed";
 
 /// One thing to do. Each is idempotent.
 #[derive(Clone, Debug, PartialEq)]
@@ -33,6 +38,21 @@ pub enum Action {
     },
     CreateClaim {
         store: String,
+    },
+    ExpandClaim {
+        store: String,
+        claim: String,
+        bytes: u64,
+    },
+    /// Deletes a claim that never had a volume, so that it is recreated from the spec.
+    DeleteLeftoverClaim {
+        store: String,
+        claim: String,
+    },
+    /// Deletes a Pod that the kubelet has ended. It serves nothing, so the gate is not asked.
+    DeleteEndedPod {
+        store: String,
+        pod_uid: String,
     },
     CreateFence {
         store: String,
@@ -153,6 +173,9 @@ impl Action {
             Self::CreateStore { .. }
             | Self::SetTemplate { .. }
             | Self::CreateClaim { .. }
+            | Self::ExpandClaim { .. }
+            | Self::DeleteLeftoverClaim { .. }
+            | Self::DeleteEndedPod { .. }
             | Self::CreateFence { .. }
             | Self::CreatePod { .. }
             | Self::WriteZone { .. }
@@ -249,6 +272,7 @@ pub fn plan(observed: &Observed, now_ms: u64) -> Plan {
             "no store is stopped, removed or replaced until the control plane responds",
         );
     }
+    claims::plan(observed, &mut plan);
     replace::plan(observed, now_ms, &mut plan);
     scale::plan(observed, &mut plan);
     roll::plan(observed, now_ms, &mut plan);

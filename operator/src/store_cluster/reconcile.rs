@@ -2,17 +2,19 @@
 
 use super::StoreClusters;
 use super::act::{self, Effect};
-use super::build::{self, Spread};
+use super::build;
 use super::desired::{self, Desired};
 use super::kube_world::KubeWorld;
-use super::model::{Observed, Why};
+use super::model::{Observed, StoreSeen, Why};
+use super::nodes;
 use super::observe::{self, Answers, Children};
 use super::plan::{self, Action, Plan, Wait};
+use super::pods::{self, Pods};
 use super::status::{self, Pass};
 use super::store_status;
 use crate::apply::{self, api, apply_if_changed, owner_reference};
 use crate::conditions;
-use crate::config::{self, Place, StoreSettings};
+use crate::config::Place;
 use crate::control::ControlApi;
 use crate::ctx::{Ctx, Settings};
 use crate::driver::{Acted, Event, Reconcile, Seen, Subject, Watched};
@@ -23,10 +25,10 @@ use crate::telemetry::{self, Decision};
 use crate::workload::{
     FIELD_MANAGER, LABEL_MANAGED_BY, LABEL_STORE_CLUSTER, Role, headless_service, names, network_policy,
 };
-use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolumeClaim, Pod, Secret, Service};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret, Service};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::ResourceExt;
-use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
+use kube::api::{Patch, PatchParams};
 use kube::runtime::events::EventType;
 use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
@@ -62,16 +64,14 @@ impl Reconcile for StoreClusters {
 
     fn watch(controller: Watched<StoreCluster>, scope: &Scope) -> Watched<StoreCluster> {
         let ours = watcher::Config::default().labels(LABEL_STORE_CLUSTER);
-        let known = controller.store();
-        let of_node =
-            move |_: Node| known.state().iter().map(|c| ObjectRef::from_obj(c.as_ref())).collect::<Vec<_>>();
-        controller
-            .owns(scope.named::<Store>(), watcher::Config::default())
-            .watches(scope.api::<Pod>(), ours, |pod: Pod| {
+        controller.owns(scope.named::<Store>(), watcher::Config::default()).watches(
+            scope.api::<Pod>(),
+            ours,
+            |pod: Pod| {
                 let cluster = pod.labels().get(LABEL_STORE_CLUSTER)?;
                 Some(ObjectRef::<Named<StoreCluster>>::new(cluster).within(&pod.namespace()?))
-            })
-            .watches(scope.everywhere::<Node>(), watcher::Config::default(), of_node)
+            },
+        )
     }
 
     fn control_plane_ref(cluster: &StoreCluster) -> Option<Option<&ControlPlaneRef>> {
@@ -91,8 +91,8 @@ impl Reconcile for StoreClusters {
             Ok((control, answers)) => (Some(control), Some(answers), None),
             Err(error) => (None, None, Some(error)),
         };
-        let observed = observe::assemble(parent, desired, &children, answers.as_ref());
-        let observed = observe::with_zones(observed, &children.nodes, &parent.spec.topology.spread);
+        let mut observed = observe::assemble(parent, desired, &children, answers.as_ref());
+        nodes::fill_in(ctx, &mut observed, &parent.spec.topology.spread).await?;
         // Asked only when a Pod may be about to be made.
         let is_whole = observed.stores.len() >= observed.cluster.replicas
             && observed.stores.iter().all(|store| store.pod.is_some());
@@ -116,10 +116,16 @@ impl Reconcile for StoreClusters {
 
     async fn act(ctx: &Ctx, seen: &Seen<'_, Self>, plan: &Plan) -> Result<Acted<Vec<Effect>>> {
         let (parent, scene) = (&seen.subject.object, seen.observed);
-        let map = configuration(seen)?;
-        let config_map = map.name_any();
+        let place = Place {
+            namespace: &seen.subject.namespace,
+            control_plane: &seen.desired.instance.control_plane,
+            members: seen.subject.control_plane()?.spec.metadata.replicas,
+            has_tls: seen.desired.has_tls,
+        };
+        let cache = pods::Cache::default();
+        let pods = Pods { ctx, parent, desired: seen.desired, children: &scene.children, place, cache };
         // What fails here must not keep fences open or Pods unmade; only what disrupts waits for it.
-        let failure = shared(ctx, seen, &map).await.err();
+        let failure = shared(ctx, seen, &pods).await.err();
         let world = KubeWorld {
             ctx,
             namespace: &seen.subject.namespace,
@@ -127,8 +133,8 @@ impl Reconcile for StoreClusters {
             desired: seen.desired,
             children: &scene.children,
             control: scene.control.clone(),
-            config_map: &config_map,
-            spread: spread(&scene.children, &parent.spec.topology.spread),
+            pods: &pods,
+            stopping: stopping(&scene.observed),
         };
         let (effects, failure) = perform(&world, &scene.observed.cluster.uid, &plan.actions, failure).await;
         publish_effects(ctx, parent, &effects).await;
@@ -202,33 +208,18 @@ async fn ask(ctx: &Ctx, namespace: &str, desired: &Desired) -> Result<(Arc<dyn C
     Ok((control, answers))
 }
 
-fn spread<'a>(children: &Children, label: &'a str) -> Spread<'a> {
-    let zones = children.nodes.values().filter_map(|n| n.labels().get(label));
-    let zones = zones.collect::<std::collections::BTreeSet<_>>().len();
-    Spread { label, zones_up: observe::zones_up(&children.nodes, label), zones }
-}
-
-/// What all stores read.
-fn configuration(seen: &Seen<'_, StoreClusters>) -> Result<ConfigMap> {
-    let owner = owner_reference(&seen.subject.object)?;
-    Ok(config::config_map(&seen.desired.instance, Role::Store, &config_text(seen)?, Some(owner)))
+fn stopping(observed: &Observed) -> usize {
+    let is_ending = |store: &&StoreSeen| store.pod.as_ref().is_some_and(|pod| pod.is_terminating);
+    observed.counted().filter(is_ending).filter(|store| observed.lease_of(store).is_some()).count()
 }
 
 /// What the stores have in common.
-async fn shared(ctx: &Ctx, seen: &Seen<'_, StoreClusters>, map: &ConfigMap) -> Result<()> {
+async fn shared(ctx: &Ctx, seen: &Seen<'_, StoreClusters>, pods: &Pods<'_>) -> Result<()> {
     let (parent, desired, scene) = (&seen.subject.object, seen.desired, seen.observed);
     let namespace = &seen.subject.namespace;
     let owner = owner_reference(parent)?;
-    let config_map = map.name_any();
     if parent.spec.paused {
         return Ok(());
-    }
-    let found = api::<ConfigMap>(ctx, namespace)
-        .list(&ListParams::default().labels(&format!("{LABEL_STORE_CLUSTER}={}", parent.name_any())))
-        .await?
-        .items;
-    if !found.iter().any(|m| m.name_any() == config_map) {
-        apply::server_side_apply(ctx, map).await?;
     }
     let mut service = headless_service(&desired.instance, Role::Store);
     service.metadata.owner_references = Some(vec![owner.clone()]);
@@ -239,33 +230,12 @@ async fn shared(ctx: &Ctx, seen: &Seen<'_, StoreClusters>, map: &ConfigMap) -> R
     let existing = api::<NetworkPolicy>(ctx, namespace).get_opt(&policy.name_any()).await?;
     apply_if_changed(ctx, policy, existing.as_ref()).await?;
     own_claims(ctx, seen).await?;
-    let pods: Vec<&Pod> = scene.children.pods.values().collect();
-    for map in build::unused(&found, &pods, &config_map) {
-        let _gone = api::<ConfigMap>(ctx, namespace).delete(&map.name_any(), &DeleteParams::default()).await;
-    }
+    pods.tidy_config_maps().await?;
     // Before the first Pod is made: a store is refused while its class is not known to the control plane.
     if let (Some(control), Some(_)) = (&scene.control, &scene.answers) {
         control.apply(control_object(parent, &seen.subject.newer)).await?;
     }
     Ok(())
-}
-
-fn config_text(seen: &Seen<'_, StoreClusters>) -> Result<String> {
-    let parent = &seen.subject.object;
-    let place = Place {
-        namespace: &seen.subject.namespace,
-        control_plane: &seen.desired.instance.control_plane,
-        members: seen.subject.control_plane()?.spec.metadata.replicas,
-        has_tls: seen.desired.has_tls,
-    };
-    let settings = StoreSettings {
-        store_cluster: &parent.name_any(),
-        engine: &parent.spec.engine,
-        storage: &seen.desired.storage,
-        encryption: seen.desired.encryption.as_ref(),
-        memory_bytes: seen.desired.memory_bytes(),
-    };
-    Ok(config::store(&place, &settings))
 }
 
 /// The class of stores as the control plane knows it: without what only Kubernetes has. `newer`: a newer
@@ -320,7 +290,10 @@ async fn perform(
             }
             Err(error) => {
                 tracing::warn!(%error, ?action, "reconciliation step failed");
-                failure = failure.or(Some(error));
+                // The status shows one failure. The first that needs an administrator is the most useful.
+                if failure.as_ref().is_none_or(|first| error.needs_a_person() && !first.needs_a_person()) {
+                    failure = Some(error);
+                }
             }
         }
     }
@@ -339,7 +312,7 @@ fn count(effect: &Effect) {
 async fn publish_effects(ctx: &Ctx, parent: &StoreCluster, effects: &[Effect]) {
     for (reason, note) in effects.iter().flat_map(|e| &e.events) {
         tracing::info!(store_cluster = parent.name_any(), reason, note, "step done");
-        let is_loss = ["StoreLost", "StoreReplaced"].contains(reason);
+        let is_loss = ["StoreLost", "StoreReplaced", "PodEnded"].contains(reason);
         let type_ = if is_loss { EventType::Warning } else { EventType::Normal };
         ctx.event(parent, type_, reason, note.clone()).await;
     }
@@ -388,15 +361,14 @@ fn events_between(before: &StoreClusterStatus, now: &StoreClusterStatus) -> Vec<
     if is_rolled(now) && !is_rolled(before) && before.update_revision == now.update_revision {
         events.push(Event::normal("RollingUpdateCompleted", "every store runs the new Pod template"));
     }
-    // By the reason only: the message counts what is left, and would be an event with each pass.
-    if now.blocked_by.first().map(|b| &b.reason) != before.blocked_by.first().map(|b| &b.reason)
-        && let Some(blocked) = now.blocked_by.first()
-    {
-        events.push(Event::warning("DisruptionBlocked", blocked.message.clone()));
+    if is(status::BLOCKED) && !was(status::BLOCKED) {
+        events.push(Event::warning(status::BLOCKED, text(status::BLOCKED)));
     }
-    if is("Stalled") && !was("Stalled") {
-        let reason = conditions::find(&now.conditions, "Stalled").map_or("Stalled", |c| c.reason.as_str());
-        events.push(Event::warning(reason, text("Stalled")));
+    let stalled_by = |s: &StoreClusterStatus| {
+        conditions::find(&s.conditions, "Stalled").filter(|c| c.status == "True").map(|c| c.reason.clone())
+    };
+    if let Some(reason) = stalled_by(now).filter(|reason| Some(reason) != stalled_by(before).as_ref()) {
+        events.push(Event::warning(&reason, text("Stalled")));
     }
     let is_known = |s: &StoreClusterStatus| {
         conditions::find(&s.conditions, "Available").is_some_and(|c| c.status != "Unknown")

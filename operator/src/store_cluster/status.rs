@@ -8,15 +8,17 @@
 //! | Progressing, Reconciling | there is something to do, and it goes on |
 //! | Stalled | it does not go on until somebody does something |
 //! | DisruptionAllowed | the last store asked for may stop |
+//! | DisruptionBlocked | a stop is refused because of a failure, or has been refused for two minutes |
+//! | VolumesReady | every claim is bound and has the size in the spec, and its store uses that size |
 //! | InUse | tables keep their data here: it cannot be deleted |
 //!
 //! While the control plane does not answer, what only it knows is Unknown.
 
 use super::act::{Effect, NO_TARGET};
 use super::desired::Desired;
-use super::model::{Observed, Record, State, StoreSeen};
+use super::model::{ClaimSeen, Observed, Record, State, StoreSeen};
 use super::observe::{Answers, TABLES_MAX};
-use super::plan::{Action, Plan, Wait};
+use super::plan::{Action, EXPANSION_FAILED, Plan, Wait};
 use crate::conditions::{self, Condition, Status};
 use crate::fence::{TWO_BUDGETS, two_budgets};
 use crate::gate::Denial;
@@ -26,9 +28,21 @@ use undb_proto::v1;
 
 const BLOCKED_MAX: usize = 10;
 
+/// The condition, and the warning event, of a disruption that does not proceed.
+pub(super) const BLOCKED: &str = "DisruptionBlocked";
+/// Every healthy restart is refused for a while, until leaders have moved and replicas have caught up.
+const ROUTINE_WAIT_MS: u64 = 120_000;
+/// Reasons of the gate that are not routine, unless a store is under a lease.
+const FAILURES: [&str; 5] = ["StoreDown", "StoreSilent", "TooFewVoters", "SingleReplicaTable", NO_TARGET];
+
+/// Reasons of errors that last until an administrator acts.
+const STALLING_ERRORS: [&str; 3] = ["InvalidSpec", "NameInUse", "AdmissionRefused"];
+
 /// Reasons that do not go away by waiting, beside those of the kubelet.
-const STALLING: [&str; 7] = [
+const STALLING: [&str; 9] = [
     TWO_BUDGETS,
+    EXPANSION_FAILED,
+    "ClaimUnusable",
     "RunContainerError",
     "ContainerEnded",
     "PodUnschedulable",
@@ -63,8 +77,7 @@ pub fn of_cluster(pass: &Pass<'_>, before: &StoreClusterStatus) -> StoreClusterS
     let count = |is: &dyn Fn(&StoreSeen) -> bool| {
         u32::try_from(observed.stores.iter().filter(|s| is(s)).count()).unwrap_or(u32::MAX)
     };
-    let is_updated =
-        |s: &StoreSeen| s.live_pod().is_some_and(|p| p.template_hash == observed.cluster.template_hash);
+    let is_updated = |s: &StoreSeen| s.live_pod().is_some_and(|p| observed.cluster.is_current(p));
     let is_ready = |s: &StoreSeen| s.live_pod().is_some_and(|p| p.is_ready);
     let is_all_updated = observed.counted().all(is_updated);
     let revision = observed.cluster.template_hash.clone();
@@ -77,6 +90,7 @@ pub fn of_cluster(pass: &Pass<'_>, before: &StoreClusterStatus) -> StoreClusterS
         available_replicas: count(&|s| is_ready(s) && !s.is_offline),
         offline_replicas: count(&|s| s.is_offline),
         next_ordinal: next_ordinal(pass, before),
+        initial_volume_bytes: pass.desired.initial_sizes.clone(),
         selector: Some(super::build::selector_text(pass.desired, None)),
         current_revision: if is_all_updated {
             Some(revision.clone())
@@ -92,6 +106,7 @@ pub fn of_cluster(pass: &Pass<'_>, before: &StoreClusterStatus) -> StoreClusterS
         conditions: before.conditions.clone(),
     };
     let mut conditions = conditions_of_cluster(pass);
+    conditions.extend([disruption_blocked(pass, before), volumes_ready(pass)]);
     conditions.extend(in_use(pass));
     status.message = conditions.iter().find(|s| s.type_ == "Ready").map(|s| s.message.clone());
     write(&mut status.conditions, conditions, pass.generation, pass.now_ms);
@@ -199,7 +214,8 @@ fn standing<'a>(pass: &'a Pass<'_>) -> Standing<'a> {
     let fallen = not_up.iter().copied().filter(|s| s.known_id.is_some()).collect();
     let counted = observed.counted().count();
     let is_as_wanted = |s: &StoreSeen| {
-        s.live_pod().is_some_and(|p| p.is_ready && p.template_hash == observed.cluster.template_hash)
+        s.live_pod().is_some_and(|p| p.is_ready && observed.cluster.is_current(p))
+            && !s.claims.iter().any(needs_expansion)
     };
     let is_quiet = !observed.stores.iter().any(|s| s.is_offline || s.is_deleting || observed.is_replaced(s))
         && !observed.leases().iter().any(|l| !observed.stores_of(l).is_empty());
@@ -292,7 +308,9 @@ fn unreachable(pass: &Pass<'_>) -> String {
 
 /// The most telling reason first: what nobody can read, what nobody can reach, what is still to come.
 fn ready(pass: &Pass<'_>, standing: &Standing<'_>, available: &Condition) -> Condition {
-    if let Some((reason, message)) = pass.error.as_ref().filter(|(reason, _)| *reason == "InvalidSpec") {
+    if let Some((reason, message)) =
+        pass.error.as_ref().filter(|(reason, _)| STALLING_ERRORS.contains(reason))
+    {
         return Condition::new("Ready", false, *reason, message.clone());
     }
     if available.status != Status::True {
@@ -356,21 +374,97 @@ fn disruption_allowed(pass: &Pass<'_>) -> Condition {
             unreachable(pass),
         );
     }
+    if let Some(store) = pass.effects.iter().find_map(|e| e.stopped.as_ref()) {
+        return Condition::new("DisruptionAllowed", true, "Granted", format!("{store} may stop"));
+    }
     if let Some((store, denial)) = pass.effects.iter().flat_map(|e| &e.denials).next() {
         let reason = denial.blocking.first().map_or("WaitingForShards", |b| b.reason.as_str());
         return Condition::new("DisruptionAllowed", false, reason, format!("{store}: {}", denial.message()));
     }
-    if let Some(store) = pass.effects.iter().find_map(|e| e.stopped.as_ref()) {
-        return Condition::new("DisruptionAllowed", true, "Granted", format!("{store} may stop"));
-    }
     Condition::new("DisruptionAllowed", Status::Unknown, "NotAsked", "no store needs to be stopped")
 }
 
+fn disruption_blocked(pass: &Pass<'_>, before: &StoreClusterStatus) -> Condition {
+    let allowed = disruption_allowed(pass);
+    let refused = conditions::find(&before.conditions, "DisruptionAllowed").filter(|c| c.status == "False");
+    let since_ms = refused.map_or(pass.now_ms, |c| conditions::time_ms(&c.last_transition_time));
+    let is_failure =
+        |denial: &Denial| denial.blocking.iter().any(|shard| FAILURES.contains(&shard.reason.as_str()));
+    let mut denials = pass.effects.iter().flat_map(|effect| &effect.denials);
+    let is_abnormal = conditions::is_true(&before.conditions, BLOCKED)
+        || pass.now_ms.saturating_sub(since_ms) >= ROUTINE_WAIT_MS
+        || pass.observed.leases().is_empty() && denials.all(|(_, denial)| is_failure(denial));
+    if allowed.status == Status::False && is_abnormal {
+        return Condition::new(BLOCKED, true, allowed.reason, allowed.message);
+    }
+    Condition::new(BLOCKED, false, "AsExpected", "no store is waiting unusually long to be stopped")
+}
+
+fn needs_expansion(claim: &ClaimSeen) -> bool {
+    claim.is_too_small() || claim.is_expanding()
+}
+
+/// What waits for an administrator, from the plan and from what Kubernetes refused.
+fn obstacles<'a>(pass: &'a Pass<'_>) -> impl Iterator<Item = &'a Wait> {
+    let planned = pass.plan.waits.iter().filter(|wait| needs_a_person(&wait.why.reason));
+    let mut all: Vec<&Wait> =
+        pass.effects.iter().flat_map(|effect| &effect.refusals).chain(planned).collect();
+    // An unusable claim explains an unschedulable Pod. A volume that cannot grow is the least urgent.
+    all.sort_by_key(|wait| (wait.why.reason != "ClaimUnusable", wait.why.reason == EXPANSION_FAILED));
+    all.into_iter()
+}
+
+fn volumes_ready(pass: &Pass<'_>) -> Condition {
+    let not_ready = |reason: &str, message: String| Condition::new("VolumesReady", false, reason, message);
+    if let Some(wait) = obstacles(pass).find(|wait| wait.why.reason == EXPANSION_FAILED) {
+        return not_ready(EXPANSION_FAILED, format!("{}: {}", wait.store, wait.why.message));
+    }
+    let claims: Vec<&ClaimSeen> = pass.observed.counted().flat_map(|store| &store.claims).collect();
+    let expanding: Vec<&ClaimSeen> = claims.iter().copied().filter(|claim| needs_expansion(claim)).collect();
+    if let Some(claim) = expanding.first() {
+        let note = claim.expansion_note.as_deref().unwrap_or("waiting for the storage driver");
+        let (count, all, name) = (expanding.len(), claims.len(), &claim.name);
+        return not_ready(EXPANDING, format!("{count} of {all} claims are being expanded; {name}: {note}"));
+    }
+    let outgrown =
+        pass.observed.counted().filter(|s| s.live_pod().is_some_and(|pod| pod.is_outgrown)).count();
+    if outgrown > 0 {
+        return not_ready(
+            "RestartPending",
+            format!("{outgrown} stores must restart to use their larger volumes"),
+        );
+    }
+    if let Some(claim) = claims.iter().find(|claim| !claim.is_bound) {
+        let message = format!("claim {} of StorageClass {} is not bound", claim.name, claim.class_name());
+        return not_ready("ClaimNotBound", message);
+    }
+    let is_missing = |store: &StoreSeen| store.lacks_claim;
+    if pass.observed.counted().count() < pass.observed.cluster.replicas
+        || pass.observed.counted().any(is_missing)
+    {
+        return not_ready("ClaimMissing", "some claims have not been created yet".into());
+    }
+    if let Some(claim) = claims.iter().find(|claim| claim.has_other_class()) {
+        let message = format!("{}; it is kept because it may hold data", claim.other_class());
+        return Condition::new("VolumesReady", true, "StorageClassDiffers", message);
+    }
+    Condition::new(
+        "VolumesReady",
+        true,
+        "AsExpected",
+        "every claim is bound and has at least the size in the spec",
+    )
+}
+
+const EXPANDING: &str = "ExpandingVolumes";
+
 fn stalled(pass: &Pass<'_>) -> Condition {
-    if let Some((reason, message)) = pass.error.as_ref().filter(|(reason, _)| *reason == "InvalidSpec") {
+    if let Some((reason, message)) =
+        pass.error.as_ref().filter(|(reason, _)| STALLING_ERRORS.contains(reason))
+    {
         return Condition::new("Stalled", true, *reason, message.clone());
     }
-    if let Some(wait) = pass.plan.waits.iter().find(|w| needs_a_person(&w.why.reason)) {
+    if let Some(wait) = obstacles(pass).next() {
         let message = format!("{}: {}", wait.store, wait.why.message);
         return Condition::new("Stalled", true, wait.why.reason.clone(), message);
     }
@@ -410,6 +504,10 @@ fn progress(pass: &Pass<'_>, standing: &Standing<'_>) -> (String, String) {
     if standing.missing > 0 || !standing.not_up.is_empty() {
         let count = standing.missing + standing.not_up.len();
         return ("ScalingOut".into(), format!("{count} stores are starting"));
+    }
+    let volumes = volumes_ready(pass);
+    if volumes.reason == EXPANDING {
+        return (volumes.reason, volumes.message);
     }
     ("UpdateInProgress".into(), "a rolling update is in progress".into())
 }

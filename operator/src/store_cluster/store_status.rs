@@ -24,7 +24,7 @@ pub fn of_store(
         reason: wait.map(|w| w.why.reason.clone()),
         message: wait.map(|w| w.why.message.clone()),
         pod_uid: store.pod.as_ref().map(|p| p.uid.clone()),
-        node_name: store.node.name.clone(),
+        node_name: store.node.name.clone().or_else(|| before.node_name.clone()),
         leaders: known.map(|k| number(k.leaders)).or(before.leaders),
         shards: known.map(|k| number(k.replicas)).or(before.shards),
         drain_progress_percent: drain_progress(store, before),

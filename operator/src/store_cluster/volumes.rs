@@ -14,9 +14,31 @@ use std::collections::BTreeMap;
 use undb_spec::{ByteSize, CacheTierSpec, StorageSpec};
 
 const SIZE_DEFAULT: ByteSize = ByteSize(10 << 30);
-const DEVICE: &str = "device";
+pub const DEVICE: &str = "device";
 const DEVICE_PATH: &str = "/dev/undb";
 const CACHE: &str = "cache";
+
+/// Bytes by the name of a volume: `data`, `log`, `values` or `device`.
+pub type Sizes = BTreeMap<String, u64>;
+
+/// The sizes that a spec states.
+pub fn sizes(storage: &StorageSpec) -> Sizes {
+    let tiers = storage.tiers().map(|(name, tier)| (name, tier.size));
+    let all = storage.size.map(|size| (DATA_VOLUME, size)).into_iter().chain(tiers);
+    all.map(|(name, size)| (name.to_owned(), size.bytes())).collect()
+}
+
+/// The spec with `limits` as its sizes. To a store, a size that is missing or 0 means the whole file system.
+pub fn limited_to(storage: &StorageSpec, limits: &Sizes) -> StorageSpec {
+    let limit = |volume: &str| limits.get(volume).copied().map(ByteSize);
+    let mut limited = StorageSpec { size: limit(DATA_VOLUME), ..storage.clone() };
+    for (name, tier) in [("log", &mut limited.log), ("values", &mut limited.values)] {
+        if let Some(tier) = tier {
+            tier.size = limit(name).unwrap_or(ByteSize(0));
+        }
+    }
+    limited
+}
 
 /// The claims that a store needs, by name.
 pub fn claims(storage: &StorageSpec, store: &str) -> Vec<(String, PersistentVolumeClaimSpec)> {

@@ -84,7 +84,9 @@ async fn planned(world: &dyn World, targets: &[Target], len_max: usize) -> Resul
 /// True: one of them has a lease. All are brought to their end before a failure is told: none is cut off between the
 /// gate's yes and its eviction.
 async fn restart_all(world: &dyn World, cluster_uid: &str, wave: Vec<Target>) -> Result<(Effect, bool)> {
-    let restarts = stream::iter(wave).map(|target| restart(world, cluster_uid, target));
+    let restarts = stream::iter(wave)
+        .enumerate()
+        .map(|(position, target)| restart(world, cluster_uid, target, position));
     let outcomes: Vec<Result<(Effect, bool)>> = restarts.buffered(AT_ONCE).collect().await;
     let (mut all, mut has_lease) = (Effect::default(), false);
     for outcome in outcomes {
@@ -95,7 +97,20 @@ async fn restart_all(world: &dyn World, cluster_uid: &str, wave: Vec<Target>) ->
     Ok((all, has_lease))
 }
 
-async fn restart(world: &dyn World, cluster_uid: &str, target: Target) -> Result<(Effect, bool)> {
+async fn restart(
+    world: &dyn World,
+    cluster_uid: &str,
+    target: Target,
+    position: usize,
+) -> Result<(Effect, bool)> {
+    if !target.is_stopped {
+        match world.check_next_pod(&target.store, position).await {
+            Err(error) if error.needs_a_person() => {
+                return Ok((act::keep_running(world, &target, &error).await?, false));
+            }
+            checked => checked?,
+        }
+    }
     let holder = Holder::StoreCluster(cluster_uid.to_owned());
     let (effect, has_lease) = match act::stop(world, &target, DisruptionKind::Restart, holder).await? {
         None => {

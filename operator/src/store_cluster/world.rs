@@ -22,6 +22,9 @@ pub trait World: Send + Sync {
 
     async fn create_claim(&self, store: &str) -> Result<()>;
     async fn delete_claim(&self, store: &str) -> Result<()>;
+    /// This and the next call do nothing, and return false, if the claim has changed since it was observed.
+    async fn expand_claim(&self, store: &str, claim: &str, bytes: u64) -> Result<bool>;
+    async fn delete_leftover_claim(&self, store: &str, claim: &str) -> Result<bool>;
 
     async fn create_fence(&self, store: &str) -> Result<()>;
     async fn fence(&self, store: &str) -> Result<Option<Fence>>;
@@ -31,6 +34,8 @@ pub trait World: Send + Sync {
     async fn seal_fence(&self, store: &str, mark: &str) -> Result<()>;
 
     async fn create_pod(&self, store: &str) -> Result<()>;
+    /// Fails if the store's next Pod could not be created. `position` other stores of its wave go first.
+    async fn check_next_pod(&self, store: &str, position: usize) -> Result<()>;
     async fn write_zone(&self, store: &str, pod_uid: &str, zone: &str) -> Result<()>;
     /// Is this Pod there, and does its container run?
     async fn pod_runs(&self, store: &str, pod_uid: &str) -> Result<Option<bool>>;

@@ -8,6 +8,7 @@ use crate::error::{Error, Result};
 use crate::fence::{self, Fence};
 use crate::gate::{self, Answer, Ask, Denial, Holder};
 use crate::permit::{self, FenceApi, Permit};
+use crate::store_cluster::admission;
 use crate::telemetry::{Decision, Source, decided};
 use crate::workload::{self, names};
 use async_trait::async_trait;
@@ -157,6 +158,16 @@ async fn store_verdict(ctx: &Ctx, pod: &Pod, store: &StorePod, request: &Review)
     let second = fence::second_now(ctx, &store.namespace, &store.name, &store.labels);
     if let Some(second) = within(API_TIMEOUT, "the API server", second).await? {
         return Ok(Verdict::Deny(Denied::because(fence::two_budgets(&second))));
+    }
+    if !store.is_stopped {
+        let check = Box::pin(admission::check_eviction(ctx, &cluster, pod));
+        match within(API_TIMEOUT, "the API server", check).await {
+            Err(error) if error.needs_a_person() => {
+                let denied = format!("the store could not start again: {error}");
+                return Ok(Verdict::Deny(Denied::because(denied)));
+            }
+            checked => checked?,
+        }
     }
     let on_node = within(API_TIMEOUT, "the API server", node::drained_with(ctx, pod)).await?;
     let serving = |pod: &Pod| match look(pod, None) {

@@ -547,3 +547,16 @@ async fn handshake_over(stream: tokio::net::TcpStream, bundle: &str) -> bool {
     let name = rustls::pki_types::ServerName::try_from("undb-operator-webhook.ops.svc").expect("a name");
     tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await.is_ok()
 }
+
+#[tokio::test]
+async fn a_store_whose_next_pod_could_not_be_created_is_not_evicted() {
+    let world = world();
+    let object = |kind: &str, name: &str, spec: Value| json!({"apiVersion": "undb.io/v1alpha1", "kind": kind, "metadata": {"name": name, "namespace": NS}, "spec": spec});
+    world.server.put("controlplanes.undb.io", object("ControlPlane", "undb", json!({"image": "undb:1"})));
+    world.server.put("stores.undb.io", object("Store", POD, json!({"storeCluster": "main", "ordinal": 0})));
+    world.server.change("storeclusters.undb.io", NS, "main", |cluster| {
+        cluster["spec"]["podTemplate"] = json!({"spec": {"hostNetwork": true}});
+    });
+    let answer = ask(&world, json!({})).await.to_string();
+    assert!(answer.contains("could not start again: spec.podTemplate.spec.hostNetwork"), "{answer}");
+}

@@ -90,7 +90,7 @@ pub(super) fn is_restart_wanted(observed: &Observed, store: &StoreSeen) -> bool 
 pub(super) fn is_restart_due(observed: &Observed, store: &StoreSeen) -> bool {
     let cluster = &observed.cluster;
     let is_ours = cluster.is_rolling && !cluster.is_paused && !store.is_deleting;
-    let is_outdated = store.live_pod().is_some_and(|p| p.template_hash != cluster.template_hash);
+    let is_outdated = store.live_pod().is_some_and(|p| !cluster.is_current(p));
     let is_leaving = store.is_offline || observed.is_replaced(store);
     // A Pod on a node that is away would be ending for as long as that is.
     let is_bound = store.live_pod().is_some_and(|p| p.unschedulable.is_none());

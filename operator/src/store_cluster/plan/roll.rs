@@ -65,8 +65,7 @@ fn go_on(observed: &Observed, outdated: &[&StoreSeen], now_ms: u64, plan: &mut P
 /// Stores that are away for another reason count against `maxUnavailable`; whether one more may go, the gate says.
 fn wave_len_max(observed: &Observed) -> usize {
     let cluster = &observed.cluster;
-    let is_proof =
-        |s: &StoreSeen| s.live_pod().is_some_and(|p| p.is_ready && p.template_hash == cluster.template_hash);
+    let is_proof = |s: &StoreSeen| s.live_pod().is_some_and(|p| p.is_ready && cluster.is_current(p));
     if !observed.stores.iter().any(is_proof) {
         return 1;
     }
@@ -102,8 +101,8 @@ fn wait_for(observed: &Observed, lease: &Lease, plan: &mut Plan) {
 fn is_new_and_not_up(observed: &Observed, store: &StoreSeen) -> bool {
     match &store.pod {
         None => true,
-        Some(pod) if pod.is_terminating => true,
-        Some(pod) => pod.template_hash == observed.cluster.template_hash && !pod.is_ready,
+        Some(pod) if pod.is_terminating || pod.has_ended => true,
+        Some(pod) => observed.cluster.is_current(pod) && !pod.is_ready,
     }
 }
 

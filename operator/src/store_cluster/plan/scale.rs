@@ -91,6 +91,9 @@ fn is_leaving_step(action: &Action, name: &str) -> bool {
         Action::CreateStore { .. }
         | Action::SetTemplate { .. }
         | Action::CreateClaim { .. }
+        | Action::ExpandClaim { .. }
+        | Action::DeleteLeftoverClaim { .. }
+        | Action::DeleteEndedPod { .. }
         | Action::CreateFence { .. }
         | Action::CreatePod { .. }
         | Action::WriteZone { .. }

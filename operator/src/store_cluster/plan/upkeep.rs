@@ -21,7 +21,18 @@ pub(super) fn plan(observed: &Observed, now_ms: u64, plan: &mut Plan) {
         if needs_pod(observed, store) {
             make(store, plan);
         }
+        if let Some(pod) = store.pod.as_ref().filter(|pod| pod.has_ended && !pod.is_terminating) {
+            plan.act(Action::DeleteEndedPod { store: store.name.clone(), pod_uid: pod.uid.clone() });
+            plan.wait(
+                &store.name,
+                "PodEnded",
+                "the kubelet has ended the store's Pod; it is being recreated",
+            );
+        }
         if let Some(pod) = store.live_pod() {
+            if pod.is_overconstrained && pod.is_pending && !cluster.is_paused && !plan.is_taken() {
+                plan.disrupt(Action::EvictPending { store: store.name.clone(), pod_uid: pod.uid.clone() });
+            }
             // Without the label every machine is a zone of its own.
             let zone = store.node.zone.clone().or_else(|| store.node.name.clone());
             let is_bound = pod.unschedulable.is_none() && store.node.state == NodeState::Ready;
@@ -72,7 +83,11 @@ fn wait_for_pod(store: &StoreSeen, plan: &mut Plan) {
                 format!("the store's volume is on node {node}, which is cordoned or deleted: {message}");
             plan.wait(&store.name, "WaitingForNode", message);
         } else {
-            plan.wait(&store.name, "PodUnschedulable", message.clone());
+            // The scheduler's message does not say which claim it waits for.
+            let claim = store.claims.iter().find(|claim| !claim.is_bound);
+            let claim =
+                claim.map(|c| format!(" (claim {} of StorageClass {} is not bound)", c.name, c.class_name()));
+            plan.wait(&store.name, "PodUnschedulable", format!("{message}{}", claim.unwrap_or_default()));
         }
     } else if let Some(why) = &pod.waiting {
         plan.wait(&store.name, &why.reason, why.message.clone());

@@ -154,6 +154,27 @@ impl World for Sim {
         })
     }
 
+    async fn expand_claim(&self, name: &str, claim: &str, bytes: u64) -> Result<bool> {
+        self.call(|w| {
+            let found = store(w, name)?.seen.claims.iter_mut().find(|c| c.name == claim);
+            Ok(found.map(|claim| claim.requested_bytes = bytes).is_some())
+        })
+    }
+
+    async fn delete_leftover_claim(&self, name: &str, claim: &str) -> Result<bool> {
+        self.call(|w| {
+            store(w, name)?.seen.claims.retain(|c| c.name != claim);
+            Ok(true)
+        })
+    }
+
+    async fn check_next_pod(&self, name: &str, _: usize) -> Result<()> {
+        self.call(|w| match w.is_pod_refused {
+            true => Err(Error::Refused { kind: "Pod".into(), name: name.into(), cause: "a policy".into() }),
+            false => Ok(()),
+        })
+    }
+
     async fn create_fence(&self, name: &str) -> Result<()> {
         self.call(|w| {
             store(w, name)?.has_fence = true;
@@ -258,7 +279,8 @@ impl World for Sim {
 
     async fn delete_pod(&self, name: &str, pod_uid: &str) -> Result<()> {
         self.call(|w| {
-            if let Some(id) = w.id_of(name) {
+            let may_run = store(w, name)?.seen.pod.as_ref().is_some_and(|p| p.uid == pod_uid && !p.has_ended);
+            if let Some(id) = w.id_of(name).filter(|_| may_run) {
                 assert_eq!(w.records[&id].state, State::Removed, "a Pod of a living store is deleted");
             }
             if let Some(pod) = store(w, name)?.seen.pod.as_mut().filter(|p| p.uid == pod_uid) {

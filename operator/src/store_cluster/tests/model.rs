@@ -9,7 +9,7 @@ use rand::{Rng, SeedableRng};
 fn happen(world: &mut World_, rng: &mut StdRng) {
     let names: Vec<String> = world.stores.keys().cloned().collect();
     let pick = |rng: &mut StdRng| names.get(rng.random_range(0..names.len().max(1))).cloned();
-    match rng.random_range(0..14) {
+    match rng.random_range(0..16) {
         0 => world.cluster.replicas = rng.random_range(3..7),
         1 => world.cluster.template_hash = format!("t{}", rng.random_range(0..3)),
         2 => world.cluster.template_hash = BAD.into(),
@@ -39,6 +39,12 @@ fn happen(world: &mut World_, rng: &mut StdRng) {
                 store.is_node_lost = !store.is_node_lost && rng.random_bool(0.3);
             }
         }
+        12 => {
+            if let Some(pod) = pick(rng).and_then(|name| world.stores.get_mut(&name)?.seen.pod.as_mut()) {
+                (pod.has_ended, pod.is_running, pod.is_ready, pod.is_pending) = (true, false, false, false);
+            }
+        }
+        13 => world.is_pod_refused = !world.is_pod_refused,
         _ => {}
     }
 }
@@ -50,6 +56,7 @@ fn heal(sim: &Sim) {
     world.cluster.is_rolling = true;
     world.cluster.template_hash = "last".into();
     world.crash = None;
+    world.is_pod_refused = false;
     world.records.values_mut().for_each(|r| r.is_frozen = false);
     world.stores.values_mut().for_each(|s| s.is_node_lost = false);
 }

@@ -443,3 +443,22 @@ async fn with_on_delete_nobody_is_restarted() {
     observed.cluster.template_hash = "two".into();
     assert!(disruptive(&planned(&observed)).is_empty());
 }
+
+#[tokio::test]
+async fn a_lease_is_given_back_when_the_next_pod_would_be_refused() {
+    let sim = running(3, 3).await;
+    let before = observed(&sim).stores;
+    change(&sim, |world| {
+        world.cluster.template_hash = "two".into();
+        let id = before[0].store_id().expect("registered");
+        let lease = world.grant(undb_proto::v1::DisruptionKind::Restart, &[id], "storecluster/cluster", &[]);
+        assert!(lease.is_some());
+        world.is_pod_refused = true;
+    });
+    assert!(!settle(&sim, 10).await);
+    let after = observed(&sim);
+    assert!(after.leases().is_empty());
+    assert!(after.stores.iter().zip(&before).all(|(now, then)| now.pod == then.pod));
+    change(&sim, |world| world.is_pod_refused = false);
+    assert!(settle(&sim, 50).await);
+}

@@ -29,6 +29,8 @@ pub struct World_ {
     /// Stores are in them in turn. 0: cluster control is of a build that plans no waves.
     pub zones: usize,
     pub is_control_down: bool,
+    /// Admission would refuse the next Pod of a running store.
+    pub is_pod_refused: bool,
     pub now_ms: u64,
     pub calls: u32,
     /// The process dies at this call; `true`: after its effect.
@@ -143,6 +145,7 @@ impl World_ {
         match &mut store.seen.pod {
             Some(pod) if pod.is_terminating && is_node_lost => {}
             Some(pod) if pod.is_terminating => store.seen.pod = None,
+            Some(pod) if pod.has_ended => {}
             Some(pod) if pod.template_hash == cluster_hash_bad => {
                 pod.is_pending = true;
             }

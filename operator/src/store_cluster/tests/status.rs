@@ -34,6 +34,7 @@ fn reported_after(observed: &Observed, before: &StoreClusterStatus, effects: &[E
         resources: None,
         pod_template: None,
         storage: Default::default(),
+        initial_sizes: Default::default(),
         encryption: None,
         template_hash: observed.cluster.template_hash.clone(),
     };
