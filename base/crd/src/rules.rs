@@ -73,8 +73,6 @@ pub(super) const RULES: &[Rule] = &[
     rule(CP, "spec.metadata.replicas", "self in [1, 3, 5]", "the number of metadata members must be 1, 3 or 5 (an even number tolerates no more failures than the odd number below it)"),
     rule(CP, "spec.metadata.replicas", "self == oldSelf", "changing the number of metadata members is not supported yet; keep the original number"),
     rule(CP, "spec.metadata.storage", "quantity(string(self.size)).compareTo(quantity('64Mi')) >= 0", "the volume is too small for metadata; use 64Mi or more").field(".size"),
-    rule(CP, "spec.metadata.storage", NOT_GROWN, "volume growth is not supported yet; keep the original size").field(".size"),
-    rule(CP, "spec.metadata.storage", NOT_SHRUNK, "a volume cannot shrink; keep the original size").field(".size"),
     rule(CP, "spec.metadata.storage", KEPT_CLASS, "the StorageClass cannot be changed, because members keep their volumes").field(".class"),
     rule(CP, "spec.metadata", "has(self.encryption) == has(oldSelf.encryption)", "metadata encryption cannot be enabled or disabled after creation; create another ControlPlane and restore a backup there").field(".encryption"),
     rule(CP, "spec.tls.enabled", "self == oldSelf", "TLS cannot be enabled or disabled after creation, because old and new processes could not communicate; create another ControlPlane"),
