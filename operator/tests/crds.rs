@@ -53,6 +53,14 @@ fn both_charts_have_the_same_definitions_and_keep_them() {
 }
 
 #[test]
+fn whole_numbers_are_written_without_a_fraction() {
+    let files = undb_operator::crds::render();
+    let lines: Vec<&str> = files.iter().flat_map(|(_, yaml)| yaml.lines().map(str::trim)).collect();
+    assert!(lines.contains(&"maximum: 315576000"));
+    assert_eq!(lines.iter().find(|line| line.ends_with(".0")), None);
+}
+
+#[test]
 fn a_reader_that_has_seen_enough_ends_the_print_quietly() {
     let (reader, writer) = std::io::pipe().expect("a pipe");
     drop(reader);

@@ -39,6 +39,11 @@ fn range(of: &Value) -> String {
     }
 }
 
+/// Kubernetes documents the fields of a peer.
+fn is_peer(of: &Value) -> bool {
+    of["properties"].get("ipBlock").is_some()
+}
+
 fn type_of(of: &Value) -> String {
     if of["x-kubernetes-int-or-string"] == true {
         return "quantity".into();
@@ -51,6 +56,7 @@ fn type_of(of: &Value) -> String {
         "integer" => range(of),
         "boolean" => "boolean".into(),
         "array" => format!("list of {}", type_of(&of["items"])),
+        "object" if is_peer(of) => "NetworkPolicy peer".into(),
         "object" if of.get("additionalProperties").is_some() => "map".into(),
         "object" if of["x-kubernetes-preserve-unknown-fields"] == true => "Kubernetes object".into(),
         "object" => "object".into(),
@@ -70,7 +76,7 @@ fn default_of(of: &Value) -> String {
 
 /// One row per field, followed by the rows of its nested fields.
 fn rows(path: &str, of: &Value, out: &mut String) {
-    let Some(fields) = of["properties"].as_object() else { return };
+    let Some(fields) = of["properties"].as_object().filter(|_| !is_peer(of)) else { return };
     for (name, field) in fields {
         let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
         let about = field["description"].as_str().unwrap_or_default().replace('\n', " ").replace('|', "\\|");

@@ -52,7 +52,7 @@ pub(super) fn face(kind: &str) -> Face {
             ],
             vec![wide("Tenants", "string", ".spec.tenants"), wide("Image", "string", ".status.image")],
             &[".spec.controlPlaneRef.name"],
-            false,
+            true,
         ),
         "Tenant" => (
             vec![column("Tables", "string", ".spec.tables")],

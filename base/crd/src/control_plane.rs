@@ -1,11 +1,36 @@
 //! ControlPlane: metadata, cluster control and access of one UNDB.
 
-use super::{Condition, Time};
+use super::rules::{Rule, rule};
+use super::{Condition, NetworkPolicySpec, Time};
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use undb_spec::is_default;
 use undb_spec::{ByteSize, EncryptionSpec, PodTemplate, ResourcesSpec, VolumeRetention};
+
+/// The rules on certificates and on the size of the volumes. The others are in `rules`.
+pub(super) const RULES: &[Rule] = &[
+    // A request that no claim has accepted may be withdrawn.
+    rule(
+        "ControlPlane",
+        "",
+        "!has(self.spec.metadata) || !has(oldSelf.spec.metadata) || quantity(string(self.spec.metadata.storage.size)).compareTo(quantity(string(oldSelf.spec.metadata.storage.size))) >= 0 || (has(oldSelf.status) && has(oldSelf.status.metadataVolumeSize) && quantity(string(self.spec.metadata.storage.size)).compareTo(quantity(string(oldSelf.status.metadataVolumeSize))) >= 0)",
+        "a volume cannot shrink; keep at least the size in status.metadataVolumeSize",
+    )
+    .field(".spec.metadata.storage.size"),
+    rule(
+        "ControlPlane",
+        "spec.tls",
+        "!has(self.secretName) || !(has(self.issuerRef) || has(self.extraDnsNames) || has(self.extraIpAddresses))",
+        "secretName provides a finished certificate; remove issuerRef, extraDnsNames and extraIpAddresses, and put the names into that certificate",
+    ),
+    rule(
+        "ControlPlane",
+        "spec.tls",
+        "self.enabled || !(has(self.secretName) || has(self.issuerRef) || has(self.extraDnsNames) || has(self.extraIpAddresses))",
+        "certificates are used only if enabled is true; remove the other fields of tls",
+    ),
+];
 
 /// Desired state of the ControlPlane.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -41,6 +66,10 @@ pub struct ControlPlaneSpec {
     /// TLS between all processes and for clients.
     #[serde(default)]
     pub tls: TlsSpec,
+    /// Restricts who may connect. Each field lists NetworkPolicy peers. The database's own Pods, its backup Jobs and
+    /// the operator are always allowed.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub network_policy: NetworkPolicySpec,
     /// Additions to the Pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_template: Option<PodTemplate>,
@@ -108,7 +137,7 @@ impl Default for MetadataSpec {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MetadataStorageSpec {
-    /// Volume size. Immutable.
+    /// Volume size. It can grow while the members run, if the StorageClass allows expansion.
     #[serde(default = "default_member_size")]
     pub size: ByteSize,
     /// StorageClass. Default: the cluster's default.
@@ -161,9 +190,44 @@ pub struct TokenReviewSpec {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TlsSpec {
-    /// Enables TLS, with certificates that the operator issues and renews. Immutable.
+    /// Enables TLS. By default the operator issues and renews the certificates. Immutable.
     #[serde(default = "yes")]
     pub enabled: bool,
+    /// A cert-manager issuer that signs the certificate. The operator creates the Certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub issuer_ref: Option<IssuerRef>,
+    /// A Secret with your own certificate, in `tls.crt`, `tls.key` and `ca.crt`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub secret_name: Option<String>,
+    /// Additional DNS names for the certificate, such as that of a load balancer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(max = 64),
+        inner(
+            length(max = 253),
+            regex(pattern = r"^(\*\.)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$")
+        )
+    )]
+    pub extra_dns_names: Vec<String>,
+    /// Additional IP addresses for the certificate.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 64), inner(length(min = 2, max = 45)))]
+    pub extra_ip_addresses: Vec<String>,
+}
+
+/// An issuer of cert-manager.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct IssuerRef {
+    /// The issuer's name.
+    #[schemars(length(min = 1, max = 253))]
+    pub name: String,
+    /// Issuer, ClusterIssuer, or the kind of an external issuer. Default: Issuer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kind: Option<String>,
+    /// The API group of an external issuer. Default: cert-manager.io.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
 }
 
 fn yes() -> bool {
@@ -172,7 +236,13 @@ fn yes() -> bool {
 
 impl Default for TlsSpec {
     fn default() -> Self {
-        Self { enabled: true }
+        Self {
+            enabled: true,
+            issuer_ref: None,
+            secret_name: None,
+            extra_dns_names: Vec::new(),
+            extra_ip_addresses: Vec::new(),
+        }
     }
 }
 
@@ -230,6 +300,9 @@ pub struct ControlPlaneStatus {
     pub ready_members: u32,
     /// All metadata members.
     pub members: Vec<MemberStatus>,
+    /// The size that the smallest claim of a metadata member requests.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metadata_volume_size: Option<ByteSize>,
     /// Ready control processes.
     pub control_ready_replicas: u32,
     /// Ready access processes.

@@ -35,9 +35,16 @@ pub fn files() -> Vec<(String, String)> {
     let file = |crd: &CustomResourceDefinition| {
         let name = format!("undb.io_{}.yaml", crd.spec.names.plural);
         let yaml = serde_yaml::to_string(crd).expect("definitions are plain data");
+        let yaml: String = yaml.lines().flat_map(|line| [without_fraction(line), "\n"]).collect();
         (name, format!("# Made by `undb-operator crds`; change base/spec instead.\n{yaml}"))
     };
     all().iter().map(file).collect()
+}
+
+/// Bounds are floats in the Kubernetes types, but the API server returns `315576000.0` as a whole number.
+fn without_fraction(line: &str) -> &str {
+    let is_bound = ["minimum: ", "maximum: "].iter().any(|key| line.trim_start().starts_with(key));
+    line.strip_suffix(".0").filter(|_| is_bound).unwrap_or(line)
 }
 
 /// The schema of a kind, as JSON, with its rules. None: no such kind.
@@ -125,7 +132,8 @@ fn finish(derived: &CustomResourceDefinition) -> CustomResourceDefinition {
             bound(node, patch);
         }
     }
-    for rule in RULES.iter().chain(backup::schema::RULES).filter(|rule| rule.kind == kind) {
+    let rules = RULES.iter().chain(backup::schema::RULES).chain(super::control_plane::RULES);
+    for rule in rules.filter(|rule| rule.kind == kind) {
         let node = find(schema, rule.at).expect("a rule is about a field that exists");
         let mut validation = json!({"rule": rule.rule, "message": rule.message});
         if !rule.field.is_empty() {
@@ -138,11 +146,19 @@ fn finish(derived: &CustomResourceDefinition) -> CustomResourceDefinition {
     }
     let face = face(kind);
     version["additionalPrinterColumns"] = Value::Array(face.columns);
-    version["selectableFields"] = face.selectable.iter().map(|path| json!({"jsonPath": path})).collect();
+    // The API server drops an empty list. What it stores would then never equal what is applied, and server-side apply
+    // by a second tool would report a conflict.
+    if !face.selectable.is_empty() {
+        version["selectableFields"] = face.selectable.iter().map(|path| json!({"jsonPath": path})).collect();
+    }
     if face.scale {
+        let (wanted, present) = match kind {
+            "Router" => (".spec.proxy.replicas", ".status.proxyReplicas"),
+            _ => (".spec.replicas", ".status.replicas"),
+        };
         version["subresources"]["scale"] = json!({
-            "specReplicasPath": ".spec.replicas",
-            "statusReplicasPath": ".status.replicas",
+            "specReplicasPath": wanted,
+            "statusReplicasPath": present,
             "labelSelectorPath": ".status.selector",
         });
     }

@@ -26,6 +26,7 @@ mod control_plane;
 mod convert;
 pub mod crds;
 mod migration;
+mod network;
 mod router;
 mod rules;
 mod shared;
@@ -40,12 +41,13 @@ pub use backup::{
 };
 pub use control_plane::{
     ColdBackupSpec, ComponentSpec, ControlPlane, ControlPlaneSpec, ControlPlaneStatus,
-    ControlPlaneVolumeRetentionSpec, MemberStatus, MetadataSpec, MetadataStorageSpec, RecoveryStatus,
-    TlsSpec, TokenReviewSpec, TuningSpec,
+    ControlPlaneVolumeRetentionSpec, IssuerRef, MemberStatus, MetadataSpec, MetadataStorageSpec,
+    RecoveryStatus, TlsSpec, TokenReviewSpec, TuningSpec,
 };
 pub use convert::{partial_pod_template, resource_requirements};
 pub use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 pub use migration::{TableMigrationStatus, TablePlace};
+pub use network::{NetworkPeer, NetworkPolicySpec, RouterNetworkPolicySpec};
 pub use router::{ProxySpec, ProxyTlsSpec, Router, RouterSpec, RouterStatus, RoutingSpec, ServiceType};
 pub use shared::{StoreCluster, Table, TableMigration};
 pub use store::{Store, StoreSpec, StoreStatus};

@@ -1,7 +1,7 @@
 //! Router: the processes that hand out routes, the proxies that speak Redis and HTTP, and those of graphs.
 
-use super::Condition;
 use super::control_plane::default_component_replicas;
+use super::{Condition, RouterNetworkPolicySpec};
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -44,12 +44,15 @@ pub struct RouterSpec {
     /// The processes that serve routes to SDKs and proxies.
     #[serde(default)]
     pub routing: RoutingSpec,
-    /// The Redis and HTTP proxies.
+    /// The Redis and HTTP proxies. `kubectl scale` and a HorizontalPodAutoscaler set their `replicas`.
     #[serde(default)]
     pub proxy: ProxySpec,
     /// The graph proxies, which serve openCypher over Bolt, and HTTP. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub graph: Option<ProxySpec>,
+    /// Restricts who may connect, instead of the ControlPlane's `networkPolicy`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub network_policy: RouterNetworkPolicySpec,
     /// Additions to the Pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_template: Option<PodTemplate>,
@@ -167,6 +170,8 @@ pub struct RouterStatus {
     pub ready_replicas: u32,
     /// Ready routing processes.
     pub routing_ready_replicas: u32,
+    /// All proxies, ready or not.
+    pub proxy_replicas: u32,
     /// Ready proxies.
     pub proxy_ready_replicas: u32,
     /// Ready graph proxies. Unset without `spec.graph`.

@@ -67,6 +67,11 @@ fn more() -> Vec<(Option<Value>, Value)> {
         (None, members(json!({"size": "1Mi"}))),
         (Some(members(json!({"size": "2Gi"}))), members(json!({"size": "1Gi"}))),
         (Some(members(json!({"class": "a"}))), members(json!({"class": "b"}))),
+        (
+            None,
+            object("ControlPlane", "undb", json!({"tls": {"secretName": "a", "issuerRef": {"name": "b"}}})),
+        ),
+        (None, object("ControlPlane", "undb", json!({"tls": {"enabled": false, "extraDnsNames": ["a"]}}))),
         (None, object("Router", "1undb", json!({}))),
         (None, object("Router", "undb", json!({"proxy": {"resources": greedy}}))),
         (None, object("Router", "undb", json!({"graph": {"resources": greedy}}))),
