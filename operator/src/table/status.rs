@@ -92,7 +92,11 @@ pub fn of_table(shown: Option<&Shown>, status: &mut TableStatus, generation: Opt
     let fine = "all shards have a leader and are fully replicated";
     let condition =
         |is_fine: bool| if is_fine { ("Reconciled", fine.to_owned()) } else { (word, sentence.clone()) };
-    let (ready, whole) = (condition(shown.is_ready), condition(is_whole));
+    let (mut ready, whole) = (condition(shown.is_ready), condition(is_whole));
+    if shown.is_ready && shown.shards.degraded > 0 {
+        let ShardCounts { degraded, total, .. } = shown.shards;
+        ready.1 = format!("all shards have a leader, but replicas are missing in {degraded} of {total}");
+    }
     let conditions = [
         Condition::new("Ready", shown.is_ready, ready.0, ready.1),
         Condition::new("FullyReplicated", is_whole, whole.0, whole.1.clone()),
@@ -130,5 +134,20 @@ fn split(reason: &str) -> (&str, String) {
     match reason.split_once(": ").filter(|(word, _)| is_word(word)) {
         Some((word, sentence)) => (word, sentence.into()),
         None => ("NotReady", reason.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ready_table_that_lacks_replicas_says_so() {
+        let shards = ShardCounts { total: 8, available: 8, degraded: 3, unavailable: 0 };
+        let mut status = TableStatus::default();
+        of_table(Some(&Shown { is_ready: true, shards, ..Shown::default() }), &mut status, None, 0);
+        let ready = crate::conditions::find(&status.conditions, "Ready").expect("reported");
+        assert_eq!(ready.status, "True");
+        assert_eq!(ready.message, "all shards have a leader, but replicas are missing in 3 of 8");
     }
 }
