@@ -102,15 +102,21 @@ pub fn eviction_answered(decision: &'static str) {
     metrics::counter!("undb_operator_eviction_requests_total", "decision" => decision).increment(1);
 }
 
+/// The labels of a gauge about one object. Prometheus renames `namespace` to `exported_namespace` if the scrape target
+/// has that label too, so `resource_namespace` repeats it.
+fn of_object(namespace: &str, kind: &'static str, name: &str) -> [(&'static str, String); 3] {
+    [("namespace", namespace.into()), ("resource_namespace", namespace.into()), (kind, name.into())]
+}
+
 /// For how long the step that a StoreCluster wants has been refused; zero: it is not.
 pub fn blocked(namespace: &str, store_cluster: &str, since: Duration) {
-    let labels = [("namespace", namespace.to_owned()), ("store_cluster", store_cluster.to_owned())];
+    let labels = of_object(namespace, "store_cluster", store_cluster);
     metrics::gauge!("undb_operator_disruption_blocked_seconds", &labels).set(since.as_secs_f64());
 }
 
 /// How old the newest answer of a control plane is.
 pub fn observed(namespace: &str, control_plane: &str, age: Duration) {
-    let labels = [("namespace", namespace.to_owned()), ("control_plane", control_plane.to_owned())];
+    let labels = of_object(namespace, "control_plane", control_plane);
     metrics::gauge!("undb_operator_observation_age_seconds", &labels).set(age.as_secs_f64());
 }
 
@@ -127,7 +133,7 @@ pub enum Leads {
 
 /// When the certificate of a ControlPlane's roles ends, in seconds from now.
 pub fn role_certificate_left(namespace: &str, control_plane: &str, left: Duration) {
-    let labels = [("namespace", namespace.to_owned()), ("control_plane", control_plane.to_owned())];
+    let labels = of_object(namespace, "control_plane", control_plane);
     metrics::gauge!("undb_operator_certificate_left_seconds", &labels).set(left.as_secs_f64());
 }
 
@@ -139,6 +145,14 @@ pub fn certificate_left(left: Duration) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn gauges_carry_the_namespace_in_a_label_that_prometheus_keeps() {
+        let labels = of_object("shop", "control_plane", "undb");
+        for label in ["namespace", "resource_namespace"] {
+            assert!(labels.contains(&(label, "shop".into())), "{label}");
+        }
+    }
 
     #[test]
     fn a_reason_that_is_not_known_is_counted_as_other() {
