@@ -2,7 +2,9 @@
 //!
 //! Never: changes or adopts an object that only has the name of one of ours (`check_ours`).
 
+use crate::backup::LABEL_SCHEDULE;
 use crate::ctx::Ctx;
+use crate::drift::has_drifted;
 use crate::error::{Error, Result};
 use crate::workload::{LABEL_COMPONENT, LABEL_STORE};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -44,7 +46,7 @@ pub fn namespace<K: Resource>(object: &K) -> Result<String> {
 }
 
 /// The labels that say which resource an object was created for, and as what. Every release has set them.
-const IDENTITY: [&str; 3] = ["app.kubernetes.io/instance", LABEL_COMPONENT, LABEL_STORE];
+const IDENTITY: [&str; 4] = ["app.kubernetes.io/instance", LABEL_COMPONENT, LABEL_STORE, LABEL_SCHEDULE];
 
 fn identity<K: Object>(object: &K) -> impl Iterator<Item = (&String, &String)> {
     IDENTITY.iter().filter_map(|key| object.labels().get_key_value(*key))
@@ -54,7 +56,7 @@ fn identity<K: Object>(object: &K) -> impl Iterator<Item = (&String, &String)> {
 ///
 /// Labels are enough because volumes, keys and the cluster's id outlive their resource and have no owner.
 pub fn is_ours<K: Object>(found: &K, wanted: &K) -> bool {
-    let has_labels = wanted.labels().contains_key(LABEL_COMPONENT)
+    let has_labels = identity(wanted).next().is_some()
         && identity(wanted).all(|(key, value)| found.labels().get(key) == Some(value));
     let is_owner = |owner: &OwnerReference| found.owner_references().iter().any(|o| o.uid == owner.uid);
     has_labels || wanted.owner_references().iter().any(is_owner)
@@ -79,7 +81,7 @@ pub async fn get_ours<K: Object>(ctx: &Ctx, wanted: &K) -> Result<Option<K>> {
 /// Creates the object. One that exists already counts as created only if it is ours.
 pub async fn create<K: Object>(ctx: &Ctx, object: &K) -> Result<()> {
     let params = PostParams { field_manager: Some(FIELD_MANAGER.into()), dry_run: false };
-    let created = api::<K>(ctx, &namespace(object)?).create(&params, object).await;
+    let created = api::<K>(ctx, &namespace(object)?).create(&params, &labelled(ctx, object.clone())).await;
     match created.map_err(|error| Error::of_write::<K>(&object.name_any(), error)) {
         // If it has gone in the meantime, the conflict makes the caller look again.
         Err(error) if error.is_conflict() => get_ours(ctx, object).await?.map(|_| ()).ok_or(error),
@@ -90,7 +92,15 @@ pub async fn create<K: Object>(ctx: &Ctx, object: &K) -> Result<()> {
 /// Makes the object what is given, and takes over the fields that it names. Fails if it is not ours.
 pub async fn server_side_apply<K: Object>(ctx: &Ctx, object: &K) -> Result<K> {
     get_ours(ctx, object).await?;
-    force_apply(ctx, object).await
+    force_apply(ctx, &labelled(ctx, object.clone())).await
+}
+
+/// Adds the common labels that the operator was started with.
+pub fn labelled<K: Object>(ctx: &Ctx, mut object: K) -> K {
+    for (key, value) in &ctx.settings.platform.common_labels {
+        object.labels_mut().entry(key.clone()).or_insert_with(|| value.clone());
+    }
+    object
 }
 
 async fn force_apply<K: Object>(ctx: &Ctx, object: &K) -> Result<K> {
@@ -104,14 +114,29 @@ async fn force_apply<K: Object>(ctx: &Ctx, object: &K) -> Result<K> {
     applied.map_err(|error| Error::of_write::<K>(&name, error))
 }
 
-/// The same, but nothing is written when `existing` was made from the same content.
+/// The same, but nothing is written when `existing` was made from the same content and has not drifted.
 pub async fn apply_if_changed<K: Object>(ctx: &Ctx, object: K, existing: Option<&K>) -> Result<()> {
     existing.map_or(Ok(()), |found| check_ours(found, &object))?;
     let (object, is_new) = stamped(object, existing);
-    if is_new {
-        force_apply(ctx, &object).await?;
+    let object = labelled(ctx, object);
+    if !is_new && existing.is_some_and(|found| !has_drifted(found, &object)) {
+        return Ok(());
     }
-    Ok(())
+    match force_apply(ctx, &object).await {
+        // An apply keeps the list items of other managers, and one of those can clash with ours: a Service port whose
+        // number was edited has the name of the port that is restored. A merge patch replaces whole lists.
+        Err(Error::Refused { .. }) if !is_new => {
+            let (name, whole) = (object.name_any(), json!(object));
+            let body =
+                json!({"metadata": {"uid": existing.and_then(ResourceExt::uid)}, "spec": whole["spec"]});
+            let params = PatchParams { field_manager: Some(FIELD_MANAGER.into()), ..PatchParams::default() };
+            let merged =
+                api::<K>(ctx, &namespace(&object)?).patch(&name, &params, &Patch::Merge(&body)).await;
+            merged.map_err(|error| Error::of_write::<K>(&name, error))?;
+            force_apply(ctx, &object).await.map(|_| ())
+        }
+        outcome => outcome.map(|_| ()),
+    }
 }
 
 /// The same, for an object that has not been read yet.

@@ -2,21 +2,24 @@
 
 use crate::ctx::Settings;
 use crate::elector::Terms;
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use crate::workload::{Platform, parse_labels};
+use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
 const EXAMPLES: &str = "\
 Examples:
-  undb-operator crds | kubectl apply --server-side -f -    install the resource definitions
+  undb-operator crds | kubectl apply --server-side --force-conflicts -f -
+                                                           install or upgrade the resource definitions
   undb-operator run --image registry.example/undb:0.1.0    run against the current kubectl context
   undb-operator crds ./crds                                write the definitions to one file per kind
 
 In a cluster, the Helm chart starts `run` and passes its settings as environment variables.
 
 Exit codes: 0 clean shutdown; 2 invalid command line; 3 the API server is unreachable or denies access;
-5 the resource definitions are not installed; 11 a port is in use; 14 leadership was lost (restart it);
-20 internal error.";
+5 the resource definitions are missing or outdated; 11 a port is in use; 14 leadership was lost
+(restart it); 20 internal error.";
 
 /// The Kubernetes operator of UNDB. It manages ControlPlane, StoreCluster, Router, Table and related
 /// resources, and stops a store's Pod only when every shard on it stays available
@@ -68,6 +71,16 @@ pub struct Run {
     /// Pull Secrets for every Pod whose podTemplate names none, separated by commas
     #[arg(long, env = "UNDB_IMAGE_PULL_SECRETS", value_delimiter = ',', value_name = "SECRETS")]
     pub image_pull_secrets: Vec<String>,
+    /// PriorityClass of stores and metadata members whose podTemplate names none
+    #[arg(long, env = "UNDB_PRIORITY_CLASS", value_name = "NAME")]
+    pub priority_class: Option<String>,
+    /// Labels for every Pod and object that the operator creates, as KEY=VALUE separated by commas
+    #[arg(long, env = "UNDB_COMMON_LABELS", value_name = "LABELS", value_parser = parse_labels)]
+    pub common_labels: Option<BTreeMap<String, String>>,
+    /// Leave runAsUser, runAsGroup and fsGroup of the Pods to the platform, as OpenShift requires
+    #[arg(long, env = "UNDB_PLATFORM_USER_IDS", action = ArgAction::Set, num_args = 0..=1, default_value = "false",
+        default_missing_value = "true", value_name = "BOOL", value_parser = parse_switch)]
+    pub platform_user_ids: bool,
     /// The operator's own namespace, which holds its Lease and the webhook's Secret
     #[arg(long, env = "POD_NAMESPACE", default_value = "default", value_name = "NAMESPACE")]
     pub namespace: String,
@@ -104,6 +117,11 @@ pub struct Run {
     pub unsafe_gate: UnsafeGate,
 }
 
+/// An empty variable counts as unset.
+fn parse_switch(text: &str) -> Result<bool, std::str::ParseBoolError> {
+    if text.is_empty() { Ok(false) } else { text.parse() }
+}
+
 impl Run {
     /// What controllers see of it.
     pub fn settings(&self) -> Settings {
@@ -116,6 +134,11 @@ impl Run {
                 .filter(|name| !name.is_empty())
                 .cloned()
                 .collect(),
+            platform: Platform {
+                priority_class: self.priority_class.clone().filter(|name| !name.is_empty()),
+                common_labels: self.common_labels.clone().unwrap_or_default(),
+                assigns_user_ids: self.platform_user_ids,
+            },
             namespace: self.namespace.clone(),
             pod_name: self.pod_name.clone(),
             watch_namespaces: namespaces.filter(|name| !name.is_empty()).collect(),
@@ -143,7 +166,27 @@ mod tests {
     fn the_command_line_is_sound_and_teaches() {
         Cli::command().debug_assert();
         let help = Cli::command().render_long_help().to_string();
-        assert!(help.contains("kubectl apply --server-side -f -") && help.contains("Exit codes"), "{help}");
+        assert!(
+            help.contains("kubectl apply --server-side --force-conflicts -f -")
+                && help.contains("Exit codes"),
+            "{help}"
+        );
+    }
+
+    #[test]
+    fn empty_platform_settings_count_as_unset() {
+        let parse = |class: &str, labels: &str, ids: &str| {
+            let flags = ["--priority-class", class, "--common-labels", labels, "--platform-user-ids", ids];
+            let args = ["undb-operator", "run", "--image", "undb:1"].into_iter().chain(flags);
+            match Cli::try_parse_from(args).expect("parses").command {
+                Command::Run(run) => run.settings().platform,
+                other => panic!("{other:?}"),
+            }
+        };
+        assert_eq!(parse("", "", ""), Platform::default());
+        let set = parse("high", "a=b,c=d", "true");
+        assert_eq!((set.priority_class.as_deref(), set.common_labels.len()), (Some("high"), 2));
+        assert!(set.assigns_user_ids);
     }
 
     #[test]

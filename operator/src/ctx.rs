@@ -33,6 +33,8 @@ pub struct Settings {
     pub image: String,
     /// The pull Secrets of every Pod whose `podTemplate` names none.
     pub image_pull_secrets: Vec<String>,
+    /// What the Kubernetes cluster requires of all Pods and objects.
+    pub platform: crate::workload::Platform,
     /// The namespace of the operator itself.
     pub namespace: String,
     /// Its own Pod.

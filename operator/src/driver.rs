@@ -143,6 +143,19 @@ impl Event {
     pub fn warning(reason: &str, note: impl Into<String>) -> Self {
         Self { type_: EventType::Warning, reason: reason.into(), note: note.into() }
     }
+
+    /// A warning with the cause, if the object has just become Stalled or is now Stalled for another reason.
+    pub fn stalled<S: Reported>(before: Option<&S>, now: &S) -> Option<Self> {
+        let cause = |status: &S| {
+            let stalled = conditions::find(status.conditions(), "Stalled").filter(|c| c.status == "True")?;
+            Some((stalled.reason.clone(), stalled.message.clone()))
+        };
+        let (reason, message) = cause(now)?;
+        before
+            .and_then(cause)
+            .is_none_or(|(known, _)| known != reason)
+            .then(|| Self::warning(&reason, message))
+    }
 }
 
 /// An object, with what it refers to.

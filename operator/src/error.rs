@@ -73,6 +73,12 @@ pub enum Error {
         /// What is wrong.
         problem: String,
     },
+    /// The certificate that the user or cert-manager provides cannot be used.
+    #[error("the certificate in Secret {secret} cannot be used: {problem}; issue it again")]
+    CertificateUnusable { secret: String, problem: String },
+    /// A volume claim will not be bound until an administrator acts.
+    #[error("PersistentVolumeClaim {name} {problem}")]
+    ClaimUnusable { name: String, problem: String },
     /// The process itself cannot go on: a port, a file, its environment.
     #[error("{0}")]
     Fatal(String),
@@ -162,6 +168,7 @@ impl Error {
             Self::InvalidSpec { .. } | Self::TableLost(_) | Self::NotOurs { .. } | Self::Refused { .. } => {
                 true
             }
+            Self::CertificateUnusable { .. } | Self::ClaimUnusable { .. } => true,
             Self::Control(error) => matches!(
                 error,
                 SdkError::Rejected { .. } | SdkError::InvalidArgument { .. } | SdkError::TooLarge { .. }
@@ -184,6 +191,8 @@ impl Error {
             Self::InvalidSpec { .. } => "InvalidSpec",
             Self::TableLost(_) => "TableLost",
             Self::Certificate { .. } => "CertificateError",
+            Self::CertificateUnusable { .. } => "CertificateUnusable",
+            Self::ClaimUnusable { .. } => "ClaimUnusable",
             Self::Fatal(_) => "Fatal",
         }
     }

@@ -25,6 +25,7 @@
 //! leases of the gate -> `gate`; a store's disruption budget -> `fence`; the tests' API server -> `testing`.
 
 pub mod access;
+pub mod admission;
 pub mod apply;
 pub mod backup;
 pub mod certs;
@@ -37,6 +38,8 @@ pub mod control_plane;
 pub mod crds;
 pub mod ctx;
 pub mod declared;
+pub mod definitions;
+mod drift;
 pub mod driver;
 pub mod elector;
 pub mod error;

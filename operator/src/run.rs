@@ -19,9 +19,9 @@ use crate::migration::Migrations;
 use crate::router::Routers;
 use crate::store_cluster::StoreClusters;
 use crate::table::Tables;
-use crate::{client, driver, finalizer, telemetry, webhook};
+use crate::{client, definitions, driver, finalizer, telemetry, webhook};
 use k8s_openapi::api::coordination::v1::Lease;
-use kube::{Api, Client, Config, CustomResourceExt};
+use kube::{Api, Config};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -46,8 +46,9 @@ pub enum Failure {
     #[error("cannot reach the API server: {0}; in a Pod it needs a service account, elsewhere a kubeconfig")]
     ApiServer(String),
     #[error(
-        "the API server does not serve {missing} of {group}; install the resource definitions: \
-         `undb-operator crds | kubectl apply --server-side -f -`"
+        "the resource definitions of {group} are missing or outdated: the API server does not serve {missing}; \
+         install them with `undb-operator crds | kubectl apply --server-side --force-conflicts -f -`, or upgrade \
+         the chart undb-crds"
     )]
     Definitions { missing: String, group: String },
     #[error(transparent)]
@@ -99,7 +100,7 @@ pub async fn run(options: Run) -> Result<End, Failure> {
     let readiness = Readiness::default();
     let page = admin::router(readiness.clone());
     tasks.spawn_critical("admin", admin::serve(admin_listener, page, shutdown.clone()));
-    check_definitions(&client).await?;
+    definitions::check(&client).await?;
 
     let (leadership_tx, leadership_rx) = watch::channel(Leadership::Following);
     let end = CancellationToken::new();
@@ -206,43 +207,6 @@ async fn join(running: &Tasks, shutdown: &Shutdown) -> Result<(), undb_runtime::
     }
     running.shutdown().begin();
     running.join().await
-}
-
-/// The definitions that the controllers watch.
-async fn check_definitions(client: &Client) -> Result<(), Failure> {
-    let wanted = wanted_definitions();
-    let mut missing = Vec::new();
-    for (group_version, kind) in &wanted {
-        match client.list_api_group_resources(group_version).await {
-            Ok(list) if list.resources.iter().any(|r| r.kind == *kind) => {}
-            Ok(_) => missing.push(kind.clone()),
-            Err(kube::Error::Api(status)) if status.code == 404 => missing.push(kind.clone()),
-            Err(error) => return Err(Failure::ApiServer(error.to_string())),
-        }
-    }
-    let group = wanted.first().map(|(group, _)| group.clone()).unwrap_or_default();
-    if missing.is_empty() { Ok(()) } else { Err(Failure::Definitions { missing: missing.join(", "), group }) }
-}
-
-/// (group/version, kind) of each.
-fn wanted_definitions() -> Vec<(String, String)> {
-    fn of<K: CustomResourceExt>() -> (String, String) {
-        let resource = K::api_resource();
-        (resource.api_version, resource.kind)
-    }
-    vec![
-        of::<undb_crd::ControlPlane>(),
-        of::<undb_crd::StoreCluster>(),
-        of::<undb_crd::Store>(),
-        of::<undb_crd::Router>(),
-        of::<undb_crd::Tenant>(),
-        of::<undb_crd::AccessPolicy>(),
-        of::<undb_crd::Table>(),
-        of::<undb_crd::TableMigration>(),
-        of::<undb_crd::Backup>(),
-        of::<undb_crd::BackupSchedule>(),
-        of::<undb_crd::Restore>(),
-    ]
 }
 
 impl From<Error> for Failure {

@@ -4,4 +4,5 @@ mod api_server;
 mod chart;
 mod crds;
 mod crds_doc;
+mod real_objects;
 mod real_stores;

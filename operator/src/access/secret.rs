@@ -74,10 +74,12 @@ pub(super) async fn keep(
     secret.metadata.owner_references = Some(vec![owner_reference(policy)?]);
     secret.labels_mut().insert(LABEL_MANAGED_BY.into(), FIELD_MANAGER.into());
     secret.data = Some(data);
+    let secret = crate::apply::labelled(ctx, secret);
+    let refused = |error| Error::of_write::<Secret>(name, error);
     let params = PostParams { field_manager: Some(FIELD_MANAGER.into()), ..PostParams::default() };
     match found {
-        None => secrets.create(&params, &secret).await?,
-        Some(found) if found != secret => secrets.replace(name, &params, &secret).await?,
+        None => secrets.create(&params, &secret).await.map_err(refused)?,
+        Some(found) if found != secret => secrets.replace(name, &params, &secret).await.map_err(refused)?,
         Some(found) => found,
     };
     Ok(())

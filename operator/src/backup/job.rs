@@ -3,6 +3,7 @@
 //! Invariant: its Pod has the administrators' token, and whoever writes a Backup or a Restore may not. So they choose where it runs
 //! and which bucket it talks to, but never what runs in it, which of its files is read, or where it finds the cluster.
 
+use crate::admission;
 use crate::apply::{self, Object, api, owner_reference};
 use crate::conditions::time_ms;
 use crate::ctx::{Ctx, Settings};
@@ -18,7 +19,7 @@ use crate::workload::{
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, Pod, PodTemplateSpec};
 use kube::ResourceExt;
-use kube::api::{DeleteParams, ListParams, PostParams};
+use kube::api::{DeleteParams, ListParams, Preconditions};
 use kube::runtime::watcher;
 use serde_json::{Value, json};
 use undb_crd::{ControlPlane, PlaceSpec};
@@ -51,7 +52,7 @@ const TEMPLATE_FIELDS: [&str; 10] = [
 ];
 /// The keys of a place's Secret that the Job gets. IMPORTANT: none like AWS_WEB_IDENTITY_TOKEN_FILE, which sends a file to a
 /// server, or LD_PRELOAD.
-const PLACE_KEYS: [&str; 20] = [
+const PLACE_KEYS: [&str; 38] = [
     "AWS_ACCESS_KEY_ID",
     "AWS_SECRET_ACCESS_KEY",
     "AWS_SESSION_TOKEN",
@@ -63,7 +64,18 @@ const PLACE_KEYS: [&str; 20] = [
     "AWS_VIRTUAL_HOSTED_STYLE_REQUEST",
     "AWS_SERVER_SIDE_ENCRYPTION",
     "AWS_SSE_KMS_KEY_ID",
+    "AWS_CHECKSUM_ALGORITHM",
+    "AWS_DISABLE_BULK_DELETE",
+    "AWS_REQUEST_PAYER",
+    "AWS_TIMEOUT",
+    "AWS_CONNECT_TIMEOUT",
+    "AWS_PROXY_URL",
+    "AWS_PROXY_EXCLUDES",
     "GOOGLE_SERVICE_ACCOUNT_KEY",
+    "GOOGLE_TIMEOUT",
+    "GOOGLE_CONNECT_TIMEOUT",
+    "GOOGLE_PROXY_URL",
+    "GOOGLE_PROXY_EXCLUDES",
     "AZURE_STORAGE_ACCOUNT_NAME",
     "AZURE_STORAGE_ACCOUNT_KEY",
     "AZURE_STORAGE_SAS_KEY",
@@ -71,8 +83,17 @@ const PLACE_KEYS: [&str; 20] = [
     "AZURE_STORAGE_CLIENT_ID",
     "AZURE_STORAGE_CLIENT_SECRET",
     "AZURE_STORAGE_TENANT_ID",
+    "AZURE_TIMEOUT",
+    "AZURE_CONNECT_TIMEOUT",
+    "AZURE_PROXY_URL",
+    "AZURE_PROXY_EXCLUDES",
+    "HTTPS_PROXY",
+    "HTTP_PROXY",
+    "NO_PROXY",
     "SSL_CERT_FILE",
 ];
+/// What a Job takes from the ControlPlane's `podTemplate`, unless its own template sets the field.
+const INHERITED_FIELDS: [&str; 2] = ["imagePullSecrets", "tolerations"];
 
 /// What a Job is made from.
 pub(super) struct Wanted<'a> {
@@ -143,7 +164,17 @@ pub(super) fn build<K: Object>(
     let own: PodTemplateSpec = serde_json::from_value(own).map_err(kube::Error::SerdeError)?;
     wanted.pod_template.map_or(Ok(()), check_template)?;
     let mut theirs = wanted.pod_template.map(|template| json!(template));
+    for field in INHERITED_FIELDS {
+        let inherited =
+            control_plane.spec.pod_template.as_ref().and_then(|template| template.spec.get(field));
+        if let Some(value) = inherited
+            && wanted.pod_template.is_none_or(|template| !template.spec.contains_key(field))
+        {
+            theirs.get_or_insert(Value::Null)["spec"][field] = value.clone();
+        }
+    }
     crate::workload::default_pull_secrets(&mut theirs, &settings.image_pull_secrets);
+    settings.platform.add_to(&mut theirs, None);
     let mut template =
         merge(own, theirs.as_ref()).map_err(|error| Error::invalid(error.path, error.problem))?;
     if let (Some(encryption), Some(pod)) = (&wanted.place.encryption, &mut template.spec) {
@@ -245,22 +276,34 @@ fn pod(wanted: &Wanted<'_>, control_plane: &ControlPlane, image: &str) -> Value 
     })
 }
 
-pub(super) async fn create(ctx: &Ctx, job: &Job) -> Result<()> {
-    api::<Job>(ctx, &apply::namespace(job)?).create(&PostParams::default(), job).await?;
-    Ok(())
+pub(super) async fn create<K>(ctx: &Ctx, subject: &Subject<K>, job: &Job) -> Result<()> {
+    let control_plane = subject.control_plane()?.name_any();
+    let mounted = names::admin_secret(&control_plane);
+    crate::certs::read_ours(&ctx.client, &subject.namespace, &control_plane, &mounted).await?;
+    apply::create(ctx, job).await
+}
+
+/// A Job that has the given name and the labels of ours.
+fn named(namespace: &str, name: &str) -> Result<Job> {
+    let job = json!({"metadata": {"name": name, "namespace": namespace, "labels": labels()}});
+    Ok(serde_json::from_value(job).map_err(kube::Error::SerdeError)?)
 }
 
 /// With its Pods, which would keep a claim from being deleted.
 pub(super) async fn delete(ctx: &Ctx, namespace: &str, name: &str) -> Result<()> {
     let jobs = api::<Job>(ctx, namespace);
-    if jobs.get_opt(name).await?.is_some() {
-        jobs.delete(name, &DeleteParams::background()).await?;
+    let ours = named(namespace, name)?;
+    if let Some(found) = jobs.get_opt(name).await?.filter(|found| apply::is_ours(found, &ours)) {
+        let same = Preconditions { uid: found.uid(), resource_version: None };
+        jobs.delete(name, &DeleteParams::background().preconditions(same)).await?;
     }
     Ok(())
 }
 
 pub(super) async fn find(ctx: &Ctx, namespace: &str, name: &str) -> Result<Found> {
-    let Some(job) = api::<Job>(ctx, namespace).get_opt(name).await? else { return Ok(Found::default()) };
+    let Some(job) = apply::get_ours(ctx, &named(namespace, name)?).await? else {
+        return Ok(Found::default());
+    };
     let selector = format!("batch.kubernetes.io/controller-uid={}", job.uid().unwrap_or_default());
     let mut pods = api::<Pod>(ctx, namespace).list(&ListParams::default().labels(&selector)).await?.items;
     pods.sort_by_key(|pod| (pod.creation_timestamp(), pod.name_any()));
@@ -268,7 +311,31 @@ pub(super) async fn find(ctx: &Ctx, namespace: &str, name: &str) -> Result<Found
     let counts = job.status.iter().flat_map(|status| [status.active, status.failed, status.succeeded]);
     let counted = u32::try_from(counts.flatten().fold(0, i32::saturating_add)).unwrap_or(0);
     let attempts = counted.max(u32::try_from(pods.len()).unwrap_or(u32::MAX));
-    Ok(Found { progress: progress(&job, &pods, ctx.clock.now_ms()), attempts, order: order_of(&job) })
+    let mut progress = progress(&job, &pods, ctx.clock.now_ms());
+    if matches!(progress, Progress::Going(_))
+        && pods.iter().all(has_ended)
+        && let Some(error) = refusal(ctx, &job, &selector).await?
+    {
+        progress = Progress::Stuck(error.reason().into(), error.to_string());
+    }
+    Ok(Found { progress, attempts, order: order_of(&job) })
+}
+
+fn has_ended(pod: &Pod) -> bool {
+    matches!(pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Failed" | "Succeeded"))
+}
+
+/// Why a Job that has no active Pod cannot create one, if it cannot.
+async fn refusal(ctx: &Ctx, job: &Job, selector: &str) -> Result<Option<Error>> {
+    let Some(spec) = &job.spec else { return Ok(None) };
+    let pod = admission::pod_of(job, &spec.template, &job.name_any())?;
+    let error = match admission::check(ctx, &pod, None).await {
+        Err(error @ Error::Refused { .. }) => error,
+        outcome => return outcome.map(|()| None),
+    };
+    // The Job's own Pod may have used up the quota in the meantime.
+    let pods = api::<Pod>(ctx, &apply::namespace(job)?).list(&ListParams::default().labels(selector)).await?;
+    Ok(pods.iter().all(has_ended).then_some(error))
 }
 
 fn order_of(job: &Job) -> Option<Order> {

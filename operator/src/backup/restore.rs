@@ -114,7 +114,7 @@ impl Reconcile for Restores {
         let Subject { object: restore, namespace, .. } = seen.subject;
         match step {
             Step::Wait | Step::AwaitBackup | Step::Refuse(_) => {}
-            Step::Create(job, _) => job::create(ctx, job).await?,
+            Step::Create(job, _) => job::create(ctx, seen.subject, job).await?,
             Step::Again => job::delete(ctx, namespace, seen.desired).await?,
             Step::MakeTables => make_tables(ctx, seen.subject).await?,
             Step::DeleteJobs => {
@@ -259,7 +259,11 @@ async fn make_tables(ctx: &Ctx, subject: &Subject<Restore>) -> Result<()> {
             restore.spec.control_plane_ref.as_ref().map(|named| ("controlPlaneRef".to_owned(), json!(named))),
         );
         let table = DynamicObject::new(name, &resource).within(namespace).data(json!({"spec": spec}));
-        match tables.create(&PostParams::default(), &table).await.map_err(Error::from) {
+        match tables
+            .create(&PostParams::default(), &table)
+            .await
+            .map_err(|e| Error::of_write::<Table>(name, e))
+        {
             Err(error) if !error.is_conflict() => return Err(error),
             _ => {}
         }

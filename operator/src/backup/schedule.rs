@@ -4,7 +4,7 @@
 //! the time, so a pass that is cut off makes no second one.
 
 use super::{LABEL_SCHEDULE, Schedules, status, take};
-use crate::apply::api;
+use crate::apply::{self, api};
 use crate::conditions::{self, Condition, time, time_ms};
 use crate::ctx::{Ctx, Settings};
 use crate::driver::{Acted, Reconcile, Reported, Seen, Subject, Watched};
@@ -13,8 +13,9 @@ use crate::read::Named;
 use crate::scope::Scope;
 use chrono::{DateTime, Utc};
 use croner::Cron;
+use croner::parser::CronParser;
 use kube::ResourceExt;
-use kube::api::{DeleteParams, ListParams, PostParams, Preconditions};
+use kube::api::{DeleteParams, ListParams, Preconditions};
 use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
 use std::collections::BTreeSet;
@@ -62,7 +63,9 @@ impl Reconcile for Schedules {
         let refuse = |why: croner::errors::CronError| {
             Error::invalid("spec.schedule", format!("{why}; use cron syntax, for example 30 2 * * *"))
         };
-        let cron: Cron = subject.object.spec.schedule.parse().map_err(refuse)?;
+        // A CronJob accepts steps such as `0/15`.
+        let parser = CronParser::builder().sloppy_ranges(true).build();
+        let cron = parser.parse(&subject.object.spec.schedule).map_err(refuse)?;
         // The 30th of February is read without complaint.
         cron.find_next_occurrence(&utc(made_ms(&subject.object)), false).map_err(refuse)?;
         Ok(cron)
@@ -93,7 +96,7 @@ impl Reconcile for Schedules {
     async fn act(ctx: &Ctx, seen: &Seen<'_, Self>, plan: &Plan) -> Result<Acted<()>> {
         let backups = api::<Backup>(ctx, &seen.subject.namespace);
         if let Some(backup) = &plan.create {
-            backups.create(&PostParams::default(), backup).await?;
+            apply::create(ctx, backup.as_ref()).await?;
         }
         for (name, uid) in &plan.delete {
             let same = Preconditions { uid: uid.clone(), resource_version: None };

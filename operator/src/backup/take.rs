@@ -99,7 +99,7 @@ impl Reconcile for Backups {
     async fn act(ctx: &Ctx, seen: &Seen<'_, Self>, step: &Step) -> Result<Acted<()>> {
         match step {
             Step::Wait => {}
-            Step::Create(job) => job::create(ctx, job).await?,
+            Step::Create(job) => job::create(ctx, seen.subject, job).await?,
             Step::DeleteJob => job::delete(ctx, &seen.subject.namespace, seen.desired).await?,
         }
         Ok(Acted::new(()))

@@ -306,3 +306,41 @@ async fn who_writes_a_backup_does_not_reach_the_token_of_its_pod() {
     assert_eq!(container["envFrom"], json!([{"prefix": "UNUSED_", "secretRef": {"name": "undb-admin"}}]));
     assert!(container["env"].to_string().contains("AWS_SECRET_ACCESS_KEY"));
 }
+
+#[tokio::test]
+async fn a_job_inherits_pull_secrets_and_tolerations_and_gets_the_settings_of_its_bucket() {
+    let world = World::new();
+    let inherited = json!({"imagePullSecrets": [{"name": "registry"}], "tolerations": [{"key": "db"}]});
+    world.server.change("controlplanes.undb.io", NS, "undb", |object| {
+        object["spec"]["podTemplate"] = json!({"spec": inherited});
+    });
+    let to = json!({"url": "s3://bucket", "secretName": "keys"});
+    world.put::<Backups>("a", json!({"to": to}));
+    world.put::<Backups>("b", json!({"to": to, "podTemplate": {"spec": {"tolerations": [{"key": "own"}]}}}));
+    for (name, toleration) in [("a", "db"), ("b", "own")] {
+        world.pass::<Backups>(name).await;
+        let pod = world.job(name).expect("made")["spec"]["template"]["spec"].clone();
+        assert_eq!(pod["imagePullSecrets"], inherited["imagePullSecrets"]);
+        assert_eq!(pod["tolerations"], json!([{"key": toleration}]));
+        let env = pod["containers"][0]["env"].as_array().expect("variables");
+        for key in [
+            "AWS_CHECKSUM_ALGORITHM",
+            "AWS_TIMEOUT",
+            "AWS_DISABLE_BULK_DELETE",
+            "AWS_PROXY_URL",
+            "HTTPS_PROXY",
+        ] {
+            assert!(env.iter().any(|variable| variable["valueFrom"]["secretKeyRef"]["key"] == key), "{key}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn no_job_mounts_an_admin_secret_of_somebody_else() {
+    let world = World::new();
+    let metadata = json!({"name": "undb-admin", "namespace": NS});
+    world.server.put("secrets", json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata}));
+    world.put::<Backups>("b", on_volume());
+    assert_eq!(condition(&world.pass::<Backups>("b").await, "Stalled"), "True NameInUse");
+    assert_eq!(world.job("b"), None);
+}

@@ -13,17 +13,20 @@
 //! key is lost stays trusted until its successor has taken over; what the Secrets say is read, never
 //! guessed: what cannot be read is made anew.
 //!
-//! Where to look: what is due -> `decide` (pure); keys and signatures -> `authority`; Secrets -> `secrets`.
+//! Where to look: what is due -> `decide` (pure); keys and signatures -> `authority`; Secrets -> `secrets`;
+//! certificates of the user or of cert-manager -> `provided` and `issuer`.
 
 mod authority;
 mod decide;
+mod issuer;
 mod names;
+mod provided;
 mod secrets;
 
 pub use authority::{Authority, Leaf};
 pub use decide::{Authorities, Due, SPREAD_SECONDS, decide, leaf_is_due};
-pub use names::server_names;
-pub use secrets::{Ensured, Wanted, covers, ensure};
+pub use names::{dialled_hosts, server_names};
+pub use secrets::{Ensured, Source, Wanted, covers, ensure, read_ours};
 
 #[cfg(test)]
 mod tests;

@@ -24,6 +24,16 @@ pub fn server_names(
     names.into_iter().collect()
 }
 
+/// The names by which the processes of a ControlPlane reach the Service `service` of `role`, or its Pods.
+pub fn dialled_hosts(namespace: &str, service: &str, role: Role) -> Vec<String> {
+    let host = format!("{service}.{namespace}.svc");
+    match role {
+        Role::Meta | Role::Store => vec![format!("*.{host}")],
+        Role::Control => vec![format!("*.{host}"), host],
+        _ => vec![host],
+    }
+}
+
 fn of_service(service: &str, namespace: &str) -> [String; 6] {
     let full = format!("{service}.{namespace}.svc");
     [

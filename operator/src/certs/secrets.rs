@@ -5,18 +5,22 @@
 
 use super::authority::{Authority, Leaf};
 use super::decide::{Authorities, Due, decide, leaf_is_due};
-use crate::apply::api;
+use super::names::dialled_hosts;
+use super::{issuer, provided};
+use crate::apply::{self, api};
 use crate::ctx::Ctx;
-use crate::error::Result;
-use crate::workload::names;
+use crate::error::{Error, Result};
+use crate::workload::{Instance, LABEL_COMPONENT, LABEL_CONTROL_PLANE, Role, labels, names};
 use base64::Engine;
 use k8s_openapi::ByteString;
-use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
-use kube::api::PostParams;
+use kube::api::{ListParams, PostParams};
+use kube::{Api, Client, ResourceExt};
 use std::collections::BTreeMap;
+use undb_crd::IssuerRef;
 
-type Data = BTreeMap<String, ByteString>;
+pub(super) type Data = BTreeMap<String, ByteString>;
 
 const TOKEN_BYTES: usize = 32;
 
@@ -30,19 +34,34 @@ pub struct Wanted<'a> {
     pub owner: Option<OwnerReference>,
     /// Names of the certificate; `None`: no TLS.
     pub server_names: Option<Vec<String>>,
+    /// Who signs the certificate.
+    pub source: Source<'a>,
     /// Asks for a new authority when it changes.
     pub rotation: String,
     /// What clients dial.
     pub endpoint: String,
 }
 
+/// Where the certificate comes from.
+#[derive(Clone, Debug)]
+pub enum Source<'a> {
+    /// The operator signs it with its own CA.
+    Operator,
+    /// The user keeps it in this Secret.
+    Secret(&'a str),
+    /// cert-manager issues it for a Certificate that has this owner.
+    Issuer(&'a IssuerRef, OwnerReference),
+}
+
 /// How it stands.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub struct Ensured {
     /// What was done, for an event; empty: nothing.
     pub done: Vec<String>,
     /// When the certificate ends, in seconds since 1970.
     pub expires: Option<u64>,
+    /// Why the provided certificate is not used. The previous one stays in use.
+    pub problem: Option<Error>,
 }
 
 /// Makes, renews and rotates what is due; at most one step of the authorities.
@@ -50,7 +69,10 @@ pub async fn ensure(ctx: &Ctx, wanted: &Wanted<'_>) -> Result<Ensured> {
     let mut ensured = Ensured::default();
     let opens = tokens(ctx, wanted, &mut ensured).await?;
     let bundle = match &wanted.server_names {
-        Some(server_names) => Some(certificates(ctx, wanted, server_names, &mut ensured).await?),
+        Some(server_names) if matches!(wanted.source, Source::Operator) => {
+            Some(certificates(ctx, wanted, server_names, &mut ensured).await?)
+        }
+        Some(server_names) => Some(Box::pin(copy_provided(ctx, wanted, server_names, &mut ensured)).await?),
         None => None,
     };
     let (clients, admins) =
@@ -63,7 +85,8 @@ pub async fn ensure(ctx: &Ctx, wanted: &Wanted<'_>) -> Result<Ensured> {
 /// Whether a `NAME-tls` Secret holds a certificate for this host: a Pod that is started before would be
 /// refused by others until its files follow.
 pub fn covers(secret: &Secret, host: &str) -> bool {
-    let Some(leaf) = secret.data.as_ref().and_then(leaf) else { return false };
+    let Some(data) = &secret.data else { return false };
+    let Some(leaf) = leaf(data) else { return provided::has_name(data, host) };
     let parent = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
     leaf.names.iter().any(|name| name == host || Some(name) == parent.as_ref())
 }
@@ -125,17 +148,104 @@ async fn certificates(
     write(ctx, wanted, found_ca, secret(wanted, &ca_name, "Opaque", data)).await?;
 
     let mut leaf = leaf_now;
-    if let Some(why) = leaf_is_due(leaf.as_ref(), &authorities.current, server_names, now) {
+    let why = leaf_is_due(leaf.as_ref(), &authorities.current, server_names, now);
+    if why.is_some() {
         leaf = Some(authorities.current.sign(server_names, now)?);
-        ensured.done.push(format!("issued a certificate: {why}"));
     }
-    let bundle = authorities.bundle();
+    let mut bundle = authorities.bundle();
     if let Some(leaf) = leaf {
-        ensured.expires = Some(leaf.expires);
-        let data = leaf_data(&leaf, &bundle);
+        let mut data = leaf_data(&leaf, &bundle);
+        let current = found_tls.as_ref().and_then(|secret| secret.data.as_ref());
+        if current.is_some_and(provided::is_in_use) {
+            data = provided::roll_over(current, data, now);
+            bundle = bundle_of(&data);
+        }
+        if let Some(why) = why.filter(|_| text(&data, "tls.crt") == Some(leaf.cert_pem)) {
+            ensured.done.push(format!("issued a certificate: {why}"));
+        }
+        ensured.expires = number(&data, "expires");
         write(ctx, wanted, found_tls, secret(wanted, &tls_name, "kubernetes.io/tls", data)).await?;
     }
     Ok(bundle)
+}
+
+fn bundle_of(data: &Data) -> String {
+    format!("{}\n", text(data, "ca.crt").unwrap_or_default())
+}
+
+/// Copies the certificate of the user or of cert-manager into the Pods' Secret, and returns the bundle to trust.
+async fn copy_provided(
+    ctx: &Ctx,
+    wanted: &Wanted<'_>,
+    server_names: &[String],
+    ensured: &mut Ensured,
+) -> Result<String> {
+    let (name, now) = (names::tls_secret(wanted.control_plane), ctx.clock.now_ms() / 1000);
+    if matches!(wanted.source, Source::Secret(own) if own == name) {
+        let problem = format!("the operator keeps its copy in {name}; give your Secret another name");
+        return Err(Error::invalid("spec.tls.secretName", problem));
+    }
+    let found = read(ctx, wanted, &name).await?;
+    let current = found.as_ref().and_then(|secret| secret.data.as_ref());
+    let hosts = required_hosts(ctx, wanted, current).await?;
+    let data = match (offered(ctx, wanted, server_names, &hosts).await, current) {
+        (Ok(offered), _) => provided::roll_over(current, offered, now),
+        (Err(error), Some(current)) if error.needs_a_person() || matches!(error, Error::Missing { .. }) => {
+            ensured.problem = Some(error);
+            current.clone()
+        }
+        (Err(error), _) => return Err(error),
+    };
+    let has_changed = |key: &str| current.and_then(|current| current.get(key)) != data.get(key);
+    if has_changed("tls.crt") {
+        ensured.done.push("the provided certificate is now in use".into());
+    } else if has_changed("ca.crt") {
+        ensured.done.push("the trusted CAs have changed".into());
+    }
+    ensured.expires = number(&data, "expires");
+    let bundle = bundle_of(&data);
+    write(ctx, wanted, found, secret(wanted, &name, "kubernetes.io/tls", data)).await?;
+    Ok(bundle)
+}
+
+/// The names that a provided certificate must have: those of the ControlPlane, and those of its stores and router
+/// groups that the current certificate has. A new StoreCluster or Router waits for its name and reports that itself.
+async fn required_hosts(ctx: &Ctx, wanted: &Wanted<'_>, current: Option<&Data>) -> Result<Vec<String>> {
+    let Wanted { namespace, control_plane, .. } = wanted;
+    let own = [Role::Access, Role::Routing, Role::Control, Role::Meta].into_iter();
+    let mut hosts: Vec<String> = own
+        .flat_map(|role| dialled_hosts(namespace, &names::service_name(control_plane, role), role))
+        .collect();
+    for role in [Role::Store, Role::GroupRouting] {
+        let selector =
+            format!("{LABEL_CONTROL_PLANE}={control_plane},{LABEL_COMPONENT}={}", role.component());
+        let services = api::<Service>(ctx, namespace).list(&ListParams::default().labels(&selector)).await?;
+        let dialled = services.iter().flat_map(|service| dialled_hosts(namespace, &service.name_any(), role));
+        hosts.extend(dialled.filter(|host| current.is_some_and(|current| provided::has_name(current, host))));
+    }
+    Ok(hosts)
+}
+
+/// The verified content of the user's or cert-manager's Secret.
+async fn offered(ctx: &Ctx, wanted: &Wanted<'_>, server_names: &[String], hosts: &[String]) -> Result<Data> {
+    let issued = issuer::name(wanted.control_plane);
+    let (name, found, remedy) = match &wanted.source {
+        Source::Issuer(issuer, owner) => {
+            // First, because cert-manager would overwrite a Secret of somebody else.
+            let found = read(ctx, wanted, &issued).await?;
+            issuer::request(ctx, wanted, issuer, owner, server_names).await?;
+            let remedy = format!("waiting for cert-manager; see `kubectl describe certificate {issued}`");
+            (issued.as_str(), found, remedy)
+        }
+        Source::Secret(name) => {
+            let found = api::<Secret>(ctx, wanted.namespace).get_opt(name).await?;
+            (*name, found, "create it with tls.crt, tls.key and ca.crt".to_owned())
+        }
+        Source::Operator => return Err(Error::Fatal("internal error: no certificate is provided".into())),
+    };
+    let found = found.ok_or_else(|| Error::Missing { what: "Secret", name: name.into(), remedy })?;
+    provided::verify(&found.data.unwrap_or_default(), hosts, ctx.clock.now_ms() / 1000)
+        .map_err(|problem| Error::CertificateUnusable { secret: name.into(), problem })
 }
 
 /// The Secret of the authority is gone, but Pods trust it and show what it signed: it stays trusted,
@@ -224,19 +334,44 @@ fn secret(wanted: &Wanted<'_>, name: &str, kind: &str, data: Data) -> Secret {
 }
 
 async fn read(ctx: &Ctx, wanted: &Wanted<'_>, name: &str) -> Result<Option<Secret>> {
-    Ok(api::<Secret>(ctx, wanted.namespace).get_opt(name).await?)
+    read_ours(&ctx.client, wanted.namespace, wanted.control_plane, name).await
+}
+
+/// Reads one of the Secrets of a ControlPlane. Fails if the Secret of that name belongs to somebody else.
+pub async fn read_ours(
+    client: &Client,
+    namespace: &str,
+    control_plane: &str,
+    name: &str,
+) -> Result<Option<Secret>> {
+    let Some(found) = Api::<Secret>::namespaced(client.clone(), namespace).get_opt(name).await? else {
+        return Ok(None);
+    };
+    let instance = Instance {
+        namespace: namespace.into(),
+        name: control_plane.into(),
+        control_plane: control_plane.into(),
+    };
+    let mut ours = Secret::default();
+    ours.metadata.labels = Some(labels(&instance, Role::Access));
+    apply::check_ours(&found, &ours)?;
+    Ok(Some(found))
 }
 
 /// Creates it, or replaces the version that was read; nothing when it is as it should be.
-async fn write(ctx: &Ctx, wanted: &Wanted<'_>, found: Option<Secret>, mut secret: Secret) -> Result<()> {
+async fn write(ctx: &Ctx, wanted: &Wanted<'_>, found: Option<Secret>, secret: Secret) -> Result<()> {
+    let mut secret = apply::labelled(ctx, secret);
+    let name = secret.name_any();
+    let refused = |error| Error::of_write::<Secret>(&name, error);
     let api = api::<Secret>(ctx, wanted.namespace);
     let params =
         PostParams { field_manager: Some(crate::apply::FIELD_MANAGER.into()), ..PostParams::default() };
     let Some(found) = found else {
-        api.create(&params, &secret).await?;
+        api.create(&params, &secret).await.map_err(refused)?;
         return Ok(());
     };
     let is_same = found.data == secret.data
+        && secret.labels().iter().all(|(key, value)| found.labels().get(key) == Some(value))
         && found.metadata.owner_references.clone().unwrap_or_default()
             == secret.metadata.owner_references.clone().unwrap_or_default();
     if is_same {
@@ -250,21 +385,20 @@ async fn write(ctx: &Ctx, wanted: &Wanted<'_>, found: Option<Secret>, mut secret
     secret.metadata.uid = found.metadata.uid.clone();
     // The API server lets nobody change it.
     secret.type_ = found.type_.clone();
-    let name = secret.metadata.name.clone().unwrap_or_default();
-    api.replace(&name, &params, &secret).await?;
+    api.replace(&name, &params, &secret).await.map_err(refused)?;
     Ok(())
 }
 
-fn bytes(key: &str, text: &str) -> (String, ByteString) {
+pub(super) fn bytes(key: &str, text: &str) -> (String, ByteString) {
     (key.into(), ByteString(text.as_bytes().to_vec()))
 }
 
-fn text(data: &Data, key: &str) -> Option<String> {
+pub(super) fn text(data: &Data, key: &str) -> Option<String> {
     let text = String::from_utf8(data.get(key)?.0.clone()).ok()?;
     Some(text.trim().to_owned()).filter(|text| !text.is_empty())
 }
 
-fn number(data: &Data, key: &str) -> Option<u64> {
+pub(super) fn number(data: &Data, key: &str) -> Option<u64> {
     text(data, key)?.parse().ok()
 }
 

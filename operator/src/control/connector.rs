@@ -52,7 +52,10 @@ impl KubeConnector {
             return Ok(None);
         }
         let name = names::tls_secret(control_plane);
-        let secret = self.secret(namespace, &name).await?.ok_or_else(|| missing(name, control_plane))?;
+        let secret = self
+            .secret(namespace, control_plane, &name)
+            .await?
+            .ok_or_else(|| missing(name, control_plane))?;
         let bytes = |key: &str| secret.data.as_ref().and_then(|d| d.get(key)).map(|b| b.0.clone());
         let ca = bytes("ca.crt").ok_or_else(|| missing(names::tls_secret(control_plane), control_plane))?;
         Ok(Some(TlsPem { ca, cert: bytes("tls.crt"), key: bytes("tls.key") }))
@@ -60,15 +63,17 @@ impl KubeConnector {
 
     async fn token(&self, namespace: &str, control_plane: &str) -> Result<String> {
         let name = names::token_secret(control_plane);
-        let token =
-            self.secret(namespace, &name).await?.ok_or_else(|| missing(name.clone(), control_plane))?;
+        let token = self
+            .secret(namespace, control_plane, &name)
+            .await?
+            .ok_or_else(|| missing(name.clone(), control_plane))?;
         // Made before there were two: one opens everything.
         let token = text(&token, "admin-token").or_else(|| text(&token, "token"));
         token.ok_or_else(|| missing(name, control_plane))
     }
 
-    async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Secret>> {
-        Ok(Api::<Secret>::namespaced(self.client.clone(), namespace).get_opt(name).await?)
+    async fn secret(&self, namespace: &str, control_plane: &str, name: &str) -> Result<Option<Secret>> {
+        crate::certs::read_ours(&self.client, namespace, control_plane, name).await
     }
 }
 

@@ -6,7 +6,7 @@ use crate::error::{Error, Result};
 use crate::store_cluster::keys;
 use crate::workload::{
     BEGUN, DATA_VOLUME, Data, Replicas, Role, RolePod, budget, deployment, headless_service, labels, names,
-    network_policy, selector, service,
+    narrow, network_policy, selector, service,
 };
 use k8s_openapi::api::apps::v1::{
     Deployment, StatefulSet, StatefulSetPersistentVolumeClaimRetentionPolicy, StatefulSetSpec,
@@ -76,6 +76,8 @@ pub fn template(
 ) -> Result<PodTemplateSpec> {
     let (token, tls) =
         (names::token_secret(&desired.instance.name), names::tls_secret(&desired.instance.name));
+    let mut pod_template = desired.pod_template.clone();
+    desired.platform.add_to(&mut pod_template, Some(role));
     RolePod {
         instance: &desired.instance,
         role,
@@ -85,7 +87,7 @@ pub fn template(
         tls_secret: desired.has_tls.then_some(tls.as_str()),
         resources: desired.resources(role),
         data: if role == Role::Meta { Data::Template } else { Data::None },
-        pod_template: desired.pod_template.as_ref(),
+        pod_template: pod_template.as_ref(),
         template_hash: &desired.template_hash(role, cluster_id),
         store: None,
     }
@@ -229,7 +231,8 @@ pub fn policies(parent: &ControlPlane, desired: &Desired, operator: &str) -> Res
             ip_block: None,
         });
     }
-    for object in &mut all {
+    for (object, role) in all.iter_mut().zip(roles) {
+        narrow(object, &desired.instance, role, &parent.spec.network_policy, operator)?;
         object.metadata.owner_references = Some(vec![owner_reference(parent)?]);
     }
     Ok(all)

@@ -8,11 +8,11 @@
 //! starting. Then the copy holds. IMPORTANT: no message repeats what the Secret says.
 
 use super::desired::Desired;
-use crate::apply::{FIELD_MANAGER, api, owner_reference};
+use crate::apply::{self, FIELD_MANAGER, api, owner_reference};
 use crate::conditions::{self, Condition, Status};
 use crate::ctx::Ctx;
 use crate::driver::Subject;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::workload::{CONTAINER, Role, labels};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{PodTemplateSpec, Secret, SecretVolumeSource, Volume, VolumeMount};
@@ -47,7 +47,7 @@ fn copy_name(control_plane: &str) -> String {
     format!("{control_plane}-meta-cold-copy")
 }
 
-pub(super) async fn observe(ctx: &Ctx, subject: &Subject<ControlPlane>) -> Result<Cold> {
+pub(super) async fn observe(ctx: &Ctx, subject: &Subject<ControlPlane>, desired: &Desired) -> Result<Cold> {
     let (parent, secrets) = (&subject.object, api::<Secret>(ctx, &subject.namespace));
     let spec = parent.spec.metadata.cold_backup.as_ref();
     let had_one =
@@ -55,7 +55,11 @@ pub(super) async fn observe(ctx: &Ctx, subject: &Subject<ControlPlane>) -> Resul
     if spec.is_none() && !had_one {
         return Ok(Cold::default());
     }
-    let copy = secrets.get_opt(&copy_name(&subject.name)).await?;
+    let mut ours = Secret::default();
+    ours.metadata.name = Some(copy_name(&subject.name));
+    ours.metadata.namespace = Some(subject.namespace.clone());
+    ours.metadata.labels = Some(labels(&desired.instance, Role::Meta));
+    let copy = apply::get_ours(ctx, &ours).await?;
     let Some(spec) = spec else { return Ok(Cold { copy, ..Cold::default() }) };
     Ok(match take_apart(spec, secrets.get_opt(&spec.secret_name).await?) {
         Ok(entries) => Cold { copy, entries, problem: None },
@@ -118,10 +122,12 @@ impl Cold {
         copy.metadata.owner_references = Some(vec![owner_reference(parent)?]);
         let params = PostParams { field_manager: Some(FIELD_MANAGER.into()), ..PostParams::default() };
         let secrets = api::<Secret>(ctx, &instance.namespace);
-        match self.copy {
-            Some(_) => secrets.replace(&name, &params, &copy).await?,
-            None => secrets.create(&params, &copy).await?,
+        let copy = apply::labelled(ctx, copy);
+        let written = match self.copy {
+            Some(_) => secrets.replace(&name, &params, &copy).await,
+            None => secrets.create(&params, &copy).await,
         };
+        written.map_err(|error| Error::of_write::<Secret>(&name, error))?;
         Ok(())
     }
 

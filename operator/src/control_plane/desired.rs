@@ -5,10 +5,11 @@ use crate::config::{self, Place, Tuning};
 use crate::error::{Error, Result};
 use crate::store_cluster::desired::image;
 use crate::store_cluster::keys;
-use crate::workload::{Instance, Restart, Role, names, restart_hash};
+use crate::workload::{ANNOTATION_RESTART, Instance, Platform, Restart, Role, names, restart_hash};
 use kube::ResourceExt;
 use serde::Serialize;
 use serde_json::Value;
+use std::net::IpAddr;
 use undb_crd::ControlPlane;
 use undb_spec::{EncryptionSpec, ResourcesSpec, VolumeRetention};
 
@@ -34,6 +35,9 @@ pub struct Desired {
     pub token_reviewer: Option<String>,
     /// The user's, as JSON.
     pub pod_template: Option<Value>,
+    pub platform: Platform,
+    /// A new value restarts all Pods.
+    restarted_at: Option<String>,
     /// Without its password. It is in a Secret, so only the plan knows it.
     pub cold_backup_url: Option<String>,
     /// Where the keys of metadata are, if it is encrypted.
@@ -52,6 +56,8 @@ struct Settings<'a> {
     cold_backup_url: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     encryption: Option<&'a EncryptionSpec>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    restarted_at: Option<&'a str>,
     members: u32,
 }
 
@@ -66,6 +72,10 @@ pub fn resolve(parent: &ControlPlane, default_image: &str, is_gate_off: GateOff)
             "spec.metadata.replicas",
             format!("{members} is not valid; use 1, 3 or 5"),
         ));
+    }
+    if let Some(wrong) = spec.tls.extra_ip_addresses.iter().find(|text| text.parse::<IpAddr>().is_err()) {
+        let problem = format!("{wrong:?} is not an IP address; put DNS names into extraDnsNames");
+        return Err(Error::invalid("spec.tls.extraIpAddresses", problem));
     }
     let json = |resources: &Option<ResourcesSpec>| {
         resources.as_ref().and_then(|resources| serde_json::to_value(resources).ok())
@@ -88,6 +98,8 @@ pub fn resolve(parent: &ControlPlane, default_image: &str, is_gate_off: GateOff)
         },
         token_reviewer: spec.token_review.as_ref().map(|review| review.service_account_name.clone()),
         pod_template: spec.pod_template.as_ref().and_then(|template| serde_json::to_value(template).ok()),
+        platform: Platform::default(),
+        restarted_at: parent.annotations().get(ANNOTATION_RESTART).cloned(),
         cold_backup_url: None,
         encryption: spec.metadata.encryption.clone(),
         resources: [
@@ -171,6 +183,7 @@ impl Desired {
                 tuning: (role == Role::Control).then_some(&self.tuning),
                 cold_backup_url: self.cold_backup_url.as_deref().filter(|_| role == Role::Meta),
                 encryption: self.encryption.as_ref().filter(|_| role == Role::Meta),
+                restarted_at: self.restarted_at.as_deref(),
                 members: self.members,
             },
         })

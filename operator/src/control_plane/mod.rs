@@ -13,11 +13,14 @@
 //!
 //! Where to look: what is wanted -> `desired`; the objects -> `build`; what there is -> `observe`; which member
 //! next -> `roll`; one that lost its disk -> `replace`; doing so -> `act`; the order -> `reconcile`; conditions -> `status`;
-//! the cold backup -> `cold`; all disks lost -> `recover`, and its words -> `loss`.
+//! the cold backup -> `cold`; all disks lost -> `recover`, and its words -> `loss`;
+//! volumes -> `claims`; dry runs of Pods -> `admit`.
 
 mod act;
+mod admit;
 mod ask;
 mod build;
+mod claims;
 mod classes;
 mod cold;
 mod desired;

@@ -6,6 +6,7 @@ use crate::apply::api;
 use crate::conditions;
 use crate::ctx::Ctx;
 use crate::error::Result;
+use crate::read::Named;
 use crate::workload::{
     ANNOTATION_TEMPLATE_HASH, CONTAINER, DATA_VOLUME, LABEL_COMPONENT, LABEL_CONTROL_PLANE, Role,
     kubelet_trouble, names,
@@ -90,7 +91,7 @@ pub(super) async fn find_gone_disks(
         let volumes: Api<PersistentVolume> = Api::all(ctx.client.clone());
         let Some(volume) = volumes.get_opt(&name).await? else { continue };
         let nodes: Api<Node> = Api::all(ctx.client.clone());
-        pod.is_disk_gone = !is_reachable(&volume, &nodes.list(&ListParams::default()).await?.items);
+        pod.is_disk_gone = !is_reachable(&volume, &nodes.list_metadata(&ListParams::default()).await?.items);
     }
     Ok(())
 }
@@ -108,10 +109,10 @@ fn waits_since_ms(pod: &Pod) -> Option<u64> {
 
 /// Some node that there is, in whatever state, could use it. What is written in another way than that of
 /// volumes on a node is taken to be reachable.
-fn is_reachable(volume: &PersistentVolume, nodes: &[Node]) -> bool {
+fn is_reachable(volume: &PersistentVolume, nodes: &[Named<Node>]) -> bool {
     let affinity = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
     let Some(affinity) = affinity else { return true };
-    let fits = |term: &NodeSelectorTerm, node: &Node| {
+    let fits = |term: &NodeSelectorTerm, node: &Named<Node>| {
         term.match_fields.as_ref().is_none_or(Vec::is_empty)
             && term.match_expressions.iter().flatten().all(|one| {
                 let value = node.labels().get(&one.key);

@@ -9,7 +9,7 @@ use super::recover::{self, Survey};
 use super::replace::{self, Replace};
 use super::roll::{self, Member, Step};
 use super::status::{self, Pass};
-use super::{ControlPlanes, build, classes, loss};
+use super::{ControlPlanes, admit, build, claims, classes, loss};
 use crate::apply::{self, Object, api, apply_if_changed, keep, owner_reference};
 use crate::certs;
 use crate::conditions;
@@ -21,10 +21,11 @@ use crate::read::{self, Named};
 use crate::scope::Scope;
 use crate::telemetry;
 use crate::workload::{
-    LABEL_COMPONENT, LABEL_CONTROL_PLANE, Progress, Role, kubelet_trouble, labels, names, progress,
+    LABEL_COMPONENT, LABEL_CONTROL_PLANE, Progress, Role, kubelet_trouble, labels, names, progress, refusal,
 };
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
-use k8s_openapi::api::core::v1::{ConfigMap, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, PodSpec, Service};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::ResourceExt;
 use kube::api::{DeleteParams, ListParams, PostParams};
 use kube::runtime::events::EventType;
@@ -43,6 +44,7 @@ pub struct Observed {
     begun: Option<ConfigMap>,
     pods: Vec<Pod>,
     members: Vec<Member>,
+    claims: Vec<PersistentVolumeClaim>,
     meta: Option<StatefulSet>,
     control: Option<StatefulSet>,
     access: Option<Deployment>,
@@ -95,6 +97,8 @@ impl Reconcile for ControlPlanes {
         controller
             .owns(scope.api::<StatefulSet>(), ours.clone())
             .owns(scope.api::<Deployment>(), ours.clone())
+            .owns(scope.named::<Service>(), ours.clone())
+            .owns(scope.named::<NetworkPolicy>(), ours.clone())
             .watches(scope.api::<Pod>(), ours, |pod| named_by_label(&pod))
             .watches(scope.named::<Router>(), watcher::Config::default(), move |router: Named<Router>| {
                 beside(&of_routers.state(), router.namespace())
@@ -110,22 +114,25 @@ impl Reconcile for ControlPlanes {
         let gate = if settings.unsafe_gate_off { GateOff::Yes } else { GateOff::No };
         let mut desired = resolve(&subject.object, &settings.image, gate)?;
         crate::workload::default_pull_secrets(&mut desired.pod_template, &settings.image_pull_secrets);
+        desired.platform = settings.platform.clone();
         Ok(desired)
     }
 
     async fn observe(ctx: &Ctx, subject: &Subject<ControlPlane>, desired: &Desired) -> Result<Observed> {
         let (namespace, name) = (&subject.namespace, &subject.name);
         let of = |role| names::service_name(name, role);
-        let identity = api::<ConfigMap>(ctx, namespace).get_opt(&names::identity(name)).await?;
+        let identity = apply::get_ours(ctx, &build::identity(&subject.object, desired, "")?).await?;
         let pods = pods(ctx, namespace, &subject.object).await?;
         let mut members = members(desired, &pods);
+        let claims = Box::pin(claims::observe(ctx, desired, &members)).await?;
         find_gone_disks(ctx, namespace, &mut members, &pods).await?;
-        let begun = api::<ConfigMap>(ctx, namespace).get_opt(&names::begun(name)).await?;
+        let begun = apply::get_ours(ctx, &build::begun(&subject.object, desired)?).await?;
         let survey = Box::pin(recover::observe(ctx, subject, desired, &members, begun.as_ref())).await?;
         Ok(Observed {
             identity,
             begun,
             members,
+            claims,
             pods,
             meta: api::<StatefulSet>(ctx, namespace).get_opt(&of(Role::Meta)).await?,
             control: api::<StatefulSet>(ctx, namespace).get_opt(&of(Role::Control)).await?,
@@ -135,7 +142,7 @@ impl Reconcile for ControlPlanes {
                 true => Asked::nobody("metadata is lost".into()),
                 false => ask(ctx, subject, desired).await,
             },
-            cold: Box::pin(cold::observe(ctx, subject)).await?,
+            cold: Box::pin(cold::observe(ctx, subject, desired)).await?,
             survey,
         })
     }
@@ -153,15 +160,22 @@ impl Reconcile for ControlPlanes {
         let template =
             |role, config: &ConfigMap| build::template(desired, role, &cluster_id, &config.name_any());
         let [of_meta, of_control, of_access] = &configs;
-        let meta = build::metadata(parent, desired, cold::mounted(template(Role::Meta, of_meta)?, desired))?;
+        let mut meta =
+            build::metadata(parent, desired, cold::mounted(template(Role::Meta, of_meta)?, desired))?;
+        claims::keep_template_size(&mut meta, observed.meta.as_ref());
         let control = build::control(parent, desired, template(Role::Control, of_control)?)?;
         let access = build::access(parent, desired, template(Role::Access, of_access)?)?;
-        check_members(observed.meta.as_ref(), desired)?;
+        observed.meta.as_ref().map_or(Ok(()), |found| apply::check_ours(found, &meta))?;
+        observed.control.as_ref().map_or(Ok(()), |found| apply::check_ours(found, &control))?;
+        observed.access.as_ref().map_or(Ok(()), |found| apply::check_ours(found, &access))?;
+        check_members(parent, observed.meta.as_ref(), desired)?;
 
         let is_rolled = matches!(next, Next::Roll(Step::Done)) && is_all_ready(&observed.members);
         let of_control = progress_of_set(parent, observed.control.as_ref(), &control);
         let mut of_access = observed.access.as_ref().map(progress).unwrap_or_default();
-        of_access.is_done &= parent.spec.paused || is_current(observed.access.as_ref(), access.clone());
+        let is_complete = of_access.ready == parent.spec.access.replicas;
+        of_access.is_done &=
+            parent.spec.paused || (is_complete && is_current(observed.access.as_ref(), access.clone()));
         Ok(Plan {
             is_control_due: is_rolled,
             is_access_due: is_rolled && of_control.is_done,
@@ -207,10 +221,21 @@ impl Reconcile for ControlPlanes {
         if is_led || observed.asked.leader.is_some() || observed.begun.is_some() {
             beside_data(ctx, build::begun(parent, desired)?, observed.begun.as_ref()).await?;
         }
-        Box::pin(secrets(ctx, &seen.subject.namespace, parent, desired)).await?;
+        let certificate = Box::pin(secrets(ctx, &seen.subject.namespace, parent, desired)).await?;
         Box::pin(observed.cold.keep_copy(ctx, parent, desired)).await?;
         Box::pin(around(ctx, parent, desired)).await?;
-        Box::pin(apply_parts(ctx, seen, plan)).await?;
+        let mut blocked = Blocked::default();
+        let may_roll = Box::pin(apply_parts(ctx, seen, plan, &mut blocked)).await?;
+        blocked.unless(claims::check(parent, &observed.claims, seen.now_ms))?;
+        blocked.unless(Box::pin(claims::update(ctx, parent, &observed.claims)).await)?;
+        let mut waiting = claims::waiting(parent, &observed.claims);
+        match certificate {
+            Some(error @ Error::Missing { .. }) => {
+                waiting =
+                    Some(Step::Wait { reason: status::WAITING_FOR_CERTIFICATE, message: error.to_string() });
+            }
+            other => blocked.0 = blocked.0.or(other),
+        }
         if let Some(control) = &observed.asked.control
             // Nothing waits for it.
             && let Err(error) = classes::forget(ctx, &seen.subject.namespace, parent, control.as_ref()).await
@@ -222,18 +247,38 @@ impl Reconcile for ControlPlanes {
         {
             tracing::debug!(%error, "policies without an object not looked for");
         }
-        Ok(Acted::new(match &plan.next {
+        let step = match &plan.next {
             Next::Replace(candidates) => {
                 replace_one(ctx, seen.subject, observed.asked.control.as_deref(), candidates).await?
             }
-            Next::Roll(step) => restart_one(ctx, seen.subject, step).await?,
+            Next::Roll(Step::Done) => waiting.unwrap_or(Step::Done),
+            Next::Roll(step) => {
+                let is_admitted = match step {
+                    Step::Evict { name, .. } if may_roll => {
+                        let (existing, pods) = (observed.meta.as_ref(), &observed.pods);
+                        blocked
+                            .unless(Box::pin(admit::successor(ctx, existing, &plan.meta, pods, name)).await)?
+                    }
+                    _ => may_roll,
+                };
+                match is_admitted {
+                    true => restart_one(ctx, seen.subject, step).await?,
+                    false => Step::Wait {
+                        reason: "AdmissionRefused",
+                        message: "no metadata member is stopped while its replacement would be refused"
+                            .into(),
+                    },
+                }
+            }
             Next::Recover(request) => Box::pin(observed.survey.rebuild(ctx, seen, request)).await?,
-        }))
+        };
+        Ok(Acted { done: step, failure: blocked.0, is_gone: false })
     }
 
     fn status(seen: &Seen<'_, Self>, plan: &Plan, acted: &Acted<Step>, status: &mut ControlPlaneStatus) {
         let (parent, observed) = (&seen.subject.object, seen.observed);
         status.mode = observed.asked.mode.map(|mode| mode.name().to_owned());
+        status.metadata_volume_size = claims::smallest(&observed.claims);
         observed.cold.report(parent, observed.asked.of_leader.as_ref(), seen.now_ms, status);
         let lost = observed.survey.condition(seen.desired, &acted.done, status);
         let pass = Pass {
@@ -249,6 +294,7 @@ impl Reconcile for ControlPlanes {
             control: plan.of_control,
             access: plan.of_access,
             trouble: seen.observed.pods.iter().find_map(kubelet_trouble),
+            blocked: acted.failure.as_ref().map(|error| (error.reason().into(), error.to_string())),
             is_paused: seen.subject.object.spec.paused,
             now_ms: seen.now_ms,
         };
@@ -273,7 +319,25 @@ impl Reconcile for ControlPlanes {
             parent.status.as_ref().is_some_and(|s| conditions::is_true(&s.conditions, loss::CONDITION));
         let lost =
             conditions::find(&status.conditions, loss::CONDITION).filter(|c| c.status == "True" && !was_lost);
-        lost.map(|lost| Event::warning(loss::CONDITION, lost.message.clone())).into_iter().collect()
+        let lost = lost.map(|lost| Event::warning(loss::CONDITION, lost.message.clone()));
+        lost.or_else(|| Event::stalled(parent.status.as_ref(), status)).into_iter().collect()
+    }
+}
+
+/// The first problem that only an administrator can fix. The rest of the reconciliation goes on despite it.
+#[derive(Default)]
+struct Blocked(Option<Error>);
+
+impl Blocked {
+    /// Returns whether `outcome` is a success. Other kinds of errors are passed on.
+    fn unless(&mut self, outcome: Result<()>) -> Result<bool> {
+        match outcome {
+            Err(error) if error.needs_a_person() => {
+                self.0.get_or_insert(error);
+                Ok(false)
+            }
+            outcome => outcome.map(|()| true),
+        }
     }
 }
 
@@ -321,7 +385,9 @@ async fn beside_data(ctx: &Ctx, wanted: ConfigMap, found: Option<&ConfigMap>) ->
     let maps = api::<ConfigMap>(ctx, &wanted.namespace().unwrap_or_default());
     match found {
         None => {
-            maps.create(&PostParams::default(), &wanted).await?;
+            // A conflict must end this reconciliation, because the other ConfigMap may have another id.
+            let created = maps.create(&PostParams::default(), &apply::labelled(ctx, wanted.clone())).await;
+            created.map_err(|error| Error::of_write::<ConfigMap>(&wanted.name_any(), error))?;
         }
         Some(found) if owners(found) != owners(&wanted) => {
             let mut changed = found.clone();
@@ -333,20 +399,36 @@ async fn beside_data(ctx: &Ctx, wanted: ConfigMap, found: Option<&ConfigMap>) ->
     Ok(())
 }
 
-async fn secrets(ctx: &Ctx, namespace: &str, parent: &ControlPlane, desired: &Desired) -> Result<()> {
+/// Returns why a provided certificate is not used, if it is not.
+async fn secrets(
+    ctx: &Ctx,
+    namespace: &str,
+    parent: &ControlPlane,
+    desired: &Desired,
+) -> Result<Option<Error>> {
     // All of the namespace, not only those of this ControlPlane: the metadata that is read here does not say
     // whose they are, and a name too many in the certificate harms nobody.
     let routers = read::named::<Router>(ctx, namespace).await?;
     let stores = read::named::<StoreCluster>(ctx, namespace).await?;
     let routers: Vec<String> = routers.iter().map(ResourceExt::name_any).collect();
     let stores: Vec<String> = stores.iter().map(ResourceExt::name_any).collect();
-    let server_names = certs::server_names(namespace, &desired.instance.name, &routers, &stores);
+    let tls = &parent.spec.tls;
+    let mut server_names = certs::server_names(namespace, &desired.instance.name, &routers, &stores);
+    server_names.extend(tls.extra_dns_names.iter().chain(&tls.extra_ip_addresses).cloned());
+    server_names.sort();
+    server_names.dedup();
+    let source = match (&tls.secret_name, &tls.issuer_ref) {
+        (Some(name), _) => certs::Source::Secret(name),
+        (None, Some(issuer)) => certs::Source::Issuer(issuer, owner_reference(parent)?),
+        (None, None) => certs::Source::Operator,
+    };
     let wanted = certs::Wanted {
         namespace,
         control_plane: &desired.instance.name,
         labels: labels(&desired.instance, Role::Access),
         owner: build::data_owner(parent)?,
         server_names: desired.has_tls.then_some(server_names),
+        source,
         rotation: parent.annotations().get(ROTATE_CA).cloned().unwrap_or_default(),
         endpoint: names::access_endpoint(&desired.instance.name, namespace),
     };
@@ -359,7 +441,7 @@ async fn secrets(ctx: &Ctx, namespace: &str, parent: &ControlPlane, desired: &De
         let left = expires.saturating_sub(ctx.clock.now_ms() / 1000);
         telemetry::role_certificate_left(namespace, &desired.instance.name, Duration::from_secs(left));
     }
-    Ok(())
+    Ok(ensured.problem)
 }
 
 /// Services, budgets, network policies: harmless in any order, so always as they should be.
@@ -377,9 +459,12 @@ async fn around(ctx: &Ctx, parent: &ControlPlane, desired: &Desired) -> Result<(
 }
 
 /// Metadata cannot be made larger or smaller yet; a StatefulSet would just do it.
-fn check_members(existing: Option<&StatefulSet>, desired: &Desired) -> Result<()> {
+fn check_members(parent: &ControlPlane, existing: Option<&StatefulSet>, desired: &Desired) -> Result<()> {
     let Some(found) = existing.and_then(|set| set.spec.as_ref()?.replicas) else { return Ok(()) };
-    if u32::try_from(found).ok() == Some(desired.members) {
+    // If the spec has not changed, somebody has scaled the StatefulSet, and that is undone.
+    let is_unchanged =
+        parent.status.as_ref().is_some_and(|status| status.members.len() == desired.members as usize);
+    if is_unchanged || u32::try_from(found).ok() == Some(desired.members) {
         return Ok(());
     }
     let problem =
@@ -398,12 +483,13 @@ fn progress_of_set(parent: &ControlPlane, existing: Option<&StatefulSet>, wanted
     };
     let replicas = set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1);
     let ready = status.ready_replicas.unwrap_or(0);
+    let is_complete = Some(ready) == wanted.spec.as_ref().and_then(|spec| spec.replicas);
     let is_done = status.observed_generation >= set.metadata.generation
         && ready == replicas
         && status.updated_replicas.unwrap_or(0) == replicas
         && status.current_revision == status.update_revision
         // What a paused one has is as it should be for now.
-        && (parent.spec.paused || is_current(existing, wanted.clone()));
+        && (parent.spec.paused || (is_complete && is_current(existing, wanted.clone())));
     Progress { ready: u32::try_from(ready).unwrap_or(0), is_done }
 }
 
@@ -411,24 +497,47 @@ fn is_all_ready(members: &[Member]) -> bool {
     members.iter().all(|member| member.pod.as_ref().is_some_and(|pod| pod.is_ready))
 }
 
-async fn apply_parts(ctx: &Ctx, seen: &Seen<'_, ControlPlanes>, plan: &Plan) -> Result<()> {
+/// Returns whether the StatefulSet of metadata now has the wanted template.
+async fn apply_parts(
+    ctx: &Ctx,
+    seen: &Seen<'_, ControlPlanes>,
+    plan: &Plan,
+    blocked: &mut Blocked,
+) -> Result<bool> {
     let (namespace, observed) = (&seen.subject.namespace, seen.observed);
     for map in &plan.configs {
-        if api::<ConfigMap>(ctx, namespace).get_opt(&map.name_any()).await?.is_none() {
-            apply::server_side_apply(ctx, map).await?;
-        }
+        keep(ctx, map.clone()).await?;
     }
-    apply_if_changed(ctx, plan.meta.clone(), observed.meta.as_ref()).await?;
-    if plan.is_control_due || observed.control.is_none() {
-        apply_if_changed(ctx, plan.control.clone(), observed.control.as_ref()).await?;
+    let is_applied = apply_set(ctx, observed.meta.as_ref(), &plan.meta, &observed.pods, blocked).await?;
+    // Only a change waits for its turn. The repair of drift does not.
+    let (control, access) = (observed.control.as_ref(), observed.access.as_ref());
+    if plan.is_control_due || control.is_none() || is_current(control, plan.control.clone()) {
+        apply_set(ctx, control, &plan.control, &observed.pods, blocked).await?;
     }
-    if plan.is_access_due || observed.access.is_none() {
-        apply_if_changed(ctx, plan.access.clone(), observed.access.as_ref()).await?;
+    if plan.is_access_due || access.is_none() || is_current(access, plan.access.clone()) {
+        apply_if_changed(ctx, plan.access.clone(), access).await?;
     }
+    blocked.unless(access.and_then(refusal).map_or(Ok(()), Err))?;
     if plan.is_access_due && plan.of_access.is_done {
         forget(ctx, namespace, seen.desired, &plan.configs, &observed.pods).await?;
     }
-    Ok(())
+    Ok(is_applied)
+}
+
+/// Returns false if the StatefulSet keeps its old template, because the new Pods would be refused.
+async fn apply_set(
+    ctx: &Ctx,
+    existing: Option<&StatefulSet>,
+    wanted: &StatefulSet,
+    pods: &[Pod],
+    blocked: &mut Blocked,
+) -> Result<bool> {
+    if !blocked.unless(Box::pin(admit::change(ctx, existing, wanted, pods)).await)? {
+        return Ok(false);
+    }
+    Box::pin(apply_if_changed(ctx, wanted.clone(), existing)).await?;
+    blocked.unless(Box::pin(admit::missing(ctx, existing, wanted, pods)).await)?;
+    Ok(true)
 }
 
 /// Configurations that nobody uses any more. Only when all is done, so that no template names one.

@@ -9,6 +9,12 @@ use crate::control::MetaMember;
 use crate::workload::{DATA_VOLUME, KUBELET_STALLING, Progress, Role, names};
 use undb_crd::{ControlPlaneStatus, MemberStatus};
 
+pub(super) const WAITING_FOR_VOLUME: &str = "WaitingForVolume";
+pub(super) const GROWING_VOLUMES: &str = "GrowingVolumes";
+pub(super) const WAITING_FOR_CERTIFICATE: &str = "WaitingForCertificate";
+/// Waits that stop no member, and so do not excuse a missing one.
+const BACKGROUND: [&str; 3] = [WAITING_FOR_VOLUME, GROWING_VOLUMES, WAITING_FOR_CERTIFICATE];
+
 /// What a pass came to.
 #[derive(Debug)]
 pub struct Pass<'a> {
@@ -32,6 +38,8 @@ pub struct Pass<'a> {
     pub trouble: Option<(String, String)>,
     /// The same of metadata that is lost, which comes first.
     pub lost: Option<(String, String)>,
+    /// What else an administrator must fix: a reason and a message.
+    pub blocked: Option<(String, String)>,
     /// Whether the operator may change anything.
     pub is_paused: bool,
     pub now_ms: u64,
@@ -125,7 +133,7 @@ fn degraded(pass: &Pass<'_>, ready_members: usize) -> Condition {
 fn conditions_of(pass: &Pass<'_>, ready_members: usize) -> [Condition; 4] {
     let missing = missing(pass, ready_members);
     let trouble = pass.trouble.as_ref().filter(|(word, _)| KUBELET_STALLING.contains(&word.as_str()));
-    let trouble = pass.lost.as_ref().or(trouble);
+    let trouble = pass.lost.as_ref().or(trouble).or(pass.blocked.as_ref());
     let serves =
         ready_members > pass.desired.members as usize / 2 && pass.control.ready > 0 && pass.access.ready > 0;
     let is_done = missing.is_none() && *pass.step == Step::Done;
@@ -145,7 +153,13 @@ fn conditions_of(pass: &Pass<'_>, ready_members: usize) -> [Condition; 4] {
         None => Condition::new("Stalled", false, "NotStalled", ""),
     };
     // One that is being restarted leaves a majority: that is no loss of service.
-    let ready = if is_done || (serves && trouble.is_none() && *pass.step != Step::Done) {
+    let is_restarting = match pass.step {
+        Step::Done => false,
+        Step::Wait { reason, .. } => !BACKGROUND.contains(reason),
+        Step::Evict { .. } | Step::Delete { .. } => true,
+    };
+    let is_sound = is_done || (trouble.is_none() && (is_restarting || missing.is_none()));
+    let ready = if serves && is_sound && pass.blocked.is_none() {
         Condition::new("Ready", true, if is_done { "Reconciled" } else { reason }, message.clone())
     } else {
         let (reason, message) =

@@ -1,5 +1,6 @@
 //! A ControlPlane against a scripted API server and a fake control plane, pass by pass.
 
+mod certificates;
 mod cold;
 mod recover;
 mod replace;
@@ -442,4 +443,71 @@ async fn only_access_gets_a_token_of_the_api_server_and_only_for_token_reviews()
         assert_eq!(identity("deployments.apps", "undb-access"), json!([reviewer, reviewer.is_some()]));
         assert_eq!(identity("statefulsets.apps", "undb-control"), json!([null, false]));
     }
+}
+
+#[tokio::test]
+async fn a_new_restart_annotation_restarts_the_members_one_at_a_time_and_then_the_others() {
+    let world = world(json!({}));
+    world.pass().await;
+    world.everything_runs();
+    let template = |kind, name| world.server.get(kind, NS, name).expect("there")["spec"]["template"].clone();
+    let (old, access) = (world.hash_of("undb-meta-0"), template("deployments.apps", "undb-access"));
+    world.server.change(CRD, NS, "undb", |object| {
+        object["metadata"]["annotations"] = json!({"undb.io/restartedAt": "now"});
+    });
+    for left in [2, 2, 2, 3, 3] {
+        world.pass().await;
+        assert_eq!(world.server.names("pods", NS).len(), left);
+        world.everything_runs();
+    }
+    assert!((0..3).all(|ordinal| world.hash_of(&format!("undb-meta-{ordinal}")) != old));
+    assert_ne!(template("deployments.apps", "undb-access"), access);
+}
+
+#[tokio::test]
+async fn platform_settings_reach_new_pods_and_objects_but_no_selector_and_restart_no_member() {
+    let mut world = world(json!({}));
+    world.pass().await;
+    world.everything_runs();
+    let mut ctx = Ctx::clone(&world.ctx);
+    ctx.settings.platform = crate::workload::Platform {
+        priority_class: Some("high".into()),
+        common_labels: [("team".to_owned(), "a".to_owned())].into(),
+        assigns_user_ids: true,
+    };
+    world.ctx = Arc::new(ctx);
+    world.pass().await;
+    assert_eq!(world.server.names("pods", NS).len(), 3);
+    for (name, class) in [("undb-meta", json!("high")), ("undb-control", Value::Null)] {
+        let set = world.server.get("statefulsets.apps", NS, name).expect("there");
+        let template = &set["spec"]["template"];
+        assert_eq!(template["spec"]["priorityClassName"], class);
+        assert_eq!(template["metadata"]["labels"]["team"], "a");
+        assert_eq!(set["spec"]["selector"]["matchLabels"]["team"], Value::Null);
+        let context = template["spec"]["securityContext"].as_object().expect("a security context");
+        assert_eq!(Vec::from_iter(context.keys()), ["fsGroupChangePolicy", "runAsNonRoot", "seccompProfile"]);
+    }
+    for (kind, name) in
+        [("statefulsets.apps", "undb-meta"), ("services", "undb-access"), ("secrets", "undb-tls")]
+    {
+        assert_eq!(
+            world.server.get(kind, NS, name).expect("there")["metadata"]["labels"]["team"],
+            "a",
+            "{name}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn only_metadata_members_that_are_not_ready_can_block_a_drain() {
+    let world = world(json!({}));
+    world.pass().await;
+    let policy = |name| {
+        let budget = world.server.get("poddisruptionbudgets.policy", NS, name).expect("there");
+        budget["spec"]["unhealthyPodEvictionPolicy"].clone()
+    };
+    assert_eq!(
+        ["undb-meta", "undb-control", "undb-access"].map(policy),
+        ["IfHealthyBudget", "AlwaysAllow", "AlwaysAllow"]
+    );
 }

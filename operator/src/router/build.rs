@@ -6,8 +6,8 @@ use crate::error::{Error, Result};
 use crate::store_cluster::desired::image;
 use crate::workload::names::{HTTP_SERVICE_PORT, RESP_SERVICE_PORT};
 use crate::workload::{
-    Data, Instance, Replicas, Restart, Role, RolePod, budget, deployment, labels, names, network_policy,
-    restart_hash, selector,
+    ANNOTATION_RESTART, Data, Instance, Platform, Replicas, Restart, Role, RolePod, budget, deployment,
+    labels, names, narrow, network_policy, restart_hash, selector,
 };
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
@@ -19,7 +19,7 @@ use kube::ResourceExt;
 use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
-use undb_crd::{ControlPlane, ProxySpec, Router, ServiceType};
+use undb_crd::{ControlPlane, NetworkPolicySpec, ProxySpec, Router, ServiceType};
 use undb_spec::ResourcesSpec;
 
 /// Resolved.
@@ -37,7 +37,11 @@ pub struct Desired {
     /// With tenants, one that the Service of everybody else leaves out.
     pub routing: Role,
     pub(super) pod_template: Option<Value>,
+    pub(super) platform: Platform,
     routing_resources: Option<Value>,
+    restarted_at: Option<String>,
+    /// The ControlPlane's lists, unless the Router has its own.
+    allowed: NetworkPolicySpec,
 }
 
 /// Those of one kind: for keys, or for graphs.
@@ -59,6 +63,8 @@ struct Settings<'a> {
     tables: Option<&'a [String]>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     client_tls: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    restarted_at: Option<&'a str>,
 }
 
 /// From the spec and its ControlPlane. Where no image is named it is that of the ControlPlane when the
@@ -69,6 +75,9 @@ pub fn resolve(parent: &Router, control_plane: &ControlPlane, default_image: &st
     let image = image(spec.image.clone().or(kept), control_plane, default_image)?;
     let proxy = proxies("spec.proxy.tls.enabled", &spec.proxy, control_plane)?;
     let graph = spec.graph.as_ref().map(|graph| proxies("spec.graph.tls.enabled", graph, control_plane));
+    let mut allowed = control_plane.spec.network_policy.clone();
+    allowed.routing = spec.network_policy.routing.clone().or(allowed.routing);
+    allowed.proxies = spec.network_policy.proxies.clone().or(allowed.proxies);
     Ok(Desired {
         instance: Instance {
             namespace: apply::namespace(parent)?,
@@ -82,7 +91,10 @@ pub fn resolve(parent: &Router, control_plane: &ControlPlane, default_image: &st
         graph: graph.transpose()?,
         routing: if spec.tenants.is_empty() { Role::Routing } else { Role::GroupRouting },
         pod_template: spec.pod_template.as_ref().and_then(|template| serde_json::to_value(template).ok()),
+        platform: Platform::default(),
         routing_resources: json(spec.routing.resources.as_ref()),
+        restarted_at: parent.annotations().get(ANNOTATION_RESTART).cloned(),
+        allowed,
     })
 }
 
@@ -157,6 +169,7 @@ impl Desired {
                 members: self.members,
                 tables: proxies.map(|proxies| &proxies.tables[..]).filter(|tables| !tables.is_empty()),
                 client_tls: proxies.is_some_and(|proxies| proxies.client_tls == ClientTls::Required),
+                restarted_at: self.restarted_at.as_deref(),
             },
         })
     }
@@ -166,6 +179,8 @@ impl Desired {
 pub fn pods(parent: &Router, desired: &Desired, role: Role, config_map: &str) -> Result<Deployment> {
     let control_plane = &desired.instance.control_plane;
     let (token, tls) = (names::token_secret(control_plane), names::tls_secret(control_plane));
+    let mut pod_template = desired.pod_template.clone();
+    desired.platform.add_to(&mut pod_template, Some(role));
     let template = RolePod {
         instance: &desired.instance,
         role,
@@ -175,7 +190,7 @@ pub fn pods(parent: &Router, desired: &Desired, role: Role, config_map: &str) ->
         tls_secret: desired.has_tls.then_some(tls.as_str()),
         resources: desired.resources(role),
         data: Data::Routes,
-        pod_template: desired.pod_template.as_ref(),
+        pod_template: pod_template.as_ref(),
         template_hash: &desired.template_hash(role),
         store: None,
     };
@@ -241,13 +256,14 @@ pub fn budgets(parent: &Router, desired: &Desired) -> Result<Vec<PodDisruptionBu
 }
 
 /// Who may connect.
-pub fn policies(parent: &Router, desired: &Desired) -> Result<Vec<NetworkPolicy>> {
-    let mut all: Vec<_> =
-        desired.roles().into_iter().map(|role| network_policy(&desired.instance, role)).collect();
-    for object in &mut all {
+pub fn policies(parent: &Router, desired: &Desired, operator: &str) -> Result<Vec<NetworkPolicy>> {
+    let policy = |role| {
+        let mut object = network_policy(&desired.instance, role);
+        narrow(&mut object, &desired.instance, role, &desired.allowed, operator)?;
         object.metadata.owner_references = Some(vec![owner_reference(parent)?]);
-    }
-    Ok(all)
+        Ok(object)
+    };
+    desired.roles().into_iter().map(policy).collect()
 }
 
 /// Where the Redis or Bolt clients of a kind of proxy connect, inside the cluster.

@@ -6,13 +6,14 @@ use crate::apply::{self, api, apply_if_changed, keep, owner_reference};
 use crate::conditions::{Condition, Status};
 use crate::config;
 use crate::ctx::{Ctx, Settings};
-use crate::driver::{Acted, Reconcile, Reported, Seen, Subject, Watched};
+use crate::driver::{Acted, Event, Reconcile, Reported, Seen, Subject, Watched};
 use crate::error::Result;
 use crate::finalizer;
 use crate::read::Named;
 use crate::scope::Scope;
 use crate::workload::{
-    KUBELET_STALLING, LABEL_CONTROL_PLANE, Progress, Role, kubelet_trouble, names, progress, selector,
+    KUBELET_STALLING, LABEL_CONTROL_PLANE, Progress, Role, kubelet_trouble, names, progress, refusal,
+    selector, selector_text,
 };
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Service};
@@ -22,7 +23,6 @@ use kube::ResourceExt;
 use kube::api::{DeleteParams, ListParams, Preconditions};
 use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
-use std::collections::BTreeMap;
 use std::time::Duration;
 use undb_crd::{ControlPlane, Router, RouterStatus};
 use undb_spec::ControlPlaneRef;
@@ -85,11 +85,11 @@ impl Reconcile for Routers {
             let here = here.iter().filter(|router| router.namespace() == parent.namespace());
             here.map(|router| ObjectRef::from_obj(router.as_ref())).collect::<Vec<_>>()
         };
-        controller.owns(scope.api::<Deployment>(), ours).watches(
-            scope.named::<ControlPlane>(),
-            watcher::Config::default(),
-            of_control_plane,
-        )
+        controller
+            .owns(scope.api::<Deployment>(), ours.clone())
+            .owns(scope.named::<Service>(), ours.clone())
+            .owns(scope.named::<NetworkPolicy>(), ours)
+            .watches(scope.named::<ControlPlane>(), watcher::Config::default(), of_control_plane)
     }
 
     fn control_plane_ref(router: &Router) -> Option<Option<&ControlPlaneRef>> {
@@ -107,6 +107,7 @@ impl Reconcile for Routers {
     fn resolve(subject: &Subject<Router>, settings: &Settings) -> Result<Desired> {
         let mut desired = build::resolve(&subject.object, subject.control_plane()?, &settings.image)?;
         crate::workload::default_pull_secrets(&mut desired.pod_template, &settings.image_pull_secrets);
+        desired.platform = settings.platform.clone();
         Ok(desired)
     }
 
@@ -114,6 +115,14 @@ impl Reconcile for Routers {
         let deployments = api::<Deployment>(ctx, &subject.namespace);
         let name = |role| names::service_name(&desired.instance.name, role);
         let routing = deployments.get_opt(&name(desired.routing)).await?;
+        if routing.is_none() {
+            // The Pods must not mount Secrets of somebody else.
+            let control_plane = &desired.instance.control_plane;
+            let tls = desired.has_tls.then(|| names::tls_secret(control_plane));
+            for secret in tls.into_iter().chain([names::token_secret(control_plane)]) {
+                crate::certs::read_ours(&ctx.client, &subject.namespace, control_plane, &secret).await?;
+            }
+        }
         if routing.is_none() && desired.has_tenants() && desired.has_tls {
             group::require_certificate(ctx, desired).await?;
         }
@@ -149,7 +158,7 @@ impl Reconcile for Routers {
         for object in build::budgets(router, desired)? {
             keep(ctx, object).await?;
         }
-        for object in build::policies(router, desired)? {
+        for object in build::policies(router, desired, &ctx.settings.namespace)? {
             keep(ctx, object).await?;
         }
         for part in plan.parts() {
@@ -183,7 +192,9 @@ impl Reconcile for Routers {
         status.ready_replicas = plan.parts().map(|part| part.progress.ready).sum();
         status.routing_ready_replicas = routing.ready;
         status.proxy_ready_replicas = proxy.ready;
-        status.selector = Some(text(&selector(&seen.desired.instance, Role::Proxy)));
+        let proxies = plan.proxy.existing.as_ref().and_then(|found| found.status.as_ref()?.replicas);
+        status.proxy_replicas = u32::try_from(proxies.unwrap_or(0)).unwrap_or(0);
+        status.selector = Some(selector_text(&selector(&seen.desired.instance, Role::Proxy)));
         status.set_conditions(
             conditions_of(seen, plan).into_iter().chain(acted.done.clone()),
             seen.subject.object.metadata.generation,
@@ -200,6 +211,10 @@ impl Reconcile for Routers {
         let is_served = acted.done.as_ref().is_none_or(|served| served.status == Status::True);
         plan.is_done() && is_served
     }
+
+    fn events(seen: &Seen<'_, Self>, status: &RouterStatus) -> Vec<Event> {
+        Event::stalled(seen.subject.object.status.as_ref(), status).into_iter().collect()
+    }
 }
 
 fn part(seen: &Seen<'_, Routers>, role: Role, existing: Option<&Deployment>, is_due: bool) -> Result<Part> {
@@ -207,18 +222,22 @@ fn part(seen: &Seen<'_, Routers>, role: Role, existing: Option<&Deployment>, is_
     let owner = owner_reference(router)?;
     let config = config::config_map(&desired.instance, role, &desired.config(role), Some(owner));
     let wanted = build::pods(router, desired, role, &config.name_any())?;
+    existing.map_or(Ok(()), |found| apply::check_ours(found, &wanted))?;
+    let replicas = |deployment: &Deployment| deployment.spec.as_ref()?.replicas;
     let mut found = existing.map(progress).unwrap_or_default();
+    let is_current = !apply::stamped(wanted.clone(), existing).1;
     // What a paused one has is as it should be for now.
-    found.is_done &= router.spec.paused || !apply::stamped(wanted.clone(), existing).1;
+    found.is_done &= router.spec.paused || (is_current && existing.and_then(replicas) == replicas(&wanted));
+    // Only a new template waits for routing. Scaling and the repair of drift do not.
+    let mut unscaled = wanted.clone();
+    unscaled.spec.get_or_insert_default().replicas = existing.and_then(replicas);
+    let is_due = is_due || is_current || !apply::stamped(unscaled, existing).1;
     Ok(Part { role, config, wanted, existing: existing.cloned(), is_due, progress: found })
 }
 
 async fn apply_part(ctx: &Ctx, seen: &Seen<'_, Routers>, part: &Part) -> Result<()> {
-    let maps = api::<ConfigMap>(ctx, &seen.subject.namespace);
     let config = part.config.name_any();
-    if maps.get_opt(&config).await?.is_none() {
-        apply::server_side_apply(ctx, &part.config).await?;
-    }
+    keep(ctx, part.config.clone()).await?;
     if part.is_due || part.existing.is_none() {
         apply_if_changed(ctx, part.wanted.clone(), part.existing.as_ref()).await?;
     }
@@ -244,7 +263,7 @@ async fn remove_graph(ctx: &Ctx, seen: &Seen<'_, Routers>) -> Result<()> {
     }
     remove::<PodDisruptionBudget>(ctx, seen, &name).await?;
     remove::<NetworkPolicy>(ctx, seen, &name).await?;
-    let params = ListParams::default().labels(&text(&selector(instance, Role::Graph)));
+    let params = ListParams::default().labels(&selector_text(&selector(instance, Role::Graph)));
     for map in api::<ConfigMap>(ctx, namespace).list(&params).await?.items {
         remove::<ConfigMap>(ctx, seen, &map.name_any()).await?;
     }
@@ -265,8 +284,9 @@ async fn remove<K: apply::Object>(ctx: &Ctx, seen: &Seen<'_, Routers>, name: &st
 /// Configurations that nobody uses any more.
 async fn forget(ctx: &Ctx, seen: &Seen<'_, Routers>, role: Role, current: &str) -> Result<()> {
     let maps = api::<ConfigMap>(ctx, &seen.subject.namespace);
-    let params = ListParams::default().labels(&text(&selector(&seen.desired.instance, role)));
-    let found = maps.list(&params).await?.items;
+    let params = ListParams::default().labels(&selector_text(&selector(&seen.desired.instance, role)));
+    let mut found = maps.list(&params).await?.items;
+    found.retain(|map| is_owned(map, &seen.subject.object));
     if found.len() < 2 {
         return Ok(());
     }
@@ -277,14 +297,10 @@ async fn forget(ctx: &Ctx, seen: &Seen<'_, Routers>, role: Role, current: &str) 
     Ok(())
 }
 
-fn text(labels: &BTreeMap<String, String>) -> String {
-    labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
-}
-
 /// Of the first Pod that a person must help.
 async fn trouble(ctx: &Ctx, namespace: &str, desired: &Desired) -> Result<Option<(String, String)>> {
     for role in desired.roles() {
-        let params = ListParams::default().labels(&text(&selector(&desired.instance, role)));
+        let params = ListParams::default().labels(&selector_text(&selector(&desired.instance, role)));
         let pods = api::<Pod>(ctx, namespace).list(&params).await?.items;
         let mut all = pods.iter().filter_map(kubelet_trouble);
         if let Some(found) = all.find(|(reason, _)| KUBELET_STALLING.contains(&reason.as_str())) {
@@ -314,7 +330,9 @@ fn conditions_of(seen: &Seen<'_, Routers>, plan: &Plan) -> [Condition; 3] {
         (_, true) => "Reconciled",
         _ => "Progressing",
     };
-    let trouble = seen.observed.trouble.as_ref().filter(|_| !is_done);
+    let refused = plan.parts().find_map(|part| refusal(part.existing.as_ref()?));
+    let refused = refused.map(|error| (error.reason().to_owned(), error.to_string()));
+    let trouble = seen.observed.trouble.as_ref().or(refused.as_ref()).filter(|_| !is_done);
     let goes_on = !is_done && !spec.paused && trouble.is_none();
     let (ready, stalled) = match trouble {
         Some((reason, sentence)) => (
@@ -322,7 +340,7 @@ fn conditions_of(seen: &Seen<'_, Routers>, plan: &Plan) -> [Condition; 3] {
             Condition::new("Stalled", true, reason.clone(), sentence.clone()),
         ),
         None => (
-            Condition::new("Ready", is_done || is_serving, reason, message.clone()),
+            Condition::new("Ready", is_serving, reason, message.clone()),
             Condition::new("Stalled", false, "NotStalled", ""),
         ),
     };

@@ -267,3 +267,32 @@ async fn a_router_of_tenants_does_not_wait_for_a_control_plane_that_is_gone() {
     world.pass().await;
     assert_eq!(world.server.get(CRD, NS, "edge"), None);
 }
+
+#[tokio::test]
+async fn a_router_without_proxies_is_not_ready() {
+    let world = world(Some(json!({})), json!({}));
+    world.pass().await;
+    world.server.change("deployments.apps", NS, "edge-proxy", |object| object["spec"]["replicas"] = json!(0));
+    for name in ["edge-routing", "edge-proxy"] {
+        world.runs(name);
+    }
+    world.pass().await;
+    assert_eq!(world.condition("Ready"), ("False".into(), "Progressing".into()));
+}
+
+#[tokio::test]
+async fn a_new_restart_annotation_changes_the_pods_of_routing_and_then_of_the_proxies() {
+    let world = world(Some(json!({})), json!({}));
+    let template =
+        |name| world.server.get("deployments.apps", NS, name).expect("there")["spec"]["template"].clone();
+    world.pass().await;
+    let old = ["edge-routing", "edge-proxy"].map(template);
+    world.server.change(CRD, NS, "edge", |router| {
+        router["metadata"]["annotations"] = json!({"undb.io/restartedAt": "now"});
+    });
+    world.pass().await;
+    assert!(template("edge-routing") != old[0] && template("edge-proxy") == old[1]);
+    world.runs("edge-routing");
+    world.pass().await;
+    assert_ne!(template("edge-proxy"), old[1]);
+}

@@ -1,6 +1,7 @@
 //! What keeps Pods without data running.
 
 use super::names::{Instance, Role, labels, selector, service_name};
+use crate::error::Error;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, DeploymentStrategy, RollingUpdateDeployment};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
@@ -51,6 +52,17 @@ pub struct Progress {
     pub ready: u32,
     /// True when every Pod is ready and made from the newest template, and no other is left.
     pub is_done: bool,
+}
+
+/// Why the Deployment cannot create its Pods, if it cannot.
+pub fn refusal(found: &Deployment) -> Option<Error> {
+    let conditions = found.status.as_ref()?.conditions.as_ref()?;
+    let failure = conditions.iter().find(|c| c.type_ == "ReplicaFailure" && c.status == "True")?;
+    Some(Error::Refused {
+        kind: "a Pod of Deployment".into(),
+        name: found.metadata.name.clone().unwrap_or_default(),
+        cause: failure.message.clone().unwrap_or_default(),
+    })
 }
 
 /// From a Deployment as it was read.

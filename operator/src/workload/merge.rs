@@ -51,6 +51,8 @@ const SPEC: [&str; 22] = [
 const OWN: [&str; 5] = ["name", "env", "envFrom", "volumeMounts", "imagePullPolicy"];
 const OWN_VOLUMES: [&str; 4] = ["files", "tmp", "data", "pod"];
 const OWN_ENV: [&str; 5] = ["POD_NAME", "POD_NAMESPACE", "POD_IP", "POD_INDEX", "UNDB_UNKNOWN_SETTINGS"];
+/// The fields of the Pod's security context from which an explicit null removes our value.
+pub(super) const USER_IDS: [&str; 3] = ["runAsUser", "runAsGroup", "fsGroup"];
 
 /// Merges what the user wrote over ours.
 pub fn merge(own: PodTemplateSpec, user: Option<&Value>) -> Result<PodTemplateSpec, TemplateError> {
@@ -68,6 +70,14 @@ pub fn merge(own: PodTemplateSpec, user: Option<&Value>) -> Result<PodTemplateSp
         // Ours keep a Pod alive on a lost node; theirs come on top.
         let tolerations = spec.tolerations.take().unwrap_or_default();
         of_ours.merge_from(spec);
+        if let Some(context) = &mut of_ours.security_context {
+            let ids = [&mut context.run_as_user, &mut context.run_as_group, &mut context.fs_group];
+            for (field, id) in USER_IDS.into_iter().zip(ids) {
+                if user["spec"]["securityContext"].get(field).is_some_and(Value::is_null) {
+                    *id = None;
+                }
+            }
+        }
         if !tolerations.is_empty() {
             of_ours.tolerations.get_or_insert_default().extend(tolerations);
         }
@@ -142,16 +152,17 @@ fn names(value: Option<&Value>, path: &str, own: &[&str]) -> Result<(), Template
 }
 
 /// Labels and annotations that selectors and the operator depend on.
+pub(super) fn is_reserved(key: &str) -> bool {
+    match key.split_once('/') {
+        Some(("app.kubernetes.io", name)) => ["name", "instance", "managed-by"].contains(&name),
+        Some(("undb.io" | "topology.kubernetes.io", _)) => true,
+        other => other.is_some_and(|(domain, _)| domain.ends_with(".undb.io")),
+    }
+}
+
 fn own_keys(value: Option<&Value>, path: &str) -> Result<(), TemplateError> {
     let Some(object) = value.and_then(Value::as_object) else { return Ok(()) };
-    let ours = |key: &&String| {
-        let domain = key.split_once('/').map_or("", |(domain, _)| domain);
-        domain == "undb.io"
-            || domain.ends_with(".undb.io")
-            || domain == "app.kubernetes.io"
-            || domain == "topology.kubernetes.io"
-    };
-    match object.keys().find(ours) {
+    match object.keys().find(|key| is_reserved(key)) {
         Some(key) => refuse(path, format!("`{key}` is set by UNDB; use a key in your own domain")),
         None => Ok(()),
     }
@@ -218,6 +229,16 @@ mod tests {
         ] {
             assert_eq!(merge(own(), Some(&user)).expect_err(path).path, path);
         }
+    }
+
+    #[test]
+    fn recommended_labels_are_allowed_unless_selectors_use_them() {
+        let with = |name: &str| {
+            let key = format!("app.kubernetes.io/{name}");
+            merge(own(), Some(&json!({"metadata": {"labels": {key: "x"}}}))).is_ok()
+        };
+        assert!(["part-of", "component", "version"].into_iter().all(with));
+        assert!(!["name", "instance", "managed-by"].into_iter().any(with));
     }
 
     #[test]

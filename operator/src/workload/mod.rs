@@ -15,19 +15,21 @@ mod deployment;
 mod hash;
 mod merge;
 pub mod names;
+mod platform;
 mod pod;
 mod pull_secrets;
 mod quantity;
 mod service;
 
-pub use deployment::{Progress, Replicas, deployment, progress};
+pub use deployment::{Progress, Replicas, deployment, progress, refusal};
 pub use hash::{Restart, restart_hash};
 pub use merge::{TemplateError, merge, parse_resources};
 pub use names::{Instance, Role, labels, selector};
+pub use platform::{Platform, parse_labels};
 pub use pod::{BEGUN, CONTAINER, DATA_DIR, DATA_VOLUME, Data, FILES_DIR, RolePod};
 pub use pull_secrets::default_pull_secrets;
-pub use quantity::{bytes, memory_limit_bytes};
-pub use service::{budget, headless_service, network_policy, service};
+pub use quantity::{amount, bytes, memory_limit_bytes};
+pub use service::{budget, headless_service, narrow, network_policy, service};
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -42,6 +44,8 @@ pub const LABEL_STORE_CLUSTER: &str = "undb.io/store-cluster";
 pub const LABEL_STORE: &str = "undb.io/store";
 /// On Pods: what `restart_hash` was when the Pod was made.
 pub const ANNOTATION_TEMPLATE_HASH: &str = "undb.io/template-hash";
+/// On a ControlPlane or a Router: a new value asks for a rolling restart.
+pub const ANNOTATION_RESTART: &str = "undb.io/restartedAt";
 /// Who looks after an object.
 pub const LABEL_MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 /// Who writes, for server-side apply and in `managed-by`.
@@ -57,6 +61,11 @@ pub const KUBELET_STALLING: [&str; 7] = [
     "CreateContainerConfigError",
     "CreateContainerError",
 ];
+
+/// Formats labels as a selector.
+pub fn selector_text(labels: &std::collections::BTreeMap<String, String>) -> String {
+    labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
+}
 
 /// The kubelet's word for what keeps a container from running, and a sentence.
 pub fn kubelet_trouble(pod: &Pod) -> Option<(String, String)> {

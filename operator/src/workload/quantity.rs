@@ -23,11 +23,16 @@ const UNITS: [(&str, f64); 15] = [
 
 /// The number of bytes; `None` when the text is no quantity. `1Gi`, `1.5G`, `1e9` and plain numbers.
 pub fn bytes(quantity: &Quantity) -> Option<u64> {
+    amount(quantity).map(|value| value as u64)
+}
+
+/// The same with its fraction, as in `250m` of a CPU.
+pub fn amount(quantity: &Quantity) -> Option<f64> {
     let text = quantity.0.trim();
     let found = UNITS.iter().find_map(|(suffix, unit)| Some((text.strip_suffix(suffix)?, *unit)));
     let (number, unit) = found.unwrap_or((text, 1.0));
     let value = number.parse::<f64>().ok()? * unit;
-    (value.is_finite() && (0.0..1.8e19).contains(&value)).then_some(value as u64)
+    (value.is_finite() && (0.0..1.8e19).contains(&value)).then_some(value)
 }
 
 /// The memory that a container may use, in bytes, if it is bounded: its limit, else its request.

@@ -9,7 +9,9 @@ use k8s_openapi::api::networking::v1::{
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use serde_json::json;
 use std::collections::BTreeMap;
+use undb_crd::NetworkPeer;
 
 fn metadata(instance: &Instance, role: Role, name: &str) -> ObjectMeta {
     ObjectMeta {
@@ -55,6 +57,7 @@ pub fn headless_service(instance: &Instance, role: Role) -> Service {
 /// At most one of these Pods may be away on purpose.
 pub fn budget(instance: &Instance, role: Role) -> PodDisruptionBudget {
     let name = super::names::service_name(&instance.name, role);
+    let keeps_data = matches!(role, Role::Meta | Role::Store);
     PodDisruptionBudget {
         metadata: metadata(instance, role, &name),
         spec: Some(PodDisruptionBudgetSpec {
@@ -63,7 +66,10 @@ pub fn budget(instance: &Instance, role: Role) -> PodDisruptionBudget {
                 match_labels: Some(selector(instance, role)),
                 ..LabelSelector::default()
             }),
-            unhealthy_pod_eviction_policy: Some("IfHealthyBudget".into()),
+            // A Pod that keeps no data and is not ready must not block a drain.
+            unhealthy_pod_eviction_policy: Some(
+                if keeps_data { "IfHealthyBudget" } else { "AlwaysAllow" }.into(),
+            ),
             ..PodDisruptionBudgetSpec::default()
         }),
         status: None,
@@ -101,6 +107,41 @@ pub fn network_policy(instance: &Instance, role: Role) -> NetworkPolicy {
             egress: None,
         }),
     }
+}
+
+/// Restricts a policy from [`network_policy`] to the peers that the user allows. The Pods of the same database, backup
+/// Jobs, and the operator in the namespace `operator` stay allowed.
+pub fn narrow(
+    policy: &mut NetworkPolicy,
+    instance: &Instance,
+    role: Role,
+    allowed: &undb_crd::NetworkPolicySpec,
+    operator: &str,
+) -> crate::error::Result<()> {
+    let clients = match role {
+        Role::Meta | Role::Control => None,
+        Role::Access => allowed.access.as_ref(),
+        Role::Routing | Role::GroupRouting => allowed.routing.as_ref(),
+        Role::Proxy | Role::Graph => allowed.proxies.as_ref(),
+        Role::Store => allowed.stores.as_ref(),
+    };
+    let pods = |key: &str, value: &str| json!({"matchLabels": {key: value}});
+    let own = [
+        json!({"podSelector": pods(LABEL_CONTROL_PLANE, &instance.control_plane)}),
+        json!({"podSelector": pods(LABEL_COMPONENT, "backup")}),
+        json!({
+            "namespaceSelector": pods("kubernetes.io/metadata.name", operator),
+            "podSelector": pods("app.kubernetes.io/name", "undb-operator"),
+        }),
+    ];
+    let rules = policy.spec.iter_mut().flat_map(|spec| spec.ingress.iter_mut().flatten());
+    for (rule, peers) in rules.zip([clients, allowed.metrics.as_ref()]) {
+        let Some(peers) = peers else { continue };
+        // With our own peers the list is never empty, which would allow everybody.
+        let all = own.iter().cloned().chain(peers.iter().map(|peer: &NetworkPeer| json!(peer))).collect();
+        rule.from = Some(serde_json::from_value(all).map_err(kube::Error::SerdeError)?);
+    }
+    Ok(())
 }
 
 fn roles_of(instance: &Instance) -> NetworkPolicyPeer {

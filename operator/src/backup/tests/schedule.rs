@@ -158,3 +158,21 @@ async fn the_keys_of_a_schedule_reach_the_jobs_of_its_backups_and_of_their_resto
     world.pass::<Restores>("r").await;
     assert!(has_keys("r-check"));
 }
+
+#[tokio::test]
+async fn steps_are_read_as_a_cron_job_reads_them() {
+    let world = World::new();
+    world.put::<Schedules>(
+        "s",
+        json!({"schedule": "5/15 * * * *", "keep": {"last": 2}, "backup": on_volume()}),
+    );
+    world.after(HOUR / 6).await;
+    assert_eq!(world.get::<Schedules>("s")["status"]["nextScheduleTime"], "2026-01-01T00:20:00Z");
+}
+
+#[tokio::test]
+async fn a_backup_of_somebody_else_with_the_next_name_stalls_the_schedule() {
+    let world = hourly();
+    world.put::<Backups>(FIRST, on_volume());
+    assert_eq!(condition(&world.pass::<Schedules>("s").await, "Stalled"), "True NameInUse");
+}

@@ -16,12 +16,14 @@ impl World {
         let members =
             (0..3).map(|n| MetaMember { id: u64::from(n) + 1, address: address(n), is_lost: false });
         world.control.with(|state| state.members = members.collect());
+        let set = world.server.get("statefulsets.apps", NS, "undb-meta").expect("there");
+        let labels = &set["spec"]["volumeClaimTemplates"][0]["metadata"]["labels"];
         for ordinal in 0..3 {
             let name = format!("data-undb-meta-{ordinal}");
             world.server.put(
                 "persistentvolumeclaims",
                 json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
-                    "metadata": {"name": name, "namespace": NS}, "spec": {"volumeName": name}}),
+                    "metadata": {"name": name, "namespace": NS, "labels": labels}, "spec": {"volumeName": name}}),
             );
         }
         world.pass().await;
