@@ -81,6 +81,7 @@ impl Reconcile for StoreClusters {
     fn resolve(subject: &Subject<StoreCluster>, settings: &Settings) -> Result<Desired> {
         let mut desired = desired::resolve(&subject.object, subject.control_plane()?, &settings.image)?;
         crate::workload::default_pull_secrets(&mut desired.pod_template, &settings.image_pull_secrets);
+        settings.platform.add_to(&mut desired.pod_template, Some(Role::Store));
         Ok(desired)
     }
 
@@ -226,6 +227,8 @@ async fn shared(ctx: &Ctx, seen: &Seen<'_, StoreClusters>, pods: &Pods<'_>) -> R
     let existing = api::<Service>(ctx, namespace).get_opt(&service.name_any()).await?;
     apply_if_changed(ctx, service, existing.as_ref()).await?;
     let mut policy = network_policy(&desired.instance, Role::Store);
+    let allowed = &seen.subject.control_plane()?.spec.network_policy;
+    crate::workload::narrow(&mut policy, &desired.instance, Role::Store, allowed, &ctx.settings.namespace)?;
     policy.metadata.owner_references = Some(vec![owner]);
     let existing = api::<NetworkPolicy>(ctx, namespace).get_opt(&policy.name_any()).await?;
     apply_if_changed(ctx, policy, existing.as_ref()).await?;
