@@ -61,7 +61,6 @@ const OUR_LABELS_MESSAGE: &str =
 const KEPT_REF: &str = "!has(oldSelf.controlPlaneRef) || (has(self.controlPlaneRef) && self.controlPlaneRef.name == oldSelf.controlPlaneRef.name)";
 const KEPT_CLASS: &str =
     "has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class == oldSelf.class)";
-const NOT_GROWN: &str = "quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) <= 0";
 const NOT_SHRUNK: &str = "quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) >= 0";
 const KEPT_TIER: &str = "quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) >= 0 && has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class == oldSelf.class)";
 const KEPT_TIER_MESSAGE: &str = "the log, values and device volumes cannot be added, removed, shrunk or given another StorageClass; create another StoreCluster";

@@ -178,7 +178,7 @@ fn default_threshold() -> ByteSize {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct StorageSpec {
-    /// Kubernetes only. Size of each store's main volume. Immutable.
+    /// Kubernetes only. Size of each store's main volume. It can grow but not shrink.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<ByteSize>,
     /// Kubernetes only. StorageClass. Default: the cluster's default.
@@ -212,7 +212,7 @@ impl StorageSpec {
 /// One more volume of each store.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TierSpec {
-    /// Volume size, at least 256Mi. Immutable.
+    /// Volume size, at least 256Mi. It can grow but not shrink.
     pub size: ByteSize,
     /// StorageClass. Default: the cluster's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -10,9 +10,6 @@ use serde_json::Value;
 use undb_crd::{ControlPlane, StoreCluster};
 use undb_spec::{CacheTierSpec, EncryptionSpec, EngineSpec, StorageSpec};
 
-/// On a StoreCluster: every change of its value restarts the stores.
-const RESTARTED_AT: &str = "undb.io/restartedAt";
-
 /// Resolved.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Desired {
@@ -83,7 +80,7 @@ pub fn resolve(parent: &StoreCluster, control_plane: &ControlPlane, default_imag
         control_plane: &control_plane_name,
         cache: storage.cache.as_ref(),
         encryption: spec.encryption.as_ref(),
-        restarted_at: parent.annotations().get(RESTARTED_AT),
+        restarted_at: parent.annotations().get(crate::workload::ANNOTATION_RESTART),
     };
     let has_tls = control_plane.spec.tls.enabled;
     let template_hash = restart_hash(&Restart {
