@@ -172,6 +172,13 @@ fn pipes_reruns_and_hostile_text_through_the_command() {
     assert_eq!(dev.good(&["kv", "get", "p"]), "\u{9b}");
     assert!(dev.good(&["kv", "scan", "--json"]).contains(r#""value":"\u009b""#));
 
+    let redis_get = |key: &str| harness::undb(&["resp", "--proxy", &dev.resp, "GET", key]).text();
+    let tagged = ["import", "--key", "k", "--value", "v", "-"];
+    assert_eq!(dev.run_fed(&tagged, b"k,v\n{user:1}:name,Ada\n").code, 0);
+    assert_eq!([redis_get("{user:1}:name"), dev.good(&["kv", "get", "{user:1}:name"])], ["Ada\n", "Ada"]);
+    assert_eq!(dev.run_fed(&[&tagged[..], &["--literal-keys"]].concat(), b"k,v\n{id},Bob\n").code, 0);
+    assert_eq!([redis_get("{id}"), dev.good(&["kv", "get", "{id}"])], ["", "Bob"]);
+
     // A correction in the middle of a file does not change its length or its ends.
     let file = dir.path().join("rows.csv").display().to_string();
     let rejected = format!("{file}.rejected.jsonl");

@@ -51,6 +51,7 @@ pub use config::Config;
 use cursors::Cursors;
 use error::Failure;
 use futures::future::BoxFuture;
+pub use layout::placed as stored_key;
 pub use tables::ALL as ALL_TABLES;
 pub use undb_front::StartError;
 

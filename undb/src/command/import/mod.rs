@@ -97,6 +97,9 @@ pub struct Args {
     /// Input format [default: from the file extension, or else from the content]
     #[arg(long, value_enum)]
     format: Option<Format>,
+    /// Store keys as they are, although Redis and HTTP clients then cannot read a key with a {hash tag}
+    #[arg(long, requires = "key")]
+    literal_keys: bool,
     /// Time to live of the records, such as 30s, 10m, 2h or 7d
     #[arg(long, value_parser = duration, value_name = "TIME", requires = "key")]
     ttl: Option<Duration>,
@@ -170,14 +173,18 @@ pub async fn run(args: Args) -> Outcome {
     // Connect first: a wrong table is found out before a large file is looked at.
     let client = args.on.connect.client().await?;
     let table = client.table(&args.on.table).await?;
-    let print =
-        Print { cluster: client.cluster_id(), table: args.on.table.clone(), mapping: rows.describe() };
+    // Redis has no sort keys, and the output of a scan has its keys as they are stored.
+    let uses_hash_tags =
+        table.hash_tags() && args.key.is_some() && args.sort_key.is_none() && !args.literal_keys;
+    let mapping = format!("{} hash_tags={uses_hash_tags}", rows.describe());
+    let print = Print { cluster: client.cluster_id(), table: args.on.table.clone(), mapping };
     let plan = Plan {
         files: args.file.clone(),
         format: args.format,
         options: args.format_flags.options(),
         rows,
         partitioning: table.partitioning(),
+        uses_hash_tags,
     };
     let checkpoint = match (&checkpoint_path, args.restart) {
         (Some(path), false) => Checkpoint::load(path, &print)?,
@@ -271,6 +278,12 @@ fn report(
 ) -> Outcome {
     let (state, findings) = (ledger.state(), findings.cloned().unwrap_or_default());
     findings.warnings.iter().for_each(|warning| output::note(format_args!("warning: {warning}")));
+    if let Some(tagged) = findings.tagged.sentence("key", "had a Redis hash tag") {
+        output::note(format_args!(
+            "{tagged}; such keys are stored under their tag for Redis and HTTP clients. To read them by their \
+             name with the SDK, import with --literal-keys"
+        ));
+    }
     let imported = state.rows - state.rejected;
     let (_, bytes) = progress.since_start();
     let mut sentences = vec![summary(imported, imported - imported_before, bytes, progress.elapsed())];

@@ -27,6 +27,8 @@ pub struct Plan {
     pub options: Options,
     pub rows: Rows,
     pub partitioning: Partitioning,
+    /// Keys with a Redis hash tag are stored where proxies look for them.
+    pub uses_hash_tags: bool,
 }
 
 /// Consecutive rows of one file.
@@ -46,6 +48,7 @@ pub struct Batch {
 #[derive(Clone, Debug, Default)]
 pub struct Findings {
     pub replaced: Tally,
+    pub tagged: Tally,
     pub warnings: Vec<String>,
 }
 
@@ -168,6 +171,15 @@ impl Source {
         self.position.include(line, raw);
         self.position.offset = self.earlier_bytes + self.reader.text().offset();
         let place = || format!("{}:{line}", self.reader.text().name());
+        let row = row.map(|mut row| {
+            if self.plan.uses_hash_tags {
+                row.key = undb_proxy::stored_key(row.key);
+                if !row.key.sort.is_empty() {
+                    self.findings.tagged.add(place);
+                }
+            }
+            row
+        });
         let row = row.and_then(|row| check_sizes(&row, self.plan.partitioning).map(|()| row));
         if let Ok(row) = &row
             && self.seen.insert(xxh3_64_with_seed(&row.key.sort, xxh3_64(&row.key.hash)))

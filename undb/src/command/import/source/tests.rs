@@ -23,7 +23,14 @@ fn plan(dir: &Path, files: &[(&str, &[u8])], flags: &str) -> Plan {
     }
     let args = Command::try_parse_from(words).expect("valid flags").args;
     let (rows, options) = (rows_of(&args).expect("valid flags"), args.format_flags.options());
-    Plan { files: args.file, format: args.format, options, rows, partitioning: Partitioning::Range }
+    Plan {
+        files: args.file,
+        format: args.format,
+        options,
+        rows,
+        partitioning: Partitioning::Range,
+        uses_hash_tags: false,
+    }
 }
 
 /// The remaining rows, followed by the warnings.
