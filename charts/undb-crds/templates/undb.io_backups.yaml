@@ -87,8 +87,8 @@ spec:
               freshForSeconds:
                 description: "How long after its start the backup counts toward the ThreeTwoOne condition of its Tables. Default: two days."
                 format: int64
-                maximum: 315576000.0
-                minimum: 1.0
+                maximum: 315576000
+                minimum: 1
                 type: integer
               full:
                 description: "Takes a full backup, which shares no files with earlier ones. Default: incremental."
@@ -226,7 +226,7 @@ spec:
                   Number of Pods that the Job started. Each resumes where the previous one
                   stopped.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               backupId:
                 description: The backup's id, as shown by `undb backup list`.
@@ -234,7 +234,7 @@ spec:
               bytes:
                 description: Total size of keys and values.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               completedAt:
                 description: End time.
@@ -288,7 +288,7 @@ spec:
               lackingCount:
                 description: Number of tables that could not be read and are missing from the backup.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               message:
                 description: Current progress or, after a failure, what to do.
@@ -315,7 +315,7 @@ spec:
               records:
                 description: Number of records.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               size:
                 description: "`bytes` in human-readable form."
@@ -330,12 +330,12 @@ spec:
               tableIdMax:
                 description: Tables with a higher id were created after the backup started.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               tables:
                 description: Number of tables.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               written:
                 description: "`writtenBytes` in human-readable form."
@@ -343,7 +343,7 @@ spec:
               writtenBytes:
                 description: Bytes added to the backup location.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
             type: object
         required:
@@ -356,7 +356,6 @@ spec:
           rule: >-
             self.metadata.name.size() <= 63 &&
             self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')
-    selectableFields: []
     served: true
     storage: true
     subresources:

@@ -81,8 +81,8 @@ spec:
                   freshForSeconds:
                     description: "How long after its start the backup counts toward the ThreeTwoOne condition of its Tables. Default: two days."
                     format: int64
-                    maximum: 315576000.0
-                    minimum: 1.0
+                    maximum: 315576000
+                    minimum: 1
                     type: integer
                   full:
                     description: "Takes a full backup, which shares no files with earlier ones. Default: incremental."
@@ -215,29 +215,29 @@ spec:
                     default: 0
                     description: Like `hourly`, for days in UTC.
                     format: int64
-                    maximum: 250.0
-                    minimum: 0.0
+                    maximum: 250
+                    minimum: 0
                     type: integer
                   hourly:
                     default: 0
                     description: Keeps the last backup of each of the N latest hours that have one.
                     format: int64
-                    maximum: 250.0
-                    minimum: 0.0
+                    maximum: 250
+                    minimum: 0
                     type: integer
                   last:
                     default: 0
                     description: Keeps the N newest backups.
                     format: int64
-                    maximum: 250.0
-                    minimum: 0.0
+                    maximum: 250
+                    minimum: 0
                     type: integer
                   weekly:
                     default: 0
                     description: Like `hourly`, for weeks that start on Monday.
                     format: int64
-                    maximum: 250.0
-                    minimum: 0.0
+                    maximum: 250
+                    minimum: 0
                     type: integer
                 type: object
                 x-kubernetes-validations:
@@ -313,7 +313,7 @@ spec:
               kept:
                 description: Number of restorable Backups.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               lastScheduleTime:
                 description: The scheduled time of the latest Backup.
@@ -345,7 +345,6 @@ spec:
           rule: >-
             self.metadata.name.size() <= 40 &&
             self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')
-    selectableFields: []
     served: true
     storage: true
     subresources:

@@ -73,8 +73,8 @@ spec:
                     default: 2
                     description: Number of Pods.
                     format: int64
-                    maximum: 100.0
-                    minimum: 1.0
+                    maximum: 100
+                    minimum: 1
                     type: integer
                   resources:
                     description: CPU and memory of each Pod.
@@ -115,8 +115,8 @@ spec:
                     default: 2
                     description: Number of Pods.
                     format: int64
-                    maximum: 9.0
-                    minimum: 1.0
+                    maximum: 9
+                    minimum: 1
                     type: integer
                   resources:
                     description: CPU and memory of each Pod.
@@ -197,8 +197,8 @@ spec:
                     default: 3
                     description: "Number of members: 1, 3 or 5. Immutable."
                     format: int64
-                    maximum: 5.0
-                    minimum: 1.0
+                    maximum: 5
+                    minimum: 1
                     type: integer
                     x-kubernetes-validations:
                     - message: >-
@@ -248,7 +248,9 @@ spec:
                         type: string
                       size:
                         default: 1Gi
-                        description: Volume size. Immutable.
+                        description: >-
+                          Volume size. It can grow while the members run, if the StorageClass allows
+                          expansion.
                         maxLength: 32
                         pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                         x-kubernetes-int-or-string: true
@@ -257,12 +259,6 @@ spec:
                     - fieldPath: .size
                       message: the volume is too small for metadata; use 64Mi or more
                       rule: quantity(string(self.size)).compareTo(quantity('64Mi')) >= 0
-                    - fieldPath: .size
-                      message: volume growth is not supported yet; keep the original size
-                      rule: quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) <= 0
-                    - fieldPath: .size
-                      message: a volume cannot shrink; keep the original size
-                      rule: quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) >= 0
                     - fieldPath: .class
                       message: the StorageClass cannot be changed, because members keep their volumes
                       rule: >-
@@ -275,6 +271,427 @@ spec:
                     metadata encryption cannot be enabled or disabled after creation; create
                     another ControlPlane and restore a backup there
                   rule: has(self.encryption) == has(oldSelf.encryption)
+              networkPolicy:
+                description: |-
+                  Restricts who may connect. Each field lists NetworkPolicy peers. The database's own Pods, its backup Jobs and
+                  the operator are always allowed.
+                properties:
+                  access:
+                    description: "Who may connect to the access service, as SDK clients and the `undb` tool do. Default: everybody."
+                    items:
+                      description: "A source of connections: Pods, or a range of addresses."
+                      properties:
+                        ipBlock:
+                          description: Addresses, instead of Pods.
+                          properties:
+                            cidr:
+                              description: The range, for example 10.0.0.0/8.
+                              type: string
+                            except:
+                              description: Ranges within it that are excluded.
+                              items:
+                                type: string
+                              type: array
+                          required:
+                          - cidr
+                          type: object
+                        namespaceSelector:
+                          description: "Namespaces. Default: this namespace."
+                          properties:
+                            matchExpressions:
+                              description: Further requirements.
+                              items:
+                                description: A requirement on one label.
+                                properties:
+                                  key:
+                                    description: The label.
+                                    type: string
+                                  operator:
+                                    description: In, NotIn, Exists or DoesNotExist.
+                                    pattern: ^(In|NotIn|Exists|DoesNotExist)$
+                                    type: string
+                                  values:
+                                    description: The values for In and NotIn.
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: Required labels.
+                              type: object
+                          type: object
+                        podSelector:
+                          description: "Pods in those namespaces. Default: all."
+                          properties:
+                            matchExpressions:
+                              description: Further requirements.
+                              items:
+                                description: A requirement on one label.
+                                properties:
+                                  key:
+                                    description: The label.
+                                    type: string
+                                  operator:
+                                    description: In, NotIn, Exists or DoesNotExist.
+                                    pattern: ^(In|NotIn|Exists|DoesNotExist)$
+                                    type: string
+                                  values:
+                                    description: The values for In and NotIn.
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: Required labels.
+                              type: object
+                          type: object
+                      type: object
+                    type: array
+                  metrics:
+                    description: "Who may connect to port 9090 of every Pod, which serves metrics and health. Default: everybody."
+                    items:
+                      description: "A source of connections: Pods, or a range of addresses."
+                      properties:
+                        ipBlock:
+                          description: Addresses, instead of Pods.
+                          properties:
+                            cidr:
+                              description: The range, for example 10.0.0.0/8.
+                              type: string
+                            except:
+                              description: Ranges within it that are excluded.
+                              items:
+                                type: string
+                              type: array
+                          required:
+                          - cidr
+                          type: object
+                        namespaceSelector:
+                          description: "Namespaces. Default: this namespace."
+                          properties:
+                            matchExpressions:
+                              description: Further requirements.
+                              items:
+                                description: A requirement on one label.
+                                properties:
+                                  key:
+                                    description: The label.
+                                    type: string
+                                  operator:
+                                    description: In, NotIn, Exists or DoesNotExist.
+                                    pattern: ^(In|NotIn|Exists|DoesNotExist)$
+                                    type: string
+                                  values:
+                                    description: The values for In and NotIn.
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: Required labels.
+                              type: object
+                          type: object
+                        podSelector:
+                          description: "Pods in those namespaces. Default: all."
+                          properties:
+                            matchExpressions:
+                              description: Further requirements.
+                              items:
+                                description: A requirement on one label.
+                                properties:
+                                  key:
+                                    description: The label.
+                                    type: string
+                                  operator:
+                                    description: In, NotIn, Exists or DoesNotExist.
+                                    pattern: ^(In|NotIn|Exists|DoesNotExist)$
+                                    type: string
+                                  values:
+                                    description: The values for In and NotIn.
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: Required labels.
+                              type: object
+                          type: object
+                      type: object
+                    type: array
+                  proxies:
+                    description: "Who may connect to the Redis, HTTP and graph proxies. Default: everybody."
+                    items:
+                      description: "A source of connections: Pods, or a range of addresses."
+                      properties:
+                        ipBlock:
+                          description: Addresses, instead of Pods.
+                          properties:
+                            cidr:
+                              description: The range, for example 10.0.0.0/8.
+                              type: string
+                            except:
+                              description: Ranges within it that are excluded.
+                              items:
+                                type: string
+                              type: array
+                          required:
+                          - cidr
+                          type: object
+                        namespaceSelector:
+                          description: "Namespaces. Default: this namespace."
+                          properties:
+                            matchExpressions:
+                              description: Further requirements.
+                              items:
+                                description: A requirement on one label.
+                                properties:
+                                  key:
+                                    description: The label.
+                                    type: string
+                                  operator:
+                                    description: In, NotIn, Exists or DoesNotExist.
+                                    pattern: ^(In|NotIn|Exists|DoesNotExist)$
+                                    type: string
+                                  values:
+                                    description: The values for In and NotIn.
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: Required labels.
+                              type: object
+                          type: object
+                        podSelector:
+                          description: "Pods in those namespaces. Default: all."
+                          properties:
+                            matchExpressions:
+                              description: Further requirements.
+                              items:
+                                description: A requirement on one label.
+                                properties:
+                                  key:
+                                    description: The label.
+                                    type: string
+                                  operator:
+                                    description: In, NotIn, Exists or DoesNotExist.
+                                    pattern: ^(In|NotIn|Exists|DoesNotExist)$
+                                    type: string
+                                  values:
+                                    description: The values for In and NotIn.
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: Required labels.
+                              type: object
+                          type: object
+                      type: object
+                    type: array
+                  routing:
+                    description: "Who may connect to the routing processes, as SDK clients do. Default: everybody."
+                    items:
+                      description: "A source of connections: Pods, or a range of addresses."
+                      properties:
+                        ipBlock:
+                          description: Addresses, instead of Pods.
+                          properties:
+                            cidr:
+                              description: The range, for example 10.0.0.0/8.
+                              type: string
+                            except:
+                              description: Ranges within it that are excluded.
+                              items:
+                                type: string
+                              type: array
+                          required:
+                          - cidr
+                          type: object
+                        namespaceSelector:
+                          description: "Namespaces. Default: this namespace."
+                          properties:
+                            matchExpressions:
+                              description: Further requirements.
+                              items:
+                                description: A requirement on one label.
+                                properties:
+                                  key:
+                                    description: The label.
+                                    type: string
+                                  operator:
+                                    description: In, NotIn, Exists or DoesNotExist.
+                                    pattern: ^(In|NotIn|Exists|DoesNotExist)$
+                                    type: string
+                                  values:
+                                    description: The values for In and NotIn.
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: Required labels.
+                              type: object
+                          type: object
+                        podSelector:
+                          description: "Pods in those namespaces. Default: all."
+                          properties:
+                            matchExpressions:
+                              description: Further requirements.
+                              items:
+                                description: A requirement on one label.
+                                properties:
+                                  key:
+                                    description: The label.
+                                    type: string
+                                  operator:
+                                    description: In, NotIn, Exists or DoesNotExist.
+                                    pattern: ^(In|NotIn|Exists|DoesNotExist)$
+                                    type: string
+                                  values:
+                                    description: The values for In and NotIn.
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: Required labels.
+                              type: object
+                          type: object
+                      type: object
+                    type: array
+                  stores:
+                    description: "Who may connect to the stores, as SDK clients do. Default: everybody."
+                    items:
+                      description: "A source of connections: Pods, or a range of addresses."
+                      properties:
+                        ipBlock:
+                          description: Addresses, instead of Pods.
+                          properties:
+                            cidr:
+                              description: The range, for example 10.0.0.0/8.
+                              type: string
+                            except:
+                              description: Ranges within it that are excluded.
+                              items:
+                                type: string
+                              type: array
+                          required:
+                          - cidr
+                          type: object
+                        namespaceSelector:
+                          description: "Namespaces. Default: this namespace."
+                          properties:
+                            matchExpressions:
+                              description: Further requirements.
+                              items:
+                                description: A requirement on one label.
+                                properties:
+                                  key:
+                                    description: The label.
+                                    type: string
+                                  operator:
+                                    description: In, NotIn, Exists or DoesNotExist.
+                                    pattern: ^(In|NotIn|Exists|DoesNotExist)$
+                                    type: string
+                                  values:
+                                    description: The values for In and NotIn.
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: Required labels.
+                              type: object
+                          type: object
+                        podSelector:
+                          description: "Pods in those namespaces. Default: all."
+                          properties:
+                            matchExpressions:
+                              description: Further requirements.
+                              items:
+                                description: A requirement on one label.
+                                properties:
+                                  key:
+                                    description: The label.
+                                    type: string
+                                  operator:
+                                    description: In, NotIn, Exists or DoesNotExist.
+                                    pattern: ^(In|NotIn|Exists|DoesNotExist)$
+                                    type: string
+                                  values:
+                                    description: The values for In and NotIn.
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: Required labels.
+                              type: object
+                          type: object
+                      type: object
+                    type: array
+                type: object
               paused:
                 description: "Stops the operator from making changes. Default: false."
                 type: boolean
@@ -329,14 +746,65 @@ spec:
                 properties:
                   enabled:
                     default: true
-                    description: Enables TLS, with certificates that the operator issues and renews. Immutable.
+                    description: >-
+                      Enables TLS. By default the operator issues and renews the certificates.
+                      Immutable.
                     type: boolean
                     x-kubernetes-validations:
                     - message: >-
                         TLS cannot be enabled or disabled after creation, because old and new processes
                         could not communicate; create another ControlPlane
                       rule: self == oldSelf
+                  extraDnsNames:
+                    description: Additional DNS names for the certificate, such as that of a load balancer.
+                    items:
+                      maxLength: 253
+                      pattern: ^(\*\.)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                      type: string
+                    maxItems: 64
+                    type: array
+                  extraIpAddresses:
+                    description: Additional IP addresses for the certificate.
+                    items:
+                      maxLength: 45
+                      minLength: 2
+                      type: string
+                    maxItems: 64
+                    type: array
+                  issuerRef:
+                    description: >-
+                      A cert-manager issuer that signs the certificate. The operator creates the
+                      Certificate.
+                    properties:
+                      group:
+                        description: "The API group of an external issuer. Default: cert-manager.io."
+                        type: string
+                      kind:
+                        description: "Issuer, ClusterIssuer, or the kind of an external issuer. Default: Issuer."
+                        type: string
+                      name:
+                        description: The issuer's name.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - name
+                    type: object
+                  secretName:
+                    description: A Secret with your own certificate, in `tls.crt`, `tls.key` and `ca.crt`.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
                 type: object
+                x-kubernetes-validations:
+                - message: >-
+                    secretName provides a finished certificate; remove issuerRef, extraDnsNames and
+                    extraIpAddresses, and put the names into that certificate
+                  rule: "!has(self.secretName) || !(has(self.issuerRef) || has(self.extraDnsNames) || has(self.extraIpAddresses))"
+                - message: certificates are used only if enabled is true; remove the other fields of tls
+                  rule: >-
+                    self.enabled || !(has(self.secretName) || has(self.issuerRef) ||
+                    has(self.extraDnsNames) || has(self.extraIpAddresses))
               tokenReview:
                 description: "Lets Pods log in with ServiceAccount tokens for the audience `NAME-access.NAMESPACE.svc`. Default: disabled."
                 properties:
@@ -359,14 +827,14 @@ spec:
                   disconnectedSeconds:
                     description: "How long a store may be unresponsive before it gets no new replicas. Default: 20."
                     format: int64
-                    maximum: 3600.0
-                    minimum: 2.0
+                    maximum: 3600
+                    minimum: 2
                     type: integer
                   downSeconds:
                     description: "How long a store may be unresponsive before its replicas are rebuilt elsewhere. Default: 1800."
                     format: int64
-                    maximum: 604800.0
-                    minimum: 10.0
+                    maximum: 604800
+                    minimum: 10
                     type: integer
                   sharesWork:
                     description: |-
@@ -385,7 +853,7 @@ spec:
               accessReadyReplicas:
                 description: Ready access processes.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               clientSecret:
                 description: The Secret with `endpoint`, `token` and `ca.crt` for clients.
@@ -398,7 +866,7 @@ spec:
                   Lag of the SQL copy, in steps of ten seconds. Unset if there is no copy or the
                   lag is unknown.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               conditions:
                 description: >-
@@ -442,7 +910,7 @@ spec:
               controlReadyReplicas:
                 description: Ready control processes.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               endpoint:
                 description: HOST:PORT for clients inside Kubernetes.
@@ -464,7 +932,7 @@ spec:
                     memberId:
                       description: Its id in the Raft group.
                       format: int64
-                      minimum: 0.0
+                      minimum: 0
                       type: integer
                     name:
                       description: The member's Pod.
@@ -475,6 +943,11 @@ spec:
                   type: object
                 maxItems: 9
                 type: array
+              metadataVolumeSize:
+                description: The size that the smallest claim of a metadata member requests.
+                maxLength: 32
+                pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
+                x-kubernetes-int-or-string: true
               mode:
                 description: "Mode of cluster control: lively (normal), steady (no rebalancing) or frozen (repair only). Unset if unknown."
                 type: string
@@ -485,7 +958,7 @@ spec:
               readyMembers:
                 description: Metadata members that are caught up.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               recovery:
                 description: The recovery report for the last loss of all metadata volumes.
@@ -498,7 +971,7 @@ spec:
                   holes:
                     description: Number of key ranges that no store has.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   id:
                     description: |-
@@ -531,7 +1004,9 @@ spec:
           rule: >-
             self.metadata.name.size() <= 40 &&
             self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
-    selectableFields: []
+        - fieldPath: .spec.metadata.storage.size
+          message: a volume cannot shrink; keep at least the size in status.metadataVolumeSize
+          rule: "!has(self.spec.metadata) || !has(oldSelf.spec.metadata) || quantity(string(self.spec.metadata.storage.size)).compareTo(quantity(string(oldSelf.spec.metadata.storage.size))) >= 0 || (has(oldSelf.status) && has(oldSelf.status.metadataVolumeSize) && quantity(string(self.spec.metadata.storage.size)).compareTo(quantity(string(oldSelf.status.metadataVolumeSize))) >= 0)"
     served: true
     storage: true
     subresources:

@@ -197,7 +197,7 @@ spec:
               replicationFactor:
                 description: "Replication factor of a newly created table. Default: as in the backup."
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
                 x-kubernetes-validations:
                 - message: >-
@@ -229,8 +229,8 @@ spec:
               shards:
                 description: "Number of shards of a newly created table. Default: as in its spec, or more if the table has outgrown that."
                 format: int64
-                maximum: 1024.0
-                minimum: 1.0
+                maximum: 1024
+                minimum: 1
                 type: integer
               storeCluster:
                 description: "StoreCluster of a newly created table. Default: as in the backup."
@@ -267,7 +267,7 @@ spec:
                   Number of Pods that the Job started. Each resumes where the previous one
                   stopped.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               backupId:
                 description: The backup's id, as shown by `undb backup list`.
@@ -275,7 +275,7 @@ spec:
               bytes:
                 description: Total size of keys and values.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               checked:
                 description: |-
@@ -338,7 +338,7 @@ spec:
               records:
                 description: Number of records.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               size:
                 description: "`bytes` in human-readable form."
@@ -353,7 +353,7 @@ spec:
               tables:
                 description: Number of tables.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
             type: object
         required:
@@ -366,7 +366,6 @@ spec:
           rule: >-
             self.metadata.name.size() <= 63 &&
             self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')
-    selectableFields: []
     served: true
     storage: true
     subresources:

@@ -238,8 +238,8 @@ spec:
                       How long a node must be NotReady or deleted before its store counts as lost.
                       Cordoning does not count.
                     format: int64
-                    maximum: 604800.0
-                    minimum: 60.0
+                    maximum: 604800
+                    minimum: 60
                     type: integer
                   mode:
                     default: Automatic
@@ -255,8 +255,8 @@ spec:
                   Number of stores. Outside Kubernetes you start them yourself, and too few are
                   reported as InsufficientStores.
                 format: int64
-                maximum: 1000.0
-                minimum: 1.0
+                maximum: 1000
+                minimum: 1
                 type: integer
               resources:
                 description: Kubernetes only. CPU and memory of each store.
@@ -329,7 +329,7 @@ spec:
                         minLength: 1
                         type: string
                       size:
-                        description: Volume size, at least 256Mi. Immutable.
+                        description: Volume size, at least 256Mi. It can grow but not shrink.
                         maxLength: 32
                         pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                         x-kubernetes-int-or-string: true
@@ -356,7 +356,7 @@ spec:
                         minLength: 1
                         type: string
                       size:
-                        description: Volume size, at least 256Mi. Immutable.
+                        description: Volume size, at least 256Mi. It can grow but not shrink.
                         maxLength: 32
                         pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                         x-kubernetes-int-or-string: true
@@ -376,7 +376,7 @@ spec:
                       rule: quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0
                   size:
                     default: 10Gi
-                    description: Kubernetes only. Size of each store's main volume. Immutable.
+                    description: Kubernetes only. Size of each store's main volume. It can grow but not shrink.
                     maxLength: 32
                     pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                     x-kubernetes-int-or-string: true
@@ -389,7 +389,7 @@ spec:
                         minLength: 1
                         type: string
                       size:
-                        description: Volume size, at least 256Mi. Immutable.
+                        description: Volume size, at least 256Mi. It can grow but not shrink.
                         maxLength: 32
                         pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
                         x-kubernetes-int-or-string: true
@@ -519,7 +519,7 @@ spec:
                     leaseId:
                       description: The lease's id in the control plane.
                       format: int64
-                      minimum: 0.0
+                      minimum: 0
                       type: integer
                     phase:
                       description: Phase of the disruption.
@@ -535,7 +535,7 @@ spec:
               availableReplicas:
                 description: Stores that are serving and not being drained.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               blockedBy:
                 description: The first ten reasons that block the next step.
@@ -554,7 +554,7 @@ spec:
                     shard:
                       description: The blocking shard, if any.
                       format: int64
-                      minimum: 0.0
+                      minimum: 0
                       type: integer
                     since:
                       description: When the block started.
@@ -614,7 +614,7 @@ spec:
               initialVolumeBytes:
                 additionalProperties:
                   format: int64
-                  minimum: 0.0
+                  minimum: 0
                   type: integer
                 description: The size in bytes that the spec first gave each volume.
                 type: object
@@ -624,7 +624,7 @@ spec:
               nextOrdinal:
                 description: The ordinal of the next new store.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               observedGeneration:
                 description: The spec generation that this status describes.
@@ -633,17 +633,17 @@ spec:
               offlineReplicas:
                 description: Stores that are being removed.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               readyReplicas:
                 description: "Stores whose Pod is Ready: every shard has caught up since it started."
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               replicas:
                 description: Number of stores.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               selector:
                 description: Label selector of the store Pods.
@@ -654,22 +654,22 @@ spec:
                   available:
                     description: Shards with a majority of replicas caught up.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   degraded:
                     description: Shards that are missing a replica.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   total:
                     description: All shards.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   unavailable:
                     description: Shards without a quorum.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                 type: object
               updateRevision:
@@ -678,7 +678,7 @@ spec:
               updatedReplicas:
                 description: Stores whose Pod matches the spec.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
             type: object
         required:

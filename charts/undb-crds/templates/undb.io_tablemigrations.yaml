@@ -72,8 +72,8 @@ spec:
               concurrency:
                 description: "Number of shards that move at once. Default: 4."
                 format: int64
-                maximum: 1024.0
-                minimum: 1.0
+                maximum: 1024
+                minimum: 1
                 type: integer
               paused:
                 description: "Stops new copies from starting. Running copies finish. Default: false."
@@ -81,8 +81,8 @@ spec:
               replicationFactor:
                 description: "Replication factor after the move: 1, 3, 5 or 7. Immutable. Default: unchanged."
                 format: int64
-                maximum: 7.0
-                minimum: 1.0
+                maximum: 7
+                minimum: 1
                 type: integer
                 x-kubernetes-validations:
                 - message: >-
@@ -134,12 +134,12 @@ spec:
                   factor:
                     description: The previous `spec.replication.factor`.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   minAvailable:
                     description: The previous `spec.replication.minAvailable`.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   storeCluster:
                     description: The previous `spec.storeCluster`.
@@ -197,7 +197,7 @@ spec:
                   bytesPerSecond:
                     description: Rate of copying and verifying, excluding pauses.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   from:
                     description: The source StoreCluster, to which a cancellation returns the table.
@@ -205,22 +205,22 @@ spec:
                   fromReplicationFactor:
                     description: The replication factor before the move.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   leftBytes:
                     description: Bytes of keys and values left to copy, summed over all replicas.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   movedBytes:
                     description: Bytes in the verified replicas.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   percent:
                     description: Percentage of bytes moved or, after a cancellation, moved back.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   phase:
                     description: Phase of the move.
@@ -242,34 +242,34 @@ spec:
                   replicasCompared:
                     description: New replicas whose checksums matched the old replicas.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   secondsElapsed:
                     description: Duration of the move so far.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   secondsLeft:
                     description: >-
                       Estimated time left, including hours outside the window. Unset if unknown or
                       stopped.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   shards:
                     description: Current number of shards. Shards may split during the move.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   shardsDone:
                     description: Shards whose replicas are all at the destination.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   shardsMoving:
                     description: Shards with a copy in progress.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                 type: object
             type: object

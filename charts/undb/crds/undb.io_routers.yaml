@@ -74,7 +74,7 @@ spec:
                   A tenant removed from `tenants` is rejected this long after its move, or after this field changed. Default: it
                   is still served, because its Redis, HTTP and Bolt clients may know no other proxies.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               graph:
                 description: "The graph proxies, which serve openCypher over Bolt, and HTTP. Default: none."
@@ -83,8 +83,8 @@ spec:
                     default: 2
                     description: Number of Pods.
                     format: int64
-                    maximum: 1000.0
-                    minimum: 0.0
+                    maximum: 1000
+                    minimum: 0
                     type: integer
                   resources:
                     description: CPU and memory of each Pod.
@@ -161,12 +161,12 @@ spec:
                   commandsPerSecond:
                     description: "Redis commands and HTTP requests per second. Default: no limit."
                     format: int64
-                    minimum: 1.0
+                    minimum: 1
                     type: integer
                   connections:
                     description: "Open connections. Default: 1000."
                     format: int64
-                    minimum: 1.0
+                    minimum: 1
                     type: integer
                   memory:
                     description: "Memory for buffered commands, unread responses and subscribed names. At least 1Mi. Default: 128Mi."
@@ -178,13 +178,183 @@ spec:
                       Route lookups, discoveries and logins per second. A lookup counts once more for every 500 shards. Default:
                       1000.
                     format: int64
-                    minimum: 1.0
+                    minimum: 1
                     type: integer
                   streams:
                     description: "Route subscriptions, calls and HTTP requests in progress. Default: 2000."
                     format: int64
-                    minimum: 1.0
+                    minimum: 1
                     type: integer
+                type: object
+              networkPolicy:
+                description: Restricts who may connect, instead of the ControlPlane's `networkPolicy`.
+                properties:
+                  proxies:
+                    description: "Who may connect to this Router's proxies. Default: as in the ControlPlane."
+                    items:
+                      description: "A source of connections: Pods, or a range of addresses."
+                      properties:
+                        ipBlock:
+                          description: Addresses, instead of Pods.
+                          properties:
+                            cidr:
+                              description: The range, for example 10.0.0.0/8.
+                              type: string
+                            except:
+                              description: Ranges within it that are excluded.
+                              items:
+                                type: string
+                              type: array
+                          required:
+                          - cidr
+                          type: object
+                        namespaceSelector:
+                          description: "Namespaces. Default: this namespace."
+                          properties:
+                            matchExpressions:
+                              description: Further requirements.
+                              items:
+                                description: A requirement on one label.
+                                properties:
+                                  key:
+                                    description: The label.
+                                    type: string
+                                  operator:
+                                    description: In, NotIn, Exists or DoesNotExist.
+                                    pattern: ^(In|NotIn|Exists|DoesNotExist)$
+                                    type: string
+                                  values:
+                                    description: The values for In and NotIn.
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: Required labels.
+                              type: object
+                          type: object
+                        podSelector:
+                          description: "Pods in those namespaces. Default: all."
+                          properties:
+                            matchExpressions:
+                              description: Further requirements.
+                              items:
+                                description: A requirement on one label.
+                                properties:
+                                  key:
+                                    description: The label.
+                                    type: string
+                                  operator:
+                                    description: In, NotIn, Exists or DoesNotExist.
+                                    pattern: ^(In|NotIn|Exists|DoesNotExist)$
+                                    type: string
+                                  values:
+                                    description: The values for In and NotIn.
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: Required labels.
+                              type: object
+                          type: object
+                      type: object
+                    type: array
+                  routing:
+                    description: "Who may connect to this Router's routing processes. Default: as in the ControlPlane."
+                    items:
+                      description: "A source of connections: Pods, or a range of addresses."
+                      properties:
+                        ipBlock:
+                          description: Addresses, instead of Pods.
+                          properties:
+                            cidr:
+                              description: The range, for example 10.0.0.0/8.
+                              type: string
+                            except:
+                              description: Ranges within it that are excluded.
+                              items:
+                                type: string
+                              type: array
+                          required:
+                          - cidr
+                          type: object
+                        namespaceSelector:
+                          description: "Namespaces. Default: this namespace."
+                          properties:
+                            matchExpressions:
+                              description: Further requirements.
+                              items:
+                                description: A requirement on one label.
+                                properties:
+                                  key:
+                                    description: The label.
+                                    type: string
+                                  operator:
+                                    description: In, NotIn, Exists or DoesNotExist.
+                                    pattern: ^(In|NotIn|Exists|DoesNotExist)$
+                                    type: string
+                                  values:
+                                    description: The values for In and NotIn.
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: Required labels.
+                              type: object
+                          type: object
+                        podSelector:
+                          description: "Pods in those namespaces. Default: all."
+                          properties:
+                            matchExpressions:
+                              description: Further requirements.
+                              items:
+                                description: A requirement on one label.
+                                properties:
+                                  key:
+                                    description: The label.
+                                    type: string
+                                  operator:
+                                    description: In, NotIn, Exists or DoesNotExist.
+                                    pattern: ^(In|NotIn|Exists|DoesNotExist)$
+                                    type: string
+                                  values:
+                                    description: The values for In and NotIn.
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: Required labels.
+                              type: object
+                          type: object
+                      type: object
+                    type: array
                 type: object
               paused:
                 description: "Stops the operator from making changes. Default: false."
@@ -225,14 +395,16 @@ spec:
               proxy:
                 default:
                   replicas: 2
-                description: The Redis and HTTP proxies.
+                description: >-
+                  The Redis and HTTP proxies. `kubectl scale` and a HorizontalPodAutoscaler set
+                  their `replicas`.
                 properties:
                   replicas:
                     default: 2
                     description: Number of Pods.
                     format: int64
-                    maximum: 1000.0
-                    minimum: 0.0
+                    maximum: 1000
+                    minimum: 0
                     type: integer
                   resources:
                     description: CPU and memory of each Pod.
@@ -306,8 +478,8 @@ spec:
                     default: 2
                     description: Number of Pods.
                     format: int64
-                    maximum: 100.0
-                    minimum: 1.0
+                    maximum: 100
+                    minimum: 1
                     type: integer
                   resources:
                     description: CPU and memory of each Pod.
@@ -416,7 +588,7 @@ spec:
               graphReadyReplicas:
                 description: Ready graph proxies. Unset without `spec.graph`.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               image:
                 description: The image in use.
@@ -428,17 +600,22 @@ spec:
               proxyReadyReplicas:
                 description: Ready proxies.
                 format: int64
-                minimum: 0.0
+                minimum: 0
+                type: integer
+              proxyReplicas:
+                description: All proxies, ready or not.
+                format: int64
+                minimum: 0
                 type: integer
               readyReplicas:
                 description: Ready routing and proxy processes.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               routingReadyReplicas:
                 description: Ready routing processes.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               selector:
                 description: Label selector of the proxy Pods.
@@ -463,4 +640,8 @@ spec:
     served: true
     storage: true
     subresources:
+      scale:
+        labelSelectorPath: .status.selector
+        specReplicasPath: .spec.proxy.replicas
+        statusReplicasPath: .status.proxyReplicas
       status: {}

@@ -71,7 +71,7 @@ spec:
               ordinal:
                 description: The store's number in its StoreCluster. Never reused.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
                 x-kubernetes-validations:
                 - message: the ordinal of a Store is fixed; only offline may be changed
@@ -80,7 +80,7 @@ spec:
                 default: 1
                 description: Always 1, so that a PodDisruptionBudget can count the Pod.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
                 x-kubernetes-validations:
                 - message: a Store always has one Pod; change replicas of its StoreCluster instead
@@ -147,12 +147,12 @@ spec:
               drainProgressPercent:
                 description: Progress of a drain, 0 to 100.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               leaders:
                 description: Shards that the store leads.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               message:
                 description: Human-readable explanation of the reason.
@@ -176,7 +176,7 @@ spec:
               replicas:
                 description: "Number of Pods: 0 or 1."
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               selector:
                 description: Label selector of the Pod.
@@ -184,12 +184,12 @@ spec:
               shards:
                 description: Shards with a replica on the store.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
               storeId:
                 description: The store's id in the control plane, also stored on its disk.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
             type: object
         required:

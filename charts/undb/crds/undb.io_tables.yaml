@@ -89,8 +89,8 @@ spec:
                   shards:
                     description: "For `hash`, the number of equal shards, 1 to 1024. Default: 8."
                     format: int64
-                    maximum: 1024.0
-                    minimum: 1.0
+                    maximum: 1024
+                    minimum: 1
                     type: integer
                   splitKeys:
                     description: "For `range`, the hash keys at which shards begin, in ascending order. Default: one shard."
@@ -141,7 +141,7 @@ spec:
                   requestsPerSecond:
                     description: "Reads plus writes per second, counting each key. Excess requests are told how long to wait. Default: no limit."
                     format: int64
-                    minimum: 1.0
+                    minimum: 1
                     type: integer
                   softBytes:
                     description: "Size at which the status shows a warning, at most `bytes`. Default: no warning."
@@ -170,8 +170,8 @@ spec:
                     default: 3
                     description: "Replicas of each shard, on different stores: 1, 3, 5 or 7."
                     format: int64
-                    maximum: 7.0
-                    minimum: 1.0
+                    maximum: 7
+                    minimum: 1
                     type: integer
                     x-kubernetes-validations:
                     - message: >-
@@ -183,7 +183,7 @@ spec:
                       Replicas that must stay available during planned disruptions, at most `factor`. Default: a majority. 0 is
                       allowed only with factor 1, and lets planned restarts make shards unavailable.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                 type: object
                 x-kubernetes-validations:
@@ -203,8 +203,8 @@ spec:
                 default: 0
                 description: TTL of records that set none of their own. 0 means that they never expire.
                 format: int64
-                maximum: 3155760000.0
-                minimum: 0.0
+                maximum: 3155760000
+                minimum: 0
                 type: integer
             type: object
             x-kubernetes-validations:
@@ -265,12 +265,12 @@ spec:
                   factor:
                     description: The replication factor.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   revision:
                     description: The metadata revision that set this placement; 0 if the table never moved.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   storeCluster:
                     description: The StoreCluster.
@@ -288,7 +288,7 @@ spec:
                   percent:
                     description: Percentage of bytes moved.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   phase:
                     description: Moving, Paused, Halted, Returning.
@@ -315,22 +315,22 @@ spec:
                   available:
                     description: Shards with a majority of replicas caught up.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   degraded:
                     description: Shards that are missing a replica.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   total:
                     description: All shards.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                   unavailable:
                     description: Shards without a quorum.
                     format: int64
-                    minimum: 0.0
+                    minimum: 0
                     type: integer
                 type: object
               storeCluster:
@@ -339,7 +339,7 @@ spec:
               tableId:
                 description: The table's id in the control plane.
                 format: int64
-                minimum: 0.0
+                minimum: 0
                 type: integer
             type: object
         required:
