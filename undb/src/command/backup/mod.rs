@@ -26,9 +26,9 @@ Examples:
 
 LOCATION is a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
 az://CONTAINER/PREFIX. Object stores are configured by environment variables: AWS_ACCESS_KEY_ID,
-AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT, AWS_ALLOW_HTTP, AWS_TIMEOUT; GOOGLE_SERVICE_ACCOUNT;
-AZURE_STORAGE_ACCOUNT_NAME and others. Profiles in ~/.aws are not read. Set SSL_CERT_FILE to trust
-a private CA.
+AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT, AWS_ALLOW_HTTP, AWS_TIMEOUT;
+GOOGLE_SERVICE_ACCOUNT; AZURE_STORAGE_ACCOUNT_NAME and others. Profiles in ~/.aws are not read.
+Set SSL_CERT_FILE to trust a private CA.
 
 Each shard is a consistent snapshot, but different shards are read at different times.
 With --encryption-key-file the backup is encrypted, and every command needs that file. Without it
