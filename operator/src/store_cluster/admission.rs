@@ -13,7 +13,7 @@ use crate::driver::{Reconcile, Subject};
 use crate::error::{Error, Result};
 use k8s_openapi::api::core::v1::{Pod, ResourceQuota};
 use kube::ResourceExt;
-use kube::api::{ListParams, PostParams};
+use kube::api::ListParams;
 use tokio::sync::OnceCell;
 use undb_crd::{Store, StoreCluster};
 
@@ -31,7 +31,7 @@ impl Admission {
     pub async fn check(&self, ctx: &Ctx, old: &Pod, new: &Pod, ahead: usize) -> Result<()> {
         let namespace = apply::namespace(new)?;
         let refused = |cause: String| Err(Error::Refused { kind: "Pod".into(), name: new.name_any(), cause });
-        let refusal = self.refusal.get_or_try_init(|| dry_run(ctx, &namespace, new)).await?;
+        let refusal = self.refusal.get_or_try_init(|| dry_run(ctx, new)).await?;
         let exceeded = refusal.as_deref().and_then(Exceeded::parse);
         match refusal {
             None if ahead == 0 => return Ok(()),
@@ -50,13 +50,10 @@ impl Admission {
     }
 }
 
-async fn dry_run(ctx: &Ctx, namespace: &str, pod: &Pod) -> Result<Option<String>> {
-    let params = PostParams { field_manager: Some(apply::FIELD_MANAGER.into()), dry_run: true };
-    let created = api::<Pod>(ctx, namespace).create(&params, pod).await;
-    match created.map_err(|error| Error::of_write::<Pod>(&pod.name_any(), error)) {
+async fn dry_run(ctx: &Ctx, pod: &Pod) -> Result<Option<String>> {
+    match crate::admission::check(ctx, pod, None).await {
         Err(Error::Refused { cause, .. }) => Ok(Some(cause)),
-        Err(error) if !error.is_conflict() => Err(error),
-        _ => Ok(None),
+        outcome => outcome.map(|()| None),
     }
 }
 
