@@ -42,6 +42,7 @@ pub fn install_metrics() -> PrometheusHandle {
 }
 
 fn install() -> PrometheusHandle {
+    let _starts_the_clock = crate::process::uptime();
     let builder = PrometheusBuilder::new()
         .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &SECONDS_BUCKETS)
         .and_then(|b| b.set_buckets_for_metric(Matcher::Suffix("_bytes".into()), &BYTES_BUCKETS))
@@ -198,7 +199,11 @@ pub fn router_with(readiness: Readiness, pages: Pages) -> Router {
 /// The three endpoints, to be served alone or merged into another router.
 pub fn router(readiness: Readiness) -> Router {
     let metrics = install_metrics();
-    let metrics = Page::new(TEXT, METRICS_FRESH_FOR, move || (StatusCode::OK, metrics.render()));
+    let metrics = Page::new(TEXT, METRICS_FRESH_FOR, move || {
+        let mut page = metrics.render();
+        crate::process::render(&mut page);
+        (StatusCode::OK, page)
+    });
     let ready = Page::new(TEXT, PAGE_FRESH_FOR, move || readiness.page());
     Router::new()
         .route("/metrics", get(move || metrics.answer()))

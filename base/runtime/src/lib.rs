@@ -27,6 +27,7 @@ mod error;
 pub mod listen;
 mod memory;
 mod private;
+pub mod process;
 pub mod rpc;
 mod running;
 mod shutdown;

@@ -107,6 +107,13 @@ impl v1::store_server::Store for AdminService {
         }))
     }
 
+    async fn force_replica(
+        &self,
+        _request: Request<v1::ForceReplicaRequest>,
+    ) -> Result<Response<v1::ForceReplicaResponse>, Status> {
+        Err(Status::unimplemented("this version does not support forced recovery"))
+    }
+
     async fn reshape(
         &self,
         request: Request<v1::ReshapeRequest>,

@@ -6,6 +6,7 @@ use crate::store::Store;
 use std::sync::atomic::Ordering;
 use undb_engine::EngineStats;
 use undb_proto::v1;
+use undb_runtime::process;
 
 /// Allocated by the log and the engine.
 fn disk_bytes(store: &Store, engine: &EngineStats) -> u64 {
@@ -34,7 +35,7 @@ pub fn collect(store: &Store, reported: &Reported) -> v1::StoreStats {
         free_bytes: measured.free,
         reads: store.meters.reads(),
         writes: store.meters.writes(),
-        memory_bytes: resident_bytes(),
+        memory_bytes: process::resident_bytes().unwrap_or(0),
         segments: store.log.segments().len() as u64,
         disk_full: store.intake.disk.refuses(),
         disk_slow: store.lifecycle.is_slow.load(Ordering::Relaxed),
@@ -42,6 +43,10 @@ pub fn collect(store: &Store, reported: &Reported) -> v1::StoreStats {
         level: undb_types::LEVEL,
         level_kept: store.home.level.kept(),
         index: Some(outline(&engine)),
+        cpu_ms: process::cpu_time().as_millis() as u64,
+        cpu_limit_millicores: process::cpu_limit_millicores(),
+        memory_limit_bytes: undb_runtime::memory_bytes(),
+        uptime_ms: process::uptime().as_millis() as u64,
     }
 }
 
@@ -54,12 +59,4 @@ pub fn outline(engine: &EngineStats) -> v1::IndexOutline {
         runs: engine.outline.runs,
         is_merging: engine.outline.is_merging,
     }
-}
-
-/// RSS of the process; 0 where the kernel does not say.
-fn resident_bytes() -> u64 {
-    const PAGE_BYTES: u64 = 4096;
-    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let pages = statm.split_whitespace().nth(1).and_then(|field| field.parse::<u64>().ok());
-    pages.unwrap_or(0) * PAGE_BYTES
 }

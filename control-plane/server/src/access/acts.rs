@@ -263,6 +263,27 @@ impl Asked for v1::ReshapeShardRequest {
     }
 }
 
+impl Asked for v1::RecoverShardsRequest {
+    fn act(&self) -> Option<String> {
+        self.confirmed.then(|| format!("force the recovery of shards; lost stores: {:?}", self.lost_stores))
+    }
+}
+
+impl Answer for v1::RecoverShardsResponse {
+    fn result(&self) -> Option<String> {
+        const NAMED_MAX: usize = 8;
+        let done = || self.shards.iter().filter(|shard| shard.outcome() == v1::RecoveryOutcome::RecoveryDone);
+        let name = |shard: &v1::ShardRecovery| format!("{} from store {}", shard.shard_id, shard.store_id);
+        let mut named: Vec<String> = done().take(NAMED_MAX).map(name).collect();
+        if done().count() > NAMED_MAX {
+            named.push(format!("and {} more", done().count() - NAMED_MAX));
+        }
+        let removed = &self.removed_stores;
+        (!named.is_empty() || !removed.is_empty())
+            .then(|| format!("removed stores {removed:?}; recovered shards [{}]", named.join(", ")))
+    }
+}
+
 impl Asked for v1::InterceptRequest {
     fn act(&self) -> Option<String> {
         let what = match self.rule() {
@@ -286,6 +307,7 @@ impl Asked for v1::DisruptionStatusRequest {}
 impl Asked for v1::PlanRolloutRequest {}
 impl Asked for v1::ExplainRequest {}
 impl Asked for v1::ReadAuditRequest {}
+impl Asked for v1::ReadUsageRequest {}
 
 impl Answer for v1::DeleteObjectResponse {}
 impl Answer for v1::StatusResponse {}
@@ -298,14 +320,16 @@ impl Answer for v1::VerifyColdBackupResponse {}
 impl Answer for v1::InterceptResponse {}
 impl Answer for v1::MetaMembersResponse {}
 impl Answer for v1::ReadAuditResponse {}
+impl Answer for v1::ReadUsageResponse {}
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     /// Whoever adds a call gives it an `act`, or names it here.
-    const ONLY_LOOK: [&str; 8] = [
+    const ONLY_LOOK: [&str; 9] = [
         "status",
+        "read_usage",
         "disruption_status",
         "list_disruptions",
         "plan_rollout",
@@ -319,6 +343,7 @@ mod tests {
     fn every_admin_call_is_an_act_or_is_known_only_to_look() {
         let if_asked = [
             ("get", v1::GetObjectsRequest { backup_place: "/b".into(), ..Default::default() }.act()),
+            ("recover_shards", v1::RecoverShardsRequest { confirmed: true, ..Default::default() }.act()),
             ("compact_store", v1::CompactStoreRequest { begin: true, ..Default::default() }.act()),
         ];
         // These are all: `Guard` would not be an `Admin` without one.

@@ -14,6 +14,7 @@ macro_rules! admin_calls {
             delete: DeleteObjectRequest -> DeleteObjectResponse;
             undelete: UndeleteTableRequest -> DeleteObjectResponse;
             status: Empty -> StatusResponse;
+            read_usage: ReadUsageRequest -> ReadUsageResponse;
             acquire_disruption: AcquireDisruptionRequest -> DisruptionResponse;
             disruption_status: DisruptionStatusRequest -> DisruptionResponse;
             release_disruption: ReleaseDisruptionRequest -> DisruptionResponse;
@@ -23,6 +24,7 @@ macro_rules! admin_calls {
             compact_store: CompactStoreRequest -> CompactResponse;
             move_replica: MoveReplicaRequest -> MoveReplicaResponse;
             reshape_shard: ReshapeShardRequest -> ReshapeShardResponse;
+            recover_shards: RecoverShardsRequest -> RecoverShardsResponse;
             explain: ExplainRequest -> ExplainResponse;
             verify_cold_backup: Empty -> VerifyColdBackupResponse;
             intercept: InterceptRequest -> InterceptResponse;

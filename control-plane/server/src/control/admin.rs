@@ -352,6 +352,13 @@ impl v1::admin_server::Admin for Control {
         Ok(Response::new(status))
     }
 
+    async fn read_usage(
+        &self,
+        _request: Request<v1::ReadUsageRequest>,
+    ) -> Result<Response<v1::ReadUsageResponse>, Status> {
+        Err(Status::unimplemented("this version does not report usage"))
+    }
+
     async fn acquire_disruption(
         &self,
         request: Request<v1::AcquireDisruptionRequest>,
@@ -404,6 +411,13 @@ impl v1::admin_server::Admin for Control {
     ) -> Result<Response<v1::CompactResponse>, Status> {
         let refused = |error| v1::CompactResponse { error: Some(error), ..Default::default() };
         Ok(Response::new(self.ask_to_compact(request.into_inner()).await.unwrap_or_else(refused)))
+    }
+
+    async fn recover_shards(
+        &self,
+        _request: Request<v1::RecoverShardsRequest>,
+    ) -> Result<Response<v1::RecoverShardsResponse>, Status> {
+        Err(Status::unimplemented("this version does not support forced recovery"))
     }
 
     async fn move_replica(

@@ -201,6 +201,13 @@ impl v1::store_server::Store for Calls {
         Err(Status::unimplemented("these stores have no index"))
     }
 
+    async fn force_replica(
+        &self,
+        _: Request<v1::ForceReplicaRequest>,
+    ) -> Result<Response<v1::ForceReplicaResponse>, Status> {
+        Err(Status::unimplemented("these stores have no log"))
+    }
+
     async fn create_replica(
         &self,
         r: Request<v1::CreateReplicaRequest>,

@@ -1,0 +1,1 @@
+//! The planner process: usage history and the web console.

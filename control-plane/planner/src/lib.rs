@@ -1,0 +1,1 @@
+//! Forecasts of load and size, and capacity plans, as pure functions.
