@@ -178,6 +178,15 @@ fn pipes_reruns_and_hostile_text_through_the_command() {
     assert_eq!([redis_get("{user:1}:name"), dev.good(&["kv", "get", "{user:1}:name"])], ["Ada\n", "Ada"]);
     assert_eq!(dev.run_fed(&[&tagged[..], &["--literal-keys"]].concat(), b"k,v\n{id},Bob\n").code, 0);
     assert_eq!([redis_get("{id}"), dev.good(&["kv", "get", "{id}"])], ["", "Bob"]);
+    for (change, value) in
+        [(&["put", "1"][..], "1\n"), (&["incr"], "2\n"), (&["cas", "3", "--expect", "2"], "3\n")]
+    {
+        dev.good(&[&["kv", change[0], "{user:1}:name"], &change[1..]].concat());
+        assert_eq!(redis_get("{user:1}:name"), value, "{change:?}");
+    }
+    assert_eq!(dev.good(&["kv", "ttl", "{user:1}:name"]), "never\n");
+    dev.good(&["kv", "del", "{user:1}:name", "{id}"]);
+    assert_eq!([dev.run(&["kv", "get", "{user:1}:name"]).code, dev.run(&["kv", "get", "{id}"]).code], [1, 1]);
 
     // A correction in the middle of a file does not change its length or its ends.
     let file = dir.path().join("rows.csv").display().to_string();

@@ -67,7 +67,8 @@ pub async fn run(args: Args) -> Outcome {
         }
     };
     let options = PutOptions::new().when(expect).expiry(Expiry::Keep).return_previous();
-    let outcome = args.on.open().await?.put_with(&key, value, options).await?;
+    let table = args.on.open().await?;
+    let outcome = table.put_with(io::stored(&table, &key).await?, value, options).await?;
     if args.json {
         let applied = outcome.is_applied();
         let report = match &outcome {

@@ -51,7 +51,7 @@ pub async fn run(args: Args) -> Outcome {
     let table = args.on.open().await?;
     let mut absent = None;
     for key in &keys {
-        if !table.delete(key).await? {
+        if !table.delete(io::stored(&table, key).await?).await? {
             absent.get_or_insert_with(|| io::absent(key));
         }
     }

@@ -37,13 +37,7 @@ pub struct Args {
 pub async fn run(args: Args) -> Outcome {
     let key = args.flags.key(args.key)?;
     let table = args.on.open().await?.reading(args.stale_ms.unwrap_or_default());
-    let mut record = table.get(&key).await?;
-    // Proxies and `undb import` store a key with a Redis hash tag under that tag.
-    let tagged = undb_proxy::stored_key(key.clone());
-    if record.is_none() && table.hash_tags() && key.sort.is_empty() && tagged != key {
-        record = table.get(&tagged).await?;
-    }
-    let record = record.ok_or_else(|| io::absent(&key))?;
+    let record = table.get(io::stored(&table, &key).await?).await?.ok_or_else(|| io::absent(&key))?;
     if args.json {
         output::line(io::record_json(&key, &record, true).to_string())?;
     } else if args.flags.base64 {

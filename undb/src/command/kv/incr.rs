@@ -41,7 +41,8 @@ pub struct Args {
 pub async fn run(args: Args) -> Outcome {
     let key = args.flags.key(args.key)?;
     let options = IncrementOptions { initial: args.initial, ttl: args.ttl };
-    let sum = match args.on.open().await?.increment_with(&key, args.by, options).await {
+    let table = args.on.open().await?;
+    let sum = match table.increment_with(io::stored(&table, &key).await?, args.by, options).await {
         // What is wrong is the record that is there, so it is named.
         Err(error) if matches!(error.code(), NotAnInteger | Overflow | WrongKind) => {
             return Err(Failure::invalid(format!("`{}`: {error}; nothing was changed", io::shown(&key))));

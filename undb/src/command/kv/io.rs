@@ -9,7 +9,7 @@ use std::io::{IsTerminal, Read};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use undb_sdk::{Key, Record, WriteOutcome};
+use undb_sdk::{ErrorCode, Key, Record, Table, WriteOutcome};
 use undb_types::VALUE_BYTES_MAX;
 
 /// Kind of the record that stands for a hash (`router/proxy/src/command/model.rs`). It holds no value.
@@ -87,6 +87,23 @@ impl KeyFlags {
             }
         }
     }
+}
+
+/// Returns the key under which a record is stored.
+///
+/// Proxies and `undb import` store a key with a Redis hash tag under that tag, and the SDK stores it literally. Whichever
+/// record exists is used, so that a write never creates a second one. A new record is literal.
+pub async fn stored(table: &Table, key: &Key) -> Outcome<Key> {
+    let tagged = undb_proxy::stored_key(key.clone());
+    if !table.hash_tags() || !key.sort.is_empty() || tagged == *key {
+        return Ok(key.clone());
+    }
+    let exists = async |key: &Key| match table.meta(key).await {
+        // A user may have rights on only one of the two keys.
+        Err(error) if error.code() == ErrorCode::PermissionDenied => Ok(false),
+        found => found.map(|record| record.is_some()),
+    };
+    Ok(if !exists(key).await? && exists(&tagged).await? { tagged } else { key.clone() })
 }
 
 /// A whole file, or stdin. Input that is too large for any key or value, even in base64, is refused without reading it all.

@@ -71,7 +71,7 @@ pub async fn run(args: Args) -> Outcome {
         None => None,
     };
     let table = args.on.open().await?;
-    let change = io::applied(&key, table.put_with(&key, value, options).await?)?;
+    let change = io::applied(&key, table.put_with(io::stored(&table, &key).await?, value, options).await?)?;
     if args.json {
         output::line(serde_json::json!({"version": change.version, "existed": change.existed}).to_string())?;
     }

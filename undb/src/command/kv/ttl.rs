@@ -37,13 +37,14 @@ pub struct Args {
 pub async fn run(args: Args) -> Outcome {
     let key = args.flags.key(args.key)?;
     let table = args.on.open().await?;
+    let stored = io::stored(&table, &key).await?;
     if let Some(ttl) = args.set {
-        return present(table.expire(&key, ttl).await?, &key);
+        return present(table.expire(&stored, ttl).await?, &key);
     }
     if args.persist {
-        return present(table.persist(&key).await?, &key);
+        return present(table.persist(&stored).await?, &key);
     }
-    match table.ttl(&key).await? {
+    match table.ttl(&stored).await? {
         Ttl::Absent => Err(io::absent(&key)),
         Ttl::Never => output::line("never").map(|()| Exit::Ok),
         Ttl::AtMs(at) => {
