@@ -146,15 +146,33 @@ impl Wrong {
             return Ok(Some(format!("{}: was accepted; expected: {}", self.name, self.message)));
         }
         let output = ended.text();
-        let is_expected = output.contains(&self.message);
+        let is_expected = without_values(&output).contains(&without_values(&self.message));
         Ok((!is_expected)
             .then(|| format!("{}: expected {:?}, got {:?}", self.name, self.message, output.trim())))
     }
 }
 
+/// Removes the rejected values from a message. Depending on its version, the API server prints a value, its type or nothing.
+fn without_values(message: &str) -> String {
+    let is_value = |word: &str| word.parse::<f64>().is_ok() || word.starts_with('"') && word.ends_with('"');
+    let mut parts: Vec<&str> = message.split("Invalid value: ").collect();
+    for part in parts.iter_mut().skip(1) {
+        *part = part.split_once(": ").filter(|(first, _)| is_value(first)).map_or(part, |(_, rest)| rest);
+    }
+    parts.join("Invalid value: ")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn messages_are_compared_without_the_rejected_value() {
+        for value in ["", "2: ", "\"integer\": "] {
+            let message = format!("spec.factor: Invalid value: {value}use 1: or 3");
+            assert_eq!(without_values(&message), "spec.factor: Invalid value: use 1: or 3");
+        }
+    }
 
     #[test]
     fn a_file_says_what_is_wrong_with_its_last_document() {
