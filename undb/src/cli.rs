@@ -48,6 +48,7 @@ pub enum Command {
     Drain(drain::Args),
     Compact(crate::command::compact::Args),
     Remove(remove::Args),
+    Recover(crate::command::recover_shards::Args),
     Release(release::Args),
     /// Move a table to another StoreCluster, or one replica to another store
     #[command(subcommand)]

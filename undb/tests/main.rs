@@ -15,6 +15,7 @@ mod gate;
 mod graph;
 mod import;
 mod limits;
+mod lost_quorum;
 mod lost_store;
 mod moving;
 mod recover;

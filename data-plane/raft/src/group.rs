@@ -45,6 +45,8 @@ pub(crate) struct GroupInner {
     pub room: Room,
     pub log: Log,
     pub doubt: Arc<Doubt>,
+    /// The number of forced recoveries that the replica knew of when it was opened.
+    pub generation: u64,
     pub peers: Peers,
     pub neighbours: Arc<Neighbours>,
     pub pauses: Arc<Pauses>,

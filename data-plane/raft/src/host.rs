@@ -10,6 +10,7 @@ use crate::machine::Machine;
 use crate::neighbours::{DiskRoom, Neighbours};
 use crate::pause::Pauses;
 use crate::pulse::{self, Awake, Changes, Pairs, Pulse};
+use crate::recovery::{generation_of, voted_term};
 use crate::room::Room;
 use crate::state_machine::{Applying, Shared, StateMachine};
 use crate::storage::{GroupLog, Queue, blocking, durable};
@@ -36,7 +37,7 @@ pub(crate) type Raft = openraft::Raft<Kinds, StateMachine>;
 /// All groups of one store. Clones are the same host.
 #[derive(Clone)]
 pub struct Host {
-    inner: Arc<Inner>,
+    pub(crate) inner: Arc<Inner>,
 }
 
 pub(crate) struct Inner {
@@ -48,7 +49,7 @@ pub(crate) struct Inner {
     pub pairs: Arc<Pairs>,
     pub awake: Arc<Awake>,
     queue: Queue,
-    applying: Applying,
+    pub applying: Applying,
     /// Bytes of large messages from peers that are not answered yet.
     pub received: Semaphore,
     /// Of snapshots that are received.
@@ -73,7 +74,7 @@ impl Inner {
         self.groups.read().get(&group).cloned()
     }
 
-    fn turn(&self, group: GroupId) -> Arc<tokio::sync::Mutex<()>> {
+    pub fn turn(&self, group: GroupId) -> Arc<tokio::sync::Mutex<()>> {
         self.turns.lock().entry(group).or_default().clone()
     }
 }
@@ -238,6 +239,7 @@ impl Host {
         let doubt = Arc::new(blocking(move || Ok(Doubt::of(&log, group))).await.map_err(fatal)?);
         let in_doubt = doubt.is_open();
         let returning = in_doubt || options.log.state(group).vote.is_some();
+        let generation = generation_of(voted_term(&options.log, group).map_err(fatal)?);
         let config = Arc::new(raft_config(&options.cluster_id, &options.timing)?);
         let pulse = Pulse::new(group, options.timing, self.inner.pairs.clone(), self.inner.awake.clone());
         // A replica that returns may have backed a leader's lease just before: it neither stands nor
@@ -276,6 +278,7 @@ impl Host {
             id: group,
             log: options.log.clone(),
             doubt,
+            generation,
             metrics: raft.metrics(),
             pulse,
             raft,

@@ -26,6 +26,7 @@
 //! - A replica whose log may have lost acknowledged entries gives no vote that could cost them (`doubt.rs`), and its
 //!   leader sends them again (`transport/network/refill.rs`). It follows no leader before it has asked which vote it may
 //!   have lost (`doubt/recall.rs`).
+//! - A replica that was forced to continue alone refuses its previous members (`recovery.rs`).
 //! - A group without work sleeps: it has no timer and sends nothing (`pulse/`).
 //! - purge floor <= snapshot position <= applied, always.
 //!
@@ -51,6 +52,7 @@ mod members;
 mod neighbours;
 mod pause;
 mod pulse;
+mod recovery;
 mod room;
 mod runtime;
 mod state_machine;
@@ -69,5 +71,6 @@ pub use machine::{Committed, Machine, Payload, SnapshotSource};
 pub use members::first_membership;
 pub use neighbours::DiskRoom;
 pub use pulse::Changes;
+pub use recovery::{RecoveryPoint, generation_of};
 pub use status::{GroupStatus, GroupWatch, PeerStatus};
 pub use transport::Service;

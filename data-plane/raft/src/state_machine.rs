@@ -194,6 +194,24 @@ impl Shared {
         Ok(())
     }
 
+    /// Applies every entry that is left in the log of a closed group, whether or not it is committed. Blocks.
+    pub fn apply_rest_of_log(&self, log: &Log, group: GroupId) -> io::Result<()> {
+        let end = log.state(group).last.map_or(0, |id| id.index + 1);
+        for index in self.applied().map_or(0, |id| id.index + 1)..end {
+            let read = match log.read(group, index..index + 1, usize::MAX) {
+                Err(error) if log.has_lost_entries(group) => {
+                    tracing::warn!(%group, index, %error, "the rest of the log is corrupt, and is not applied");
+                    return Ok(());
+                }
+                read => read.map_err(log_io)?.pop(),
+            };
+            let read = read.ok_or_else(|| io::Error::other(format!("entry {index} is not in the log")))?;
+            let entry = codec::decode_entry(to_raft(read.id), read.kind, read.payload)?;
+            self.apply(log, group, vec![(entry, false)])?;
+        }
+        Ok(())
+    }
+
     /// Applies a batch; entries that a snapshot has brought already have no response.
     fn apply(
         &self,

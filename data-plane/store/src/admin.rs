@@ -109,9 +109,15 @@ impl v1::store_server::Store for AdminService {
 
     async fn force_replica(
         &self,
-        _request: Request<v1::ForceReplicaRequest>,
+        request: Request<v1::ForceReplicaRequest>,
     ) -> Result<Response<v1::ForceReplicaResponse>, Status> {
-        Err(Status::unimplemented("this version does not support forced recovery"))
+        let (store, request) = (self.store.clone(), request.into_inner());
+        let work = async move {
+            store.authorize(request.authority.clone()).await?;
+            store.force_replica(request).await
+        };
+        let refusal = |error| v1::ForceReplicaResponse { error: Some(error), ..Default::default() };
+        Ok(Response::new(self.store.detached("force replica", work).await.unwrap_or_else(refusal)))
     }
 
     async fn reshape(

@@ -65,6 +65,7 @@ mod options;
 mod parts;
 mod quota;
 mod readiness;
+mod recovery;
 mod replica;
 mod report;
 mod reporter;

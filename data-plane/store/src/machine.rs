@@ -23,10 +23,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use undb_engine::EngineError;
 use undb_engine::command::{self, Action, DecodedCommand, Outcomes, encode_outcomes};
-use undb_engine::shard::{AppliedEntry, Payload, Shard, ShardError, ShardSnapshot};
+use undb_engine::shard::{AppliedEntry, Payload, Shape, Shard, ShardError, ShardSnapshot};
 use undb_engine::tree::Tree;
 use undb_proto::v1::{self, SplitEntry};
-use undb_raft::{Committed, Machine, SnapshotSource};
+use undb_raft::{Committed, Machine, RecoveryPoint, SnapshotSource};
 use undb_types::LogId;
 
 /// Bytes of one snapshot chunk, about.
@@ -133,6 +133,20 @@ impl ShardMachine {
     /// What it is about to hold: an install takes long, and meanwhile its part of a quota must go to no other shard.
     pub fn loading_bytes(&self) -> u64 {
         self.loading_bytes.load(Ordering::Acquire)
+    }
+
+    /// Durably records the last step of a forced recovery. The machine must be opened again afterwards. Blocks.
+    pub fn finish_recovery(
+        &self,
+        point: RecoveryPoint,
+        conf: u64,
+        own: &Shape,
+        shape: &Shape,
+    ) -> io::Result<()> {
+        let envelope =
+            Envelope { conf, membership: point.membership, options: *self.options.lock() }.encode();
+        self.upkeep(|shard| shard.recover(point.log_id, envelope, own, shape)).map_err(to_io)?;
+        self.flush()
     }
 
     fn apply_one(&self, entry: Committed, step_aside: &dyn Fn()) -> io::Result<Bytes> {

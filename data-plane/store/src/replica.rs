@@ -52,6 +52,8 @@ pub struct Replica {
     tried: Mutex<Option<Instant>>,
     /// Held while it is opened again, and while it is destroyed. Rank: before `Shards::changing`.
     pub opening: tokio::sync::Mutex<()>,
+    /// Held during a forced recovery. It is taken before `opening`.
+    pub forcing: tokio::sync::Mutex<()>,
     /// The last one that control has asked for (`compare/whole.rs`). Leaf lock.
     pub comparison: Mutex<Option<v1::Comparison>>,
     /// What it is asked.
@@ -116,6 +118,7 @@ impl Replica {
             retry: AtomicBool::new(false),
             tried: Mutex::default(),
             opening: tokio::sync::Mutex::default(),
+            forcing: tokio::sync::Mutex::default(),
             comparison: Mutex::default(),
             load: Arc::default(),
         }

@@ -11,6 +11,7 @@ mod garbage;
 mod idle;
 mod limits;
 mod moves;
+mod recovery;
 mod reshape;
 mod three_stores;
 mod tiers;

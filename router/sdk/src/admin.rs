@@ -189,6 +189,17 @@ impl Admin {
         Ok(call!(self, move_replica, request)?.message)
     }
 
+    /// Reports the shards that have lost their quorum. If `confirmed` is true, it also removes the lost stores
+    /// permanently and forces those shards to continue from their best replica, which can lose acknowledged writes.
+    /// Repeat a confirmed call while any shard has the outcome `RecoveryPlanned`.
+    pub async fn recover_shards(
+        &self,
+        lost_stores: Vec<u64>,
+        confirmed: bool,
+    ) -> Result<v1::RecoverShardsResponse> {
+        call!(self, recover_shards, v1::RecoverShardsRequest { lost_stores, confirmed })
+    }
+
     /// What is, what is wanted, what is done about it and why: of a shard, a store or a table.
     pub async fn explain(&self, kind: &str, name: &str) -> Result<Vec<String>> {
         let request = v1::ExplainRequest { kind: kind.into(), name: name.into() };

@@ -23,6 +23,7 @@ pub mod meta;
 pub mod move_replica;
 pub mod move_table;
 pub mod recover;
+pub mod recover_shards;
 pub mod release;
 pub mod remove;
 pub mod reshape;
@@ -57,6 +58,7 @@ pub async fn run(command: Command) -> Outcome {
         Command::Drain(args) => drain::run(args).await,
         Command::Compact(args) => compact::run(args).await,
         Command::Remove(args) => remove::run(args).await,
+        Command::Recover(args) => recover_shards::run(args).await,
         Command::Release(args) => release::run(args).await,
         Command::Move(Move::Table(args)) => move_table::run(args).await,
         Command::Move(Move::Replica(args)) => move_replica::run(args).await,

@@ -415,9 +415,10 @@ impl v1::admin_server::Admin for Control {
 
     async fn recover_shards(
         &self,
-        _request: Request<v1::RecoverShardsRequest>,
+        request: Request<v1::RecoverShardsRequest>,
     ) -> Result<Response<v1::RecoverShardsResponse>, Status> {
-        Err(Status::unimplemented("this version does not support forced recovery"))
+        let refused = |error| v1::RecoverShardsResponse { error: Some(error), ..Default::default() };
+        Ok(Response::new(self.force_recovery(request.into_inner()).await.unwrap_or_else(refused)))
     }
 
     async fn move_replica(

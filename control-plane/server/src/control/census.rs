@@ -129,7 +129,10 @@ fn table_problem(view: &View<'_>, table: &v1::TableRecord, health: &Health) -> O
         let silent = silent_stores(view, table);
         let next = match silent.is_empty() {
             true => ELECTS.to_owned(),
-            false => format!("start their unresponsive stores: {}", silent.join(", ")),
+            false => format!(
+                "start their unresponsive stores: {}; if those are permanently lost, see `undb help recover`",
+                silent.join(", ")
+            ),
         };
         let unled = shards - available;
         return Some(format!(

@@ -36,6 +36,7 @@ mod migrations;
 mod mirror;
 mod moves;
 mod quotas;
+mod recovery;
 mod registration;
 mod reports;
 mod reshape;
@@ -111,6 +112,7 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
             gate: gate_settings_of(&tuning),
             blocked_since: parking_lot::Mutex::default(),
             census: parking_lot::Mutex::default(),
+            recovering: Default::default(),
             stopped: parking_lot::Mutex::default(),
             callers: Callers::start("control", meta.clone(), &shell.tasks),
             asks_for_token: shell.check.asks_for_token(),

@@ -27,6 +27,8 @@ pub(super) struct Inner {
     pub census: parking_lot::Mutex<super::census::Census>,
     // Leaf lock.
     pub stopped: parking_lot::Mutex<super::stopped::Stopped>,
+    /// Held during a forced recovery.
+    pub recovering: tokio::sync::Mutex<()>,
     /// What is true.
     pub meta: MetaClient,
     /// Who calls, and the audit log.

@@ -19,7 +19,7 @@
 use super::expiry::{self, index_key};
 use super::state::State;
 use super::transfer::{put_rows, read_rows};
-use super::{Result, Shape, Shard, ShardError, clients};
+use super::{Inner, Result, Shape, Shard, ShardError, clients};
 use crate::command::Reader;
 use crate::error::EngineError;
 use crate::tree::{Applied, Item, Row, Split, TREE_KEY_BYTES_MAX, Tree, TreeBatch, system_records};
@@ -90,14 +90,35 @@ impl Shard {
     pub fn reshape(&self, id: LogId, reshape: &Reshape) -> Result<()> {
         let mut inner = self.inner.lock();
         let Some(applied) = self.position_before(&inner, id)? else { return Ok(()) };
-        let applied = Applied { log_id: Some(id), ..applied };
+        self.reshape_at(&mut inner, Applied { log_id: Some(id), ..applied }, reshape)
+    }
+
+    /// Completes a forced recovery in one write: the shard continues at a later log position with new members, and goes
+    /// from its shape `own` to `shape`. Records outside the new range are deleted. Blocks.
+    pub fn recover(&self, id: LogId, membership: Bytes, own: &Shape, shape: &Shape) -> Result<()> {
+        let mut inner = self.inner.lock();
+        if let Some(why) = &inner.poisoned {
+            return Err(ShardError::Poisoned(why.clone()));
+        }
+        let change = if shape.range.intersect(&own.range) != own.range {
+            Change::Split { end: own.range.end.clone(), membership: Bytes::new(), heir: None }
+        } else if shape.is_frozen {
+            Change::Freeze
+        } else {
+            Change::Settle
+        };
+        let reshape = Reshape { from: own.version, to: shape.version, range: shape.range.clone(), change };
+        self.reshape_at(&mut inner, Applied { log_id: Some(id), membership, ..self.tree.applied() }, &reshape)
+    }
+
+    fn reshape_at(&self, inner: &mut Inner, applied: Applied, reshape: &Reshape) -> Result<()> {
         if inner.shape.as_ref().is_some_and(|shape| shape.version != reshape.from) {
             return Ok(self.tree.write(TreeBatch { applied, ..TreeBatch::default() })?);
         }
         let shape = Shape {
             range: reshape.range.clone(),
             version: reshape.to,
-            version_base: self.version_base(&inner),
+            version_base: self.version_base(inner),
             is_frozen: matches!(reshape.change, Change::Freeze),
         };
         let done = match &reshape.change {
@@ -105,7 +126,8 @@ impl Shard {
                 let range = KeyRange { start: shape.range.end.clone(), end: end.clone() };
                 let heirs = Shape { range, ..shape };
                 // Nobody's entry: any leader's comes behind it.
-                let log_id = Some(LogId { term: 0, leader: 0, index: id.index });
+                let log_id =
+                    Some(LogId { term: 0, leader: 0, index: applied.log_id.map_or(0, |id| id.index) });
                 let first = Applied { log_id, membership: membership.clone(), state: Bytes::new() };
                 self.split(inner.state, (applied, &shape), (first, &heirs), heir.as_deref())
             }
@@ -122,7 +144,7 @@ impl Shard {
             (inner.state, inner.shape) = read.inspect_err(|e| inner.poisoned = Some(e.to_string()))?;
             Ok(())
         });
-        self.publish(&inner);
+        self.publish(inner);
         self.shape.end_change(inner.shape.clone());
         done
     }

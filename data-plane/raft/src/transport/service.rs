@@ -130,6 +130,9 @@ impl RaftTransport for Service {
         }
         let bad = |e: codec::CodecError| Status::invalid_argument(e.to_string());
         let vote = codec::decode_vote(begin.vote).map_err(bad)?;
+        if let Err(error) = group.refuse_earlier_generation(vote.leader_id()) {
+            return Ok(Response::new(SnapshotReply { error: Some(error), ..Default::default() }));
+        }
         let meta = codec::decode_snapshot_meta(begin.meta).map_err(bad)?;
         tracing::info!(group = %group.id(), "receiving a snapshot");
         let received = tokio::select! {
@@ -277,7 +280,7 @@ async fn handle(host: Arc<Inner>, message: RaftMessage) -> RaftMessage {
             check_address(&host, group.as_ref()).map(|_| Body::PingReply(host.pairs.answer(ping)))
         }
         body => match find(&host, group.as_ref()) {
-            Ok(group) => answer(&group, body).await,
+            Ok(found) => answer(&found, group.map_or(0, |group| group.from_replica), body).await,
             Err(error) => Err(error),
         },
     };
@@ -285,14 +288,18 @@ async fn handle(host: Arc<Inner>, message: RaftMessage) -> RaftMessage {
 }
 
 /// A request's answer.
-async fn answer(group: &Group, body: Option<Body>) -> Result<Body, Error> {
+async fn answer(group: &Group, sender: u64, body: Option<Body>) -> Result<Body, Error> {
     let raft = &group.inner.raft;
     let stopped = |e: &dyn std::fmt::Display| wire_error(ErrorCode::Unavailable, e.to_string());
     let bad = |e: codec::CodecError| wire_error(ErrorCode::InvalidArgument, e.to_string());
     let own_vote = || group.inner.metrics.borrow_watched().vote;
+    if matches!(body, Some(Body::Position(_) | Body::Leads(_) | Body::ReadIndex(_) | Body::Ask(_))) {
+        group.refuse_previous_member(sender)?;
+    }
     match body {
         Some(Body::Append(bytes)) => {
             let request = codec::decode_append(bytes).map_err(bad)?;
+            group.refuse_earlier_generation(request.vote.leader_id())?;
             if !request.entries.is_empty() && !has_room(group, &request.entries) {
                 return Err(disk_full());
             }
@@ -311,6 +318,7 @@ async fn answer(group: &Group, body: Option<Body>) -> Result<Body, Error> {
         }
         Some(Body::Vote(bytes)) => {
             let request = codec::decode_vote_request(bytes, own_vote()).map_err(bad)?;
+            group.refuse_earlier_generation(request.vote.leader_id())?;
             // Whoever hands over has given up its lease.
             if request.leadership_transfer_from.is_none() {
                 refuse_while_quiet(group)?;
@@ -327,6 +335,7 @@ async fn answer(group: &Group, body: Option<Body>) -> Result<Body, Error> {
         Some(Body::PreVote(bytes)) => {
             refuse_while_quiet(group)?;
             let request = codec::decode_vote_request(bytes, own_vote()).map_err(bad)?;
+            group.refuse_earlier_generation(request.vote.leader_id())?;
             refuse_in_doubt(group.inner.doubt.may_vote(&request, false))?;
             let reply = match refuse_for_leader(group, request.vote.leader_id().node_id) {
                 Some(refusal) => refusal,
@@ -336,6 +345,7 @@ async fn answer(group: &Group, body: Option<Body>) -> Result<Body, Error> {
         }
         Some(Body::TransferLeader(bytes)) => {
             let request = codec::decode_transfer(bytes).map_err(bad)?;
+            group.refuse_earlier_generation(request.from_leader().leader_id())?;
             refuse_in_doubt(group.inner.doubt.may_follow())?;
             let reply = Box::pin(raft.handle_transfer_leader(request)).await.map_err(|e| stopped(&e))?;
             Ok(Body::TransferLeaderReply(codec::encode_transfer_reply(&reply)))

@@ -38,6 +38,7 @@ calls! {
     compact_store(CompactStoreRequest) -> CompactResponse;
     move_replica(MoveReplicaRequest) -> MoveReplicaResponse;
     reshape_shard(ReshapeShardRequest) -> ReshapeShardResponse;
+    recover_shards(RecoverShardsRequest) -> RecoverShardsResponse;
     explain(ExplainRequest) -> ExplainResponse;
     intercept(InterceptRequest) -> InterceptResponse;
     change_access(ChangeAccessRequest) -> ChangeAccessResponse;
