@@ -58,8 +58,8 @@ impl Images {
     }
 
     async fn build_and_load(&self) -> Result<()> {
-        command("images/build", &["--kind", "--tag", TAG, "undb", "undb-operator", "undb-e2e"]).await?;
-        command("images/build", &["--kind", "--tag", NEXT, "undb"]).await?;
+        let arguments = ["--kind", "--tag", TAG, "--tag", NEXT, "undb", "undb-operator", "undb-e2e"];
+        command("images/build", &arguments).await?;
         let dir = tempfile::tempdir().map_err(HarnessError::io("making a directory"))?;
         std::fs::write(dir.path().join("undb"), "this is no program\n")
             .map_err(HarnessError::io("writing a program"))?;
