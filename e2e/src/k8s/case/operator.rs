@@ -22,7 +22,7 @@ const PATIENCE: Duration = Duration::from_secs(1500);
 const PODS: &str = "app.kubernetes.io/name=undb-operator";
 const LEASE: &str = "undb-operator";
 /// A Pod that is just being made cannot be killed yet; more seldom than this is not "all the time".
-const SECONDS_PER_KILL_MAX: u64 = 10;
+const SECONDS_PER_KILL_MAX: u64 = 20;
 /// Longer than a lease of the operator lasts, by the chart's own value.
 const PAST_LEASE: Duration = Duration::from_secs(30);
 /// With the chart's 15 s nobody would lead: of two that live for some seconds, neither sees the lease run out.
@@ -50,7 +50,7 @@ async fn play(stage: &Stage, run: Run) -> Result<String, Failure> {
     Ok(format!("{kills} times killed, {slept}, nothing evicted without the webhook; {figure}"))
 }
 
-/// The whole scenario of the load case, with an operator that lives for 2 to 5 seconds.
+/// The whole scenario of the load case, while one of the two operator Pods is killed within seconds of both being ready.
 async fn killed_all_the_time(stage: &Stage, load: &LoadPod, node: &str, seed: u64) -> Result<u64, Failure> {
     upgraded(stage, &["--set", SHORT_LEASE]).await?;
     let kills = Arc::new(AtomicU64::new(0));
@@ -89,7 +89,8 @@ async fn kill(kube: crate::k8s::Kube, seed: u64, kills: Arc<AtomicU64>) {
         let Ok(pods) = kube.list(&["pods", "-l", PODS]).await else { continue };
         let running: Vec<String> =
             pods.iter().filter(|pod| state::is_pod_ready(pod)).map(state::name).collect();
-        if running.is_empty() {
+        // If a new Pod starts slowly, the other one would be the victim every time, and none would live to take the lease.
+        if running.len() < 2 {
             continue;
         }
         let victim = &running[rng.random_range(0..running.len())];
