@@ -2,13 +2,34 @@
 //!
 //! Nothing here reads a clock, a file or the network, so the same input always gives the same result.
 //!
+//! The *capacity rule*: for the next 14 days, and with its largest store lost, a StoreCluster needs at most 80 % of its
+//! disk, and its peak load fits its CPU. [`propose`] returns the steps that restore the rule or, if it holds, steps that
+//! save cost. [`review`] decides whether an unapproved plan is still good, and [`next_step`] drives an approved plan.
+//!
 //! ```text
 //! series.rs   hourly values, in which missing history is a gap and never a zero
 //! forecast/   load by hour, the peak to provide for, growth in size, and the time until a limit
+//! input.rs    what the planner is told: usage, history and specs
+//! plan.rs     what it answers: steps, shortfalls and advice
+//! model/      the demand and capacity of each StoreCluster, under a placement that can be changed
+//! propose/    the search for steps
+//! execute/    the checks on a plan that has been proposed
 //! ```
 
+mod error;
+mod execute;
 mod forecast;
+mod input;
+mod model;
+mod plan;
+mod propose;
 mod series;
+mod text;
 
+pub use error::Error;
+pub use execute::{Approval, Decision, MigrationState, Progress, Review, next_step, review};
 pub use forecast::*;
+pub use input::*;
+pub use plan::*;
+pub use propose::{propose, propose_retirement};
 pub use series::{Hour, Series};

@@ -139,6 +139,12 @@ impl Series {
         Self::from_values(start, sums)
     }
 
+    /// The stored values from `from` up to but excluding `until`, with the hour of the first. NaN marks a gap.
+    pub(crate) fn slice(&self, from: Hour, until: Hour) -> (Hour, &[f32]) {
+        let index = |hour: Hour| (hour.since(self.start) as usize).min(self.values.len());
+        (from.max(self.start), &self.values[index(from)..index(until.max(from))])
+    }
+
     fn remove_first(&mut self, hours: usize) {
         self.values.drain(..hours);
         self.start = if self.is_empty() { Hour(0) } else { self.start.plus(hours as u32) };

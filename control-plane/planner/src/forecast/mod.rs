@@ -20,6 +20,9 @@ pub use growth::{Growth, GrowthMethod, forecast_growth};
 pub use load::{LoadForecast, LoadMethod, LoadPattern, WeightedPattern, forecast_load};
 pub use peak::{PEAK_MARGIN, Peak, PeakMethod, forecast_peak};
 
+pub(crate) use disk::plausible_amplification;
+pub(crate) use peak::DailyPeaks;
+
 /// The days of history that forecasts read.
 pub const HISTORY_DAYS: u32 = 28;
 /// With fewer days of history, only present use counts.

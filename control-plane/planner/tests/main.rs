@@ -1,0 +1,7 @@
+//! The integration tests of this crate. They form one program, so that they are compiled and linked once.
+
+mod execution;
+mod properties;
+mod proposals;
+mod savings;
+mod support;
