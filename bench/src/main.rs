@@ -2,6 +2,8 @@
 
 mod control;
 mod engines;
+mod forecast;
+mod planner;
 mod servers;
 mod shards;
 mod size;
@@ -26,6 +28,8 @@ struct Args {
 enum Command {
     Control(control::Args),
     Engines(engines::Args),
+    Forecast(forecast::Args),
+    Planner(planner::Args),
     Servers(servers::Args),
     Shards(shards::Args),
     /// Measure one engine, as a child process of `engines`
@@ -40,6 +44,8 @@ fn main() -> ExitCode {
     let result = match Args::parse().command {
         Command::Control(args) => in_directory(async |dir| control::run(args, dir).await),
         Command::Engines(args) => until_interrupted(engines::run(args)),
+        Command::Forecast(args) => forecast::run(&args),
+        Command::Planner(args) => planner::run(&args),
         Command::Servers(args) => in_directory(async |dir| servers::run(args, dir).await),
         Command::Shards(args) => in_directory(async |dir| shards::run(args, dir).await),
         Command::Measure { job } => engines::measure(&job),

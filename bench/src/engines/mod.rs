@@ -16,7 +16,7 @@ mod ratios;
 mod svg;
 mod table;
 mod turns;
-mod usage;
+pub mod usage;
 
 pub use child::measure;
 

@@ -1,0 +1,143 @@
+//! `forecast`: the planner's forecasts and plans, tested on recorded load.
+//!
+//! ```text
+//! trace.rs     reads CSV files into hourly series      time.rs        reads their timestamps
+//! backtest.rs  compares forecasts with what followed   simulation.rs  runs 180 days of automatically approved plans
+//! ```
+
+mod backtest;
+mod simulation;
+mod time;
+mod trace;
+
+use crate::Result;
+use backtest::Backtest;
+use simulation::{DAYS, Outcome};
+use std::fmt::Write as _;
+use std::io::Write as _;
+use std::path::PathBuf;
+use trace::{Layout, Trace};
+
+const EXAMPLES: &str = "\
+Examples:
+  cargo run --release -p undb-bench -- forecast traces
+  cargo run --release -p undb-bench -- forecast traces --time-column when --value-column rps --time-format '%d.%m.%Y %H:%M'
+
+Each file has a column of times and one or more columns of rates, at any interval. Rows are averaged by the hour, and an
+empty value is a gap. docs/benchmarks/planner.md explains the figures.";
+
+/// Test the planner's forecasts and plans on traces of load
+#[derive(clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// Directory of CSV files
+    dir: PathBuf,
+    #[command(flatten)]
+    layout: Layout,
+    /// Factor by which each simulated table grows in 180 days
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=100))]
+    growth: u32,
+}
+
+pub fn run(args: &Args) -> Result<()> {
+    let traces = trace::read_directory(&args.dir, &args.layout)?;
+    let mut out = std::io::stdout();
+    writeln!(out, "{}", accuracy(&traces)?)?;
+    write!(out, "{}", plans(&traces, args.growth.into())?)?;
+    Ok(())
+}
+
+fn accuracy(traces: &[Trace]) -> Result<String> {
+    let mut out = String::from(
+        "| series | days | hours missing | day ahead | week ahead | week ahead, under 14 days of history | weekly peaks covered | \
+         provided / peak | growth error |\n|---|--:|--:|--:|--:|--:|--:|--:|--:|\n",
+    );
+    let results: Vec<Backtest> = traces.iter().map(|trace| backtest::backtest(&trace.load)).collect();
+    for (Trace { name, load }, result) in traces.iter().zip(&results) {
+        let (days, gaps) =
+            (load.end().since(load.start()) / 24, load.iter().filter(|(_, value)| value.is_none()).count());
+        let [day, week, early_week] = result.errors.map(ratio);
+        let covered = result
+            .coverage()
+            .map_or("-".into(), |part| format!("{} of {}", percent(Some(part)), result.weeks));
+        let (provided, growth) = (ratio(result.provided), percent(result.growth_error));
+        writeln!(
+            out,
+            "| {name} | {days} | {gaps} | {day} | {week} | {early_week} | {covered} | {provided} | {growth} |"
+        )?;
+    }
+    writeln!(
+        out,
+        "\nErrors are relative to repeating yesterday or last week. A dash means that the series is too short."
+    )?;
+    for (at, name) in
+        ["Day ahead", "Week ahead", "Week ahead with under 14 days of history"].iter().enumerate()
+    {
+        let errors: Vec<f64> = results.iter().filter_map(|result| result.errors[at]).collect();
+        let mean = (!errors.is_empty()).then(|| errors.iter().sum::<f64>() / errors.len() as f64);
+        let target = verdict("at most 0.95", mean.map(|mean| mean <= 0.95));
+        writeln!(out, "{name}: {}, the mean of {} series {target}", ratio(mean), errors.len())?;
+    }
+    let lowest = results.iter().filter_map(Backtest::coverage).reduce(f64::min);
+    let target = verdict("at least 75%", lowest.map(|lowest| lowest >= 0.75));
+    writeln!(out, "Weekly peaks covered in the worst series: {} {target}", percent(lowest))?;
+    Ok(out)
+}
+
+fn plans(traces: &[Trace], growth: f64) -> Result<String> {
+    let workloads: Vec<_> = traces
+        .iter()
+        .filter_map(|trace| Some((&trace.name, simulation::Workload::new(&trace.load)?)))
+        .collect();
+    if workloads.is_empty() {
+        return Ok("No series has a day of load, so no plans were simulated.\n".into());
+    }
+    let mut runs: Vec<(&str, Outcome)> = workloads
+        .iter()
+        .map(|(name, workload)| (name.as_str(), simulation::simulate(&[workload], growth)))
+        .collect();
+    if workloads.len() > 1 {
+        let all: Vec<_> = workloads.iter().map(|(_, workload)| workload).collect();
+        runs.push(("all, in two StoreClusters", simulation::simulate(&all, growth)));
+    }
+    let mut out = format!(
+        "| {DAYS} days of | scale-outs | moves | scale-ins | undone within 14 days | highest disk use | hours over CPU | \
+         store-days | at a fixed size | saved |\n|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|\n"
+    );
+    for (name, outcome) in &runs {
+        let Outcome {
+            steps: [outs, moves, ins], undone, hours_over_cpu, store_days, fixed_store_days, ..
+        } = outcome;
+        let (disk, saved) = (percent(Some(outcome.disk_use_max)), percent(Some(outcome.saved())));
+        writeln!(
+            out,
+            "| {name} | {outs} | {moves} | {ins} | {undone} | {disk} | {hours_over_cpu} | {store_days:.0} | {fixed_store_days:.0} | {saved} |"
+        )?;
+    }
+    let disk = runs.iter().map(|(_, run)| run.disk_use_max).fold(0.0, f64::max);
+    let undone: u32 = runs.iter().map(|(_, run)| run.undone).sum();
+    let saved = runs.iter().map(|(_, run)| run.saved()).sum::<f64>() / runs.len() as f64;
+    writeln!(
+        out,
+        "\nHighest disk use: {} {}",
+        percent(Some(disk)),
+        verdict("at most 80%", Some(disk <= 0.8))
+    )?;
+    writeln!(out, "Steps undone within 14 days: {undone} {}", verdict("none", Some(undone == 0)))?;
+    let target = verdict("at least 20%", Some(saved >= 0.2));
+    writeln!(out, "Store-days saved: {}, the mean of {} runs {target}", percent(Some(saved)), runs.len())?;
+    Ok(out)
+}
+
+fn ratio(value: Option<f64>) -> String {
+    value.map_or("-".into(), |value| format!("{value:.2}"))
+}
+
+fn percent(fraction: Option<f64>) -> String {
+    fraction.map_or("-".into(), |fraction| format!("{:.0}%", fraction * 100.0))
+}
+
+fn verdict(target: &str, is_met: Option<bool>) -> String {
+    let result = is_met.map_or("not measured", |is_met| if is_met { "met" } else { "missed" });
+    format!("(target {target}: {result})")
+}
