@@ -1,0 +1,88 @@
+//! The configuration of the planner. `undb run planner --print-config` describes each field.
+
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+use undb_sdk::TlsFiles;
+use undb_spec::{Object, Table};
+
+/// The default name of the system table that holds the usage history.
+pub const HISTORY_TABLE_DEFAULT: &str = "undb-usage";
+/// Every five-minute point must get a sample, even if one is late.
+const SAMPLE_SECONDS_MAX: u32 = 120;
+const SAVE_SECONDS_MAX: u32 = 300;
+
+/// Configuration of the role `planner`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Config {
+    pub listen: String,
+    pub endpoints: Vec<String>,
+    pub admin_token_file: Option<PathBuf>,
+    pub console_tls: bool,
+    pub history_table: String,
+    pub sample_seconds: u32,
+    pub save_seconds: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls: Option<TlsFiles>,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            listen: "127.0.0.1:7383".into(),
+            endpoints: vec!["127.0.0.1:7380".into()],
+            admin_token_file: None,
+            console_tls: false,
+            history_table: HISTORY_TABLE_DEFAULT.into(),
+            sample_seconds: 60,
+            save_seconds: SAVE_SECONDS_MAX,
+            tls: None,
+        }
+    }
+}
+
+impl Config {
+    pub(crate) fn validate(&self) -> Result<(), String> {
+        if self.endpoints.is_empty() {
+            return Err("endpoints is empty; give HOST:PORT of at least one access server".into());
+        }
+        if self.console_tls && self.tls.is_none() {
+            return Err(
+                "console_tls needs a certificate: add [tls] with cert_file, key_file and ca_file".into()
+            );
+        }
+        for (name, seconds, max) in [
+            ("sample_seconds", self.sample_seconds, SAMPLE_SECONDS_MAX),
+            ("save_seconds", self.save_seconds, SAVE_SECONDS_MAX),
+        ] {
+            if !(1..=max).contains(&seconds) {
+                return Err(format!("{name} is {seconds}, but must be between 1 and {max}"));
+            }
+        }
+        let table = Object::Table(Table::new(Table::KIND, &self.history_table, Default::default()));
+        match table.violations().first() {
+            Some(violation) => Err(format!("history_table: {}", violation.message)),
+            None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_invalid_setting_is_named() {
+        assert_eq!(Config::default().validate(), Ok(()));
+        for (setting, config) in [
+            ("endpoints", Config { endpoints: Vec::new(), ..Config::default() }),
+            ("console_tls", Config { console_tls: true, ..Config::default() }),
+            ("sample_seconds", Config { sample_seconds: 0, ..Config::default() }),
+            ("save_seconds", Config { save_seconds: 301, ..Config::default() }),
+            ("history_table", Config { history_table: "_usage".into(), ..Config::default() }),
+        ] {
+            let message = config.validate().expect_err(setting);
+            assert!(message.starts_with(setting), "{message}");
+        }
+    }
+}

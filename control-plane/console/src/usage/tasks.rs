@@ -1,0 +1,162 @@
+//! The two loops of the planner, and the one-time forecast of the command line.
+//!
+//! Sampling and saving are separate loops, so that an unavailable history table never delays a sample.
+
+use super::source::Source;
+use super::storage::HistoryTable;
+use super::{Forecasts, HistoryError, Usage};
+use crate::Config;
+use futures::future::BoxFuture;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, MissedTickBehavior};
+use undb_runtime::{RuntimeError, Shutdown, Tasks};
+use undb_sdk::Options;
+
+/// The number of busiest tables whose heat map is recorded.
+const HEAT_TABLES: u32 = 100;
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(10);
+const FIRST_SAMPLE_POLL: Duration = Duration::from_millis(100);
+const LAST_SAVE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Starts to sample and to save.
+pub(crate) fn start(config: &Config, mut options: Options, tasks: &Tasks) -> Result<Usage, RuntimeError> {
+    options.timeouts.admin = CALL_TIMEOUT;
+    let [sample_interval, save_interval] =
+        [config.sample_seconds, config.save_seconds].map(|seconds| Duration::from_secs(seconds.into()));
+    let (usage, source) = (Usage::new(sample_interval), Source::new(&options)?);
+    tasks.spawn_until_end("planner-sample", keep_sampling(usage.clone(), source, sample_interval));
+    let table = HistoryTable::new(options, config.history_table.clone());
+    tasks.spawn_lasting(
+        "planner-save",
+        save_until_end(usage.clone(), table, save_interval, tasks.shutdown().clone()),
+    );
+    Ok(usage)
+}
+
+async fn keep_sampling(usage: Usage, mut source: Source, interval: Duration) {
+    let mut ticks = tokio::time::interval(interval);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut exported = Arc::<Forecasts>::default();
+    loop {
+        ticks.tick().await;
+        match source.read(HEAT_TABLES).await {
+            Ok(response) => {
+                blocking(&usage, move |usage| usage.record(response)).await;
+                let forecasts = usage.forecasts();
+                export(&exported, &forecasts);
+                exported = forecasts;
+            }
+            Err(error) => {
+                if usage.latest().error.is_none() {
+                    tracing::warn!(%error, "cannot sample the usage of the cluster");
+                }
+                usage.record_error(error.to_string());
+                ticks.reset_after(interval.min(RETRY_INTERVAL_MAX));
+            }
+        }
+    }
+}
+
+fn export(before: &Forecasts, now: &Forecasts) {
+    // A gauge cannot be removed, so that of a deleted StoreCluster becomes unknown.
+    let deleted = before.store_clusters.iter().filter(|known| now.store_cluster(&known.name).is_none());
+    let current = now.store_clusters.iter().map(|forecast| (&forecast.name, forecast.full.days()));
+    for (name, days) in current.chain(deleted.map(|forecast| (&forecast.name, f64::NAN))) {
+        metrics::gauge!("undb_planner_days_until_full", "store_cluster" => name.clone()).set(days);
+    }
+}
+
+/// Runs work that can take seconds in a large cluster outside the threads that serve pages.
+async fn blocking(usage: &Usage, work: impl FnOnce(&Usage) + Send + 'static) {
+    let usage = usage.clone();
+    if let Err(error) = tokio::task::spawn_blocking(move || work(&usage)).await
+        && let Ok(panic) = error.try_into_panic()
+    {
+        std::panic::resume_unwind(panic);
+    }
+}
+
+async fn save_until_end(usage: Usage, table: HistoryTable, interval: Duration, shutdown: Shutdown) {
+    tokio::select! {
+        () = keep_saving(&usage, table, interval) => {}
+        () = shutdown.begun() => {}
+    }
+    if !matches!(tokio::time::timeout(LAST_SAVE_TIMEOUT, usage.save()).await, Ok(Ok(()))) {
+        tracing::warn!("could not save the latest usage history before shutting down");
+    }
+}
+
+/// The table is created by the first save, so a cluster that lives for less than `interval` never has one.
+async fn keep_saving(usage: &Usage, mut table: HistoryTable, interval: Duration) {
+    let mut due = Instant::now() + interval;
+    loop {
+        let Some(sample) = usage.latest().sample else {
+            tokio::time::sleep(FIRST_SAMPLE_POLL).await;
+            continue;
+        };
+        let (cluster_id, began) = (sample.cluster_id.clone(), Instant::now());
+        drop(sample);
+        match synchronize(usage, &mut table, &cluster_id, began >= due).await {
+            Ok(()) => {
+                usage.set_history_error(None);
+                if began >= due {
+                    due = began + interval;
+                }
+                tokio::time::sleep_until(due).await;
+            }
+            Err(error) => {
+                if usage.latest().history_error.is_none() {
+                    tracing::warn!(%error, "cannot save the usage history; the latest history is kept in memory");
+                }
+                usage.set_history_error(Some(format!("cannot save the usage history: {error}")));
+                tokio::time::sleep(interval.min(RETRY_INTERVAL_MAX)).await;
+            }
+        }
+    }
+}
+
+async fn synchronize(
+    usage: &Usage,
+    table: &mut HistoryTable,
+    cluster_id: &str,
+    is_save_due: bool,
+) -> Result<(), HistoryError> {
+    let opened = table.open(cluster_id, is_save_due).await;
+    usage.set_storage(opened.as_ref().ok().cloned().flatten());
+    opened?;
+    if is_save_due {
+        usage.save().await?;
+    }
+    usage.load().await?;
+    blocking(usage, Usage::refresh_forecasts).await;
+    Ok(())
+}
+
+/// Forecasts from the present usage and the stored history, without a running planner. It writes nothing.
+///
+/// With `only_table`, only the history of that table is read, and the result has no StoreClusters. The flag in the result is
+/// false if the history table does not exist.
+pub fn forecast_once(
+    options: Options,
+    history_table: String,
+    only_table: Option<String>,
+) -> BoxFuture<'static, Result<(Forecasts, bool), HistoryError>> {
+    Box::pin(async move {
+        let mut response = Source::new(&options)?.read(0).await?;
+        if let Some(name) = only_table {
+            response.tables.retain(|table| table.name == name && !table.is_system);
+            response.stores.clear();
+            if response.tables.is_empty() {
+                return Err(undb_sdk::Error::TableNotFound { table: name }.into());
+            }
+        }
+        let usage = Usage::new(CALL_TIMEOUT);
+        usage.set_storage(HistoryTable::new(options, history_table).open(&response.cluster_id, false).await?);
+        usage.add(response);
+        usage.load().await?;
+        usage.refresh_forecasts();
+        Ok((Forecasts::clone(&usage.forecasts()), usage.storage().is_some()))
+    })
+}
