@@ -1,5 +1,6 @@
 //! Each admin call in the words of the audit log, and what of it a user may ask and see.
 
+use crate::control::usage::system::{has_marker, is_system};
 use serde::Deserialize;
 use serde_json::Value;
 use undb_meta::{Identity, State};
@@ -8,6 +9,7 @@ use undb_spec::Object;
 
 const OF_CLUSTER: &str = "only cluster administrators may do that";
 const NOT_ITS_TABLE: &str = "no policy grants the admin role on that table";
+const OF_SYSTEM: &str = "only cluster administrators may create, change or delete a system table";
 /// Of an object that is read before it is allowed.
 const OBJECT_BYTES_MAX: usize = 1 << 20;
 
@@ -92,6 +94,9 @@ impl Asked for v1::ApplyRequest {
             return Err("users may apply only Table objects");
         };
         administers(state, user, table.name())?;
+        if has_marker(&table) || state.live_table(table.name()).is_some_and(is_system) {
+            return Err(OF_SYSTEM);
+        }
         let Some(known) = state.live_table(table.name()) else { return Ok(()) };
         match undb_spec::parse_stored(&known.spec_json) {
             Ok(Object::Table(old))
@@ -161,6 +166,9 @@ impl Asked for v1::DeleteObjectRequest {
             return Err(OF_CLUSTER);
         }
         administers(state, user, &self.name)?;
+        if state.live_table(&self.name).is_some_and(is_system) {
+            return Err(OF_SYSTEM);
+        }
         // Else it could apply the table anew, without.
         match state.live_table(&self.name).map(|known| undb_spec::parse_stored(&known.spec_json)) {
             None => Ok(()),

@@ -4,6 +4,7 @@ use super::kind::Kind;
 use super::migrations::ATTEMPTS_MAX;
 use super::shared::Control;
 use super::table_spec::parse_stored;
+use super::usage::system;
 use super::{describe, explain, gate, restoring, status};
 use std::time::Duration;
 use tonic::{Request, Response, Status};
@@ -124,6 +125,7 @@ impl Control {
             state.require(undb_meta::Feature::Motion, "spec.quota.softBytes or bytesPerSecond")?;
         }
         let Some(known) = state.live_table(object.name()) else {
+            let object = &self.place_if_system(object)?;
             // Also for a dry run: it must be refused for the same reasons as the real call.
             self.first_record(object)?;
             if !dry_run {
@@ -131,6 +133,7 @@ impl Control {
             }
             return Ok(Applied::Created);
         };
+        system::check_marker(known, object)?;
         let object = &restoring::carried_over(known, object);
         let applied = changed(&known.spec_json, &Object::Table(object.clone()))?;
         if matches!(applied, Applied::Unchanged) {
@@ -230,18 +233,20 @@ impl Control {
         }
         // Kept with the table: its data goes only when these clocks agree that the time is over.
         let clock_ms = self.view(&state, |view| view.clock_ms());
+        // A system table is created again at once, so it could not be undeleted, and it must not hold up a drain.
+        let now = request.now || ids.iter().all(|id| state.table(*id).is_some_and(system::is_system));
         let mut left_ms = 0;
         for table_id in ids {
             // IMPORTANT: metadata of an older build goes by the name, and would delete the live table.
             let live = state.live_table(name).filter(|t| t.table_id == table_id);
             let name = live.map(|t| t.name.clone()).unwrap_or_default();
-            let op = v1::DeleteTable { name, now: request.now, clock_ms, table_id };
+            let op = v1::DeleteTable { name, now, clock_ms, table_id };
             let result = self.0.meta.propose(epoch, Op::DeleteTable(op)).await.map_err(v1::Error::from)?;
             self.0.reports.stirred.notify_one();
             let table = result.table.unwrap_or_default();
             left_ms = table.purge_after_ms.saturating_sub(self.now().wall_ms);
         }
-        Ok(match request.now || left_ms == 0 {
+        Ok(match now || left_ms == 0 {
             true => format!("table {name} deleted; its data is being removed"),
             false => format!(
                 "table {name} deleted; `undb undelete table {name}` can restore it within {} hours",
@@ -354,9 +359,10 @@ impl v1::admin_server::Admin for Control {
 
     async fn read_usage(
         &self,
-        _request: Request<v1::ReadUsageRequest>,
+        request: Request<v1::ReadUsageRequest>,
     ) -> Result<Response<v1::ReadUsageResponse>, Status> {
-        Err(Status::unimplemented("this version does not report usage"))
+        let refused = |error| v1::ReadUsageResponse { error: Some(error), ..Default::default() };
+        Ok(Response::new(self.usage(request.get_ref()).unwrap_or_else(refused)))
     }
 
     async fn acquire_disruption(

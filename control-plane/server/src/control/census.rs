@@ -7,6 +7,7 @@
 
 use super::describe::{ELECTS, Health, health, short_words};
 use super::restoring;
+use super::usage::Usage;
 use std::collections::{BTreeMap, BTreeSet};
 use undb_meta::State;
 use undb_meta::plan::{Observations, View};
@@ -21,8 +22,10 @@ pub(super) struct Census {
     state: State,
     observations: Observations,
     fresh: BTreeSet<u64>,
-    /// Those that are not deleted, by id.
+    /// Those of users that are not deleted, by id.
     pub tables: BTreeMap<u64, Counted>,
+    /// System tables are kept apart, because they count neither as tables nor towards the cluster's health.
+    pub system_tables: BTreeMap<u64, Counted>,
     /// By shard; most have none.
     pub replica_problems: BTreeMap<u64, Vec<String>>,
 }
@@ -36,6 +39,7 @@ pub(super) struct Counted {
     pub health: Health,
     pub problem: Option<String>,
     pub notes: Vec<String>,
+    pub usage: v1::TableUsage,
 }
 
 impl Census {
@@ -53,10 +57,15 @@ impl Census {
             };
         }
         for id in &tables {
-            match view.state.table(*id).filter(|table| table.state() != TableState::TableDeleted) {
-                Some(table) => self.tables.insert(*id, Counted::of(view, table)),
-                None => self.tables.remove(id),
-            };
+            self.tables.remove(id);
+            self.system_tables.remove(id);
+            if let Some(table) =
+                view.state.table(*id).filter(|table| table.state() != TableState::TableDeleted)
+            {
+                let counted = Counted::of(view, table);
+                let kind = if counted.usage.is_system { &mut self.system_tables } else { &mut self.tables };
+                kind.insert(*id, counted);
+            }
         }
         (self.state, self.observations) = (view.state.clone(), view.observations.clone());
         tables.len()
@@ -86,7 +95,7 @@ impl Census {
 
 impl Counted {
     fn of(view: &View<'_>, table: &v1::TableRecord) -> Self {
-        let health = health(view, table);
+        let (health, usage) = (health(view, table), Usage::of(view, table));
         // No problem: a roll need not wait for a restore.
         let restoring =
             restoring::backup_of(table).map(|id| format!("table {}: {}", table.name, restoring::words(&id)));
@@ -94,7 +103,8 @@ impl Counted {
             class: table.store_cluster.clone(),
             classes_left: classes_left(view, table),
             problem: table_problem(view, table, &health),
-            notes: restoring.into_iter().chain(super::usage::notes(view, table)).collect(),
+            notes: restoring.into_iter().chain(usage.notes(view, table)).collect(),
+            usage: usage.into_row(table, &health),
             health,
         }
     }

@@ -2,6 +2,7 @@
 //! is fine, and if not why.
 
 use super::kind::Kind;
+use super::usage::system::is_system;
 use super::{migrations, restoring};
 use serde_json::{Value, json};
 use undb_meta::destruction::is_superseded;
@@ -62,7 +63,8 @@ fn live_tables<'a>(view: &View<'a>, name: &str) -> Vec<&'a v1::TableRecord> {
 }
 
 fn tables(view: &View<'_>, name: &str) -> Result<Vec<Value>, v1::Error> {
-    let found: Vec<Value> = live_tables(view, name).into_iter().map(|t| table(view, t)).collect();
+    let listed = live_tables(view, name).into_iter().filter(|t| !name.is_empty() || !is_system(t));
+    let found: Vec<Value> = listed.map(|t| table(view, t)).collect();
     if found.is_empty()
         && let Some(deleted) = view.state.deleted_table(name)
     {
@@ -266,7 +268,8 @@ fn shards(view: &View<'_>, name: &str, table_name: &str) -> Result<Vec<Value>, v
     if !table_name.is_empty() && view.state.live_table(table_name).is_none() {
         return Err(wire_error(ErrorCode::TableNotFound, format!("there is no table {table_name}")));
     }
-    for table in live_tables(view, table_name) {
+    let is_named = !name.is_empty() || !table_name.is_empty();
+    for table in live_tables(view, table_name).into_iter().filter(|t| is_named || !is_system(t)) {
         for record in view.table_shards(table.table_id) {
             if let Some(s) =
                 record.shard.as_ref().filter(|s| name.is_empty() || s.shard_id.to_string() == name)
@@ -364,6 +367,7 @@ fn store_clusters(view: &View<'_>, name: &str) -> Result<Vec<Value>, v1::Error> 
             .state
             .tables()
             .filter(|t| t.store_cluster == record.name && t.state() != TableState::TableDeleted)
+            .filter(|t| !is_system(t))
             .count();
         let wanted = serde_json::from_str::<Value>(&record.spec_json)
             .ok()

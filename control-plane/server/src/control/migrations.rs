@@ -4,6 +4,7 @@
 
 use super::shared::Control;
 use super::table_spec::{engine_in, parse_stored, with_spec};
+use super::usage::system::is_system;
 use serde_json::Value;
 use undb_meta::State;
 use undb_meta::migration::{is_same_place, place_of, under_way};
@@ -202,8 +203,11 @@ fn all(state: &State) -> impl Iterator<Item = (&v1::TableRecord, &v1::Migration)
 
 /// Those of a name, or of a table, or all; of each table the oldest first. Each can be applied as it is.
 pub(super) fn objects(view: &View<'_>, name: &str, table_name: &str) -> Vec<Value> {
-    let asked = all(view.state).filter(|(table, migration)| {
-        (name.is_empty() || migration.name == name) && (table_name.is_empty() || table.name == table_name)
+    let asked = all(view.state).filter(|(table, migration)| match (name, table_name) {
+        ("", "") => !is_system(table),
+        _ => {
+            (name.is_empty() || migration.name == name) && (table_name.is_empty() || table.name == table_name)
+        }
     });
     let object = |(table, migration): (&v1::TableRecord, &v1::Migration)| {
         let mut object =

@@ -51,7 +51,7 @@ mod stopped;
 mod store_client;
 mod stores;
 mod table_spec;
-mod usage;
+pub(crate) mod usage;
 
 pub use config::{Config, Tuning};
 
@@ -132,6 +132,7 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
     shell.tasks.spawn_until_end("control-lease", keep);
     shell.tasks.spawn_until_end("control-driver", driver::drive(control.clone()));
     shell.tasks.spawn_until_end("control-level", level::keep(control.clone()));
+    shell.tasks.spawn_until_end("control-system-tables", usage::system::keep_placed(control.clone()));
     shell.tasks.spawn_until_end("control-trust", rights::keep(control.clone()));
     shell.tasks.spawn_until_end("control-gate-gauges", gate_gauges::keep(control.clone()));
     // Ready also without the lease, since it names the holder. Else only one process could ever be ready, and

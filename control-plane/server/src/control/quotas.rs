@@ -28,7 +28,7 @@ pub(super) fn spec_of(table: &v1::TableRecord) -> Option<QuotaSpec> {
 }
 
 /// What stores enforce of it; none: nothing.
-fn enforced(spec: QuotaSpec) -> Option<v1::Quota> {
+pub(super) fn enforced(spec: QuotaSpec) -> Option<v1::Quota> {
     let quota = v1::Quota {
         bytes: spec.bytes.map_or(0, |size| size.0),
         requests_per_s: spec.requests_per_second.unwrap_or(0),

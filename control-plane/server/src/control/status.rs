@@ -88,7 +88,7 @@ fn meta_problems(meta: &Result<v1::MetaStatusResponse, CallError>, problems: &mu
     }
 }
 
-fn status_of_stores(view: &View<'_>, problems: &mut Vec<String>) -> v1::StatusResponse {
+pub(super) fn status_of_stores(view: &View<'_>, problems: &mut Vec<String>) -> v1::StatusResponse {
     let mut status = v1::StatusResponse::default();
     if view.part().next().is_none() {
         problems.push("no store has registered yet; start some with `undb run store`".into());
@@ -145,6 +145,13 @@ fn add_tables(census: &Census, status: &mut v1::StatusResponse) {
         status.store_clusters.push(v1::StoreClusterStatus { name: name.clone(), ..class });
     }
     status.notes = census.tables.values().flat_map(|table| &table.notes).take(NOTES_MAX).cloned().collect();
+    // Nothing that waits for a healthy cluster should wait for a system table.
+    let unavailable = census.system_tables.values().filter(|table| {
+        table.usage.state() == v1::TableState::TableReady && table.health.available < table.health.shards
+    });
+    status
+        .notes
+        .extend(unavailable.flat_map(|table| &table.problem).map(|problem| format!("system {problem}")));
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use super::describe::{short_words, store_counts};
 use super::gate::blocking_shard;
 use super::registration::replacing;
 use super::shared::{Control, no_store};
+use super::usage::system::is_system;
 use undb_meta::destruction::StoreHolds;
 use undb_meta::gate::{Decision, Denial};
 use undb_meta::plan::plan_and_waits;
@@ -210,7 +211,10 @@ impl Control {
                 |s: &&v1::ShardRecord| s.shard.iter().flat_map(|s| &s.replicas).any(|r| r.store_id == id);
             state.table_shards(*table_id).iter().any(on)
         };
-        let (_, condition) = plan.short.iter().find(|(table_id, _)| holds(table_id))?;
+        // A system table is about to give way.
+        let is_of_user = |table_id: &u64| !state.table(*table_id).is_some_and(is_system);
+        let (_, condition) =
+            plan.short.iter().find(|(table_id, _)| is_of_user(table_id) && holds(table_id))?;
         Some(short_words(condition))
     }
 }

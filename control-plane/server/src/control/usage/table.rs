@@ -1,6 +1,7 @@
 //! What a table is asked, how it stands with its quota, and its hot keys: for `undb describe table` and `undb status`.
 
-use super::quotas::spec_of;
+use super::super::describe::Health;
+use super::super::quotas::{enforced, spec_of};
 use serde_json::{Value, json};
 use undb_meta::Feature;
 use undb_meta::plan::View;
@@ -13,11 +14,14 @@ const HOT_KEYS_MAX: usize = 10;
 
 /// Of one table.
 #[derive(Default)]
-struct Usage {
+pub(in crate::control) struct Usage {
+    /// The shards whose leader has reported.
+    shards_reported: u64,
     live_bytes: u64,
     reads_per_s: u64,
     writes_per_s: u64,
     bytes_per_s: u64,
+    write_bytes_per_s: u64,
     /// Told by leaders to come again.
     refused_per_s: u64,
     /// Requests a second and a sentence, the hottest first.
@@ -25,10 +29,13 @@ struct Usage {
 }
 
 impl Usage {
-    fn of(view: &View<'_>, table: &v1::TableRecord) -> Self {
+    pub fn of(view: &View<'_>, table: &v1::TableRecord) -> Self {
         let mut usage = Usage::default();
         for shard in view.table_shards(table.table_id).iter().filter_map(|record| record.shard.as_ref()) {
-            usage.live_bytes += view.leader(shard.shard_id).map_or(0, |leader| leader.report.live_bytes);
+            if let Some(leader) = view.leader(shard.shard_id) {
+                usage.shards_reported += 1;
+                usage.live_bytes += leader.report.live_bytes;
+            }
             let loads = || view.reports_of(shard.shard_id).filter_map(|(_, report)| report.load.as_ref());
             loads().for_each(|load| usage.add(load));
             let hottest = loads().filter(|load| !load.hot_key.is_empty()).max_by_key(|load| hot_per_s(load));
@@ -45,6 +52,8 @@ impl Usage {
         self.reads_per_s += load.reads_per_s;
         self.writes_per_s += load.writes_per_s;
         self.bytes_per_s += load.bytes_per_s;
+        // Stores report the bytes that writes asked for, which include refused writes.
+        self.write_bytes_per_s += load.asked_write_bytes_per_s.min(load.bytes_per_s);
         if load.asked_as_follower_per_s == 0 {
             // Less two for rounding.
             self.refused_per_s += load.asked_per_s.saturating_sub(load.reads_per_s + load.writes_per_s + 2);
@@ -77,6 +86,43 @@ impl Usage {
         }
         ("Within", String::new())
     }
+
+    /// What a table's owner should know. The cluster is fine all the same.
+    pub fn notes(&self, view: &View<'_>, table: &v1::TableRecord) -> Vec<String> {
+        let standing =
+            spec_of(table).map(|quota| self.standing(view, &quota).1).filter(|words| !words.is_empty());
+        let hot = self.hot_keys.iter().map(|(_, words)| format!("the hot key {words}"));
+        standing.into_iter().chain(hot).map(|words| format!("table {}: {words}", table.name)).collect()
+    }
+
+    /// Returns the table's row in the response to `ReadUsage`, without the load by key range.
+    pub fn into_row(self, table: &v1::TableRecord, health: &Health) -> v1::TableUsage {
+        v1::TableUsage {
+            table_id: table.table_id,
+            name: table.name.clone(),
+            store_cluster: table.store_cluster.clone(),
+            replication: table.replication,
+            state: table.state,
+            engine: table.options.as_ref().map(|options| options.engine.clone()).unwrap_or_default(),
+            partitioning: table.partitioning,
+            is_system: super::system::is_system(table),
+            is_moving: undb_meta::migration::under_way(table).is_some(),
+            shards: health.shards,
+            shards_available: health.available,
+            shards_under_replicated: health.under_replicated,
+            shards_reported: self.shards_reported,
+            live_bytes: self.live_bytes,
+            live_keys: health.live_keys,
+            reads_per_s: self.reads_per_s,
+            writes_per_s: self.writes_per_s,
+            bytes_per_s: self.bytes_per_s,
+            write_bytes_per_s: self.write_bytes_per_s,
+            refused_per_s: self.refused_per_s,
+            quota: spec_of(table).and_then(enforced),
+            hot_keys: self.hot_keys.into_iter().map(|(_, words)| words).collect(),
+            heat: Vec::new(),
+        }
+    }
 }
 
 fn hot_per_s(load: &v1::ShardLoad) -> u64 {
@@ -96,7 +142,7 @@ fn hot_words(table: &v1::TableRecord, shard_id: u64, load: &v1::ShardLoad) -> St
 }
 
 /// Adds to the status of a table what there is to say.
-pub(super) fn describe(view: &View<'_>, table: &v1::TableRecord, status: &mut Value) {
+pub(in crate::control) fn describe(view: &View<'_>, table: &v1::TableRecord, status: &mut Value) {
     let usage = Usage::of(view, table);
     status["load"] = json!({
         "readsPerSecond": usage.reads_per_s, "writesPerSecond": usage.writes_per_s,
@@ -109,13 +155,4 @@ pub(super) fn describe(view: &View<'_>, table: &v1::TableRecord, status: &mut Va
     if !usage.hot_keys.is_empty() {
         status["hotKeys"] = usage.hot_keys.into_iter().map(|(_, words)| words).collect();
     }
-}
-
-/// What a table's owner should know. The cluster is fine all the same.
-pub(super) fn notes(view: &View<'_>, table: &v1::TableRecord) -> Vec<String> {
-    let usage = Usage::of(view, table);
-    let standing =
-        spec_of(table).map(|quota| usage.standing(view, &quota).1).filter(|words| !words.is_empty());
-    let hot = usage.hot_keys.into_iter().map(|(_, words)| format!("the hot key {words}"));
-    standing.into_iter().chain(hot).map(|words| format!("table {}: {words}", table.name)).collect()
 }
