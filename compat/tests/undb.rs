@@ -25,6 +25,7 @@ fn every_released_setting_exists() {
         Role::Store => settings::list::<undb_store::Config>("store"),
         Role::Proxy => settings::list::<undb_proxy::Config>("proxy"),
         Role::Graph => settings::list::<undb_graph_proxy::Config>("graph"),
+        Role::Planner => settings::list::<undb_console::Config>("planner"),
     });
     lists::check("settings.txt", &entries.collect());
 }

@@ -39,6 +39,7 @@ pub enum Command {
     Undelete(undelete::Args),
     Status(status::Args),
     Explain(explain::Args),
+    Forecast(crate::command::forecast::Args),
     Mode(crate::command::intercept::ModeArgs),
     Allow(crate::command::intercept::AllowArgs),
     /// Stop placing new replicas and leaders on a store

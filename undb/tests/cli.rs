@@ -168,7 +168,7 @@ fn what_is_not_there_yet_says_so() {
 #[test]
 fn each_role_prints_its_configuration_and_refuses_a_wrong_one() {
     let dir = tempfile::tempdir().expect("temp dir");
-    for role in ["meta", "control", "router", "access", "store", "proxy"] {
+    for role in ["meta", "control", "router", "access", "store", "proxy", "planner"] {
         let ran = undb(&["run", role, "--print-config"]);
         assert_eq!(ran.code, 0, "{role}: {}", ran.stderr);
         let file = dir.path().join(format!("{role}.toml"));

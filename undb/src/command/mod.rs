@@ -12,6 +12,7 @@ pub mod describe;
 pub mod dev;
 pub mod drain;
 pub mod explain;
+pub mod forecast;
 pub mod get;
 pub mod help;
 pub mod import;
@@ -51,6 +52,7 @@ pub async fn run(command: Command) -> Outcome {
         Command::Undelete(args) => undelete::run(args).await,
         Command::Status(args) => status::run(args).await,
         Command::Explain(args) => explain::run(args).await,
+        Command::Forecast(args) => forecast::run(args).await,
         Command::Mode(args) => intercept::mode(args).await,
         Command::Allow(args) => intercept::allow(args).await,
         Command::Cordon(args) => cordon::run(args, StoreAction::StoreCordon).await,

@@ -157,6 +157,7 @@ fn only_its_own_tables(cluster: &Cluster<'_>, ann: &str) {
         &["get", "stores"],
         &["get", "users"],
         &["status"],
+        &["forecast"],
         &["access", "token", "ann"],
         &["access", "audit"],
     ] {
@@ -164,6 +165,18 @@ fn only_its_own_tables(cluster: &Cluster<'_>, ann: &str) {
     }
     cluster.denied("token-of-clients", &["access", "token", "ann"]);
     an_admin_does_not_shed_a_quota_by_deleting_the_table(cluster, ann);
+    system_tables_are_for_administrators(cluster, ann);
+}
+
+fn system_tables_are_for_administrators(cluster: &Cluster<'_>, ann: &str) {
+    let plain = std::fs::read_to_string(cluster.table("shop-test-2", "ttlSeconds: 0")).expect("read");
+    let marked = plain.replace("shop-test-2", "shop-test-2, annotations: {undb.io/system: test}");
+    let marked = put(cluster.dir, "marked.yaml", &marked);
+    cluster.denied(ann, &["apply", "-f", &marked]);
+    cluster.good(ADMIN, &["apply", "-f", &marked]);
+    cluster.denied(ann, &["apply", "-f", &cluster.table("shop-test-2", "ttlSeconds: 9")]);
+    cluster.denied(ann, &["delete", "table", "shop-test-2"]);
+    assert!(cluster.good(ADMIN, &["delete", "table", "shop-test-2"]).contains("is being removed"));
 }
 
 fn an_admin_does_not_shed_a_quota_by_deleting_the_table(cluster: &Cluster<'_>, ann: &str) {

@@ -78,6 +78,7 @@ pub struct Dev {
     pub http: String,
     pub bolt: String,
     pub graph_http: String,
+    pub console: String,
     pub ready: String,
 }
 
@@ -120,7 +121,7 @@ impl Dev {
             .spawn()
             .expect("the binary runs");
         let stdout = BufReader::new(child.stdout.take().expect("piped"));
-        let (mut bolt, mut graph_http) = (String::new(), String::new());
+        let (mut bolt, mut graph_http, mut console) = (String::new(), String::new(), String::new());
         for line in stdout.lines() {
             let line = line.expect("text");
             if let Some((first, url)) =
@@ -128,13 +129,16 @@ impl Dev {
             {
                 (bolt, graph_http) = (first.into(), url.split('/').next().unwrap_or_default().into());
             }
+            if let Some(address) = line.strip_prefix("console: http://") {
+                console = address.into();
+            }
             if let Some(rest) = line.strip_prefix("ready: ") {
                 let after = |name: &str| {
                     let tail = rest.split_once(name).expect("named in the ready line").1;
                     tail.split([',', ';', ' ']).next().expect("an address").to_owned()
                 };
                 let (api, resp, http) = (after("api "), after("redis "), after("http http://"));
-                return Self { child, api, resp, http, bolt, graph_http, ready: line };
+                return Self { child, api, resp, http, bolt, graph_http, console, ready: line };
             }
         }
         let mut stderr = String::new();

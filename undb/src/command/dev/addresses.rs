@@ -13,6 +13,7 @@ pub struct Addresses {
     pub http: String,
     pub bolt: String,
     pub graph_http: String,
+    pub console: String,
     /// What others on this machine dial when --api is on all interfaces.
     pub api_advertise: Option<String>,
 }
@@ -28,12 +29,14 @@ impl Addresses {
         };
         let usual = undb_graph_proxy::Config::default();
         let (bolt, graph_http) = (choose(&args.bolt, usual.bolt), choose(&args.graph_http, usual.http));
+        let console = choose(&args.console, undb_console::Config::default().listen);
         let named = [
             ("--api", &args.api),
             ("--resp", &args.resp),
             ("--http", &args.http),
             ("--bolt", &bolt),
             ("--graph-http", &graph_http),
+            ("--console", &console),
         ];
         let mut bound = Vec::new();
         for (flag, address) in named {
@@ -64,6 +67,7 @@ impl Addresses {
             http: args.http.clone(),
             bolt,
             graph_http,
+            console,
             api_advertise,
         })
     }

@@ -9,8 +9,8 @@
 //!      store-N/    one store each
 //!      proxy/      last good routes
 //!      graph/      the same, of the graph proxy
-//! start: control plane on --api -> stores on free ports -> default table ready -> proxies -> `ready`
-//! end:   proxies -> stores -> control plane
+//! start: control plane on --api -> stores on free ports -> default table ready -> proxies, planner -> `ready`
+//! end:   proxies, planner -> stores -> control plane
 //! ```
 //!
 //! `proxy/`, `graph/` and `control/routes` can be made again; everything else goes only with DIR.
@@ -74,6 +74,10 @@ pub struct Args {
     /// not 7380]
     #[arg(long, value_name = "HOST:PORT")]
     pub graph_http: Option<String>,
+    /// Listen address for the web console [default: 127.0.0.1:7383, or a free port if the --api port is not
+    /// 7380]
+    #[arg(long, value_name = "HOST:PORT")]
+    pub console: Option<String>,
     /// Number of stores; can be increased later but not reduced [default: 3, or the previous number]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=16))]
     pub stores: Option<u32>,
@@ -174,6 +178,7 @@ fn announce(cluster: &Cluster, args: &Args) -> Outcome<()> {
         "graphs: neo4j://{}, http://{}/v1/graphs/graph/cypher",
         cluster.bolt, cluster.graph_http
     ))?;
+    output::line(format!("console: http://{}", cluster.console))?;
     output::line(format!(
         "ready: api {}, redis {}, http http://{}; next: `{program} kv put hello world{client}`, `redis-cli -p {port} get hello`, `{program} status{admin}`",
         cluster.api, cluster.resp, cluster.http

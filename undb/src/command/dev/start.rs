@@ -3,7 +3,7 @@
 use super::Args;
 use super::addresses::Addresses;
 use super::directory::Directory;
-use crate::command::run::role::{proxy_failed, server_failed, store_failed};
+use crate::command::run::role::{planner_failed, proxy_failed, server_failed, store_failed};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use futures::future::{join_all, select_all};
@@ -22,6 +22,8 @@ const GRACE: Duration = Duration::from_secs(20);
 /// Nobody is left to take leaders over when all stores end together.
 const STORE_STOP_MS: u64 = 4_000;
 const GRAPH_SHARDS: u32 = 2;
+/// Charts should fill while somebody tries the console.
+const SAMPLE_SECONDS: u32 = 5;
 
 /// What runs.
 pub struct Cluster {
@@ -30,8 +32,10 @@ pub struct Cluster {
     pub http: String,
     pub bolt: String,
     pub graph_http: String,
+    pub console: String,
     proxy: Part,
     graph: Part,
+    planner: Part,
     stores: Vec<Part>,
     control: Part,
 }
@@ -84,6 +88,7 @@ pub async fn start(args: &Args, addresses: &Addresses, directory: &Directory) ->
     // Before the proxy, whose /readyz says that everything is there.
     let (graph, [bolt, graph_http]) =
         start_graph(args, addresses, directory, &api, admin, &readiness).await?;
+    let (planner, console) = start_planner(args, addresses, &api, &readiness).await?;
     let shutdown = Shutdown::new(GRACE);
     let config = undb_proxy::Config {
         resp: addresses.resp.clone(),
@@ -99,7 +104,34 @@ pub async fn start(args: &Args, addresses: &Addresses, directory: &Directory) ->
     let (resp, http) = (proxy.resp.clone(), proxy.http.clone());
     let proxy =
         Part::new("proxy".into(), shutdown, async move { proxy.join().await.map_err(Failure::local) });
-    Ok(Cluster { api, resp, http, bolt, graph_http, proxy, graph, stores, control })
+    Ok(Cluster { api, resp, http, bolt, graph_http, console, proxy, graph, planner, stores, control })
+}
+
+async fn start_planner(
+    args: &Args,
+    addresses: &Addresses,
+    api: &str,
+    readiness: &Readiness,
+) -> Outcome<(Part, String)> {
+    let config = undb_console::Config {
+        listen: addresses.console.clone(),
+        endpoints: vec![api.to_owned()],
+        admin_token_file: args.admin_token_file.clone().or_else(|| args.token_file.clone()),
+        sample_seconds: SAMPLE_SECONDS,
+        ..undb_console::Config::default()
+    };
+    let shutdown = Shutdown::new(GRACE);
+    let running =
+        undb_console::start(config, readiness.clone(), shutdown.clone()).await.map_err(planner_failed)?;
+    let console = running.address.to_string();
+    let join = async move {
+        // The cluster does not need the planner, and keeps running without it.
+        if let Err(error) = running.join().await {
+            output::note(format_args!("the planner and its console have stopped: {error}"));
+        }
+        Ok(())
+    };
+    Ok((Part::new("planner".into(), shutdown, join), console))
 }
 
 /// Its table is made when a client first asks for it: who uses no graph sees none.
@@ -378,7 +410,7 @@ impl Cluster {
 
     /// Ends what clients use first and what stores need last.
     pub async fn stop(self) -> Outcome<()> {
-        let mut failures = join_all([self.proxy.stop(), self.graph.stop()]).await;
+        let mut failures = join_all([self.proxy.stop(), self.graph.stop(), self.planner.stop()]).await;
         failures.extend(join_all(self.stores.iter().map(Part::stop)).await);
         failures.push(self.control.stop().await);
         let failures: Vec<String> = failures.into_iter().filter_map(Result::err).collect();

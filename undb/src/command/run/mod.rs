@@ -24,7 +24,7 @@ reloaded within 10 seconds of a change, without a restart.
 SIGTERM shuts a role down gracefully: a store first transfers its leaders and flushes. A second
 SIGTERM exits immediately.";
 
-/// Run one role: meta, control, router, access, store, proxy or graph
+/// Run one role: meta, control, router, access, store, proxy, graph or planner
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -48,8 +48,8 @@ pub struct Args {
 #[derive(clap::Args, Clone, Debug)]
 #[command(next_help_heading = "Process")]
 pub struct Process {
-    /// Listen address for /metrics, /healthz, /readyz and a store's /replicas; proxy and graph serve the
-    /// first three on their HTTP address
+    /// Listen address for /metrics, /healthz, /readyz and a store's /replicas; proxy, graph and planner
+    /// serve the first three on their HTTP address
     #[arg(long, env = "UNDB_ADMIN", value_name = "HOST:PORT")]
     pub admin: Option<String>,
     #[command(flatten)]

@@ -24,6 +24,8 @@ pub enum Role {
     Proxy,
     /// Graph proxy, which serves openCypher over Bolt and HTTP
     Graph,
+    /// Planner, which records usage history and serves the web console
+    Planner,
 }
 
 impl Role {
@@ -37,6 +39,7 @@ impl Role {
             Self::Store => include_str!("config/store.toml"),
             Self::Proxy => include_str!("config/proxy.toml"),
             Self::Graph => include_str!("config/graph.toml"),
+            Self::Planner => include_str!("config/planner.toml"),
         }
     }
 
@@ -60,6 +63,7 @@ impl Role {
             Self::Store => return store(config::load(path)?, readiness, pages, shutdown).await,
             Self::Proxy => return proxy(config::load(path)?, readiness, shutdown).await,
             Self::Graph => return graph(config::load(path)?, readiness, shutdown).await,
+            Self::Planner => return planner(config::load(path)?, readiness, shutdown).await,
         };
         let running = server.map_err(server_failed)?;
         tracing::info!(role = self.name(), address = %running.address, "role serves");
@@ -87,6 +91,7 @@ impl Role {
             Self::Store => "store",
             Self::Proxy => "proxy",
             Self::Graph => "graph",
+            Self::Planner => "planner",
         }
     }
 }
@@ -134,6 +139,22 @@ async fn graph(config: undb_graph_proxy::Config, readiness: &Readiness, shutdown
     tracing::info!(role = "graph", bolt = running.bolt, http = running.http, "role serves");
     started(readiness);
     running.join().await.map_err(Failure::local)
+}
+
+async fn planner(config: undb_console::Config, readiness: &Readiness, shutdown: &Shutdown) -> Outcome<()> {
+    let running =
+        undb_console::start(config, readiness.clone(), shutdown.clone()).await.map_err(planner_failed)?;
+    tracing::info!(role = "planner", console = %running.address, "role serves");
+    started(readiness);
+    running.join().await.map_err(Failure::local)
+}
+
+/// Converts the error of a planner that did not start.
+pub fn planner_failed(error: undb_console::StartError) -> Failure {
+    match error {
+        undb_console::StartError::Runtime(error) => error.into(),
+        undb_console::StartError::Config(message) => Failure::invalid(message),
+    }
 }
 
 /// A server that did not start.
@@ -194,9 +215,8 @@ mod tests {
     /// The commented-out table is one that is read, with every field of it.
     #[test]
     fn the_table_tls_of_every_role_is_documented() {
-        let roles =
-            [Role::Meta, Role::Control, Role::Router, Role::Access, Role::Store, Role::Proxy, Role::Graph];
-        for role in roles {
+        let roles = <Role as clap::ValueEnum>::value_variants();
+        for &role in roles {
             let text = role.documented_config();
             let (_, table) = text.split_once("# [tls]\n").expect("a table tls");
             let lines = table.lines().filter(|l| l.contains("_file = "));
@@ -209,8 +229,7 @@ mod tests {
     /// So the printed files work beside one another as they are.
     #[test]
     fn no_two_roles_listen_on_one_address_by_default() {
-        let roles =
-            [Role::Meta, Role::Control, Role::Router, Role::Access, Role::Store, Role::Proxy, Role::Graph];
+        let roles = <Role as clap::ValueEnum>::value_variants();
         let lines = roles.iter().flat_map(|role| role.documented_config().lines());
         let address = |line: &str| {
             let (field, address) = line.split_once(" = ")?;
@@ -218,7 +237,7 @@ mod tests {
         };
         let all: Vec<String> = lines.filter_map(address).collect();
         let different: std::collections::BTreeSet<&String> = all.iter().collect();
-        assert_eq!((all.len(), different.len()), (9, 9), "{all:?}");
+        assert_eq!((all.len(), different.len()), (10, 10), "{all:?}");
     }
 
     fn fields(value: &serde_json::Value) -> Vec<String> {
@@ -265,6 +284,7 @@ mod tests {
             &undb_graph_proxy::Config::default(),
             &["token_file", "cache_dir", "memory_bytes"],
         );
+        documents(Role::Planner, &undb_console::Config::default(), &["admin_token_file"]);
         let store = undb_store::Config::new("undb-store", vec!["127.0.0.1:7391".into()]);
         documents(Role::Store, &store, &[]);
     }
