@@ -80,6 +80,12 @@ tokenReview:
 networkPolicy:
   enabled: true
 
+# The planner of the initial database, which records usage history and serves the web console. With `auto`, a new
+# database gets one, and an existing database keeps what it has, because its image may be too old to run a planner.
+# Set the Pod's resources in controlPlane.spec.planner.
+planner:
+  enabled: auto                  # auto, true or false
+
 # An initial database in the release's namespace. `helm uninstall` keeps its resources, and a later install adopts
 # them. Each `spec` has the fields of its resource: see docs/reference/crds.md. An upgrade changes a field only if its
 # value here has changed, so it does not undo `kubectl scale` or a table move.

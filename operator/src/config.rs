@@ -176,6 +176,18 @@ pub fn graph(place: &Place<'_>, tables: &[String], client_tls: ClientTls, group:
     finish(place, Role::Graph, fields)
 }
 
+/// The planner. Its console uses TLS if the cluster does.
+pub fn planner(place: &Place<'_>) -> String {
+    let mut fields = json!({
+        "listen": format!("0.0.0.0:{}", Role::Planner.port()),
+        "endpoints": [access_endpoint(place.control_plane, place.namespace)],
+        "admin_token_file": format!("{FILES_DIR}/admin-token"),
+        "console_tls": place.has_tls,
+    });
+    set(&mut fields, "tls", tls(place));
+    to_toml(&fields)
+}
+
 /// How clients of a proxy connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientTls {

@@ -60,6 +60,10 @@ pub struct ControlPlaneSpec {
     /// The access service, which clients and the operator call.
     #[serde(default)]
     pub access: ComponentSpec,
+    /// The planner, which records usage history and serves the web console from the Service `NAME-planner`. `{}`
+    /// deploys it. Default: not deployed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub planner: Option<PlannerSpec>,
     /// Lets Pods log in with ServiceAccount tokens for the audience `NAME-access.NAMESPACE.svc`. Default: disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token_review: Option<TokenReviewSpec>,
@@ -175,6 +179,15 @@ impl Default for ComponentSpec {
     fn default() -> Self {
         Self { replicas: default_component_replicas(), resources: None }
     }
+}
+
+/// The Pod of the planner.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct PlannerSpec {
+    /// CPU and memory of the Pod.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resources: Option<ResourcesSpec>,
 }
 
 /// How access finds out whose a token is.

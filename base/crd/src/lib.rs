@@ -41,7 +41,7 @@ pub use backup::{
 };
 pub use control_plane::{
     ColdBackupSpec, ComponentSpec, ControlPlane, ControlPlaneSpec, ControlPlaneStatus,
-    ControlPlaneVolumeRetentionSpec, IssuerRef, MemberStatus, MetadataSpec, MetadataStorageSpec,
+    ControlPlaneVolumeRetentionSpec, IssuerRef, MemberStatus, MetadataSpec, MetadataStorageSpec, PlannerSpec,
     RecoveryStatus, TlsSpec, TokenReviewSpec, TuningSpec,
 };
 pub use convert::{partial_pod_template, resource_requirements};

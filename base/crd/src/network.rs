@@ -20,6 +20,9 @@ pub struct NetworkPolicySpec {
     /// Who may connect to the Redis, HTTP and graph proxies. Default: everybody.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxies: Option<Vec<NetworkPeer>>,
+    /// Who may connect to the web console. Default: everybody.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub console: Option<Vec<NetworkPeer>>,
     /// Who may connect to port 9090 of every Pod, which serves metrics and health. Default: everybody.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metrics: Option<Vec<NetworkPeer>>,

@@ -359,6 +359,89 @@ spec:
                           type: object
                       type: object
                     type: array
+                  console:
+                    description: "Who may connect to the web console. Default: everybody."
+                    items:
+                      description: "A source of connections: Pods, or a range of addresses."
+                      properties:
+                        ipBlock:
+                          description: Addresses, instead of Pods.
+                          properties:
+                            cidr:
+                              description: The range, for example 10.0.0.0/8.
+                              type: string
+                            except:
+                              description: Ranges within it that are excluded.
+                              items:
+                                type: string
+                              type: array
+                          required:
+                          - cidr
+                          type: object
+                        namespaceSelector:
+                          description: "Namespaces. Default: this namespace."
+                          properties:
+                            matchExpressions:
+                              description: Further requirements.
+                              items:
+                                description: A requirement on one label.
+                                properties:
+                                  key:
+                                    description: The label.
+                                    type: string
+                                  operator:
+                                    description: In, NotIn, Exists or DoesNotExist.
+                                    pattern: ^(In|NotIn|Exists|DoesNotExist)$
+                                    type: string
+                                  values:
+                                    description: The values for In and NotIn.
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: Required labels.
+                              type: object
+                          type: object
+                        podSelector:
+                          description: "Pods in those namespaces. Default: all."
+                          properties:
+                            matchExpressions:
+                              description: Further requirements.
+                              items:
+                                description: A requirement on one label.
+                                properties:
+                                  key:
+                                    description: The label.
+                                    type: string
+                                  operator:
+                                    description: In, NotIn, Exists or DoesNotExist.
+                                    pattern: ^(In|NotIn|Exists|DoesNotExist)$
+                                    type: string
+                                  values:
+                                    description: The values for In and NotIn.
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: Required labels.
+                              type: object
+                          type: object
+                      type: object
+                    type: array
                   metrics:
                     description: "Who may connect to port 9090 of every Pod, which serves metrics and health. Default: everybody."
                     items:
@@ -705,6 +788,32 @@ spec:
                     - Retain
                     - Delete
                     type: string
+                type: object
+              planner:
+                description: |-
+                  The planner, which records usage history and serves the web console from the Service `NAME-planner`. `{}`
+                  deploys it. Default: not deployed.
+                properties:
+                  resources:
+                    description: CPU and memory of the Pod.
+                    properties:
+                      limits:
+                        additionalProperties:
+                          description: An amount, for example 500m or 4Gi.
+                          maxLength: 32
+                          pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
+                          x-kubernetes-int-or-string: true
+                        description: Resource limits.
+                        type: object
+                      requests:
+                        additionalProperties:
+                          description: An amount, for example 500m or 4Gi.
+                          maxLength: 32
+                          pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
+                          x-kubernetes-int-or-string: true
+                        description: "Resource requests, for example `{cpu: \"1\", memory: 2Gi}`."
+                        type: object
+                    type: object
                 type: object
               podTemplate:
                 description: Additions to the Pods.

@@ -43,6 +43,16 @@ live values only if the previous manifest has some. Helm 4 sends the whole manif
     {{- if $review }}{{ $_ := set $requested "tokenReview" $review }}{{ end }}
   {{- end }}
 
+  {{- /* An existing ControlPlane gets a planner only on request, because its image may not have that role. */}}
+  {{- if eq .kind "ControlPlane" }}
+    {{- $planner := toString ($values.planner).enabled }}
+    {{- if eq $planner "false" }}
+      {{- $_ := unset $requested "planner" }}
+    {{- else if and (not (hasKey $requested "planner")) (or (eq $planner "true") (not $live) (hasKey $previous "planner")) }}
+      {{- $_ := set $requested "planner" dict }}
+    {{- end }}
+  {{- end }}
+
   {{- /*
   A field that is not rendered cannot be reverted, even by a tool that has no `lookup`. So these fields are left out while they
   equal the CRD's default. Once a field has been rendered it stays, because Helm 3 would reset a field that disappears.

@@ -25,7 +25,7 @@ mod secrets;
 
 pub use authority::{Authority, Leaf};
 pub use decide::{Authorities, Due, SPREAD_SECONDS, decide, leaf_is_due};
-pub use names::{dialled_hosts, server_names};
+pub use names::{dialled_hosts, of_service, server_names};
 pub use secrets::{Ensured, Source, Wanted, covers, ensure, read_ours};
 
 #[cfg(test)]

@@ -34,7 +34,8 @@ pub fn dialled_hosts(namespace: &str, service: &str, role: Role) -> Vec<String> 
     }
 }
 
-fn of_service(service: &str, namespace: &str) -> [String; 6] {
+/// Returns the DNS names of one Service.
+pub fn of_service(service: &str, namespace: &str) -> [String; 6] {
     let full = format!("{service}.{namespace}.svc");
     [
         service.into(),

@@ -31,6 +31,16 @@ fn without_tls_there_is_no_table_of_it() {
 }
 
 #[test]
+fn the_console_asks_for_a_login_and_uses_tls_if_the_cluster_does() {
+    for has_tls in [true, false] {
+        let config = parsed(&planner(&Place { has_tls, ..place() }));
+        assert_eq!((config["console_tls"].as_bool(), config.contains_key("tls")), (Some(has_tls), has_tls));
+        assert_eq!(config["admin_token_file"].as_str(), Some("/etc/undb/admin-token"));
+        assert_eq!(config["endpoints"][0].as_str(), Some("undb-access.ns.svc:7380"));
+    }
+}
+
+#[test]
 fn control_gets_what_the_user_tuned_and_no_more() {
     let plain = parsed(&control(&place(), &Tuning::default()));
     assert!(plain["tuning"].get("down_ms").is_none() && plain["tuning"].get("unsafe_gate_off").is_none());

@@ -43,7 +43,7 @@ pub struct Desired {
     /// Where the keys of metadata are, if it is encrypted.
     pub encryption: Option<EncryptionSpec>,
     /// By role.
-    resources: [Option<Value>; 3],
+    resources: [Option<Value>; 4],
 }
 
 #[derive(Serialize)]
@@ -106,6 +106,7 @@ pub fn resolve(parent: &ControlPlane, default_image: &str, is_gate_off: GateOff)
             json(&spec.metadata.resources),
             json(&spec.control.resources),
             json(&spec.access.resources),
+            spec.planner.as_ref().and_then(|planner| json(&planner.resources)),
         ],
     })
 }
@@ -156,6 +157,7 @@ impl Desired {
                     + &config::meta(&self.place(), cluster_id)
             }
             Role::Control => config::control(&self.place(), &self.tuning),
+            Role::Planner => config::planner(&self.place()),
             _ if self.token_reviewer.is_some() => config::access_with_token_review(&self.place()),
             _ => config::access(&self.place()),
         }
@@ -166,6 +168,7 @@ impl Desired {
         let index = match role {
             Role::Meta => 0,
             Role::Control => 1,
+            Role::Planner => 3,
             _ => 2,
         };
         self.resources.get(index)?.as_ref()

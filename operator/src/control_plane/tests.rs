@@ -2,6 +2,7 @@
 
 mod certificates;
 mod cold;
+mod planner;
 mod recover;
 mod replace;
 

@@ -31,6 +31,8 @@ pub enum Role {
     Graph,
     /// Keeps data.
     Store,
+    /// Records usage history and serves the web console.
+    Planner,
 }
 
 impl Role {
@@ -61,6 +63,7 @@ impl Role {
             Self::Proxy => "proxy",
             Self::Graph => "graph",
             Self::Store => "store",
+            Self::Planner => "planner",
         }
     }
 
@@ -82,6 +85,7 @@ impl Role {
             Self::Proxy => 7379,
             Self::Graph => 7687,
             Self::Store => 7400,
+            Self::Planner => 7383,
         }
     }
 
@@ -90,6 +94,7 @@ impl Role {
         match self {
             Self::Proxy => "resp",
             Self::Graph => "bolt",
+            Self::Planner => "console",
             _ => "grpc",
         }
     }

@@ -91,7 +91,7 @@ pub fn network_policy(instance: &Instance, role: Role) -> NetworkPolicy {
     let main = match role {
         Role::Meta | Role::Control => rule(vec![port(role.port())], Some(vec![roles_of(instance)])),
         Role::Proxy | Role::Graph => rule(vec![port(role.port()), port(super::names::HTTP_PORT)], None),
-        Role::Access | Role::Routing | Role::GroupRouting | Role::Store => {
+        Role::Access | Role::Routing | Role::GroupRouting | Role::Store | Role::Planner => {
             rule(vec![port(role.port())], None)
         }
     };
@@ -124,6 +124,7 @@ pub fn narrow(
         Role::Routing | Role::GroupRouting => allowed.routing.as_ref(),
         Role::Proxy | Role::Graph => allowed.proxies.as_ref(),
         Role::Store => allowed.stores.as_ref(),
+        Role::Planner => allowed.console.as_ref(),
     };
     let pods = |key: &str, value: &str| json!({"matchLabels": {key: value}});
     let own = [
