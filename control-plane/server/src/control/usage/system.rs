@@ -185,7 +185,10 @@ pub(crate) async fn keep_placed(control: Control) {
     let (mut known, mut ids) = (State::default(), BTreeSet::new());
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let Ok(epoch) = control.owned() else { continue };
+        let Ok(epoch) = control.owned() else {
+            (known, ids) = Default::default();
+            continue;
+        };
         let state = control.0.meta.state();
         for id in state.changed_since(&known).tables {
             match state.table(id).is_some_and(|t| t.state() != TableState::TableDeleted && is_system(t)) {
