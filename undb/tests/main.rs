@@ -18,6 +18,7 @@ mod limits;
 mod lost_quorum;
 mod lost_store;
 mod moving;
+mod planner;
 mod recover;
 mod storage;
 mod stores;

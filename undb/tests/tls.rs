@@ -17,7 +17,7 @@ use undb_sdk::{Client, Options, TlsFiles};
 
 const TOKEN: &str = "correct-horse-battery";
 /// What runs, and at which of the ports.
-const PROCESSES: [(&str, usize); 9] = [
+const PROCESSES: [(&str, usize); 10] = [
     ("meta", 0),
     ("control", 1),
     ("router", 2),
@@ -27,6 +27,7 @@ const PROCESSES: [(&str, usize); 9] = [
     ("store-3", 8),
     ("proxy", 5),
     ("graph", 9),
+    ("planner", 12),
 ];
 
 type Ca = CertifiedIssuer<'static, KeyPair>;
@@ -57,7 +58,7 @@ impl Cluster {
         identify(&roles, ca);
         roles.write("token", TOKEN);
         let address = |_| undb_runtime::listen::unused_address().expect("a free port");
-        let ports = (0..12).map(address).map(|a| a.port()).collect();
+        let ports = (0..13).map(address).map(|a| a.port()).collect();
         let mut cluster = Self { roles, ports };
         for (name, port) in PROCESSES {
             let role = name.split('-').next().unwrap_or(name);
@@ -98,6 +99,10 @@ impl Cluster {
                 "bolt = {listen:?}\nhttp = \"127.0.0.1:0\"\nendpoints = [{:?}]\nclient_tls = true",
                 self.at(3)
             )),
+            "planner" => format!(
+                "listen = {listen:?}\nendpoints = [{:?}]\nadmin_token_file = {token_file:?}\nconsole_tls = true\nsample_seconds = 1",
+                self.at(3)
+            ),
             _ => with_token(format!(
                 "resp = {listen:?}\nhttp = {http:?}\nendpoints = [{:?}]\nresp_tls = true",
                 self.at(3)
@@ -206,6 +211,12 @@ async fn six_roles_with_tls_are_used_and_change_their_certificates() {
     backed_up_and_restored(&cluster).await;
     a_certificate_is_a_user(&cluster, &old);
     a_tenant_moves_to_a_group_that_answers_and_is_cut_off_by_no_timer(&mut cluster).await;
+    let has_sampled = async |c: &Cluster| {
+        let page =
+            c.say(12, b"GET /metrics HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").await?;
+        if page.contains("days_until_full{") { Ok(()) } else { Err(std::io::Error::other(page)) }
+    };
+    cluster.until("the planner", has_sampled).await;
 
     // The CA is replaced: both, then new certificates, then the new one alone.
     cluster.roles.write("ca.crt", &format!("{}{}", old.pem(), new.pem()));
