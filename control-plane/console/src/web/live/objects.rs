@@ -1,0 +1,112 @@
+//! The fields of the objects of `Admin::get` that pages use.
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(in crate::web) struct Object<Spec: Default, Status: Default> {
+    pub metadata: Metadata,
+    pub spec: Spec,
+    pub status: Status,
+}
+
+pub(in crate::web) type Table = Object<TableSpec, TableStatus>;
+pub(in crate::web) type Shard = Object<ShardSpec, ShardStatus>;
+pub(in crate::web) type Migration = Object<MigrationSpec, MigrationStatus>;
+pub(in crate::web) type Lease = Object<LeaseSpec, LeaseStatus>;
+
+impl<Spec: Default, Status: Default> Object<Spec, Status> {
+    /// Returns the id of a shard or a lease, which is its name.
+    pub fn id(&self) -> u64 {
+        self.metadata.name.parse().unwrap_or(0)
+    }
+}
+
+/// Declares structs whose fields are all optional in JSON, so that other versions of cluster control can be read.
+macro_rules! records {
+    ($($name:ident { $($field:ident: $type:ty,)* })*) => {$(
+        #[derive(Clone, Debug, Default, Deserialize, Serialize)]
+        #[serde(default, rename_all = "camelCase")]
+        pub(in crate::web) struct $name { $(pub $field: $type,)* }
+    )*};
+}
+
+records! {
+    Metadata {
+        name: String,
+    }
+    TableSpec {}
+    TableStatus {
+        table_id: u64,
+        ready: bool,
+        reason: String,
+        shards: u64,
+        shards_available: u64,
+        created_at_ms: u64,
+        quota: Option<QuotaStatus>,
+        hot_keys: Vec<String>,
+        migration: Option<MigrationStatus>,
+    }
+    QuotaStatus {
+        message: String,
+    }
+    ShardSpec {
+        table: String,
+        start: String,
+        end: String,
+    }
+    ShardStatus {
+        ready: bool,
+        reason: String,
+        leader: Option<Leader>,
+        term: Option<u64>,
+        reshaping: bool,
+        r#move: Option<Move>,
+        live_keys: Option<u64>,
+        live_bytes: Option<u64>,
+        replicas: Vec<Replica>,
+    }
+    Leader {
+        replica: u64,
+        store: u64,
+    }
+    Move {
+        from: u64,
+        to: u64,
+        step: String,
+    }
+    Replica {
+        replica: u64,
+        store: u64,
+        role: String,
+        answers: bool,
+        lag_entries: Option<u64>,
+        fault: String,
+        store_cluster: String,
+    }
+    MigrationSpec {
+        table: String,
+        to: String,
+    }
+    MigrationStatus {
+        phase: String,
+        ready: bool,
+        reason: String,
+        from: String,
+        percent: u32,
+        left_bytes: u64,
+        seconds_left: Option<u64>,
+    }
+    LeaseSpec {
+        kind: String,
+        stores: Vec<u64>,
+        holder: String,
+    }
+    LeaseStatus {
+        ready: bool,
+        reason: String,
+        phase: String,
+        phase_for_ms: u64,
+        left_ms: u64,
+    }
+}

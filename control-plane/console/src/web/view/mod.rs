@@ -1,0 +1,7 @@
+//! The building blocks of pages.
+
+pub(super) mod layout;
+pub(super) mod list;
+pub(super) mod parts;
+pub(super) mod text;
+pub(super) mod units;

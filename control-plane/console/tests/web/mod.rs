@@ -1,0 +1,9 @@
+//! The console's pages, served from generated usage and a simulated control plane. Time is paused in these tests.
+
+mod browser;
+mod cluster;
+mod escaping;
+mod heat_map;
+mod lists;
+mod outages;
+mod rights;
