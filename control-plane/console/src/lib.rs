@@ -5,6 +5,7 @@
 
 mod config;
 pub mod usage;
+pub mod web;
 
 pub use config::{Config, HISTORY_TABLE_DEFAULT};
 
@@ -81,6 +82,6 @@ pub fn start(
 }
 
 /// Returns the pages of the console. `sdk` has no token, because pages call the cluster with the viewer's token.
-fn pages(_sdk: Options, _requires_login: bool, _is_https: bool, _usage: Usage) -> Router {
-    Router::new()
+fn pages(sdk: Options, requires_login: bool, is_https: bool, usage: Usage) -> Router {
+    web::router(web::Settings { sdk, requires_login, is_https }, usage)
 }

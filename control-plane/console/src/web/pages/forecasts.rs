@@ -1,7 +1,7 @@
 //! When each StoreCluster is full and each quota is reached.
 
 use super::Page;
-use crate::usage::{Growth, Outlook, StoreClusterForecast, TableForecast};
+use crate::usage::{Growth, Load, Outlook, StoreClusterForecast, TableForecast};
 use crate::web::context::Context;
 use crate::web::problem::Problem;
 use crate::web::view::layout::heading;
@@ -135,8 +135,8 @@ pub(super) fn of_store_cluster(forecast: Option<&StoreClusterForecast>) -> Marku
                 (fact("Disk 80% full", outlook(forecast.full)))
                 (fact("Disk needed", need))
                 (fact("Peak CPU to provide for", format!("{peak} of {limit} cores")))
-                (growth_facts(forecast.growth.as_ref()))
             }
+            (trends(forecast.growth.as_ref(), forecast.load.as_ref()))
         },
     )
 }
@@ -154,20 +154,25 @@ pub(super) fn of_table(forecast: Option<&TableForecast>) -> Markup {
                 } @else {
                     (fact("Quota", "none"))
                 }
-                (growth_facts(forecast.growth.as_ref()))
             }
+            (trends(forecast.growth.as_ref(), forecast.load.as_ref()))
         },
     )
 }
 
-fn growth_facts(found: Option<&Growth>) -> Markup {
+fn trends(size: Option<&Growth>, load: Option<&Load>) -> Markup {
+    let trend = |value: String, method: &str, backtest_error: Option<f64>| {
+        html! { (value) p.muted { "Method: " (method) ". Backtest error: " (error(backtest_error)) } }
+    };
+    let unknown = || html! { span.muted { "too little history" } };
+    let size = size.map(|found| trend(growth(per_day(size)), &found.method, found.backtest_error));
+    let load = load.map(|load| {
+        trend(Unit::PerSecond.format(load.peak_requests_per_second), &load.method, load.backtest_error)
+    });
     html! {
-        @if let Some(known) = found {
-            (fact("Growth", growth(per_day(found))))
-            (fact("Method", &known.method))
-            (fact("Backtest error", error(known.backtest_error)))
-        } @else {
-            (fact("Growth", "needs 7 days of history"))
+        dl.facts.wide {
+            (fact("Growth", size.unwrap_or_else(unknown)))
+            (fact("Busiest hour of the next 24", load.unwrap_or_else(unknown)))
         }
     }
 }
