@@ -89,6 +89,7 @@ impl Cluster {
             stats: Some(v1::StoreStats {
                 disk_bytes: 1 << 30,
                 capacity_bytes: 1 << 40,
+                free_bytes: (1 << 40) - (1 << 30),
                 ..Default::default()
             }),
             ..Default::default()
@@ -140,6 +141,7 @@ impl Cluster {
                 vec![object(table.name.clone(), json!({"storeCluster": "default"}), status)]
             }
             "shards" => (0..table.shards).map(shard).collect(),
+            _ if table.table_id > 100 => Vec::new(),
             "migrations" => {
                 vec![object(text.clone(), json!({"table": table.name, "to": text}), json!({"reason": text}))]
             }

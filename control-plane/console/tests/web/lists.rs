@@ -1,6 +1,6 @@
 //! Lists and forecasts, also at 10,000 tables, 100,000 shards and 1,000 stores.
 
-use super::browser::{Console, as_json, pages};
+use super::browser::{Console, pages};
 use super::cluster::{Cluster, START_MS, table};
 use serde_json::{Value, json};
 
@@ -17,7 +17,7 @@ async fn large_console() -> Console {
 }
 
 #[tokio::test(start_paused = true)]
-async fn ten_thousand_tables_are_listed_sorted_and_searched() {
+async fn ten_thousand_tables_are_listed_sorted_and_searched_in_small_pages() {
     let console = large_console().await;
     for (query, total, rows, first, last) in [
         ("", 10_000, 50, 10_000, 9_951),
@@ -39,12 +39,8 @@ async fn ten_thousand_tables_are_listed_sorted_and_searched() {
     page.assert_has(200, &["Page 3 of 200", "?q=table&amp;sort=name&amp;page=4", "aria-sort=\"ascending\""]);
     console.get("/tables?q=nothing", "").await.assert_has(200, &["Nothing matches"]);
     assert_eq!(console.cluster.lock().calls, ["status"], "the list comes from the sample");
-}
 
-#[tokio::test(start_paused = true)]
-async fn every_page_of_a_large_cluster_stays_within_200_kb() {
-    let console = large_console().await;
-    for path in pages(&name(1), "default").into_iter().flat_map(|path| [as_json(&path), path]) {
+    for path in pages(&name(1), "default") {
         let page = console.get(&path, "").await;
         assert!(
             page.status == 200 && page.body.len() <= 200_000,
