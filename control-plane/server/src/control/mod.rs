@@ -34,6 +34,7 @@ mod lease;
 mod level;
 mod migrations;
 mod mirror;
+mod monitoring;
 mod moves;
 mod quotas;
 mod recovery;
@@ -135,6 +136,7 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
     shell.tasks.spawn_until_end("control-system-tables", usage::system::keep_placed(control.clone()));
     shell.tasks.spawn_until_end("control-trust", rights::keep(control.clone()));
     shell.tasks.spawn_until_end("control-gate-gauges", gate_gauges::keep(control.clone()));
+    shell.tasks.spawn_until_end("control-monitoring", monitoring::keep(control.clone()));
     // Ready also without the lease, since it names the holder. Else only one process could ever be ready, and
     // a rollout of several would never end.
     let known = control.clone();
