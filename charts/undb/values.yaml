@@ -86,6 +86,24 @@ networkPolicy:
 planner:
   enabled: auto                  # auto, true or false
 
+# See docs/operate/monitoring.md. `podMonitor` and `rules` need the Prometheus Operator, and cover the watched namespaces.
+monitoring:
+  podMonitor:
+    enabled: false
+    labels: {}                   # what your Prometheus selects, for example {release: kube-prometheus-stack}
+    interval: 15s                # with a longer interval, an outage can take more than two minutes to page
+  rules:
+    enabled: false
+    labels: {}                   # as for podMonitor
+    disabled: []                 # alerts to leave out, for example [UndbBackupStale]
+    runbookUrl: ""               # the address of your copy of docs/operate/alerts.md, for the links in alerts
+  # A ConfigMap for Grafana's dashboard sidecar. Enable it in only one release per Grafana.
+  dashboards:
+    enabled: false
+    namespace: ""                # default: the release's namespace
+    labels: {}                   # in addition to grafana_dashboard: "1"
+    annotations: {}              # for example {grafana_folder: UNDB}
+
 # An initial database in the release's namespace. `helm uninstall` keeps its resources, and a later install adopts
 # them. Each `spec` has the fields of its resource: see docs/reference/crds.md. An upgrade changes a field only if its
 # value here has changed, so it does not undo `kubectl scale` or a table move.
