@@ -2,6 +2,8 @@
 
 #[path = "tidy/compat.rs"]
 mod compat;
+#[path = "tidy/monitoring.rs"]
+mod monitoring;
 
 use serde_json::Value;
 use std::collections::HashMap;
