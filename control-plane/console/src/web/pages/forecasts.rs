@@ -188,7 +188,9 @@ pub(super) fn outlook(outlook: Outlook) -> Markup {
         Outlook::InDays(_) => format!("badge {}", Tone::Info.class()),
         Outlook::NotGrowing | Outlook::TooLittleHistory => "muted".to_owned(),
     };
-    html! { span class=(class) { (outlook.to_string()) } }
+    // A growing StoreCluster also never fills if the quotas of its tables stop them first.
+    let text = if outlook == Outlook::NotGrowing { "not expected".to_owned() } else { outlook.to_string() };
+    html! { span class=(class) { (text) } }
 }
 
 pub(super) fn per_day(growth: Option<&Growth>) -> Option<f64> {

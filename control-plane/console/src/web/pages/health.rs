@@ -15,6 +15,8 @@ use undb_proto::v1;
 
 const LINES_SHOWN: usize = 6;
 const LINES_MAX: usize = 60;
+/// The start of the notes about safety checks. They are routine, so they come last and are folded away.
+const BLOCKED: &str = "blocked by ";
 
 struct Verdict {
     tone: Tone,
@@ -44,12 +46,14 @@ pub(super) fn render(context: &Context) -> Rendered {
             Verdict { tone: Tone::Bad, title, summary: known, problems, notes: Vec::new() }
         }
     };
-    verdict.notes.extend(context.history_error().map(str::to_owned));
+    verdict.notes.splice(..0, context.history_error().map(str::to_owned));
     verdict.problems.truncate(LINES_MAX);
     verdict.notes.truncate(LINES_MAX);
     let problems = verdict.problems.iter().map(|line| (line, false));
     let lines: Vec<_> = problems.chain(verdict.notes.iter().map(|line| (line, true))).collect();
-    let (shown, more) = lines.split_at(lines.len().min(LINES_SHOWN));
+    let is_routine = |(line, is_note): &&(&String, bool)| *is_note && line.starts_with(BLOCKED);
+    let urgent = lines.iter().take_while(|line| !is_routine(line)).count();
+    let (shown, more) = lines.split_at(urgent.min(LINES_SHOWN));
     let list = |lines: &[(&String, bool)]| {
         html! {
             ul.lines {
@@ -70,7 +74,7 @@ pub(super) fn render(context: &Context) -> Rendered {
             div {
                 p { (verdict.summary) }
                 @if !shown.is_empty() { (list(shown)) }
-                @if !more.is_empty() { details { summary { "Show " (more.len()) " more" } (list(more)) } }
+                @if !more.is_empty() { details { summary { "Details (" (more.len()) ")" } (list(more)) } }
             }
         }
     };
@@ -101,7 +105,7 @@ fn of_cluster(status: &v1::StatusResponse) -> Verdict {
             .insert(0, format!("the mode is `{mode}`, so rebalancing is off; `undb mode lively` resumes it"));
     }
     notes.extend(status.level_holders.iter().map(|holder| format!("the upgrade is not finalized: {holder}")));
-    notes.extend(status.intercepted.iter().map(|line| format!("blocked by {line}")));
+    notes.extend(status.intercepted.iter().map(|line| format!("{BLOCKED}{line}")));
     Verdict { tone, title, summary: summary.to_owned(), problems: status.problems.clone(), notes }
 }
 

@@ -124,7 +124,8 @@ pub(super) fn rows<'a>(cluster: &Cluster<'a>) -> Vec<StoreRow<'a>> {
             disk_bytes: stats.map(|stats| stats.disk_bytes),
             free_bytes: stats.map(|stats| stats.free_bytes),
             // Other files on the same file system reduce what the store can use.
-            capacity_bytes: stats.map(|stats| stats.capacity_bytes.min(stats.disk_bytes + stats.free_bytes)),
+            capacity_bytes: stats
+                .map(|stats| stats.capacity_bytes.min(stats.disk_bytes.saturating_add(stats.free_bytes))),
             memory_bytes: current.map(|stats| stats.memory_bytes),
             cpu_cores: current
                 .and(cluster.sample)
