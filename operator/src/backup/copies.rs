@@ -19,7 +19,7 @@ use std::sync::Arc;
 use undb_crd::Backup;
 
 const TRUSTED_MS: u64 = 15_000;
-const FRESH_SECONDS: u64 = 2 * 86_400;
+pub(super) const FRESH_SECONDS: u64 = 2 * 86_400;
 
 /// A table, as far as the condition depends on it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,6 +13,7 @@
 //! Where to look: the Job and what it says -> `job`; the kinds -> `take`, `schedule`, `restore`; the condition -> `copies`.
 
 pub mod copies;
+mod freshness;
 mod job;
 mod restore;
 mod schedule;

@@ -3,7 +3,7 @@
 //! Only the last of its times counts: of those that were missed, however many and why, one Backup is made. That is named after
 //! the time, so a pass that is cut off makes no second one.
 
-use super::{LABEL_SCHEDULE, Schedules, status, take};
+use super::{LABEL_SCHEDULE, Schedules, freshness, status, take};
 use crate::apply::{self, api};
 use crate::conditions::{self, Condition, time, time_ms};
 use crate::ctx::{Ctx, Settings};
@@ -21,6 +21,7 @@ use kube::runtime::watcher;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use undb_crd::{Backup, BackupSchedule, BackupScheduleStatus, BackupSpec, PlaceSpec};
+use undb_runtime::Clock;
 
 /// Objects of failures that stay, until a backup succeeds.
 const FAILED_KEPT: usize = 3;
@@ -60,6 +61,8 @@ impl Reconcile for Schedules {
     }
 
     fn resolve(subject: &Subject<BackupSchedule>, _: &Settings) -> Result<Cron> {
+        // `measure` would be too late: a schedule whose reconciliations fail is the one whose backups become stale.
+        freshness::publish(&subject.object, Clock::real().now_ms());
         let refuse = |why: croner::errors::CronError| {
             Error::invalid("spec.schedule", format!("{why}; use cron syntax, for example 30 2 * * *"))
         };

@@ -176,3 +176,32 @@ async fn a_backup_of_somebody_else_with_the_next_name_stalls_the_schedule() {
     world.put::<Backups>(FIRST, on_volume());
     assert_eq!(condition(&world.pass::<Schedules>("s").await, "Stalled"), "True NameInUse");
 }
+
+#[tokio::test]
+async fn the_metrics_follow_the_newest_complete_backup_even_while_the_schedule_is_invalid() {
+    let (recorder, world) = (undb_runtime::admin::install_metrics(), World::new());
+    let value = |name: &str| -> f64 {
+        let series = format!("{name}{{resource_namespace=\"ns\",schedule=\"measured\"}} ");
+        let page = recorder.render();
+        page.lines().find_map(|line| line.strip_prefix(&series)).expect(name).parse().expect("a number")
+    };
+    let times = || {
+        ["undb_backup_last_success_timestamp_seconds", "undb_backup_fresh_until_timestamp_seconds"]
+            .map(|name| value(name) - (MADE_MS / 1000) as f64)
+    };
+    world.put::<Schedules>("measured", json!({"schedule": "30 2 * * *", "backup": on_volume()}));
+    world.ctx.clock.advance(HOUR);
+    world.pass::<Schedules>("measured").await;
+    assert!(times()[0].is_nan() && times()[1] == 172_800.0, "{:?}", times());
+    assert!(value("undb_backup_schedule_seen_timestamp_seconds") > 0.0);
+
+    world.take("measured-20260101-0000", world.report()).await;
+    world.pass::<Schedules>("measured").await;
+    world.server.change(&resource::<Schedules>(), NS, "measured", |schedule| {
+        schedule["spec"]["schedule"] = json!("0 0 30 2 *");
+        schedule["spec"]["backup"]["freshForSeconds"] = json!(600);
+    });
+    let status = world.pass::<Schedules>("measured").await;
+    assert!(condition(&status, "Stalled").starts_with("True"), "{status}");
+    assert_eq!(times(), [3600.0, 4200.0]);
+}
