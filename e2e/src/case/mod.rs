@@ -18,6 +18,7 @@ pub mod intercept;
 pub mod kill9;
 pub mod lost_disk;
 pub mod memory;
+pub mod monitoring;
 pub mod moving;
 pub mod recover;
 pub mod redis_diff;
@@ -112,6 +113,8 @@ pub enum Case {
     SplitPause,
     /// Measures graph queries with key-value separation at 100 B, at 4 KB and off, using the page cache, the block cache and direct reads. --seconds is the total time, and an interrupted run resumes
     GraphTables,
+    /// Has Prometheus scrape a cluster with the shipped rules, for about 10 minutes. Checks that a rolling update fires no alert, that faults page in time, and that every dashboard query returns data
+    Monitoring,
     /// Runs this version with the last release (UNDB_BEFORE_BIN, or built from UNDB_BEFORE_REVISION): mixed, rolled back, then upgraded. Checks that no request fails
     Upgrade,
     /// Kubernetes: runs `helm install` on an empty cluster, waits until it is ready, and runs `helm test`
@@ -190,6 +193,7 @@ impl Case {
             Case::Move => moving::run(run).await,
             Case::MoveFaults => moving::faults::run(run).await,
             Case::GraphTables => graph_tables::run(run).await,
+            Case::Monitoring => monitoring::run(run).await,
             Case::Upgrade => upgrade::run(run).await,
             Case::K8sInstall => k8s::install::run(run).await,
             Case::K8sManifests => k8s::manifests::run(run).await,
