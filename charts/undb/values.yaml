@@ -84,7 +84,7 @@ networkPolicy:
 # database gets one, and an existing database keeps what it has, because its image may be too old to run a planner.
 # Set the Pod's resources in controlPlane.spec.planner.
 planner:
-  enabled: auto                  # auto, true or false
+  enabled: false                 # false, true or auto
 
 # See docs/operate/monitoring.md. `podMonitor` and `rules` need the Prometheus Operator, and cover the watched namespaces.
 monitoring:

@@ -92,9 +92,8 @@ fn libraries_stay_where_the_architecture_puts_them() {
 fn the_sync_crates_know_no_async() {
     for package in packages() {
         let name = package["name"].as_str().expect("name");
-        if !["undb-types", "undb-spec", "undb-vfs", "undb-log", "undb-index", "undb-engine", "undb-meta"]
-            .contains(&name)
-        {
+        let synchronous = ["types", "spec", "vfs", "log", "index", "engine", "meta", "planner"];
+        if !name.strip_prefix("undb-").is_some_and(|name| synchronous.contains(&name)) {
             continue;
         }
         for (dep, _) in edges(&package) {

@@ -1,5 +1,5 @@
 //! With several workers the holder of the control lease hears only of its own partitions. Before it answers a person or
-//! the operator it asks the others what has changed in theirs: one call to each, and nothing while nobody asks.
+//! the operator it asks the others what has changed in theirs: one call to each. It also asks before it samples the metrics.
 
 use super::shared::Control;
 use futures::future::{BoxFuture, join_all};
@@ -120,7 +120,7 @@ impl Gather {
 }
 
 impl Control {
-    async fn gather(&self) {
+    pub(super) async fn gather(&self) {
         let state = self.0.meta.state();
         if state.other_workers().next().is_none() || self.0.lease.held().is_none() {
             return;

@@ -10,15 +10,10 @@
 mod gauges;
 mod sample;
 
-use super::gather::Gathering;
 use super::shared::Control;
 use gauges::{Gauges, Sample};
-use std::convert::Infallible;
-use std::future::{Ready, ready};
-use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::Instant;
-use tonic::codegen::Service;
 
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SAMPLE_INTERVAL_MIN: Duration = Duration::from_secs(5);
@@ -58,7 +53,7 @@ pub(super) async fn keep(control: Control) {
         if term.is_none() || Instant::now() < due {
             continue;
         }
-        let Ok(()) = Gathering(control.clone(), NoCall).call(()).await;
+        control.gather().await;
         let began = Instant::now();
         let sample = control.view(&control.0.meta.state(), |view| {
             sample::stores_had_time(view, term_began.elapsed())
@@ -76,22 +71,4 @@ pub(super) async fn keep(control: Control) {
 fn term_of(control: &Control) -> Option<Term> {
     let duty = control.duty().filter(|duty| duty.is_holder)?;
     Some((duty.lease, control.0.meta.state().workers().epoch))
-}
-
-/// A service that does nothing. Calling it through [`Gathering`] fetches the reports of the other workers.
-#[derive(Clone)]
-struct NoCall;
-
-impl Service<()> for NoCall {
-    type Response = ();
-    type Error = Infallible;
-    type Future = Ready<Result<(), Infallible>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, (): ()) -> Self::Future {
-        ready(Ok(()))
-    }
 }

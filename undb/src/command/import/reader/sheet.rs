@@ -310,7 +310,9 @@ impl Sheet {
         let (first, last) = (self.row.line(), self.text.lines());
         let (line, cause) = match fault {
             Fault::Read(failure) => return failure,
-            Fault::Unclosed(line) => (line, format!("a quote is never closed; add the closing quote or, {remedy}")),
+            Fault::Unclosed(line) => {
+                (line, format!("a quote is never closed; add the closing quote or, {remedy}"))
+            }
             Fault::TextAfterQuote(line) if line == last => {
                 (line, format!("text follows a closing quote; {remedy}"))
             }
