@@ -65,7 +65,11 @@ async fn shards_continue_from_the_last_store_and_the_lost_stores_are_fenced() {
     assert!(run(&["recover"]).text().starts_with("No shard has lost its quorum"));
     assert_eq!(run(&["recover", "--lost-stores", "9999"]).code, 5);
     let running = run(&["recover", "--lost-stores", &lost, "--yes"]);
-    assert!(running.code == 7 && running.stderr.contains("must be silent for 4 s"), "{}", running.stderr);
+    assert!(
+        running.code == 7 && running.stderr.contains("is running, so it is not lost"),
+        "{}",
+        running.stderr
+    );
 
     // Every write is on the survivor, because a quorum needs it once the first store is gone.
     roles.kill("store-1");

@@ -138,8 +138,8 @@ fn as_json(report: &v1::RecoverShardsResponse, confirmed: bool) -> serde_json::V
 fn print(report: &v1::RecoverShardsResponse, confirmed: bool) -> Outcome<()> {
     if report.shards.is_empty() {
         return output::line(
-            "No shard has lost its quorum, and nothing was changed. To give up a lost store, run `undb remove store \
-             ID --lost`.",
+            "No shard has lost its quorum, and nothing was changed. If `undb get stores` still lists a lost \
+             store, run `undb remove store ID --lost`.",
         );
     }
     let mut rows =
@@ -162,7 +162,7 @@ fn print(report: &v1::RecoverShardsResponse, confirmed: bool) -> Outcome<()> {
     let stores = report.removed_stores.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
     let mut lines = vec![String::new()];
     if planned + recovered > 0 {
-        lines.push("Writes that were acknowledged after a shard's LAST WRITE may be lost.".into());
+        lines.push("Writes that were acknowledged after a shard's LAST WRITE may be lost. A dash means that this time is unknown.".into());
     }
     if !stores.is_empty() {
         let verb = if confirmed { "were" } else { "will be" };

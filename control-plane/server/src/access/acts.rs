@@ -239,6 +239,9 @@ impl Asked for v1::SetStoreRequest {
 
 impl Answer for v1::SetStoreResponse {
     fn result(&self) -> Option<String> {
+        if !self.blocking.is_empty() {
+            return Some("refused by the availability gate".into());
+        }
         Some(format!("it is {:?}", self.store.as_ref()?.state()))
     }
 }

@@ -133,7 +133,7 @@ impl Control {
             false => format!("cannot remove store {id}: {}", denial.refusal),
             true => format!(
                 "cannot remove store {id}: {} would be left with too few replicas; bring their \
-                 other replicas back first",
+                 other replicas back first, or see `undb help recover` if those are lost too",
                 counted(denial.blocking_count, "shard")
             ),
         };

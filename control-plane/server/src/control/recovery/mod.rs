@@ -182,9 +182,14 @@ fn refuse_running(view: &View<'_>, id: u64) -> Result<(), v1::Error> {
     if store.state() == StoreState::StoreRemoved || silent_ms >= required_ms {
         return Ok(());
     }
+    if view.is_fresh(id) {
+        let message =
+            format!("store {id} is running, so it is not lost; check the IDs with `undb get stores`");
+        return Err(wire_error(ErrorCode::Conflict, message));
+    }
     let message = format!(
-        "store {id} has been silent for {} s, and must be silent for {} s before it can be declared lost; stop \
-         its process if it is running, and try again",
+        "store {id} has been silent for {} s, and must be silent for {} s before it can be declared lost; try \
+         again then",
         silent_ms / 1000,
         required_ms.div_ceil(1000)
     );
