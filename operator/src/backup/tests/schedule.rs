@@ -189,7 +189,10 @@ async fn the_metrics_follow_the_newest_complete_backup_even_while_the_schedule_i
         ["undb_backup_last_success_timestamp_seconds", "undb_backup_fresh_until_timestamp_seconds"]
             .map(|name| value(name) - (MADE_MS / 1000) as f64)
     };
-    world.put::<Schedules>("measured", json!({"schedule": "30 2 * * *", "backup": on_volume()}));
+    world.put::<Schedules>(
+        "measured",
+        json!({"schedule": "30 2 * * *", "keep": {"last": 2}, "backup": on_volume()}),
+    );
     world.ctx.clock.advance(HOUR);
     world.pass::<Schedules>("measured").await;
     assert!(times()[0].is_nan() && times()[1] == 172_800.0, "{:?}", times());

@@ -1,3 +1,5 @@
+//! Tests which replica is forced, and which shards are left alone.
+
 use super::*;
 use RecoveryOutcome::*;
 
