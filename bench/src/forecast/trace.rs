@@ -2,6 +2,7 @@
 
 use super::time::TimeFormat;
 use csv::StringRecord;
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use undb_planner::{Hour, Series};
@@ -16,7 +17,7 @@ const IGNORED_COLUMNS: [&str; 6] = ["", "id", "index", "label", "anomaly", "is_a
 /// Where the times and the values are in each file.
 #[derive(clap::Args, Default)]
 pub struct Layout {
-    /// Name of the column of times [default: the first name that contains "time" or "date", or else the first column]
+    /// Name of the column of times [default: the first column of dates, or one named like "time", or else the first]
     #[arg(long, value_name = "NAME")]
     time_column: Option<String>,
     /// Name of the column of values [default: "value", or else every column of numbers]
@@ -35,14 +36,17 @@ pub struct Trace {
     pub load: Series,
 }
 
-/// Reads the `.csv` files of a directory, in the order of their names.
+/// Reads the visible `.csv` files of a directory, in the order of their names.
 pub fn read_directory(dir: &Path, layout: &Layout) -> Result<Vec<Trace>, String> {
     let shown = |path: &Path| printable(&path.to_string_lossy());
     let paths = std::fs::read_dir(dir).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
     let mut paths: Vec<PathBuf> =
         paths.map_err(|error| format!("cannot read the directory {}: {error}", shown(dir)))?;
     paths.retain(|path| {
-        path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("csv")) && !path.is_dir()
+        // Archives from macOS have a binary `._NAME.csv` for each file.
+        let is_hidden = path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
+        let is_csv = path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("csv"));
+        is_csv && !is_hidden && !path.is_dir()
     });
     paths.sort();
     if paths.is_empty() {
@@ -78,7 +82,7 @@ fn read_file(path: &Path) -> Result<Vec<u8>, String> {
 }
 
 fn parse(name: &str, bytes: &[u8], layout: &Layout) -> Result<Vec<Trace>, Problem> {
-    let file = Rows::read(bytes)?;
+    let file = Rows::read(&without_byte_order_mark(bytes))?;
     let time_column = file.time_column(layout)?;
     let value_columns = file.value_columns(layout, time_column)?;
     let hours = file.hours(time_column, layout)?;
@@ -92,10 +96,7 @@ fn parse(name: &str, bytes: &[u8], layout: &Layout) -> Result<Vec<Trace>, Proble
 
 impl Rows {
     fn read(bytes: &[u8]) -> Result<Self, Problem> {
-        let is_content = |line: &&[u8]| !line.trim_ascii().is_empty() && !line.starts_with(b"#");
-        let first_line = bytes.split(|byte| *byte == b'\n').find(is_content).unwrap_or_default();
-        let delimiter =
-            [b'\t', b';'].into_iter().find(|delimiter| first_line.contains(delimiter)).unwrap_or(b',');
+        let delimiter = delimiter(bytes);
         let mut builder = csv::ReaderBuilder::new();
         builder.has_headers(false).flexible(true).delimiter(delimiter).comment(Some(b'#'));
         let (mut rows, mut lines): (Vec<(u64, StringRecord)>, _) =
@@ -107,8 +108,11 @@ impl Rows {
                 Problem(line, "the line is not UTF-8 text; convert or decompress the file".into())
             })?;
             record.trim();
-            if record.iter().all(str::is_empty) {
+            if record.iter().all(str::is_empty) || (rows.is_empty() && record[0].starts_with("sep=")) {
                 continue;
+            }
+            if delimiter == b';' {
+                record = record.iter().map(with_decimal_point).collect();
             }
             if let Some((_, first)) = rows.first().filter(|(_, first)| first.len() != record.len()) {
                 return Err(Problem(
@@ -275,6 +279,32 @@ impl Lines<'_> {
     }
 }
 
+/// Removes the mark, and converts the UTF-16 that Windows programs write to UTF-8.
+fn without_byte_order_mark(bytes: &[u8]) -> Cow<'_, [u8]> {
+    let Some(wide) = bytes.strip_prefix(b"\xff\xfe") else {
+        return bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes).into();
+    };
+    let units: Vec<u16> = wide.chunks_exact(2).map(|pair| u16::from_le_bytes([pair[0], pair[1]])).collect();
+    String::from_utf16_lossy(&units).into_bytes().into()
+}
+
+/// The delimiter of the first row, which may be Excel's `sep=;`. Quoted text does not count.
+fn delimiter(bytes: &[u8]) -> u8 {
+    let is_content = |line: &&[u8]| !line.trim_ascii().is_empty() && !line.starts_with(b"#");
+    let first_line = bytes.split(|byte| *byte == b'\n').find(is_content).unwrap_or_default();
+    let is_used = |delimiter: &u8| {
+        first_line.split(|byte| *byte == b'"').step_by(2).any(|part| part.contains(delimiter))
+    };
+    [b'\t', b';'].into_iter().find(is_used).unwrap_or(b',')
+}
+
+/// Spreadsheets separate fields with semicolons where numbers have a decimal comma.
+fn with_decimal_point(field: &str) -> String {
+    Some(field.replace(',', "."))
+        .filter(|number| number.parse::<f64>().is_ok())
+        .unwrap_or_else(|| field.into())
+}
+
 fn is_gap(field: &str) -> bool {
     GAPS.iter().any(|gap| field.eq_ignore_ascii_case(gap))
 }
@@ -311,12 +341,27 @@ mod tests {
             "TimeStamp,Value,Label\n\"2020-01-01T00:00:00Z\",1,0\n2020-01-01T00:30:00Z,3,1\n2020-01-01T02:00:00Z,0,0",
             "\u{feff}rps;host;when\r\n0;a;2020-01-01 02:10\r\nNaN;a;2020-01-01 01:00\r\n\r\n2;a;2020-01-01 00:00\r\n",
             "# exported\n0\t2\n3600\t\n7200\t0\n",
+            "sep=;\r\ntime;value\r\n0;1,5\r\n60;2,5\r\n7200;0\r\n",
+            "\u{feff}# exported\ntime\tvalue\n0\t2\n7200\t0\n",
+            "sep=,\ntime,\"reads; all\"\n0,2\n7200,0\n",
+            "time,\"reads; all\"\n0,2\n7200,0\n",
             ",response_time,ts\n1,2,1577836800000\n2,0,1577844000000\n",
         ] {
             assert_eq!(read(text), [("t".into(), vec![Some(2.0), None, Some(0.0)])], "{text}");
         }
         let two = read("time,a|b,\u{1b}c\n0,1,2\n");
         assert_eq!(two, [("t:a\\|b".into(), vec![Some(1.0)]), ("t:\\u{1b}c".into(), vec![Some(2.0)])]);
+    }
+
+    #[test]
+    fn utf_16_is_read_and_hidden_files_are_skipped() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let wide: Vec<u8> =
+            "\u{feff}time,value\r\n0,7\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        std::fs::write(dir.path().join("web.CSV"), wide).expect("written");
+        std::fs::write(dir.path().join("._web.CSV"), b"\0\x05\x16\x07\xff").expect("written");
+        let traces = read_directory(dir.path(), &Layout::default()).expect("readable");
+        assert_eq!((traces.len(), traces[0].load.get(Hour(0))), (1, Some(7.0)));
     }
 
     #[test]
