@@ -24,10 +24,12 @@ fn a_trace_is_backtested_and_simulated() {
     let report = bench(&["forecast", "."], dir.path()).expect("a report");
     let rows: Vec<&str> = report.lines().filter(|line| line.starts_with("| web |")).collect();
     assert!(
-        rows.len() == 2 && rows[0].starts_with("| web | 22 | 10 |") && !rows[0].contains('-'),
+        rows.len() == 4 && rows[0].starts_with("| web | 22 | 10 |") && !rows[0].contains('-'),
         "{report}"
     );
     assert!(report.contains("Store-days saved: ") && !report.contains("not measured"), "{report}");
+    let short = bench(&["forecast", ".", "--skip-plans"], dir.path()).expect("a report");
+    assert!(short.contains(rows[0]) && !short.contains("Store-days"), "{short}");
 }
 
 #[test]

@@ -12,7 +12,7 @@ mod trace;
 
 use crate::Result;
 use backtest::Backtest;
-use simulation::{DAYS, Outcome};
+use simulation::{DAYS, Outcome, SCENARIOS, Scenario, Workload, simulate};
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -34,16 +34,35 @@ pub struct Args {
     dir: PathBuf,
     #[command(flatten)]
     layout: Layout,
-    /// Factor by which each simulated table grows in 180 days
-    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=100))]
-    growth: u32,
+    /// Test only the forecasts, and do not simulate plans
+    #[arg(long)]
+    skip_plans: bool,
 }
 
 pub fn run(args: &Args) -> Result<()> {
     let traces = trace::read_directory(&args.dir, &args.layout)?;
     let mut out = std::io::stdout();
-    writeln!(out, "{}", accuracy(&traces)?)?;
-    write!(out, "{}", plans(&traces, args.growth.into())?)?;
+    write!(out, "{}", accuracy(&traces)?)?;
+    if args.skip_plans {
+        return Ok(());
+    }
+    let mut workloads = Vec::new();
+    for Trace { name, load } in &traces {
+        match Workload::new(load) {
+            Some(workload) => workloads.push((name.as_str(), workload)),
+            None => {
+                writeln!(out, "{name} is not simulated, because it is shorter than a day or has no load.")?
+            }
+        }
+    }
+    for scenario in SCENARIOS.iter().filter(|_| !workloads.is_empty()) {
+        let Scenario { name, growth, peak_cores } = scenario;
+        writeln!(
+            out,
+            "\n{name}: a table goes from 1 TiB to {growth} TiB, and peaks at {peak_cores} cores\n"
+        )?;
+        write!(out, "{}", plans(&workloads, scenario)?)?;
+    }
     Ok(())
 }
 
@@ -68,7 +87,7 @@ fn accuracy(traces: &[Trace]) -> Result<String> {
     }
     writeln!(
         out,
-        "\nErrors are relative to repeating yesterday or last week. A dash means that the series is too short."
+        "\nErrors are relative to repeating yesterday or last week. A dash means that the series is too short or constant."
     )?;
     for (at, name) in
         ["Day ahead", "Week ahead", "Week ahead with under 14 days of history"].iter().enumerate()
@@ -84,39 +103,30 @@ fn accuracy(traces: &[Trace]) -> Result<String> {
     Ok(out)
 }
 
-fn plans(traces: &[Trace], growth: f64) -> Result<String> {
-    let workloads: Vec<_> = traces
-        .iter()
-        .filter_map(|trace| Some((&trace.name, simulation::Workload::new(&trace.load)?)))
-        .collect();
-    if workloads.is_empty() {
-        return Ok("No series has a day of load, so no plans were simulated.\n".into());
-    }
-    let mut runs: Vec<(&str, Outcome)> = workloads
-        .iter()
-        .map(|(name, workload)| (name.as_str(), simulation::simulate(&[workload], growth)))
-        .collect();
+fn plans(workloads: &[(&str, Workload)], scenario: &Scenario) -> Result<String> {
+    let mut runs: Vec<(&str, Outcome)> =
+        workloads.iter().map(|(name, workload)| (*name, simulate(&[workload], scenario))).collect();
     if workloads.len() > 1 {
-        let all: Vec<_> = workloads.iter().map(|(_, workload)| workload).collect();
-        runs.push(("all, in two StoreClusters", simulation::simulate(&all, growth)));
+        let all: Vec<&Workload> = workloads.iter().map(|(_, workload)| workload).collect();
+        runs.push(("all, in two StoreClusters", simulate(&all, scenario)));
     }
     let mut out = format!(
         "| {DAYS} days of | scale-outs | moves | scale-ins | undone within 14 days | highest disk use | hours over CPU | \
-         store-days | at a fixed size | saved |\n|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|\n"
+         store-days | saved at equal risk | saved over a size that is always enough |\n|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|\n"
     );
     for (name, outcome) in &runs {
-        let Outcome {
-            steps: [outs, moves, ins], undone, hours_over_cpu, store_days, fixed_store_days, ..
-        } = outcome;
-        let (disk, saved) = (percent(Some(outcome.disk_use_max)), percent(Some(outcome.saved())));
+        let Outcome { steps: [outs, moves, ins], undone, hours_over_cpu, store_days, .. } = outcome;
+        let disk = percent(Some(outcome.disk_use_max));
+        let [at_equal_risk, saved] = outcome.saved().map(Some).map(percent);
         writeln!(
             out,
-            "| {name} | {outs} | {moves} | {ins} | {undone} | {disk} | {hours_over_cpu} | {store_days:.0} | {fixed_store_days:.0} | {saved} |"
+            "| {name} | {outs} | {moves} | {ins} | {undone} | {disk} | {hours_over_cpu} | {store_days:.0} | \
+             {at_equal_risk} | {saved} |"
         )?;
     }
     let disk = runs.iter().map(|(_, run)| run.disk_use_max).fold(0.0, f64::max);
     let undone: u32 = runs.iter().map(|(_, run)| run.undone).sum();
-    let saved = runs.iter().map(|(_, run)| run.saved()).sum::<f64>() / runs.len() as f64;
+    let saved = runs.iter().map(|(_, run)| run.saved()[0]).sum::<f64>() / runs.len() as f64;
     writeln!(
         out,
         "\nHighest disk use: {} {}",

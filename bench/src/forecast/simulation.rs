@@ -18,19 +18,36 @@ const ZONES: u32 = 3;
 const REPLICATION: u32 = 3;
 const STORE_BYTES: f64 = (1_u64 << 40) as f64;
 const STORE_CORES: f64 = 8.0;
-/// A table's size when the warm-up ends, and its mean load.
+/// A table's size when the warm-up ends.
 const TABLE_BYTES: f64 = (1_u64 << 40) as f64;
-const TABLE_CORES: f64 = 64.0;
 /// With more tables than this, each is smaller, so that a thousand stores stay enough.
 const FULL_SIZE_TABLES_MAX: f64 = 4.0;
 /// The StoreClusters with their cost per store. Tables start in the first, and every second table may also use the second.
 const CLUSTERS: [(&str, f64); 2] = [("premium", 2.0), ("standard", 1.0)];
+
+/// The saving depends on which resource decides the size, so each is simulated separately.
+pub const SCENARIOS: [Scenario; 3] = [
+    Scenario { name: "Disk-bound", growth: 4.0, peak_cores: 16.0 },
+    Scenario { name: "Mixed", growth: 4.0, peak_cores: 128.0 },
+    Scenario { name: "CPU-bound", growth: 1.0, peak_cores: 256.0 },
+];
+
+/// How a trace becomes a table.
+pub struct Scenario {
+    pub name: &'static str,
+    /// The factor by which a table of even load grows in the 180 days.
+    pub growth: f64,
+    /// The load of a table in its busiest hour. Scaling by the mean instead would give a trace of rare bursts more load
+    /// than any StoreCluster can serve.
+    pub peak_cores: f64,
+}
 
 /// The whole weeks of a trace, or its whole days if it is shorter, scaled to a mean of 1.
 pub struct Workload {
     /// The load continues unchanged through a gap.
     load: Vec<f64>,
     is_reported: Vec<bool>,
+    peak: f64,
 }
 
 /// What happened in the 180 days.
@@ -44,9 +61,10 @@ pub struct Outcome {
     /// The hours in which some StoreCluster would have been overloaded after the loss of a store.
     pub hours_over_cpu: u32,
     pub store_days: f64,
-    /// For the smallest constant size, chosen in hindsight, that stays within 80 % of its disk with one store lost and has no
-    /// more hours over its CPU.
+    /// For the smallest constant size, chosen in hindsight, that has enough disk and CPU in every hour with one store lost.
     pub fixed_store_days: f64,
+    /// The same, if the constant size may have as many hours over its CPU as the plans had.
+    pub equal_risk_store_days: f64,
 }
 
 impl Workload {
@@ -63,19 +81,24 @@ impl Workload {
         let (load, is_reported): (Vec<f64>, Vec<bool>) =
             trace.iter().take(hours.min(used)).map(filled).unzip();
         let mean = load.iter().sum::<f64>() / load.len() as f64;
-        (mean > 0.0).then(|| Self { load: load.iter().map(|value| value / mean).collect(), is_reported })
+        let peak = load.iter().copied().fold(0.0, f64::max) / mean;
+        (mean > 0.0).then(|| Self {
+            load: load.iter().map(|value| value / mean).collect(),
+            is_reported,
+            peak,
+        })
     }
 }
 
 impl Outcome {
-    pub fn saved(&self) -> f64 {
-        1.0 - self.store_days / self.fixed_store_days
+    /// The fraction of store-days saved, compared with the size of equal risk and with the size that is always enough.
+    pub fn saved(&self) -> [f64; 2] {
+        [self.equal_risk_store_days, self.fixed_store_days].map(|fixed| 1.0 - self.store_days / fixed)
     }
 }
 
-/// `growth` is the factor by which a table of even load grows in the 180 days.
-pub fn simulate(workloads: &[&Workload], growth: f64) -> Outcome {
-    let mut world = World::new(workloads, growth);
+pub fn simulate(workloads: &[&Workload], scenario: &Scenario) -> Outcome {
+    let mut world = World::new(workloads, scenario);
     (0..WARM_UP_HOURS).for_each(|_| world.pass_hour());
     world.provision();
     let (mut outcome, mut running, mut totals) = (Outcome::default(), None, Vec::new());
@@ -91,7 +114,8 @@ pub fn simulate(workloads: &[&Workload], growth: f64) -> Outcome {
         let live_bytes: f64 = world.usage.tables.iter().map(|table| table.live_bytes as f64).sum();
         totals.push((live_bytes * f64::from(REPLICATION) * world.amplification(), world.cores.iter().sum()));
     }
-    outcome.fixed_store_days = f64::from(fixed_size(&totals, outcome.hours_over_cpu) * DAYS);
+    outcome.fixed_store_days = f64::from(fixed_size(&totals, 0) * DAYS);
+    outcome.equal_risk_store_days = f64::from(fixed_size(&totals, outcome.hours_over_cpu) * DAYS);
     outcome
 }
 
@@ -131,7 +155,7 @@ struct Load {
 
 struct World<'a> {
     workloads: &'a [&'a Workload],
-    table_cores: f64,
+    table_peak_cores: f64,
     /// The growth of a table in an hour of mean load.
     table_bytes_per_hour: f64,
     now: Hour,
@@ -149,7 +173,7 @@ struct World<'a> {
 }
 
 impl<'a> World<'a> {
-    fn new(workloads: &'a [&'a Workload], growth: f64) -> Self {
+    fn new(workloads: &'a [&'a Workload], scenario: &Scenario) -> Self {
         let (mut usage, mut specs) = (Usage { is_lively: true, ..Usage::default() }, Specs::default());
         let clusters = &CLUSTERS[..workloads.len().min(2)];
         for (name, cost) in clusters {
@@ -161,7 +185,7 @@ impl<'a> World<'a> {
             );
         }
         let scale = (FULL_SIZE_TABLES_MAX / workloads.len() as f64).min(1.0);
-        let table_bytes_per_hour = scale * TABLE_BYTES * (growth - 1.0) / f64::from(DAYS * 24);
+        let table_bytes_per_hour = scale * TABLE_BYTES * (scenario.growth - 1.0) / f64::from(DAYS * 24);
         for id in 0..workloads.len() as u64 {
             let name = format!("table-{id}");
             let allowed = clusters.iter().take(1 + id as usize % 2).map(|(name, _)| name.to_string());
@@ -179,7 +203,7 @@ impl<'a> World<'a> {
         }
         Self {
             workloads,
-            table_cores: scale * TABLE_CORES,
+            table_peak_cores: scale * scenario.peak_cores,
             table_bytes_per_hour,
             now: START,
             cores: vec![0.0; workloads.len()],
@@ -203,7 +227,7 @@ impl<'a> World<'a> {
             self.usage.tables.iter_mut().zip(self.workloads).zip(&mut self.cores)
         {
             let at = elapsed % workload.load.len();
-            *cores = workload.load[at] * self.table_cores;
+            *cores = workload.load[at] / workload.peak * self.table_peak_cores;
             table.live_bytes += (workload.load[at] * self.table_bytes_per_hour) as u64;
             table.reads_per_s = *cores * 1000.0;
             if workload.is_reported[at] {
@@ -372,11 +396,21 @@ mod tests {
     }
 
     #[test]
+    fn rare_bursts_are_scaled_to_a_load_that_a_store_cluster_can_serve() {
+        let load = (0..7 * 24).map(|hour| if hour == 30 { 1e6 } else { 1.0 });
+        let workload = Workload::new(&Series::from_values(Hour(0), load)).expect("a workload");
+        let outcome = simulate(&[&workload], &SCENARIOS[2]);
+        // 256 cores take 32 stores and a spare. The planner adds its margin of a fifth.
+        let stores = [outcome.equal_risk_store_days, outcome.store_days].map(|days| days / f64::from(DAYS));
+        assert_eq!((stores, outcome.hours_over_cpu), ([33.0, 42.0], 0));
+    }
+
+    #[test]
     fn a_scale_out_soon_after_a_scale_in_counts_as_undone() {
         // The load is high in the warm-up, low for 33 days, and then high again.
         let load = (0..30 * 7 * 24).map(|hour| if (28 * 24..61 * 24).contains(&hour) { 1.0 } else { 10.0 });
         let workload = Workload::new(&Series::from_values(Hour(0), load)).expect("a workload");
-        let outcome = simulate(&[&workload], 1.0);
+        let outcome = simulate(&[&workload], &SCENARIOS[2]);
         assert_eq!((outcome.steps, outcome.undone), ([1, 0, 1], 1), "{outcome:?}");
     }
 }
