@@ -67,7 +67,7 @@ impl Demand {
         }
         Need {
             bytes: self.bytes_ahead.map(|bytes| bytes as f64),
-            peak_cores: PEAK_MARGIN * (peaks.second + self.constant_cores.max(0.0)),
+            peak_cores: PEAK_MARGIN * (peaks.expected() + self.constant_cores.max(0.0)),
             stores_min: self.tables.iter().rposition(|tables| *tables > 0).unwrap_or(0) as u32,
         }
     }
