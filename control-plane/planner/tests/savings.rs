@@ -41,7 +41,7 @@ fn nothing_is_removed_from_a_store_cluster_that_is_changing_or_too_little_known(
         &mut site.history.store_clusters.get_mut("a").expect("history").stores
     }
     let obstacles: [fn(&mut Site); 9] = [
-        |site| counts(site).set(NOW.minus(13 * 24), 9.0),
+        |site| counts(site).set(NOW.minus(27 * 24), 9.0),
         |site| counts(site).drop_before(NOW.minus(27 * 24)),
         |site| site.history_of("t").cpu_cores.drop_before(NOW.minus(27 * 24)),
         |site| site.history_of("t").cpu_cores = month(|hour| if hour % 24 < 12 { 0.0 } else { f64::NAN }),
@@ -58,7 +58,7 @@ fn nothing_is_removed_from_a_store_cluster_that_is_changing_or_too_little_known(
     }
     let mut site = oversized().table("young", "a", 1, &[]);
     *site.history_of("young") = TableHistory::default();
-    counts(&mut site).set(NOW.minus(15 * 24), 9.0);
+    counts(&mut site).set(NOW.minus(29 * 24), 9.0);
     assert_eq!(site.propose().steps.len(), 1);
 }
 

@@ -1,11 +1,11 @@
 //! A StoreCluster as the planner sees it, and the capacity rule.
 
 use super::{Capacity, Demand, Hardware, Need, has_full_history};
-use crate::forecast::plausible_amplification;
+use crate::forecast::{history_start, plausible_amplification};
 use crate::text::percent;
 use crate::{
-    Bounds, DISK_USE_MAX, HORIZON_DAYS, Hour, StoreClusterHistory, StoreClusterSpec, StoreState, StoreUsage,
-    Utilization, space_amplification,
+    Bounds, DISK_USE_MAX, Hour, StoreClusterHistory, StoreClusterSpec, StoreState, StoreUsage, Utilization,
+    space_amplification,
 };
 
 /// No search goes beyond this number of stores, which is the most that a StoreCluster's spec accepts.
@@ -42,7 +42,8 @@ pub(crate) struct Cluster<'a> {
     pub demand: Demand,
     /// Exactly the desired stores exist, and all of them serve.
     pub has_all_stores: bool,
-    /// The number of stores has changed within the last 14 days.
+    /// The number of stores has changed within the last 28 days. A shorter rest lets the size follow every burst that
+    /// enters and leaves the history.
     pub is_resting: bool,
     pub has_full_history: bool,
 }
@@ -72,8 +73,7 @@ impl<'a> Cluster<'a> {
         let amplification =
             recent_amplifications.map(|(_, value)| value).fold(measured_amplification(&staying), f64::max);
         let counts = history.map(|history| &history.stores);
-        let mut recent_counts =
-            counts.into_iter().flat_map(|counts| counts.known(now.minus(HORIZON_DAYS * 24 + 1), now));
+        let mut recent_counts = counts.into_iter().flat_map(|counts| counts.known(history_start(now), now));
         Self {
             name,
             spec,
