@@ -18,6 +18,7 @@ mod exit;
 mod output;
 #[cfg(test)]
 mod reference;
+mod traces;
 
 use clap::Parser;
 use std::process::ExitCode;

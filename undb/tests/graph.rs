@@ -2,7 +2,7 @@
 
 pub mod world;
 
-mod doors;
+pub mod doors;
 mod import;
 mod pushdown;
 mod reads;

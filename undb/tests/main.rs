@@ -23,4 +23,5 @@ mod recover;
 mod storage;
 mod stores;
 mod tls;
+mod traces;
 mod workers;

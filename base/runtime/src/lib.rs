@@ -35,6 +35,7 @@ mod tasks;
 pub mod telemetry;
 pub mod tls;
 mod token;
+pub mod trace;
 mod unlogged;
 mod waiters;
 mod watch;

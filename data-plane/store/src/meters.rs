@@ -22,7 +22,8 @@ pub enum Kind {
 impl Kind {
     const ALL: [Kind; 4] = [Kind::Get, Kind::Scan, Kind::Write, Kind::Query];
 
-    fn name(self) -> &'static str {
+    /// The name in metrics and spans.
+    pub fn name(self) -> &'static str {
         match self {
             Kind::Get => "get",
             Kind::Scan => "scan",

@@ -31,6 +31,7 @@ use undb_proto::v1::ErrorCode;
 use undb_proto::{v1, wire_error};
 use undb_raft::{Group, Host, RaftError};
 use undb_runtime::Tasks;
+use undb_runtime::trace::Span;
 
 /// What a command becomes.
 pub type Answer = Result<Outcome, v1::Error>;
@@ -46,6 +47,8 @@ pub struct Ticket {
     pub deadline: Instant,
     /// It may make the data larger: refused when the disk is full.
     pub grows: bool,
+    /// The span of the request, which is told when the command is proposed.
+    pub span: Span,
 }
 
 /// The write path of one shard. Clones share it.
@@ -245,7 +248,7 @@ impl Writer {
         let answer = Box::new(move |answer| {
             let _gone = sender.send(answer);
         });
-        self.submit(command, Ticket { answer, deadline, grows: false });
+        self.submit(command, Ticket { answer, deadline, grows: false, span: Span::default() });
         self.pump();
         receiver.await.unwrap_or_else(|_| Err(ambiguous("the store is stopping")))
     }
@@ -329,6 +332,7 @@ impl Inner {
                 (ticket.answer)(too_late());
                 continue;
             }
+            ticket.span.phase("commit");
             commands.push(command);
             proposed.push(i);
             tickets.push((i, ticket));

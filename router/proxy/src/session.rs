@@ -20,6 +20,7 @@ use futures::future::BoxFuture;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
+use undb_runtime::trace::Span;
 use undb_sdk::Consistency;
 use undb_types::{BATCH_BYTES_MAX, BATCH_LEN_MAX};
 
@@ -221,6 +222,16 @@ impl Session {
         name: &'static str,
         run: impl FnOnce(Context) -> BoxFuture<'static, Result<T, Failure>> + Send + 'static,
     ) -> BoxFuture<'static, Result<T, Failure>> {
+        self.with_table_traced(name, |_: &T| false, run)
+    }
+
+    /// Like `with_table`. The command's span is also marked as failed if `has_error` finds an error in the answer.
+    fn with_table_traced<T: Send + 'static>(
+        &self,
+        name: &'static str,
+        has_error: impl FnOnce(&T) -> bool + Send + 'static,
+        run: impl FnOnce(Context) -> BoxFuture<'static, Result<T, Failure>> + Send + 'static,
+    ) -> BoxFuture<'static, Result<T, Failure>> {
         let (shared, cursors) = (self.shared.clone(), self.cursors.clone());
         let (table, who) =
             (self.table.as_ref().map(|(name, keys)| self.who.confine(name, keys.clone())), self.who.clone());
@@ -230,7 +241,13 @@ impl Session {
                 None => shared.open_for(&who, shared.tables.first()).await?,
             };
             let started = shared.clock.now_ms();
-            let answer = run(Context { cursors, ..Context::new(&shared, keys) }).await;
+            let span = Span::request("redis", name, None);
+            let answer = span.scope(run(Context { cursors, ..Context::new(&shared, keys) })).await;
+            match answer.as_ref().map(has_error) {
+                Ok(false) => {}
+                Ok(true) => span.fail("ERR"),
+                Err(failure) => span.fail(failure.1.as_str_name()),
+            }
             let took = shared.clock.now_ms().saturating_sub(started) as f64 / 1000.0;
             metrics::histogram!("undb_proxy_command_duration_seconds", "command" => name).record(took);
             answer
@@ -252,7 +269,8 @@ impl Session {
         let len = writes.len();
         let name = if let [one] = &writes[..] { one.name() } else { "pipeline" };
         let run = |cx: Context| async move { Ok(write_all(cx, &writes).await) };
-        let answers = self.with_table(name, |cx| Box::pin(run(cx)));
+        let has_error = |replies: &Vec<Reply>| replies.iter().any(|reply| matches!(reply, Reply::Error(_)));
+        let answers = self.with_table_traced(name, has_error, |cx| Box::pin(run(cx)));
         Box::pin(async move { answers.await.unwrap_or_else(|failure| vec![Reply::Error(failure.0); len]) })
     }
 

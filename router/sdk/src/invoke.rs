@@ -35,6 +35,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use undb_proto::v1::{self, kv_request, kv_response};
+use undb_runtime::trace::Span;
 
 use crate::client::Core;
 use crate::login::Issued;
@@ -326,8 +327,13 @@ impl Call<'_> {
         let whole = attempt_timeout(self.core.options.timeouts.attempt, bytes, timeouts);
         let timeout = whole.min(left());
         let discovery = self.core.discovery.load();
+        let (span, traceparent) = Span::client("sdk", self.name);
+        span.text("db.collection.name", &self.route.name);
+        span.number("undb.shard.id", shard.id);
+        span.number("undb.store.id", store);
         // The deadline is set when it goes.
         let header = v1::Header {
+            traceparent,
             tenant: self.core.options.tenant.clone(),
             ticket: issued.map(|issued| issued.signed.clone()).unwrap_or_default(),
             request_id: self.ticket.filter(|_| matches!(op, kv_request::Op::Write(_))).map(|t| t.id),
@@ -335,6 +341,9 @@ impl Call<'_> {
         };
         let request = v1::KvRequest { id: 0, header: Some(header), op: Some(op) };
         let result = session.call(request, issued, turn.is_some(), timeout).await;
+        if let Err(trouble) = &result {
+            span.fail(trouble.label());
+        }
         // A refusal is an answer too: it shows that the store is alive.
         match &result {
             // The caller had no more time: that says nothing about the store.

@@ -105,6 +105,7 @@ pub use scan::{Scan, ScanOptions, Span};
 pub use stale::Consistency;
 pub use table::{IncrementOptions, Table, Ttl};
 pub use undb_proto::v1::ErrorCode;
+pub use undb_runtime::trace::{TraceContext, with_trace_context};
 pub use undb_runtime::{TlsFiles, TlsOptions, TlsPem};
 pub use undb_types::Partitioning;
 

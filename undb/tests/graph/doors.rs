@@ -1,6 +1,6 @@
 //! The graph proxy by its two protocols. What real drivers make of it is tried by `e2e/run graph-drivers`.
 
-mod client;
+pub mod client;
 mod greedy;
 mod limits;
 

@@ -47,6 +47,9 @@ pub fn command() -> Command {
     for name in connection.iter().chain(&process) {
         command.env_remove(name);
     }
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("OTEL_")) {
+        command.env_remove(name);
+    }
     command
 }
 
@@ -104,12 +107,17 @@ impl Dev {
 
     /// Starts and waits for the ready line.
     pub fn start_at(dir: &Path, addresses: [&str; 3], more: &[&str]) -> Self {
+        Self::start_from(command(), dir, addresses, more)
+    }
+
+    /// Like `start_at`, with a command whose environment the caller has set.
+    pub fn start_from(mut program: Command, dir: &Path, addresses: [&str; 3], more: &[&str]) -> Self {
         // A port that the kernel chose could be taken by something else before a restart.
         let addresses = addresses.map(|address| match address {
             "127.0.0.1:0" => undb_runtime::listen::unused_address().expect("a free port").to_string(),
             given => given.to_owned(),
         });
-        let mut child = command()
+        let mut child = program
             .arg("dev")
             .arg("--dir")
             .arg(dir)

@@ -163,3 +163,8 @@ impl Tls {
         self.0.now.lock().clone()
     }
 }
+
+/// Makes ring the default TLS provider of the process, for libraries that cannot be given a provider.
+pub fn install_default_provider() {
+    let _already_installed = rustls::crypto::ring::default_provider().install_default();
+}

@@ -26,6 +26,7 @@ use undb_engine::shard::{Page, Reading, ScanRequest, Shard, ShardError};
 use undb_engine::{EngineError, tree::Row};
 use undb_proto::v1::ErrorCode;
 use undb_proto::{v1, wire_error};
+use undb_runtime::trace::Span;
 use undb_types::VALUE_BYTES_MAX;
 use undb_types::{GroupId, KeyRange};
 use v1::kv_response::Result as Answer;
@@ -70,12 +71,14 @@ impl Reads {
             return reply.send(Err(error));
         }
         let now_ms = *self.now_ms.get_or_insert_with(|| store.host.now_ms());
-        if is_passed(&open, Freshness::of_get(&get))
-            && let Some(loaded) = get_at_once(&reply.answers, &open, &get, now_ms)
-        {
-            self.answered += 1;
-            return loaded.answer(reply);
+        if is_passed(&open, Freshness::of_get(&get)) {
+            reply.span.phase("read");
+            if let Some(loaded) = get_at_once(&reply.answers, &open, &get, now_ms) {
+                self.answered += 1;
+                return loaded.answer(reply);
+            }
         }
+        reply.span.phase("barrier");
         let found = self.by_shard.entry((replica.id, Freshness::of_get(&get))).or_insert_with(|| Gets {
             replica,
             open,
@@ -124,6 +127,7 @@ async fn serve_gets(store: Arc<Store>, gets: Gets, freshness: Freshness) {
     let now_ms = store.host.now_ms();
     let (mut requests, mut replies) = (Vec::new(), Vec::new());
     for (get, reply) in gets {
+        reply.span.phase("read");
         // Most came here only because the shard slept. Once one needs a thread, the others go along.
         match requests.is_empty().then(|| get_at_once(&reply.answers, &open, &get, now_ms)).flatten() {
             Some(loaded) => loaded.answer(reply),
@@ -232,7 +236,7 @@ pub async fn serve_scan(
     deadline: Instant,
     mut reply: Reply,
 ) {
-    let page = scan_page(&store, &replica, &open, scan, deadline, &mut reply.bytes).await;
+    let page = scan_page(&store, &replica, &open, scan, deadline, &mut reply.bytes, &reply.span).await;
     let answer = page.and_then(|page| pay(page_to_wire(page), &mut reply.bytes));
     reply.send(match answer {
         Ok(page) => Ok(Answer::Scan(page)),
@@ -278,6 +282,7 @@ async fn scan_page(
     scan: v1::ScanRequest,
     deadline: Instant,
     paid: &mut Permit,
+    span: &Span,
 ) -> Result<Page, Failure> {
     let freshness = Freshness::of_scan(&scan);
     let request = ScanRequest {
@@ -287,7 +292,9 @@ async fn scan_page(
         bytes_max: scan.max_bytes as usize,
         keys_only: scan.keys_only,
     };
+    span.phase("barrier");
     pass(open, freshness, deadline).await.map_err(Failure::Wire)?;
+    span.phase("read");
     let now_ms = store.host.now_ms();
     // Where memory may run short, pay first. Pages that are read and then refused take the time of those that are not, until
     // no scan ends any more.

@@ -14,6 +14,7 @@ use std::sync::{Arc, Weak};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::Instant;
 use undb_proto::v1;
+use undb_runtime::trace::Span;
 use v1::kv_response::Result as Answer;
 
 /// An answer on its way out.
@@ -149,6 +150,7 @@ pub struct Reply {
     pub(super) meters: Arc<Meters>,
     /// From when its replica is known.
     pub(super) tally: Option<Tally>,
+    pub(super) span: Span,
 }
 
 impl Reply {
@@ -161,9 +163,11 @@ impl Reply {
             }
             Err(error) => {
                 self.meters.refused(self.kind, error.code());
+                self.span.fail(error.code().as_str_name());
                 Answer::Error(error)
             }
         };
+        self.span.end();
         let is_by_follower = self.tally.as_ref().is_some_and(Tally::is_by_follower);
         if let Some(tally) = self.tally {
             tally.answered(&answer);

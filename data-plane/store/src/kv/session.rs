@@ -30,6 +30,7 @@ use undb_proto::v1::kv_request::Op;
 use undb_proto::v1::{ErrorCode, KvRequest, KvRequests, KvResponses};
 use undb_proto::{v1, wire_error};
 use undb_runtime::listen::Peer;
+use undb_runtime::trace::Span;
 use undb_types::{BATCH_LEN_MAX, KeyRange};
 
 /// What a get is counted as before its answer is known, a key. Larger values are counted before they are read.
@@ -248,6 +249,7 @@ impl Session {
                 began: Instant::now(),
                 meters: self.store.meters.clone(),
                 tally: None,
+                span: begin_span(kind, request.header.as_ref()),
             };
             // Also of a request that finds no room: its ticket is not sent again.
             let caller = match shown.caller(request.header.as_ref()) {
@@ -360,6 +362,15 @@ impl Store {
         }
         Ok(replica)
     }
+}
+
+/// Continues the client's trace, if the request carries a sampled one.
+fn begin_span(kind: Kind, header: Option<&v1::Header>) -> Span {
+    let Some(header) = header else { return Span::default() };
+    let span = Span::follow("store", kind.name(), &header.traceparent);
+    span.number("undb.shard.id", header.shard_id);
+    span.number("undb.store.id", header.store_id);
+    span
 }
 
 fn cost(request: &KvRequest) -> u64 {

@@ -26,11 +26,12 @@ pub fn submit(
     match write_from_wire(request, id, &replica.shape().range, replica.partitioning) {
         Err(error) => reply.send(Err(error)),
         Ok(Write::One(command)) => {
-            let grows = grows(&command);
+            let (grows, span) = (grows(&command), reply.span.clone());
+            span.phase("queue");
             let answer = Box::new(move |outcome: Result<Outcome, v1::Error>| {
                 reply.send(outcome.and_then(outcome_to_wire).map(Answer::Write));
             });
-            open.writer.submit(command, Ticket { answer, deadline, grows });
+            open.writer.submit(command, Ticket { answer, deadline, grows, span });
         }
         // A range may have any size, an entry may not.
         Ok(Write::DeleteRange { start, end }) => {

@@ -17,7 +17,11 @@ use undb_vfs::OpKind;
 fn submit(writer: &Writer, command: Command) -> oneshot::Receiver<Answer> {
     let (sender, receiver) = oneshot::channel();
     let (deadline, grows) = ((Instant::now() + PATIENCE).into(), grows(&command));
-    writer.submit(command, Ticket { answer: Box::new(|answer| drop(sender.send(answer))), deadline, grows });
+    let span = undb_runtime::trace::Span::default();
+    writer.submit(
+        command,
+        Ticket { answer: Box::new(|answer| drop(sender.send(answer))), deadline, grows, span },
+    );
     receiver
 }
 

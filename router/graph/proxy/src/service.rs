@@ -18,6 +18,7 @@ use undb_cypher::Statement;
 use undb_front::{Refusal, User, Users};
 use undb_graph::{Budget, GraphTable, Reader, Settings, Shared, SharedOptions};
 use undb_graph_model::Changes;
+use undb_runtime::trace::{self, Span, with_trace_context};
 use undb_runtime::{Tasks, TokenCheck, Unlogged};
 use undb_sdk::Client;
 use undb_sdk::groups::Door;
@@ -254,12 +255,13 @@ impl Service {
         };
         let (mut answer, answered) = oneshot::channel();
         let runtime = tokio::runtime::Handle::current();
+        let context = trace::current();
         // Ends with `answered`.
         tokio::task::spawn_blocking(move || {
             let _thread = thread;
             runtime.block_on(async {
                 tokio::select! {
-                    result = work() => drop(answer.send(result)),
+                    result = with_trace_context(context, work()) => drop(answer.send(result)),
                     () = answer.closed() => {}
                 }
             });
@@ -272,8 +274,9 @@ impl Service {
     pub async fn commit(&self, caller: &Caller, opened: &Opened, changes: Changes, held: Held) -> Result<()> {
         self.allow(caller, &opened.name, Verb::Write).await?;
         let ((answer, answered), graph) = (oneshot::channel(), opened.graph.clone());
+        let context = trace::current();
         self.tasks.spawn("graph commit", async move {
-            let _gone = answer.send(graph.commit(&changes).await);
+            let _gone = answer.send(with_trace_context(context, graph.commit(&changes)).await);
             drop(held);
         });
         let cut = |_| {
@@ -308,6 +311,14 @@ impl Service {
             Err(error) => tracing::warn!(table = name, %error, "sweep failed, trying again"),
         }
     }
+}
+
+/// Ends the span of a statement, a commit or an HTTP request.
+pub fn end_span<T>(span: &Span, result: &Result<T>) {
+    if let Err(failure) = result {
+        span.fail(failure.code.name);
+    }
+    span.end();
 }
 
 /// For the metrics: a statement, a commit or an HTTP request has ended.

@@ -17,6 +17,7 @@ mod body;
 mod content_type;
 mod scan;
 mod tenant;
+mod traced;
 mod wanted;
 
 use crate::Failure;
@@ -130,7 +131,9 @@ async fn let_in(request: Request, next: Next) -> Response {
     let peer = request.extensions().get::<Peer>().cloned();
     match peer.map_or(Ok(()), |peer| peer.let_in(Standing::Client)) {
         Ok(()) => {
-            let mut response = next.run(request).await;
+            let span = traced::begin(&request);
+            let mut response = span.scope(next.run(request)).await;
+            traced::end(&span, &response);
             // Caches may keep any answer, also that there is no record, but must ask whether it still holds.
             response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
             response

@@ -24,7 +24,7 @@ mod storage;
 use crate::bytes_text::counted;
 use crate::command::run::LogFlags;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::output;
+use crate::{output, traces};
 use addresses::Addresses;
 use directory::Directory;
 use start::Cluster;
@@ -122,6 +122,7 @@ pub async fn run(args: Args) -> Outcome {
     // openraft calls it an error when one of its tasks ends before another, as they do at every Ctrl-C. What really
     // stops a group is logged by its store, or by metadata.
     args.log.start("warn,openraft=off")?;
+    let exporter = traces::start("dev")?;
     undb_runtime::make_files_private();
     let directory = Directory::open(&args.dir, args.stores)?;
     undb_runtime::close_directory(&directory.path);
@@ -146,6 +147,9 @@ pub async fn run(args: Args) -> Outcome {
     };
     signal.begin();
     let ended = cluster.stop().await;
+    if let Some(exporter) = exporter {
+        exporter.stop().await;
+    }
     match failed {
         Some(failure) => Err(failure),
         None => ended.map(|()| Exit::Ok),

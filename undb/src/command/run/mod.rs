@@ -3,7 +3,7 @@
 pub mod role;
 
 use crate::exit::{Exit, Failure, Outcome};
-use crate::output;
+use crate::{output, traces};
 use role::Role;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -94,6 +94,12 @@ pub async fn run(args: Args) -> Outcome {
     }
     // openraft warns of each message that fails: a thousand lines a second for one store that is away. Our links say it once.
     args.process.log.start("info,openraft=error")?;
+    let exporter = match args.role {
+        Role::Store => traces::start("store")?,
+        Role::Proxy => traces::start("proxy")?,
+        Role::Graph => traces::start("graph")?,
+        _ => None,
+    };
     undb_runtime::make_files_private();
     let shutdown = Shutdown::on_signals(GRACE);
     let (readiness, pages) = (Readiness::default(), Pages::default());
@@ -108,6 +114,9 @@ pub async fn run(args: Args) -> Outcome {
     let ended = args.role.run(&path, &readiness, &pages, &shutdown).await;
     shutdown.begin();
     let admin_ended = tasks.join().await.map_err(Failure::local);
+    if let Some(exporter) = exporter {
+        exporter.stop().await;
+    }
     ended.and(admin_ended)?;
     Ok(Exit::Ok)
 }

@@ -11,7 +11,7 @@ use super::terms::{self, text};
 use super::{Place, dict, values};
 use crate::error::{Code, Failure, Result};
 use crate::room::{Held, Seat};
-use crate::service::{Caller, Service, count};
+use crate::service::{Caller, Service, count, end_span};
 use crate::work::{Summary, Terms, Work};
 use boltr::BoltValue;
 use boltr::message::ClientMessage;
@@ -23,6 +23,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 use undb_runtime::listen::{Peer, Standing};
+use undb_runtime::trace::{Span, TraceContext};
 use undb_sdk::groups::{Limit, Pass};
 
 /// Drivers before version 6 refuse a server whose name begins otherwise.
@@ -78,6 +79,8 @@ pub struct Session {
     work: Option<Work>,
     results: BTreeMap<i64, Unpulled>,
     last_qid: i64,
+    /// The trace context that the client sent with the current transaction.
+    trace_parent: Option<TraceContext>,
 }
 
 impl Session {
@@ -94,6 +97,7 @@ impl Session {
             work: None,
             results: BTreeMap::new(),
             last_qid: -1,
+            trace_parent: None,
         }
     }
 
@@ -219,7 +223,12 @@ impl Session {
         let began = Instant::now();
         let fields = match message {
             ClientMessage::Run { query, parameters, extra } if is_idle || self.work.is_some() => {
-                let ran = self.run(query, parameters, &extra, caller, inbox).await;
+                if is_idle {
+                    self.trace_parent = trace_parent(&extra);
+                }
+                let span = Span::request("bolt", "run", self.trace_parent);
+                let ran = span.scope(self.run(query, parameters, &extra, caller, inbox)).await;
+                end_span(&span, &ran);
                 count("bolt", began, &ran);
                 return ran;
             }
@@ -230,6 +239,7 @@ impl Session {
             ClientMessage::Begin { extra } if is_idle => {
                 let _pass = self.enter(caller).await?;
                 self.work = Some(self.begin(&extra, caller).await?);
+                self.trace_parent = trace_parent(&extra);
                 BoltDict::new()
             }
             ClientMessage::Commit => {
@@ -238,7 +248,9 @@ impl Session {
                     .take()
                     .ok_or_else(|| Code::REQUEST.says("there is no transaction to commit"))?;
                 self.clear(State::Ready);
-                let committed = work.commit(&self.service).await;
+                let span = Span::request("bolt", "commit", self.trace_parent);
+                let committed = span.scope(work.commit(&self.service)).await;
+                end_span(&span, &committed);
                 count("bolt", began, &committed);
                 committed.map(|()| BoltDict::new())?
             }
@@ -345,4 +357,10 @@ impl Session {
         self.results.insert(qid, result);
         Ok((taken, dict([("has_more", true.into())])))
     }
+}
+
+/// Reads `traceparent` from the transaction metadata of BEGIN, or of a RUN outside a transaction.
+fn trace_parent(extra: &BoltDict) -> Option<TraceContext> {
+    let Some(BoltValue::Dict(metadata)) = extra.get("tx_metadata") else { return None };
+    TraceContext::parse(text(metadata, "traceparent"))
 }

@@ -7,7 +7,7 @@ mod write;
 
 use crate::error::{Code, Failure, Result};
 use crate::room::{Buffer, Seat};
-use crate::service::{Caller, Opened, Service, count};
+use crate::service::{Caller, Opened, Service, count, end_span};
 use crate::work::{Terms, Work};
 use asked::Asked;
 use axum::Router;
@@ -24,6 +24,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use undb_runtime::listen::http::{OTHER_HOST, is_for_this_machine};
 use undb_runtime::listen::{Peer, Standing};
+use undb_runtime::trace::{Span, TraceContext};
 use undb_sdk::groups::Limit;
 
 const BODY_BYTES_MAX: usize = 4 << 20;
@@ -31,6 +32,8 @@ const BODY_WITHIN: Duration = Duration::from_secs(60);
 /// What a byte of JSON may come to when it is parsed: a map of one entry has a node of 600 bytes.
 const PARSED_BYTES: usize = 100;
 const JSON: &str = "application/json";
+/// The names of spans. A path that is not listed here is user input, which spans never contain.
+const OPERATIONS: [&str; 7] = ["cypher", "vertices", "neighbours", "hops", "path", "subgraph", "write"];
 const SERVED: &str = "this proxy serves POST on /v1/graphs/TABLE/ followed by cypher, vertices, \
                       neighbours, hops, path, subgraph or write, and GET on /healthz, /readyz and /metrics";
 
@@ -99,15 +102,21 @@ async fn serve(service: &Service, request: Request) -> Result<Bytes> {
     }
     let opened = service.open(&caller, table).await?;
     let out = Buffer::new(service.share(&caller), terms.budget.bytes);
-    match what {
-        "cypher" => cypher(service, &caller, opened, asked, terms).await,
-        "write" => write::write(service, &caller, &opened, asked, terms.budget).await,
+    let operation = OPERATIONS.into_iter().find(|name| *name == what).unwrap_or("unknown");
+    let traceparent = head.headers.get("traceparent").and_then(|value| value.to_str().ok());
+    let span = Span::request("graph", operation, traceparent.and_then(TraceContext::parse));
+    let answered = match what {
+        "cypher" => span.scope(cypher(service, &caller, opened, asked, terms)).await,
+        "write" => span.scope(write::write(service, &caller, &opened, asked, terms.budget)).await,
         _ => {
-            let question = reads::Question::parse(what, asked)?;
+            let question =
+                reads::Question::parse(what, asked).inspect_err(|failure| span.fail(failure.code.name))?;
             let run = async move |reader: &undb_graph::Reader| question.answer(reader, out).await;
-            service.read(&caller, &opened, terms.budget, run).await
+            span.scope(service.read(&caller, &opened, terms.budget, run)).await
         }
-    }
+    };
+    end_span(&span, &answered);
+    answered
 }
 
 fn no_such_path() -> Failure {
