@@ -29,8 +29,15 @@ pub fn resident_bytes() -> Option<u64> {
 
 /// Returns the CPU quota of the container in thousandths of a core, or else the cores of the machine.
 ///
-/// The quota is read on every call, because Kubernetes can resize a running Pod.
+/// The quota is read again after a minute, because Kubernetes can resize a running Pod.
 pub fn cpu_limit_millicores() -> u64 {
+    static LAST: parking_lot::Mutex<Option<(Instant, u64)>> = parking_lot::Mutex::new(None);
+    let mut last = LAST.lock();
+    last.take_if(|(read_at, _)| read_at.elapsed() > Duration::from_secs(60));
+    last.get_or_insert_with(|| (Instant::now(), read_cpu_limit_millicores())).1
+}
+
+fn read_cpu_limit_millicores() -> u64 {
     let read = |path: &Path| read_to_string(path).ok();
     let cores = || std::thread::available_parallelism().map_or(1, usize::from) as u64;
     // The standard library rounds a quota down to whole cores. A quota that is larger than that exceeds the machine.
