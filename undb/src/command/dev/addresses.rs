@@ -29,7 +29,9 @@ impl Addresses {
         };
         let usual = undb_graph_proxy::Config::default();
         let (bolt, graph_http) = (choose(&args.bolt, usual.bolt), choose(&args.graph_http, usual.http));
-        let console = choose(&args.console, undb_console::Config::default().listen);
+        let console =
+            console_address(args.console.clone(), choose(&None, undb_console::Config::default().listen))
+                .await;
         let named = [
             ("--api", &args.api),
             ("--resp", &args.resp),
@@ -73,6 +75,15 @@ impl Addresses {
     }
 }
 
+/// Earlier releases had no console, and started even if its default port was taken.
+async fn console_address(given: Option<String>, default: String) -> String {
+    match given {
+        Some(given) => given,
+        None if rpc::bind(&default, "--console").await.is_ok() => default,
+        None => "127.0.0.1:0".into(),
+    }
+}
+
 async fn resolve(flag: &str, address: &str) -> Outcome<Vec<SocketAddr>> {
     let refuse = |why: String| {
         Failure::usage(format!("{flag} {address}: {why}; expected HOST:PORT, for example 127.0.0.1:7380"))
@@ -80,4 +91,18 @@ async fn resolve(flag: &str, address: &str) -> Outcome<Vec<SocketAddr>> {
     let found: Vec<SocketAddr> =
         tokio::net::lookup_host(address).await.map_err(|e| refuse(e.to_string()))?.collect();
     if found.is_empty() { Err(refuse("the name does not resolve to an address".into())) } else { Ok(found) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_console_gives_way_unless_its_port_was_asked_for() {
+        let address = undb_runtime::listen::unused_address().expect("a free port").to_string();
+        assert_eq!(console_address(None, address.clone()).await, address);
+        let _taken = rpc::bind(&address, "a test").await.expect("bound");
+        assert_eq!(console_address(None, address.clone()).await, "127.0.0.1:0");
+        assert_eq!(console_address(Some(address.clone()), address.clone()).await, address);
+    }
 }
