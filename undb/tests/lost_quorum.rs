@@ -89,6 +89,12 @@ async fn shards_continue_from_the_last_store_and_the_lost_stores_are_fenced() {
         dry_run.contains("may be lost") && dry_run.contains("Add --yes to recover 4 shards"),
         "{dry_run}"
     );
+    let shards = admin.get("shards", "", "").await.expect("the shards");
+    let explained = shards.iter().map(|json| {
+        let shard: serde_json::Value = serde_json::from_str(json).expect("JSON");
+        run(&["explain", "shard", shard["metadata"]["name"].as_str().expect("an id")]).text()
+    });
+    assert_eq!(explained.filter(|text| text.contains("`undb recover`")).count(), 4);
     let blocked = run(&["recover", "--lost-stores", &id_at(1).to_string(), "--yes"]);
     assert!(
         blocked.code == 10 && blocked.text().contains("start it, or name it as lost"),

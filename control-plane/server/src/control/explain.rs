@@ -56,6 +56,13 @@ fn explain_shard(view: &View<'_>, plan: &Plan, id: u64) -> Result<Vec<String>, v
         true => "is healthy: it has all its replicas and a leader".into(),
         false => format!("is not healthy: {reason}"),
     });
+    let voters = shard.replicas.iter().filter(|replica| replica.role() == Role::Voter).count();
+    if !record.bootstrapping && (1..=voters / 2).contains(&view.live_voters(record)) {
+        lines.push(
+            "has lost its quorum; if its missing stores will never return, `undb recover` can force it back into service"
+                .into(),
+        );
+    }
     lines.push(format!(
         "wanted: {} (voters) on stores of StoreCluster {}; at least {} of them available",
         counted(table.replication, "replica"),
