@@ -194,6 +194,36 @@ spec:
                     - Delete
                     type: string
                 type: object
+              planning:
+                description: "Lets capacity plans change `replicas`. Default: plans never scale the StoreCluster."
+                properties:
+                  costPerStore:
+                    description: |-
+                      The cost of one store, as a whole number in any unit. Tables are moved to save cost only between StoreClusters
+                      that state one.
+                    format: int64
+                    minimum: 1
+                    type: integer
+                  maxReplicas:
+                    description: The most stores.
+                    format: int64
+                    maximum: 1000
+                    minimum: 1
+                    type: integer
+                  minReplicas:
+                    description: The fewest stores.
+                    format: int64
+                    maximum: 1000
+                    minimum: 1
+                    type: integer
+                required:
+                - maxReplicas
+                - minReplicas
+                type: object
+                x-kubernetes-validations:
+                - fieldPath: .minReplicas
+                  message: minReplicas must not exceed maxReplicas
+                  rule: self.minReplicas <= self.maxReplicas
               podTemplate:
                 description: Kubernetes only. Additions to the Pods.
                 properties:

@@ -18,6 +18,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "quota",
         "bulk",
         "rights",
+        "plan",
     ];
     let files: Vec<String> = names.iter().map(|n| format!("proto/undb/v1/{n}.proto")).collect();
     for file in &files {

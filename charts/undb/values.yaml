@@ -80,11 +80,11 @@ tokenReview:
 networkPolicy:
   enabled: true
 
-# The planner of the initial database, which records usage history and serves the web console. With `auto`, a new
-# database gets one, and an existing database keeps what it has, because its image may be too old to run a planner.
-# Set the Pod's resources in controlPlane.spec.planner.
+# The planner of the initial database, which records usage history, proposes capacity plans and serves the web console.
+# With `auto`, a new database gets one, and an existing database keeps what it has, because its image may be too old to
+# run a planner. Set the Pod's resources and the approval policy in controlPlane.spec.planner.
 planner:
-  enabled: false                 # false, true or auto
+  enabled: auto                  # auto, true or false
 
 # See docs/operate/monitoring.md. `podMonitor` and `rules` need the Prometheus Operator, and cover the watched namespaces.
 monitoring:

@@ -177,13 +177,18 @@ pub fn graph(place: &Place<'_>, tables: &[String], client_tls: ClientTls, group:
 }
 
 /// The planner. Its console uses TLS if the cluster does.
-pub fn planner(place: &Place<'_>) -> String {
+pub fn planner(place: &Place<'_>, spec: &undb_crd::PlannerSpec) -> String {
     let mut fields = json!({
         "listen": format!("0.0.0.0:{}", Role::Planner.port()),
         "endpoints": [access_endpoint(place.control_plane, place.namespace)],
         "admin_token_file": format!("{FILES_DIR}/admin-token"),
         "console_tls": place.has_tls,
+        // The operator does that.
+        "executes_plans": false,
+        "auto_approve": spec.auto_approve,
     });
+    set(&mut fields, "plan_seconds", spec.plan_seconds);
+    set(&mut fields, "sample_seconds", spec.plan_seconds.filter(|seconds| *seconds < 60));
     set(&mut fields, "tls", tls(place));
     to_toml(&fields)
 }

@@ -38,6 +38,14 @@ pub trait ControlApi: Send + Sync {
     async fn change_access(&self, _: v1::change_access_request::Change) -> Result<()> {
         Err(crate::error::Error::Fatal("this control plane has no users".into()))
     }
+    /// Returns the size and load of every table and store. A stand-in for the gate need not implement it.
+    async fn read_usage(&self) -> Result<v1::ReadUsageResponse> {
+        Err(crate::error::Error::Fatal("this control plane reports no usage".into()))
+    }
+    /// Approves or cancels a capacity plan, or records its progress. A stand-in for the gate need not implement it.
+    async fn change_plan(&self, _name: &str, _: v1::change_plan_request::Change) -> Result<()> {
+        Err(crate::error::Error::Fatal("this control plane has no plans".into()))
+    }
     /// May these stores go down? A denial is an answer.
     async fn acquire(&self, request: v1::AcquireDisruptionRequest) -> Result<v1::DisruptionResponse>;
     /// Looks at a lease, keeps it alive, moves it on.

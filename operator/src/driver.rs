@@ -243,6 +243,7 @@ reported!(
     undb_crd::RestoreStatus,
     undb_crd::ControlPlaneStatus,
     undb_crd::DeclaredStatus,
+    undb_crd::PlanStatus,
     undb_crd::RouterStatus,
     undb_crd::StoreClusterStatus,
     undb_crd::TableMigrationStatus,

@@ -19,7 +19,8 @@
 //! Known limits: stores of one node share a lease only within a StoreCluster. Labels, annotations and
 //! tolerations of a `podTemplate` reach new Pods only.
 //!
-//! Where to look: what every controller does -> `driver`; stores -> `store_cluster`; moves -> `migration`; backups -> `backup`; who runs controllers ->
+//! Where to look: what every controller does -> `driver`; stores -> `store_cluster`; moves -> `migration`; capacity plans -> `plan`;
+//! backups -> `backup`; who runs controllers ->
 //! `elector`; in which order a budget is opened -> `permit`; `kubectl drain` -> `webhook`;
 //! tenants and policies -> `access`; what holds a deleted object -> `finalizer`;
 //! leases of the gate -> `gate`; a store's disruption budget -> `fence`; the tests' API server -> `testing`.
@@ -48,6 +49,7 @@ pub mod finalizer;
 pub mod gate;
 pub mod migration;
 pub mod permit;
+pub mod plan;
 pub mod read;
 pub mod router;
 pub mod run;

@@ -16,6 +16,7 @@ use crate::ctx::Ctx;
 use crate::elector::{self, Elector, Leadership};
 use crate::error::{Error, Result};
 use crate::migration::Migrations;
+use crate::plan::{self, Plans};
 use crate::router::Routers;
 use crate::store_cluster::StoreClusters;
 use crate::table::Tables;
@@ -73,6 +74,8 @@ fn controllers(ctx: &Arc<Ctx>, shutdown: &Shutdown) -> Vec<Controller> {
         ("BackupSchedule", Box::pin(driver::run::<Schedules>(ctx.clone(), shutdown.clone()))),
         ("Restore", Box::pin(driver::run::<Restores>(ctx.clone(), shutdown.clone()))),
         ("TableMigration", Box::pin(driver::run::<Migrations>(ctx.clone(), shutdown.clone()))),
+        ("Plan", Box::pin(driver::run::<Plans>(ctx.clone(), shutdown.clone()))),
+        ("Plan mirror", Box::pin(plan::mirror::run(ctx.clone(), shutdown.clone()))),
     ]
 }
 

@@ -9,12 +9,13 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-const KINDS: [&str; 11] = [
+const KINDS: [&str; 12] = [
     "ControlPlane",
     "StoreCluster",
     "Router",
     "Table",
     "TableMigration",
+    "Plan",
     "Tenant",
     "AccessPolicy",
     "Backup",

@@ -40,6 +40,7 @@ pub enum Command {
     Status(status::Args),
     Explain(explain::Args),
     Forecast(crate::command::forecast::Args),
+    Plan(crate::command::plan::Args),
     Mode(crate::command::intercept::ModeArgs),
     Allow(crate::command::intercept::AllowArgs),
     /// Stop placing new replicas and leaders on a store

@@ -19,6 +19,7 @@ mod lost_quorum;
 mod lost_store;
 mod moving;
 mod planner;
+mod plans;
 mod recover;
 mod storage;
 mod stores;

@@ -96,6 +96,16 @@ pub(super) fn face(kind: &str) -> Face {
             &[".spec.storeCluster"],
             true,
         ),
+        "Plan" => (
+            vec![
+                column("Phase", "string", ".status.phase"),
+                integer("Started", ".status.stepsStarted"),
+                column("Steps", "string", ".status.summary"),
+            ],
+            Vec::new(),
+            &[".spec.controlPlaneRef.name"],
+            false,
+        ),
         "TableMigration" => (
             vec![
                 column("Table", "string", ".spec.table"),

@@ -60,7 +60,7 @@ pub struct ControlPlaneSpec {
     /// The access service, which clients and the operator call.
     #[serde(default)]
     pub access: ComponentSpec,
-    /// The planner, which records usage history and serves the web console from the Service `NAME-planner`. `{}`
+    /// The planner, which records usage history, proposes Plans and serves the web console from the Service `NAME-planner`. `{}`
     /// deploys it. Default: not deployed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub planner: Option<PlannerSpec>,
@@ -181,10 +181,19 @@ impl Default for ComponentSpec {
     }
 }
 
-/// The Pod of the planner.
+/// The planner's Pod and its policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PlannerSpec {
+    /// The kinds of step that need no approval. A plan is approved automatically if all its steps are of these kinds.
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 3))]
+    pub auto_approve: Vec<undb_planner::StepKind>,
+    /// The interval between proposals. Default: 3600.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 86400))]
+    pub plan_seconds: Option<u32>,
     /// CPU and memory of the Pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourcesSpec>,

@@ -4,7 +4,7 @@
 use super::backup::{self, Backup, BackupSchedule, Restore};
 use super::columns::face;
 use super::rules::{RULES, bounds};
-use super::{AccessPolicy, ControlPlane, Router, Store, StoreCluster, Table, TableMigration, Tenant};
+use super::{AccessPolicy, ControlPlane, Plan, Router, Store, StoreCluster, Table, TableMigration, Tenant};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt;
 use serde_json::{Map, Value, json};
@@ -26,6 +26,7 @@ pub fn all() -> Vec<CustomResourceDefinition> {
         TableMigration::crd(),
         Tenant::crd(),
         AccessPolicy::crd(),
+        Plan::crd(),
     ];
     derived.iter().map(finish).collect()
 }
@@ -96,6 +97,10 @@ fn about(kind: &str) -> &'static str {
         "Router" => {
             "Routing processes that serve shard routes, and proxies for Redis, HTTP and graph clients."
         }
+        "Plan" => {
+            "Steps that add or remove stores and move tables, as proposed by the planner. The operator \
+             creates the object, and carries out the steps once spec.approved is true."
+        }
         "Store" => "One store of a StoreCluster, created by the operator. Only spec.offline may be changed.",
         "StoreCluster" => "A group of stores that have the same storage engine and volumes.",
         "TableMigration" => {
@@ -132,8 +137,8 @@ fn finish(derived: &CustomResourceDefinition) -> CustomResourceDefinition {
             bound(node, patch);
         }
     }
-    let rules = RULES.iter().chain(backup::schema::RULES).chain(super::control_plane::RULES);
-    for rule in rules.filter(|rule| rule.kind == kind) {
+    let rules = [RULES, backup::schema::RULES, super::control_plane::RULES, super::plan::RULES];
+    for rule in rules.into_iter().flatten().filter(|rule| rule.kind == kind) {
         let node = find(schema, rule.at).expect("a rule is about a field that exists");
         let mut validation = json!({"rule": rule.rule, "message": rule.message});
         if !rule.field.is_empty() {

@@ -208,6 +208,11 @@ pub(super) fn bounds() -> Vec<(&'static str, &'static str, Value)> {
         (TM, "spec.table", json!({"minLength": 1, "maxLength": 63})),
         (TM, "spec.to", name.clone()),
         (TM, "spec.window", json!({"maxLength": 32})),
+        (
+            TB,
+            "spec.planning.storeClusters[]",
+            json!({"maxLength": 40, "pattern": "^[a-z]([-a-z0-9]*[a-z0-9])?$"}),
+        ),
         (TB, "spec.storeCluster", name),
         (TB, "spec.partitioning.splitKeys", json!({"maxItems": 1023, "x-kubernetes-list-type": "set"})),
         (TB, "spec.partitioning.splitKeys[]", json!({"minLength": 1, "maxLength": 1024})),

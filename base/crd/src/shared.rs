@@ -16,9 +16,10 @@ use serde::ser::SerializeStruct;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;
 use std::borrow::Cow;
+use undb_planner::PlanSpec;
 use undb_spec::{StoreClusterSpec, TableMigrationSpec, TableSpec};
 
-use crate::{StoreClusterStatus, TableMigrationStatus, TableStatus};
+use crate::{PlanStatus, StoreClusterStatus, TableMigrationStatus, TableStatus};
 
 macro_rules! resource {
     ($kind:ident, $spec:ty, $status:ty, title: $title:literal, plural: $plural:literal, short: $short:literal) => {
@@ -132,6 +133,7 @@ macro_rules! resource {
     };
 }
 
+resource!(Plan, PlanSpec, PlanStatus, title: "PlanResource", plural: "plans", short: "upl");
 resource!(Table, TableSpec, TableStatus, title: "TableResource", plural: "tables", short: "utb");
 resource!(
     StoreCluster, StoreClusterSpec, StoreClusterStatus,

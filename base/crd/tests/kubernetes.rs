@@ -60,7 +60,13 @@ fn more() -> Vec<(Option<Value>, Value)> {
     let greedy = json!({"requests": {"memory": "2Gi"}, "limits": {"memory": "1Gi"}});
     let ours = json!({"metadata": {"labels": {"undb.io/component": "mine"}}});
     let members = |storage: Value| object("ControlPlane", "undb", json!({"metadata": {"storage": storage}}));
+    let plan = |field: &str, value: Value| object("Plan", "p", json!({field: value}));
+    let steps = |to: u32| json!([{"action": {"scale": {"storeCluster": "a", "from": 3, "to": to}}}]);
     vec![
+        (Some(plan("steps", steps(4))), plan("steps", steps(40))),
+        (Some(plan("approved", json!(true))), plan("approved", json!(false))),
+        (Some(plan("cancelled", json!(true))), plan("cancelled", json!(false))),
+        (None, object("StoreCluster", "a", json!({"planning": {"minReplicas": 5, "maxReplicas": 3}}))),
         (None, object("ControlPlane", "Undb", json!({}))),
         (None, object("ControlPlane", "undb", json!({"access": {"resources": greedy}}))),
         (None, object("ControlPlane", "undb", json!({"podTemplate": ours}))),

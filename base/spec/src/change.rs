@@ -98,6 +98,7 @@ fn or_unset(value: Option<impl Display>) -> String {
 
 fn store_cluster(diff: &mut Diff, old: &StoreClusterSpec, new: &StoreClusterSpec) {
     diff.allow("spec.replicas", old.replicas, new.replicas);
+    diff.allow("spec.planning", json(&old.planning), json(&new.planning));
     diff.fixed(
         "spec.engine.type",
         old.engine.kind.as_str(),
@@ -156,6 +157,7 @@ fn table(diff: &mut Diff, old: &TableSpec, new: &TableSpec) {
     diff.allow("spec.quota.bytesPerSecond", rate(old), rate(new));
     let policy = |spec: &TableSpec| format!("{:?}", spec.deletion_policy);
     diff.allow("spec.deletionPolicy", policy(old), policy(new));
+    diff.allow("spec.planning", json(&old.planning), json(&new.planning));
 }
 
 fn migration(diff: &mut Diff, old: &TableMigrationSpec, new: &TableMigrationSpec) {

@@ -8,7 +8,7 @@ use crate::{
 };
 
 const NAME_LEN_MAX: usize = 63;
-const REPLICAS_MAX: u32 = 1000;
+pub(crate) const REPLICAS_MAX: u32 = 1000;
 const SHARDS_MAX: u32 = 1024;
 const CONCURRENCY_MAX: u32 = 1024;
 const SPLIT_KEY_BYTES_MAX: usize = 64 * 1024;
@@ -98,6 +98,9 @@ fn store_cluster(rules: &mut Rules, spec: &StoreClusterSpec) {
     rules.require((1..=REPLICAS_MAX).contains(&spec.replicas), "spec.replicas", || {
         format!("{} is not valid; use 1 to {REPLICAS_MAX}", spec.replicas)
     });
+    if let Some(planning) = &spec.planning {
+        planning.check(rules);
+    }
     let threshold = spec.engine.separation.threshold;
     rules.require(threshold.0 <= THRESHOLD_BYTES_MAX, "spec.engine.separation.threshold", || {
         format!(
@@ -125,6 +128,9 @@ fn table(rules: &mut Rules, spec: &TableSpec) {
     name(rules, "spec.storeCluster", &spec.store_cluster);
     replication(rules, &spec.replication);
     partitioning(rules, &spec.partitioning);
+    if let Some(planning) = &spec.planning {
+        planning.check(rules);
+    }
     rules.require(spec.ttl_seconds <= TTL_SECONDS_MAX, "spec.ttlSeconds", || {
         format!("{} is more than a hundred years; use 0 for records that never expire", spec.ttl_seconds)
     });

@@ -24,6 +24,7 @@ mod manifest;
 mod migration;
 mod normalize;
 mod parse;
+mod planning;
 mod quantity;
 mod router_group;
 mod store_cluster;
@@ -48,6 +49,7 @@ pub use manifest::{API_VERSION, Manifest, Metadata, Object, Parsed};
 pub use migration::{MigrationPhase, MigrationProgress, TableMigration, TableMigrationSpec, Window};
 pub use normalize::normalize_yaml;
 pub use parse::{parse_json, parse_stored, parse_yaml};
+pub use planning::{StoreClusterPlanning, TablePlanning};
 pub use quantity::{ByteSize, QuantityError};
 pub use router_group::{RouterGroup, RouterGroupSpec, TenantLimits};
 pub use store_cluster::{
@@ -55,8 +57,8 @@ pub use store_cluster::{
     StoreCluster, StoreClusterSpec, TierSpec,
 };
 pub use table::{
-    DeletionPolicy, PartitioningSpec, PartitioningType, QuotaSpec, RESTORING, ReplicationSpec, Table,
-    TableSpec,
+    DeletionPolicy, PartitioningSpec, PartitioningType, QuotaSpec, RESTORING, ReplicationSpec, SYSTEM_TABLE,
+    Table, TableSpec,
 };
 pub use unavailable::MaxUnavailable;
 pub use wording::{paste_hint, toml_cause, yaml_cause};

@@ -31,6 +31,9 @@ pub struct StoreClusterSpec {
     /// The volumes of each store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<StorageSpec>,
+    /// Lets capacity plans change `replicas`. Default: plans never scale the StoreCluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub planning: Option<crate::StoreClusterPlanning>,
 
     /// Kubernetes only. The ControlPlane to use. Default: the oldest in the namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 /// The annotation of a table that a restore has begun to fill and not finished; it names the backup.
 pub const RESTORING: &str = "undb.io/restoring";
 
+/// The annotation of a table in which UNDB keeps its own data. Its value says what the table holds.
+pub const SYSTEM_TABLE: &str = "undb.io/system";
+
 /// The object.
 pub type Table = Manifest<TableSpec>;
 
@@ -41,6 +44,9 @@ pub struct TableSpec {
     /// immediately.
     #[serde(default)]
     pub deletion_policy: DeletionPolicy,
+    /// Lets capacity plans move the table. Default: plans never move it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub planning: Option<crate::TablePlanning>,
 
     /// Kubernetes only. The ControlPlane to use. Default: the oldest in the namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -60,6 +66,7 @@ impl Default for TableSpec {
             ttl_seconds: 0,
             quota: None,
             deletion_policy: DeletionPolicy::default(),
+            planning: None,
             control_plane_ref: None,
         }
     }

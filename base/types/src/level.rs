@@ -6,7 +6,7 @@
 
 /// Of this build. Whoever adds a log command, a record of metadata or a format on a disk after a release raises it by
 /// one, and adds a [`Feature`].
-pub const LEVEL: u32 = 2;
+pub const LEVEL: u32 = 3;
 
 /// Something that older builds cannot read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +23,8 @@ pub enum Feature {
     Access,
     /// Cold segments of a store's log.
     ColdSegments,
+    /// Capacity plans.
+    Plans,
 }
 
 impl Feature {
@@ -35,6 +37,7 @@ impl Feature {
             Self::Interception => 2,
             Self::Access => 2,
             Self::ColdSegments => 2,
+            Self::Plans => 3,
         }
     }
 

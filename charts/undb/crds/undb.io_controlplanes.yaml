@@ -791,9 +791,28 @@ spec:
                 type: object
               planner:
                 description: |-
-                  The planner, which records usage history and serves the web console from the Service `NAME-planner`. `{}`
+                  The planner, which records usage history, proposes Plans and serves the web console from the Service `NAME-planner`. `{}`
                   deploys it. Default: not deployed.
                 properties:
+                  autoApprove:
+                    description: |-
+                      The kinds of step that need no approval. A plan is approved automatically if all its steps are of these kinds.
+                      Default: none.
+                    items:
+                      description: The kinds of step that an approval policy can name.
+                      enum:
+                      - ScaleOut
+                      - Move
+                      - ScaleIn
+                      type: string
+                    maxItems: 3
+                    type: array
+                  planSeconds:
+                    description: "The interval between proposals. Default: 3600."
+                    format: int64
+                    maximum: 86400
+                    minimum: 1
+                    type: integer
                   resources:
                     description: CPU and memory of the Pod.
                     properties:

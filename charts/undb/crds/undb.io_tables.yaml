@@ -123,6 +123,20 @@ spec:
                 - fieldPath: .shards
                   message: "shards applies only to hash partitioning; set splitKeys, or type: hash"
                   rule: self.type != 'range' || !has(self.shards)
+              planning:
+                description: "Lets capacity plans move the table. Default: plans never move it."
+                properties:
+                  storeClusters:
+                    description: The StoreClusters that suit the table, at most 32.
+                    items:
+                      maxLength: 40
+                      pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                      type: string
+                    maxItems: 32
+                    type: array
+                required:
+                - storeClusters
+                type: object
               quota:
                 description: Limits for the whole table. They can be changed at any time.
                 properties:

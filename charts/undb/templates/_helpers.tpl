@@ -142,6 +142,21 @@ namespaceSelector:
 - apiGroups: [undb.io]     # owner references that block the owner's deletion
   resources: [controlplanes/finalizers, storeclusters/finalizers, stores/finalizers, routers/finalizers, tables/finalizers]
   verbs: [update]
+- apiGroups: [undb.io]     # it mirrors the plans of a control plane
+  resources: [plans]
+  verbs: [get, list, watch, create, patch, delete]
+- apiGroups: [undb.io]
+  resources: [plans/status]
+  verbs: [get, patch]
+- apiGroups: [undb.io]     # a Plan owns its TableMigrations
+  resources: [plans/finalizers]
+  verbs: [update]
+- apiGroups: [undb.io]     # a step that scales
+  resources: [storeclusters]
+  verbs: [patch]
+- apiGroups: [undb.io]     # a step that moves a table
+  resources: [tablemigrations]
+  verbs: [create]
 - apiGroups: [undb.io]     # their finalizers
   resources: [accesspolicies, tenants, routers]
   verbs: [get, list, watch, patch]

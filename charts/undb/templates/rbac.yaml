@@ -34,6 +34,7 @@ rules:
       - backups.undb.io
       - backupschedules.undb.io
       - controlplanes.undb.io
+      - plans.undb.io
       - restores.undb.io
       - routers.undb.io
       - storeclusters.undb.io
@@ -130,7 +131,7 @@ rules:
     resources: [controlplanes, storeclusters, stores, routers, tables, tablemigrations, backups, backupschedules, restores]
     verbs: [get, list, watch]
   - apiGroups: [undb.io]
-    resources: [accesspolicies, tenants]
+    resources: [accesspolicies, tenants, plans]
     verbs: [get, list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -146,7 +147,7 @@ rules:
     resources: [controlplanes, storeclusters, routers, tables, tablemigrations, backups, backupschedules, restores]
     verbs: [create, patch, update, delete]
   - apiGroups: [undb.io]
-    resources: [stores]
+    resources: [stores, plans]
     verbs: [patch, update]
   - apiGroups: [undb.io]
     resources: [storeclusters/scale, routers/scale]

@@ -10,6 +10,7 @@ pub const HISTORY_TABLE_DEFAULT: &str = "undb-usage";
 /// Every five-minute point must get a sample, even if one is late.
 const SAMPLE_SECONDS_MAX: u32 = 120;
 const SAVE_SECONDS_MAX: u32 = 300;
+const PLAN_SECONDS_MAX: u32 = 86_400;
 
 /// Configuration of the role `planner`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -22,6 +23,9 @@ pub struct Config {
     pub history_table: String,
     pub sample_seconds: u32,
     pub save_seconds: u32,
+    pub plan_seconds: u32,
+    pub auto_approve: Vec<undb_planner::StepKind>,
+    pub executes_plans: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsFiles>,
 }
@@ -36,6 +40,9 @@ impl Default for Config {
             history_table: HISTORY_TABLE_DEFAULT.into(),
             sample_seconds: 60,
             save_seconds: SAVE_SECONDS_MAX,
+            plan_seconds: 3600,
+            auto_approve: Vec::new(),
+            executes_plans: true,
             tls: None,
         }
     }
@@ -54,6 +61,7 @@ impl Config {
         for (name, seconds, max) in [
             ("sample_seconds", self.sample_seconds, SAMPLE_SECONDS_MAX),
             ("save_seconds", self.save_seconds, SAVE_SECONDS_MAX),
+            ("plan_seconds", self.plan_seconds, PLAN_SECONDS_MAX),
         ] {
             if !(1..=max).contains(&seconds) {
                 return Err(format!("{name} is {seconds}, but must be between 1 and {max}"));
@@ -79,6 +87,7 @@ mod tests {
             ("console_tls", Config { console_tls: true, ..Config::default() }),
             ("sample_seconds", Config { sample_seconds: 0, ..Config::default() }),
             ("save_seconds", Config { save_seconds: 301, ..Config::default() }),
+            ("plan_seconds", Config { plan_seconds: 0, ..Config::default() }),
             ("history_table", Config { history_table: "_usage".into(), ..Config::default() }),
         ] {
             let message = config.validate().expect_err(setting);

@@ -1,9 +1,10 @@
-//! The planner process: usage history and the web console.
+//! The planner process: usage history, capacity plans and the web console.
 //!
-//! It samples the usage of the cluster, keeps the history in a system table, forecasts from that history, and serves the
-//! pages that show all this. It is only a client of the cluster, so neither serving nor repair ever waits for it.
+//! It samples the usage of the cluster, keeps the history in a system table, forecasts and plans from that history, and
+//! serves the pages that show all this. It is only a client of the cluster, so neither serving nor repair ever waits for it.
 
 mod config;
+pub mod plans;
 pub mod usage;
 pub mod web;
 
@@ -12,11 +13,14 @@ pub use config::{Config, HISTORY_TABLE_DEFAULT};
 use axum::Router;
 use futures::future::BoxFuture;
 use std::net::SocketAddr;
+use std::time::Duration;
 use undb_runtime::admin::{self, Readiness};
 use undb_runtime::listen::{self, Listener, Speaks};
 use undb_runtime::{Role, RuntimeError, Shutdown, TaskFailure, Tasks, Tls, rpc};
-use undb_sdk::{Options, TlsOptions};
+use undb_sdk::{Admin, Options, TlsOptions};
 use usage::Usage;
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A planner that has been started.
 pub type Running = undb_runtime::Running<PlannerRole>;
@@ -69,8 +73,11 @@ pub fn start(
         let anonymous = Options::new(config.endpoints.clone()).tls(config.tls.clone().map(TlsOptions::Files));
         let mut own = anonymous.clone();
         own.token_file.clone_from(&config.admin_token_file);
+        own.timeouts.admin = CALL_TIMEOUT;
+        let admin = Admin::new(&own).map_err(|error| StartError::Config(error.to_string()))?;
         let tasks = Tasks::new(shutdown.clone());
-        let usage = usage::start(&config, own, &tasks)?;
+        let usage = usage::start(&config, own, admin.clone(), &tasks);
+        plans::start(&config, admin, usage.clone(), &tasks);
 
         let probes = admin::router(readiness.clone());
         let probes = if requires_login { probes } else { listen::http::for_this_machine_only(probes) };

@@ -10,8 +10,8 @@ use crate::{ImageError, State};
 use prost::Message;
 use undb_proto::v1;
 
-/// The highest format version that this build writes and reads.
-pub const FORMAT_VERSION: u32 = 2;
+/// The highest format version that this build writes and reads. From 2 on, a version equals the cluster level that writes it.
+pub const FORMAT_VERSION: u32 = 3;
 
 /// A part ends with the record that takes it beyond this.
 const PART_BYTES: usize = 256 << 10;
@@ -83,7 +83,7 @@ impl State {
     /// The one of this state's image. Once the level rises older builds must refuse it: they would drop what they do not
     /// know.
     pub fn format_version(&self) -> u32 {
-        if self.cluster.level_coming > 0 { FORMAT_VERSION } else { 1 }
+        self.cluster.level_coming.clamp(1, FORMAT_VERSION)
     }
 
     /// The whole state.
@@ -105,6 +105,7 @@ impl State {
             purged_shards: self.purged_shards.iter().copied().collect(),
             disruption_leases: self.disruption_leases.values().cloned().collect(),
             replica_moves: self.replica_moves.values().copied().collect(),
+            plans: self.plans.values().cloned().collect(),
         }
     }
 
@@ -138,6 +139,7 @@ impl State {
             purged_shards: image.purged_shards.into_iter().collect(),
             disruption_leases: image.disruption_leases.into_iter().map(|l| (l.lease_id, l)).collect(),
             replica_moves: image.replica_moves.into_iter().map(|m| (m.shard_id, m)).collect(),
+            plans: image.plans.into_iter().map(|plan| (plan.number, plan)).collect(),
         })
     }
 

@@ -46,6 +46,7 @@ impl State {
         for shard_id in change.deleted_replica_moves {
             self.replica_moves.remove(&shard_id);
         }
+        self.absorb_plans(change.plans, &change.deleted_plans);
         if let Some(lease) = change.control_lease {
             self.control_lease = lease;
         }

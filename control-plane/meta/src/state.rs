@@ -28,6 +28,8 @@ pub struct State {
     pub(crate) disruption_leases: BTreeMap<u64, v1::DisruptionLease>,
     /// By shard.
     pub(crate) replica_moves: IdMap<v1::ReplicaMove>,
+    /// Capacity plans, by number. The cold backup leaves them out, so no old approval outlives a rebuild.
+    pub(crate) plans: IdMap<v1::PlanRecord>,
 }
 
 /// What an accepted command did.

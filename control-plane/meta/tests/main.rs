@@ -2,6 +2,7 @@
 
 mod world;
 
+mod capacity_plans;
 mod plan_agenda;
 mod plan_balance;
 mod plan_converges;

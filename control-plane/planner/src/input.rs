@@ -121,7 +121,7 @@ pub struct TableHistory {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct StoreClusterHistory {
-    /// The number of stores, in any state. Stores are removed only if this covers 28 days and was constant for 14.
+    /// The number of stores, in any state. Stores are removed only if this covers 28 days and is constant.
     pub stores: Series,
     /// Samples of [`space_amplification`](crate::space_amplification). The highest of the last week is used, so that
     /// plans do not follow the cycle of garbage collection.

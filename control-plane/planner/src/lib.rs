@@ -10,7 +10,9 @@
 //! series.rs   hourly values, in which missing history is a gap and never a zero
 //! forecast/   load by hour, the peak to provide for, growth in size, and the time until a limit
 //! input.rs    what the planner is told: usage, history and specs
+//! report.rs   that input, from the response to `ReadUsage`
 //! plan.rs     what it answers: steps, shortfalls and advice
+//! resource.rs a stored plan, with its approval and progress
 //! model/      the demand and capacity of each StoreCluster, under a placement that can be changed
 //! propose/    the search for steps
 //! execute/    the checks on a plan that has been proposed
@@ -23,6 +25,8 @@ mod input;
 mod model;
 mod plan;
 mod propose;
+mod report;
+mod resource;
 mod series;
 mod text;
 
@@ -32,4 +36,5 @@ pub use forecast::*;
 pub use input::*;
 pub use plan::*;
 pub use propose::{propose, propose_retirement};
+pub use resource::{PlanPhase, PlanSpec, PlanStatus, StoredPlan};
 pub use series::{Hour, Series};

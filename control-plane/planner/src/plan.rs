@@ -1,10 +1,11 @@
 //! A plan: ordered steps, what they leave unsolved, and advice. All figures are integers, so that a plan survives any
 //! encoding unchanged.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The days for which the capacity rule must hold. A StoreCluster or table that has changed also rests for this long.
+/// The days for which the capacity rule must hold. A table that has moved also rests for this long.
 pub const HORIZON_DAYS: u32 = 14;
 /// The most steps in a plan. The next plan continues where a full plan ends.
 pub const STEPS_MAX: usize = 32;
@@ -12,26 +13,27 @@ pub const STEPS_MAX: usize = 32;
 pub const ADVICE_MAX: usize = 100;
 
 /// The result of planning. It scales a StoreCluster at most once, and moves a table at most once.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Plan {
-    /// The Unix time at which the plan was proposed.
+    /// The Unix time in milliseconds at which the plan was proposed.
     pub created_ms: u64,
     /// The StoreCluster that the plan empties, if that was requested.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retires: Option<String>,
     /// Scale-outs come first, then moves, then scale-ins.
+    #[schemars(length(max = 32))]
     pub steps: Vec<Step>,
     /// What remains unsolved after the steps.
     pub shortfalls: Vec<Shortfall>,
     /// Findings that have no step, most urgent kind first.
     pub advice: Vec<Advice>,
-    /// The findings beyond [`ADVICE_MAX`].
+    /// The number of findings beyond the first 100.
     pub advice_omitted: u64,
 }
 
 /// One change, with its reason and its expected effect.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Step {
     /// The change.
@@ -47,7 +49,7 @@ pub struct Step {
 }
 
 /// What a step changes. `Display` gives a phrase for users.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum Action {
     /// Sets a StoreCluster's `spec.replicas`.
@@ -57,7 +59,7 @@ pub enum Action {
 }
 
 /// A change in the number of stores.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Scale {
     /// The StoreCluster to scale.
@@ -69,7 +71,7 @@ pub struct Scale {
 }
 
 /// A move of a table to another StoreCluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Move {
     /// The table's name.
@@ -88,7 +90,7 @@ pub struct Move {
 }
 
 /// The kinds of step that an approval policy can name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub enum StepKind {
     /// Adds stores.
     ScaleOut,
@@ -99,7 +101,7 @@ pub enum StepKind {
 }
 
 /// The use of a StoreCluster before and after a step.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Effect {
     /// The StoreCluster.
@@ -111,7 +113,7 @@ pub struct Effect {
 }
 
 /// The use of a StoreCluster as the capacity rule sees it: in 14 days, and with its largest store lost.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Utilization {
     /// The number of stores.
@@ -125,7 +127,7 @@ pub struct Utilization {
 }
 
 /// A StoreCluster that still breaks the capacity rule after the plan, or that a retirement does not empty.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Shortfall {
     /// The StoreCluster.
@@ -142,19 +144,19 @@ pub struct Shortfall {
 }
 
 /// A finding that no step addresses.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Advice {
     /// The kind of finding.
     pub kind: AdviceKind,
-    /// The name of the table or, for [`AdviceKind::UnknownCapacity`], of the StoreCluster.
+    /// The name of the table or, for `UnknownCapacity`, of the StoreCluster.
     pub subject: String,
     /// The finding and what to do, in sentences.
     pub message: String,
 }
 
 /// The kinds of advice, most urgent first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub enum AdviceKind {
     /// A StoreCluster has tables, but no store of it has reported.
     UnknownCapacity,

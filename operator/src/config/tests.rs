@@ -33,7 +33,12 @@ fn without_tls_there_is_no_table_of_it() {
 #[test]
 fn the_console_asks_for_a_login_and_uses_tls_if_the_cluster_does() {
     for has_tls in [true, false] {
-        let config = parsed(&planner(&Place { has_tls, ..place() }));
+        let spec = serde_json::from_value(json!({"autoApprove": ["ScaleOut"]})).expect("a spec");
+        let config = parsed(&planner(&Place { has_tls, ..place() }, &spec));
+        assert_eq!(
+            (config["auto_approve"][0].as_str(), config["executes_plans"].as_bool()),
+            (Some("ScaleOut"), Some(false))
+        );
         assert_eq!((config["console_tls"].as_bool(), config.contains_key("tls")), (Some(has_tls), has_tls));
         assert_eq!(config["admin_token_file"].as_str(), Some("/etc/undb/admin-token"));
         assert_eq!(config["endpoints"][0].as_str(), Some("undb-access.ns.svc:7380"));

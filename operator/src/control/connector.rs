@@ -178,6 +178,14 @@ impl ControlApi for AdminApi {
         self.named(self.admin.change_access(change).await).map(|_| ())
     }
 
+    async fn read_usage(&self) -> Result<v1::ReadUsageResponse> {
+        self.named(self.admin.read_usage(0).await)
+    }
+
+    async fn change_plan(&self, name: &str, change: v1::change_plan_request::Change) -> Result<()> {
+        self.named(self.admin.change_plan(name, change).await).map(drop)
+    }
+
     async fn acquire(&self, request: v1::AcquireDisruptionRequest) -> Result<v1::DisruptionResponse> {
         self.named(self.admin.acquire_disruption(request).await)
     }

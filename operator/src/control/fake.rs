@@ -1,6 +1,7 @@
 //! A control plane for tests: it answers from what a test put in, and remembers what it was asked.
 
 mod declared;
+mod plans;
 
 pub use declared::Declared;
 
@@ -34,6 +35,8 @@ pub struct State {
     pub migrations: Vec<String>,
     /// Tenants, policies, users and router groups: it keeps what it is told.
     pub declared: Declared,
+    pub plans: plans::Plans,
+    pub usage: v1::ReadUsageResponse,
     /// What a check says.
     pub refusal: Option<String>,
     /// Of the metadata group.
@@ -106,6 +109,9 @@ impl ControlApi for FakeControl {
             if Declared::KINDS.contains(&kind) {
                 return s.declared.get(kind, name);
             }
+            if kind == "plans" {
+                return s.plans.get(name);
+            }
             if kind == "migrations" { s.migrations.clone() } else { s.objects.clone() }
         })
     }
@@ -119,6 +125,14 @@ impl ControlApi for FakeControl {
 
     async fn change_access(&self, change: v1::change_access_request::Change) -> Result<()> {
         self.called("change access".into(), |s| s.declared.change(change))
+    }
+
+    async fn read_usage(&self) -> Result<v1::ReadUsageResponse> {
+        self.called("read usage".into(), |s| s.usage.clone())
+    }
+
+    async fn change_plan(&self, name: &str, change: v1::change_plan_request::Change) -> Result<()> {
+        self.called(format!("change plan {name}"), |s| s.plans.change(name, change))?
     }
 
     async fn acquire(&self, request: v1::AcquireDisruptionRequest) -> Result<v1::DisruptionResponse> {

@@ -40,6 +40,14 @@ impl ControlApi for Ungated {
         self.0.change_access(change).await
     }
 
+    async fn read_usage(&self) -> Result<v1::ReadUsageResponse> {
+        self.0.read_usage().await
+    }
+
+    async fn change_plan(&self, name: &str, change: v1::change_plan_request::Change) -> Result<()> {
+        self.0.change_plan(name, change).await
+    }
+
     async fn acquire(&self, request: v1::AcquireDisruptionRequest) -> Result<v1::DisruptionResponse> {
         tracing::warn!(holder = request.holder, stores = ?request.stores, "the availability gate is disabled: granting the disruption without a check");
         Ok(yes(v1::DisruptionLease {

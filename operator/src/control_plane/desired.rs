@@ -41,6 +41,7 @@ pub struct Desired {
     /// Without its password. It is in a Secret, so only the plan knows it.
     pub cold_backup_url: Option<String>,
     /// Where the keys of metadata are, if it is encrypted.
+    pub planner: undb_crd::PlannerSpec,
     pub encryption: Option<EncryptionSpec>,
     /// By role.
     resources: [Option<Value>; 4],
@@ -102,6 +103,7 @@ pub fn resolve(parent: &ControlPlane, default_image: &str, is_gate_off: GateOff)
         restarted_at: parent.annotations().get(ANNOTATION_RESTART).cloned(),
         cold_backup_url: None,
         encryption: spec.metadata.encryption.clone(),
+        planner: spec.planner.clone().unwrap_or_default(),
         resources: [
             json(&spec.metadata.resources),
             json(&spec.control.resources),
@@ -157,7 +159,7 @@ impl Desired {
                     + &config::meta(&self.place(), cluster_id)
             }
             Role::Control => config::control(&self.place(), &self.tuning),
-            Role::Planner => config::planner(&self.place()),
+            Role::Planner => config::planner(&self.place(), &self.planner),
             _ if self.token_reviewer.is_some() => config::access_with_token_review(&self.place()),
             _ => config::access(&self.place()),
         }

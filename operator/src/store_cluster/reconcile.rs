@@ -247,6 +247,7 @@ fn control_object(parent: &StoreCluster, newer: &Newer) -> String {
     let spec = StoreClusterSpec {
         replicas: parent.spec.replicas,
         engine: parent.spec.engine.clone(),
+        planning: parent.spec.planning,
         storage: parent.spec.storage.as_ref().map(|s| StorageSpec { size: s.size, ..StorageSpec::default() }),
         ..StoreClusterSpec::default()
     };

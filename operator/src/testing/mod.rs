@@ -24,6 +24,7 @@ mod request;
 mod serve;
 mod watch;
 
+pub use cluster::Change;
 pub use cluster::Cluster;
 pub use cluster::Refusal;
 pub use gate::{FakeGate, FakeStore, store_pods};

@@ -100,6 +100,17 @@ impl Admin {
         call!(self, status, v1::Empty {})
     }
 
+    /// Returns the size and load of every table and store, and the load by key range of the `heat_tables` busiest tables.
+    pub async fn read_usage(&self, heat_tables: u32) -> Result<v1::ReadUsageResponse> {
+        call!(self, read_usage, v1::ReadUsageRequest { heat_tables })
+    }
+
+    /// Proposes, approves or cancels a capacity plan, or records its progress. Returns false if that had already been done.
+    pub async fn change_plan(&self, name: &str, change: v1::change_plan_request::Change) -> Result<bool> {
+        Ok(call!(self, change_plan, v1::ChangePlanRequest { name: name.into(), change: Some(change) })?
+            .changed)
+    }
+
     /// Asks for the right to have stores down. `done` is false when shards would not bear it: the
     /// answer names them.
     pub async fn acquire_disruption(

@@ -37,13 +37,7 @@ pub struct Args {
 /// Prints the forecasts.
 pub async fn run(args: Args) -> Outcome {
     let found = usage::forecast_once(args.connect.options()?, args.history_table.clone(), args.name).await;
-    let (mut forecasts, has_history) = found.map_err(|error| match error {
-        HistoryError::Cluster(error) => Failure::from(error),
-        HistoryError::Runtime(error) => Failure::from(error),
-        HistoryError::NameTaken(name) => Failure::invalid(format!(
-            "table {name} does not hold usage history; give the planner's history_table with --history-table"
-        )),
-    })?;
+    let (mut forecasts, has_history) = found.map_err(history_failure)?;
     if !has_history {
         output::note(format_args!(
             "there is no usage history in table {} yet; `undb run planner` saves it every five minutes",
@@ -64,6 +58,15 @@ pub async fn run(args: Args) -> Outcome {
         format => output::bytes(text(&forecasts, args.kind.is_some(), format == Format::Wide).as_bytes())?,
     }
     Ok(Exit::Ok)
+}
+
+pub(super) fn history_failure(error: HistoryError) -> Failure {
+    match error {
+        HistoryError::Cluster(error) => Failure::from(error),
+        HistoryError::NameTaken(name) => Failure::invalid(format!(
+            "table {name} does not hold usage history; give the planner's history_table with --history-table"
+        )),
+    }
 }
 
 /// Each cell comes with the title of its column.

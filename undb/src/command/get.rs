@@ -25,8 +25,8 @@ hash space, such as hash:0%..25%. Use -o json for the exact bounds.";
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// One or more of tables, stores, shards, storeclusters, leases, migrations, routergroups, tenants,
-    /// accesspolicies and users, separated by commas
+    /// One or more of tables, stores, shards, storeclusters, leases, migrations, plans, routergroups,
+    /// tenants, accesspolicies and users, separated by commas
     #[arg(value_name = "KIND")]
     kinds: String,
     /// Show only the object with this name or ID
@@ -54,6 +54,7 @@ pub enum Kind {
     Users,
     Leases,
     Migrations,
+    Plans,
 }
 
 impl Kind {
@@ -70,6 +71,7 @@ impl Kind {
             "user" | "users" => Ok(Self::Users),
             "lease" | "leases" => Ok(Self::Leases),
             "migration" | "migrations" | "tablemigration" | "tablemigrations" => Ok(Self::Migrations),
+            "plan" | "plans" | "upl" => Ok(Self::Plans),
             _ => Err(Failure::usage(format!(
                 "`{text}` is not a kind of object; use tables, stores, shards or another kind listed by \
                  `undb help get`. To read a record, use `undb kv get KEY`"
@@ -90,10 +92,11 @@ impl Kind {
             Self::Users => "users",
             Self::Leases => "leases",
             Self::Migrations => "migrations",
+            Self::Plans => "plans",
         }
     }
 
-    fn columns(self) -> &'static [Column] {
+    pub(super) fn columns(self) -> &'static [Column] {
         match self {
             Self::Tables => TABLES,
             Self::Stores => STORES,
@@ -105,6 +108,7 @@ impl Kind {
             Self::Users => USERS,
             Self::Leases => LEASES,
             Self::Migrations => MIGRATIONS,
+            Self::Plans => PLANS,
         }
     }
 }
@@ -351,6 +355,14 @@ const LEASES: &[Column] = &[
         left_ms.map_or("-".into(), |ms| format!("{} s", ms.div_ceil(1000)))
     }),
     REASON,
+];
+
+const PLANS: &[Column] = &[
+    NAME,
+    column("PHASE", |o| field(o, "/status/phase")),
+    column("STARTED", |o| format!("{}/{}", field(o, "/status/stepsStarted"), count(o, "/spec/steps"))),
+    column("STEPS", |o| field(o, "/status/summary")),
+    wide("REASON", |o| field(o, "/status/reason")),
 ];
 
 const MIGRATIONS: &[Column] = &[

@@ -23,6 +23,7 @@ pub mod kv;
 pub mod meta;
 pub mod move_replica;
 pub mod move_table;
+pub mod plan;
 pub mod recover;
 pub mod recover_shards;
 pub mod release;
@@ -53,6 +54,7 @@ pub async fn run(command: Command) -> Outcome {
         Command::Status(args) => status::run(args).await,
         Command::Explain(args) => explain::run(args).await,
         Command::Forecast(args) => forecast::run(args).await,
+        Command::Plan(args) => plan::run(args).await,
         Command::Mode(args) => intercept::mode(args).await,
         Command::Allow(args) => intercept::allow(args).await,
         Command::Cordon(args) => cordon::run(args, StoreAction::StoreCordon).await,

@@ -5,9 +5,11 @@ use super::sample::{Sample, StoreClusterUsage, cpu_limit_cores, is_complete};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::mem::swap;
 use undb_planner::{
-    DISK_USE_MAX, DiskForecast, GrowthMethod, HISTORY_DAYS, Hour, LoadMethod, RUNWAY_DAYS_MAX, Runway,
-    Series, SizeForecast, forecast_growth, forecast_load, forecast_peak, space_amplification,
+    DISK_USE_MAX, DiskForecast, GrowthMethod, HISTORY_DAYS, History, Hour, LoadMethod, RUNWAY_DAYS_MAX,
+    Runway, Series, SizeForecast, StoreUsage, forecast_growth, forecast_load, forecast_peak,
+    space_amplification,
 };
 use undb_proto::v1;
 
@@ -149,18 +151,19 @@ struct Hourly {
 #[derive(Default)]
 struct Tracked {
     /// In the order of [`metrics_of`].
-    hourly: [Hourly; 2],
+    hourly: [Hourly; 4],
     /// Whether the stored history has been read.
     is_loaded: bool,
     /// Forecasts ignore the current hour, so they change only once an hour.
     trend: Option<(undb_planner::Growth, Option<Load>)>,
 }
 
-/// Returns the metrics that forecasts need of a subject.
-fn metrics_of(subject: &Subject) -> Option<[Metric; 2]> {
+/// Returns the metrics that forecasts and plans need of a subject.
+fn metrics_of(subject: &Subject) -> Option<&'static [Metric]> {
+    use Metric::{CpuCores, LiveBytes, RequestsPerSecond, SpaceAmplification, Stores};
     match subject {
-        Subject::Table(_) => Some([Metric::LiveBytes, Metric::RequestsPerSecond]),
-        Subject::StoreCluster(_) => Some([Metric::CpuCores, Metric::RequestsPerSecond]),
+        Subject::Table(_) => Some(&[LiveBytes, RequestsPerSecond, CpuCores]),
+        Subject::StoreCluster(_) => Some(&[CpuCores, RequestsPerSecond, Stores, SpaceAmplification]),
         Subject::Store(_) => None,
     }
 }
@@ -189,7 +192,7 @@ impl Forecaster {
         for (subject, values) in &sample.rows {
             let Some(metrics) = metrics_of(subject) else { continue };
             let tracked = self.subjects.entry(subject.clone()).or_default();
-            for (hourly, metric) in tracked.hourly.iter_mut().zip(metrics) {
+            for (hourly, &metric) in tracked.hourly.iter_mut().zip(metrics) {
                 let Some(value) = subject.value(values, metric) else { continue };
                 let mean = hourly.series.get(self.hour).unwrap_or(value);
                 hourly.samples += 1;
@@ -212,7 +215,7 @@ impl Forecaster {
             return;
         };
         let (from, until) = (self.hour.minus(HISTORY_DAYS * 24), self.hour.plus(1));
-        for (hourly, metric) in tracked.hourly.iter_mut().zip(metrics) {
+        for (hourly, &metric) in tracked.hourly.iter_mut().zip(metrics) {
             let point = |(at_ms, values): &(u64, Values)| {
                 Some((Hour::containing(*at_ms), subject.value(values, metric)?))
             };
@@ -254,8 +257,52 @@ impl Forecaster {
         Forecasts { at_ms: sample.at_ms, store_clusters, tables }
     }
 
+    /// Calls `plan` with the history. The series are moved there and back, because a copy would double the memory.
+    pub fn lend_history<T>(&mut self, tables: &[v1::TableUsage], plan: impl FnOnce(&History) -> T) -> T {
+        let mut history = History::default();
+        for table in tables.iter().filter(|table| table.moved_at_ms > 0) {
+            history.tables.entry(table.table_id).or_default().moved_at_ms = Some(table.moved_at_ms);
+        }
+        self.swap_series(&mut history);
+        let result = plan(&history);
+        self.swap_series(&mut history);
+        result
+    }
+
+    fn swap_series(&mut self, history: &mut History) {
+        for (subject, Tracked { hourly: [first, _, third, fourth], .. }) in &mut self.subjects {
+            match subject {
+                Subject::Table(id) => {
+                    let table = history.tables.entry(*id).or_default();
+                    swap(&mut first.series, &mut table.live_bytes);
+                    swap(&mut third.series, &mut table.cpu_cores);
+                }
+                Subject::StoreCluster(name) => {
+                    let store_cluster = history.store_clusters.entry(name.clone()).or_default();
+                    swap(&mut third.series, &mut store_cluster.stores);
+                    swap(&mut fourth.series, &mut store_cluster.space_amplification);
+                }
+                Subject::Store(_) => {}
+            }
+        }
+    }
+
+    /// Gives each store its share of its StoreCluster's mean CPU use in the last full hour, or else in this hour.
+    pub fn use_recent_cpu(&self, stores: &mut [StoreUsage]) {
+        let mut counts = BTreeMap::<String, f64>::new();
+        stores.iter().for_each(|store| *counts.entry(store.store_cluster.clone()).or_default() += 1.0);
+        for store in stores {
+            let tracked = self.subjects.get(&Subject::StoreCluster(store.store_cluster.clone()));
+            let recent =
+                tracked.and_then(|t| t.hourly[0].series.known(self.hour.minus(1), self.hour.plus(1)).next());
+            if let Some((_, cores)) = recent {
+                store.cpu_cores = cores / counts[&store.store_cluster];
+            }
+        }
+    }
+
     fn trend(&mut self, subject: &Subject) -> (undb_planner::Growth, Option<Load>) {
-        let Some(Tracked { hourly: [size, requests], trend, .. }) = self.subjects.get_mut(subject) else {
+        let Some(Tracked { hourly: [size, requests, ..], trend, .. }) = self.subjects.get_mut(subject) else {
             return Default::default();
         };
         let compute = || {

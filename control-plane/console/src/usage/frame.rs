@@ -3,7 +3,7 @@
 use super::heat::{HeatColumn, HeatMean};
 use std::collections::BTreeMap;
 
-pub(super) const COLUMNS: usize = 8;
+pub(super) const COLUMNS: usize = 10;
 
 /// The values of one subject, in the order of [`Subject::columns`]. NaN is a gap.
 pub(super) type Values = [f32; COLUMNS];
@@ -36,6 +36,10 @@ pub enum Metric {
     CpuCores,
     CpuLimitCores,
     MemoryBytes,
+    /// The number of stores, in any state.
+    Stores,
+    /// Disk bytes per live byte.
+    SpaceAmplification,
 }
 
 impl Subject {
@@ -51,6 +55,7 @@ impl Subject {
                 BytesPerSecond,
                 WriteBytesPerSecond,
                 RefusedPerSecond,
+                CpuCores,
             ],
             Self::Store(_) => &[
                 LiveBytes,
@@ -70,6 +75,8 @@ impl Subject {
                 MemoryBytes,
                 ReadsPerSecond,
                 WritesPerSecond,
+                Stores,
+                SpaceAmplification,
             ],
         }
     }

@@ -1,7 +1,7 @@
 //! Usage history and forecasts.
 //!
 //! ```text
-//! source --ReadUsage--> sample --frame--> recent (memory) --every 5 minutes--> storage (a system table)
+//! control -ReadUsage--> sample --frame--> recent (memory) --every 5 minutes--> storage (a system table)
 //!                                  |           '------------> history <------------'|
 //!                                  '--> forecast (28 days by the hour) <--at start--'
 //! ```
@@ -16,9 +16,9 @@ mod forecast;
 mod frame;
 mod heat;
 mod history;
+mod planning;
 mod recent;
 mod sample;
-mod source;
 mod storage;
 mod tasks;
 #[cfg(test)]
@@ -28,10 +28,11 @@ pub use forecast::{Forecasts, Growth, Load, Outlook, StoreClusterForecast, Table
 pub use frame::{Metric, Subject};
 pub use heat::{HeatColumn, HeatLoad, HeatRange};
 pub use history::{HeatMap, History};
+pub use planning::Findings;
 pub use sample::{Sample, StoreClusterUsage};
 pub use storage::HistoryError;
-pub use tasks::forecast_once;
 pub(crate) use tasks::start;
+pub use tasks::{forecast_once, load_once};
 
 use forecast::Forecaster;
 use futures::{StreamExt, TryStreamExt};
@@ -70,6 +71,7 @@ struct Current {
     latest: Latest,
     received: Option<Instant>,
     forecasts: Arc<Forecasts>,
+    findings: Findings,
     /// `None` until the history table exists and has been opened.
     storage: Option<Arc<Storage>>,
 }
@@ -112,6 +114,14 @@ impl Usage {
                 saved_ms = at_ms;
             }
         }
+        usage.refresh_forecasts();
+        usage
+    }
+
+    /// Like [`Self::generated`], but keeps only what a planner has in memory, so that a benchmark can measure that.
+    pub fn unsaved(interval: Duration, samples: impl IntoIterator<Item = v1::ReadUsageResponse>) -> Self {
+        let usage = Self::new(interval);
+        samples.into_iter().for_each(|response| usage.add(response));
         usage.refresh_forecasts();
         usage
     }

@@ -3,6 +3,7 @@
 use super::frame::{Frame, Metric, Subject};
 use super::heat::HeatColumn;
 use std::collections::BTreeMap;
+use undb_planner::{request_cost, space_amplification, table_cpu_cores};
 use undb_proto::v1;
 
 /// The usage of the cluster at one time.
@@ -73,8 +74,12 @@ impl Sample {
 
     fn rows(&self) -> Vec<(Subject, super::frame::Values)> {
         let mut rows = Vec::with_capacity(self.tables.len() + self.stores.len() + self.store_clusters.len());
+        let cpu_cores = self.table_cpu_cores();
         for table in &self.tables {
-            rows.push(Subject::Table(table.table_id).row(|metric| table_value(table, metric)));
+            rows.push(Subject::Table(table.table_id).row(|metric| match metric {
+                Metric::CpuCores => cpu_cores.get(&table.table_id).copied(),
+                _ => table_value(table, metric),
+            }));
         }
         for store in &self.stores {
             rows.push(Subject::Store(store_id(store)).row(|metric| self.store_value(store, metric)));
@@ -84,6 +89,22 @@ impl Sample {
             rows.push(subject.row(|metric| self.store_cluster_value(store_cluster, metric)));
         }
         rows
+    }
+
+    /// Divides the CPU use of each StoreCluster among its tables.
+    fn table_cpu_cores(&self) -> BTreeMap<u64, f64> {
+        let cost = |table: &v1::TableUsage| {
+            request_cost(table.reads_per_s as f64, table.writes_per_s as f64, table.replication)
+        };
+        let mut shares = BTreeMap::new();
+        for store_cluster in &self.store_clusters {
+            let Some(cores) = self.store_cluster_value(store_cluster, Metric::CpuCores) else { continue };
+            let tables = self.tables_on(store_cluster);
+            let total: f64 = tables.iter().copied().map(cost).sum();
+            let complete = tables.into_iter().filter(|table| is_complete(table));
+            shares.extend(complete.map(|table| (table.table_id, table_cpu_cores(cores, cost(table), total))));
+        }
+        shares
     }
 
     fn store_value(&self, store: &v1::StoreStatus, metric: Metric) -> Option<f64> {
@@ -110,7 +131,15 @@ impl Sample {
                 // A sum of no floats would be minus zero.
                 created.map(|table| table_value(table, metric)).try_fold(0.0, |sum, value| Some(sum + value?))
             }
+            Metric::Stores => Some(store_cluster.store_ids.len() as f64),
             _ if !stores().any(|store| store.alive) => None,
+            Metric::SpaceAmplification => {
+                let stats = || stores().filter_map(current_stats);
+                let live_bytes = stats().map(|stats| stats.live_bytes).sum();
+                let disk_bytes =
+                    stats().map(|stats| stats.disk_bytes.saturating_sub(stats.trash_bytes)).sum();
+                Some(space_amplification(live_bytes, disk_bytes, stats().count()))
+            }
             // The disk of a store that is down stays as it was last reported, but the store uses neither CPU nor memory.
             Metric::DiskBytes => stores().map(|store| Some(store.stats?.disk_bytes as f64)).sum(),
             Metric::CapacityBytes => stores().map(|store| Some(store.stats?.capacity_bytes as f64)).sum(),

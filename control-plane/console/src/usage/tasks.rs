@@ -2,46 +2,45 @@
 //!
 //! Sampling and saving are separate loops, so that an unavailable history table never delays a sample.
 
-use super::source::Source;
 use super::storage::HistoryTable;
 use super::{Forecasts, HistoryError, Usage};
 use crate::Config;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::JoinError;
 use tokio::time::{Instant, MissedTickBehavior};
-use undb_runtime::{RuntimeError, Shutdown, Tasks};
-use undb_sdk::Options;
+use undb_proto::v1;
+use undb_runtime::{Shutdown, Tasks};
+use undb_sdk::{Admin, Options};
 
 /// The number of busiest tables whose heat map is recorded.
 const HEAT_TABLES: u32 = 100;
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(10);
 const FIRST_SAMPLE_POLL: Duration = Duration::from_millis(100);
 const LAST_SAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Starts to sample and to save.
-pub(crate) fn start(config: &Config, mut options: Options, tasks: &Tasks) -> Result<Usage, RuntimeError> {
-    options.timeouts.admin = CALL_TIMEOUT;
+pub(crate) fn start(config: &Config, options: Options, admin: Admin, tasks: &Tasks) -> Usage {
     let [sample_interval, save_interval] =
         [config.sample_seconds, config.save_seconds].map(|seconds| Duration::from_secs(seconds.into()));
-    let (usage, source) = (Usage::new(sample_interval), Source::new(&options)?);
-    tasks.spawn_until_end("planner-sample", keep_sampling(usage.clone(), source, sample_interval));
+    let usage = Usage::new(sample_interval);
+    tasks.spawn_until_end("planner-sample", keep_sampling(usage.clone(), admin, sample_interval));
     let table = HistoryTable::new(options, config.history_table.clone());
     tasks.spawn_lasting(
         "planner-save",
         save_until_end(usage.clone(), table, save_interval, tasks.shutdown().clone()),
     );
-    Ok(usage)
+    usage
 }
 
-async fn keep_sampling(usage: Usage, mut source: Source, interval: Duration) {
+async fn keep_sampling(usage: Usage, admin: Admin, interval: Duration) {
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut exported = Arc::<Forecasts>::default();
     loop {
         ticks.tick().await;
-        match source.read(HEAT_TABLES).await {
+        match admin.read_usage(HEAT_TABLES).await {
             Ok(response) => {
                 blocking(&usage, move |usage| usage.record(response)).await;
                 let forecasts = usage.forecasts();
@@ -69,12 +68,16 @@ fn export(before: &Forecasts, now: &Forecasts) {
 }
 
 /// Runs work that can take seconds in a large cluster outside the threads that serve pages.
-async fn blocking(usage: &Usage, work: impl FnOnce(&Usage) + Send + 'static) {
+pub(super) async fn blocking<T: Send + 'static>(
+    usage: &Usage,
+    work: impl FnOnce(&Usage) -> T + Send + 'static,
+) -> T {
     let usage = usage.clone();
-    if let Err(error) = tokio::task::spawn_blocking(move || work(&usage)).await
-        && let Ok(panic) = error.try_into_panic()
-    {
-        std::panic::resume_unwind(panic);
+    match tokio::task::spawn_blocking(move || work(&usage)).await.map_err(JoinError::try_into_panic) {
+        Ok(result) => result,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime is shutting down, and drops this future.
+        Err(Err(_)) => std::future::pending().await,
     }
 }
 
@@ -144,7 +147,7 @@ pub fn forecast_once(
     only_table: Option<String>,
 ) -> BoxFuture<'static, Result<(Forecasts, bool), HistoryError>> {
     Box::pin(async move {
-        let mut response = Source::new(&options)?.read(0).await?;
+        let mut response = Admin::new(&options)?.read_usage(0).await?;
         if let Some(name) = only_table {
             response.tables.retain(|table| table.name == name && !table.is_system);
             response.stores.clear();
@@ -152,11 +155,24 @@ pub fn forecast_once(
                 return Err(undb_sdk::Error::TableNotFound { table: name }.into());
             }
         }
-        let usage = Usage::new(CALL_TIMEOUT);
+        let (usage, has_history) = load_once(options, history_table, response).await?;
+        usage.refresh_forecasts();
+        Ok((Forecasts::clone(&usage.forecasts()), has_history))
+    })
+}
+
+/// Reads the stored history of the tables and stores in `response`. The flag is false if the history table does not exist.
+pub fn load_once(
+    options: Options,
+    history_table: String,
+    response: v1::ReadUsageResponse,
+) -> BoxFuture<'static, Result<(Usage, bool), HistoryError>> {
+    Box::pin(async move {
+        let usage = Usage::new(crate::CALL_TIMEOUT);
         usage.set_storage(HistoryTable::new(options, history_table).open(&response.cluster_id, false).await?);
         usage.add(response);
         usage.load().await?;
-        usage.refresh_forecasts();
-        Ok((Forecasts::clone(&usage.forecasts()), usage.storage().is_some()))
+        let has_history = usage.storage().is_some();
+        Ok((usage, has_history))
     })
 }

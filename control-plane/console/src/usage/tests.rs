@@ -40,7 +40,13 @@ fn sample(since_start_ms: u64, tables: Vec<v1::TableUsage>) -> v1::ReadUsageResp
         ..Default::default()
     };
     let (cluster_id, stores) = ("cluster".into(), (1..=3).map(store).collect());
-    v1::ReadUsageResponse { error: None, cluster_id, now_ms: START_MS + since_start_ms, tables, stores }
+    v1::ReadUsageResponse {
+        cluster_id,
+        now_ms: START_MS + since_start_ms,
+        tables,
+        stores,
+        ..Default::default()
+    }
 }
 
 /// The table's size is the number of the minute.
@@ -74,6 +80,31 @@ async fn a_restart_continues_the_stored_hour_and_leaves_a_gap() {
     assert_eq!(sizes(&third, 25, 100).await, [Some(2.0), Some(7.0), None, None, Some(22.0)]);
     let hourly = sizes(&third, 120, 2).await;
     assert_eq!(hourly, [Some(f64::from(31.0_f32 / 3.0)), None]);
+}
+
+#[tokio::test]
+async fn after_a_restart_the_planner_gets_the_stored_history() {
+    let busy = |number: u64| sample(number * MINUTE_MS, vec![table(7, GIB, 30), table(8, 2 * GIB, 10)]);
+    let first = Usage::generated(MINUTE, (0..120).map(busy)).await;
+    first.save().await.expect("saved");
+    let (second, mut report) = (restarted(&first), busy(130));
+    report.tables[1].moved_at_ms = START_MS;
+    report.stores.iter_mut().filter_map(|store| store.stats.as_mut()).for_each(|stats| stats.cpu_ms = 0);
+    second.record(report.clone());
+    second.load().await.expect("loaded");
+    // The second round shows that the history was given back.
+    for _ in 0..2 {
+        let (usage, history) =
+            second.plan_with(report.clone(), |usage, history, _, _| (usage.clone(), history.clone())).await;
+        let hour = undb_planner::Hour::containing(START_MS + HOUR_MS);
+        let (seven, eight) = (&history.tables[&7], &history.tables[&8]);
+        assert_eq!([seven, eight].map(|table| table.cpu_cores.get(hour)), [Some(1.125), Some(0.375)]);
+        assert_eq!((eight.live_bytes.get(hour), eight.moved_at_ms), (Some(2.0 * GIB as f64), Some(START_MS)));
+        let store_cluster = &history.store_clusters["default"];
+        assert_eq!(store_cluster.stores.get(hour), Some(3.0));
+        assert!(store_cluster.space_amplification.get(hour).is_some_and(|value| (value - 1.6).abs() < 1e-3));
+        assert_eq!(usage.stores[0].cpu_cores, 0.5);
+    }
 }
 
 #[tokio::test]

@@ -4,7 +4,8 @@ use super::live::objects::Table;
 use super::live::{Panel, Rights, Viewer};
 use super::params::Params;
 use super::problem::Problem;
-use crate::usage::{Forecasts, HeatMap, History, Latest, Sample, Subject, TableForecast, Usage};
+use super::session::Session;
+use crate::usage::{Findings, Forecasts, HeatMap, History, Latest, Sample, Subject, TableForecast, Usage};
 use std::sync::Arc;
 use std::time::Duration;
 use undb_proto::v1;
@@ -15,6 +16,8 @@ const POINTS_MAX: usize = 180;
 
 pub(super) struct Context {
     pub viewer: Arc<Viewer>,
+    /// The secret that the viewer's forms must send, if it has logged in with the form.
+    pub form_token: Option<String>,
     pub rights: Rights,
     pub params: Params,
     pub now_ms: u64,
@@ -33,7 +36,8 @@ pub(super) struct Cluster<'a> {
 }
 
 impl Context {
-    pub async fn new(viewer: Arc<Viewer>, usage: &Usage, params: Params) -> Result<Self, Problem> {
+    pub async fn new(session: Session, usage: &Usage, params: Params) -> Result<Self, Problem> {
+        let Session { viewer, form_token } = session;
         let shards = usage.latest().sample.map(|sample| sample.tables.iter().map(|t| t.shards).sum());
         viewer.set_cluster_size(shards.unwrap_or(0));
         let rights = viewer.rights().await?;
@@ -47,7 +51,7 @@ impl Context {
             return Err(Problem::unavailable(format!("Your permissions cannot be confirmed: {cause}.")));
         }
         let (now_ms, forecasts) = (usage.now_ms(), usage.forecasts());
-        Ok(Self { viewer, rights, params, now_ms, usage: usage.clone(), latest, forecasts })
+        Ok(Self { viewer, form_token, rights, params, now_ms, usage: usage.clone(), latest, forecasts })
     }
 
     pub fn is_administrator(&self) -> bool {
@@ -66,6 +70,11 @@ impl Context {
             (None, None) => &[],
         };
         Ok(Cluster { status, sample, forecasts: &self.forecasts, stores })
+    }
+
+    /// Returns the planner's latest findings, which only administrators may see.
+    pub fn findings(&self) -> Result<Findings, Problem> {
+        self.cluster().map(|_| self.usage.findings())
     }
 
     fn may_see(&self, table_id: u64) -> bool {

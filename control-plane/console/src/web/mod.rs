@@ -10,7 +10,7 @@
 //! - [`Usage`] is collected with the administrators' token. Pages read it only through `Context`, which applies the
 //!   viewer's rights.
 //! - All markup comes from `maud::html!`, which escapes text. Nothing here uses `PreEscaped`.
-//! - The console changes nothing in the cluster, and never shows a value.
+//! - The console changes nothing in the cluster except the approval of a plan, and never shows a value.
 
 mod assets;
 mod charts;
@@ -69,7 +69,7 @@ pub fn router_with(settings: &Settings, usage: Usage, connect: Connect) -> Route
     });
     Router::new()
         .route("/", get(pages::serve))
-        .route("/{*path}", get(pages::serve))
+        .route("/{*path}", get(pages::serve).post(pages::decide))
         .route("/assets/{name}", get(assets::serve))
         .route("/login", get(login::form).post(login::log_in))
         .route("/logout", post(login::log_out))

@@ -33,6 +33,10 @@ impl Problem {
         Self { status: StatusCode::NOT_FOUND, title: "Not found", message: message.into() }
     }
 
+    pub fn conflict(message: impl Into<String>) -> Self {
+        Self { status: StatusCode::CONFLICT, title: "Not possible", message: message.into() }
+    }
+
     pub fn no_page() -> Self {
         Self::not_found("There is no page at this address.")
     }

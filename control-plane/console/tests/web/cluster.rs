@@ -5,7 +5,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use undb_console::web::AdminCalls;
-use undb_proto::v1::{self, ErrorCode};
+use undb_proto::v1::{self, ErrorCode, change_plan_request::Change};
 use undb_sdk::{Error, Result};
 
 pub const ADMIN: &str = "admin-token";
@@ -36,6 +36,7 @@ pub struct Cluster {
     pub control: Control,
     pub revoked: Vec<String>,
     pub calls: Vec<String>,
+    pub is_plan_approved: bool,
 }
 
 pub fn table(table_id: u64, name: &str, shards: u64) -> v1::TableUsage {
@@ -99,7 +100,7 @@ impl Cluster {
 
     pub fn sample(&self, now_ms: u64) -> v1::ReadUsageResponse {
         let (tables, stores) = (self.tables.clone(), self.stores.clone());
-        v1::ReadUsageResponse { error: None, cluster_id: "test".into(), now_ms, tables, stores }
+        v1::ReadUsageResponse { cluster_id: "test".into(), now_ms, tables, stores, ..Default::default() }
     }
 
     fn status(&self) -> v1::StatusResponse {
@@ -141,7 +142,15 @@ impl Cluster {
                 vec![object(table.name.clone(), json!({"storeCluster": "default"}), status)]
             }
             "shards" => (0..table.shards).map(shard).collect(),
-            _ if table.table_id > 100 => Vec::new(),
+            "plans" if table.table_id == 1 => {
+                let change = json!({"table": table.name, "tableId": 1, "from": text, "to": text, "window": text, "bytesPerSecond": 1});
+                let effect = json!({"storeCluster": text, "before": {"stores": 3, "diskPercent": 90}, "after": {"stores": 3}});
+                let step = json!({"action": {"move": change}, "reason": text, "bytes": 1, "durationSeconds": 1, "effects": [effect]});
+                let spec = json!({"steps": [step], "shortfalls": [{"message": text}], "approved": self.is_plan_approved});
+                let phase = if self.is_plan_approved { "Approved" } else { "Proposed" };
+                vec![object("plan-1".into(), spec, json!({"phase": phase, "reason": text}))]
+            }
+            _ if kind == "plans" || table.table_id > 100 => Vec::new(),
             "migrations" => {
                 vec![object(text.clone(), json!({"table": table.name, "to": text}), json!({"reason": text}))]
             }
@@ -213,6 +222,16 @@ impl AdminCalls for Client {
             let found: Vec<String> = objects.map(|object| object.to_string()).collect();
             if found.is_empty() && !name.is_empty() { rejected(ErrorCode::NotFound) } else { Ok(found) }
         }))
+    }
+
+    fn change_plan<'a>(&'a self, name: &'a str, change: Change) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            let exists =
+                |_: &Cluster, _: &str| if name == "plan-1" { Ok(()) } else { rejected(ErrorCode::NotFound) };
+            self.call("change plan".into(), false, exists).await?;
+            self.cluster.lock().is_plan_approved |= matches!(change, Change::Approve(_));
+            Ok(true)
+        })
     }
 
     fn explain<'a>(&'a self, _: &'a str, _: &'a str) -> BoxFuture<'a, Result<Vec<String>>> {

@@ -93,7 +93,7 @@ async fn bad_parameters_are_named_with_what_is_allowed() {
         ("/shards/9", 404, "There is no shard 9"),
         ("/tables/other", 404, "No table"),
         ("/storeclusters/other", 404, "StoreCluster of this name"),
-        ("/plans", 404, "There is no page"),
+        ("/absent", 404, "There is no page"),
     ] {
         console.get(path, "").await.assert_has(status, &[text]);
     }

@@ -6,4 +6,5 @@ mod escaping;
 mod heat_map;
 mod lists;
 mod outages;
+mod plans;
 mod rights;

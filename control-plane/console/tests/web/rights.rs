@@ -73,7 +73,15 @@ async fn a_user_sees_its_own_tables_and_makes_no_call_that_is_refused() {
     ] {
         console.get(path, &shop).await.assert_has(200, &["shop-orders"]);
     }
-    for path in ["/stores", "/stores/1", "/storeclusters", "/storeclusters/default", "/activity"] {
+    for path in [
+        "/stores",
+        "/stores/1",
+        "/storeclusters",
+        "/storeclusters/default",
+        "/activity",
+        "/plans",
+        "/plans/plan-1",
+    ] {
         console.get(path, &shop).await.assert_has(403, &["Only cluster administrators"]);
     }
     assert_eq!(console.json("/", &shop).await["tables"]["liveBytes"], 2 << 20);

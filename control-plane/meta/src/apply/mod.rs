@@ -11,6 +11,7 @@ mod intercept;
 mod level;
 mod migration;
 mod moves;
+mod plans;
 mod recovery;
 mod reshape;
 mod shard;
@@ -77,6 +78,7 @@ impl State {
             Op::EndMove(op) => self.end_move(op),
             Op::MoveTable(op) => self.move_table(op),
             Op::StepMigration(op) => self.step_migration(op),
+            Op::ChangePlan(op) => self.change_plan(op),
         }
     }
 

@@ -101,11 +101,14 @@ impl Asked for v1::ApplyRequest {
         match undb_spec::parse_stored(&known.spec_json) {
             Ok(Object::Table(old))
                 if old.spec.quota == table.spec.quota
+                    && old.spec.planning == table.spec.planning
                     && old.spec.store_cluster == table.spec.store_cluster =>
             {
                 Ok(())
             }
-            _ => Err("only cluster administrators may change a table's quota or storeCluster"),
+            _ => {
+                Err("only cluster administrators may change a table's quota or storeCluster, or its planning")
+            }
         }
     }
 }
@@ -205,6 +208,31 @@ impl Asked for v1::ChangeAccessRequest {
 }
 
 impl Answer for v1::ChangeAccessResponse {
+    fn result(&self) -> Option<String> {
+        self.changed.then(|| "done".into())
+    }
+}
+
+impl Asked for v1::ChangePlanRequest {
+    fn act(&self) -> Option<String> {
+        use v1::change_plan_request::Change;
+        let verb = match &self.change {
+            Some(Change::Propose(_)) => "propose",
+            Some(Change::Approve(_)) => "approve",
+            Some(Change::Cancel(_)) => "cancel",
+            Some(Change::Supersede(_)) => "withdraw",
+            Some(Change::Progress(progress)) => match progress.phase() {
+                v1::PlanPhase::PlanDone => "finish",
+                v1::PlanPhase::PlanStale => "abandon",
+                _ => return None,
+            },
+            None => "change",
+        };
+        Some(format!("{verb} plan {:.63}", self.name))
+    }
+}
+
+impl Answer for v1::ChangePlanResponse {
     fn result(&self) -> Option<String> {
         self.changed.then(|| "done".into())
     }

@@ -15,6 +15,7 @@ macro_rules! admin_calls {
             undelete: UndeleteTableRequest -> DeleteObjectResponse;
             status: Empty -> StatusResponse;
             read_usage: ReadUsageRequest -> ReadUsageResponse;
+            change_plan: ChangePlanRequest -> ChangePlanResponse;
             acquire_disruption: AcquireDisruptionRequest -> DisruptionResponse;
             disruption_status: DisruptionStatusRequest -> DisruptionResponse;
             release_disruption: ReleaseDisruptionRequest -> DisruptionResponse;

@@ -194,6 +194,10 @@ impl Control {
                                The last few migrations of a table stay listed";
                 Err(wire_error(ErrorCode::NotSupported, message))
             }
+            Kind::Plans => {
+                let message = "plans cannot be deleted; stop one with `undb plan cancel NAME`";
+                Err(wire_error(ErrorCode::NotSupported, message))
+            }
             Kind::Shards | Kind::Leases => {
                 let message = "shards and leases cannot be deleted: shards are deleted with their table, \
                                and leases are released by their holder";
@@ -363,6 +367,16 @@ impl v1::admin_server::Admin for Control {
     ) -> Result<Response<v1::ReadUsageResponse>, Status> {
         let refused = |error| v1::ReadUsageResponse { error: Some(error), ..Default::default() };
         Ok(Response::new(self.usage(request.get_ref()).unwrap_or_else(refused)))
+    }
+
+    async fn change_plan(
+        &self,
+        request: Request<v1::ChangePlanRequest>,
+    ) -> Result<Response<v1::ChangePlanResponse>, Status> {
+        Ok(Response::new(match self.record_plan_change(request.into_inner()).await {
+            Ok(changed) => v1::ChangePlanResponse { changed, error: None },
+            Err(error) => v1::ChangePlanResponse { error: Some(error), changed: false },
+        }))
     }
 
     async fn acquire_disruption(

@@ -28,6 +28,7 @@ pub(super) fn objects(view: &View<'_>, kind: Kind, name: &str, table: &str) -> R
         Kind::AccessPolicies => super::rights::policies(view.state, name),
         Kind::Users => super::rights::users(view.state, name),
         Kind::Leases => leases(view, name),
+        Kind::Plans => named(super::plans::objects(view, name)?, ErrorCode::NotFound, "plan", name),
         Kind::Migrations => {
             named(migrations::objects(view, name, table), ErrorCode::NotFound, "migration", name)
         }

@@ -16,6 +16,7 @@ pub(super) enum Kind {
     Users,
     Leases,
     Migrations,
+    Plans,
 }
 
 impl Kind {
@@ -32,10 +33,11 @@ impl Kind {
             "user" | "users" => Ok(Self::Users),
             "lease" | "leases" | "disruptionlease" | "disruptionleases" => Ok(Self::Leases),
             "migration" | "migrations" | "tablemigration" | "tablemigrations" => Ok(Self::Migrations),
+            "plan" | "plans" | "upl" => Ok(Self::Plans),
             _ => {
                 let message = format!(
                     "unknown kind `{text}`; ask for tables, stores, shards, storeclusters, leases, \
-                     migrations, routergroups, tenants, accesspolicies or users"
+                     migrations, plans, routergroups, tenants, accesspolicies or users"
                 );
                 Err(wire_error(ErrorCode::InvalidArgument, message))
             }

@@ -36,6 +36,7 @@ mod migrations;
 mod mirror;
 mod monitoring;
 mod moves;
+mod plans;
 mod quotas;
 mod recovery;
 mod registration;

@@ -28,8 +28,8 @@ const HALF_PRECISION: u8 = 2;
 const NO_COLUMN: u8 = 0;
 const NEW_RANGES: u8 = 1;
 const SAME_RANGES: u8 = 2;
-/// The columns of a table from this one on are rates. Halving them keeps its history under 250 KB.
-const TABLE_RATES_FROM: usize = 2;
+/// Of a table, only the size has full precision. That keeps its history under 250 KB.
+const TABLE_HALF_PRECISION_FROM: usize = 1;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(in crate::usage) enum FormatError {
@@ -71,7 +71,7 @@ pub(super) fn encode_points(subject: &Subject, points: &[Values]) -> Bytes {
         if values().all(|value| value.to_bits() == first.to_bits()) {
             out.put_u8(CONSTANT);
             out.put_f32(first);
-        } else if matches!(subject, Subject::Table(_)) && column >= TABLE_RATES_FROM {
+        } else if matches!(subject, Subject::Table(_)) && column >= TABLE_HALF_PRECISION_FROM {
             out.put_u8(HALF_PRECISION);
             values().for_each(|value| put_half(&mut out, value));
         } else {
@@ -213,6 +213,8 @@ mod tests {
             CpuCores,
             CpuLimitCores,
             MemoryBytes,
+            Stores,
+            SpaceAmplification,
         ];
         for (name, subject) in
             [("table/17", Subject::Table(17)), ("store/3", store), ("cluster/fast", store_cluster)]

@@ -30,9 +30,6 @@ pub enum HistoryError {
     /// The cluster is unavailable, or has refused a request.
     #[error(transparent)]
     Cluster(#[from] undb_sdk::Error),
-    /// A file or an address in the options cannot be used.
-    #[error(transparent)]
-    Runtime(#[from] undb_runtime::RuntimeError),
     /// The name of the history table belongs to a user's table.
     #[error(
         "table {0} exists, but does not hold usage history; set history_table in the planner's configuration to \

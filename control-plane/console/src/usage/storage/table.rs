@@ -7,7 +7,7 @@ use undb_sdk::{Admin, Client, Error, ErrorCode, Options};
 use undb_spec::{Object, Table};
 
 /// The annotation by which cluster control recognizes a system table, and its value for this one.
-const MARKER: (&str, &str) = ("undb.io/system", "usage-history");
+const MARKER: (&str, &str) = (undb_spec::SYSTEM_TABLE, "usage-history");
 
 pub(in crate::usage) struct HistoryTable {
     options: Options,

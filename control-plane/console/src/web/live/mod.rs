@@ -10,13 +10,13 @@ pub(super) use viewer::{Rights, Viewer};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
-use undb_proto::v1;
+use undb_proto::v1::{self, change_plan_request::Change};
 use undb_sdk::{Admin, Options, Result};
 
 /// The access service reports why cluster control is unavailable after 15 s. No page waits this long.
 const CALL_TIMEOUT: Duration = Duration::from_secs(16);
 
-/// The admin calls that the console makes, as in [`Admin`]. None of them changes the cluster.
+/// The admin calls that the console makes, as in [`Admin`]. Only `change_plan` changes the cluster.
 pub trait AdminCalls: Send + Sync {
     /// Returns the health of the cluster.
     fn status(&self) -> BoxFuture<'_, Result<v1::StatusResponse>>;
@@ -28,6 +28,8 @@ pub trait AdminCalls: Send + Sync {
     fn may_stop(&self, store_id: u64) -> BoxFuture<'_, Result<v1::DisruptionResponse>>;
     /// Returns the newest entries of the audit log, oldest first.
     fn audit(&self, limit: u32) -> BoxFuture<'_, Result<Vec<v1::AuditEntry>>>;
+    /// Approves or cancels a capacity plan.
+    fn change_plan<'a>(&'a self, name: &'a str, change: Change) -> BoxFuture<'a, Result<bool>>;
 }
 
 /// Returns a client that sends the given token, or none.
@@ -68,5 +70,9 @@ impl AdminCalls for Admin {
 
     fn audit(&self, limit: u32) -> BoxFuture<'_, Result<Vec<v1::AuditEntry>>> {
         Box::pin(self.read_audit(v1::ReadAuditRequest { limit, ..Default::default() }))
+    }
+
+    fn change_plan<'a>(&'a self, name: &'a str, change: Change) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(Admin::change_plan(self, name, change))
     }
 }

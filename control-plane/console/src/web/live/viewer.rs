@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
-use undb_proto::v1::{self, ErrorCode};
+use undb_planner::StoredPlan;
+use undb_proto::v1::{self, ErrorCode, change_plan_request::Change};
 use undb_sdk::Error;
 
 const FRESH_FOR: Duration = Duration::from_secs(2);
@@ -156,6 +157,25 @@ impl Viewer {
 
     pub async fn leases(&self) -> Panel<Vec<Lease>> {
         self.objects("leases", "", "", self.cheap()).await
+    }
+
+    /// The answer is never reused, so that the page after an approval shows it.
+    pub async fn plans(&self) -> Panel<Vec<StoredPlan>> {
+        self.objects("plans", "", "", Timing { fresh_for: Duration::ZERO, ..self.cheap() }).await
+    }
+
+    pub async fn change_plan(&self, name: &str, change: Change) -> Result<(), Problem> {
+        self.admin.change_plan(name, change).await.map(drop).map_err(|error| match error.code() {
+            ErrorCode::Unauthenticated => invalid_token(),
+            ErrorCode::PermissionDenied => {
+                Problem::forbidden("Only cluster administrators may change a plan.")
+            }
+            ErrorCode::NotFound => Problem::not_found("There is no plan of this name."),
+            _ if error.kind() == undb_sdk::Kind::Reject => {
+                Problem::conflict(format!("Nothing was changed: {error}."))
+            }
+            _ => Problem::unavailable(format!("The change is not confirmed: {error}. Reload the plan.")),
+        })
     }
 
     pub async fn explain(&self, kind: &'static str, name: String) -> Panel<Vec<String>> {

@@ -5,6 +5,8 @@ mod forecasts;
 mod health;
 mod heat_map;
 mod overview;
+mod plan;
+mod plans;
 mod shard;
 mod shards;
 mod store;
@@ -12,6 +14,8 @@ mod store_clusters;
 mod stores;
 mod table;
 mod tables;
+
+pub(super) use plan::decide;
 
 use super::App;
 use super::context::Context;
@@ -81,7 +85,7 @@ pub(super) async fn serve(State(app): State<Arc<App>>, mut request: Parts) -> Re
 
 async fn open(app: &App, request: &Parts, params: Params) -> Result<(Session, Context), Problem> {
     let session = session::identify(app, request).await?;
-    let context = Context::new(session.viewer.clone(), &app.usage, params).await;
+    let context = Context::new(session.clone(), &app.usage, params).await;
     let context = context.inspect_err(|problem| app.sessions.forget_if_refused(&session.viewer, problem))?;
     Ok((session, context))
 }
@@ -104,6 +108,8 @@ async fn route(context: &Context, section: &str, name: &str) -> Result<Page, Pro
         ("shards", "") => shards::page(context).await,
         ("shards", _) => shard::page(context, id()?).await,
         ("forecasts", "") => forecasts::page(context),
+        ("plans", "") => plans::page(context).await,
+        ("plans", name) => plan::page(context, name).await,
         ("activity", "") => activity::page(context).await,
         _ => Err(Problem::no_page()),
     }

@@ -2,7 +2,7 @@
 
 use super::stores::{self, StoreTotals};
 use super::tables::{self, TableRow, TableTotals};
-use super::{Page, forecasts, health};
+use super::{Page, forecasts, health, plans};
 use crate::usage::{Metric, Subject};
 use crate::web::charts::TimeRange;
 use crate::web::charts::line::{self, Chart};
@@ -33,12 +33,14 @@ pub(super) async fn page(context: &Context) -> Result<Page, Problem> {
         (totals.shards, totals.shards_available) = (status.shards, status.shards_available);
         (totals.tables, totals.shards_under_replicated) = (status.tables, status.shards_under_replicated);
     }
+    let plans = if context.is_administrator() { context.viewer.plans().await.value } else { None };
     let stores = cluster.map(|cluster| StoreTotals::of(&stores::rows(&cluster)));
     let limits = forecasts::list(context).top(&forecasts::rows(context), ROWS_MAX);
     let busiest = List { sort: "requests", ..tables::list(context) }.top(&rows, ROWS_MAX);
     let html = html! {
         (heading(None, html! { "Overview" }, range.switch))
         (health.html)
+        @if let Some(plans) = &plans { (plans::open_plan(plans)) }
         dl.tiles {
             @if let Some(stores) = &stores { (stores.up_tile()) }
             (shards_tile(&totals))

@@ -123,7 +123,7 @@ pub(in crate::web) fn other_params(params: &Params, own: &[&str]) -> Markup {
     }
 }
 
-/// Renders what the viewer can do from a shell, since the console itself changes nothing.
+/// Renders what the viewer can do from a shell.
 pub(in crate::web) fn commands(commands: &[(&str, String)]) -> Markup {
     card(
         "Commands",

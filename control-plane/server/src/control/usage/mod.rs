@@ -41,6 +41,8 @@ impl Control {
                 now_ms: view.now.wall_ms,
                 tables,
                 stores: status_of_stores(view, &mut Vec::new()).stores,
+                store_clusters: state.store_clusters().cloned().collect(),
+                mode: state.mode() as i32,
             }
         }))
     }

@@ -15,10 +15,8 @@ use undb_meta::State;
 use undb_meta::plan::{Lost, View};
 use undb_proto::v1::{self, ErrorCode, TableState, meta_command::Op};
 use undb_proto::wire_error;
-use undb_spec::{Object, ReplicationSpec, Table};
+use undb_spec::{Object, ReplicationSpec, SYSTEM_TABLE as MARKER, Table};
 
-/// The annotation that marks a system table. Its value says what the table holds.
-const MARKER: &str = "undb.io/system";
 const REPLICATION: u32 = 3;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -121,7 +121,17 @@ impl Usage {
             quota: spec_of(table).and_then(enforced),
             hot_keys: self.hot_keys.into_iter().map(|(_, words)| words).collect(),
             heat: Vec::new(),
+            planning_store_clusters: planning_store_clusters(table),
+            moved_at_ms: table.migrations.last().map_or(0, |migration| migration.ended_at_ms),
         }
+    }
+}
+
+fn planning_store_clusters(table: &v1::TableRecord) -> Vec<String> {
+    // Most tables have none, and are not worth parsing.
+    match table.spec_json.contains("\"planning\"").then(|| undb_spec::parse_stored(&table.spec_json)) {
+        Some(Ok(undb_spec::Object::Table(table))) => table.spec.planning.unwrap_or_default().store_clusters,
+        _ => Vec::new(),
     }
 }
 
