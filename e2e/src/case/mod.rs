@@ -139,6 +139,8 @@ pub enum Case {
     K8sTiers,
     /// Kubernetes: moves a table under load, by a TableMigration and by editing the Table, while the operator is killed and a node is drained (2 GB; a short form if --seconds is below 120)
     K8sMove,
+    /// A capacity plan is proposed, approved and carried out under load, while the operator is killed.
+    K8sPlan,
     /// Kubernetes: kills the Pods of a Backup and a Restore, and compares every key. Also checks a BackupSchedule's increments and retention, and ThreeTwoOne
     K8sBackup,
     /// Kubernetes: checks that a Pod can read only its own table, by ServiceAccount and by Secret, that revoking a policy takes effect within 10 s, and that a tenant gets its own Router
@@ -208,6 +210,7 @@ impl Case {
             Case::K8sAccess => k8s::access::run(run).await,
             Case::K8sGraph => k8s::graph::run(run).await,
             Case::K8sMove => k8s::moves::run(run).await,
+            Case::K8sPlan => k8s::plan::run(run).await,
             Case::K8sBackup => k8s::backup::run(run).await,
             Case::K8sLifecycle => k8s::lifecycle::run(run).await,
             Case::K8sChanges => k8s::changes::run(run).await,

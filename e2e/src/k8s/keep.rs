@@ -9,7 +9,7 @@ pub async fn everything(kube: &Kube, case: &str) -> Result<PathBuf> {
     let dir = tempfile::Builder::new().prefix(&format!("undb-e2e-{case}-")).tempdir();
     let dir = dir.map_err(HarnessError::io("making a directory"))?.keep();
     let objects = "pods,statefulsets,deployments,services,configmaps,pvc,pdb,leases,jobs";
-    let ours = "controlplanes,storeclusters,stores,tables,tablemigrations,routers";
+    let ours = "controlplanes,storeclusters,stores,tables,tablemigrations,plans,routers";
     let all: [(&str, &[&str]); 9] = [
         ("nodes.txt", &["get", "nodes", "-o", "wide"]),
         ("nodes-described.txt", &["describe", "nodes"]),

@@ -121,6 +121,8 @@ impl Stage {
                 "replicas": 2,
             },
             "image": {"repository": self.images.repository("undb"), "tag": TAG},
+            // Cases count shards, and the planner would add one after five minutes. `k8s-plan` enables it.
+            "planner": {"enabled": false},
             "controlPlane": {"create": true, "name": CONTROL_PLANE, "spec": {
                 "metadata": {"replicas": 3, "storage": {"size": "1Gi"}, "resources": small},
                 "control": {"replicas": 2, "resources": small},

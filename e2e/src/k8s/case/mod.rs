@@ -14,6 +14,7 @@ pub mod machine;
 pub mod manifests;
 pub mod moves;
 pub mod operator;
+pub mod plan;
 pub mod recover;
 pub mod short;
 pub mod tiers;

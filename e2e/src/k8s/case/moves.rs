@@ -179,7 +179,7 @@ async fn phase(stage: &Stage, name: &str, wanted: &str, wait: Duration) -> Resul
 }
 
 /// All its Pods, without grace.
-async fn kill_operator(stage: &Stage) -> Result<()> {
+pub(super) async fn kill_operator(stage: &Stage) -> Result<()> {
     let args =
         ["delete", "pods", "-l", "app.kubernetes.io/name=undb-operator", "--grace-period=0", "--force"];
     stage.kube.kubectl(&args).await.map(|_| ())
