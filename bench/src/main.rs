@@ -1,5 +1,6 @@
 //! `undb-bench`: UNDB measured beside others on this machine, with a sync before every answered write.
 
+mod console;
 mod control;
 mod engines;
 mod forecast;
@@ -26,6 +27,7 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Command {
+    Console(console::Args),
     Control(control::Args),
     Engines(engines::Args),
     Forecast(forecast::Args),
@@ -42,6 +44,7 @@ enum Command {
 
 fn main() -> ExitCode {
     let result = match Args::parse().command {
+        Command::Console(args) => until_interrupted(console::run(args)),
         Command::Control(args) => in_directory(async |dir| control::run(args, dir).await),
         Command::Engines(args) => until_interrupted(engines::run(args)),
         Command::Forecast(args) => forecast::run(&args),

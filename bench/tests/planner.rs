@@ -1,4 +1,4 @@
-//! `undb-bench forecast` and `undb-bench planner` as a user runs them.
+//! `undb-bench forecast`, `planner` and `console` as a user runs them.
 
 use std::path::Path;
 use std::process::Command;
@@ -51,4 +51,11 @@ fn each_scene_of_the_planner_is_measured() {
     let report = bench(&["planner", "--tables", "200", "--stores", "100"], Path::new(".")).expect("a report");
     assert_eq!(report.lines().filter(|line| line.starts_with("| ")).count(), 5, "{report}");
     assert!(report.contains("Peak memory"), "{report}");
+}
+
+#[test]
+fn each_page_of_the_console_is_measured() {
+    let report = bench(&["console", "--tables", "20", "--stores", "10", "--days", "1"], Path::new("."))
+        .expect("a report");
+    assert_eq!(report.lines().filter(|line| line.starts_with("| /")).count(), 13, "{report}");
 }
