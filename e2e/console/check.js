@@ -21,6 +21,7 @@ async function pages() {
   const json = async (path) => (await fetch(`${CONSOLE}${path}&format=json`, { headers })).json();
   const store = (await json("/stores?q=zone-1")).stores.rows[0].id;
   const shard = (await json("/shards?table=shop-orders&sort=id")).shards.data.rows[0].metadata.name;
+  const plan = (await json("/plans?q=scale")).plans.data.rows[0].name;
   return [
     ["overview", "/?range=15m", /The cluster is healthy[^]*shop-orders/, /shards are unavailable[^]*Disconnected/],
     ["storeclusters", "/storeclusters", /default\s+Healthy/, /default\s+Unavailable/],
@@ -33,7 +34,9 @@ async function pages() {
     ["shards", "/shards", /Healthy\s+shop-carts/, /Unavailable\s+shop-carts/],
     ["shard", `/shards/${shard}`, /Leader[^]*is healthy/, /is not healthy/],
     ["forecasts", "/forecasts", /shop-orders[^]*too little history/, /shop-orders/],
-    ["activity", "/activity", /apply table shop-orders/, /Audit log/],
+    ["plans", "/plans", /scale default from 3 to/, /scale default from 3 to/],
+    ["plan", `/plans/${plan}`, /Step 1: scale default[^]*Peak CPU/, /Step 1: scale default/],
+    ["activity", "/activity", /propose plan/, /Audit log/],
   ];
 }
 
@@ -71,6 +74,14 @@ async function checkInteraction(browser) {
   await page.goto("/heatmap?table=shop-orders&range=15m");
   await page.locator(".plot").hover({ position: { x: 5, y: 5 } });
   assert.match(await page.innerText(".tooltip"), /From\s*start\s+To\s*order\/1/);
+
+  await page.goto("/");
+  await page.getByRole("link", { name: /^plan-/ }).click();
+  await page.getByRole("button", { name: "Approve" }).focus();
+  await page.keyboard.press("Enter");
+  await page.locator("h1 .badge", { hasText: "Waiting" }).waitFor();
+  assert.match(await page.innerText("main"), /set spec.replicas of StoreCluster default/);
+  await page.screenshot({ path: `${SCREENSHOTS}/plan-approved.png` });
 
   await page.goto("/tables");
   await page.getByRole("button", { name: "Theme" }).click();
