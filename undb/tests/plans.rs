@@ -102,13 +102,15 @@ fn a_plan_adds_stores_and_moves_a_table_with_exactly_the_approved_steps() {
     assert_eq!(cluster.run("plan show").code, 5);
 
     // 17 MiB take 85 % of the source. The target needs three stores, because the rule assumes that one is lost.
-    cluster.good("bench kv --table orders --workload load --value-size 65536 --keys 272 --threads 4");
+    let fill = |cluster: &Cluster| {
+        cluster.good("bench kv --table orders --workload load --value-size 65536 --keys 272 --threads 4")
+    };
+    fill(&cluster);
     until("the reports", || {
         cluster.json("plan propose --dry-run")["spec"]["steps"].as_array().is_some_and(|s| !s.is_empty())
     });
     cluster.start_planner("auto_approve = ['ScaleOut']");
     let first = cluster.plan_in(&["Proposed"]);
-    let first_name = first["metadata"]["name"].as_str().expect("a name");
     assert_eq!(
         first["status"]["summary"],
         "scale target from 1 to 3 stores; move orders from source to target"
@@ -116,10 +118,20 @@ fn a_plan_adds_stores_and_moves_a_table_with_exactly_the_approved_steps() {
     let edits = cluster.good("plan show --edits");
     assert!(edits.contains("replicas: 3") && edits.contains("storeCluster: target"), "{edits}");
 
+    // The planner withdraws a plan once the table has shrunk, and proposes another when it has grown again.
+    let keys = cluster.good("kv scan --table orders --keys-only --limit 20");
+    for key in keys.lines() {
+        cluster.good(&format!("kv del --table orders {key}"));
+    }
+    cluster.plan_in(&["Superseded: its steps are no longer needed"]);
+    fill(&cluster);
+    let second = cluster.plan_in(&["Proposed"]);
+    let second_name = second["metadata"]["name"].as_str().expect("a name");
+
     // A plan that has been replaced cannot be approved by somebody who still has it on the screen.
     let shown = cluster.json("plan propose");
     let name = shown["metadata"]["name"].as_str().expect("a name");
-    let late = cluster.run(&format!("plan approve {first_name}"));
+    let late = cluster.run(&format!("plan approve {second_name}"));
     assert!(late.code == 6 && late.stderr.contains("superseded"), "{}", late.stderr);
     cluster.good("kv put --table orders late value");
     assert!(cluster.good(&format!("plan show {name}")).contains("1. scale target from 1 to 3 stores\n"));
@@ -151,5 +163,15 @@ fn a_plan_adds_stores_and_moves_a_table_with_exactly_the_approved_steps() {
     );
     assert_eq!(cluster.run("plan propose --retire absent").code, 5);
     assert_eq!(cluster.run("plan cancel absent").code, 5);
-    assert_eq!(cluster.good("plan list").lines().count(), 3);
+
+    // The last steps of a retirement, as the manual gives them.
+    let stores = || cluster.json("get stores")["items"].as_array().cloned().unwrap_or_default();
+    let source =
+        || stores().into_iter().find(|store| store["spec"]["storeCluster"] == "source").expect("a store");
+    until("an empty source", || source()["status"]["replicas"] == 0);
+    let remove = format!("remove store {} --lost", source()["metadata"]["name"].as_str().expect("an id"));
+    cluster.roles.kill("store-1");
+    until("the removal", || cluster.run(&remove).code == 0);
+    cluster.good("delete storecluster source");
+    assert_eq!(cluster.good("plan list").lines().count(), 4);
 }

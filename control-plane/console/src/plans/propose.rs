@@ -42,6 +42,12 @@ async fn propose_once(admin: &Admin, usage: &Usage, policy: &[StepKind]) -> Resu
     usage.set_proposal(proposal.clone());
     let (name, pending) = match (open, verdict) {
         (Some(_), None) => return Ok(()),
+        (Some(plan), Some(Review::Keep))
+            if proposal.steps.is_empty() && plan.spec.proposal.retires.is_none() =>
+        {
+            let reason = "its steps are no longer needed".into();
+            return admin.change_plan(plan.name(), Change::Supersede(reason)).await.map(drop);
+        }
         (Some(plan), Some(Review::Keep)) => (plan.name().to_owned(), &plan.spec.proposal),
         (Some(plan), Some(Review::Supersede { reason })) if proposal.steps.is_empty() => {
             return admin.change_plan(plan.name(), Change::Supersede(reason)).await.map(drop);

@@ -50,7 +50,7 @@ pub(super) async fn page(context: &Context, name: &str) -> Result<Page, Problem>
         @if !proposal.shortfalls.is_empty() || !proposal.advice.is_empty() {
             (findings_card("What the steps do not solve", proposal))
         }
-        @if !status.phase.has_ended() {
+        @if status.phase == PlanPhase::Proposed {
             (commands(&[
                 ("Approve", format!("undb plan approve {shell_name}")),
                 ("Print the edits for Git", format!("undb plan show {shell_name} --edits")),

@@ -70,7 +70,7 @@ pub(super) fn open_plan(plans: &[StoredPlan]) -> Markup {
 /// Renders the shortfalls and the advice of a proposal.
 pub(super) fn findings_card(title: &str, proposal: &Plan) -> Markup {
     if proposal.shortfalls.is_empty() && proposal.advice.is_empty() {
-        return card(title, empty("There is no shortfall that a step does not solve, and no advice."));
+        return card(title, empty("There are no shortfalls, and there is no advice."));
     }
     card(
         title,
