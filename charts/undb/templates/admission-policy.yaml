@@ -83,7 +83,7 @@ spec:
         (has(params.spec.storeCluster) ? params.spec.storeCluster : 'default') != oldObject.metadata.name
       messageExpression: >-
         'Table ' + params.metadata.name + ' is on StoreCluster ' + oldObject.metadata.name +
-        ', whose stores would stop. Delete the Table first: kubectl delete table ' + params.metadata.name
+        ', whose stores would stop. Move the Table first by changing its spec.storeCluster, or delete it and its data: kubectl delete table ' + params.metadata.name
       reason: Forbidden
     # The spec says where it goes, not where its data is.
     - expression: >-
