@@ -3,7 +3,6 @@
 //! ```text
 //! old --> mixed --> all new, the level held --> all old again --> all new --> the level rises --> no old one starts
 //! ```
-//! If both versions have the same level, there is nothing to hold back, and the last two stages do not apply.
 //! At each stage clients read and write, and metadata is made to write its usual records: a member of the older version
 //! ends at one that it cannot read.
 
@@ -15,6 +14,7 @@ use crate::harness::{Cluster, Env, HarnessError, Process, Shape, apply, binary, 
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use undb_proto::v1::change_plan_request::Change;
 use undb_proto::v1::{self, DisruptionKind, DisruptionPhase, StatusResponse, StoreAction};
 use undb_sdk::{Admin, Options};
 
@@ -28,6 +28,8 @@ const ORDER: [&str; 11] = [
     "store-3",
 ];
 const LEFT: usize = 3;
+/// The level of the last release.
+const LEVEL_BEFORE: u32 = 2;
 const HOLD: &str = "UNDB_HOLD_LEVEL";
 const PATIENCE: Duration = Duration::from_secs(120);
 /// Longer than the level waits after an election in metadata.
@@ -64,14 +66,10 @@ async fn work(cluster: &mut Cluster, old: PathBuf, seed: u64) -> Result<String, 
     apply(&options, &table(TABLE, json!({"partitioning": {"type": "hash", "shards": 4}}))).await?;
     let load = Load::fill(wait_for_table(&options, TABLE).await?, "k", BYTES, seed).await?;
     let mut stage = Stage { cluster, options, admin, load, old, new: binary()?, requests: 0, tables: 0 };
-    if stage.level_before().await? == undb_types::LEVEL {
-        stage.within_one_level().await?;
-    } else {
-        let emptied = stage.mixed().await?;
-        stage.held_and_taken_back().await?;
-        stage.upgraded(emptied).await?;
-        stage.no_old_one_starts().await?;
-    }
+    stage.mixed().await?;
+    stage.held_and_taken_back().await?;
+    stage.upgraded().await?;
+    stage.no_old_one_starts().await?;
     Ok(format!(
         "mixed, taken back and upgraded to level {}; {} requests, 0 failed",
         undb_types::LEVEL,
@@ -80,36 +78,23 @@ async fn work(cluster: &mut Cluster, old: PathBuf, seed: u64) -> Result<String, 
 }
 
 impl Stage<'_> {
-    async fn level_before(&self) -> Result<u32, Failure> {
-        let level = |s: &StatusResponse| s.stores.iter().find_map(|store| Some(store.stats.as_ref()?.level));
-        let status = self.until("a report of a store", |s| level(s).is_some()).await?;
-        Ok(level(&status).unwrap_or_default())
-    }
-
     /// Old and new replicas share their groups in both proportions, through crashes, leadership transfers, snapshots and splits.
-    async fn within_one_level(&mut self) -> Result<(), Failure> {
-        let (old, new) = (self.old.clone(), self.new.clone());
-        self.until("the level", |s| s.level == undb_types::LEVEL).await?;
+    async fn mixed(&mut self) -> Result<(), Failure> {
+        self.until("the old level", |s| s.level == LEVEL_BEFORE).await?;
         let waves: [&[&str]; 3] =
             [&["meta-1", "store-1"], &ORDER[1..ORDER.len() - LEFT], &ORDER[ORDER.len() - LEFT..]];
-        for wave in waves {
+        for (number, wave) in waves.into_iter().enumerate() {
             say(CASE, format_args!("upgrading {wave:?}"));
-            self.restart(wave, &new, &Env::new()).await?;
+            self.restart(wave, &self.new.clone(), &vec![(HOLD.into(), "1".into())]).await?;
             self.stop_each_replica_in_turn().await?;
             self.empty_a_store().await?;
-            let shard_id = self.first_shard().await?;
-            retried("a split", async || {
-                self.admin.split_shard(shard_id, None).await.map_err(|e| e.to_string())
-            })
-            .await?;
+            self.split().await?;
             self.everyday_work().await?;
+            if number == 1 {
+                self.old_processes_hold_the_level().await?;
+            }
         }
-        say(CASE, "rolling every process back");
-        self.restart(&ORDER.into_iter().rev().collect::<Vec<_>>(), &old, &Env::new()).await?;
-        self.everyday_work().await?;
-        say(CASE, "upgrading every process");
-        self.restart(&ORDER, &new, &Env::new()).await?;
-        self.everyday_work().await
+        Ok(())
     }
 
     /// A graceful stop transfers the leaders, and the clients are served while the process is down.
@@ -125,11 +110,8 @@ impl Stage<'_> {
         Ok(())
     }
 
-    /// Gives a store that is left empty.
-    async fn mixed(&mut self) -> Result<u64, Failure> {
-        say(CASE, format_args!("upgrading all but {:?}", &ORDER[ORDER.len() - LEFT..]));
-        self.restart(&ORDER[..ORDER.len() - LEFT], &self.new.clone(), &Env::new()).await?;
-        // An old leader would leave out what it does not know, and no member would meet it.
+    async fn old_processes_hold_the_level(&mut self) -> Result<(), Failure> {
+        // An old leader would not report the levels of the others.
         self.process("meta-3")?.kill();
         self.until("a new leader of metadata", |s| {
             s.meta.as_ref().is_some_and(|m| [1, 2].contains(&m.leader_member_id))
@@ -137,47 +119,36 @@ impl Stage<'_> {
         .await?;
         self.cluster.wait_ready().await?;
         let names = |s: &StatusResponse, who: &str| s.level_holders.iter().any(|holder| holder.contains(who));
-        let old_ones = ["store", "metadata member 3 is at level 0", "control, router or access"];
-        self.until("who holds the level back", |s| {
-            s.level_holders.len() == LEFT && old_ones.iter().all(|who| names(s, who))
-        })
-        .await?;
-        let emptied = self.empty_a_store().await?;
-        self.everyday_work().await?;
-        self.features_are_refused().await?;
-        Ok(emptied)
+        let old_ones = ["store", "metadata member 3 is at level", "control, router or access"];
+        self.until("who holds the level back", |s| old_ones.iter().all(|who| names(s, who))).await?;
+        self.plans_are_refused().await
     }
 
     async fn held_and_taken_back(&mut self) -> Result<(), Failure> {
-        say(CASE, format_args!("upgrading the rest, with {HOLD}"));
-        let new = self.new.clone();
-        self.restart(&["control"], &new, &vec![(HOLD.into(), "1".into())]).await?;
-        self.restart(&ORDER[ORDER.len() - LEFT..], &new, &Env::new()).await?;
         self.until("nothing but the hold", |s| matches!(&s.level_holders[..], [only] if only.contains(HOLD)))
             .await?;
         self.serve(WOULD_RISE_WITHIN).await?;
-        self.everyday_work().await?;
-        self.features_are_refused().await?;
+        self.plans_are_refused().await?;
         say(CASE, "taking every process back");
         let back: Vec<&str> = ORDER.into_iter().rev().collect();
         self.restart(&back, &self.old.clone(), &Env::new()).await?;
         self.everyday_work().await
     }
 
-    async fn upgraded(&mut self, emptied: u64) -> Result<(), Failure> {
+    async fn upgraded(&mut self) -> Result<(), Failure> {
         say(CASE, "upgrading every process");
-        let replicas_on = |s: &StatusResponse| {
-            let is_it =
-                |store: &&v1::StoreStatus| store.store.as_ref().is_some_and(|r| r.store_id == emptied);
-            s.stores.iter().find(is_it).map_or(0, |store| store.replicas)
-        };
         self.restart(&ORDER, &self.new.clone(), &Env::new()).await?;
         self.until("the level", |s| s.level == undb_types::LEVEL).await?;
+        retried("a plan", async || self.propose_a_plan().await).await?;
+        self.split().await?;
+        self.everyday_work().await
+    }
+
+    async fn split(&self) -> Result<(), Failure> {
         let shard_id = self.first_shard().await?;
         retried("a split", async || self.admin.split_shard(shard_id, None).await.map_err(|e| e.to_string()))
-            .await?;
-        self.until("replicas on the empty store", |s| replicas_on(s) >= 3).await?;
-        self.everyday_work().await
+            .await
+            .map(drop)
     }
 
     async fn no_old_one_starts(&mut self) -> Result<(), Failure> {
@@ -211,38 +182,31 @@ impl Stage<'_> {
         self.everyday_work().await
     }
 
-    async fn features_are_refused(&mut self) -> Result<(), Failure> {
-        let partitioning = json!({"type": "hash", "shards": 4});
-        let split = self.admin.split_shard(self.first_shard().await?, None).await.map(drop);
-        let options = self
-            .admin
-            .apply(table(TABLE, json!({"partitioning": partitioning, "ttlSeconds": 86_400})), false)
-            .await;
-        let quota =
-            self.admin.apply(table("limited", json!({"quota": {"bytesPerSecond": "1Mi"}})), false).await;
-        for (what, answer) in [
-            ("a split", split),
-            ("another time to live", options.map(drop)),
-            ("a new quota", quota.map(drop)),
-        ] {
-            let said = answer.map_or_else(|error| error.to_string(), |()| "it was done".into());
-            if !said.contains("`undb status`") {
-                return Err(Failure::Found(format!("{what} below the level: {said}")));
-            }
+    async fn propose_a_plan(&self) -> Result<bool, String> {
+        let action = json!({"scale": {"storeCluster": "default", "from": 4, "to": 5}});
+        let step = json!({"action": action, "reason": "", "bytes": 0, "durationSeconds": 0, "effects": []});
+        let proposal =
+            v1::ProposePlan { proposal_json: json!({"steps": [step]}).to_string(), replaces: String::new() };
+        self.admin.change_plan("plan", Change::Propose(proposal)).await.map_err(|error| error.to_string())
+    }
+
+    async fn plans_are_refused(&self) -> Result<(), Failure> {
+        match self.propose_a_plan().await {
+            Err(said) if said.contains("`undb status`") => {}
+            other => return Err(Failure::Found(format!("a plan below its level: {other:?}"))),
         }
-        self.until("level 0", |s| s.level == 0).await.map(drop)
+        self.until("the old level", |s| s.level == LEVEL_BEFORE).await.map(drop)
     }
 
     /// Replicas move, and are destroyed, with old and new stores on both ends.
-    async fn empty_a_store(&mut self) -> Result<u64, Failure> {
+    async fn empty_a_store(&mut self) -> Result<(), Failure> {
         let status = self.until("a healthy cluster", |s| s.healthy).await?;
         let id = status.stores.iter().filter_map(|s| Some(s.store.as_ref()?.store_id)).max().unwrap_or(0);
         let set = async |action| self.admin.set_store(id, action, false).await.map_err(|e| e.to_string());
         let is_empty =
             |answer: v1::SetStoreResponse| answer.store.filter(|s| s.emptied).ok_or(answer.message);
         retried("a drain", async || set(StoreAction::StoreDrain).await.and_then(is_empty)).await?;
-        retried("the end of a drain", async || set(StoreAction::StoreUncordon).await).await?;
-        Ok(id)
+        retried("the end of a drain", async || set(StoreAction::StoreUncordon).await).await.map(drop)
     }
 
     /// A table comes and goes, a store gets a lease and gives it back, and every record is as it was written.
