@@ -267,7 +267,7 @@ fn below_the_level_no_replica_moves_and_afterwards_roll_groups_are_mended() {
         |stores: Vec<u64>| Op::RaiseLevel(v1::RaiseLevel { level: undb_types::LEVEL, stores, kept: true });
     assert!(cluster.run.try_apply(raise(stores)).is_err(), "a store has come that was not asked");
     cluster.run.apply(raise(cluster.stores()));
-    assert_eq!(cluster.run.state.image().format_version, 2, "older builds refuse it");
+    assert_eq!(cluster.run.state.image().format_version, 3, "older builds refuse it");
     cluster.settle(400);
     assert!(cluster.crowded() == 0 && gap(&cluster.held(|_| 1)) <= 1, "{:?}", cluster.held(|_| 1));
 }
