@@ -72,8 +72,14 @@ pub fn starts(ranges: u64) -> Vec<Bytes> {
     (0..ranges).map(|n| numbered(n * (u64::MAX / ranges))).collect()
 }
 
-fn numbered(n: u64) -> Bytes {
-    format!("user{n:020}").into()
+/// Returns `user` and `n` in 20 digits. Every request needs a name, and `format!` would allocate three times for it.
+fn numbered(mut n: u64) -> Bytes {
+    let mut name = *b"user00000000000000000000";
+    for digit in name[4..].iter_mut().rev() {
+        *digit += (n % 10) as u8;
+        n /= 10;
+    }
+    Bytes::copy_from_slice(&name)
 }
 
 #[cfg(test)]
@@ -112,6 +118,13 @@ mod tests {
         for zipf in [1024, 130_308].map(Zipf::new) {
             let keys: std::collections::HashSet<u64> = (0..zipf.keys).map(|rank| zipf.key_of(rank)).collect();
             assert_eq!(keys.len() as u64, zipf.keys);
+        }
+    }
+
+    #[test]
+    fn a_name_has_twenty_digits() {
+        for n in [0, 9, 10, 1_234_567_890_123, u64::MAX] {
+            assert_eq!(numbered(n), format!("user{n:020}"));
         }
     }
 

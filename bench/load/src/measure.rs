@@ -19,6 +19,8 @@ pub const OPEN_SHARE: f64 = 0.7;
 /// The timer counts whole milliseconds. Taken for latency, that would make a slow target look like a fast one.
 const TIMER_LATE_MAX: Duration = Duration::from_millis(2);
 const MAX_US: u64 = 600_000_000;
+/// A worker collects this many latencies before it locks the shared histograms.
+const SAMPLES_PER_LOCK: usize = 32;
 
 /// How far a run is: a phase, what is done of it, and how much there is.
 pub type Progress = Arc<dyn Fn(&'static str, u64, u64) + Send + Sync>;
@@ -44,14 +46,9 @@ impl Default for Tally {
 }
 
 impl Tally {
-    fn note(&mut self, op: Op, took: Duration, result: Result<(), TargetError>) {
-        match result {
-            Ok(()) => {
-                let histogram = if op == Op::Read { &mut self.read } else { &mut self.write };
-                histogram.saturating_record(took.as_micros() as u64);
-            }
-            Err(error) => self.fail(error.to_string()),
-        }
+    fn record(&mut self, op: Op, took_us: u64) {
+        let histogram = if op == Op::Read { &mut self.read } else { &mut self.write };
+        histogram.saturating_record(took_us);
     }
 
     pub(crate) fn fail(&mut self, error: String) {
@@ -137,7 +134,7 @@ impl<T: Target + ?Sized> Load<T> {
     pub async fn fill(self: &Arc<Self>, duration_max: Option<Duration>) -> Tally {
         let next = Arc::new(AtomicU64::new(0));
         let (keys, started) = (self.plan.keys, Instant::now());
-        self.workers(1, move |load, mut rng| {
+        self.workers(1, move |mut worker| {
             let next = next.clone();
             async move {
                 while duration_max.is_none_or(|max| started.elapsed() < max) {
@@ -145,8 +142,8 @@ impl<T: Target + ?Sized> Load<T> {
                     if key >= keys {
                         return;
                     }
-                    load.one(Op::Update, key, Instant::now(), &mut rng).await;
-                    (load.progress)("load", key + 1, keys);
+                    worker.one(Op::Update, key, Instant::now()).await;
+                    (worker.load.progress)("load", key + 1, keys);
                 }
             }
         })
@@ -156,15 +153,16 @@ impl<T: Target + ?Sized> Load<T> {
     /// As fast as the answers come.
     pub async fn closed(self: &Arc<Self>, duration: Duration) -> Tally {
         let started = Instant::now();
-        self.workers(2, move |load, mut rng| async move {
+        self.workers(2, move |mut worker| async move {
+            // The end of one request is the start of the next, so a request reads the clock once.
+            let mut now = Instant::now();
             loop {
-                let now = Instant::now();
                 let passed = now - started;
                 if passed >= duration {
                     return;
                 }
-                (load.progress)("closed loop", passed.as_millis() as u64, duration.as_millis() as u64);
-                load.drawn(now, &mut rng).await;
+                (worker.load.progress)("closed loop", passed.as_millis() as u64, duration.as_millis() as u64);
+                now = worker.drawn(now).await;
             }
         })
         .await
@@ -175,7 +173,7 @@ impl<T: Target + ?Sized> Load<T> {
         let total = (rate * duration.as_secs_f64()) as u64;
         let next = Arc::new(AtomicU64::new(0));
         let started = Instant::now();
-        self.workers(3, move |load, mut rng| {
+        self.workers(3, move |mut worker| {
             let next = next.clone();
             async move {
                 loop {
@@ -184,36 +182,12 @@ impl<T: Target + ?Sized> Load<T> {
                         return;
                     }
                     let since = wait_until(started + Duration::from_secs_f64(n as f64 / rate)).await;
-                    load.drawn(since, &mut rng).await;
-                    (load.progress)("open loop", n + 1, total);
+                    worker.drawn(since).await;
+                    (worker.load.progress)("open loop", n + 1, total);
                 }
             }
         })
         .await
-    }
-
-    async fn drawn(&self, since: Instant, rng: &mut SmallRng) {
-        let op = self.plan.workload.op(rng.random_range(0..100));
-        let key = match &self.zipf {
-            Some(zipf) => zipf.next(rng),
-            None => rng.random_range(0..self.plan.keys.max(1)),
-        };
-        self.one(op, key, since, rng).await;
-    }
-
-    async fn one(&self, op: Op, key: u64, since: Instant, rng: &mut SmallRng) {
-        let request = async {
-            if op != Op::Update {
-                self.target.read(name(key)).await?;
-            }
-            if op != Op::Read {
-                self.target.write(name(key), value(self.plan.value_bytes, rng)).await?;
-            }
-            Ok(())
-        };
-        let result = request.await;
-        let took = since.elapsed();
-        self.tally.lock().note(op, took, result);
     }
 
     fn rng(&self, worker: usize, salt: u64) -> SmallRng {
@@ -224,17 +198,73 @@ impl<T: Target + ?Sized> Load<T> {
 
     async fn workers<F, W>(self: &Arc<Self>, salt: u64, worker: F) -> Tally
     where
-        F: Fn(Arc<Self>, SmallRng) -> W,
+        F: Fn(Worker<T>) -> W,
         W: Future<Output = ()> + Send + 'static,
     {
-        let mut running: JoinSet<()> =
-            (0..self.plan.threads.max(1)).map(|i| worker(self.clone(), self.rng(i, salt))).collect();
+        let new = |i| Worker { load: self.clone(), rng: self.rng(i, salt), samples: Vec::new() };
+        let mut running: JoinSet<()> = (0..self.plan.threads.max(1)).map(|i| worker(new(i))).collect();
         while let Some(ended) = running.join_next().await {
             if let Err(error) = ended {
                 self.tally.lock().fail(format!("a worker ended: {error}"));
             }
         }
         std::mem::take(&mut *self.tally.lock())
+    }
+}
+
+/// Sends one request at a time. Its last latencies are added to the tally when it is dropped.
+struct Worker<T: ?Sized> {
+    load: Arc<Load<T>>,
+    rng: SmallRng,
+    /// The operations and latencies in microseconds that are not in the tally yet.
+    samples: Vec<(Op, u64)>,
+}
+
+impl<T: Target + ?Sized> Worker<T> {
+    async fn drawn(&mut self, since: Instant) -> Instant {
+        let op = self.load.plan.workload.op(self.rng.random_range(0..100));
+        let key = match &self.load.zipf {
+            Some(zipf) => zipf.next(&mut self.rng),
+            None => self.rng.random_range(0..self.load.plan.keys.max(1)),
+        };
+        self.one(op, key, since).await
+    }
+
+    /// Returns the time at which the request ended.
+    async fn one(&mut self, op: Op, key: u64, since: Instant) -> Instant {
+        let (load, rng) = (&*self.load, &mut self.rng);
+        let request = async {
+            if op != Op::Update {
+                load.target.read(name(key)).await?;
+            }
+            if op != Op::Read {
+                load.target.write(name(key), value(load.plan.value_bytes, rng)).await?;
+            }
+            Ok(())
+        };
+        let result: Result<(), TargetError> = request.await;
+        let ended = Instant::now();
+        match result {
+            Ok(()) => self.samples.push((op, (ended - since).as_micros() as u64)),
+            Err(error) => load.tally.lock().fail(error.0),
+        }
+        if self.samples.len() == SAMPLES_PER_LOCK {
+            self.flush();
+        }
+        ended
+    }
+}
+
+impl<T: ?Sized> Worker<T> {
+    fn flush(&mut self) {
+        let mut tally = self.load.tally.lock();
+        self.samples.drain(..).for_each(|(op, took_us)| tally.record(op, took_us));
+    }
+}
+
+impl<T: ?Sized> Drop for Worker<T> {
+    fn drop(&mut self) {
+        self.flush();
     }
 }
 
