@@ -34,6 +34,8 @@ enum Command {
     Planner(planner::Args),
     Servers(servers::Args),
     Shards(shards::Args),
+    #[command(hide = true)]
+    Floor(shards::floor::Args),
     /// Measure one engine, as a child process of `engines`
     #[command(hide = true)]
     Measure {
@@ -51,6 +53,7 @@ fn main() -> ExitCode {
         Command::Planner(args) => planner::run(&args),
         Command::Servers(args) => in_directory(async |dir| servers::run(args, dir).await),
         Command::Shards(args) => in_directory(async |dir| shards::run(args, dir).await),
+        Command::Floor(args) => shards::floor::serve(&args),
         Command::Measure { job } => engines::measure(&job),
     };
     match result {

@@ -86,9 +86,10 @@ pub async fn listening(port: u16) -> Result<(), TargetError> {
     }
 }
 
-/// One redis-server, synced at every write.
+/// One redis-server, synced at every write, or another server of its protocol.
 pub struct Redis {
     connections: Vec<redis::aio::MultiplexedConnection>,
+    port: u16,
     process: Process,
 }
 
@@ -99,7 +100,11 @@ impl Redis {
         let args =
             ["--port", &port.to_string(), "--save", "", "--appendonly", "yes", "--appendfsync", "always"]
                 .map(str::to_owned);
-        let process = start("redis-server", &args, dir).map_err(failed)?;
+        Self::connect(start("redis-server", &args, dir).map_err(failed)?, port).await
+    }
+
+    /// Waits until `process` listens on `port`, and connects to it.
+    pub async fn connect(process: Process, port: u16) -> Result<Self, TargetError> {
         listening(port).await?;
         let client = redis::Client::open(format!("redis://127.0.0.1:{port}")).map_err(failed)?;
         let mut connections = Vec::new();
@@ -110,7 +115,11 @@ impl Redis {
             connections
                 .push(client.get_multiplexed_async_connection_with_config(&config).await.map_err(failed)?);
         }
-        Ok(Self { connections, process })
+        Ok(Self { connections, port, process })
+    }
+
+    pub fn port(&self) -> u16 {
+        self.port
     }
 
     pub fn pid(&self) -> u32 {

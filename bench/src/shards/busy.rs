@@ -1,219 +1,150 @@
-//! Writes, reads and latency. In each round every table and every peer has a turn, so that a machine that is slow for a
-//! while is slow for all.
+//! The parts `writes`, `latency`, `reads` and `keys`. In each round every table and every peer has a turn, so that a
+//! machine that is slow for a while is slow for all.
 
-use super::bare::Bare;
-use super::cluster::Cluster;
-use super::cpu::{self, Meter};
-use super::table::{Cost, Findings, Goal, Row, median, ratio, shards_shown};
-use super::{Args, Part, say};
+use super::cluster::{Cluster, DEFAULT_SETTINGS, settings_to_cache};
+use super::runner::{Runner, System, Track};
+use super::table::{Findings, Goal, Row, Series, Unit, shards_shown};
+use super::{Args, Part, Programs};
 use crate::Result;
-use crate::servers::peers::{Etcd, Redis};
 use std::path::Path;
-use std::sync::Arc;
-use std::time::Instant;
-use undb_load::{Load, OPEN_SHARE, Plan, Tally, Target, UndbTarget, Workload};
-use undb_sdk::Table;
+use std::rc::Rc;
 
-/// A table or a peer, and what it reached in each round.
-struct Runner {
-    name: String,
-    target: Arc<dyn Target>,
-    pids: Vec<u32>,
-    kind: Kind,
-    writes_per_s: Vec<f64>,
-    costs: Vec<Cost>,
-    reads_per_s: Vec<f64>,
-    p99_ms: Vec<f64>,
-    bare_p99_ms: Vec<f64>,
-}
+/// The target for writes relative to etcd, for each number of shards.
+const WRITE_GOALS: [(u32, f64); 3] = [(1, 6.0), (64, 3.0), (1000, 1.3)];
+const CPU_GOAL: Goal = Goal::AtMost(0.45);
+const READ_GOAL: Goal = Goal::AtLeast(0.5);
+const LATENCY_GOAL: Goal = Goal::AtMost(0.5);
+const LATENCY_GOAL_SHARDS_MAX: u32 = 64;
+/// Latency is measured at this share of etcd's highest rate.
+const LATENCY_RATE_SHARE: f64 = 0.5;
+const KEYS_FACTOR: u64 = 10;
 
-enum Kind {
-    Undb(Table),
-    Etcd,
-    Redis,
-}
-
-impl Runner {
-    fn new(name: String, target: Arc<dyn Target>, pids: Vec<u32>, kind: Kind) -> Self {
-        let [writes_per_s, reads_per_s, p99_ms, bare_p99_ms] = Default::default();
-        Self { name, target, pids, kind, writes_per_s, costs: Vec::new(), reads_per_s, p99_ms, bare_p99_ms }
+/// Measures `writes` and `latency` on stores with the default settings.
+pub async fn writes(args: &Args, programs: &Programs, dir: &Path, findings: &mut Findings) -> Result<()> {
+    let (has_writes, has_latency) = (args.wants(&[Part::Writes]), args.wants(&[Part::Latency]));
+    let latency_sizes = &args.shards[..args.shards.len().min(2)];
+    let sizes = if has_writes { &args.shards[..] } else { latency_sizes };
+    let mut runners = Runner::tables(args, programs, sizes, DEFAULT_SETTINGS, dir).await?;
+    if has_writes {
+        runners.extend(Runner::peers(args, dir).await?);
+    } else if !args.no_peers {
+        runners.push(Runner::etcd(args, dir).await?);
     }
-
-    fn shards(&self) -> Option<u32> {
-        match &self.kind {
-            Kind::Undb(table) => u32::try_from(table.shard_count()).ok(),
-            Kind::Etcd | Kind::Redis => None,
+    // Without etcd, the smallest table of the measured program sets the rate for latency.
+    let pacer = runners.iter().position(|runner| runner.system == System::Etcd).unwrap_or(0);
+    let mut track = Track::fill(args, &runners, findings).await;
+    for round in args.each_round() {
+        let mut latency_per_s = 0.0;
+        for (at, runner) in runners.iter_mut().enumerate().filter(|(at, _)| has_writes || *at == pacer) {
+            let per_s = track.writes(runner, round).await?;
+            if at == pacer {
+                latency_per_s = per_s * LATENCY_RATE_SHARE;
+            }
+        }
+        for runner in runners.iter_mut().filter(|_| has_latency) {
+            if runner.system == System::Etcd || runner.shards.is_some_and(|n| latency_sizes.contains(&n)) {
+                track.latency(runner, latency_per_s, round).await?;
+            }
         }
     }
-
-    /// Which of its processes leads all of it, if one does.
-    async fn leader(&self, cluster: &Cluster) -> Result<Option<usize>> {
-        let Kind::Undb(table) = &self.kind else { return Ok(Some(0)) };
-        Ok(cluster.led(table).await?.iter().position(|led| *led == table.shard_count()))
+    if has_writes {
+        findings.rows.extend(write_rows(&runners));
     }
-}
-
-/// What all turns share.
-struct Track<'a> {
-    args: &'a Args,
-    cluster: &'a Cluster,
-    dir: &'a Path,
-    /// Of all servers.
-    pids: Vec<u32>,
-    findings: &'a mut Findings,
-}
-
-/// Starts everybody below `dir`, and adds their rows.
-pub async fn run(args: &Args, program: &str, dir: &Path, findings: &mut Findings) -> Result<()> {
-    let cluster = Cluster::start(program, dir).await?;
-    let mut runners = runners(args, &cluster, dir).await?;
-    let mut pids: Vec<u32> = runners.iter().flat_map(|runner| runner.pids.clone()).collect();
-    pids.sort_unstable();
-    pids.dedup();
-    let mut track = Track { args, cluster: &cluster, dir, pids, findings };
-    for runner in &runners {
-        say(format_args!("{}: writing {} keys", runner.name, args.keys));
-        let tally = load(&runner.target, &args.plan(Workload::Load, 0)).fill(None).await;
-        track.findings.note_errors(&runner.name, &tally);
-    }
-    for round in 1..=args.rounds {
-        say(format_args!("round {round} of {}", args.rounds));
-        track.round(&mut runners, round).await?;
-    }
-    findings.rows.extend(rows(&runners));
-    findings.costs.extend(runners.iter().filter_map(|r| Some((r.name.clone(), Cost::median(&r.costs)?))));
+    findings.rows.extend(latency_rows(&runners, &runners[pacer]));
+    findings.writes.extend(runners.into_iter().map(|runner| (runner.name, runner.writes)));
     Ok(())
 }
 
-async fn runners(args: &Args, cluster: &Cluster, dir: &Path) -> Result<Vec<Runner>> {
-    let mut all = Vec::new();
-    for shards in &args.shards {
-        let table = cluster.table(*shards).await?;
-        let target = Arc::new(UndbTarget::new(cluster.client.clone(), table.clone()));
-        all.push(Runner::new(shards_shown(*shards), target, cluster.store_pids(), Kind::Undb(table)));
+/// Measures `reads` on stores whose cache holds all tables.
+pub async fn reads(args: &Args, programs: &Programs, dir: &Path, findings: &mut Findings) -> Result<()> {
+    let settings = settings_to_cache(args.keys.saturating_mul(args.shards.len() as u64));
+    let mut runners = Runner::tables(args, programs, &args.shards, &settings, dir).await?;
+    runners.extend(Runner::peers(args, dir).await?);
+    Track::fill(args, &runners, findings).await.all_reads(&mut runners).await?;
+    let redis = find(&runners, System::Redis, None).map(|redis| (&*redis.name, &*redis.reads.per_s));
+    for table in tables(&runners) {
+        let row =
+            Row::relative("reads/s from memory, 1 KB", &table.name, &table.reads.per_s, redis, Unit::Rate);
+        findings.rows.extend(row.map(|row| row.with_goal(goal_of(table, READ_GOAL))));
     }
-    cluster.wait_balanced().await?;
-    if !args.no_peers && args.wants(&[Part::Writes]) {
-        let etcd = Arc::new(Etcd::start(&dir.join("etcd")).await?);
-        all.push(Runner::new("etcd".into(), etcd.clone(), etcd.pids(), Kind::Etcd));
-    }
-    if !args.no_peers && args.wants(&[Part::Writes, Part::Reads]) {
-        let redis = Arc::new(Redis::start(&dir.join("redis")).await?);
-        all.push(Runner::new("redis-server".into(), redis.clone(), vec![redis.pid()], Kind::Redis));
-    }
-    Ok(all)
+    findings.reads.extend(runners.into_iter().map(|runner| (runner.name, runner.reads)));
+    Ok(())
 }
 
-fn load(target: &Arc<dyn Target>, plan: &Plan) -> Arc<Load<dyn Target>> {
-    Load::new(target.clone(), plan, Arc::new(|_, _, _| {}))
-}
-
-impl Track<'_> {
-    async fn round(&mut self, runners: &mut [Runner], round: u64) -> Result<()> {
-        let args = self.args;
-        let ends = [args.shards.first().copied(), args.shards.last().copied()];
-        for runner in runners {
-            let has_latency = args.wants(&[Part::Latency]) && ends.contains(&runner.shards());
-            if args.wants(&[Part::Writes]) || has_latency {
-                let highest_per_s = self.writes(runner, round).await?;
-                if has_latency {
-                    self.latency(runner, highest_per_s * OPEN_SHARE, round).await?;
-                }
-            }
-            if args.wants(&[Part::Reads]) && !matches!(runner.kind, Kind::Etcd) {
-                let (per_s, cost) = self.closed(runner, &args.plan(Workload::C, round)).await?;
-                say(format_args!("{}: {per_s:.0} reads/s, {cost}", runner.name));
-                runner.reads_per_s.push(per_s);
-            }
+/// Measures `keys`. Each number of keys has its own cluster, because all tables of a store share one index.
+pub async fn keys(args: &Args, programs: &Programs, dir: &Path, findings: &mut Findings) -> Result<()> {
+    let (shards, many_keys) = (args.middle_size(), args.keys.saturating_mul(KEYS_FACTOR));
+    let (settings, mut runners) = (settings_to_cache(many_keys), Vec::new());
+    for (name, keys) in [("usual", args.keys), ("many", many_keys)] {
+        let cluster = Rc::new(Cluster::start(&programs.undb, &dir.join(name), &settings).await?);
+        let mut runner = Runner::table(System::Undb, &cluster, shards, keys).await?;
+        runner.name = format!("{}, {keys} keys", runner.name);
+        runners.push(runner);
+        cluster.wait_balanced().await?;
+    }
+    let mut track = Track::fill(args, &runners, findings).await;
+    for round in args.each_round() {
+        for runner in &mut runners {
+            track.writes(runner, round).await?;
         }
-        Ok(())
     }
-
-    async fn writes(&mut self, runner: &mut Runner, round: u64) -> Result<f64> {
-        let (per_s, cost) = self.closed(runner, &self.args.plan(Workload::Load, round)).await?;
-        say(format_args!("{}: {per_s:.0} writes/s, {cost}", runner.name));
-        runner.writes_per_s.push(per_s);
-        runner.costs.push(cost);
-        Ok(per_s)
+    track.all_reads(&mut runners).await?;
+    let (usual, many) = (&runners[0], &runners[1]);
+    let row = |operation: &str, usual: &Series, many: &Series| {
+        let what = format!("CPU per {operation} over three stores, {many_keys} keys");
+        let other = (&*format!("{} keys", args.keys), &*usual.servers_us());
+        Row::relative(&what, &shards_shown(shards), &many.servers_us(), Some(other), Unit::Microseconds)
+    };
+    findings.rows.extend(row("write", &usual.writes, &many.writes));
+    findings.rows.extend(row("read", &usual.reads, &many.reads));
+    for runner in runners {
+        findings.writes.push((runner.name.clone(), runner.writes));
+        findings.reads.push((runner.name, runner.reads));
     }
-
-    /// Requests a second, and what each costs.
-    async fn closed(&mut self, runner: &Runner, plan: &Plan) -> Result<(f64, Cost)> {
-        let leader = runner.leader(self.cluster).await?;
-        cpu::calm(&self.pids).await?;
-        let (client, servers) = (Meter::start(&[std::process::id()])?, Meter::start(&runner.pids)?);
-        let started = Instant::now();
-        let tally = load(&runner.target, plan).closed(plan.duration).await;
-        let per_s = tally.done() as f64 / started.elapsed().as_secs_f64();
-        let cost = Cost::of(tally.done(), client.seconds()?[0], &servers.seconds()?, leader);
-        self.findings.note_errors(&runner.name, &tally);
-        Ok((per_s, cost))
-    }
-
-    async fn latency(&mut self, runner: &mut Runner, per_s: f64, round: u64) -> Result<()> {
-        let bare: Arc<dyn Target> = Arc::new(Bare::start(&self.dir.join("bare"))?);
-        let ((ours, stolen), (theirs, bare_stolen)) =
-            (self.open(&runner.target, per_s, round).await?, self.open(&bare, per_s, round).await?);
-        self.findings.note_errors(&runner.name, &ours);
-        self.findings.note_errors("the bare loop", &theirs);
-        let ms = |tally: &Tally, quantile| tally.write.value_at_quantile(quantile) as f64 / 1e3;
-        say(format_args!(
-            "{}: at {per_s:.0} writes/s p50 {:.2} and p99 {:.2} ms, bare {:.2} and {:.2} ms; \
-             the hypervisor withheld {stolen:.0} and {bare_stolen:.0} % of a core",
-            runner.name,
-            ms(&ours, 0.5),
-            ms(&ours, 0.99),
-            ms(&theirs, 0.5),
-            ms(&theirs, 0.99)
-        ));
-        runner.p99_ms.push(ms(&ours, 0.99));
-        runner.bare_p99_ms.push(ms(&theirs, 0.99));
-        Ok(())
-    }
-
-    /// With the percents of a core that were withheld meanwhile. A machine that is stopped for more than one has that as its p99.
-    async fn open(&self, target: &Arc<dyn Target>, per_s: f64, round: u64) -> Result<(Tally, f64)> {
-        cpu::calm(&self.pids).await?;
-        let plan = self.args.plan(Workload::Load, round);
-        let (before, started) = (cpu::stolen_seconds()?, Instant::now());
-        let tally = load(target, &plan).open(per_s, plan.duration).await;
-        Ok((tally, 100.0 * (cpu::stolen_seconds()? - before) / started.elapsed().as_secs_f64()))
-    }
+    Ok(())
 }
 
-fn rows(runners: &[Runner]) -> Vec<Row> {
-    let tables = || runners.iter().filter(|runner| runner.shards().is_some());
-    let etcd = runners.iter().find(|runner| matches!(runner.kind, Kind::Etcd));
-    let redis = runners.iter().find(|runner| matches!(runner.kind, Kind::Redis));
-    let beside = |what: &str, table: &Runner, peer: Option<&Runner>, of: fn(&Runner) -> &Vec<f64>, goal| {
-        let ours = median(of(table))?;
-        let Some(peer) = peer else {
-            return Some(Row::alone(format!("{what}, 1 KB: {}", table.name), format!("{ours:.0}")));
-        };
-        let (figure, theirs) = (ratio(of(table), of(peer))?, median(of(peer))?);
-        let what = format!("{what}, 1 KB, three stores / {}: {}", peer.name, table.name);
-        Some(Row::new(what, figure, format!("{figure:.2} = {ours:.0} / {theirs:.0}"), goal))
-    };
+fn find(runners: &[Runner], system: System, shards: Option<u32>) -> Option<&Runner> {
+    runners.iter().find(|runner| runner.system == system && runner.shards == shards)
+}
+
+/// Returns the tables of the measured program, and then those of the baseline.
+fn tables(runners: &[Runner]) -> impl Iterator<Item = &Runner> {
+    let of = move |system| runners.iter().filter(move |runner| runner.system == system);
+    of(System::Undb).chain(of(System::Baseline))
+}
+
+/// Targets do not apply to the baseline.
+fn goal_of(table: &Runner, goal: Goal) -> Option<Goal> {
+    (table.system == System::Undb).then_some(goal)
+}
+
+fn write_rows(runners: &[Runner]) -> Vec<Row> {
+    let etcd = find(runners, System::Etcd, None).map(|etcd| (&*etcd.name, &*etcd.writes.per_s));
     let mut rows = Vec::new();
-    for table in tables() {
-        let goals = [(1, 10.0), (64, 5.0), (1000, 3.0)];
-        let goal = goals.iter().find(|goal| Some(goal.0) == table.shards()).map(|goal| Goal::AtLeast(goal.1));
-        rows.extend(beside("writes/s", table, etcd, |r| &r.writes_per_s, goal));
+    for table in tables(runners) {
+        let goal = WRITE_GOALS.iter().find(|goal| Some(goal.0) == table.shards);
+        let goal = goal.and_then(|goal| goal_of(table, Goal::AtLeast(goal.1)));
+        let row =
+            Row::relative("writes/s, 1 KB, three stores", &table.name, &table.writes.per_s, etcd, Unit::Rate);
+        rows.extend(row.map(|row| row.with_goal(goal)));
     }
-    for table in tables().filter(|_| etcd.is_some()) {
-        rows.extend(beside("writes/s", table, redis, |r| &r.writes_per_s, Some(Goal::AtLeast(0.7))));
+    for table in runners.iter().filter(|runner| runner.system == System::Undb) {
+        let baseline = find(runners, System::Baseline, table.shards).map(|table| table.writes.servers_us());
+        let baseline = baseline.as_deref().map(|us| ("the baseline", us));
+        let (what, ours) = ("CPU per write over three stores", table.writes.servers_us());
+        let row = Row::relative(what, &table.name, &ours, baseline, Unit::Microseconds);
+        rows.extend(row.map(|row| row.with_goal(Some(CPU_GOAL))));
     }
-    for table in tables() {
-        rows.extend(beside("reads/s", table, redis, |r| &r.reads_per_s, Some(Goal::AtLeast(0.5))));
-    }
-    rows.extend(tables().filter_map(latency_row));
     rows
 }
 
-fn latency_row(table: &Runner) -> Option<Row> {
-    let figure = ratio(&table.p99_ms, &table.bare_p99_ms)?;
-    let shown =
-        format!("{figure:.2} = {:.2} / {:.2} ms", median(&table.p99_ms)?, median(&table.bare_p99_ms)?);
-    let what = format!("p99 of a write at 70 % of the highest load / bare append and sync: {}", table.name);
-    Some(Row::new(what, figure, shown, Some(Goal::AtMost(3.0))))
+fn latency_rows(runners: &[Runner], pacer: &Runner) -> Vec<Row> {
+    let etcd = (pacer.system == System::Etcd).then_some((&*pacer.name, &*pacer.p99_ms));
+    let what = format!("p99 of a write at half of the highest rate of {}", pacer.name);
+    let row = |table: &Runner| {
+        let goal = goal_of(table, LATENCY_GOAL).filter(|_| table.shards <= Some(LATENCY_GOAL_SHARDS_MAX));
+        Some(Row::relative(&what, &table.name, &table.p99_ms, etcd, Unit::Milliseconds)?.with_goal(goal))
+    };
+    tables(runners).filter_map(row).collect()
 }

@@ -1,8 +1,9 @@
-//! Three stores and a control plane, each a process of its own, with the settings that they have by default.
+//! Three stores and a control plane, each a process of its own.
 
-use super::say;
+use super::{VALUE_BYTES, say};
 use crate::Result;
-use crate::servers::peers::{self, Process};
+use crate::servers::peers::{self, Process, Redis};
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -16,6 +17,26 @@ const READY_INTERVAL: Duration = Duration::from_millis(50);
 /// Stores report every second, and cluster control plans as often.
 const BALANCE_INTERVAL: Duration = Duration::from_millis(2500);
 const BALANCE_PATIENCE: Duration = Duration::from_secs(60);
+
+pub const DEFAULT_SETTINGS: &str = "";
+
+/// Returns settings with which the cache of one store holds the values of `keys` records.
+pub fn settings_to_cache(keys: u64) -> String {
+    // Values get a quarter of the engine's memory. The other factor is for the cache's overhead and uneven partitions.
+    let bytes = keys.saturating_mul(4 * 2 * VALUE_BYTES as u64).clamp(256 << 20, 1 << 40);
+    format!("[engine]\nmemory_bytes = {bytes}\n")
+}
+
+/// For each shard id, the highest term of its replicas, and whether a replica leads in that term.
+pub type Leaders = HashMap<u64, (u64, bool)>;
+
+/// A replica in a store's `/replicas`.
+#[derive(serde::Deserialize)]
+struct Replica {
+    shard: u64,
+    term: u64,
+    is_leader: bool,
+}
 
 /// One process, which can be started again.
 pub struct Role {
@@ -69,12 +90,18 @@ impl Role {
 }
 
 async fn is_ready(admin: &str) -> std::io::Result<bool> {
+    Ok(get(admin, "/readyz").await?.is_some())
+}
+
+/// Returns the body of an HTTP response if its status is 200.
+async fn get(admin: &str, path: &str) -> std::io::Result<Option<String>> {
     let mut stream = tokio::net::TcpStream::connect(admin).await?;
-    let request = format!("GET /readyz HTTP/1.1\r\nHost: {admin}\r\nConnection: close\r\n\r\n");
+    let request = format!("GET {path} HTTP/1.1\r\nHost: {admin}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await?;
-    Ok(answer.starts_with("HTTP/1.1 200"))
+    let parts = answer.split_once("\r\n\r\n").filter(|(head, _)| head.starts_with("HTTP/1.1 200"));
+    Ok(parts.map(|(_, body)| body.into()))
 }
 
 fn address() -> Result<String> {
@@ -86,11 +113,12 @@ pub struct Cluster {
     pub client: Client,
     pub stores: Vec<Role>,
     control_plane: Vec<Role>,
+    access: String,
 }
 
 impl Cluster {
-    /// Below `dir`; returns when all are ready.
-    pub async fn start(program: &str, dir: &Path) -> Result<Self> {
+    /// Below `dir`; returns when all are ready. `store_settings` is TOML that is appended to each store's configuration.
+    pub async fn start(program: &str, dir: &Path, store_settings: &str) -> Result<Self> {
         let (meta, control, router, access) = (address()?, address()?, address()?, address()?);
         let start =
             |role, listen: &str, config: &str| Role::start(program, role, dir.join(role), listen, config);
@@ -108,7 +136,9 @@ impl Cluster {
         ];
         let mut stores = Vec::new();
         for number in 1..=STORES {
-            let config = format!("dir = \"data\"\ncontrol = [{control:?}]\nzone = \"zone-{number}\"\n");
+            let config = format!(
+                "dir = \"data\"\ncontrol = [{control:?}]\nzone = \"zone-{number}\"\n{store_settings}"
+            );
             stores.push(Role::start(
                 program,
                 "store",
@@ -120,10 +150,10 @@ impl Cluster {
         for role in control_plane.iter_mut().chain(&mut stores) {
             role.wait_ready().await?;
         }
-        let mut options = Options::new([access]);
+        let mut options = Options::new([&access]);
         (options.timeouts.connect, options.timeouts.read, options.timeouts.write) =
             (PATIENCE, PATIENCE, PATIENCE);
-        let cluster = Self { client: Client::connect(options).await?, stores, control_plane };
+        let cluster = Self { client: Client::connect(options).await?, stores, control_plane, access };
         say(format_args!(
             "pids: stores {:?}, meta, control, router, access {:?}, load {}; files in {}",
             cluster.store_pids(),
@@ -142,12 +172,50 @@ impl Cluster {
         self.control_plane.iter().map(Role::pid).collect()
     }
 
+    pub fn pids(&self) -> Vec<u32> {
+        self.stores.iter().chain(&self.control_plane).map(Role::pid).collect()
+    }
+
+    pub async fn client_with_default_timeouts(&self) -> Result<Client> {
+        Ok(Client::connect(Options::new([&self.access])).await?)
+    }
+
+    /// Starts a proxy in `dir` that serves `table` as Redis database 0.
+    pub async fn start_proxy(&self, table: &Table, dir: &Path) -> Result<Redis> {
+        let (resp, http) = (undb_runtime::listen::unused_address()?, address()?);
+        let (access, table) = (&self.access, table.name());
+        let config =
+            format!("resp = \"{resp}\"\nhttp = {http:?}\nendpoints = [{access:?}]\ntables = [{table:?}]\n");
+        std::fs::create_dir_all(dir)?;
+        std::fs::write(dir.join("config.toml"), config)?;
+        let args = ["run", "proxy", "--config", "config.toml"].map(String::from);
+        Ok(Redis::connect(peers::start(&self.stores[0].program, &args, dir)?, resp.port()).await?)
+    }
+
     /// A new table, each shard with a leader.
     pub async fn table(&self, shards: u32) -> Result<Table> {
-        let name = format!("shards-{shards}");
-        undb_load::make_table(&self.client.admin(), &name, shards).await?;
+        self.named_table(&format!("shards-{shards}"), shards).await
+    }
+
+    pub async fn named_table(&self, name: &str, shards: u32) -> Result<Table> {
+        undb_load::make_table(&self.client.admin(), name, shards).await?;
         say(format_args!("table {name} is ready"));
         Ok(self.client.table(name).await?)
+    }
+
+    /// Asks the stores themselves, because cluster control learns of elections late when the stores are overloaded.
+    pub async fn leaders(&self) -> Result<Leaders> {
+        let mut leaders = Leaders::new();
+        for store in &self.stores {
+            let page = tokio::time::timeout(PATIENCE, get(&store.admin, "/replicas")).await??;
+            let page =
+                page.ok_or_else(|| format!("the store at {} does not serve /replicas", store.admin))?;
+            for replica in serde_json::from_str::<Vec<Replica>>(&page)? {
+                let known = leaders.entry(replica.shard).or_default();
+                *known = (*known).max((replica.term, replica.is_leader));
+            }
+        }
+        Ok(leaders)
     }
 
     /// What cluster control knows of the stores, in their order here.

@@ -1,6 +1,6 @@
 //! A store with many replicas: what it uses when idle, how soon it is back, and how soon others lead in its place.
 
-use super::cluster::{Cluster, PATIENCE, STORES, store_id};
+use super::cluster::{Cluster, DEFAULT_SETTINGS, PATIENCE, STORES, store_id};
 use super::cpu::Meter;
 use super::table::{Findings, Goal, Row, median, shards_shown};
 use super::{Args, Part, say};
@@ -10,12 +10,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use undb_load::{Load, Plan, Progress, UndbTarget, Workload, key_of_each_shard};
-use undb_proto::v1::{StoreAction, StoreStats};
+use undb_proto::v1::{StoreAction, StoreStats, StoreStatus};
 use undb_sdk::Table;
 
 /// What the targets are set for.
 const SHARDS: usize = 1000;
 const DATA_BYTES: u64 = 16_000_000_000;
+const MEMORY_GOAL_KIB: Goal = Goal::AtMost(150.0);
+/// These two targets are the figures of release 4008654c, which must not get worse.
+const IDLE_GOAL_PERCENT: Goal = Goal::AtMost(0.7);
+const FAILOVER_GOAL_SECONDS: Goal = Goal::AtMost(3.4);
 /// With values of 1 KB filling would take longer than all the rest.
 const FILL_VALUE_BYTES: usize = 16 << 10;
 /// Longer than the time between two reports of a store, and than a group stays awake.
@@ -34,8 +38,11 @@ struct Many<'a> {
 
 /// Starts a cluster below `dir`, and adds its rows.
 pub async fn run(args: &Args, program: &str, dir: &Path, findings: &mut Findings) -> Result<()> {
-    let cluster = Cluster::start(program, dir).await?;
-    let table = cluster.table(args.shards.last().copied().unwrap_or(1)).await?;
+    let cluster = Cluster::start(program, dir, DEFAULT_SETTINGS).await?;
+    let table = match args.wants(&[Part::Memory]) {
+        true => create_table_and_measure_memory(&cluster, args.largest_size(), findings).await?,
+        false => cluster.table(args.largest_size()).await?,
+    };
     let mut many = Many { args, cluster, keys: key_of_each_shard(&table, "probe-"), table, findings };
     if args.wants(&[Part::Idle]) {
         many.fill().await;
@@ -48,6 +55,33 @@ pub async fn run(args: &Args, program: &str, dir: &Path, findings: &mut Findings
         many.failover().await?;
     }
     Ok(())
+}
+
+async fn create_table_and_measure_memory(
+    cluster: &Cluster,
+    shards: u32,
+    findings: &mut Findings,
+) -> Result<Table> {
+    let settled_resident_bytes = async || {
+        cluster.wait_balanced().await?;
+        tokio::time::sleep(STILL).await;
+        let resident = |store: &StoreStatus| store.stats.map_or(0, |stats| stats.memory_bytes);
+        Result::<Vec<u64>>::Ok(cluster.status().await?.iter().map(resident).collect())
+    };
+    // What a store allocates only for its first replica is not a cost of each replica.
+    cluster.named_table("first", 1).await?;
+    let before = settled_resident_bytes().await?;
+    let table = cluster.table(shards).await?;
+    let after = settled_resident_bytes().await?;
+    let per_replica =
+        |(before, after): (&u64, &u64)| after.saturating_sub(*before) as f64 / 1024.0 / f64::from(shards);
+    let each_kib: Vec<f64> = before.iter().zip(&after).map(per_replica).collect();
+    say(format_args!("memory: the stores grew by {each_kib:.0?} KiB per replica"));
+    let kib = each_kib.into_iter().fold(0.0, f64::max);
+    let what = format!("resident memory per replica in a store with {shards} empty replicas");
+    let row = Row::new(what, kib, format!("{kib:.0} KiB"), Some(MEMORY_GOAL_KIB));
+    findings.rows.push(Row { is_smaller: (shards as usize) < SHARDS, ..row });
+    Ok(table)
 }
 
 impl Many<'_> {
@@ -83,7 +117,7 @@ impl Many<'_> {
         let (percent, bytes) = (median(&percents).unwrap_or_default(), self.live_bytes().await?);
         let what =
             format!("CPU of a store with {} idle replicas that hold {}", self.keys.len(), gigabytes(bytes));
-        let row = Row::new(what, percent, format!("{percent:.1} % of a core"), Some(Goal::AtMost(2.0)));
+        let row = Row::new(what, percent, format!("{percent:.2} % of a core"), Some(IDLE_GOAL_PERCENT));
         self.findings.rows.push(Row { is_smaller: self.keys.len() < SHARDS || bytes < DATA_BYTES, ..row });
         Ok(())
     }
@@ -160,7 +194,7 @@ impl Many<'_> {
         let what = format!(
             "failover of {led_min} sleeping shards after kill -9 of their leader, until all take writes"
         );
-        self.add_seconds(what, &seconds, Goal::AtMost(5.0), led_min);
+        self.add_seconds(what, &seconds, FAILOVER_GOAL_SECONDS, led_min);
         Ok(())
     }
 
@@ -197,7 +231,7 @@ impl Many<'_> {
     fn add_seconds(&mut self, what: String, seconds: &[f64], goal: Goal, shards: usize) {
         let (figure, longest) =
             (median(seconds).unwrap_or_default(), seconds.iter().copied().fold(0.0, f64::max));
-        let row = Row::new(what, figure, format!("{figure:.1} s, longest {longest:.1}"), Some(goal));
+        let row = Row::new(what, figure, format!("{figure:.2} s, longest {longest:.2}"), Some(goal));
         self.findings.rows.push(Row { is_smaller: shards < SHARDS, ..row });
     }
 }

@@ -1,21 +1,31 @@
 //! `shards`: what a shard costs, in one table of figures beside their targets.
 //!
 //! ```text
-//! busy.rs   one cluster with a table of each size, etcd, redis-server, bare.rs: writes, reads, latency, in turns
-//! many.rs   another cluster with the largest table alone: idle, restart, failover
-//!    both on cluster.rs (the processes) and cpu.rs (what they use); table.rs shows what they found
+//! busy.rs       writes, latency, reads, keys: tables and peers take turns (runner.rs); one peer is floor/
+//! proxy.rs      pipelined GETs by redis-benchmark
+//! throttled.rs  the largest table on half a core; attempts.rs counts refusals and timeouts
+//! many.rs       the largest table alone: memory, idle, restart, failover
 //! ```
+//!
+//! Each group of parts starts its own processes (`cluster.rs`) and ends them before the next group begins. `cpu.rs` measures
+//! what they use, and `table.rs` prints the results.
 
-mod bare;
+mod attempts;
 mod busy;
 mod cluster;
 mod cpu;
+pub mod floor;
 mod many;
+mod proxy;
+mod runner;
 mod table;
+mod throttled;
 
 use crate::servers::program::Program;
 use crate::{Result, size};
-use std::path::Path;
+use attempts::FailedAttempts;
+use runner::System;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use table::Findings;
 use undb_load::{Draw, Plan, Workload};
@@ -25,20 +35,26 @@ const VALUE_BYTES: usize = 1024;
 const EXAMPLES: &str = "\
 Examples:
   cargo run --release -p undb-bench -- shards
+  cargo run --release -p undb-bench -- shards --baseline /path/to/older/undb
   cargo run --release -p undb-bench -- shards --only writes --shards 64 --no-peers --rounds 1 --seconds 20
-  cargo run --release -p undb-bench -- shards --only idle,restart,failover --idle-data 1GiB
+  cargo run --release -p undb-bench -- shards --only memory,idle,restart,failover --idle-data 1GiB
 
 Parts:
-  writes    1 KB to uniform keys that exist, as fast as answers come; with the CPU time of each write
-  reads     the same keys
-  latency   p99 of writes that are due at fixed times, at 70 % of what `writes` reached in that round, and of a
-            loop that only appends the same to a file and syncs; for the smallest and the largest table
-  idle      CPU of the busiest store when the largest table is filled with values of 16 KiB, and nothing is
-            written to files any more
-  restart   a store is killed at the end of a write load and started at once; until it says that all its replicas
-            have caught up, and every shard has answered a write
-  failover  all leaders are moved to one store and left to become quiescent; from its kill until every shard has
-            answered a write
+  writes     1 KB to uniform keys that exist, as fast as answers come; with the CPU time of each write
+  latency    p99 of writes that are due at fixed times, at half of the rate that etcd reached in that round, for
+             etcd and the two smallest tables; with --no-peers, at half of the rate of the smallest table
+  reads      the same keys, from stores whose cache holds all tables; with the CPU time of each read
+  proxy      pipelined GETs by redis-benchmark through the Redis proxy, on a table of the middle size
+  keys       CPU time of writes and of reads from memory with ten times --keys, on a table of the middle size
+  throttled  writes to the largest table while a cgroup limits all stores together to half a core, for three times
+             --seconds; first with --in-flight requests, then with 32 times as many. It needs root
+  memory     growth of a store's resident memory per empty replica of the largest table
+  idle       CPU of the busiest store when the largest table is filled with values of 16 KiB, and nothing is
+             written to files any more
+  restart    a store is killed at the end of a write load and started at once; until it says that all its replicas
+             have caught up, and every shard has answered a write
+  failover   all leaders are moved to one store and left to become quiescent; from its kill until every shard has
+             answered a write
 
 Each figure is the median of the rounds; a ratio is taken within each round. Files are created below the
 current directory, which needs three times --idle-data of free space, and are deleted at the end.";
@@ -46,8 +62,8 @@ current directory, which needs three times --idle-data of free space, and are de
 /// Measure the cost of shards: compare tables of few and many shards with etcd and redis-server
 ///
 /// UNDB runs as three stores and a control plane, etcd as three members, and Redis alone with `appendfsync
-/// always`. Each is a separate process on this machine's disk and processors, and gets the same load from
-/// this process.
+/// always`. The floor is three bare processes that only replicate, sync and look up records. Each is a separate
+/// process on this machine's disk and processors, and gets the same load from this process.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -56,7 +72,7 @@ pub struct Args {
         long,
         value_delimiter = ',',
         value_enum,
-        default_value = "writes,reads,latency,idle,restart,failover"
+        default_value = "writes,latency,reads,proxy,keys,throttled,memory,idle,restart,failover"
     )]
     only: Vec<Part>,
     /// Number of shards of each table
@@ -77,9 +93,18 @@ pub struct Args {
     /// Amount of data on each store for the idle measurement and those after it
     #[arg(long, default_value = "16GiB", value_parser = size::parse, value_name = "SIZE")]
     idle_data: u64,
-    /// Skip etcd and redis-server
+    /// Number of GETs that redis-benchmark sends together on each connection
+    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..=4096))]
+    pipeline: u64,
+    /// Skip etcd, redis-server and the floor
     #[arg(long)]
     no_peers: bool,
+    /// Measure the floor even with --no-peers
+    #[arg(long)]
+    floor: bool,
+    /// Another undb binary to compare with, which runs as its own cluster in writes, latency, reads and proxy
+    #[arg(long, value_name = "PATH")]
+    baseline: Option<PathBuf>,
     #[command(flatten)]
     undb: Program,
 }
@@ -87,16 +112,57 @@ pub struct Args {
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Part {
     Writes,
-    Reads,
     Latency,
+    Reads,
+    Proxy,
+    Keys,
+    Throttled,
+    Memory,
     Idle,
     Restart,
     Failover,
 }
 
+/// The absolute paths of the `undb` programs that are measured.
+struct Programs {
+    undb: String,
+    baseline: Option<String>,
+}
+
+impl Programs {
+    fn find(args: &Args) -> Result<Self> {
+        let find = |path: &PathBuf| match std::fs::canonicalize(path) {
+            Ok(found) => Ok(found.to_string_lossy().into_owned()),
+            Err(error) => Err(format!("--baseline {path:?}: {error}; give the path of an undb binary")),
+        };
+        Ok(Self { baseline: args.baseline.as_ref().map(find).transpose()?, undb: args.undb.find()? })
+    }
+
+    /// Returns each program with a directory below `dir` for its cluster.
+    fn each(&self, dir: &Path) -> Vec<(System, &str, PathBuf)> {
+        let mut all = vec![(System::Undb, &*self.undb, dir.join("undb"))];
+        all.extend(self.baseline.as_deref().map(|program| (System::Baseline, program, dir.join("baseline"))));
+        all
+    }
+}
+
 impl Args {
     fn wants(&self, parts: &[Part]) -> bool {
         parts.iter().any(|part| self.only.contains(part))
+    }
+
+    fn largest_size(&self) -> u32 {
+        self.shards.last().copied().unwrap_or(1)
+    }
+
+    fn middle_size(&self) -> u32 {
+        self.shards.get(self.shards.len() / 2).copied().unwrap_or(1)
+    }
+
+    /// Returns the numbers of the rounds, and announces each round as it begins.
+    fn each_round(&self) -> impl Iterator<Item = u64> + use<> {
+        let rounds = self.rounds;
+        (1..=rounds).inspect(move |round| say(format_args!("round {round} of {rounds}")))
     }
 
     fn duration(&self) -> Duration {
@@ -124,9 +190,9 @@ impl Args {
 pub async fn run(mut args: Args, dir: &Path) -> Result<()> {
     args.shards.sort_unstable();
     args.shards.dedup();
-    let program = args.undb.find()?;
+    let programs = Programs::find(&args)?;
     let mut findings = Findings::default();
-    let measured = measure(&args, &program, dir, &mut findings).await;
+    let measured = measure(&args, &programs, dir, &mut findings).await;
     let cores = std::thread::available_parallelism()?;
     println!(
         "{cores} cores for all; {} requests in flight, {} keys; medians of {} rounds of {} s\n\n{findings}",
@@ -135,16 +201,42 @@ pub async fn run(mut args: Args, dir: &Path) -> Result<()> {
     measured
 }
 
-async fn measure(args: &Args, program: &str, dir: &Path, findings: &mut Findings) -> Result<()> {
-    if args.wants(&[Part::Writes, Part::Reads, Part::Latency]) {
-        let home = dir.join("busy");
-        busy::run(args, program, &home, findings).await?;
+/// A group of parts that fails does not keep the later groups from running.
+async fn measure(args: &Args, programs: &Programs, dir: &Path, findings: &mut Findings) -> Result<()> {
+    use Part::{Failover, Idle, Keys, Latency, Memory, Proxy, Reads, Restart, Throttled, Writes};
+    let attempts = FailedAttempts::default();
+    if args.wants(&[Throttled]) {
+        attempts.install()?;
+    }
+    let groups: [(&str, &[Part]); 6] = [
+        ("writes", &[Writes, Latency]),
+        ("reads", &[Reads]),
+        ("proxy", &[Proxy]),
+        ("keys", &[Keys]),
+        ("throttled", &[Throttled]),
+        ("replicas", &[Memory, Idle, Restart, Failover]),
+    ];
+    let mut failures = Vec::new();
+    for (name, parts) in groups.into_iter().filter(|(_, parts)| args.wants(parts)) {
+        say(format_args!("measuring {name}"));
+        let home = dir.join(name);
+        std::fs::create_dir(&home)?;
+        let measured = match parts[0] {
+            Writes | Latency => busy::writes(args, programs, &home, findings).await,
+            Reads => busy::reads(args, programs, &home, findings).await,
+            Proxy => proxy::run(args, programs, &home, findings).await,
+            Keys => busy::keys(args, programs, &home, findings).await,
+            Throttled => throttled::run(args, &programs.undb, &attempts, &home, findings).await,
+            Memory | Idle | Restart | Failover => many::run(args, &programs.undb, &home, findings).await,
+        };
+        if let Err(error) = measured {
+            let failure = format!("measuring {name} failed: {error}");
+            say(&failure);
+            failures.push(failure);
+        }
         std::fs::remove_dir_all(home)?;
     }
-    if args.wants(&[Part::Idle, Part::Restart, Part::Failover]) {
-        many::run(args, program, &dir.join("many"), findings).await?;
-    }
-    Ok(())
+    if failures.is_empty() { Ok(()) } else { Err(failures.join("\n").into()) }
 }
 
 /// A line of progress.

@@ -7,8 +7,9 @@ use undb_load::Tally;
 #[derive(Default)]
 pub struct Findings {
     pub rows: Vec<Row>,
-    /// Of a write, by who took it.
-    pub costs: Vec<(String, Cost)>,
+    /// The turns of each table and peer, by its name.
+    pub writes: Vec<(String, Series)>,
+    pub reads: Vec<(String, Series)>,
     /// What makes a figure doubtful.
     pub notes: Vec<String>,
 }
@@ -28,10 +29,19 @@ pub enum Goal {
     AtMost(f64),
 }
 
+/// The unit of the two sides of a ratio.
+#[derive(Clone, Copy)]
+pub enum Unit {
+    Rate,
+    Microseconds,
+    Milliseconds,
+}
+
 /// One figure.
 pub struct Row {
     pub what: String,
-    pub figure: f64,
+    /// None if there is nothing to compare with a target.
+    pub figure: Option<f64>,
     /// With its unit, and what it is made of.
     pub shown: String,
     pub goal: Option<Goal>,
@@ -41,24 +51,51 @@ pub struct Row {
 
 impl Row {
     pub fn new(what: String, figure: f64, shown: String, goal: Option<Goal>) -> Self {
-        Self { what, figure, shown, goal, is_smaller: false }
+        Self { what, figure: Some(figure), shown, goal, is_smaller: false }
     }
 
     /// With nothing to compare it to.
     pub fn alone(what: String, shown: String) -> Self {
-        Self::new(what, 0.0, shown, None)
+        Self { what, figure: None, shown, goal: None, is_smaller: false }
+    }
+
+    /// Returns the ratio of `ours` to the figures of a named `other` system, or only `ours` if that system did not run.
+    /// Returns nothing if `ours` is empty.
+    pub fn relative(
+        what: &str,
+        name: &str,
+        ours: &[f64],
+        other: Option<(&str, &[f64])>,
+        unit: Unit,
+    ) -> Option<Self> {
+        let (digits, unit) = match unit {
+            Unit::Rate => (0, ""),
+            Unit::Microseconds => (1, " us"),
+            Unit::Milliseconds => (2, " ms"),
+        };
+        let our_median = median(ours)?;
+        let Some((other, theirs)) = other else {
+            return Some(Self::alone(format!("{what}: {name}"), format!("{our_median:.digits$}{unit}")));
+        };
+        let (figure, their_median) = (ratio(ours, theirs)?, median(theirs)?);
+        let shown = format!("{figure:.2} = {our_median:.digits$} / {their_median:.digits$}{unit}");
+        Some(Self::new(format!("{what} / {other}: {name}"), figure, shown, None))
+    }
+
+    pub fn with_goal(self, goal: Option<Goal>) -> Self {
+        Self { goal, ..self }
     }
 
     fn cells(&self) -> Vec<String> {
-        let (goal, is_reached) = match self.goal {
+        let (goal, is_reached) = match self.goal.zip(self.figure) {
             None => ("-".into(), None),
-            Some(Goal::AtLeast(least)) => (format!(">= {least}"), Some(self.figure >= least)),
-            Some(Goal::AtMost(most)) => (format!("<= {most}"), Some(self.figure <= most)),
+            Some((Goal::AtLeast(least), figure)) => (format!(">= {least}"), Some(figure >= least)),
+            Some((Goal::AtMost(most), figure)) => (format!("<= {most}"), Some(figure <= most)),
         };
         let reached = match is_reached {
             None => "-",
             // Nothing was answered on one side of a ratio.
-            Some(_) if !self.figure.is_finite() => "unknown",
+            Some(_) if !self.figure.is_some_and(f64::is_finite) => "unknown",
             Some(true) if self.is_smaller => "at this size",
             Some(true) => "yes",
             Some(false) => "no",
@@ -105,6 +142,31 @@ impl Cost {
     }
 }
 
+/// The rate and the cost of one kind of request, for each round.
+#[derive(Default)]
+pub struct Series {
+    pub per_s: Vec<f64>,
+    costs: Vec<Cost>,
+}
+
+impl Series {
+    pub fn push(&mut self, per_s: f64, cost: Cost) {
+        self.per_s.push(per_s);
+        self.costs.push(cost);
+    }
+
+    /// Returns the CPU microseconds of all servers per request.
+    pub fn servers_us(&self) -> Vec<f64> {
+        self.costs.iter().map(|cost| cost.servers_us).collect()
+    }
+
+    fn cells(&self, name: &str) -> Option<Vec<String>> {
+        let mut cells = vec![name.into(), format!("{:.0}", median(&self.per_s)?)];
+        cells.extend(Cost::median(&self.costs)?.cells());
+        Some(cells)
+    }
+}
+
 impl fmt::Display for Cost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [client, leader, follower, servers] = self.cells();
@@ -118,12 +180,15 @@ impl fmt::Display for Cost {
 impl fmt::Display for Findings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         markdown(f, &["", "measured", "target", "reached"], self.rows.iter().map(Row::cells))?;
-        if !self.costs.is_empty() {
-            writeln!(f)?;
-            let cells =
-                |(name, cost): &(String, Cost)| [name.clone()].into_iter().chain(cost.cells()).collect();
-            let names = ["CPU us a write", "client", "leader", "each follower", "all servers"];
-            markdown(f, &names, self.costs.iter().map(cells))?;
+        for (operation, all) in [("write", &self.writes), ("read", &self.reads)] {
+            if !all.is_empty() {
+                writeln!(f)?;
+                let (title, rate) = (format!("CPU us per {operation}"), format!("{operation}s/s"));
+                let names = [&title, &rate, "client", "leader", "each follower", "all servers"];
+                markdown(f, &names, all.iter().filter_map(|(name, series)| series.cells(name)))?;
+            }
+        }
+        if !self.writes.is_empty() || !self.reads.is_empty() {
             writeln!(
                 f,
                 "\nWhere every store leads some shards and follows others, only their sum is known."
@@ -185,6 +250,19 @@ mod tests {
         assert_eq!(reached(row(2.1, Goal::AtMost(2.0))), "no");
         assert_eq!(reached(row(f64::INFINITY, Goal::AtLeast(10.0))), "unknown");
         assert_eq!(reached(Row { is_smaller: true, ..row(1.0, Goal::AtMost(2.0)) }), "at this size");
+    }
+
+    #[test]
+    fn a_relative_target_applies_only_if_the_other_system_ran() {
+        let cells = |other| {
+            let row = Row::relative("CPU", "1 shard", &[20.0], other, Unit::Microseconds).expect("a row");
+            row.with_goal(Some(Goal::AtMost(0.45))).cells()
+        };
+        assert_eq!(
+            cells(Some(("old", &[50.0]))),
+            ["CPU / old: 1 shard", "0.40 = 20.0 / 50.0 us", "<= 0.45", "yes"]
+        );
+        assert_eq!(cells(None), ["CPU: 1 shard", "20.0 us", "-", "-"]);
     }
 
     #[test]
