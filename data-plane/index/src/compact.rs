@@ -9,7 +9,7 @@
 //! runs by their ids, and no other merges them.
 //!
 //! A full compaction is a job of all runs that there are when it is asked for. It is the oldest, and its steps are taken only by
-//! whoever has asked, at their pace.
+//! whoever has asked, at their pace. It ends by compressing the tables that it has left out (`compress_tables.rs`).
 //!
 //! A table that cannot be read costs no other: its run is left as it is, what is newer and what is older is merged apart, and
 //! nothing goes into a last level that has such a table. Later it is tried again, since what cannot be read in it may have been
@@ -26,6 +26,7 @@ use crate::plan::{Plan, Size, plan};
 use crate::rewrite::{Level, Limit, rewrite};
 use crate::shape::{Listed, Run, Shape};
 use crate::state::Core;
+use crate::table::Compress;
 
 /// What is being merged. Forgotten when the index is closed: the runs are then found as they are.
 #[derive(Default)]
@@ -36,6 +37,8 @@ pub(crate) struct Jobs {
     steps: u64,
     /// The full compaction: older than all of `open`.
     full: Option<Job>,
+    /// The full compaction still has to compress the tables below this id; 0 if there is no full compaction.
+    compress_below: u64,
 }
 
 /// How far a full compaction is.
@@ -99,7 +102,7 @@ impl Region {
         let mut bytes = 0;
         let is_inside = |listed: &&Listed| {
             let inside = bytes < table_bytes;
-            bytes += listed.table.len;
+            bytes += listed.table.plain_len();
             inside
         };
         let tables: Vec<Listed> = last.tables[first..].iter().take_while(is_inside).cloned().collect();
@@ -110,10 +113,10 @@ impl Region {
 
 impl Core {
     /// One step. False: there is nothing to do.
-    pub(crate) fn compact(&self) -> Result<bool> {
+    pub(crate) fn compact(&self, compress: Compress) -> Result<bool> {
         let mut jobs = self.compacting.lock();
         self.check()?;
-        let worked = match self.work(&mut jobs) {
+        let worked = match self.work(&mut jobs, compress) {
             // There may be other work.
             Err(IndexError::Corrupt { path, offset, what }) if self.set_aside(&path) => {
                 tracing::error!(path = %path.display(), offset, what, "index table is corrupted; \
@@ -134,14 +137,36 @@ impl Core {
         let progress = job.progress(&shape);
         jobs.open.clear();
         jobs.full = (progress != FullCompaction::Done).then_some(job);
+        self.with_compression(&mut jobs, progress, self.next_table.load(Ordering::Relaxed))
+    }
+
+    /// The progress of the full compaction, given that of its merge.
+    fn with_compression(&self, jobs: &mut Jobs, merge: FullCompaction, below: u64) -> FullCompaction {
+        let progress = match merge {
+            FullCompaction::Done => match self.uncompressed(below).iter().map(|table| table.len).sum() {
+                0 => FullCompaction::Done,
+                left_bytes => FullCompaction::Merging { left_bytes },
+            },
+            other => other,
+        };
+        jobs.compress_below = if matches!(progress, FullCompaction::Merging { .. }) { below } else { 0 };
         progress
     }
 
     /// One step of the full compaction. An error gives it up: while it stands, nothing else goes into the last level.
     pub(crate) fn step_full(&self) -> Result<FullCompaction> {
-        const DAMAGED: FullCompaction = FullCompaction::Stopped("an index file is corrupted");
         let mut jobs = self.compacting.lock();
-        let Some(job) = jobs.full.take() else { return Ok(FullCompaction::Done) };
+        let below = std::mem::take(&mut jobs.compress_below);
+        let merge = match jobs.full.take() {
+            Some(job) => self.merge_full(&mut jobs, job)?,
+            None if below == 0 => return Ok(FullCompaction::Done),
+            None => self.compress_next(below).map(|_| FullCompaction::Done)?,
+        };
+        Ok(self.with_compression(&mut jobs, merge, below))
+    }
+
+    fn merge_full(&self, jobs: &mut Jobs, job: Job) -> Result<FullCompaction> {
+        const DAMAGED: FullCompaction = FullCompaction::Stopped("an index file is corrupted");
         self.check()?;
         let shape = Arc::clone(&self.current.load().shape);
         // Range deletes may have taken all its runs.
@@ -151,7 +176,7 @@ impl Core {
         if job.meets_damage(&shape, self.next_run.load(Ordering::Relaxed)) {
             return Ok(DAMAGED);
         }
-        match self.step(&shape, &job) {
+        match self.step(&shape, &job, Compress::Everything) {
             Err(IndexError::Corrupt { path, offset, what }) if self.set_aside(&path) => {
                 tracing::error!(path = %path.display(), offset, what, "index table is corrupted; \
                                                                        excluding it from compaction");
@@ -169,12 +194,13 @@ impl Core {
 
     /// True when a step is being taken, or the next one would merge.
     pub(crate) fn is_merging(&self, shape: &Shape) -> bool {
-        let is_due = || plan(&sizes(shape, &shape.runs), shape.last.bytes(), self.options.fan_in).is_some();
+        let is_due =
+            || plan(&sizes(shape, &shape.runs), shape.last.plain_bytes(), self.options.fan_in).is_some();
         self.compacting.try_lock().is_none_or(|jobs| !jobs.open.is_empty() || jobs.full.is_some()) || is_due()
     }
 
-    fn work(&self, jobs: &mut Jobs) -> Result<bool> {
-        Ok(self.drop_covered()? || self.go_on(jobs)? || self.clean()?)
+    fn work(&self, jobs: &mut Jobs, compress: Compress) -> Result<bool> {
+        Ok(self.drop_covered()? || self.go_on(jobs, compress)? || self.clean(compress)?)
     }
 
     /// Drops tables whose keys were all deleted with their ranges, without reading them.
@@ -185,7 +211,7 @@ impl Core {
         if shape.without_covered(oldest_view).is_none() {
             return Ok(false);
         }
-        let nothing = self.output(RangeDeletes::default()).finish(None)?;
+        let nothing = self.output(RangeDeletes::default(), Compress::Nothing).finish(None)?;
         // Once more, since a flush may have added a run.
         let change =
             |current: &Shape| current.without_covered(oldest_view).unwrap_or_else(|| current.clone());
@@ -193,12 +219,12 @@ impl Core {
         Ok(true)
     }
 
-    fn output(&self, deletes: RangeDeletes) -> Output<'_> {
-        Output::new(&self.home, &self.next_table, self.options, deletes)
+    fn output(&self, deletes: RangeDeletes, compress: Compress) -> Output<'_> {
+        Output::new(&self.home, &self.next_table, self.options, deletes, self.if_enabled(compress))
     }
 
     /// A step of the youngest job, which may be a new one, or of the oldest.
-    fn go_on(&self, jobs: &mut Jobs) -> Result<bool> {
+    fn go_on(&self, jobs: &mut Jobs, compress: Compress) -> Result<bool> {
         let shape = Arc::clone(&self.current.load().shape);
         // IMPORTANT: before the next job is chosen among the runs above the youngest. A range delete may have emptied that, and
         // then nothing would keep the runs of the older ones apart.
@@ -211,7 +237,7 @@ impl Core {
         jobs.steps += 1;
         let nth = if jobs.steps.is_multiple_of(4) { 0 } else { youngest };
         // Kept when the step fails: it is tried again.
-        if self.step(&shape, &jobs.open[nth])? {
+        if self.step(&shape, &jobs.open[nth], compress)? {
             jobs.open.remove(nth);
         }
         Ok(true)
@@ -219,7 +245,7 @@ impl Core {
 
     /// What to merge of the runs that are newer than those of the `youngest` job.
     fn next_job(&self, shape: &Shape, youngest: Option<&Job>) -> Option<Job> {
-        let last_bytes = shape.last.bytes();
+        let last_bytes = shape.last.plain_bytes();
         let is_newer = |run: &&Run| youngest.is_none_or(|job| !job.has(run) && job.target != Some(run.id));
         let newer: Vec<&Run> = shape.runs.iter().take_while(is_newer).collect();
         let next_run = self.next_run.load(Ordering::Relaxed);
@@ -241,7 +267,7 @@ impl Core {
     }
 
     /// Moves the next keys of a job. True: it is done.
-    fn step(&self, shape: &Shape, job: &Job) -> Result<bool> {
+    fn step(&self, shape: &Shape, job: &Job, compress: Compress) -> Result<bool> {
         let inputs: Vec<&Run> = shape.runs.iter().filter(|run| job.has(run)).collect();
         let pieces =
             |high: Option<&[u8]>| inputs.iter().flat_map(|run| run.deletes(&[], high)).collect::<Vec<_>>();
@@ -268,8 +294,8 @@ impl Core {
         if let Some(region) = &region {
             merge.join(source(&Run::new(0, region.tables.clone())))?;
         }
-        let mut output =
-            self.output(if level == Level::Last { RangeDeletes::default() } else { deletes.clone() });
+        let kept_deletes = if level == Level::Last { RangeDeletes::default() } else { deletes.clone() };
+        let mut output = self.output(kept_deletes, compress);
         let limit = Limit { high, bytes: 2 * self.options.table_bytes };
         let end = rewrite(&mut merge, &deletes, &views, level, limit, &mut output)?;
         drop(merge);
@@ -280,7 +306,7 @@ impl Core {
     }
 
     /// Rewrites a table of the last level that holds much that only views saw which are closed by now.
-    fn clean(&self) -> Result<bool> {
+    fn clean(&self, compress: Compress) -> Result<bool> {
         let shape = Arc::clone(&self.current.load().shape);
         let oldest_view = self.oldest_view();
         let is_stale = |listed: &Listed| {
@@ -295,7 +321,7 @@ impl Core {
         let views = self.open_views();
         let source = Source::run(&Run::new(0, region.tables.clone()), Reads::All { runs: 1 });
         let mut merge = Merge::forward(vec![source], &[])?;
-        let mut output = self.output(RangeDeletes::default());
+        let mut output = self.output(RangeDeletes::default(), compress);
         let limit = Limit { high: None, bytes: u64::MAX };
         rewrite(&mut merge, &RangeDeletes::default(), &views, Level::Last, limit, &mut output)?;
         drop(merge);
@@ -312,10 +338,10 @@ impl Core {
 
 /// Some runs of a shape as the plan sees them.
 fn sizes<'a>(shape: &Shape, runs: impl IntoIterator<Item = &'a Run>) -> Vec<Size> {
-    let entry_bytes = shape.last.bytes() / shape.last.sum(|properties| properties.entries).max(1);
+    let entry_bytes = shape.last.plain_bytes() / shape.last.sum(|properties| properties.entries).max(1);
     let size = |run: &Run| Size {
         run: run.id,
-        bytes: run.bytes(),
+        bytes: run.plain_bytes(),
         removed_bytes: run.sum(|properties| properties.tombstones) * entry_bytes,
     };
     runs.into_iter().map(size).collect()

@@ -8,6 +8,7 @@ use crate::output::Output;
 use crate::rewrite::{Level, Limit, rewrite};
 use crate::shape::{Run, Shape};
 use crate::state::Core;
+use crate::table::Compress;
 
 impl Core {
     /// Makes all sealed memtables durable in one step. After an error they are still there.
@@ -22,7 +23,9 @@ impl Core {
         let deletes = views.thin(pieces.collect());
         let source = |memtable| Source::memtable(memtable, [&views.0[..], &[u64::MAX]].concat());
         let mut merge = Merge::forward(sealed.iter().map(source).collect(), &[])?;
-        let mut output = Output::new(&self.home, &self.next_table, self.options, deletes.clone());
+        // Writers may be waiting for this flush, and its table is soon merged, so it is not compressed.
+        let mut output =
+            Output::new(&self.home, &self.next_table, self.options, deletes.clone(), Compress::Nothing);
         let limit = Limit { high: None, bytes: u64::MAX };
         rewrite(&mut merge, &deletes, &views, Level::Upper, limit, &mut output)?;
         drop(merge);

@@ -16,6 +16,7 @@ use crate::options::IndexOptions;
 use crate::shape::{Listed, Run};
 use crate::shared::{Home, IndexShared};
 use crate::state::Core;
+use crate::table::Compress;
 use crate::view::{Range, View};
 
 /// A table in which something cannot be read.
@@ -152,7 +153,34 @@ impl Index {
     /// One step of compaction: writes some 64 MiB, and reads four times that at most. False: there was nothing to do.
     /// Runs beside writers, readers and flushes.
     pub fn compact(&self) -> Result<bool> {
-        self.core.compact()
+        self.core.compact(Compress::LargeEntries)
+    }
+
+    /// The same without compression, for callers that make a request wait.
+    pub fn compact_uncompressed(&self) -> Result<bool> {
+        self.core.compact(Compress::Nothing)
+    }
+
+    /// From now on compactions may write compressed tables, which builds below level 3 cannot read.
+    pub fn enable_compression(&self) {
+        self.core.compresses.store(true, Ordering::Relaxed);
+    }
+
+    /// True after [`enable_compression`](Index::enable_compression).
+    pub fn compresses(&self) -> bool {
+        self.core.compresses.load(Ordering::Relaxed)
+    }
+
+    /// All tables that exist now have a lower id.
+    pub fn next_table_id(&self) -> u64 {
+        self.core.next_table.load(Ordering::Relaxed)
+    }
+
+    /// Examines one uncompressed table whose id is below `below`, and rewrites it if a sample shrinks enough. Returns false if
+    /// there is no such table.
+    pub fn compress_table(&self, below: u64) -> Result<bool> {
+        let _compacting = self.core.compacting.lock();
+        self.core.compress_next(below)
     }
 
     /// Begins to merge all that is flushed into one run. The caller takes [`step_full`](Index::step_full) for as long as it is
@@ -186,6 +214,11 @@ impl Index {
             runs: shape.all().filter(|run| !run.tables.is_empty()).count() as u64,
             is_merging: self.core.is_merging(&shape),
         }
+    }
+
+    /// The bytes that its tables would have without compression, and so would take in the block cache.
+    pub fn plain_bytes(&self) -> u64 {
+        self.core.current.load().shape.all().map(Run::plain_bytes).sum()
     }
 
     /// Bytes of the index's files.

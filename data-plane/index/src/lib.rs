@@ -24,6 +24,11 @@
 //! - Bytes from the disk are checked before they are believed: a right value or an error that names file and offset.
 //! - A table that is damaged or gone costs the keys that it had, and nothing else: the index opens, and is flushed and compacted.
 //!
+//! ## Compression
+//! After [`Index::enable_compression`], merges compress data blocks (`table/compressor.rs`), and [`Index::compress_table`]
+//! rewrites tables that no merge reaches. Flushes never compress. The block cache holds decompressed blocks, and compactions are
+//! planned by uncompressed sizes.
+//!
 //! ## Files, and how they die
 //! - `INDEX` and `INDEX.copy`: the list of tables, replaced as a whole (`list.rs`). Written when the index is created; never
 //!   deleted.
@@ -45,6 +50,8 @@ mod batch;
 mod block;
 mod coding;
 mod compact;
+mod compress_tables;
+pub mod compression;
 mod deletes;
 mod error;
 mod filter;

@@ -8,13 +8,14 @@ use crate::error::Result;
 use crate::options::IndexOptions;
 use crate::shape::Listed;
 use crate::shared::Home;
-use crate::table::{Table, TableWriter};
+use crate::table::{Compress, Table, TableWriter};
 
 /// Tables in the making: sorted, and none much larger than the options say.
 pub(crate) struct Output<'a> {
     home: &'a Arc<Home>,
     next_table: &'a AtomicU64,
     options: IndexOptions,
+    compress: Compress,
     /// Range deletes that the tables are to have, each its part.
     deletes: RangeDeletes,
     /// From where on the table in the making has range deletes.
@@ -31,14 +32,25 @@ impl<'a> Output<'a> {
         next_table: &'a AtomicU64,
         options: IndexOptions,
         deletes: RangeDeletes,
+        compress: Compress,
     ) -> Output<'a> {
         let (tables, created) = (Vec::new(), Vec::new());
-        Output { home, next_table, options, deletes, low: Vec::new(), writer: None, tables, created }
+        Output {
+            home,
+            next_table,
+            options,
+            compress,
+            deletes,
+            low: Vec::new(),
+            writer: None,
+            tables,
+            created,
+        }
     }
 
-    /// Bytes so far.
+    /// Bytes so far, before compression.
     pub(crate) fn bytes(&self) -> u64 {
-        let done: u64 = self.tables.iter().map(|table| table.len).sum();
+        let done: u64 = self.tables.iter().map(|table| table.plain_len()).sum();
         done + self.writer.as_ref().map_or(0, TableWriter::bytes)
     }
 
@@ -58,7 +70,7 @@ impl<'a> Output<'a> {
             None => {
                 let id = self.next_table.fetch_add(1, Ordering::Relaxed);
                 self.created.push(id);
-                TableWriter::create(self.home, id, self.options.block_bytes)?
+                TableWriter::create(self.home, id, self.options.block_bytes, self.compress)?
             }
         };
         Ok(self.writer.insert(writer))

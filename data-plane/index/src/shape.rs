@@ -74,6 +74,11 @@ impl Run {
         self.tables.iter().map(|listed| listed.table.len).sum()
     }
 
+    /// The bytes that its tables would have without compression.
+    pub(crate) fn plain_bytes(&self) -> u64 {
+        self.tables.iter().map(|listed| listed.table.plain_len()).sum()
+    }
+
     /// The sum of a property of its tables.
     pub(crate) fn sum(&self, property: impl Fn(&Properties) -> u64) -> u64 {
         self.tables.iter().map(|listed| property(&listed.table.properties)).sum()

@@ -34,7 +34,7 @@ impl Weighter<(CacheId, u64), Bytes> for BlockWeight {
 pub struct IndexShared(Arc<Caches>);
 
 struct Caches {
-    /// Blocks of every kind by their table and place, as they are on the disk.
+    /// Blocks of every kind by their table and place, decompressed.
     blocks: Cache<(CacheId, u64), Bytes, BlockWeight>,
     files: Cache<CacheId, Arc<dyn File>>,
     filter_bytes: AtomicU64,

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -78,6 +78,8 @@ struct List {
 pub(crate) struct Core {
     pub(crate) home: Arc<Home>,
     pub(crate) options: IndexOptions,
+    /// Tables may be written in the compressed format.
+    pub(crate) compresses: AtomicBool,
     pub(crate) current: ArcSwap<Contents>,
     /// `nth` of the current contents, cheap to read.
     pub(crate) changes: AtomicU64,
@@ -129,6 +131,7 @@ impl Core {
         Ok(Core {
             home,
             options,
+            compresses: AtomicBool::new(false),
             visible: AtomicU64::new(shape.flushed),
             current: ArcSwap::from_pointee(Contents {
                 nth: 0,

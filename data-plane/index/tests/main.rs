@@ -3,6 +3,7 @@
 mod support;
 
 mod behaviour;
+mod compression;
 mod crash;
 mod damage;
 mod faults;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::Table;
 use super::format::Handle;
+use super::{Role, Table};
 use crate::block::{Block, BlockCursor, Damaged};
 use crate::error::{IndexError, Result};
 
@@ -55,7 +55,7 @@ impl Feed {
                         0
                     }
                 };
-                table.unpack(bytes.slice(at..at + span), handle.offset)?
+                table.unpack(Role::Block, bytes.slice(at..at + span), handle.offset)?
             }
         };
         Block::new(bytes).map_err(table.damaged(handle.offset))

@@ -6,13 +6,19 @@ use crate::coding::{Reader, checksum, put_bytes, put_varint};
 use crate::deletes::RangeDeletes;
 use crate::error::{IndexError, Result};
 
-pub(crate) const VERSION: u32 = 1;
+/// The newest format: that of a table with compressed blocks. Other tables keep the first, which older builds read.
+pub(crate) const VERSION: u32 = 2;
+pub(crate) const PLAIN_VERSION: u32 = 1;
 const MAGIC: &[u8; 8] = b"UNDB.tbl";
 pub(crate) const FOOTER_LEN: usize = 64;
 /// How a block is packed, and its checksum.
 pub(crate) const BLOCK_TAIL_LEN: usize = 9;
-/// The only way yet: not at all.
+/// A block that is stored as it is.
 pub(crate) const PLAIN: u8 = 0;
+/// A block that consists of a [`CompressedHead`] and a zstd frame.
+pub(crate) const ZSTD: u8 = 1;
+/// Larger blocks are never compressed, so this bounds the memory of a decompression.
+pub(crate) const PLAIN_BYTES_MAX: usize = 32 << 20;
 
 /// Where a block is; its length does not count the tail.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,6 +46,28 @@ impl Handle {
     }
 }
 
+/// The beginning of a compressed block: three varints.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CompressedHead {
+    pub(crate) plain_len: usize,
+    /// An earlier block of the table, which has no dictionary itself. A length of 0 means that there is no dictionary.
+    pub(crate) dictionary: Handle,
+}
+
+impl CompressedHead {
+    pub(crate) fn encode(self, out: &mut Vec<u8>) {
+        put_varint(out, self.plain_len as u64);
+        self.dictionary.encode(out);
+    }
+
+    /// Returns the head and the frame.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<(CompressedHead, &[u8])> {
+        let mut reader = Reader(bytes);
+        let plain_len = usize::try_from(reader.varint()?).ok().filter(|len| *len <= PLAIN_BYTES_MAX)?;
+        Some((CompressedHead { plain_len, dictionary: Handle::decode(&mut reader)? }, reader.0))
+    }
+}
+
 /// What is in a table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Properties {
@@ -58,6 +86,8 @@ pub(crate) struct Properties {
     pub(crate) keys: u64,
     pub(crate) tombstones: u64,
     pub(crate) deletes: RangeDeletes,
+    /// What compression has saved in its data blocks. `None`: compression was not tried.
+    pub(crate) saved_bytes: Option<u64>,
 }
 
 /// Each property is a tag, a length and bytes, so that later programs can add some.
@@ -70,6 +100,7 @@ const ENTRIES: u64 = 6;
 const KEYS: u64 = 7;
 const TOMBSTONES: u64 = 8;
 const DELETES: u64 = 9;
+const SAVED_BYTES: u64 = 10;
 
 impl Properties {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
@@ -89,6 +120,9 @@ impl Properties {
         put(KEYS, &|out| put_varint(out, self.keys));
         put(TOMBSTONES, &|out| put_varint(out, self.tombstones));
         put(DELETES, &|out| self.deletes.encode(out));
+        if let Some(saved_bytes) = self.saved_bytes {
+            put(SAVED_BYTES, &|out| put_varint(out, saved_bytes));
+        }
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Properties> {
@@ -107,6 +141,7 @@ impl Properties {
                 KEYS => properties.keys = field.varint()?,
                 TOMBSTONES => properties.tombstones = field.varint()?,
                 DELETES => properties.deletes = RangeDeletes::decode(&mut field)?,
+                SAVED_BYTES => properties.saved_bytes = Some(field.varint()?),
                 _ => {}
             }
         }
@@ -116,6 +151,7 @@ impl Properties {
 
 /// The last bytes of a table.
 pub(crate) struct Footer {
+    pub(crate) version: u32,
     pub(crate) properties: Handle,
 }
 
@@ -124,7 +160,7 @@ impl Footer {
     pub(crate) fn encode(&self, id: u64, offset: u64) -> [u8; FOOTER_LEN] {
         let mut bytes = Vec::with_capacity(FOOTER_LEN);
         bytes.extend_from_slice(MAGIC);
-        bytes.extend_from_slice(&VERSION.to_le_bytes());
+        bytes.extend_from_slice(&self.version.to_le_bytes());
         bytes.extend_from_slice(&[0; 4]);
         bytes.extend_from_slice(&id.to_le_bytes());
         bytes.extend_from_slice(&self.properties.offset.to_le_bytes());
@@ -153,6 +189,6 @@ impl Footer {
         // Zeros, and the id, which the checksum has proven.
         reader.take(4 + 8).ok_or_else(unreadable)?;
         let mut number = || reader.u64().ok_or_else(unreadable);
-        Ok(Footer { properties: Handle { offset: number()?, len: number()? } })
+        Ok(Footer { version, properties: Handle { offset: number()?, len: number()? } })
     }
 }

@@ -7,26 +7,31 @@
 //!   properties                                          what is in the table, and its range deletes
 //!   footer, 64 bytes                                    where the properties are, version, table id, checksum
 //! ```
-//! Behind each block: a byte that says how it is packed (0: not at all), and a checksum salted with table id and place.
+//! Behind each block: a byte that says how it is packed (0: not at all, 1: zstd), and a checksum salted with table id and place.
+//! Only data blocks and their dictionaries, which lie between them, are compressed. The checksum covers the stored bytes.
 
+mod compressor;
 mod cursor;
 mod format;
 mod writer;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
 use crate::block::{Block, Damaged, Version};
 use crate::coding::checksum;
+use crate::compression::{Dictionary, decompress, file_compresses};
 use crate::error::{IndexError, Result};
 use crate::filter;
 use crate::shared::{CacheId, Home};
 
+pub(crate) use compressor::Compress;
+use compressor::LARGE_ENTRY_BYTES;
 pub(crate) use cursor::{Feed, TableCursor};
 pub(crate) use format::Properties;
-use format::{BLOCK_TAIL_LEN, FOOTER_LEN, Footer, Handle, PLAIN};
+use format::{BLOCK_TAIL_LEN, CompressedHead, FOOTER_LEN, Footer, Handle, PLAIN, ZSTD};
 pub(crate) use writer::TableWriter;
 
 /// The first and the last key of a table, as the list has them.
@@ -54,6 +59,16 @@ pub(crate) struct Table {
     loss: Option<Loss>,
     /// Compactions leave it alone as long as the next run has a smaller number.
     aside_until: AtomicU64,
+    /// A sample has been taken to decide whether to compress it. Not on the disk.
+    is_examined: AtomicBool,
+}
+
+/// What a block is read as.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Block,
+    /// It must not need a dictionary itself, so a corrupted table cannot cause endless recursion.
+    Dictionary,
 }
 
 /// What was wrong when a table was opened, and at which offset.
@@ -76,7 +91,29 @@ impl Table {
             home: Arc::clone(home),
             loss: None,
             aside_until,
+            is_examined: AtomicBool::new(false),
         }
+    }
+
+    /// The length that its file would have without compression.
+    pub(crate) fn plain_len(&self) -> u64 {
+        self.len.saturating_add(self.properties.saved_bytes.unwrap_or(0))
+    }
+
+    /// True if it has large entries, and nobody has tried to compress them.
+    pub(crate) fn may_compress(&self) -> bool {
+        let Properties { saved_bytes, entries, .. } = self.properties;
+        let has_large_entries = self.len.checked_div(entries) >= Some(LARGE_ENTRY_BYTES as u64);
+        saved_bytes.is_none() && has_large_entries && !self.is_examined.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_examined(&self) {
+        self.is_examined.store(true, Ordering::Relaxed);
+    }
+
+    /// True if a sample of its file shrinks enough for a rewrite.
+    pub(crate) fn sample_compresses(&self) -> Result<bool> {
+        file_compresses(self.len, |offset, len| self.read_span(offset, len))
     }
 
     /// With a filter of all its keys in memory, if there is room for that.
@@ -147,18 +184,26 @@ impl Table {
 
     /// A block out of the cache, or into it.
     fn fetch(&self, handle: Handle) -> Result<Bytes> {
+        self.fetch_as(Role::Block, handle)
+    }
+
+    fn fetch_as(&self, role: Role, handle: Handle) -> Result<Bytes> {
         if let Some(block) = self.home.shared.block(self.cache_id, handle.offset) {
             return Ok(block);
         }
-        let block = self.read(handle)?;
+        let block = self.read_as(role, handle)?;
         self.home.shared.keep_block(self.cache_id, handle.offset, block.clone());
         Ok(block)
     }
 
     /// A block from the disk.
     fn read(&self, handle: Handle) -> Result<Bytes> {
+        self.read_as(Role::Block, handle)
+    }
+
+    fn read_as(&self, role: Role, handle: Handle) -> Result<Bytes> {
         let bytes = self.read_span(handle.offset, self.span(handle)?)?;
-        self.unpack(bytes, handle.offset)
+        self.unpack(role, bytes, handle.offset)
     }
 
     /// The length of a block with its tail. Whatever a handle says, it ends inside of the file.
@@ -181,18 +226,34 @@ impl Table {
         Ok(bytes.into())
     }
 
-    /// Checks a block and takes its tail off.
-    fn unpack(&self, mut bytes: Bytes, offset: u64) -> Result<Bytes> {
+    /// Checks a block, takes its tail off, and decompresses it.
+    fn unpack(&self, role: Role, mut bytes: Bytes, offset: u64) -> Result<Bytes> {
         let sum_at = bytes.len() - 8;
         let (covered, sum) = bytes.split_at(sum_at);
         if sum != checksum(covered, self.id, offset).to_le_bytes() {
             return Err(self.corrupt(offset, "wrong checksum"));
         }
-        if covered[sum_at - 1] != PLAIN {
-            return Err(self.corrupt(offset, "compressed in a format that this version does not support"));
-        }
+        let packing = covered[sum_at - 1];
         bytes.truncate(sum_at - 1);
-        Ok(bytes)
+        match packing {
+            PLAIN => Ok(bytes),
+            ZSTD => self.decompress(role, &bytes, offset),
+            _ => Err(self.corrupt(offset, "compressed in a format that this version does not support")),
+        }
+    }
+
+    fn decompress(&self, role: Role, bytes: &[u8], offset: u64) -> Result<Bytes> {
+        let (CompressedHead { plain_len, dictionary }, frame) = CompressedHead::decode(bytes)
+            .ok_or_else(|| self.corrupt(offset, "invalid header of a compressed block"))?;
+        undb_vfs::may_read(plain_len as u64)
+            .map_err(|e| IndexError::read(&self.home.table_path(self.id), offset, e))?;
+        let dictionary = match role {
+            _ if dictionary.len == 0 => Bytes::new(),
+            Role::Block => self.fetch_as(Role::Dictionary, dictionary)?,
+            Role::Dictionary => return Err(self.corrupt(offset, "a dictionary refers to another dictionary")),
+        };
+        let plain = decompress(frame, plain_len, Dictionary::Bytes(&dictionary));
+        plain.map(Bytes::from).map_err(|what| self.corrupt(offset, what))
     }
 
     fn block(&self, handle: Handle) -> Result<Block> {
@@ -254,5 +315,37 @@ impl Drop for Table {
     fn drop(&mut self) {
         self.home.close(self.cache_id);
         self.home.shared.return_filter_bytes(self.whole_filter.len());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shared::IndexShared;
+
+    /// Blocks with a valid checksum and invalid contents, each alone in a file.
+    #[test]
+    fn a_compressed_block_that_lies_about_its_length_or_dictionary_is_corrupt() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (fs, shared) = (Arc::new(undb_vfs::OsFs::default()), IndexShared::new(1 << 20, 8));
+        let home = Arc::new(Home { fs, dir: dir.path().into(), shared });
+        let frame = zstd::bulk::compress(&[7; 100], 1).expect("compresses");
+        let read = |plain_len, dictionary| {
+            let mut bytes = Vec::new();
+            CompressedHead { plain_len, dictionary }.encode(&mut bytes);
+            bytes.extend_from_slice(&frame);
+            let handle = Handle { offset: 0, len: bytes.len() as u64 };
+            bytes.push(ZSTD);
+            bytes.extend_from_slice(&checksum(&bytes, 1, 0).to_le_bytes());
+            std::fs::write(home.table_path(1), &bytes).expect("writes");
+            Table::new(&home, 1, bytes.len() as u64, Properties::default()).read(handle)
+        };
+        let (none, itself) = (Handle::default(), Handle { offset: 0, len: frame.len() as u64 + 3 });
+        assert_eq!(read(100, none).expect("a valid block")[..], [7; 100]);
+        let outside = Handle { offset: u64::MAX, len: 1 };
+        for (len, dictionary) in [(99, none), (101, none), (usize::MAX, none), (100, itself), (100, outside)]
+        {
+            assert!(matches!(read(len, dictionary), Err(IndexError::Corrupt { .. })), "{len} {dictionary:?}");
+        }
     }
 }

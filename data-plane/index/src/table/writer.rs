@@ -6,7 +6,8 @@ use std::sync::Arc;
 use undb_vfs::{Advice, File, OpenHow, yield_cpu, yield_disk};
 
 use super::Table;
-use super::format::{Footer, Handle, PLAIN, Properties};
+use super::compressor::{BlockCompressor, Compress};
+use super::format::{Footer, Handle, PLAIN, PLAIN_VERSION, Properties, VERSION, ZSTD};
 use crate::block::BlockBuilder;
 use crate::coding::{checksum, common};
 use crate::deletes::RangeDeletes;
@@ -39,6 +40,10 @@ pub(crate) struct TableWriter {
     /// What it has.
     written: u64,
     data: BlockBuilder,
+    /// Entries in `data`.
+    data_entries: usize,
+    compressor: Option<BlockCompressor>,
+    saved_bytes: u64,
     /// Of the keys since the last filter.
     hashes: Vec<u64>,
     /// Of those before; none: the table is not small.
@@ -49,7 +54,12 @@ pub(crate) struct TableWriter {
 }
 
 impl TableWriter {
-    pub(crate) fn create(home: &Arc<Home>, id: u64, block_bytes: usize) -> Result<TableWriter> {
+    pub(crate) fn create(
+        home: &Arc<Home>,
+        id: u64,
+        block_bytes: usize,
+        compress: Compress,
+    ) -> Result<TableWriter> {
         let path = home.table_path(id);
         let file = home.fs.open(&path, OpenHow::CreateNew).map_err(|e| IndexError::io("create", &path, e))?;
         Ok(TableWriter {
@@ -61,6 +71,9 @@ impl TableWriter {
             buffer: Vec::new(),
             written: 0,
             data: BlockBuilder::default(),
+            data_entries: 0,
+            compressor: BlockCompressor::new(compress),
+            saved_bytes: 0,
             hashes: Vec::new(),
             all_hashes: Some(Vec::new()),
             index: Vec::new(),
@@ -68,9 +81,9 @@ impl TableWriter {
         })
     }
 
-    /// Bytes so far.
+    /// Bytes so far, before compression.
     pub(crate) fn bytes(&self) -> u64 {
-        self.written + (self.buffer.len() + self.data.len()) as u64
+        self.written + self.saved_bytes + (self.buffer.len() + self.data.len()) as u64
     }
 
     /// The key of the last entry.
@@ -95,6 +108,7 @@ impl TableWriter {
         self.properties.tombstones += u64::from(value.is_none());
         self.properties.newest = self.properties.newest.max(number);
         self.data.add(key, number, value);
+        self.data_entries += 1;
         Ok(())
     }
 
@@ -105,13 +119,31 @@ impl TableWriter {
             Some(next) => shorten(&mut key, next),
             None => self.properties.high = key.clone(),
         }
-        let handle = put_block(&mut self.buffer, self.id, self.written, |out| self.data.finish(out));
+        let handle = self.put_data_block();
         self.point_at(0, &key, &[handle]);
         yield_cpu();
         if self.index[0].len() >= PART_BYTES || self.hashes.len() >= FILTER_KEYS {
             self.end_part()?;
         }
         self.write_buffer(WRITE_BYTES)
+    }
+
+    fn put_data_block(&mut self) -> Handle {
+        let (buffer, id, written) = (&mut self.buffer, self.id, self.written);
+        let entries = std::mem::take(&mut self.data_entries);
+        let Some(compressor) = &mut self.compressor else {
+            return put_block(buffer, id, written, |out| self.data.finish(out));
+        };
+        let mut put = |plain: &[u8], compressed: Option<&[u8]>| {
+            let (packing, bytes) = compressed.map_or((PLAIN, plain), |bytes| (ZSTD, bytes));
+            put_block_as(packing, buffer, id, written, |out| out.extend_from_slice(bytes))
+        };
+        compressor.renew_dictionary(&mut put);
+        let mut plain = Vec::with_capacity(self.data.len() + 4);
+        self.data.finish(&mut plain);
+        let handle = put(&plain, compressor.compress(&plain, entries).as_deref());
+        self.saved_bytes += plain.len() as u64 - handle.len;
+        handle
     }
 
     /// Adds an entry to a level of the index.
@@ -184,10 +216,12 @@ impl TableWriter {
             }
         }
         self.properties.deletes = deletes;
+        self.properties.saved_bytes = self.compressor.is_some().then_some(self.saved_bytes);
+        let version = if self.saved_bytes > 0 { VERSION } else { PLAIN_VERSION };
         let properties = &self.properties;
         let properties = put_block(&mut self.buffer, self.id, self.written, |out| properties.encode(out));
         let footer_at = self.written + self.buffer.len() as u64;
-        self.buffer.extend_from_slice(&Footer { properties }.encode(self.id, footer_at));
+        self.buffer.extend_from_slice(&Footer { version, properties }.encode(self.id, footer_at));
         self.write_buffer(0)?;
         yield_disk();
         self.file.sync_with_name().map_err(|e| IndexError::io("sync", &self.path, e))?;
@@ -224,11 +258,21 @@ fn is_full(block: &BlockBuilder) -> bool {
 
 /// Appends a block with its tail; says where it will be.
 fn put_block(buffer: &mut Vec<u8>, id: u64, written: u64, encode: impl FnOnce(&mut Vec<u8>)) -> Handle {
+    put_block_as(PLAIN, buffer, id, written, encode)
+}
+
+fn put_block_as(
+    packing: u8,
+    buffer: &mut Vec<u8>,
+    id: u64,
+    written: u64,
+    encode: impl FnOnce(&mut Vec<u8>),
+) -> Handle {
     let begin = buffer.len();
     let offset = written + begin as u64;
     encode(buffer);
     let len = (buffer.len() - begin) as u64;
-    buffer.push(PLAIN);
+    buffer.push(packing);
     let sum = checksum(&buffer[begin..], id, offset);
     buffer.extend_from_slice(&sum.to_le_bytes());
     Handle { offset, len }
