@@ -25,6 +25,8 @@ pub enum Feature {
     ColdSegments,
     /// Capacity plans.
     Plans,
+    /// Compressed index blocks, and data files that are compressed with a dictionary.
+    Compression,
 }
 
 impl Feature {
@@ -38,6 +40,7 @@ impl Feature {
             Self::Access => 2,
             Self::ColdSegments => 2,
             Self::Plans => 3,
+            Self::Compression => 3,
         }
     }
 
