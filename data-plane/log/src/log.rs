@@ -77,6 +77,22 @@ impl Log {
     /// Readable at once; `done` is called when synced. Waits while too much is queued. On a full disk it is
     /// refused with [`LogError::DiskFull`] and nothing is changed.
     pub fn append(&self, group: GroupId, entries: Vec<Entry>, done: Done) {
+        self.queue_append(group, entries, done).into_iter().for_each(|state| self.notify_writer(state));
+    }
+
+    /// Appends as [`Log::append`] does, but leaves an idle writer asleep, so that the appends of several groups share one
+    /// sync. Call [`Log::wake_writer`] after the last of them.
+    pub fn append_without_waking(&self, group: GroupId, entries: Vec<Entry>, done: Done) {
+        drop(self.queue_append(group, entries, done));
+    }
+
+    /// Makes the writer sync the appends that are queued.
+    pub fn wake_writer(&self) {
+        self.notify_writer(self.state_mut());
+    }
+
+    /// Returns the locked state, unless the append was refused.
+    fn queue_append(&self, group: GroupId, entries: Vec<Entry>, done: Done) -> Option<MutexGuard<'_, State>> {
         // Outside the lock: this is most of the work.
         let crcs: SmallVec<[u32; 8]> = entries.iter().map(|entry| crc32c::crc32c(&entry.payload)).collect();
         let is_cold =
@@ -88,13 +104,13 @@ impl Log {
             self.retry_reserve();
             state = self.state_mut();
         }
-        match self.refuse_append(&state, group, &entries) {
-            Some(error) => self.refuse(state, done, error),
-            None => {
-                state.append(group, &entries, &crcs, &cold);
-                self.enqueue(state, done);
-            }
+        if let Some(error) = self.refuse_append(&state, group, &entries) {
+            self.refuse(state, done, error);
+            return None;
         }
+        state.append(group, &entries, &crcs, &cold);
+        state.on_durable(done);
+        Some(state)
     }
 
     /// From the next segment on, cold payloads go to segments of their own where that pays. Only the first call counts.
@@ -325,6 +341,8 @@ impl Log {
             && state.refusal().is_none()
             && !state.full
         {
+            // The caller may have filled the queue without waking the writer.
+            shared.work.notify_one();
             shared.room.wait(&mut state);
         }
         state
@@ -369,6 +387,10 @@ impl Log {
 
     fn enqueue(&self, mut state: MutexGuard<'_, State>, done: Done) {
         state.on_durable(done);
+        self.notify_writer(state);
+    }
+
+    fn notify_writer(&self, state: MutexGuard<'_, State>) {
         if state.gather.wants_more(state.queued_bytes) {
             return;
         }

@@ -315,3 +315,21 @@ fn a_segment_is_not_deleted_by_a_purge_that_is_not_durable() {
     purged.recv().expect("called").expect("durable");
     assert!(log.delete_segment(first).expect("now"));
 }
+
+#[test]
+fn appends_that_do_not_wake_the_writer_become_durable_even_if_they_fill_the_queue() {
+    let dir = tempfile::tempdir().expect("tempdir");
+    let fs = SimFs::new(dir.path());
+    let log = open_with(&fs, dir.path(), LogOptions { queue_bytes_max: 1000, ..small() }).expect("open");
+    let append = |shard| {
+        let (callback, result) = done();
+        log.append_without_waking(group(shard), entries(group(shard), 1, 0..2, 700), callback);
+        result
+    };
+    let results: Vec<_> = (1..=5).map(append).collect();
+    log.wake_writer();
+    for (shard, result) in (1..).zip(results) {
+        result.recv().expect("called").expect("durable");
+        assert_eq!(log.durable_index(group(shard)), Some(1));
+    }
+}

@@ -2,6 +2,7 @@
 
 use crate::config::Timing;
 use crate::doubt::Doubt;
+use crate::driver::Driver;
 use crate::host::Raft;
 use crate::kinds::{Command, Kinds, Metrics, from_raft};
 use crate::neighbours::Neighbours;
@@ -38,6 +39,7 @@ pub struct Group {
 
 pub(crate) struct GroupInner {
     pub id: GroupId,
+    pub driver: Driver,
     pub raft: Raft,
     pub metrics: Receiver<Metrics>,
     pub pulse: Arc<Pulse>,
@@ -65,6 +67,17 @@ impl Group {
     /// Which replica of which shard this is.
     pub fn id(&self) -> GroupId {
         self.inner.id
+    }
+
+    /// Runs a task that proposes an entry on the group's driver, once the driver has finished the work in progress. The task
+    /// must not block. A panic ends only the task.
+    pub fn spawn_proposal(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.inner.driver.admit(task);
+    }
+
+    /// Returns true while such tasks wait for so long that further writes should be refused.
+    pub fn is_overloaded(&self) -> bool {
+        self.inner.driver.is_overloaded()
     }
 
     /// Gives a new group its first voters; every one of them may be asked, with the same map. Does

@@ -4,6 +4,7 @@ use crate::RaftError;
 use crate::codec;
 use crate::config::{HostOptions, raft_config};
 use crate::doubt::{self, Doubt};
+use crate::driver::Drivers;
 use crate::group::{Group, GroupInner};
 use crate::kinds::{Entry, Kinds, Member, Vote, to_raft};
 use crate::machine::Machine;
@@ -42,6 +43,7 @@ pub struct Host {
 
 pub(crate) struct Inner {
     pub options: HostOptions,
+    pub drivers: Drivers,
     pub peers: Peers,
     pub room: Room,
     pub neighbours: Arc<Neighbours>,
@@ -51,7 +53,7 @@ pub(crate) struct Inner {
     queue: Queue,
     pub applying: Applying,
     /// Bytes of large messages from peers that are not answered yet.
-    pub received: Semaphore,
+    pub received: Arc<Semaphore>,
     /// Of snapshots that are received.
     pub installs: Installs,
     pub ended: CancellationToken,
@@ -95,16 +97,17 @@ impl Host {
         let room = Room::new(options.log.clone());
         let installs = Installs::new(options.snapshot_bytes_per_s);
         let inner = Inner {
+            queue: Queue::new(&options.log),
             options,
+            drivers: Drivers::start(),
             peers,
             room,
             neighbours,
             pauses: Arc::new(Pauses::new()),
             pairs: Arc::new(Pairs::new()),
             awake: Arc::default(),
-            queue: Queue::default(),
             applying: Applying::default(),
-            received: Semaphore::new(received_bytes_max()),
+            received: Arc::new(Semaphore::new(received_bytes_max())),
             installs,
             ended,
             mistaken: AtomicBool::new(false),
@@ -246,11 +249,18 @@ impl Host {
         // votes until that lease is over, or the leader could serve a stale read.
         pulse.memory().may_stand = !returning;
         let log = GroupLog::new(options.log.clone(), self.inner.queue.clone(), group);
+        let driver = self.inner.drivers.of(group.shard);
         let start = || {
             let machine = || StateMachine::new(shared.clone(), options.log.clone(), group);
             let peers = self.inner.peers.clone();
             let network = Network::new(peers, log.clone(), machine(), pulse.clone(), options.timing);
-            Raft::new(group.replica.0, config.clone(), network, log.clone(), machine())
+            driver.adopt(Box::pin(Raft::new(
+                group.replica.0,
+                config.clone(),
+                network,
+                log.clone(),
+                machine(),
+            )))
         };
         let raft = match start().await.map_err(|e| RaftError::Fatal(e.to_string())) {
             Ok(raft) => raft,
@@ -276,6 +286,7 @@ impl Host {
         let changing = tokio::sync::Mutex::default();
         let opened = Group::new(GroupInner {
             id: group,
+            driver: driver.clone(),
             log: options.log.clone(),
             doubt,
             generation,

@@ -27,6 +27,7 @@
 //!   leader sends them again (`transport/network/refill.rs`). It follows no leader before it has asked which vote it may
 //!   have lost (`doubt/recall.rs`).
 //! - A replica that was forced to continue alone refuses its previous members (`recovery.rs`).
+//! - All tasks of a group run on one driver, which wakes the log's writer and each link once per turn (`driver/`).
 //! - A group without work sleeps: it has no timer and sends nothing (`pulse/`).
 //! - purge floor <= snapshot position <= applied, always.
 //!
@@ -41,6 +42,7 @@ extern crate self as undb_raft;
 mod codec;
 mod config;
 mod doubt;
+mod driver;
 mod error;
 mod follow;
 mod group;
@@ -62,6 +64,7 @@ mod transport;
 
 pub use codec::KIND_COMMAND;
 pub use config::{AddressBook, HostOptions, LastKnown, Timing};
+pub use driver::after_turn;
 pub use error::RaftError;
 pub use group::{COMMAND_BYTES_MAX, Group};
 pub use host::Host;

@@ -1,23 +1,56 @@
 //! Tokio as openraft's runtime, with channels of our own: tokio's are made for a few that are busy, and here are thousands that
-//! are nearly always empty.
+//! are nearly always empty. Tasks run on their group's driver.
 
 mod mpsc;
 mod watch;
 
 pub(crate) use watch::Receiver;
 
+use crate::driver::{self, JoinError, Task};
+use futures::FutureExt;
 use openraft::OptionalSend;
 use openraft::async_runtime::AsyncRuntime;
 use openraft::impls::TokioRuntime as Tokio;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// Everything but `Watch` and `Mpsc` is tokio's.
+/// The result of one of openraft's tasks. The task continues if this is dropped.
+pub enum JoinHandle<T> {
+    /// The task is taken out only when the handle is dropped.
+    Driver(Option<Task<T>>),
+    Tokio(tokio::task::JoinHandle<T>),
+}
+
+impl<T> Future for JoinHandle<T> {
+    type Output = Result<T, JoinError>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        match self.get_mut() {
+            Self::Driver(Some(task)) => task.poll_unpin(context),
+            Self::Driver(None) => Poll::Ready(Err(JoinError::Cancelled)),
+            Self::Tokio(task) => task
+                .poll_unpin(context)
+                .map_err(|error| if error.is_panic() { JoinError::Panicked } else { JoinError::Cancelled }),
+        }
+    }
+}
+
+impl<T> Drop for JoinHandle<T> {
+    fn drop(&mut self) {
+        if let Self::Driver(task) = self {
+            task.take().into_iter().for_each(Task::detach);
+        }
+    }
+}
+
+/// Everything but tasks, `Watch` and `Mpsc` is tokio's.
 #[derive(Debug)]
 pub struct Runtime(Tokio);
 
 impl AsyncRuntime for Runtime {
-    type JoinError = <Tokio as AsyncRuntime>::JoinError;
-    type JoinHandle<T: OptionalSend + 'static> = <Tokio as AsyncRuntime>::JoinHandle<T>;
+    type JoinError = JoinError;
+    type JoinHandle<T: OptionalSend + 'static> = JoinHandle<T>;
     type Sleep = <Tokio as AsyncRuntime>::Sleep;
     type Instant = <Tokio as AsyncRuntime>::Instant;
     type TimeoutError = <Tokio as AsyncRuntime>::TimeoutError;
@@ -34,7 +67,10 @@ impl AsyncRuntime for Runtime {
         T::Output: OptionalSend + 'static,
     {
         // Detached: openraft ends its own tasks.
-        Tokio::spawn(future)
+        match driver::spawn_on_current(future) {
+            Ok(task) => JoinHandle::Driver(Some(task)),
+            Err(future) => JoinHandle::Tokio(Tokio::spawn(future.boxed())),
+        }
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
@@ -60,7 +96,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn is_panic(error: &Self::JoinError) -> bool {
-        Tokio::is_panic(error)
+        *error == JoinError::Panicked
     }
 
     fn thread_rng() -> Self::ThreadLocalRng {

@@ -324,7 +324,7 @@ impl RaftStateMachine<Kinds> for StateMachine {
                     .zip([response])
                     .for_each(|(responder, response)| responder.send(response));
                 // After a restart there are thousands.
-                tokio::task::coop::consume_budget().await;
+                crate::driver::cooperative(|_| std::task::Poll::Ready(())).await;
                 continue;
             }
             batch.push((entry, responder));

@@ -21,6 +21,7 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Wake, Waker};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use undb_log::{Done, Log};
 use undb_types::GroupId;
@@ -36,19 +37,30 @@ const QUEUE_BYTES_MAX: usize = 48 << 20;
 
 /// Where appends wait while the disk is slow, without a thread. Shared by all groups of a host.
 #[derive(Clone)]
-pub(crate) struct Queue(Arc<Semaphore>);
+pub(crate) struct Queue {
+    bytes: Arc<Semaphore>,
+    /// Tells the log's writer about appends that were queued without waking it.
+    writer: Waker,
+}
 
-impl Default for Queue {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(QUEUE_BYTES_MAX)))
+struct WriterWaker(Log);
+
+impl Wake for WriterWaker {
+    fn wake(self: Arc<Self>) {
+        self.0.wake_writer();
     }
 }
 
 impl Queue {
+    pub fn new(log: &Log) -> Self {
+        let writer = Arc::new(WriterWaker(log.clone())).into();
+        Self { bytes: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)), writer }
+    }
+
     /// A place for so many bytes; a larger entry goes alone.
     async fn place(&self, bytes: usize) -> io::Result<OwnedSemaphorePermit> {
         let bytes = u32::try_from(bytes.min(QUEUE_BYTES_MAX)).unwrap_or(u32::MAX);
-        self.0.clone().acquire_many_owned(bytes).await.map_err(io::Error::other)
+        self.bytes.clone().acquire_many_owned(bytes).await.map_err(io::Error::other)
     }
 }
 
@@ -298,7 +310,8 @@ impl RaftLogStorage<Kinds> for GroupLog {
                 drop(place);
                 callback.io_completed(result);
             };
-            log.append(group, entries, Box::new(done));
+            log.append_without_waking(group, entries, Box::new(done));
+            crate::driver::defer(&self.queue.writer);
             return Ok(());
         }
         // Only what openraft appends by itself gets here, see `room`. It waits: an error is for ever.

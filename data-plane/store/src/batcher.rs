@@ -93,6 +93,11 @@ impl<T> Batcher<T> {
         self.bytes
     }
 
+    /// Returns true if no command waits.
+    pub fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
     /// True when an attempt of this request waits.
     pub fn has(&self, request: (u64, u64)) -> bool {
         self.requests.contains(&request)

@@ -201,7 +201,6 @@ impl Store {
             log: self.log.clone(),
             engine: self.engine.clone(),
             host: self.host.clone(),
-            tasks: self.lifecycle.tasks.clone(),
             disk: self.intake.disk.clone(),
             throttle: self.intake.throttle.clone(),
             large: self.intake.large.clone(),

@@ -30,7 +30,6 @@ use undb_log::Log;
 use undb_proto::v1::ErrorCode;
 use undb_proto::{v1, wire_error};
 use undb_raft::{Group, Host, RaftError};
-use undb_runtime::Tasks;
 use undb_runtime::trace::Span;
 
 /// What a command becomes.
@@ -62,7 +61,6 @@ struct Inner {
     engine: Arc<Engine>,
     log: Log,
     host: Host,
-    tasks: Tasks,
     disk: Arc<DiskGate>,
     throttle: Arc<Throttle>,
     large: Large,
@@ -78,6 +76,8 @@ struct Inner {
 
 struct State {
     batcher: Batcher<Ticket>,
+    /// A task that will take the next entry has not started yet.
+    is_scheduled: bool,
     in_flight: usize,
     /// Those of them below `SMALL_BYTES`.
     small_in_flight: usize,
@@ -94,8 +94,6 @@ pub struct WriterParts {
     pub log: Log,
     /// Time for the entries.
     pub host: Host,
-    /// Where its proposals run.
-    pub tasks: Tasks,
     /// Whether there is room.
     pub disk: Arc<DiskGate>,
     /// How fast data may come.
@@ -152,6 +150,7 @@ impl Writer {
     pub fn new(group: Group, parts: WriterParts, first_ttl_ms: u64, options: AppliedOptions) -> Self {
         let state = State {
             batcher: Batcher::new(parts.bounds),
+            is_scheduled: false,
             in_flight: 0,
             small_in_flight: 0,
             joined: HashMap::new(),
@@ -162,7 +161,6 @@ impl Writer {
                 engine: parts.engine,
                 log: parts.log,
                 host: parts.host,
-                tasks: parts.tasks,
                 disk: parts.disk,
                 throttle: parts.throttle,
                 large: parts.large,
@@ -203,29 +201,28 @@ impl Writer {
         }
     }
 
-    /// Starts as many entries as may be in flight. Their tasks go on with what has come meanwhile.
+    /// Schedules the next entry, if one may be in flight. The entry takes the commands that wait when its task starts.
     pub fn pump(&self) {
-        while let Some(first) = self.next_entry() {
-            let writer = self.clone();
-            self.inner.tasks.spawn("propose", async move {
-                let mut next = Some(first);
-                while let Some((batch, place)) = next {
-                    writer.inner.send(batch, &place).await;
-                    drop(place);
-                    next = writer.next_entry();
-                    writer.pump();
-                }
-            });
+        let mut state = self.inner.state.lock();
+        if state.is_scheduled || !self.inner.has_entry_due(&state) {
+            return;
         }
+        state.is_scheduled = true;
+        drop(state);
+        let writer = self.clone();
+        self.inner.group.spawn_proposal(async move {
+            let Some((batch, place)) = writer.next_entry() else { return };
+            writer.pump();
+            writer.inner.send(batch, &place).await;
+            drop(place);
+            writer.pump();
+        });
     }
 
-    /// An entry costs three replicas many times what a command in it does. So while a small one is being synced, the next
-    /// collects what comes, until it is worth its own way. Nothing waits for a timer.
     fn next_entry(&self) -> Option<(Batch<Ticket>, InFlight)> {
         let mut state = self.inner.state.lock();
-        let collects =
-            state.small_in_flight > 0 && state.batcher.bytes() < SMALL_BYTES && !state.batcher.has_other_half;
-        if collects || state.in_flight >= self.inner.in_flight_max {
+        state.is_scheduled = false;
+        if !self.inner.has_entry_due(&state) {
             return None;
         }
         let Inner { engine, group, log, .. } = &*self.inner;
@@ -280,6 +277,14 @@ impl Writer {
 }
 
 impl Inner {
+    /// An entry costs three replicas many times what a command in it does. So while a small one is being synced, the next
+    /// collects what comes, until it is worth its own way. Nothing waits for a timer.
+    fn has_entry_due(&self, state: &State) -> bool {
+        let collects =
+            state.small_in_flight > 0 && state.batcher.bytes() < SMALL_BYTES && !state.batcher.has_other_half;
+        !collects && state.in_flight < self.in_flight_max && !state.batcher.is_empty()
+    }
+
     /// Why a command is not even queued.
     fn refusal(&self, command: &Command, grows: bool) -> Option<v1::Error> {
         // In a failover clients ask thousands of times a second, and the elections need the processor.
@@ -288,6 +293,10 @@ impl Inner {
         }
         if !grows {
             return None;
+        }
+        if self.group.is_overloaded() {
+            let why = "the store has too little CPU for its writes; write less, or add CPU or stores";
+            return Some(busy(why, OVERLOAD_RETRY_MS));
         }
         if self.throttle.backlog(Instant::now().into_std()) > THROTTLED_MAX {
             self.meters.throttled.increment(1);
@@ -410,6 +419,8 @@ impl Inner {
 const SMALL_BYTES: usize = 32 << 10;
 /// A write waits so long for garbage collection at most. Beyond that new ones are refused, with the reason.
 const THROTTLED_MAX: Duration = Duration::from_secs(1);
+/// An overloaded store has at least a second of work waiting, and each early retry would add to it.
+const OVERLOAD_RETRY_MS: u32 = 500;
 /// After a refusal for want of time: about what a large entry takes.
 const LARGE_RETRY_MS: u32 = 500;
 

@@ -4,6 +4,7 @@
 //! processor's cache, and each step looks into three queues. This one is one lock, and begins at its first place whenever it is
 //! empty.
 
+use crate::driver::cooperative;
 use openraft::async_runtime::mpsc::{
     self, MpscReceiver, MpscSender, MpscWeakSender, SendError, TryRecvError,
 };
@@ -12,7 +13,6 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use tokio::task::coop::cooperative;
 
 /// Places that an empty queue keeps.
 const KEPT_LEN: usize = 16;
@@ -120,10 +120,10 @@ impl<T> Receiver<T> {
 
 impl<T: Send> MpscReceiver<T> for Receiver<T> {
     fn recv(&mut self) -> impl Future<Output = Option<T>> + Send {
-        cooperative(poll_fn(|context| match self.take(Some(context.waker())) {
+        cooperative(|context| match self.take(Some(context.waker())) {
             Err(TryRecvError::Empty) => Poll::Pending,
             taken => Poll::Ready(taken.ok()),
-        }))
+        })
     }
 
     fn try_recv(&mut self) -> Result<T, TryRecvError> {

@@ -10,6 +10,7 @@
 
 use openraft::async_runtime::watch::{self, RecvError, SendError, WatchReceiver, WatchSender};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
@@ -42,7 +43,8 @@ struct Channel<T> {
 #[derive(Default)]
 struct Waiting {
     ids_given: u64,
-    wakers: Vec<(u64, Waker)>,
+    /// There is room for the replication tasks of two followers.
+    wakers: SmallVec<[(u64, Waker); 2]>,
 }
 
 impl watch::Watch for Watch {
@@ -72,11 +74,9 @@ impl<T> Channel<T> {
         // Outside of the lock: a waker may be the last owner of a task that has a receiver.
         let mut waiting = self.waiting.lock();
         self.is_awaited.store(false, SeqCst);
-        // Mostly one waits, and the list keeps its memory.
-        let last = waiting.wakers.pop();
-        let others: Vec<_> = waiting.wakers.drain(..).collect();
+        let wakers = std::mem::take(&mut waiting.wakers);
         drop(waiting);
-        others.into_iter().chain(last).for_each(|(_, waker)| waker.wake());
+        wakers.into_iter().for_each(|(_, waker)| waker.wake());
     }
 
     fn receiver(self: &Arc<Self>, seen: u64) -> Receiver<T> {
@@ -172,7 +172,7 @@ impl<T> Receiver<T> {
 impl<T: Send + Sync> WatchReceiver<Watch, T> for Receiver<T> {
     async fn changed(&mut self) -> Result<(), RecvError> {
         // A loop around a channel that is closed, or always new, must not keep its thread.
-        tokio::task::coop::cooperative(std::future::poll_fn(|context| self.poll_changed(context))).await
+        crate::driver::cooperative(|context| self.poll_changed(context)).await
     }
 
     fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {

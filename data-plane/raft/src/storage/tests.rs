@@ -29,7 +29,7 @@ impl StoreBuilder<Kinds, GroupLog, StateMachine, TempDir> for Builder {
         let log = Log::open(Arc::new(OsFs::default()), dir.path(), LogOptions::default()).expect("opens");
         let group = GroupId { shard: ShardId(1), replica: ReplicaId(1) };
         let shared = Shared::new(Registers::with_gaps(&Disk::default()), Default::default()).expect("reads");
-        Ok((dir, GroupLog::new(log.clone(), Queue::default(), group), StateMachine::new(shared, log, group)))
+        Ok((dir, GroupLog::new(log.clone(), Queue::new(&log), group), StateMachine::new(shared, log, group)))
     }
 }
 
@@ -55,11 +55,12 @@ async fn entries_in_memory_and_in_files_read_alike() {
     super::durable(|done| log.append(group, (0..50).map(entry).collect(), done)).await.expect("appends");
     assert!(log.read_cached(group, 0..50, usize::MAX).is_some_and(|cached| cached.len() == 50));
     let cached =
-        GroupLog::new(log.clone(), Queue::default(), group).read(0, 50, usize::MAX).await.expect("reads");
+        GroupLog::new(log.clone(), Queue::new(&log), group).read(0, 50, usize::MAX).await.expect("reads");
     log.close();
     let log = open(0);
     assert!(log.read_cached(group, 0..50, usize::MAX).is_none());
-    let cold = GroupLog::new(log, Queue::default(), group).read(0, 50, usize::MAX).await.expect("reads");
+    let cold =
+        GroupLog::new(log.clone(), Queue::new(&log), group).read(0, 50, usize::MAX).await.expect("reads");
     assert_eq!(cached, cold);
 }
 
@@ -74,7 +75,7 @@ async fn large_commands_stay_in_the_log_and_are_never_filled_from_other_entries(
         payload: vec![index as u8; 100_000].into(),
     };
     super::durable(|done| log.append(group, vec![entry(1, 0), entry(1, 1)], done)).await.expect("appends");
-    let mut own = GroupLog::new(log.clone(), Queue::default(), group);
+    let mut own = GroupLog::new(log.clone(), Queue::new(&log), group);
     let hollow = openraft::RaftLogReader::try_get_log_entries(&mut own, 0..2).await.expect("reads");
     assert!(hollow.iter().all(super::is_hollow));
     assert_eq!(own.bytes_of(&hollow), 200_000);
@@ -170,7 +171,7 @@ async fn a_disk_that_hangs_lets_appends_wait_and_holds_up_no_thread() {
     let held = Arc::new(Held::default());
     let fs = Arc::new(SlowFs(OsFs::default(), held.clone()));
     let log = Log::open(fs, dir.path(), LogOptions::default()).expect("opens");
-    let queue = Queue::default();
+    let queue = Queue::new(&log);
     held.set(true);
     let append = |shard| {
         let group = GroupId { shard: ShardId(shard), replica: ReplicaId(1) };

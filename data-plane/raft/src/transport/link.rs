@@ -6,7 +6,7 @@
 use super::batch::{self, Request};
 use super::peers::{Peers, Traffic};
 use super::{BATCH_BYTES_MAX, BATCH_LEN_MAX, LINK_BYTES_MAX, body_len};
-use futures::FutureExt;
+use crate::driver::after_turn;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,17 +78,20 @@ pub(crate) struct Link {
 /// An answer to come.
 pub(crate) struct Answer {
     store: u64,
+    queued: Instant,
     answer: oneshot::Receiver<Result<Body, LinkError>>,
     _share: Share,
 }
 
 impl Answer {
+    /// Waits for the answer. The time counts from when the message was queued.
     pub async fn within(self, within: Duration) -> Result<Body, LinkError> {
-        tokio::time::timeout(within, self.wait()).await.unwrap_or(Err(LinkError::TooLate(within)))
+        let deadline = self.queued + within;
+        tokio::time::timeout_at(deadline, self.wait()).await.unwrap_or(Err(LinkError::TooLate(within)))
     }
 
     async fn wait(self) -> Result<Body, LinkError> {
-        let Self { store, answer, _share } = self;
+        let Self { store, answer, _share, .. } = self;
         answer
             .await
             .unwrap_or_else(|_| Err(LinkError::Down { store, reason: "the host is shutting down".into() }))
@@ -104,7 +107,7 @@ impl Link {
         tokio::spawn(async move {
             tokio::select! {
                 () = ended.cancelled() => {}
-                () = run(dial, messages) => {}
+                () = after_turn(run(dial, messages)) => {}
             }
         });
         Self { store, queue, budget: Arc::new(Semaphore::new(LINK_BYTES_MAX)), fallback }
@@ -139,7 +142,7 @@ impl Link {
         let (tx, answer) = oneshot::channel();
         // The queue is closed at shutdown.
         let _ = self.queue.send(Outgoing { request, answer: tx, _share: share.clone() }).await;
-        Answer { store: self.store, answer, _share: share }
+        Answer { store: self.store, queued: Instant::now(), answer, _share: share }
     }
 }
 
@@ -244,8 +247,7 @@ impl Session {
             let message = match next.take() {
                 Some(message) => message,
                 None => match messages.recv().await {
-                    // This task would run next, ahead of the other groups that are about to send.
-                    Some(message) => tokio::task::yield_now().map(|()| message).await,
+                    Some(message) => message,
                     None => return Status::cancelled("the host is shutting down"),
                 },
             };

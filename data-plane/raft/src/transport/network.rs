@@ -5,6 +5,7 @@
 //! remembered, and such a conflict becomes "unreachable": the leader goes on. Meanwhile the replica gets back what it
 //! lost, if it knows of its loss (`refill.rs`); otherwise it must be replaced under a new id.
 
+mod pipeline;
 mod refill;
 
 use super::batch::Request;
@@ -352,8 +353,8 @@ impl RaftNetworkV2<Kinds> for Client {
         let answers = input
             .filter(is_needed)
             .then(move |request| client.clone().start_append(request))
-            .map(|pending| async move { pending?.finish().await })
-            .buffered(PIPELINE_LEN);
+            .map(|pending| async move { pending?.finish().await });
+        let answers = pipeline::pipelined(answers, PIPELINE_LEN);
         let answers: BoxStream<'s, _> =
             Box::pin(self.clone().until_worth_a_try().map(move |()| answers).flatten_stream());
         Box::pin(std::future::ready(Ok(answers)))

@@ -6,6 +6,7 @@
 use super::{BATCH_LEN_MAX, body_len, receive};
 use crate::codec::{self, AppendReply};
 use crate::doubt::own_answer;
+use crate::driver::after_turn;
 use crate::group::Group;
 use crate::host::Inner;
 use crate::kinds::{Entry, Kinds, LeaderId};
@@ -24,7 +25,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::codegen::http;
@@ -65,7 +66,7 @@ impl Service {
             let ended = host.ended.clone();
             tokio::select! {
                 () = ended.cancelled() => {}
-                () = exchange(host, incoming, out) => {}
+                () = after_turn(exchange(host, incoming, out)) => {}
             }
         });
         ReceiverStream::new(answers).boxed()
@@ -187,20 +188,17 @@ impl Unanswered {
 }
 
 async fn exchange(host: Arc<Inner>, mut incoming: Batches, out: mpsc::Sender<Result<RaftBatch, Status>>) {
-    let mut pending: FuturesUnordered<BoxFuture<'static, (Option<Called>, usize, RaftMessage)>> =
-        FuturesUnordered::new();
+    let mut pending = FuturesUnordered::new();
     let mut unanswered = Unanswered::default();
     let mut ready = Vec::new();
     loop {
         tokio::select! {
             biased;
-            Some((called, weight, answer)) = pending.next(), if !pending.is_empty() => {
+            Some(handled) = pending.next(), if !pending.is_empty() => {
+                // After a panic the stream ends, and the peer connects again.
+                let Ok((called, weight, answer)) = handled else { return };
                 unanswered.remove(called, weight);
                 ready.push(answer);
-                // One sync ends the appends of many groups: their answers go together.
-                if !pending.is_empty() {
-                    tokio::task::yield_now().await;
-                }
             }
             batch = incoming.try_next() => {
                 let Ok(Some(batch)) = batch else { return };
@@ -211,23 +209,40 @@ async fn exchange(host: Arc<Inner>, mut incoming: Batches, out: mpsc::Sender<Res
                         ready.push(refused(message.id));
                         continue;
                     }
-                    let (host, weight) = (host.clone(), (body_len(&message) >> 20).max(1));
-                    let mut answer = async move { (called, weight, handle(host, message).await) }.boxed();
-                    // IMPORTANT: polled once, here and in order. The first poll hands the request to
-                    // its group; appends that overtake each other look like conflicts to it.
+                    let weight = (body_len(&message) >> 20).max(1);
+                    // Taken here, so that requests also count while they wait for their driver.
+                    let Some(memory) = reserve_memory(&host, &message) else {
+                        ready.push(refused(message.id));
+                        continue;
+                    };
+                    let is_append = matches!(message.body, Some(Body::Append(_)));
+                    let answer = handle(host.clone(), message).map(move |answer| {
+                        drop(memory);
+                        (called, weight, answer)
+                    });
+                    // IMPORTANT: appends that overtake each other look like conflicts to their group. The first poll
+                    // hands an append over, and a driver starts its tasks in order.
+                    if let Some((shard, _)) = called.filter(|_| is_append) {
+                        unanswered.add(called, weight);
+                        pending.push(host.drivers.of(ShardId(shard)).spawn(answer).left_future());
+                        continue;
+                    }
+                    // Pings and votes must not wait behind a driver's backlog.
+                    let mut answer = answer.boxed();
                     match futures::poll!(&mut answer) {
-                        std::task::Poll::Ready((.., answer)) => ready.push(answer),
-                        std::task::Poll::Pending => {
+                        Poll::Ready((.., answer)) => ready.push(answer),
+                        Poll::Pending => {
                             unanswered.add(called, weight);
-                            pending.push(answer);
+                            pending.push(answer.map(Ok).right_future());
                         }
                     }
                 }
             }
         }
         while ready.len() < BATCH_LEN_MAX
-            && let Some(Some((called, weight, answer))) = pending.next().now_or_never()
+            && let Some(Some(handled)) = pending.next().now_or_never()
         {
+            let Ok((called, weight, answer)) = handled else { return };
             unanswered.remove(called, weight);
             ready.push(answer);
         }
@@ -269,11 +284,15 @@ fn check_address(host: &Inner, group: Option<&RaftGroup>) -> Result<GroupId, Err
     Ok(id)
 }
 
+/// Returns `None` if the store has no memory left for a large request. A small request needs no permit.
+fn reserve_memory(host: &Inner, message: &RaftMessage) -> Option<Option<OwnedSemaphorePermit>> {
+    match u32::try_from(body_len(message).saturating_sub(SMALL_BYTES)).unwrap_or(u32::MAX) {
+        0 => Some(None),
+        bytes => host.received.clone().try_acquire_many_owned(bytes).ok().map(Some),
+    }
+}
+
 async fn handle(host: Arc<Inner>, message: RaftMessage) -> RaftMessage {
-    let bytes = body_len(&message).saturating_sub(SMALL_BYTES);
-    let Ok(_place) = host.received.try_acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX)) else {
-        return refused(message.id);
-    };
     let RaftMessage { id, group, body } = message;
     let answered = match body {
         Some(Body::Ping(ping)) => {

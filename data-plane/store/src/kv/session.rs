@@ -113,7 +113,7 @@ impl Drop for Untaken {
 /// Answers, as many as go together, in one message.
 fn packed(taking: Taking) -> impl Stream<Item = Result<(KvResponses, Untaken), Status>> {
     stream::unfold(taking, |mut taking| async move {
-        let Some(answers) = taking.outgoing.next().await else {
+        let Some(answers) = undb_raft::after_turn(taking.outgoing.next()).await else {
             let refusal = taking.flow.refusal.lock().take()?;
             return Some((Err(refusal), taking));
         };

@@ -1,0 +1,304 @@
+//! Runs the tasks of many groups in turns, one group at a time.
+//!
+//! Each step of a write passes through several of openraft's tasks. On a general scheduler, with a thousand busy groups, a
+//! group's state has left the processor's cache before its next task runs. A driver is a single tokio task that polls these
+//! tasks itself. A task that another task wakes runs next, so a group's work finishes while its state is in the cache.
+//!
+//! ```text
+//! wake-ups from sockets, the log's writer and timers ──► inbox ──► turn: a task, then every task that it wakes; repeat
+//!                                                                   └──► deferred wake-ups: the log's writer, links, sessions
+//! ```
+//!
+//! ## Invariants
+//! - Tasks that are spawned from outside a turn are first polled in the order in which they were spawned.
+//! - A turn never waits for more work. It runs the tasks that were ready at its start and then new work (`admission.rs`),
+//!   until `TURN_MAX` has passed. It starts at least one task of each kind, so neither kind starves.
+//! - A panic ends only its own task.
+//! - If the tokio runtime shuts down, all tasks are dropped, as tokio's own tasks are.
+
+mod admission;
+mod turn;
+
+pub use turn::after_turn;
+pub(crate) use turn::{cooperative, defer};
+
+use admission::Admission;
+use async_task::{FallibleTask, Runnable};
+use futures::FutureExt;
+use parking_lot::Mutex;
+use slab::Slab;
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::panic::AssertUnwindSafe;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::{Context, Poll, Waker};
+use tokio::time::Instant;
+use undb_types::ShardId;
+
+thread_local! {
+    /// The driver that runs the tasks which openraft spawns on this thread.
+    static CURRENT: RefCell<Option<Arc<Scheduler>>> = const { RefCell::new(None) };
+}
+
+/// The drivers of one host.
+pub(crate) struct Drivers(Vec<Driver>);
+
+impl Drivers {
+    /// Starts drivers for three quarters of the runtime's threads. The other threads are left for the network.
+    pub fn start() -> Self {
+        let threads = tokio::runtime::Handle::current().metrics().num_workers();
+        Self((0..(threads * 3 / 4).max(1)).map(|_| Driver::start()).collect())
+    }
+
+    /// Returns the driver of a shard's groups.
+    pub fn of(&self, shard: ShardId) -> &Driver {
+        // The hash spreads the ids of one store's shards, which can be multiples of one number.
+        let hash = shard.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+        &self.0[hash as usize % self.0.len()]
+    }
+}
+
+/// A handle of a driver. The driver ends when all handles are dropped and its last task has ended.
+#[derive(Clone)]
+pub(crate) struct Driver(Arc<Handle>);
+
+struct Handle(Arc<Scheduler>);
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        let mut inbox = self.0.inbox.lock();
+        inbox.is_released = true;
+        let driver = inbox.driver.take();
+        drop(inbox);
+        driver.into_iter().for_each(Waker::wake);
+    }
+}
+
+/// Both locks are leaves: no task is woken or dropped while one is held.
+#[derive(Default)]
+struct Scheduler {
+    inbox: Mutex<Inbox>,
+    /// A waker of each task that has not ended.
+    tasks: Mutex<Slab<Option<Waker>>>,
+    is_overloaded: AtomicBool,
+}
+
+#[derive(Default)]
+struct Inbox {
+    /// The tasks that were spawned or woken outside a turn of this driver.
+    ready: VecDeque<Runnable>,
+    new_work: Admission<Runnable>,
+    /// Set while the driver waits for work.
+    driver: Option<Waker>,
+    /// No handle is left.
+    is_released: bool,
+    /// The driver has ended.
+    is_closed: bool,
+}
+
+impl Inbox {
+    fn has_work(&self) -> bool {
+        !self.ready.is_empty() || !self.new_work.is_empty()
+    }
+}
+
+/// The reason that a task has no result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum JoinError {
+    #[error("the task panicked")]
+    Panicked,
+    #[error("the task was cancelled")]
+    Cancelled,
+}
+
+/// The result of a task. Dropping it cancels the task.
+pub struct Task<T>(FallibleTask<Result<T, JoinError>>);
+
+impl<T> Task<T> {
+    /// Lets the task run to its end.
+    pub fn detach(self) {
+        self.0.detach();
+    }
+}
+
+impl<T> Future for Task<T> {
+    type Output = Result<T, JoinError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.0.poll_unpin(context).map(|result| result.unwrap_or(Err(JoinError::Cancelled)))
+    }
+}
+
+impl Driver {
+    fn start() -> Self {
+        let scheduler = Arc::<Scheduler>::default();
+        // Detached: it ends after its last handle and task.
+        tokio::spawn(Running { scheduler: scheduler.clone(), backlog: VecDeque::new() }.run());
+        Self(Arc::new(Handle(scheduler)))
+    }
+
+    /// Runs a future as a task of this driver.
+    pub fn spawn<F: Future<Output: Send> + Send + 'static>(&self, future: F) -> Task<F::Output> {
+        self.0.0.spawn(future)
+    }
+
+    /// Runs a task that starts new work, after the work in progress.
+    pub fn admit(&self, future: impl Future<Output = ()> + Send + 'static) {
+        let (runnable, task) = self.0.0.register(future);
+        task.detach();
+        self.0.0.deliver(runnable, |inbox, runnable| inbox.new_work.push(runnable, Instant::now()));
+    }
+
+    /// Returns true while new work waits for so long that more should be refused.
+    pub fn is_overloaded(&self) -> bool {
+        self.0.0.is_overloaded.load(Relaxed)
+    }
+
+    /// Awaits a future in the caller's task. The tasks that openraft spawns from it run on this driver.
+    pub async fn adopt<F: Future>(&self, future: F) -> F::Output {
+        let mut future = pin!(future);
+        poll_fn(|context| {
+            let _entered = self.0.0.enter();
+            future.as_mut().poll(context)
+        })
+        .await
+    }
+}
+
+/// Spawns a task on the driver of the calling task. Returns the future if the caller has no driver.
+pub(crate) fn spawn_on_current<F: Future<Output: Send> + Send + 'static>(
+    future: F,
+) -> Result<Task<F::Output>, F> {
+    match CURRENT.with_borrow(Clone::clone) {
+        Some(scheduler) => Ok(scheduler.spawn(future)),
+        None => Err(future),
+    }
+}
+
+/// Restores the previous value of `CURRENT` when it is dropped.
+struct Entered(Option<Arc<Scheduler>>);
+
+impl Drop for Entered {
+    fn drop(&mut self) {
+        CURRENT.set(self.0.take());
+    }
+}
+
+/// Removes a task from `Scheduler::tasks` when its future is dropped.
+struct Registration {
+    scheduler: Arc<Scheduler>,
+    key: usize,
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        let _waker = self.scheduler.tasks.lock().try_remove(self.key);
+    }
+}
+
+impl Scheduler {
+    fn enter(self: &Arc<Self>) -> Entered {
+        Entered(CURRENT.replace(Some(self.clone())))
+    }
+
+    fn spawn<F: Future<Output: Send> + Send + 'static>(self: &Arc<Self>, future: F) -> Task<F::Output> {
+        let (runnable, task) = self.register(future);
+        self.schedule(runnable);
+        task
+    }
+
+    fn register<F: Future<Output: Send> + Send + 'static>(
+        self: &Arc<Self>,
+        future: F,
+    ) -> (Runnable, Task<F::Output>) {
+        let key = self.tasks.lock().insert(None);
+        let (registration, scheduler) = (Registration { scheduler: self.clone(), key }, self.clone());
+        // Combinators hold the future once. An async block would hold it twice.
+        let future = AssertUnwindSafe(future).catch_unwind().map(move |result| {
+            drop(registration);
+            result.map_err(|_| JoinError::Panicked)
+        });
+        let (runnable, task) = async_task::spawn(future, move |runnable| scheduler.schedule(runnable));
+        self.tasks.lock()[key] = Some(runnable.waker());
+        (runnable, Task(task.fallible()))
+    }
+
+    fn schedule(&self, runnable: Runnable) {
+        if let Some(runnable) = turn::run_next(self, runnable) {
+            self.deliver(runnable, |inbox, runnable| inbox.ready.push_back(runnable));
+        }
+    }
+
+    fn next_new_work(&self, now: Instant) -> Option<Runnable> {
+        let (runnable, is_overloaded) = self.inbox.lock().new_work.pop(now)?;
+        self.is_overloaded.store(is_overloaded, Relaxed);
+        Some(runnable)
+    }
+
+    /// Adds a task to the inbox with `add`, and wakes the driver.
+    fn deliver(&self, runnable: Runnable, add: impl FnOnce(&mut Inbox, Runnable)) {
+        let mut inbox = self.inbox.lock();
+        if inbox.is_closed {
+            drop(inbox);
+            return drop(runnable);
+        }
+        add(&mut inbox, runnable);
+        let driver = inbox.driver.take();
+        drop(inbox);
+        driver.into_iter().for_each(Waker::wake);
+    }
+}
+
+/// The state of the driver's tokio task.
+struct Running {
+    scheduler: Arc<Scheduler>,
+    /// The tasks that are ready, in the order in which they will run.
+    backlog: VecDeque<Runnable>,
+}
+
+impl Running {
+    async fn run(mut self) {
+        while poll_fn(|context| self.poll_work(context)).await {
+            // Tokio's budget would end a turn after a few groups. Each task has its own budget instead (`turn::cooperative`).
+            tokio::task::unconstrained(async { turn::run(&self.scheduler, &mut self.backlog) }).await;
+            let has_more = !self.backlog.is_empty() || self.scheduler.inbox.lock().has_work();
+            if has_more {
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    /// Moves the inbox to the backlog. Resolves to false when there will be no more work.
+    fn poll_work(&mut self, context: &Context<'_>) -> Poll<bool> {
+        let mut inbox = self.scheduler.inbox.lock();
+        self.backlog.append(&mut inbox.ready);
+        if !self.backlog.is_empty() || inbox.has_work() {
+            return Poll::Ready(true);
+        }
+        inbox.driver = Some(context.waker().clone());
+        let is_released = inbox.is_released;
+        drop(inbox);
+        if is_released && self.scheduler.tasks.lock().is_empty() { Poll::Ready(false) } else { Poll::Pending }
+    }
+}
+
+impl Drop for Running {
+    /// A waiting task is owned by its wakers, which its own channels hold, so nothing else would drop it.
+    fn drop(&mut self) {
+        let wakers: Vec<Waker> =
+            self.scheduler.tasks.lock().iter_mut().filter_map(|(_, waker)| waker.take()).collect();
+        wakers.into_iter().for_each(Waker::wake);
+        let mut inbox = self.scheduler.inbox.lock();
+        inbox.is_closed = true;
+        self.backlog.append(&mut inbox.ready);
+        let _new_work = std::mem::take(&mut inbox.new_work);
+        drop(inbox);
+        self.backlog.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests;
