@@ -13,6 +13,7 @@
 //!   rotate   position, members and live bytes of each tree are written too, then the memtable is sealed
 //!   flush    waits until the log is durable through those positions --> tables and list, in one step
 //!   gc_step  delete what is dead --> over the budget? move survivors out of victims (`gc/relocate.rs`)
+//!   compress_step  quiet hours? rewrite an old file whose sample shrinks (`gc/collect/compress.rs`)
 //! ```
 //!
 //! - **Invariants**: see [`tree`] and [`gc`]; [`Engine::check`] is their executable form.
@@ -33,6 +34,6 @@ pub mod tree;
 pub use check::CheckReport;
 pub use engine::{Engine, EngineStats};
 pub use error::{EngineError, Result};
-pub use gc::GcReport;
+pub use gc::{CompressStep, GcReport};
 pub use options::EngineOptions;
 pub use undb_index::FullCompaction;

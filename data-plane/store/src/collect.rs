@@ -1,4 +1,5 @@
 //! The loop of garbage collection. It has a thread of its own, so that neither it nor merges of the index starve the other.
+//! While there is no garbage to collect, the same loop compresses old data.
 
 use crate::store::Store;
 use bytes::Bytes;
@@ -6,18 +7,25 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
-use undb_engine::GcReport;
+use undb_engine::{CompressStep, GcReport};
 use undb_types::GroupId;
 
 /// Between steps that find nothing to do, while the log does not grow.
 const IDLE_EVERY: Duration = Duration::from_secs(1);
+/// Between compression steps that find nothing to do.
+const COMPRESS_EVERY: Duration = Duration::from_secs(10);
 
 impl Store {
     pub(crate) async fn collect(self: Arc<Self>) {
         let pause = Duration::from_millis(self.config.engine.maintain_ms);
+        let mut compress_at = Instant::now() + COMPRESS_EVERY;
         while !self.lifecycle.closing.is_cancelled() {
             let (segments, began) = (self.log.counters().segments, Instant::now());
             if self.on_thread(Store::collect_step).await {
+                continue;
+            }
+            if Instant::now() >= compress_at {
+                compress_at = self.compress().await;
                 continue;
             }
             while self.log.counters().segments == segments && began.elapsed() < IDLE_EVERY {
@@ -27,6 +35,26 @@ impl Store {
                 }
             }
         }
+    }
+
+    /// Takes one step of compression, and returns when the next is due. It pauses for as long as it has worked.
+    async fn compress(self: &Arc<Self>) -> Instant {
+        let began = Instant::now();
+        let step = self.on_thread(|store| {
+            let step = store.engine.compress_step(store.clock.now_ms());
+            step.inspect_err(
+                |error| tracing::warn!(store = store.names.store_id, %error, "compression step failed"),
+            )
+            .ok()
+        });
+        match step.await {
+            Some(CompressStep::Worked) => return Instant::now() + began.elapsed(),
+            Some(CompressStep::WantsLogRelease) => {
+                self.lifecycle.tasks.spawn("release log", self.clone().release_log())
+            }
+            Some(CompressStep::Nothing) | None => {}
+        }
+        Instant::now() + COMPRESS_EVERY
     }
 
     /// True when there is more to do at once.
@@ -50,12 +78,19 @@ impl Store {
     }
 
     fn take_gc_report(self: &Arc<Self>, report: &GcReport) {
-        self.meters.relocated_bytes.fetch_add(report.moved_bytes, Ordering::Relaxed);
+        self.meters
+            .relocated_bytes
+            .fetch_add(report.moved_bytes + report.compressed_bytes, Ordering::Relaxed);
         let label = || self.names.label.clone();
         metrics::counter!("undb_store_gc_moved_bytes_total", "store" => label())
             .increment(report.moved_bytes);
         metrics::counter!("undb_store_gc_deleted_bytes_total", "store" => label())
             .increment(report.deleted_bytes);
+        metrics::counter!("undb_store_compression_written_bytes_total", "store" => label())
+            .increment(report.compressed_bytes);
+        metrics::counter!("undb_store_compression_saved_bytes_total", "store" => label())
+            .increment(report.compression_saved_bytes);
+        metrics::gauge!("undb_store_write_load_ratio", "store" => label()).set(report.load);
         metrics::gauge!("undb_store_space_amplification_ratio", "store" => label())
             .set(report.space_amplification);
         if report.unreadable_values > 0 {

@@ -52,6 +52,9 @@ impl Store {
         if self.home.level.allows(Feature::ColdSegments) {
             self.engine.keep_cold_apart();
         }
+        if self.home.level.allows(Feature::Compression) {
+            self.engine.enable_compression();
+        }
     }
 }
 

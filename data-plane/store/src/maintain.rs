@@ -4,7 +4,7 @@
 //! watch   free space, a poisoned log or engine                             (a tenth of a second)
 //! tend    faults, who has started, log purge, expiry sweeps, in `tend.rs`  (what has changed or is due)
 //! upkeep  flushes by memtable and by retained log, compaction              (blocking, may take long)
-//! collect garbage, in `collect.rs`                                         (likewise)
+//! collect garbage and compress old data, in `collect.rs`                   (likewise)
 //! ```
 
 use crate::compact::Rest;

@@ -15,7 +15,7 @@ const HEADROOM_SHARE_MAX: f64 = 0.1;
 /// The part of that space that garbage may always take. Tail and index of a small store are larger than all of that space, and
 /// rewriting files that are nearly full would not change that.
 const GARBAGE_SHARE_MIN: f64 = 0.65;
-/// The part of it that a store keeps when nobody writes, so that the next busy hour begins with room.
+/// The part of it that a store keeps when nobody writes, and at least at low tide, so that the next busy hour begins with room.
 const IDLE_SHARE: f64 = 0.5;
 /// Garbage for each live byte on a disk that is nearly full. Less would cost more than ten writes for each of a user.
 const SLACK_MIN: f64 = 0.1;
@@ -57,6 +57,10 @@ pub struct SpaceBudget {
     pub segment_bytes: u64,
     /// Next to nothing has been written for minutes.
     pub is_idle: bool,
+    /// How far the write rate is below its daily peak: 0 in busy hours, 1 at low tide (`tide.rs`).
+    pub ebb: f64,
+    /// Bytes written in the last day.
+    pub day_bytes: u64,
     /// The cap, in bytes on the disk per live byte, while there is room and work.
     pub amplification_max: f64,
 }
@@ -64,7 +68,11 @@ pub struct SpaceBudget {
 impl SpaceBudget {
     /// Bytes that may lie on the disk beside each live one.
     fn slack(&self) -> f64 {
-        let wanted = (self.amplification_max - 1.0) * if self.is_idle { IDLE_SHARE } else { 1.0 };
+        let busy = self.amplification_max - 1.0;
+        let reserve_max = busy * (1.0 - IDLE_SHARE);
+        // A lower target costs more copies, so quiet hours free no more than a day's writes will fill.
+        let needed = self.day_bytes as f64 / self.all.live_bytes.max(1) as f64;
+        let wanted = busy - if self.is_idle { reserve_max } else { self.ebb * needed.min(reserve_max) };
         // Half of what would be free without any garbage: the other half is for live values to grow into.
         let room = ((self.movable.above(0.0) + self.dying_bytes) as f64 + self.free_bytes as f64) / 2.0;
         wanted.min((room / self.all.live_bytes.max(1) as f64).max(SLACK_MIN))
@@ -118,6 +126,8 @@ mod tests {
             free_bytes: u64::MAX,
             segment_bytes: 100,
             is_idle: false,
+            ebb: 0.0,
+            day_bytes: 0,
             amplification_max: 2.0,
         }
     }
@@ -150,6 +160,14 @@ mod tests {
     #[test]
     fn a_full_disk_gives_up_its_garbage_also_beside_a_large_index() {
         assert!(SpaceBudget { free_bytes: 0, ..budget(1300, 5000) }.debt_bytes() > 150);
+    }
+
+    #[test]
+    fn quiet_hours_free_what_a_day_writes_but_no_more_than_an_idle_store_does() {
+        let debt = |ebb, day_bytes| SpaceBudget { ebb, day_bytes, ..budget(1900, 0) }.debt_bytes();
+        assert_eq!([debt(0.0, 250), debt(1.0, 0)], [0, 0]);
+        assert!(0 < debt(0.5, 250) && debt(0.5, 250) < debt(1.0, 250) && debt(1.0, 250) <= 250);
+        assert_eq!(debt(1.0, 9000), SpaceBudget { is_idle: true, ..budget(1900, 0) }.debt_bytes());
     }
 
     #[test]

@@ -1,14 +1,15 @@
 //! How values are packed in a data file: raw, or zstd with the file's own dictionary.
 //!
-//! zstd is taken when a held-out sample gains more than 5 %, the dictionary counted.
+//! zstd is taken when a held-out sample gains enough, the dictionary counted.
 
 use crate::error::{EngineError, Result};
-use zstd::bulk::{Compressor, Decompressor};
-use zstd::dict::DecoderDictionary;
+use undb_index::compression::{Dictionary, decompress};
+use zstd::bulk::Compressor;
+use zstd::zstd_safe::DDict;
 
 const LEVEL: i32 = 3;
-/// Compression must save more than this share of the bytes.
-const GAIN_MIN: f64 = 0.05;
+/// Values that are copied anyway are compressed if that saves more than this share of the bytes.
+pub(super) const GAIN_MIN: f64 = 0.05;
 const DICTIONARY_BYTES_MAX: usize = 32 << 10;
 
 /// The packing of one file, before it is written.
@@ -47,8 +48,8 @@ impl Codec {
         packed_len as f64 <= joined.len() as f64 * (1.0 - GAIN_MIN)
     }
 
-    /// Picks the packing for `total_bytes` of values like these samples.
-    pub fn choose(samples: &[Vec<u8>], total_bytes: u64) -> Codec {
+    /// Picks the packing for `total_bytes` of values like these samples. zstd must save more than the share `gain_min`.
+    pub fn choose(samples: &[Vec<u8>], total_bytes: u64, gain_min: f64) -> Codec {
         if !Codec::may_gain(samples) {
             return Codec::Raw;
         }
@@ -64,7 +65,7 @@ impl Codec {
             .map(|dictionary| (gain(&dictionary, &measure, total_bytes), dictionary))
             .max_by(|(a, _), (b, _)| a.total_cmp(b));
         match best {
-            Some((gain, dictionary)) if gain > GAIN_MIN => Codec::Zstd { dictionary },
+            Some((gain, dictionary)) if gain > gain_min => Codec::Zstd { dictionary },
             _ => Codec::Raw,
         }
     }
@@ -118,16 +119,16 @@ pub enum Unpacker {
     /// As they are.
     Raw,
     /// zstd; no dictionary if none.
-    Zstd(Option<DecoderDictionary<'static>>),
+    Zstd(Option<DDict<'static>>),
 }
 
 impl Unpacker {
-    /// For the codec code and dictionary of a header.
+    /// For the codec code and dictionary of a header. `None` if either is invalid.
     pub fn new(code: u8, dictionary: &[u8]) -> Option<Unpacker> {
         match code {
             0 => Some(Unpacker::Raw),
             1 if dictionary.is_empty() => Some(Unpacker::Zstd(None)),
-            1 => Some(Unpacker::Zstd(Some(DecoderDictionary::copy(dictionary)))),
+            1 => Some(Unpacker::Zstd(Some(DDict::try_create(dictionary)?))),
             _ => None,
         }
     }
@@ -138,13 +139,8 @@ impl Unpacker {
         let value = match self {
             Unpacker::Raw => stored,
             Unpacker::Zstd(dictionary) => {
-                let mut decompressor = match dictionary {
-                    None => Decompressor::new(),
-                    Some(dictionary) => Decompressor::with_prepared_dictionary(dictionary),
-                }
-                .map_err(|e| EngineError::io("prepare decompression", e))?;
-                let value = decompressor.decompress(&stored, value_len as usize);
-                value.map_err(|e| wrong(e.to_string()))?.into()
+                let dictionary = dictionary.as_ref().map_or(Dictionary::Bytes(&[]), Dictionary::Prepared);
+                decompress(&stored, value_len as usize, dictionary).map_err(|what| wrong(what.into()))?.into()
             }
         };
         if value.len() != value_len as usize {
@@ -167,7 +163,7 @@ mod tests {
     #[test]
     fn alike_small_values_get_a_dictionary_and_come_back() {
         let samples: Vec<_> = (0..400).map(json).collect();
-        let codec = Codec::choose(&samples, 64 << 20);
+        let codec = Codec::choose(&samples, 64 << 20, GAIN_MIN);
         assert!(!codec.dictionary().is_empty());
         let mut packer = Packer::new(&codec).expect("packer");
         let unpacker = Unpacker::new(codec.code(), codec.dictionary()).expect("known codec");
@@ -175,6 +171,15 @@ mod tests {
         assert!(packed.len() < samples[7].len());
         let value = unpacker.unpack(packed.into(), samples[7].len() as u32).expect("unpack");
         assert_eq!(value, samples[7]);
+    }
+
+    #[test]
+    fn a_malformed_dictionary_is_refused() {
+        let samples: Vec<_> = (0..400).map(json).collect();
+        let mut dictionary = Codec::choose(&samples, 64 << 20, GAIN_MIN).dictionary().to_vec();
+        // Its entropy tables follow the magic number and the id.
+        dictionary[8..200].fill(0xFF);
+        assert!(Unpacker::new(1, &dictionary).is_none());
     }
 
     #[test]
@@ -187,8 +192,8 @@ mod tests {
                 value
             })
             .collect();
-        assert_eq!(Codec::choose(&samples, 64 << 20), Codec::Raw);
-        assert_eq!(Codec::choose(&[], 0), Codec::Raw);
+        assert_eq!(Codec::choose(&samples, 64 << 20, GAIN_MIN), Codec::Raw);
+        assert_eq!(Codec::choose(&[], 0, GAIN_MIN), Codec::Raw);
     }
 
     #[test]

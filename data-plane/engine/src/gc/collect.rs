@@ -1,5 +1,6 @@
 //! One step of garbage collection: delete what is dead, then move what is alive if the space budget asks for it.
 
+pub(super) mod compress;
 mod spill;
 
 use super::budget::{SpaceBudget, Usage};
@@ -17,8 +18,6 @@ use std::time::Duration;
 use undb_log::format::begun_in;
 use undb_types::GroupId;
 
-/// A store is idle when it has not filled a segment of the log for so long.
-const IDLE_AFTER_MS: u64 = 30 * 60 * 1000;
 /// Spare files of the log. Two also above the cap, where a small store always is.
 const SPARES_MIN: u64 = 2;
 const SPARES_MAX: u64 = 8;
@@ -55,11 +54,17 @@ impl Engine {
     /// Deletes dead files; above the space budget also does one job of moving live values.
     pub fn gc_step(&self, now_ms: u64) -> Result<GcReport> {
         let mut state = self.gc.lock();
+        self.observe_tide(&mut state, now_ms);
         let is_urgent = state.is_behind || self.is_disk_tight() || !self.log_shares_disk();
         let (report, yielded) = self.shared.log.in_background(is_urgent, || self.collect(&mut state, now_ms));
-        let report = GcReport { yielded, ..report? };
+        let mut report = GcReport { yielded, load: state.tide.load(), ..report? };
         state.is_behind = report.is_behind();
+        state.compress.report_to(&mut report);
         Ok(report)
+    }
+
+    fn observe_tide(&self, state: &mut GcState, now_ms: u64) {
+        state.tide.observe(now_ms, self.shared.log.payload_bytes(), self.shared.log.segment_bytes());
     }
 
     fn collect(&self, state: &mut GcState, now_ms: u64) -> Result<GcReport> {
@@ -69,22 +74,22 @@ impl Engine {
         let mut files = self.delete_dead(state, now_ms, &mut report)?;
         self.heat.lock().fit(usage(files.iter()).live_bytes);
         let waits_for_flush = files.iter().any(|f| f.is_dying() && !f.is_dead());
-        if waits_for_flush && self.budget(state, &files, now_ms).excess_bytes() > 0 {
+        if waits_for_flush && self.budget(state, &files).excess_bytes() > 0 {
             self.shared.flush()?;
             files = self.delete_dead(state, now_ms, &mut report)?;
         }
-        let budget = self.budget(state, &files, now_ms);
+        let budget = self.budget(state, &files);
         let victims = self.victims(state, &files, &budget);
         if !victims.is_empty() {
             // Spare files give way to the copies.
-            self.keep_spares(&budget, victims.iter().map(|victim| victim.live_bytes).sum());
+            self.keep_spares(state, &budget, victims.iter().map(|victim| victim.live_bytes).sum());
             self.relocate(state, &victims, now_ms, &mut report)?;
             let emptied: u64 = victims.iter().map(|victim| victim.bytes).sum();
             report.freed_bytes += emptied.saturating_sub(report.moved_bytes);
             state.emptied.extend(victims.iter().map(|victim| victim.segment));
             files = self.delete_dead(state, now_ms, &mut report)?;
         }
-        self.conclude(&self.budget(state, &files, now_ms), &files, &mut report);
+        self.conclude(&self.budget(state, &files), &files, &mut report);
         self.spill(state, &files, now_ms, &mut report)?;
         Ok(report)
     }
@@ -123,12 +128,17 @@ impl Engine {
     }
 
     /// As many as fit below the cap beside `more_bytes`. None where they would be of no use, or are missed.
-    fn keep_spares(&self, budget: &SpaceBudget, more_bytes: u64) {
+    fn keep_spares(&self, state: &GcState, budget: &SpaceBudget, more_bytes: u64) {
         let segment_bytes = self.shared.log.segment_bytes();
         let fit =
             (budget.room_bytes().saturating_sub(more_bytes) / segment_bytes).clamp(SPARES_MIN, SPARES_MAX);
         let is_tight = budget.free_bytes < 4 * SPARES_MAX * segment_bytes;
-        self.shared.log.keep_spares(if budget.is_idle || is_tight { 0 } else { fit as usize });
+        let is_compacted = state.compress.is_just_compacted(self.shared.log.payload_bytes(), segment_bytes);
+        self.shared.log.keep_spares(if budget.is_idle || is_compacted || is_tight {
+            0
+        } else {
+            fit as usize
+        });
     }
 
     fn conclude(&self, budget: &SpaceBudget, files: &[FileState], report: &mut GcReport) {
@@ -136,7 +146,8 @@ impl Engine {
         report.logged_bytes = self.shared.log.payload_bytes();
         let headroom = budget.headroom_bytes().max(HEADROOM_FILES_MIN * self.shared.log.segment_bytes());
         // What is done because there is time for it slows nobody who comes.
-        report.pressure = SpaceBudget { is_idle: false, ..*budget }.debt_bytes() as f64 / headroom as f64;
+        report.pressure =
+            SpaceBudget { is_idle: false, ebb: 0.0, ..*budget }.debt_bytes() as f64 / headroom as f64;
         let is_retained = |f: &FileState| f.file.segment.origin == Origin::Log && f.sealed && !f.collectable;
         report.wants_purge = budget.excess_bytes() > 0 && files.iter().any(is_retained);
     }
@@ -146,10 +157,6 @@ impl Engine {
         // IMPORTANT: the files first, then the trees. A file that is finished has all the pointers it will ever
         // get, so from here on its live bytes only fall.
         let mut files = self.files(gc, now_ms);
-        let head = files.iter().rfind(|f| !f.sealed).map_or(0, |f| f.file.segment.id);
-        if head != gc.head.0 || now_ms < gc.head.1 {
-            gc.head = (head, now_ms);
-        }
         // The store's totals say which files look dead. Whether they are is asked of the trees.
         let totals = self.shared.totals.read();
         files.iter_mut().for_each(|f| f.file.live_bytes = totals.get(&f.file.segment).copied().unwrap_or(0));
@@ -247,7 +254,7 @@ impl Engine {
         }
     }
 
-    fn budget(&self, state: &GcState, files: &[FileState], now_ms: u64) -> SpaceBudget {
+    fn budget(&self, state: &GcState, files: &[FileState]) -> SpaceBudget {
         let (values, index_bytes) = (usage(files.iter()), self.shared.index.disk_bytes());
         let free_bytes =
             self.free_bytes.load(Ordering::Relaxed).saturating_add(self.shared.log.spare_bytes());
@@ -265,7 +272,9 @@ impl Engine {
             dying_bytes: usage(files.iter().filter(|f| f.is_dying())).file_bytes,
             free_bytes,
             segment_bytes: self.shared.log.segment_bytes(),
-            is_idle: now_ms - state.head.1 >= IDLE_AFTER_MS,
+            is_idle: state.tide.is_idle(),
+            ebb: state.tide.ebb(),
+            day_bytes: state.tide.day_bytes(),
             amplification_max: self.shared.options.space_amplification_max,
         }
     }
@@ -274,7 +283,7 @@ impl Engine {
     fn delete_dead(&self, state: &mut GcState, now_ms: u64, report: &mut GcReport) -> Result<Vec<FileState>> {
         let (dead, mut left): (Vec<_>, Vec<_>) =
             self.survey(state, now_ms).into_iter().partition(FileState::is_dead);
-        self.keep_spares(&self.budget(state, &left, now_ms), 0);
+        self.keep_spares(state, &self.budget(state, &left), 0);
         let mut data = Vec::new();
         for file in dead {
             let Candidate { segment, bytes, .. } = file.file;

@@ -20,6 +20,7 @@ use bytes::Bytes;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use undb_index::compression::file_compresses;
 use undb_types::GroupId;
 use undb_vfs::{Advice, File, Fs, OpenHow, is_in_background, is_unreadable, yield_disk};
 
@@ -238,7 +239,8 @@ impl DataReader {
         if le_u64(&header, 16) != id {
             return Err(bad("header has another id"));
         }
-        let unpacker = Unpacker::new(header[10], &dictionary).ok_or_else(|| bad("unknown codec"))?;
+        let unpacker = Unpacker::new(header[10], &dictionary)
+            .ok_or_else(|| bad("unknown codec or invalid dictionary"))?;
         Ok(DataReader { file, len, unpacker, body_at: (HEADER_LEN + dictionary.len()) as u64, path })
     }
 
@@ -279,6 +281,12 @@ impl DataReader {
             }
         }
         Ok(())
+    }
+
+    /// True if its values are not compressed, and a sample of the file shrinks enough for a rewrite.
+    pub fn may_compress(&self) -> Result<bool> {
+        let is_raw = matches!(self.unpacker, Unpacker::Raw);
+        Ok(is_raw && file_compresses(self.len, |offset, len| read(&*self.file, offset, len))?)
     }
 
     /// Unpacks a record's value.

@@ -9,7 +9,7 @@
 //! - Values are moved beside the user's write path: a swap changes a pointer only while the old one is
 //!   current. It never makes a key.
 //! - Nothing is moved while the space budget holds (`budget.rs`), and the log fits its disk (`collect/spill.rs`), but for
-//!   the neighbours of a value that was mended.
+//!   the neighbours of a value that was mended, and for compression (`collect/compress.rs`).
 //! - A file that cannot be read or deleted costs itself: it stays, is said once, and the others are collected.
 //! - One thread at a time chooses files, finds them dead and deletes them. Files are listed before trees are
 //!   asked, with those that still get pointers, so from then on their live bytes only fall.
@@ -31,8 +31,10 @@ pub mod pins;
 mod relocate;
 mod survivors;
 mod throttle;
+mod tide;
 pub mod victim;
 
+pub use collect::compress::CompressStep;
 pub(crate) use heat::Heat;
 pub use mend::Mended;
 pub use throttle::Throttle;
@@ -66,8 +68,8 @@ pub(crate) struct GcState {
     inherited_until: BTreeMap<GroupId, (u64, u64)>,
     /// What scans have found for the next jobs.
     notes: notes::Notes,
-    /// The segment that the log writes, and since when that is known.
-    head: (u64, u64),
+    tide: tide::Tide,
+    compress: collect::compress::CompressState,
     /// By the last step. Then the next does not let commits go first.
     is_behind: bool,
 }
@@ -103,6 +105,12 @@ pub struct GcReport {
     pub wants_purge: bool,
     /// For how long it let commits go first.
     pub yielded: Duration,
+    /// Record bytes that compression has written to new data files since the last step. They are not part of `moved_bytes`.
+    pub compressed_bytes: u64,
+    /// By how much those records have shrunk.
+    pub compression_saved_bytes: u64,
+    /// The write rate as a share of the store's daily peak.
+    pub load: f64,
 }
 
 impl GcReport {

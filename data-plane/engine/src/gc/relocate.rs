@@ -7,7 +7,7 @@
 //! A crash anywhere leaves the old pointers with the old files, or the new with the new: victims go only after the
 //! flush. A file whose pointers never got in is dead and goes in a later step.
 
-use super::codec::Codec;
+use super::codec::{Codec, GAIN_MIN};
 use super::output::Output;
 use super::survivors::Survivors;
 use super::victim::Candidate;
@@ -52,10 +52,27 @@ impl Engine {
         report: &mut GcReport,
     ) -> Result<()> {
         let survivors = self.survivors(victims, &mut state.notes, report)?;
+        let with_codec = |(class, survivors)| (class, self.choose_codec(&survivors, GAIN_MIN), survivors);
+        self.move_values(
+            state,
+            by_age(victims, survivors).into_iter().map(with_codec).collect(),
+            now_ms,
+            report,
+        )
+    }
+
+    /// Moves each set of values into data files of its own, with the given class and codec.
+    pub(super) fn move_values(
+        &self,
+        state: &mut GcState,
+        sets: Vec<(u8, Codec, Survivors)>,
+        now_ms: u64,
+        report: &mut GcReport,
+    ) -> Result<()> {
         let mut job = Job { state, report, moves: BTreeMap::new() };
         let (mut outputs, mut files) = (Vec::new(), Vec::new());
-        for (class, survivors) in by_age(victims, survivors) {
-            let mut output = Output::new(&self.shared, class, now_ms, self.choose_codec(&survivors));
+        for (class, codec, survivors) in sets {
+            let mut output = Output::new(&self.shared, class, now_ms, codec);
             for (group, rows) in &survivors {
                 batches(rows).try_for_each(|batch| self.copy(*group, batch, &mut output, &mut job))?;
             }
@@ -74,7 +91,8 @@ impl Engine {
         self.shared.flush()
     }
 
-    fn choose_codec(&self, survivors: &Survivors) -> Codec {
+    /// zstd if that saves more than the share `gain_min` of a sample.
+    pub(super) fn choose_codec(&self, survivors: &Survivors, gain_min: f64) -> Codec {
         let all = || survivors.values().flatten();
         let total_bytes: usize = all().map(|(_, entry)| entry.meta.value_len as usize).sum();
         let sampled =
@@ -94,7 +112,7 @@ impl Engine {
         };
         // Values that are compressed already are not worth the large sample that a dictionary needs.
         match Codec::may_gain(&sample(GLANCE_BYTES)) {
-            true => Codec::choose(&sample(SAMPLE_BYTES), total_bytes as u64),
+            true => Codec::choose(&sample(SAMPLE_BYTES), total_bytes as u64, gain_min),
             false => Codec::Raw,
         }
     }

@@ -30,15 +30,24 @@ impl Engine {
         self.shared.index.runs() > RUNS_MAX / 2
     }
 
-    /// Flushes the index, and begins to merge all of it into one run. Values in the log and in data files stay where they are.
+    /// Flushes the index, and begins a full compaction. That compresses the files of values, if compression is enabled and they
+    /// shrink, and then merges the whole index into one run.
     pub fn begin_full_compaction(&self) -> Result<FullCompaction> {
+        self.shared.flush()?;
+        self.request_compression().map_or_else(|| self.begin_index_compaction(), Ok)
+    }
+
+    pub(crate) fn begin_index_compaction(&self) -> Result<FullCompaction> {
         self.shared.flush()?;
         let _merging = self.shared.index.merging.lock();
         Ok(self.shared.index.begin_full())
     }
 
     /// One step of that, to be taken for as long as it merges. An error ends it.
-    pub fn step_full_compaction(&self) -> Result<FullCompaction> {
+    pub fn step_full_compaction(&self, now_ms: u64) -> Result<FullCompaction> {
+        if let Some(progress) = self.step_requested_compression(now_ms)? {
+            return Ok(progress);
+        }
         let _merging = self.shared.index.merging.lock();
         self.shared.index.step_full().map_err(|e| self.shared.poison_unless_full(e))
     }
@@ -87,7 +96,7 @@ impl Shared {
 
     fn fit_caches(&self) {
         let (set, now) = &mut *self.cache_sizes.lock();
-        let next = set.beside(self.index.disk_bytes());
+        let next = set.beside(self.index.plain_bytes());
         if std::mem::replace(now, next) != next {
             self.index.caches.set_block_cache_bytes(next.block_bytes);
             self.values.cache.resize(next.value_bytes);
@@ -108,7 +117,7 @@ impl Shared {
     /// One step of background work. True when there is more to merge.
     pub fn maintain_index(&self) -> Result<bool> {
         let _merging = self.index.merging.lock();
-        self.compact()
+        self.compact(true)
     }
 
     /// Where background work does not keep up the writers pay, so that memory and the cost of reads stay bounded.
@@ -128,7 +137,8 @@ impl Shared {
         let Some(_merging) = self.index.merging.try_lock() else { return Ok(()) };
         may_wait()?;
         self.index.unmerged_bytes.store(0, Ordering::Relaxed);
-        match self.compact() {
+        // A request waits for this step, so it does not compress.
+        match self.compact(false) {
             // A write does without a merge for which there is no room.
             Ok(_) | Err(EngineError::DiskFull { .. }) => Ok(()),
             Err(error) => Err(error),
@@ -136,8 +146,8 @@ impl Shared {
     }
 
     /// One step. True when there may be more. The caller holds `merging`.
-    fn compact(&self) -> Result<bool> {
-        let compacted = self.step("engine.compact.begin").and_then(|()| self.index.compact());
+    fn compact(&self, may_compress: bool) -> Result<bool> {
+        let compacted = self.step("engine.compact.begin").and_then(|()| self.index.compact(may_compress));
         let compacted = compacted.map_err(|e| self.poison_unless_full(e))?;
         self.step("engine.compact.end")?;
         Ok(compacted)

@@ -23,14 +23,18 @@ fn golden(name: &str, bytes: &[u8]) -> Vec<u8> {
             bytes.chunks(32).map(|line| line.iter().map(|b| format!("{b:02x}")).collect()).collect();
         std::fs::write(&path, lines.join("\n") + "\n").expect("write golden file");
     }
-    let text = std::fs::read_to_string(&path).expect("golden file");
-    let digits: Vec<u8> = text.bytes().filter(u8::is_ascii_hexdigit).collect();
-    let kept: Vec<u8> = digits
-        .chunks(2)
-        .map(|pair| u8::from_str_radix(std::str::from_utf8(pair).expect("ascii"), 16).expect("hex"))
-        .collect();
+    let kept = read_golden(name);
     assert_eq!(kept, bytes, "{name} is not what it was: a new format needs a new version");
     kept
+}
+
+fn read_golden(name: &str) -> Vec<u8> {
+    let text = std::fs::read_to_string(golden_path(name)).expect("golden file");
+    let digits: Vec<u8> = text.bytes().filter(u8::is_ascii_hexdigit).collect();
+    digits
+        .chunks(2)
+        .map(|pair| u8::from_str_radix(std::str::from_utf8(pair).expect("ascii"), 16).expect("hex"))
+        .collect()
 }
 
 const GROUP: GroupId = GroupId { shard: ShardId(300), replica: ReplicaId(7) };
@@ -115,4 +119,31 @@ fn data_file_is_as_it_was() {
         &decode_record(&reader.read(pointer).expect("read")).expect("record").value[..],
         b"first value"
     );
+}
+
+/// The output of zstd may change with its version, so this file is only read. `UPDATE=1` creates it if it is missing.
+#[test]
+fn a_data_file_with_a_dictionary_is_read() {
+    const NAME: &str = "data-file-v1-zstd";
+    let (dir, fs) = (tempfile::tempdir().expect("dir"), OsFs::default());
+    let path = data_path(dir.path(), 5);
+    let document =
+        |n: usize| format!(r#"{{"id":{n},"name":"user number {n}","city":"Utrecht"}}"#).into_bytes();
+    if std::env::var_os("UPDATE").is_some() && !golden_path(NAME).exists() {
+        let samples: Vec<_> = (0..400).map(document).collect();
+        let dictionary = zstd::dict::from_samples(&samples, 512).expect("a dictionary");
+        let head =
+            DataHead { id: 5, class: 1, created_ms: 1_700_000_000_000, codec: Codec::Zstd { dictionary } };
+        let mut writer = DataWriter::create(&fs, dir.path(), head).expect("create");
+        writer.append(GROUP, b"a", &document(777)).expect("append");
+        writer.finish().expect("finish");
+        golden(NAME, &std::fs::read(&path).expect("read"));
+    }
+    std::fs::write(&path, read_golden(NAME)).expect("write");
+    let reader = DataReader::open(&fs, dir.path(), 5).expect("open");
+    let section = reader.verify().expect("verify")[0];
+    let segment = SegmentRef { origin: Origin::Data, id: 5 };
+    let pointer = Pointer { segment, offset: section.offset, record_len: section.bytes as u32 };
+    let record = decode_record(&reader.read(pointer).expect("read")).expect("record");
+    assert_eq!(reader.unpack(record.value, document(777).len() as u32).expect("unpack"), document(777));
 }

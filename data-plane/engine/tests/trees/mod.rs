@@ -1,5 +1,6 @@
 //! Trees over a real log: contents, garbage collection, crashes, formats.
 
+mod compression;
 mod contents;
 mod convert;
 mod crash;
@@ -17,5 +18,6 @@ mod recovery;
 mod reshape;
 mod shared;
 mod space;
+mod tide;
 mod upkeep;
 mod world;

@@ -41,7 +41,7 @@ impl Store {
         }
     }
 
-    fn commit(&mut self, changes: Vec<Change>) {
+    pub fn commit(&mut self, changes: Vec<Change>) {
         let put = |(key, value): Change| Command::write(vec![Mutation::put(key, value.expect("a put"))]);
         let commands: Vec<_> = changes.iter().cloned().map(put).collect();
         let index = self.run(1, &commands);
@@ -79,7 +79,7 @@ impl Store {
     }
 
     /// As somebody sees it who looks at the directory.
-    fn amplification(&self) -> f64 {
+    pub fn amplification(&self) -> f64 {
         bytes_below(&self.world.root) as f64 / self.shard.stats().bytes as f64
     }
 

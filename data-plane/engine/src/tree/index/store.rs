@@ -196,8 +196,36 @@ impl StoreIndex {
     }
 
     /// One step of compaction, if the shape asks for one. True when there may be more.
-    pub fn compact(&self) -> Result<bool> {
-        match self.index.compact() {
+    pub fn compact(&self, may_compress: bool) -> Result<bool> {
+        Self::unless_out_of_descriptors(if may_compress {
+            self.index.compact()
+        } else {
+            self.index.compact_uncompressed()
+        })
+    }
+
+    /// From now on tables may be written in the compressed format.
+    pub fn enable_compression(&self) {
+        self.index.enable_compression();
+    }
+
+    /// True after that.
+    pub fn compresses(&self) -> bool {
+        self.index.compresses()
+    }
+
+    /// All tables that exist now have a lower id.
+    pub fn next_table_id(&self) -> u64 {
+        self.index.next_table_id()
+    }
+
+    /// Examines one uncompressed table with an id below `below`, and rewrites it if that pays. True when there may be more.
+    pub fn compress_table(&self, below: u64) -> Result<bool> {
+        Self::unless_out_of_descriptors(self.index.compress_table(below))
+    }
+
+    fn unless_out_of_descriptors(step: Result<bool, IndexError>) -> Result<bool> {
+        match step {
             // IMPORTANT: no failure, which would end the store. Whoever asks again finds one.
             Err(error) if error.is_out_of_descriptors() => {
                 tracing::warn!(%error, "compaction waits for a file descriptor");
@@ -250,6 +278,11 @@ impl StoreIndex {
     /// Bytes of the index's files.
     pub fn disk_bytes(&self) -> u64 {
         self.index.disk_bytes()
+    }
+
+    /// The bytes that its files would have without compression.
+    pub fn plain_bytes(&self) -> u64 {
+        self.index.plain_bytes()
     }
 
     /// Bytes of index files written since the process started.
