@@ -8,6 +8,7 @@ mod planner;
 mod servers;
 mod shards;
 mod size;
+mod stored;
 
 use clap::{Parser, Subcommand};
 use std::path::Path;
@@ -34,6 +35,7 @@ enum Command {
     Planner(planner::Args),
     Servers(servers::Args),
     Shards(shards::Args),
+    Stored(stored::Args),
     #[command(hide = true)]
     Floor(shards::floor::Args),
     /// Measure one engine, as a child process of `engines`
@@ -54,6 +56,7 @@ fn main() -> ExitCode {
         Command::Servers(args) => in_directory(async |dir| servers::run(args, dir).await),
         Command::Shards(args) => in_directory(async |dir| shards::run(args, dir).await),
         Command::Floor(args) => shards::floor::serve(&args),
+        Command::Stored(args) => stored::run(&args),
         Command::Measure { job } => engines::measure(&job),
     };
     match result {
