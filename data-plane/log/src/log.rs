@@ -297,6 +297,17 @@ impl Log {
         }
     }
 
+    /// Starts a new segment and waits until the current one is sealed, so that its values can be moved. On a full disk the
+    /// current segment stays.
+    pub fn end_segment(&self) -> Result<(), LogError> {
+        let mut state = self.state_mut();
+        if state.refusal().is_none() && !state.full {
+            state.end_segment();
+        }
+        drop(state);
+        self.flush()
+    }
+
     /// Why nothing is acknowledged any more, if so.
     pub fn poisoned(&self) -> Option<String> {
         self.state_mut().poisoned.clone()

@@ -226,11 +226,25 @@ impl State {
             self.close_frame();
         }
         if self.active.open.is_none() && self.active.is_full(bytes, self.segment_bytes) {
-            let seal = self.active.footer();
-            let begin = self.begin(self.active.id() + 1);
-            self.queue.push_back(Job::Roll(Box::new(Roll { seal, begin })));
+            self.roll();
         }
         self.active.frame()
+    }
+
+    /// No frame may be open.
+    fn roll(&mut self) {
+        let seal = self.active.footer();
+        let begin = self.begin(self.active.id() + 1);
+        self.queue.push_back(Job::Roll(Box::new(Roll { seal, begin })));
+    }
+
+    /// Seals the main and the cold segment before they are full, unless the main one is empty.
+    pub fn end_segment(&mut self) {
+        if self.active.frames > 0 {
+            self.close_frame();
+            self.end_cold();
+            self.roll();
+        }
     }
 
     fn close_frame(&mut self) {

@@ -5,6 +5,7 @@ mod support;
 mod basic;
 mod cold;
 mod crash;
+mod end_segment;
 mod faults;
 mod golden;
 mod model;

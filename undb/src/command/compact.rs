@@ -16,8 +16,9 @@ Examples:
 
 Stores compact automatically. A full compaction is useful before a benchmark, or after a large load
 or delete, because a read then searches one sorted run instead of several.
-The store keeps serving. It may rewrite its entire index, in steps of about 64 MiB, and pauses after
-each step for as long as the step took. Concurrent writes, separated values and sled tables are not
+It also compresses values now instead of in the store's next quiet hours.
+The store keeps serving. It may rewrite all its data, in steps of about 64 MiB, and pauses after
+each step for as long as the step took. Concurrent writes and sled tables are not
 compacted. After Ctrl-C the compaction continues, and the same command waits for it again.
 Restarting the store cancels it.";
 
