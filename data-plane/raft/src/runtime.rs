@@ -66,9 +66,9 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        // Detached: openraft ends its own tasks.
         match driver::spawn_on_current(future) {
             Ok(task) => JoinHandle::Driver(Some(task)),
+            // Detached: openraft ends its own tasks.
             Err(future) => JoinHandle::Tokio(Tokio::spawn(future.boxed())),
         }
     }

@@ -142,6 +142,7 @@ impl Driver {
 
     /// Runs a future as a task of this driver.
     pub fn spawn<F: Future<Output: Send> + Send + 'static>(&self, future: F) -> Task<F::Output> {
+        // Detached: only if the caller detaches the returned task.
         self.0.0.spawn(future)
     }
 
@@ -173,6 +174,7 @@ pub(crate) fn spawn_on_current<F: Future<Output: Send> + Send + 'static>(
     future: F,
 ) -> Result<Task<F::Output>, F> {
     match CURRENT.with_borrow(Clone::clone) {
+        // Detached: only if the caller detaches the returned task.
         Some(scheduler) => Ok(scheduler.spawn(future)),
         None => Err(future),
     }
@@ -221,6 +223,7 @@ impl Scheduler {
             drop(registration);
             result.map_err(|_| JoinError::Panicked)
         });
+        // Detached: the driver drops the tasks in `tasks` when it ends.
         let (runnable, task) = async_task::spawn(future, move |runnable| scheduler.schedule(runnable));
         self.tasks.lock()[key] = Some(runnable.waker());
         (runnable, Task(task.fallible()))

@@ -224,6 +224,7 @@ async fn exchange(host: Arc<Inner>, mut incoming: Batches, out: mpsc::Sender<Res
                     // hands an append over, and a driver starts its tasks in order.
                     if let Some((shard, _)) = called.filter(|_| is_append) {
                         unanswered.add(called, weight);
+                        // Detached: only until `pending` is dropped, which cancels the task.
                         pending.push(host.drivers.of(ShardId(shard)).spawn(answer).left_future());
                         continue;
                     }
