@@ -12,7 +12,7 @@
 //! ## Invariants
 //! - Tasks that are spawned from outside a turn are first polled in the order in which they were spawned.
 //! - A turn never waits for more work. It runs the tasks that were ready at its start and then new work (`admission.rs`),
-//!   until `TURN_MAX` has passed. It starts at least one task of each kind, so neither kind starves.
+//!   each within a time limit. It starts at least one task of each kind, so neither kind starves.
 //! - A panic ends only its own task.
 //! - If the tokio runtime shuts down, all tasks are dropped, as tokio's own tasks are.
 

@@ -11,9 +11,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
-/// A turn starts no further chain after this time. Only a backlog makes a turn this long. A shorter limit
-/// would then spend more of the CPU on small messages and syncs.
-const TURN_MAX: Duration = Duration::from_millis(2);
+/// A turn runs no further task from the backlog after this time. Turns grow with the backlog, so that a store that is short
+/// of CPU sends fewer and larger messages. With a short limit, their cost would add to the overload.
+const TURN_MAX: Duration = Duration::from_millis(50);
+/// A turn starts new work until it has lasted this long.
+const NEW_WORK_UNTIL: Duration = Duration::from_millis(4);
 /// The most polls in a chain of tasks that wake each other, before the rest of the chain goes to the end of the backlog.
 const CHAIN_POLLS_MAX: usize = 32;
 /// The most operations that a task completes in one poll.
@@ -50,7 +52,7 @@ pub(super) fn run(scheduler: &Arc<Scheduler>, backlog: &mut VecDeque<Runnable>) 
     let now = tokio::time::Instant::now();
     while let Some(first) = scheduler.next_new_work(now) {
         run_chain(first, backlog);
-        if began.elapsed() >= TURN_MAX {
+        if began.elapsed() >= NEW_WORK_UNTIL {
             break;
         }
     }
