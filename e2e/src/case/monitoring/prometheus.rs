@@ -84,7 +84,9 @@ impl Prometheus {
     /// Returns the names of the alerts that have ever fired for a cluster.
     pub async fn fired(&self, control_plane: &str) -> Result<BTreeSet<String>, Failure> {
         let query = format!(r#"ALERTS{{alertstate="firing", control_plane="{control_plane}"}}"#);
-        let series = self.history(&query).await.map_err(Failure::Found)?;
+        let mut series = self.history(&query).await.map_err(Failure::Found)?;
+        // The history has one sample per step, so it can lack an alert that has only just fired.
+        series.extend(self.query(&query).await.map_err(Failure::Found)?);
         Ok(series.iter().filter_map(|one| one["metric"]["alertname"].as_str()).map(str::to_owned).collect())
     }
 
