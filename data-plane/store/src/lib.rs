@@ -22,66 +22,26 @@
 #[cfg(test)]
 extern crate self as undb_store;
 
-mod opening;
-mod start;
-mod store;
-
-mod admin;
+mod background;
 mod bulk;
-mod compact;
 mod compare;
-mod control;
-mod kv;
-mod maintain;
-mod reshape;
-mod slow;
-mod stop;
-mod tend;
-mod trash;
-
-mod addresses;
-mod agenda;
-mod arrivals;
-mod barrier;
-mod batcher;
-mod budget;
-mod changed;
-mod check;
-mod chunk;
-mod collect;
 mod config;
+mod control;
 pub mod directory;
 mod disk;
 mod error;
-mod large;
-mod level;
-mod listing;
+mod kv;
 mod load;
-mod machine;
-mod memory;
-mod mend;
 mod meters;
-mod options;
 mod parts;
 mod quota;
 mod readiness;
-mod recovery;
 mod replica;
 mod report;
-mod reporter;
-mod retention;
-mod rights;
-mod rotation;
-mod seats;
-mod set_aside;
-mod stale;
-mod stats;
-mod stock;
-mod storage;
-mod wire;
-mod workers;
-mod writer;
-mod zone;
+mod reshape;
+mod start;
+mod stop;
+mod store;
 
 pub use config::{
     CacheMode, CompareConfig, Config, EngineConfig, LimitConfig, LogConfig, RaftConfig, ReadBarrier,

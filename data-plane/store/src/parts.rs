@@ -2,15 +2,15 @@
 //!
 //! Locks are leaf locks (nothing else is locked while one is held) unless their field says otherwise.
 
-use crate::budget::Budget;
-use crate::changed::Notes;
+use crate::background::changed::Notes;
+use crate::background::retention::Retained;
+use crate::control::level::Level;
 use crate::directory::{AuthoritySeen, Directory, Replicas, write_authority};
 use crate::disk::DiskGate;
 use crate::error::StoreError;
-use crate::large::Large;
-use crate::level::Level;
+use crate::kv::budget::Budget;
+use crate::kv::large::Large;
 use crate::replica::Replica;
-use crate::retention::Retained;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
@@ -69,7 +69,7 @@ impl Home {
         let seen = *self.authority.lock();
         if claimed < seen {
             let message = format!("authority {claimed:?} is older than {seen:?}, which this store has seen");
-            return Err(crate::wire::intercepted(v1::Rule::OldOrder, ErrorCode::Fenced, message));
+            return Err(crate::kv::wire::intercepted(v1::Rule::OldOrder, ErrorCode::Fenced, message));
         }
         if claimed > seen {
             // Before it is obeyed: after a crash the older authority must still be refused.
@@ -105,9 +105,9 @@ pub struct Shards {
     pub replicas: RwLock<BTreeMap<u64, Arc<Replica>>>,
     /// Replica ids that are spent.
     pub tombstones: Mutex<HashSet<GroupId>>,
-    pub arrivals: crate::arrivals::Arrivals,
+    pub arrivals: crate::replica::arrivals::Arrivals,
     /// Of those whose tree is kept for a while.
-    pub trash: crate::trash::Trash,
+    pub trash: crate::replica::trash::Trash,
     changing: [tokio::sync::Mutex<()>; CHANGING_MAX],
     /// What happens to replicas beside their groups.
     pub notes: Arc<Notes>,
@@ -128,9 +128,9 @@ pub struct Shards {
     /// Some share of a quota is not what is written down.
     pub shares_changed: Notify,
     /// Of the index that they share.
-    pub compaction: Mutex<crate::compact::Compaction>,
+    pub compaction: Mutex<crate::background::compact::Compaction>,
     /// Of those that it makes by itself.
-    pub merges: Mutex<crate::compact::Rest>,
+    pub merges: Mutex<crate::background::compact::Rest>,
 }
 
 impl Default for Shards {

@@ -4,17 +4,17 @@
 //! directory -> log, engine -> register (the first time: wait for control) -> serve -> replicas -> heartbeats
 //! ```
 
-use crate::addresses::Addresses;
-use crate::admin::AdminService;
-use crate::budget::Budget;
+use crate::background::memory::{Budgets, beside_cache_tier};
 use crate::bulk;
 use crate::config::{CacheMode, Config, EngineConfig};
+use crate::control::addresses::Addresses;
+use crate::control::admin::AdminService;
 use crate::control::{Control, registration};
 use crate::directory::{Directory, Identity, KeyFile, ReplicaState};
 use crate::error::StoreError;
+use crate::kv::budget::Budget;
+use crate::kv::large::Large;
 use crate::kv::{ExportServer, KvServer};
-use crate::large::Large;
-use crate::memory::{Budgets, beside_cache_tier};
 use crate::meters::Meters;
 use crate::parts::{Home, Intake, Lifecycle, Names, Shards};
 use crate::store::Store;
@@ -104,7 +104,7 @@ pub fn start_with(
     Box::pin(async move {
         config.validate()?;
         if let Some(file) = &config.zone_file {
-            config.zone = crate::zone::wait_for(file).await?;
+            config.zone = crate::control::zone::wait_for(file).await?;
         }
         let refuse = |e: RuntimeError| StoreError::Config(e.to_string());
         let tokens = config.tokens().map_err(refuse)?;
@@ -328,7 +328,7 @@ fn assemble(
     let disk = Arc::new(crate::disk::DiskGate::default());
     Ok(Store {
         meters: Arc::new(Meters::new(&label)),
-        guard: Arc::new(crate::rights::recall(&*directory.fs, &directory.path)),
+        guard: Arc::new(crate::kv::rights::recall(&*directory.fs, &directory.path)),
         names: Names { cluster_id, store_id, uuid, address, label },
         intake: Intake {
             budget: Budget::new(request_bytes),
@@ -345,7 +345,7 @@ fn assemble(
             cache: directory.cache.clone(),
             descriptors: directory.replicas(),
             staging: Arc::new(bulk::Staging::new(directory.fs.clone(), &directory.path, disk)),
-            level: crate::level::Level::new(directory.identity.level),
+            level: crate::control::level::Level::new(directory.identity.level),
             authority: Mutex::new(directory.authority()?),
             admitting: Mutex::default(),
             directory: Mutex::new(Some(directory)),
@@ -368,10 +368,10 @@ fn serve(store: &Arc<Store>, listener: TcpListener, tls: Option<Tls>, checks: Ch
     let kv = KvServer { store: store.clone() };
     let admin = StoreServer::new(AdminService { store: store.clone() });
     let quotas = QuotasServer::new(crate::quota::QuotaService { store: store.clone() });
-    let inventory = InventoryServer::new(crate::stock::InventoryService { store: store.clone() });
+    let inventory = InventoryServer::new(crate::control::stock::InventoryService { store: store.clone() });
     let bulk = BulkServer::new(bulk::BulkService { store: store.clone() })
         .max_decoding_message_size(bulk::PART_BYTES_MAX);
-    let entrance = crate::seats::entrance(store, checks.client);
+    let entrance = crate::kv::seats::entrance(store, checks.client);
     let guard = store.guard.clone();
     let internal = undb_guard::noting(checks.internal, move |refusal| guard.note(refusal));
     let routes = Routes::new(InterceptedService::new(kv, entrance.clone()))

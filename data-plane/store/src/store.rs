@@ -1,17 +1,17 @@
 //! What all parts of one store share: who it is, its replicas, its log and engine.
 
-use crate::addresses::Addresses;
-use crate::barrier::BarrierGate;
-use crate::batcher::Bounds;
 use crate::compare::Witness;
 use crate::config::{Config, ReadBarrier};
+use crate::control::addresses::Addresses;
 use crate::directory::{Descriptor, ReplicaState};
 use crate::error::StoreError;
-use crate::machine::{Care, ShardMachine};
+use crate::kv::barrier::BarrierGate;
+use crate::kv::batcher::Bounds;
+use crate::kv::writer::{Writer, WriterParts};
 use crate::meters::Meters;
 use crate::parts::{Home, Intake, Lifecycle, Names, Shards};
+use crate::replica::machine::{Care, ShardMachine};
 use crate::replica::{Open, Replica};
-use crate::writer::{Writer, WriterParts};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 use undb_engine::Engine;
@@ -42,7 +42,7 @@ pub struct Store {
     /// What rules have stopped and cluster control has not heard of. Leaf lock.
     pub stops: parking_lot::Mutex<undb_access::Stops>,
     /// Of cluster control.
-    pub workers: crate::workers::Workers,
+    pub workers: crate::control::workers::Workers,
     pub clock: Clock,
     pub meters: Arc<Meters>,
     pub intake: Intake,
@@ -127,7 +127,7 @@ impl Store {
         let table_id = replica.descriptor.lock().table_id;
         let error = self.epoch_error(table_id, &replica.shape().range);
         let is_merged = !error.shards.iter().any(|shard| shard.shard_id == replica.id.shard.0);
-        if is_merged { error } else { v1::Error { retry_after_ms: 20, ..crate::wire::reshaping() } }
+        if is_merged { error } else { v1::Error { retry_after_ms: 20, ..crate::kv::wire::reshaping() } }
     }
 
     /// Opens what a descriptor names; a replica that cannot be opened is there, faulty.
@@ -173,7 +173,7 @@ impl Store {
         // IMPORTANT: a voter that has forgotten its votes could elect a second leader.
         if descriptor.state == ReplicaState::Started && log_is_empty(&self.log, id) {
             let why = "its Raft log is missing: the replica must be replaced";
-            let refusal = crate::wire::intercepted(v1::Rule::LostLog, ErrorCode::Corruption, why);
+            let refusal = crate::kv::wire::intercepted(v1::Rule::LostLog, ErrorCode::Corruption, why);
             self.note_stop(&refusal);
             self.by_rule(Err(refusal)).map_err(|refusal| refusal.message)?;
         }

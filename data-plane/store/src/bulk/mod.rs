@@ -22,12 +22,12 @@ mod upkeep;
 pub(crate) use entry::{answer, apply, is_bulk};
 pub use staged::Staging;
 
-use crate::check::{check_store, epoch_matches};
 use crate::disk::Admission;
+use crate::kv::check::{check_store, epoch_matches};
+use crate::kv::wire::raft_error;
+use crate::kv::writer::busy;
 use crate::replica::{Open, Replica};
 use crate::store::Store;
-use crate::wire::raft_error;
-use crate::writer::busy;
 use futures::future::try_join_all;
 use staged::Name;
 use std::sync::Arc;

@@ -7,9 +7,9 @@
 //! Shares never add up to more than the room. So loads of many shards at once do not pass the quota, nor those while control is away.
 
 use super::Outcome;
+use crate::kv::writer::busy;
 use crate::replica::Replica;
 use crate::store::Store;
-use crate::writer::busy;
 use std::time::Duration;
 use tokio::time::Instant;
 use undb_proto::v1::ErrorCode;

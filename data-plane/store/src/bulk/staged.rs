@@ -9,8 +9,8 @@
 
 use super::{Outcome, install_bytes, no_room};
 use crate::disk::DiskGate;
-use crate::wire::{check_encoding, check_key};
-use crate::writer::busy;
+use crate::kv::wire::{check_encoding, check_key};
+use crate::kv::writer::busy;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;

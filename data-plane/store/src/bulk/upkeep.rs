@@ -2,9 +2,9 @@
 
 use super::Outcome;
 use super::staged::{Kept, Name};
+use crate::kv::writer::busy;
 use crate::replica::Open;
 use crate::store::Store;
-use crate::writer::busy;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;

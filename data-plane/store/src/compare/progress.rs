@@ -4,7 +4,7 @@
 
 use super::leads_others;
 use super::message::Progress;
-use crate::changed::Changed;
+use crate::background::changed::Changed;
 use crate::directory::sealed;
 use crate::error::StoreError;
 use crate::store::Store;

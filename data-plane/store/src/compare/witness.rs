@@ -189,7 +189,7 @@ mod tests {
         let shard = Shard::open(tree, ShardOptions::default()).expect("shard");
         // Older builds give every question to this function.
         let question = Question { token: 1, step: Some(expect()) }.encode_to_vec();
-        let answer = crate::mend::answer(&shard, question.into()).expect("an answer");
+        let answer = crate::replica::mend::answer(&shard, question.into()).expect("an answer");
         assert_eq!(Reply::decode(answer), Ok(Reply::default()));
     }
 }

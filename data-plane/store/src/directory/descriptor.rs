@@ -66,7 +66,7 @@ pub struct Descriptor {
     pub set_aside: Option<String>,
     /// Of a tombstone whose tree is kept for a while (`trash.rs`). Older builds pass over it, and remove the tree.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub trash: Option<crate::trash::Trashed>,
+    pub trash: Option<crate::replica::trash::Trashed>,
     /// Of the right half of a split.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<Parent>,

@@ -1,6 +1,6 @@
 //! What one connection may hold: whoever does not read shuts out themselves, not the others.
 
-use crate::budget::Budget;
+use crate::kv::budget::Budget;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};

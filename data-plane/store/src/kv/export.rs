@@ -12,13 +12,13 @@
 //!   one, which cannot tell. A client that takes nothing loses its connection.
 
 use super::read::Failure;
-use crate::budget::Permit;
-use crate::check::{check_store, epoch_matches};
-use crate::mend::is_unreadable;
+use crate::kv::budget::Permit;
+use crate::kv::check::{check_store, epoch_matches};
+use crate::kv::wire::{raft_error, row_to_wire};
+use crate::kv::writer::busy;
+use crate::replica::mend::is_unreadable;
 use crate::replica::{Open, Replica};
 use crate::store::Store;
-use crate::wire::{raft_error, row_to_wire};
-use crate::writer::busy;
 use futures::StreamExt;
 use futures::future::{Ready, ready};
 use prost::Message;

@@ -1,13 +1,23 @@
 //! The `Kv` service: sessions, reads, writes. And `Export`, the long read of a backup.
 
+pub(crate) mod barrier;
+pub(crate) mod batcher;
+pub(crate) mod budget;
+pub(crate) mod check;
 mod connection;
 mod export;
+pub(crate) mod large;
 mod query;
 mod read;
 mod reply;
+pub(crate) mod rights;
+pub(crate) mod seats;
 mod server;
 mod session;
+pub(crate) mod stale;
+pub(crate) mod wire;
 mod write;
+pub(crate) mod writer;
 
 pub use export::ExportServer;
 pub use server::KvServer;

@@ -8,14 +8,14 @@
 
 use super::reply::Reply;
 use super::session::GET_COST_BYTES;
-use crate::budget::{Budget, Permit};
-use crate::check::GET_BYTES_MAX;
-use crate::mend::is_unreadable;
+use crate::kv::budget::{Budget, Permit};
+use crate::kv::check::GET_BYTES_MAX;
+use crate::kv::stale::Freshness;
+use crate::kv::wire::{check_key, raft_error, row_to_wire};
+use crate::kv::writer::busy;
+use crate::replica::mend::is_unreadable;
 use crate::replica::{Open, Replica};
-use crate::stale::Freshness;
 use crate::store::Store;
-use crate::wire::{check_key, raft_error, row_to_wire};
-use crate::writer::busy;
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -402,7 +402,7 @@ impl Store {
             ShardError::Engine(EngineError::Gone(_)) => {
                 return wire_error(ErrorCode::RecoveryInProgress, "the replica was replaced by a snapshot");
             }
-            ShardError::Reshaped => return crate::wire::reshaping(),
+            ShardError::Reshaped => return crate::kv::wire::reshaping(),
             error if is_unreadable(&error) => {
                 tracing::error!(group = %replica.id, why, "a value cannot be read from this replica or \
                                                            any other");

@@ -5,7 +5,7 @@
 //! for one.
 
 use super::connection::Flow;
-use crate::budget::{Budget, Permit};
+use crate::kv::budget::{Budget, Permit};
 use crate::load::Tally;
 use crate::meters::{Kind, Meters};
 use prost::Message;

@@ -10,13 +10,13 @@ use super::query::{query_cost, serve_query};
 use super::read::{Reads, serve_scan};
 use super::reply::{Answers, Queue, Reply, queue};
 use super::write;
-use crate::budget::{Budget, Permit};
-use crate::check::{check_op, check_store, epoch_matches, touched};
+use crate::kv::budget::{Budget, Permit};
+use crate::kv::check::{check_op, check_store, epoch_matches, touched};
+use crate::kv::rights::Shown;
+use crate::kv::writer::busy;
 use crate::meters::Kind;
 use crate::replica::{Open, Replica};
-use crate::rights::Shown;
 use crate::store::Store;
-use crate::writer::busy;
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt, TryStreamExt};
 use std::sync::atomic::Ordering;
@@ -352,7 +352,7 @@ impl Store {
         let is_right = epoch_matches(header, table_id, shape.version);
         // Not NOT_LEADER, after which clients wait as for a failover.
         if is_right && replica.elects_first_leader() {
-            return Err(crate::wire::reshaping());
+            return Err(crate::kv::wire::reshaping());
         }
         if is_right && shape.is_frozen {
             return Err(self.frozen_error(&replica));

@@ -1,10 +1,10 @@
 //! Writes: checked, then queued for an entry; a delete-range is a loop of entries.
 
 use super::reply::Reply;
+use crate::kv::wire::{Write, outcome_to_wire, write_from_wire};
+use crate::kv::writer::{Ticket, Writer, grows};
 use crate::replica::{Open, Replica};
 use crate::store::Store;
-use crate::wire::{Write, outcome_to_wire, write_from_wire};
-use crate::writer::{Ticket, Writer, grows};
 use bytes::Bytes;
 use std::sync::Arc;
 use tokio::time::Instant;

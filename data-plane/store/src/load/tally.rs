@@ -1,11 +1,11 @@
 //! One request from its coming to its answer: sampled, let pass or not, counted.
 
 use super::Load;
+use crate::kv::stale::Freshness;
+use crate::kv::wire::raft_error;
 use crate::quota::{Ask, Role};
 use crate::replica::{Open, Replica};
-use crate::stale::Freshness;
 use crate::store::Store;
-use crate::wire::raft_error;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;

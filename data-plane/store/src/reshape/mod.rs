@@ -22,10 +22,10 @@ pub(crate) use entry::{decode, is_reshape, to_engine};
 pub(crate) use heir::answer;
 pub(crate) use middle::Middle;
 
-use crate::chunk::Envelope;
+use crate::kv::wire::{CLOCK_SKEW_MS, raft_error};
+use crate::replica::chunk::Envelope;
 use crate::replica::{Open, Replica};
 use crate::store::Store;
-use crate::wire::{CLOCK_SKEW_MS, raft_error};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 #[path = "../../tests/support/mod.rs"]
 mod support;
 
-use crate::writer::{Answer, Ticket, Writer, grows};
+use crate::kv::writer::{Answer, Ticket, Writer, grows};
 use std::time::{Duration, Instant};
 use support::{Cluster, PATIENCE};
 use tokio::sync::oneshot;

@@ -13,13 +13,13 @@ mod shard;
 
 use super::read::{Failure, pass, tick};
 use super::reply::Reply;
-use crate::budget::Permit;
+use crate::kv::budget::Permit;
+use crate::kv::stale::Freshness;
+use crate::kv::writer::busy;
 use crate::load::Tally;
-use crate::mend::is_unreadable;
+use crate::replica::mend::is_unreadable;
 use crate::replica::{Open, Replica};
-use crate::stale::Freshness;
 use crate::store::Store;
-use crate::writer::busy;
 use futures::future::join_all;
 use shard::{Read, Reading, Trouble, fits};
 use std::sync::Arc;

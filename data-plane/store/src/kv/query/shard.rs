@@ -1,8 +1,8 @@
 //! The records of shards, as the evaluator takes them. All of this blocks.
 
 use super::Part;
-use crate::budget::Permit;
-use crate::stale::Freshness;
+use crate::kv::budget::Permit;
+use crate::kv::stale::Freshness;
 use bytes::Bytes;
 use std::time::Instant;
 use undb_engine::shard::{ShardError, Sight};

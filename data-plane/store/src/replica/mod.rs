@@ -1,9 +1,19 @@
 //! One replica on this store: open and serving, or faulty and why.
 
-use crate::barrier::BarrierGate;
+pub(crate) mod arrivals;
+pub(crate) mod chunk;
+pub(crate) mod machine;
+pub(crate) mod mend;
+mod opening;
+pub(crate) mod options;
+mod recovery;
+mod set_aside;
+pub(crate) mod trash;
+
 use crate::directory::Descriptor;
-use crate::machine::ShardMachine;
-use crate::writer::Writer;
+use crate::kv::barrier::BarrierGate;
+use crate::kv::writer::Writer;
+use crate::replica::machine::ShardMachine;
 use parking_lot::{Mutex, RwLock};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -79,7 +89,7 @@ pub struct Open {
     /// The read path.
     pub barrier: BarrierGate,
     /// That of reads that allow staleness.
-    pub stale: crate::stale::StaleGate,
+    pub stale: crate::kv::stale::StaleGate,
     /// Held while a member is added, and while a bulk load is committed: that member would not have its files.
     pub joining: tokio::sync::Mutex<()>,
 }
@@ -129,7 +139,7 @@ impl Replica {
         match &*self.serving.read() {
             Serving::Open(open) => Ok(open.clone()),
             Serving::Faulty(why) => Err(wire_error(ErrorCode::Unavailable, why.clone())),
-            Serving::Unborn(_) => Err(crate::wire::reshaping()),
+            Serving::Unborn(_) => Err(crate::kv::wire::reshaping()),
         }
     }
 

@@ -7,10 +7,10 @@
 //! collect garbage and compress old data, in `collect.rs`                   (likewise)
 //! ```
 
-use crate::compact::Rest;
+use crate::background::compact::Rest;
+use crate::background::retention::{Pressure, Retained, to_flush};
 use crate::error::StoreError;
 use crate::replica::{Open, Replica};
-use crate::retention::{Pressure, Retained, to_flush};
 use crate::store::Store;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

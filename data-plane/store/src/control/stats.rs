@@ -1,7 +1,7 @@
 //! What the store says of itself as a whole.
 
+use crate::control::reporter::Reported;
 use crate::directory::Tier;
-use crate::reporter::Reported;
 use crate::store::Store;
 use std::sync::atomic::Ordering;
 use undb_engine::EngineStats;

@@ -70,7 +70,7 @@ impl Store {
         let (phase, left_bytes, why_stopped) = (latest.phase, latest.left_bytes, latest.why_stopped.clone());
         drop(latest);
         // After the phase: who is told that it is done sees the index that it has left.
-        let index = Some(crate::stats::outline(&self.engine.stats()));
+        let index = Some(crate::control::stats::outline(&self.engine.stats()));
         v1::CompactResponse { error: None, phase: phase as i32, left_bytes, why_stopped, index }
     }
 

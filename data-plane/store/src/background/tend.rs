@@ -3,12 +3,12 @@
 //! A pass looks at those that have changed (`changed.rs`) or are due (`agenda.rs`), all at once. One that waits for its
 //! quorum, or is opened again, holds up nobody: it has its next look when that is over.
 
-use crate::agenda::{Agenda, Next};
+use crate::background::agenda::{Agenda, Next};
+use crate::background::retention::{Pressure, Retained, Waves, Window, purge_target};
 use crate::directory::ReplicaState;
 use crate::error::StoreError;
-use crate::machine::panic_message;
+use crate::replica::machine::panic_message;
 use crate::replica::{Open, Replica};
-use crate::retention::{Pressure, Retained, Waves, Window, purge_target};
 use crate::store::{Store, log_is_empty, may_pass};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};

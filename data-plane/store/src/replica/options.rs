@@ -9,8 +9,8 @@
 //! IMPORTANT: nothing that is *applied* depends on them. The leader writes the default TTL into each entry, so replicas
 //! cannot differ by when they heard of a change.
 
+use crate::kv::wire::raft_error;
 use crate::store::Store;
-use crate::wire::raft_error;
 use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
 use std::sync::Arc;

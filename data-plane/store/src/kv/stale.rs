@@ -9,7 +9,7 @@
 //! - A read with a bound sees every write that was acknowledged that long before it came.
 //! - The time that is noted is from *before* the question.
 
-use crate::wire::raft_error;
+use crate::kv::wire::raft_error;
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;

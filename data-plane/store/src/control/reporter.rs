@@ -3,7 +3,7 @@
 //! IMPORTANT: what is taken from the list of changes is said once. So any heartbeat that control has not confirmed to
 //! keep is followed by a whole one.
 
-use crate::changed::Changed;
+use crate::background::changed::Changed;
 use crate::store::Store;
 use std::collections::{BTreeMap, BTreeSet};
 use undb_proto::v1;

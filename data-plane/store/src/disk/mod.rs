@@ -1,6 +1,9 @@
 //! Whether user writes still fit on the disk. The free space is measured now and then; in between,
 //! what was written since is counted against it, so that a fast writer cannot run past the reserve.
 
+mod rotation;
+mod storage;
+
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use undb_raft::DiskRoom;
 

@@ -10,13 +10,13 @@
 //! - An entry has its place in flight until its outcome is known, not until its callers give up: otherwise a slow
 //!   quorum gets ever more entries, and each is later than the one before.
 
-use crate::batcher::{Batch, Batcher, Bounds, Pushed, request_of};
-use crate::budget::Budget;
 use crate::disk::{Admission, DiskGate};
-use crate::large::{Large, Turn};
+use crate::kv::batcher::{Batch, Batcher, Bounds, Pushed, request_of};
+use crate::kv::budget::Budget;
+use crate::kv::large::{Large, Turn};
+use crate::kv::wire::raft_error;
 use crate::meters::Meters;
-use crate::options::AppliedOptions;
-use crate::wire::raft_error;
+use crate::replica::options::AppliedOptions;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -446,5 +446,5 @@ fn ambiguous(why: &str) -> v1::Error {
 fn disk_full(whose: &str) -> v1::Error {
     let message =
         format!("the disk of {whose} is full; deletes still work: remove data, or add space or stores");
-    crate::wire::intercepted(v1::Rule::FullDisk, ErrorCode::DiskFull, message)
+    crate::kv::wire::intercepted(v1::Rule::FullDisk, ErrorCode::DiskFull, message)
 }

@@ -8,10 +8,10 @@
 //!   the log).
 
 use crate::bulk::{self, Staging, is_bulk};
-use crate::chunk::{Envelope, decode_prologue, encode_prologue};
 use crate::compare::{Question, Witness};
-use crate::mend::is_unreadable;
-use crate::options::{AppliedOptions, Options};
+use crate::replica::chunk::{Envelope, decode_prologue, encode_prologue};
+use crate::replica::mend::is_unreadable;
+use crate::replica::options::{AppliedOptions, Options};
 use crate::reshape::{self, is_reshape};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -212,7 +212,7 @@ impl ShardMachine {
         // A merge reads every value of a shard that hardly anybody reads.
         if done.as_ref().is_err_and(is_unreadable) {
             step_aside();
-            let _is_mended = (self.care.mend)(crate::mend::first_broken(&self.shard));
+            let _is_mended = (self.care.mend)(crate::replica::mend::first_broken(&self.shard));
             done = self.shard.reshape(id, &reshape);
         }
         done.map_err(to_io)?;
@@ -312,7 +312,7 @@ impl Machine for ShardMachine {
     }
 
     fn grows(&self, command: &Bytes) -> bool {
-        let grows = |c: &DecodedCommand| crate::writer::grows(&c.command);
+        let grows = |c: &DecodedCommand| crate::kv::writer::grows(&c.command);
         let is_merge =
             |entry: v1::ReshapeEntry| matches!(entry.change, Some(v1::reshape_entry::Change::Merge(_)));
         match is_reshape(command) {
@@ -329,7 +329,7 @@ impl Machine for ShardMachine {
             return Ok(reshape::answer(&self.care.has_heir, &question));
         }
         let Ok(Question { token, step: Some(step) }) = Question::decode(question.clone()) else {
-            return crate::mend::answer(&self.shard, question);
+            return crate::replica::mend::answer(&self.shard, question);
         };
         Ok(self.noting_damage(self.witness.answer(token, step))?.encode_to_vec().into())
     }

@@ -4,7 +4,7 @@
 //! In this order: cluster, store, shard, epoch, range. Of the epoch only the version counts: who the members
 //! are does not matter to a reader of the right leader.
 
-use crate::wire::intercepted;
+use crate::kv::wire::intercepted;
 use bytes::Bytes;
 use undb_proto::v1::{ErrorCode, Header, Rule};
 use undb_proto::{v1, wire_error};

@@ -48,7 +48,10 @@ impl Store {
         let mut answer = v1::ForceReplicaResponse {
             report: Some(replica.report()),
             generation: generation_of(last_term),
-            started_generation: self.host.started_generation(replica.id).map_err(crate::wire::raft_error)?,
+            started_generation: self
+                .host
+                .started_generation(replica.id)
+                .map_err(crate::kv::wire::raft_error)?,
             last_term,
             ..Default::default()
         };

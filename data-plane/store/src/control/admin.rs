@@ -2,10 +2,10 @@
 //! its authority; one that is older than the newest seen is fenced.
 
 use crate::directory::{AuthoritySeen, Descriptor, ReplicaState};
+use crate::kv::wire::{intercepted, raft_error};
+use crate::replica::trash::Trashed;
 use crate::replica::{Open, Replica};
 use crate::store::{Store, engine_kind, log_is_empty};
-use crate::trash::Trashed;
-use crate::wire::{intercepted, raft_error};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -139,7 +139,7 @@ impl v1::store_server::Store for AdminService {
     ) -> Result<Response<v1::ListReplicasResponse>, Status> {
         let request = request.into_inner();
         let answer = match self.store.authorize(request.authority.clone()).await {
-            Ok(()) => crate::listing::answer(&self.store, &request).await,
+            Ok(()) => crate::control::listing::answer(&self.store, &request).await,
             Err(error) => v1::ListReplicasResponse { error: Some(error), ..Default::default() },
         };
         Ok(Response::new(v1::ListReplicasResponse { shard_id: request.shard_id, ..answer }))

@@ -11,7 +11,7 @@
 //!
 //! The other half of a shard's epoch, the version of its range, stands in the replica's descriptor.
 
-use crate::options::Options;
+use crate::replica::options::Options;
 use bytes::{Buf, BufMut, Bytes};
 
 /// The newest version that this build writes and reads.

@@ -1,10 +1,20 @@
 //! Speaking to cluster control: register once, then a heartbeat a second, and one soon after a replica has
 //! begun to lead. When control is away the store keeps serving with the addresses it last heard.
 
+pub(crate) mod addresses;
+pub(crate) mod admin;
+pub(crate) mod level;
+pub(crate) mod listing;
+pub(crate) mod reporter;
+pub(crate) mod stats;
+pub(crate) mod stock;
+pub(crate) mod workers;
+pub(crate) mod zone;
+
+use crate::control::reporter::{Reported, Reporter};
+use crate::control::stats;
 use crate::directory::{AuthoritySeen, Identity};
 use crate::error::StoreError;
-use crate::reporter::{Reported, Reporter};
-use crate::stats;
 use crate::store::Store;
 use parking_lot::Mutex;
 use std::path::Path;

@@ -4,7 +4,7 @@
 //! The epochs are not on the disk. So after a start no worker is obeyed before the holder of the control lease has said them.
 
 use crate::control::Control;
-use crate::reporter::Reporter;
+use crate::control::reporter::Reporter;
 use crate::store::Store;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -65,7 +65,7 @@ impl Workers {
         if let Some(partition) = partitions_in(share.partitions).find(|at| epochs[*at] > claimed) {
             let message =
                 format!("control partition {partition} has changed its owner since epoch {}", share.epoch);
-            return Err(crate::wire::intercepted(v1::Rule::OldOrder, ErrorCode::Fenced, message));
+            return Err(crate::kv::wire::intercepted(v1::Rule::OldOrder, ErrorCode::Fenced, message));
         }
         partitions_in(share.partitions).for_each(|at| epochs[at] = claimed);
         Ok(())

@@ -51,7 +51,7 @@ impl Arrivals {
                 budget.bytes
             );
             return Err(match coming.is_empty() {
-                true => crate::wire::intercepted(v1::Rule::FullDisk, ErrorCode::DiskFull, message),
+                true => crate::kv::wire::intercepted(v1::Rule::FullDisk, ErrorCode::DiskFull, message),
                 false => wire_error(ErrorCode::ServerBusy, message),
             });
         }
