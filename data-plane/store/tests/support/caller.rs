@@ -134,7 +134,11 @@ impl Caller {
         loop {
             assert!(started.elapsed() < PATIENCE, "no answer to {op:?}");
             let store = self.inner.guess.load(Ordering::Relaxed);
-            let header = v1::Header { request_id: id, ..self.header(store) };
+            let mut header = v1::Header { request_id: id, ..self.header(store) };
+            if !read && id.is_none() {
+                // This write cannot be repeated, so a busy machine must not make it time out.
+                header.deadline_ms = PATIENCE.as_millis() as u32 * 3 / 4;
+            }
             let error = match self.attempt(store, header, op.clone()).await {
                 Some(Ok(answer)) => return Ok(answer),
                 Some(Err(error)) => error,
