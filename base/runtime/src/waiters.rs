@@ -1,22 +1,35 @@
 //! Who waits for which answer on a stream that carries many calls at once.
 
 use parking_lot::Mutex;
-use std::collections::HashMap;
-use tokio::sync::oneshot;
+use std::time::Duration;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
 
 /// How many calls may pass until those that were given up are looked for.
 const SWEEP_EVERY: usize = 1024;
+/// A search for overdue calls visits all calls. The next search waits this long for each, which bounds their share of the CPU.
+const PAUSE_PER_CALL: Duration = Duration::from_micros(5);
 
 /// Calls under way, by id. Once the stream has ended nobody is taken any more, so that nobody waits in vain.
 #[derive(Debug)]
 pub struct Waiters<T> {
     // Leaf lock.
-    by_id: Mutex<Option<HashMap<u64, oneshot::Sender<T>>>>,
+    calls: Mutex<Option<Calls<T>>>,
+    /// Signals that `next_expiry` has become earlier.
+    rescheduled: Notify,
+}
+
+#[derive(Debug)]
+struct Calls<T> {
+    by_id: foldhash::HashMap<u64, (oneshot::Sender<T>, Option<Instant>)>,
+    /// When to search for overdue calls next.
+    next_expiry: Option<Instant>,
 }
 
 impl<T> Default for Waiters<T> {
     fn default() -> Self {
-        Self { by_id: Mutex::new(Some(HashMap::new())) }
+        let calls = Calls { by_id: Default::default(), next_expiry: None };
+        Self { calls: Mutex::new(Some(calls)), rescheduled: Notify::new() }
     }
 }
 
@@ -29,14 +42,53 @@ impl<T> Waiters<T> {
 
     /// The same for a caller that waits already. False: the stream has ended, and the caller learns so.
     pub fn add(&self, id: u64, waiter: oneshot::Sender<T>) -> bool {
-        let mut by_id = self.by_id.lock();
-        let Some(by_id) = by_id.as_mut() else { return false };
+        self.add_until(id, waiter, None)
+    }
+
+    /// Like [`Waiters::add`], with a deadline that [`Waiters::expire`] enforces.
+    pub fn add_until(&self, id: u64, waiter: oneshot::Sender<T>, deadline: Option<Instant>) -> bool {
+        let mut calls = self.calls.lock();
+        let Some(Calls { by_id, next_expiry }) = calls.as_mut() else { return false };
         // Callers that give up may leave their entry behind.
         if by_id.len() % SWEEP_EVERY == SWEEP_EVERY - 1 {
-            by_id.retain(|_, waiter| !waiter.is_closed());
+            by_id.retain(|_, (waiter, _)| !waiter.is_closed());
         }
-        by_id.insert(id, waiter);
+        by_id.insert(id, (waiter, deadline));
+        if deadline.is_some_and(|deadline| next_expiry.is_none_or(|next| deadline < next)) {
+            *next_expiry = deadline;
+            drop(calls);
+            self.rescheduled.notify_one();
+        }
         true
+    }
+
+    /// Answers each call with `late` when its deadline has passed, using one timer for all calls. Never returns: the owner of
+    /// the stream runs it beside the code that reads answers.
+    pub async fn expire(&self, late: impl Fn() -> T) -> std::convert::Infallible {
+        loop {
+            let next_expiry = self.calls.lock().as_ref().and_then(|calls| calls.next_expiry);
+            let rescheduled = self.rescheduled.notified();
+            let Some(at) = next_expiry else {
+                rescheduled.await;
+                continue;
+            };
+            if tokio::time::timeout_at(at, rescheduled).await.is_err() {
+                for waiter in self.take_overdue(Instant::now()) {
+                    let _gave_up = waiter.send(late());
+                }
+            }
+        }
+    }
+
+    fn take_overdue(&self, now: Instant) -> Vec<oneshot::Sender<T>> {
+        let mut calls = self.calls.lock();
+        let Some(Calls { by_id, next_expiry }) = calls.as_mut() else { return Vec::new() };
+        let overdue = by_id.extract_if(|_, (_, deadline)| deadline.is_some_and(|deadline| deadline <= now));
+        let overdue = overdue.map(|(_, (waiter, _))| waiter).collect();
+        let pause = PAUSE_PER_CALL * u32::try_from(by_id.len()).unwrap_or(u32::MAX);
+        *next_expiry =
+            by_id.values().filter_map(|(_, deadline)| *deadline).min().map(|at| at.max(now + pause));
+        overdue
     }
 
     /// Hands an answer over. One that nobody waits for any more is dropped.
@@ -48,25 +100,25 @@ impl<T> Waiters<T> {
 
     /// Its caller gave up, or learns by the drop that there is no answer.
     pub fn forget(&self, id: u64) -> Option<oneshot::Sender<T>> {
-        self.by_id.lock().as_mut()?.remove(&id)
+        self.calls.lock().as_mut()?.by_id.remove(&id).map(|(waiter, _)| waiter)
     }
 
     /// True while somebody waits for this answer.
     pub fn is_wanted(&self, id: u64) -> bool {
-        self.by_id.lock().as_ref().is_some_and(|by_id| by_id.contains_key(&id))
+        self.calls.lock().as_ref().is_some_and(|calls| calls.by_id.contains_key(&id))
     }
 
     /// The stream has ended: everybody gets `answer`.
     pub fn end(&self, answer: impl Fn() -> T) {
-        let left = self.by_id.lock().take().unwrap_or_default();
-        for waiter in left.into_values() {
+        let left = self.calls.lock().take();
+        for (waiter, _) in left.into_iter().flat_map(|calls| calls.by_id.into_values()) {
             let _gave_up = waiter.send(answer());
         }
     }
 
     /// True once the stream has ended.
     pub fn has_ended(&self) -> bool {
-        self.by_id.lock().is_none()
+        self.calls.lock().is_none()
     }
 }
 
@@ -92,6 +144,38 @@ mod tests {
         for id in 0..10 * SWEEP_EVERY as u64 {
             drop(waiters.wait(id));
         }
-        assert!(waiters.by_id.lock().as_ref().expect("open").len() <= SWEEP_EVERY);
+        assert!(waiters.calls.lock().as_ref().expect("open").by_id.len() <= SWEEP_EVERY);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_call_expires_at_its_own_deadline_whatever_the_order_of_their_arrival() {
+        let (waiters, start) = (Waiters::default(), Instant::now());
+        let call = async |id: u64, after_ms: u64, deadline_ms: Option<u64>| {
+            tokio::time::sleep(Duration::from_millis(after_ms)).await;
+            let (waiter, answer) = oneshot::channel();
+            assert!(waiters.add_until(id, waiter, deadline_ms.map(|ms| start + Duration::from_millis(ms))));
+            (answer.await.expect("an answer"), start.elapsed().as_millis())
+        };
+        let answering = async {
+            for (id, after_ms) in [(3, 50), (4, 9_950)] {
+                tokio::time::sleep(Duration::from_millis(after_ms)).await;
+                waiters.answer(id, "answered");
+            }
+        };
+        let calls = async {
+            tokio::join!(
+                call(1, 0, Some(900)),
+                call(2, 10, Some(300)),
+                call(3, 20, Some(100)),
+                call(4, 0, None),
+                answering
+            )
+        };
+        let (first, second, third, fourth, ()) = tokio::select! {
+            calls = calls => calls,
+            never = waiters.expire(|| "late") => match never {},
+        };
+        assert_eq!([first, second], [("late", 900), ("late", 300)]);
+        assert_eq!([third, fourth], [("answered", 50), ("answered", 10_000)]);
     }
 }
