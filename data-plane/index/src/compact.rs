@@ -116,17 +116,22 @@ impl Core {
     pub(crate) fn compact(&self, compress: Compress) -> Result<bool> {
         let mut jobs = self.compacting.lock();
         self.check()?;
-        let worked = match self.work(&mut jobs, compress) {
-            // There may be other work.
+        // Beside a corrupt table there may be other work.
+        let worked = self.unless_corrupt(self.work(&mut jobs, compress))?.unwrap_or(true);
+        self.sweep();
+        Ok(worked)
+    }
+
+    /// Returns `None` if the work met a corrupt table, which is then excluded from compaction.
+    pub(crate) fn unless_corrupt<T>(&self, result: Result<T>) -> Result<Option<T>> {
+        match result {
             Err(IndexError::Corrupt { path, offset, what }) if self.set_aside(&path) => {
                 tracing::error!(path = %path.display(), offset, what, "index table is corrupted; \
                                                                        excluding it from compaction");
-                true
+                Ok(None)
             }
-            worked => worked?,
-        };
-        self.sweep();
-        Ok(worked)
+            result => result.map(Some),
+        }
     }
 
     /// Takes the place of all jobs. Their runs are found as they are, as after a restart.
@@ -176,14 +181,9 @@ impl Core {
         if job.meets_damage(&shape, self.next_run.load(Ordering::Relaxed)) {
             return Ok(DAMAGED);
         }
-        match self.step(&shape, &job, Compress::Everything) {
-            Err(IndexError::Corrupt { path, offset, what }) if self.set_aside(&path) => {
-                tracing::error!(path = %path.display(), offset, what, "index table is corrupted; \
-                                                                       excluding it from compaction");
-                return Ok(DAMAGED);
-            }
-            stepped => stepped?,
-        };
+        if self.unless_corrupt(self.step(&shape, &job, Compress::Everything))?.is_none() {
+            return Ok(DAMAGED);
+        }
         // It holds the tables that were replaced.
         drop(shape);
         self.sweep();

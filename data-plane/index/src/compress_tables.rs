@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::error::{IndexError, Result};
+use crate::error::Result;
 use crate::output::Output;
 use crate::shape::{Listed, Run, Shape};
 use crate::state::Core;
@@ -40,13 +40,7 @@ impl Core {
     pub(crate) fn compress_next(&self, below: u64) -> Result<bool> {
         self.check()?;
         let Some(table) = self.uncompressed(below).into_iter().next() else { return Ok(false) };
-        match self.compress_table(&table) {
-            Err(IndexError::Corrupt { path, offset, what }) if self.set_aside(&path) => {
-                tracing::error!(path = %path.display(), offset, what, "index table is corrupted; \
-                                                                       excluding it from compaction");
-            }
-            result => result?,
-        }
+        self.unless_corrupt(self.compress_table(&table))?;
         table.set_examined();
         drop(table);
         self.sweep();

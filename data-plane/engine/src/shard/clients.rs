@@ -42,7 +42,8 @@ use super::{Result, state::State};
 use crate::command::{FormatError, MutationResult, Outcome, Reader, RequestId};
 use crate::tree::{SystemChanges, Tree};
 use bytes::{BufMut, Bytes};
-use std::collections::{BTreeSet, HashMap};
+use foldhash::HashMap;
+use std::collections::BTreeSet;
 
 /// Most clients remembered by a shard.
 pub const CLIENTS_MAX: usize = 4096;

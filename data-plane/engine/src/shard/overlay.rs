@@ -4,7 +4,8 @@ use super::expiry::expired;
 use crate::error::EngineError;
 use crate::tree::{Old, RecordMeta, Tree};
 use bytes::Bytes;
-use std::collections::{BTreeMap, HashMap};
+use foldhash::{HashMap, HashMapExt};
+use std::collections::BTreeMap;
 use undb_log::LogOffset;
 
 /// So many keys are found without a map: most entries have one.
