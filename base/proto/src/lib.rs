@@ -12,4 +12,7 @@ pub mod v1 {
 mod convert;
 mod secret;
 
+/// The metadata key with which a store says that only the first request of a `KvRequests` message must name the cluster.
+pub const SHORT_HEADERS: &str = "undb-short-headers";
+
 pub use convert::{ErrorKind, wire_error};

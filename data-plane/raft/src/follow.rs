@@ -52,6 +52,19 @@ impl Group {
         self.inner.metrics.borrow_watched().state == ServerState::Leader
     }
 
+    /// Returns the term in which this replica leads, if it does. It is cheaper than `status`.
+    pub fn leader_term(&self) -> Option<u64> {
+        let metrics = self.inner.metrics.borrow_watched();
+        (metrics.state == ServerState::Leader).then_some(metrics.current_term)
+    }
+
+    /// Returns why the group has stopped, as `status` does. It is cheaper than `status` while the group runs.
+    pub fn fatal(&self) -> Option<String> {
+        let is_running =
+            !self.inner.metrics.is_closed() && self.inner.metrics.borrow_watched().running_state.is_ok();
+        if is_running { None } else { self.status().fatal }
+    }
+
     /// What a proposal would be told, if it follows another replica. Does not wake the group.
     pub fn redirect(&self) -> Option<RaftError> {
         let metrics = self.inner.metrics.borrow_watched();

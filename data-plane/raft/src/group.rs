@@ -114,11 +114,14 @@ impl Group {
             return Err(RaftError::DiskFull);
         }
         self.inner.shared.prefetch(&command);
-        match self.write(command.clone()).await {
-            // It was not appended.
-            Err(RaftError::Busy) => Box::pin(self.renew_for_writes()).await?,
-            done => return done,
+        if !self.needs_renewal_for_writes() {
+            match self.write(command.clone()).await {
+                // It was not appended.
+                Err(RaftError::Busy) => {}
+                done => return done,
+            }
         }
+        Box::pin(self.renew_for_writes()).await?;
         self.write(command).await
     }
 

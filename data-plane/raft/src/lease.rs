@@ -1,6 +1,7 @@
 //! How a leader knows that it still is one: before a read, and before a write to a group that slept.
 //!
-//! A follower that takes a message gives no vote for `election_max` from then on. So a leader may read
+//! A follower that takes a message gives no vote for `election_max` from then on: openraft sees to that for appends, and
+//! `pulse/promise.rs` for heartbeats in a list. So a leader may read
 //! - by its **lease**: a quorum took messages that were sent less than that ago, or
 //! - by **read index**: a quorum took messages that were sent after the read came.
 //!
@@ -36,16 +37,25 @@ fn leader_id(metrics: &Metrics) -> Option<LeaderId> {
     leads.then_some(LeaderId { term: metrics.current_term, node_id: metrics.id })
 }
 
+/// Returns how long a leader reads on the strength of a promise. A tenth is left for clocks that run at different speeds.
+pub(crate) fn read_lease(promise: Duration) -> Duration {
+    promise * 9 / 10
+}
+
+/// Returns true if openraft has counted a quorum within `span`. The only voter needs none, and has nobody to get one from.
+fn has_write_lease(metrics: &Metrics, span: Duration) -> bool {
+    metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < span) || is_alone(metrics)
+}
+
 impl Group {
     /// True when a read of the machine here is linearizable, by a lease that holds. Never waits.
     pub fn holds_lease(&self) -> bool {
         let now = Instant::now();
         let Some(acked) = self.quorum_acked(&self.inner.metrics.borrow_watched(), now) else { return false };
-        // A tenth is for clocks that run at different speeds.
-        let (age, lease) = (now - acked, self.inner.timing.election_max * 9 / 10);
+        let (age, lease) = (now - acked, read_lease(self.inner.timing.election_max));
         // Renewed while it is used, and only then.
         if age >= lease / 2 {
-            self.inner.pulse.change(|memory| memory.want_quorum(acked));
+            self.inner.pulse.change(|memory| memory.want_renewal(acked));
         }
         // The lease of a machine that slept may be older than it looks.
         age < lease
@@ -72,11 +82,13 @@ impl Group {
     /// openraft takes no write without a lease by its own count, and that of a group that slept is over.
     pub(crate) async fn renew_for_writes(&self) -> Result<(), RaftError> {
         let half = self.inner.timing.election_max / 2;
-        // The only voter needs none, and has nobody to get one from.
-        let has_lease = |metrics: &Metrics| {
-            is_alone(metrics) || metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < half)
-        };
-        self.ask_quorum(Instant::now(), has_lease).await
+        self.ask_quorum(Instant::now(), |metrics| has_write_lease(metrics, half)).await
+    }
+
+    /// Returns true if this replica leads, and openraft would refuse a write until the lease is renewed.
+    pub(crate) fn needs_renewal_for_writes(&self) -> bool {
+        let metrics = self.inner.metrics.borrow_watched();
+        leader_id(&metrics).is_some() && !has_write_lease(&metrics, self.inner.timing.election_max)
     }
 
     /// None: whatever a quorum has said, it must not read.

@@ -28,6 +28,9 @@ pub enum DiskRoom {
     Exhausted = 2,
 }
 
+/// The first `StoreNews::protocol` with heartbeat lists and short addresses, and the one that this build reports.
+pub(crate) const PROTOCOL_LISTS: u32 = 1;
+
 /// What this store knows of the others.
 pub(crate) struct Neighbours {
     store: u64,
@@ -46,6 +49,7 @@ struct Report {
     offset_ms: i64,
     disk_scarce: bool,
     sync_us: u64,
+    protocol: u32,
 }
 
 fn signed(ms: u64) -> i64 {
@@ -66,7 +70,13 @@ impl Neighbours {
     pub fn say(&self) -> StoreNews {
         let disk_scarce = self.disk() != DiskRoom::Enough;
         let sync_us = self.sync_us.load(Ordering::Relaxed);
-        StoreNews { store: self.store, now_ms: self.clock.now_ms(), disk_scarce, sync_us }
+        StoreNews {
+            store: self.store,
+            now_ms: self.clock.now_ms(),
+            disk_scarce,
+            sync_us,
+            protocol: PROTOCOL_LISTS,
+        }
     }
 
     /// Takes what another says; an older build says nothing.
@@ -74,8 +84,8 @@ impl Neighbours {
         let Some(news) = news.filter(|news| news.store != self.store && news.now_ms != 0) else { return };
         let offset_ms = signed(news.now_ms).saturating_sub(self.monotonic_ms());
         let mut reports = self.reports.lock();
-        reports
-            .insert(news.store, Report { offset_ms, disk_scarce: news.disk_scarce, sync_us: news.sync_us });
+        let StoreNews { store, disk_scarce, sync_us, protocol, .. } = *news;
+        reports.insert(store, Report { offset_ms, disk_scarce, sync_us, protocol });
         self.any_scarce.store(reports.values().any(|store| store.disk_scarce), Ordering::Relaxed);
     }
 
@@ -99,6 +109,11 @@ impl Neighbours {
 
     pub fn sync_us_of(&self, store: u64) -> u64 {
         self.reports.lock().get(&store).map_or(0, |report| report.sync_us)
+    }
+
+    /// Returns true if a store has last said that it accepts heartbeat lists.
+    pub fn accepts_lists(&self, store: u64) -> bool {
+        self.reports.lock().get(&store).is_some_and(|report| report.protocol >= PROTOCOL_LISTS)
     }
 
     pub fn set_disk(&self, room: DiskRoom) {
@@ -172,7 +187,7 @@ mod tests {
     fn data_is_added_while_a_quorum_has_room() {
         let stores = Neighbours::new(1, Clock::manual(NOW));
         let scarce = |store, disk_scarce| {
-            stores.hear(Some(&StoreNews { store, now_ms: NOW, disk_scarce, sync_us: 0 }))
+            stores.hear(Some(&StoreNews { store, now_ms: NOW, disk_scarce, ..Default::default() }))
         };
         assert!(stores.quorum_has_room(|| [1, 2, 3]));
         scarce(2, true);

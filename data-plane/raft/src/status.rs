@@ -95,12 +95,16 @@ pub(crate) fn now(watch: &Receiver<Metrics>, pulse: &Pulse) -> GroupStatus {
     let younger = |age: Option<Duration>, vouched: Option<Deadline>| {
         age.into_iter().chain(vouched.map(|at| at.elapsed())).min()
     };
-    status.quorum_age = younger(status.quorum_age, memory.quorum_vouched_until(&view, Deadline::now()));
+    // openraft does not see the answers to heartbeats in lists.
+    let now = Deadline::now();
+    let heard = memory.quorum_vouched_until(&view, now).max(memory.quorum_acked(view.id, view.configs, now));
+    status.quorum_age = younger(status.quorum_age, heard);
     for peer in &mut status.peers {
         let Some(seen) = view.peers.iter().find(|seen| seen.replica == peer.replica) else { continue };
         let vouched = memory.vouched_until(view.id, seen);
         let stalled = memory.stalls.since(peer.replica, view.id, peer.matched).map(|at| at.elapsed());
-        peer.ack_age = younger(peer.ack_age, vouched).map(|age| age.max(stalled.unwrap_or_default()));
+        let heard = vouched.max(memory.acked(view.id, peer.replica));
+        peer.ack_age = younger(peer.ack_age, heard).map(|age| age.max(stalled.unwrap_or_default()));
         peer.is_asleep = status.is_asleep && seen.has_all && vouched.is_some();
     }
     status

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use undb_proto::v1::raft_message::Body;
 use undb_proto::v1::raft_transport_client::RaftTransportClient;
 use undb_proto::v1::{
-    ErrorCode, RaftBatch, RaftGroup, RaftMessage, SnapshotBegin, SnapshotChunk, SnapshotReply,
+    ErrorCode, GroupHeartbeat, HeartbeatList, RaftBatch, RaftGroup, RaftMessage, SnapshotBegin,
+    SnapshotChunk, SnapshotReply,
 };
 use undb_runtime::rpc;
 use undb_types::ShardId;
@@ -51,8 +52,10 @@ async fn two_groups_answer_on_one_stream_and_strangers_are_refused() {
     let answers = exchange(
         &cluster.stores[&1].address,
         vec![
+            // A short address is valid only after a full one.
+            ask(10, SHARD.0, 1, 0, "", vote()),
             ask(11, SHARD.0, 1, 1, "test", vote()),
-            ask(12, other.0, 2, 1, "test", vote()),
+            ask(12, other.0, 2, 0, "", vote()),
             ask(13, SHARD.0, 1, 1, "stranger", vote()),
             ask(14, SHARD.0, 1, 2, "test", vote()),
             ask(15, SHARD.0, 3, 1, "test", vote()),
@@ -64,11 +67,47 @@ async fn two_groups_answer_on_one_stream_and_strangers_are_refused() {
     for id in [11, 12] {
         assert!(matches!(answers[&id], Body::PreVoteReply(_)), "{:?}", answers[&id]);
     }
+    assert_eq!(code(&answers[&10]), ErrorCode::ClusterMismatch);
     assert_eq!(code(&answers[&13]), ErrorCode::ClusterMismatch);
     assert_eq!(code(&answers[&14]), ErrorCode::StoreMismatch);
     assert_eq!(code(&answers[&15]), ErrorCode::ShardNotFound);
     assert_eq!(code(&answers[&16]), ErrorCode::InvalidArgument);
     assert_eq!(code(&answers[&17]), ErrorCode::InvalidArgument);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_accepts_only_its_leaders_listed_heartbeat_and_then_refuses_votes() {
+    let mut cluster = Cluster::start([]).await;
+    // The promise must last to the end of the test, also on a busy machine.
+    cluster.timing.election_max = LONG;
+    cluster.start_store(1).await;
+    let follower = cluster.open(1, group(SHARD, 1)).await;
+    let address = cluster.stores[&1].address.clone();
+    // Replica 9 leads in term 1, and sends a blank entry with index 0, which is committed.
+    let (vote, id) = (b"\x08\x01\x10\x09\x18\x01", b"\x08\x01\x10\x09");
+    let append = [b"\x01\x0a\x06", &vote[..], b"\x1a\x04", id, b"\x22\x06\x0a\x04", id].concat();
+    exchange(&address, vec![ask(1, SHARD.0, 1, 1, "test", Body::Append(append.into()))]).await;
+    follower.watch().wait_for("the entry", LONG, |s| s.applied.is_some()).await.expect("it is applied");
+
+    let good = GroupHeartbeat { shard_id: SHARD.0, from_replica: 9, to_replica: 1, term: 1, index: 0 };
+    let groups = vec![
+        GroupHeartbeat { term: 2, ..good },
+        GroupHeartbeat { from_replica: 8, ..good },
+        GroupHeartbeat { index: 1, ..good },
+        GroupHeartbeat { to_replica: 2, ..good },
+        good,
+    ];
+    // A candidate with vote (2, replica 8).
+    let candidate = || bytes::Bytes::from_static(b"\x01\x0a\x04\x08\x02\x10\x08");
+    let bodies =
+        [Body::Heartbeats(HeartbeatList { groups }), Body::PreVote(candidate()), Body::Vote(candidate())];
+    let answers = exchange(
+        &address,
+        (1..).zip(bodies).map(|(id, body)| ask(id, SHARD.0, 1, 1, "test", body)).collect(),
+    )
+    .await;
+    assert_eq!(answers[&1], Body::HeartbeatsReply(vec![0, 0, 0, 0, 1].into()));
+    assert_eq!([code(&answers[&2]), code(&answers[&3])], [ErrorCode::Unavailable; 2]);
 }
 
 /// On a full disk a group's own first entry waits, and the group answers nobody meanwhile.

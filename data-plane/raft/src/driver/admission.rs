@@ -9,8 +9,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The driver is overloaded when new work has waited for this long, and at least this many tasks are still waiting. The
-/// second condition excludes a process that was only paused.
-const OVERLOAD_WAIT: Duration = Duration::from_secs(1);
+/// second condition excludes a process that was only paused. The wait is shorter than the SDK's first attempt, so that a client
+/// gets a refusal and not a timeout.
+const OVERLOAD_WAIT: Duration = Duration::from_millis(500);
 const OVERLOAD_LEN: usize = 32;
 
 /// A first-in, first-out queue that notices overload.

@@ -16,6 +16,9 @@ use std::time::{Duration, Instant};
 const TURN_MAX: Duration = Duration::from_millis(50);
 /// A turn starts new work until it has lasted this long.
 const NEW_WORK_UNTIL: Duration = Duration::from_millis(4);
+/// A turn that has finished its backlog starts at least this much new work, however long that took. Otherwise a store that
+/// is short of CPU would spend a sync and a message on each entry.
+const NEW_WORK_MIN: usize = 16;
 /// The most polls in a chain of tasks that wake each other, before the rest of the chain goes to the end of the backlog.
 const CHAIN_POLLS_MAX: usize = 32;
 /// The most operations that a task completes in one poll.
@@ -50,9 +53,11 @@ pub(super) fn run(scheduler: &Arc<Scheduler>, backlog: &mut VecDeque<Runnable>) 
         }
     }
     let now = tokio::time::Instant::now();
+    let mut owed = if backlog.is_empty() { NEW_WORK_MIN } else { 1 };
     while let Some(first) = scheduler.next_new_work(now) {
         run_chain(first, backlog);
-        if began.elapsed() >= NEW_WORK_UNTIL {
+        owed = owed.saturating_sub(1);
+        if owed == 0 && began.elapsed() >= NEW_WORK_UNTIL {
             break;
         }
     }

@@ -1,4 +1,4 @@
-//! What `change_members` never lets happen: a leader removes itself, and openraft hands over unasked.
+//! Tests of the lease that need the inside of a group.
 
 #[path = "../../tests/support/mod.rs"]
 #[allow(clippy::duplicate_mod)]
@@ -9,6 +9,27 @@ use crate::{Barrier, RaftError};
 use openraft::ChangeMembers;
 use support::{Cluster, LONG, SHARD};
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lease_in_use_is_renewed_without_openraft_and_a_write_still_succeeds() {
+    let mut cluster = Cluster::start([1, 2, 3]).await;
+    cluster.found(SHARD).await;
+    // Only lists can keep the read lease alive while openraft's own lease runs out.
+    let reading = async {
+        loop {
+            let lead = cluster.group(cluster.leader(SHARD).await, SHARD);
+            let _retried = lead.barrier(Barrier::Lease).await;
+            if lead.holds_lease() && lead.needs_renewal_for_writes() {
+                return lead;
+            }
+            tokio::time::sleep(support::timing().heartbeat / 4).await;
+        }
+    };
+    let lead = tokio::time::timeout(LONG, reading).await.expect("a list renews the lease");
+    assert!(lead.status().quorum_age < Some(support::timing().election_max * 2));
+    cluster.put(SHARD, support::registers::Op::Put("n".into(), 1)).await;
+}
+
+/// What `change_members` never lets happen: a leader removes itself, and openraft hands over unasked.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_handover_that_openraft_begins_by_itself_ends_the_lease() {
     let mut cluster = Cluster::start([1, 2, 3]).await;

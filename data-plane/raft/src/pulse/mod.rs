@@ -15,6 +15,8 @@
 //! - An answer is vouched for only if its question was sent while the pair was watched, and after the last alarm.
 //! - Vouching decides who sleeps and who stands, never who may read or who is elected: a lease rests on the acknowledgements of
 //!   the group itself (`lease.rs`), and openraft judges votes. A mistake here costs time, not data.
+//! - A group in which nothing has changed sends its heartbeats in a list for each store (`lists.rs`). The answers count as
+//!   acknowledgements, because each comes with a promise not to vote (`promise.rs`).
 //! - A peer that cannot be watched (an older build, a host that does not sleep) is never vouched for, and gets plain Raft.
 //!
 //! ## Cost
@@ -23,15 +25,19 @@
 
 mod awake;
 mod election;
+mod lists;
 mod pacemaker;
 mod pairs;
+mod promise;
 mod rules;
 mod stalls;
 
 pub(crate) use awake::Awake;
 pub use awake::Changes;
+pub(crate) use lists::answer_list;
 pub(crate) use pacemaker::{following, is_alone, leading, run};
 pub(crate) use pairs::Pairs;
+pub(crate) use promise::Candidacy;
 pub(crate) use rules::{Ack, Memory};
 
 use crate::config::Timing;

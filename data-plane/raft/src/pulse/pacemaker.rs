@@ -1,6 +1,7 @@
 //! One task a host: looks at the groups that are awake, and does what the rules say.
 
 use super::election::Elections;
+use super::lists::Lists;
 use super::rules::{Following, Leading, Peer, Step};
 use super::{Awake, Pairs, Pulse};
 use crate::Member;
@@ -68,6 +69,7 @@ async fn beat(host: Weak<Inner>, awake: Arc<Awake>, pause: Duration) {
             is_asleep
         });
         awake.fell_asleep(&pulses);
+        pacemaker.errands.extend(pacemaker.lists.send(&host.peers, host.options.timing));
     }
 }
 
@@ -76,6 +78,7 @@ struct Pacemaker {
     /// What was decided and may have to wait; also the watches of the pairs.
     errands: FuturesUnordered<BoxFuture<'static, ()>>,
     elections: Elections,
+    lists: Lists,
     /// Each holds the waker of its group.
     sleepers: HashMap<GroupId, Receiver<Metrics>>,
 }
@@ -96,7 +99,11 @@ impl Pacemaker {
         self.watch_stores(host, pulse, &metrics);
         let (now, chance) = (Instant::now(), rand::random());
         let step = match leading(&metrics, &pulse.pairs) {
-            Some(view) => pulse.memory().look_leading(&view, now, chance),
+            Some(view) => {
+                let step = pulse.memory().look_leading(&view, now, chance);
+                let is_listed = step == Step::Heartbeat && self.lists.try_add(host, pulse, &view, &metrics);
+                if is_listed { Step::Wait } else { step }
+            }
             None => {
                 let view = following(&metrics, &pulse.pairs);
                 pulse.memory().look_following(&view, now, chance)

@@ -1,5 +1,6 @@
 //! What a replica remembers of its peers' answers, and what it does next. Pure.
 
+use super::promise::Promise;
 use super::stalls::Stalls;
 use crate::config::Timing;
 use crate::kinds::LeaderId;
@@ -56,6 +57,13 @@ pub(crate) struct Leading<'a> {
     pub configs: &'a [BTreeSet<u64>],
     pub commit: Option<u64>,
     pub peers: Vec<Peer>,
+}
+
+impl Leading<'_> {
+    /// Returns the peers whose stores are not known to be down.
+    pub fn reachable(&self) -> impl Iterator<Item = &Peer> {
+        self.peers.iter().filter(|peer| peer.sight != Sight::Silent)
+    }
 }
 
 /// Another replica, and its store.
@@ -129,11 +137,16 @@ pub(crate) struct Memory {
     pub given_up_index: Option<u64>,
     /// Somebody waits for a quorum to take a message that is sent after this.
     wanted: Option<Instant>,
+    /// Like `wanted`, for a read lease that is in use. Nobody waits for it, so a heartbeat in a list is enough.
+    renewal: Option<Instant>,
+    /// A follower did not accept a heartbeat in a list since the group last slept.
+    was_list_refused: bool,
     /// It told another replica to take over from this leader: that one needs no lease to end.
     handed_over: Option<(LeaderId, u64)>,
     /// The highest vote that it gave to another.
     granted: Option<LeaderId>,
 
+    pub promise: Promise,
     /// False while a lease may rest on what it did before it was opened, or its log may lack something.
     pub may_stand: bool,
     /// When its leader was heard last, or raised an alarm.
@@ -167,8 +180,11 @@ impl Memory {
             purge_index: None,
             given_up_index: None,
             wanted: None,
+            renewal: None,
+            was_list_refused: false,
             handed_over: None,
             granted: None,
+            promise: Promise::new(timing.election_max),
             may_stand: false,
             heard: now,
             doubted: now,
@@ -228,6 +244,7 @@ impl Memory {
 
     fn end_look(&mut self, step: Step) -> Step {
         self.is_asleep = step == Step::Sleep;
+        self.was_list_refused &= !self.is_asleep;
         step
     }
 }
@@ -250,9 +267,14 @@ impl Memory {
         self.acks.iter().find(|ack| ack.replica == replica && ack.leader == leader)
     }
 
+    /// Returns when the newest message that a peer has acknowledged was sent.
+    pub fn acked(&self, leader: LeaderId, replica: u64) -> Option<Instant> {
+        self.ack(leader, replica).map(|ack| ack.sent)
+    }
+
     /// A quorum took messages that were sent at this time or later.
     pub fn quorum_acked(&self, leader: LeaderId, configs: &[BTreeSet<u64>], now: Instant) -> Option<Instant> {
-        self.of_quorum(configs, now, |replica| self.ack(leader, replica).map(|ack| ack.sent))
+        self.of_quorum(configs, now, |replica| self.acked(leader, replica))
     }
 
     /// The latest time that a majority of each half has reached; this replica is always at `now`.
@@ -274,6 +296,30 @@ impl Memory {
     /// Asks for heartbeats until a quorum has taken one that is sent after `at`.
     pub fn want_quorum(&mut self, at: Instant) {
         self.wanted = self.wanted.max(Some(at));
+    }
+
+    /// Asks for the renewal of a read lease that began at `at`.
+    pub fn want_renewal(&mut self, at: Instant) {
+        self.renewal = self.renewal.max(Some(at));
+    }
+
+    /// Returns true if a heartbeat has nothing to tell the followers, and no result that openraft must see. A leader with a
+    /// write in progress sends its heartbeats through openraft, so that it loses its quorum if it is stuck.
+    pub fn may_list(&self, view: &Leading) -> bool {
+        let is_informed = |peer: &Peer| {
+            let knows_commit = self.ack(view.id, peer.replica).is_some_and(|ack| ack.commit >= view.commit);
+            peer.sight.alive().is_some() && peer.has_all && knows_commit
+        };
+        let is_settled = self.writes == 0 && self.wanted.is_none() && self.leads_as(view.id);
+        is_settled
+            && !self.was_list_refused
+            && view.reachable().next().is_some()
+            && view.reachable().all(is_informed)
+    }
+
+    /// Makes the next look send an ordinary heartbeat.
+    pub fn note_list_refused(&mut self) {
+        (self.was_list_refused, self.beat) = (true, None);
     }
 
     /// Notes a heartbeat that somebody else sends.
@@ -329,6 +375,7 @@ impl Memory {
         self.begin_look(view.id, now, chance);
         let acked = self.quorum_acked(view.id, view.configs, now);
         self.wanted = self.wanted.filter(|wanted| acked <= Some(*wanted));
+        self.renewal = self.renewal.filter(|renewal| acked <= Some(*renewal));
         let silence = now - acked.max(self.woke).unwrap_or(self.voted).max(self.voted);
         let is_leaving = self.successor(view.id).is_some();
         let is_cut_off = silence >= self.timing.election_max;
@@ -360,12 +407,15 @@ impl Memory {
         let has_quorum = !is_cut_off && self.of_quorum(view.configs, now, |r| vouched(peer(r)?)).is_some();
         // A store that comes back wakes the group.
         let counted = || view.peers.iter().filter(|peer| !has_quorum || peer.sight != Sight::Silent);
-        let is_calm = has_quorum && self.wanted.is_none() && counted().all(|peer| vouched(peer).is_some());
+        let is_wanted = self.wanted.is_some() || self.renewal.is_some();
+        let are_vouched = has_quorum && counted().all(|peer| vouched(peer).is_some());
+        let is_calm = are_vouched && !is_wanted;
         if is_calm && self.writes == 0 && counted().all(|peer| peer.has_all) {
             let untold = counted().filter_map(ack).filter(|ack| ack.commit < view.commit);
             let Some(last_message) = untold.map(|ack| ack.sent).min() else { return Step::Sleep };
             // Only the commit is left to tell. The next write would, and a heartbeat costs half as much as one.
-            if now - last_message < self.timing.election_max / 2 {
+            // The heartbeat still comes before openraft's lease ends, which spares the next write a renewal.
+            if now - last_message < self.timing.election_max * 3 / 4 {
                 self.woke = Some(now);
                 return Step::Wait;
             }
@@ -378,8 +428,16 @@ impl Memory {
         };
         let is_older = |at: Option<Instant>, age| at.is_none_or(|at| now - at >= age);
         let is_missed = |peer: &Peer| is_older(ack(peer).map(|ack| ack.sent), patience(peer));
-        let is_needed = self.wanted.is_some() || counted().any(is_missed);
-        if is_needed && is_older(self.beat, self.timing.heartbeat) { Step::Heartbeat } else { Step::Wait }
+        let is_needed = is_wanted || counted().any(is_missed);
+        // If the stores answer and no follower has answered the last heartbeat, it is most likely waiting in a queue of an
+        // overloaded store. Another one would only add to that load.
+        let is_queued = are_vouched && counted().all(|peer| ack(peer).map(|ack| ack.sent) < self.beat);
+        let pause = if is_queued { self.timing.election_max / 3 } else { Duration::ZERO };
+        if is_needed && is_older(self.beat, pause.max(self.timing.heartbeat)) {
+            Step::Heartbeat
+        } else {
+            Step::Wait
+        }
     }
 }
 

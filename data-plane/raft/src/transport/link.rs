@@ -7,8 +7,10 @@ use super::batch::{self, Request};
 use super::peers::{Peers, Traffic};
 use super::{BATCH_BYTES_MAX, BATCH_LEN_MAX, LINK_BYTES_MAX, body_len};
 use crate::driver::after_turn;
+use crate::neighbours::PROTOCOL_LISTS;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
@@ -25,6 +27,8 @@ use undb_runtime::{Backoff, Waiters};
 
 /// A thousand groups have a message ready at the same moment.
 const QUEUE_LEN: usize = 4096;
+/// A smaller message takes no share of the link's budget. The length of each group's pipeline bounds their memory.
+const SHARE_BYTES_MIN: usize = 2 << 10;
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 const RETRY_FIRST: Duration = Duration::from_millis(50);
 const RETRY_CAP: Duration = Duration::from_secs(1);
@@ -78,19 +82,13 @@ pub(crate) struct Link {
 /// An answer to come.
 pub(crate) struct Answer {
     store: u64,
-    queued: Instant,
     answer: oneshot::Receiver<Result<Body, LinkError>>,
     _share: Share,
 }
 
 impl Answer {
-    /// Waits for the answer. The time counts from when the message was queued.
-    pub async fn within(self, within: Duration) -> Result<Body, LinkError> {
-        let deadline = self.queued + within;
-        tokio::time::timeout_at(deadline, self.wait()).await.unwrap_or(Err(LinkError::TooLate(within)))
-    }
-
-    async fn wait(self) -> Result<Body, LinkError> {
+    /// Waits for the answer. The link ends the wait for an append `Peers::append_timeout` after it was sent.
+    pub async fn wait(self) -> Result<Body, LinkError> {
         let Self { store, answer, _share, .. } = self;
         answer
             .await
@@ -132,6 +130,9 @@ impl Link {
 
     /// Waits until so many bytes more may be in flight.
     pub async fn share(&self, bytes: usize) -> Share {
+        if bytes < SHARE_BYTES_MIN {
+            return None;
+        }
         let bytes = u32::try_from(bytes.min(LINK_BYTES_MAX)).unwrap_or(u32::MAX);
         // Closed never happens: nobody closes the budget.
         self.budget.clone().acquire_many_owned(bytes).await.ok().map(Arc::new)
@@ -142,7 +143,7 @@ impl Link {
         let (tx, answer) = oneshot::channel();
         // The queue is closed at shutdown.
         let _ = self.queue.send(Outgoing { request, answer: tx, _share: share.clone() }).await;
-        Answer { store: self.store, queued: Instant::now(), answer, _share: share }
+        Answer { store: self.store, answer, _share: share }
     }
 }
 
@@ -209,11 +210,14 @@ struct Session {
     labels: [(&'static str, String); 2],
     /// Shared by the two halves of `run`.
     waiting: Waiters<Result<Body, LinkError>>,
+    /// The peer has checked the names of the cluster and the store, and does not need them again.
+    uses_short_addresses: AtomicBool,
 }
 
 impl Session {
     fn new(dial: &Dial, labels: [(&'static str, String); 2]) -> Self {
-        Self { store: dial.store, peers: dial.peers.clone(), labels, waiting: Waiters::default() }
+        let (waiting, uses_short_addresses) = Default::default();
+        Self { store: dial.store, peers: dial.peers.clone(), labels, waiting, uses_short_addresses }
     }
 
     /// Runs until the stream breaks; then everybody who waits learns why.
@@ -227,6 +231,7 @@ impl Session {
         let status = tokio::select! {
             status = self.write(first, messages, out) => status,
             status = self.read(incoming) => status,
+            never = self.waiting.expire(|| Err(LinkError::TooLate(self.peers.append_timeout()))) => match never {},
         };
         self.waiting.end(|| Err(LinkError::Down { store: self.store, reason: status.message().to_owned() }));
         status
@@ -251,11 +256,11 @@ impl Session {
                     None => return Status::cancelled("the host is shutting down"),
                 },
             };
-            let mut batch = Vec::new();
-            let mut bytes = self.pack(&mut batch, message, &mut next_id);
+            let (mut batch, deadline) = (Vec::new(), Instant::now() + self.peers.append_timeout());
+            let mut bytes = self.pack(&mut batch, message, &mut next_id, deadline);
             while bytes < BATCH_BYTES_MAX && batch.len() < BATCH_LEN_MAX {
                 let Ok(message) = messages.try_recv() else { break };
-                bytes += self.pack(&mut batch, message, &mut next_id);
+                bytes += self.pack(&mut batch, message, &mut next_id, deadline);
             }
             // All of them may have given up by now.
             if batch.is_empty() {
@@ -269,7 +274,13 @@ impl Session {
         }
     }
 
-    fn pack(&self, batch: &mut Vec<Request>, outgoing: Outgoing, next_id: &mut u64) -> usize {
+    fn pack(
+        &self,
+        batch: &mut Vec<Request>,
+        outgoing: Outgoing,
+        next_id: &mut u64,
+        deadline: Instant,
+    ) -> usize {
         let Outgoing { mut request, answer, .. } = outgoing;
         if answer.is_closed() {
             return 0;
@@ -277,7 +288,13 @@ impl Session {
         let bytes = request.body_len();
         request.message.id = *next_id;
         *next_id += 1;
-        self.waiting.add(request.message.id, answer);
+        match &mut request.message.group {
+            Some(group) if self.uses_short_addresses.load(Relaxed) => group.to_store = 0,
+            Some(group) => group.cluster_id = self.peers.cluster_id().to_owned(),
+            None => {}
+        }
+        // The callers of other requests have timers of their own.
+        self.waiting.add_until(request.message.id, answer, request.append.is_some().then_some(deadline));
         batch.push(request);
         bytes
     }
@@ -295,6 +312,9 @@ impl Session {
                 if let Some(wrong_peer) = self.deliver(message) {
                     return wrong_peer;
                 }
+            }
+            if batch.news.is_some_and(|news| news.store == self.store && news.protocol >= PROTOCOL_LISTS) {
+                self.uses_short_addresses.store(true, Relaxed);
             }
         }
     }

@@ -7,8 +7,9 @@
 //! everybody who asks before the next attempt is due.
 //!
 //! Up to 16 appends of a group are on their way at once, and 32 MiB of messages on a link; more wait. The
-//! address book is asked at every connect. Each request names its cluster and the store that it is for; where
-//! that does not match it is refused, and the caller dials again.
+//! address book is asked at every connect. The first requests of a stream name the cluster and the store that they are
+//! for; where that does not match they are refused, and the caller dials again. Later requests omit the names, unless the
+//! peer is an older build.
 //!
 //! Snapshots are a position and a pin, so they cost nothing to take. They are sent at the host's rate, with a
 //! checksum a chunk. Up to four are received at once, each on a thread of its own; the others wait their turn.
@@ -59,8 +60,10 @@ fn body_len(message: &v1::RaftMessage) -> usize {
             | AskReply(b)
             | Position(b)
             | PositionReply(b)
-            | Leads(b),
+            | Leads(b)
+            | HeartbeatsReply(b),
         ) => b.len(),
+        Some(Heartbeats(list)) => prost::Message::encoded_len(list),
         Some(Error(_) | Ping(_) | PingReply(_) | LeadsReply(_) | ReadIndex(_) | ReadIndexReply(_)) | None => {
             0
         }

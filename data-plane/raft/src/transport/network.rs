@@ -14,7 +14,7 @@ use super::peers::{Peers, Traffic};
 use crate::codec::{self, Append, AppendReply, CodecError};
 use crate::config::Timing;
 use crate::kinds::{Kinds, LogId, Snapshot, Vote};
-use crate::pulse::{Ack, Pulse};
+use crate::pulse::{Ack, Candidacy, Pulse};
 use crate::state_machine::{SnapshotData, StateMachine};
 use crate::storage::{GroupLog, blocking};
 use crate::{Member, machine::SnapshotSource};
@@ -37,7 +37,7 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use undb_proto::v1::raft_message::Body;
 use undb_proto::v1::raft_transport_client::RaftTransportClient;
-use undb_proto::v1::{ErrorCode, RaftMessage, SnapshotBegin, SnapshotChunk};
+use undb_proto::v1::{ErrorCode, RaftGroup, RaftMessage, SnapshotBegin, SnapshotChunk};
 use undb_types::GroupId;
 
 /// Append requests of one group to one peer that are on their way at once.
@@ -291,8 +291,7 @@ struct PendingAppend {
 impl PendingAppend {
     async fn finish(self) -> Result<AppendResult<Kinds>, RpcError> {
         let Self { client, vote, prev, last, ack, answer } = self;
-        // A follower may take long to sync; a lost one is noticed by the connection.
-        let reply = match answer.within(client.timing.election_max * 2).await {
+        let reply = match answer.wait().await {
             Ok(Body::AppendReply(bytes)) => codec::decode_append_reply(bytes)?,
             Ok(_) => return Err(unreachable("unexpected response type")),
             Err(error) => {
@@ -365,6 +364,11 @@ impl RaftNetworkV2<Kinds> for Client {
         rpc: VoteRequest<Kinds>,
         option: RPCOption,
     ) -> Result<VoteResponse<Kinds>, RpcError> {
+        // IMPORTANT: a candidate's own vote counts as soon as another replica grants one.
+        if !self.pulse.memory().promise.admit(Candidacy::of(&rpc), Instant::now()) {
+            self.pulse.refusals.fetch_add(1, Ordering::Relaxed);
+            return Err(unreachable("this replica has promised its leader not to vote"));
+        }
         self.ask_for_vote(Body::Vote(codec::encode_vote_request(&rpc)), option).await
     }
 
@@ -430,7 +434,10 @@ impl Client {
             return Err(unreachable("the snapshot has no source"));
         };
         let begin = SnapshotBegin {
-            group: Some(self.peers.header(self.from, self.to, self.member.store)),
+            group: Some(RaftGroup {
+                cluster_id: self.peers.cluster_id().to_owned(),
+                ..self.peers.header(self.from, self.to, self.member.store)
+            }),
             vote: codec::encode_vote(&vote),
             meta: codec::encode_snapshot_meta(&snapshot.meta),
         };

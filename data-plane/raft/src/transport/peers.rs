@@ -9,6 +9,7 @@ use crate::{AddressBook, Member};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use undb_proto::v1::RaftGroup;
@@ -43,6 +44,7 @@ pub(crate) struct Peers {
 struct Inner {
     cluster_id: String,
     store: u64,
+    append_timeout: Duration,
     addresses: Arc<dyn AddressBook>,
     credentials: Credentials,
     rate: SnapshotRate,
@@ -60,6 +62,7 @@ impl Peers {
         let inner = Inner {
             cluster_id: options.cluster_id.clone(),
             store: options.store,
+            append_timeout: options.timing.election_max * 2,
             addresses: options.addresses.clone(),
             credentials: options.credentials.clone(),
             rate: SnapshotRate::new(options.snapshot_bytes_per_s),
@@ -90,14 +93,25 @@ impl Peers {
         auth_channel(&address, self.inner.credentials.clone()).map_err(|e| Status::unavailable(e.to_string()))
     }
 
+    /// Returns an address without the cluster's name. A link adds the name for as long as its peer needs it.
     pub fn header(&self, from: GroupId, to_replica: u64, to_store: u64) -> RaftGroup {
         RaftGroup {
             shard_id: from.shard.0,
             from_replica: from.replica.0,
             to_replica,
-            cluster_id: self.inner.cluster_id.clone(),
+            cluster_id: String::new(),
             to_store,
         }
+    }
+
+    pub fn cluster_id(&self) -> &str {
+        &self.inner.cluster_id
+    }
+
+    /// Returns how long the answer to an append is awaited. A follower may take long to sync, and the connection shows when
+    /// one is lost.
+    pub fn append_timeout(&self) -> Duration {
+        self.inner.append_timeout
     }
 
     /// What stores say of themselves.

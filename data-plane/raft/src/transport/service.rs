@@ -11,6 +11,7 @@ use crate::group::Group;
 use crate::host::Inner;
 use crate::kinds::{Entry, Kinds, LeaderId};
 use crate::neighbours::DiskRoom;
+use crate::pulse::{Candidacy, answer_list};
 use crate::storage::blocking;
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
@@ -115,7 +116,9 @@ impl RaftTransport for Service {
         let mut chunks = request.into_inner();
         let mut first = chunks.message().await?.ok_or_else(|| Status::invalid_argument("no chunk"))?;
         let begin = first.begin.take().ok_or_else(|| Status::invalid_argument("no begin"))?;
-        let group = match find(&self.host, begin.group.as_ref()) {
+        let group = match check_address(&self.host, begin.group.as_ref(), false)
+            .and_then(|id| find(&self.host, id))
+        {
             Ok(group) => group,
             Err(error) => {
                 return Ok(Response::new(SnapshotReply { error: Some(error), ..Default::default() }));
@@ -162,8 +165,10 @@ type Called = (u64, u64);
 impl Unanswered {
     /// Whom a request waits for.
     fn called(message: &RaftMessage) -> Option<Called> {
-        let waits =
-            !matches!(message.body, Some(Body::Ask(_) | Body::Position(_) | Body::Ping(_) | Body::Leads(_)));
+        let waits = !matches!(
+            message.body,
+            Some(Body::Ask(_) | Body::Position(_) | Body::Ping(_) | Body::Leads(_) | Body::Heartbeats(_))
+        );
         message.group.as_ref().map(|group| (group.shard_id, group.to_replica)).filter(|_| waits)
     }
 
@@ -191,6 +196,8 @@ async fn exchange(host: Arc<Inner>, mut incoming: Batches, out: mpsc::Sender<Res
     let mut pending = FuturesUnordered::new();
     let mut unanswered = Unanswered::default();
     let mut ready = Vec::new();
+    // Whether a message of this stream has named this cluster and this store.
+    let mut is_named = false;
     loop {
         tokio::select! {
             biased;
@@ -204,6 +211,14 @@ async fn exchange(host: Arc<Inner>, mut incoming: Batches, out: mpsc::Sender<Res
                 let Ok(Some(batch)) = batch else { return };
                 host.neighbours.hear(batch.news.as_ref());
                 for message in batch.messages {
+                    let id = match check_address(&host, message.group.as_ref(), is_named) {
+                        Ok(id) => id,
+                        Err(error) => {
+                            ready.push(RaftMessage { id: message.id, group: None, body: Some(Body::Error(error)) });
+                            continue;
+                        }
+                    };
+                    is_named = true;
                     let called = Unanswered::called(&message);
                     if unanswered.is_full(called) {
                         ready.push(refused(message.id));
@@ -216,7 +231,7 @@ async fn exchange(host: Arc<Inner>, mut incoming: Batches, out: mpsc::Sender<Res
                         continue;
                     };
                     let is_append = matches!(message.body, Some(Body::Append(_)));
-                    let answer = handle(host.clone(), message).map(move |answer| {
+                    let answer = handle(host.clone(), id, message).map(move |answer| {
                         drop(memory);
                         (called, weight, answer)
                     });
@@ -261,19 +276,21 @@ fn refused(id: u64) -> RaftMessage {
     RaftMessage { id, group: None, body: Some(Body::Error(error)) }
 }
 
-/// The group that a request is for, if it is for this store and cluster.
-fn find(host: &Inner, group: Option<&RaftGroup>) -> Result<Group, Error> {
-    let id = check_address(host, group)?;
+fn find(host: &Inner, id: GroupId) -> Result<Group, Error> {
     host.find(id)
         .ok_or_else(|| wire_error(ErrorCode::ShardNotFound, format!("replica {id} is not open here")))
 }
 
-fn check_address(host: &Inner, group: Option<&RaftGroup>) -> Result<GroupId, Error> {
+/// Returns the replica that a request is for, if it is for this store and cluster.
+fn check_address(host: &Inner, group: Option<&RaftGroup>, may_be_short: bool) -> Result<GroupId, Error> {
     let group = group.ok_or_else(|| wire_error(ErrorCode::InvalidArgument, "the message names no group"))?;
+    let id = GroupId { shard: ShardId(group.shard_id), replica: ReplicaId(group.to_replica) };
+    if may_be_short && group.cluster_id.is_empty() && group.to_store == 0 {
+        return Ok(id);
+    }
     if group.cluster_id != host.options.cluster_id {
         return Err(wire_error(ErrorCode::ClusterMismatch, "this store belongs to another cluster"));
     }
-    let id = GroupId { shard: ShardId(group.shard_id), replica: ReplicaId(group.to_replica) };
     if group.to_store != host.options.store {
         host.misdirected.store(true, Ordering::Relaxed);
         if host.find(id).is_some() {
@@ -293,13 +310,12 @@ fn reserve_memory(host: &Inner, message: &RaftMessage) -> Option<Option<OwnedSem
     }
 }
 
-async fn handle(host: Arc<Inner>, message: RaftMessage) -> RaftMessage {
+async fn handle(host: Arc<Inner>, replica: GroupId, message: RaftMessage) -> RaftMessage {
     let RaftMessage { id, group, body } = message;
     let answered = match body {
-        Some(Body::Ping(ping)) => {
-            check_address(&host, group.as_ref()).map(|_| Body::PingReply(host.pairs.answer(ping)))
-        }
-        body => match find(&host, group.as_ref()) {
+        Some(Body::Ping(ping)) => Ok(Body::PingReply(host.pairs.answer(ping))),
+        Some(Body::Heartbeats(list)) => Ok(Body::HeartbeatsReply(answer_list(&host, &list))),
+        body => match find(&host, replica) {
             Ok(found) => answer(&found, group.map_or(0, |group| group.from_replica), body).await,
             Err(error) => Err(error),
         },
@@ -339,11 +355,14 @@ async fn answer(group: &Group, sender: u64, body: Option<Body>) -> Result<Body, 
         Some(Body::Vote(bytes)) => {
             let request = codec::decode_vote_request(bytes, own_vote()).map_err(bad)?;
             group.refuse_earlier_generation(request.vote.leader_id())?;
-            // Whoever hands over has given up its lease.
-            if request.leadership_transfer_from.is_none() {
+            // A leader that transfers its leadership has given up its lease, but not that of a later leader.
+            if request.leadership_transfer_from.is_none_or(|from| from.leader_id() < own_vote().leader_id()) {
                 refuse_while_quiet(group)?;
             }
             refuse_in_doubt(group.inner.doubt.may_vote(&request, true))?;
+            if !group.inner.pulse.memory().promise.admit(Candidacy::of(&request), Instant::now()) {
+                return Err(promised());
+            }
             // Boxed, as all that is rare here: this future is made for each append, and is as large as its largest part.
             let reply = Box::pin(raft.vote(request)).await.map_err(|e| stopped(&e))?;
             if reply.vote_granted {
@@ -359,6 +378,15 @@ async fn answer(group: &Group, sender: u64, body: Option<Body>) -> Result<Body, 
             refuse_in_doubt(group.inner.doubt.may_vote(&request, false))?;
             let reply = match refuse_for_leader(group, request.vote.leader_id().node_id) {
                 Some(refusal) => refusal,
+                None if group
+                    .inner
+                    .pulse
+                    .memory()
+                    .promise
+                    .forbids(Candidacy::of(&request), Instant::now()) =>
+                {
+                    return Err(promised());
+                }
                 None => Box::pin(raft.pre_vote(request)).await.map_err(|e| stopped(&e))?,
             };
             Ok(Body::PreVoteReply(codec::encode_vote_reply(&reply)))
@@ -408,6 +436,10 @@ fn commands(entries: &[Entry]) -> impl Iterator<Item = &Bytes> {
         EntryPayload::Normal(command) => Some(&command.0),
         _ => None,
     })
+}
+
+fn promised() -> Error {
+    wire_error(ErrorCode::Unavailable, "a leader lease that this replica granted is still valid")
 }
 
 fn disk_full() -> Error {

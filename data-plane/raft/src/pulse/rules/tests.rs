@@ -68,8 +68,8 @@ fn a_leader_sleeps_only_when_each_follower_has_all_knows_the_commit_and_is_vouch
 fn a_commit_waits_a_while_for_a_write_that_tells_of_it() {
     let (mut memory, view) =
         (sleeping_leader(), Leading { commit: Some(10), ..leading(answers(0, 0), answers(0, 0)) });
-    assert_eq!(memory.look_leading(&view, at(1_000), 0.0), Step::Wait);
-    assert_eq!(memory.look_leading(&view, at(1_100), 0.0), Step::Heartbeat);
+    assert_eq!(memory.look_leading(&view, at(1_500), 0.0), Step::Wait);
+    assert_eq!(memory.look_leading(&view, at(1_600), 0.0), Step::Heartbeat);
     assert_eq!(
         memory.look_leading(&view, at(2_900), 0.0),
         Step::Heartbeat,
@@ -193,6 +193,40 @@ fn no_heartbeat_goes_beside_a_write_unless_that_is_late_or_a_follower_is_in_doub
     assert_eq!(step(answers(0, 0), 600), Step::Wait);
     assert_eq!(step(answers(0, 0), 1_100), Step::Heartbeat);
     assert_eq!(step(Sight::Unknown, 600), Step::Heartbeat);
+}
+
+#[test]
+fn an_unanswered_heartbeat_is_repeated_later_while_the_stores_answer() {
+    for (third, repeated_ms) in [(answers(0, 0), 60_700), (Sight::Unknown, 60_300)] {
+        let (mut memory, view) = (sleeping_leader(), leading(answers(0, 0), third));
+        memory.want_quorum(at(60_000));
+        let sent = (60_000..=60_700)
+            .step_by(100)
+            .filter(|ms| memory.look_leading(&view, at(*ms), 0.0) == Step::Heartbeat);
+        assert_eq!(sent.take(2).collect::<Vec<_>>(), [60_000, repeated_ms]);
+    }
+}
+
+#[test]
+fn a_heartbeat_goes_in_a_list_only_if_nothing_has_changed() {
+    let well = answers(0, 0);
+    let may_list = |change: fn(&mut Memory), view: &Leading| {
+        let mut memory = sleeping_leader();
+        memory.want_renewal(at(100));
+        change(&mut memory);
+        assert_eq!(memory.look_leading(view, at(1_000), 0.0), Step::Heartbeat);
+        memory.may_list(view)
+    };
+    assert!(may_list(|_| {}, &leading(well, well)));
+    assert!(may_list(|_| {}, &leading(well, Sight::Silent)));
+    assert!(!may_list(|_| {}, &leading(Sight::Silent, Sight::Silent)));
+    assert!(!may_list(|_| {}, &leading(well, Sight::Unknown)));
+    assert!(!may_list(|_| {}, &Leading { commit: Some(10), ..leading(well, well) }));
+    let peers = vec![peer(2, well), Peer { has_all: false, ..peer(3, well) }];
+    assert!(!may_list(|_| {}, &Leading { peers, ..leading(well, well) }));
+    assert!(!may_list(|memory| memory.writes = 1, &leading(well, well)));
+    assert!(!may_list(|memory| memory.want_quorum(at(900)), &leading(well, well)));
+    assert!(!may_list(Memory::note_list_refused, &leading(well, well)));
 }
 
 #[test]
