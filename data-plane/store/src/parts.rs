@@ -97,6 +97,7 @@ pub struct Intake {
     pub disk: Arc<DiskGate>,
     /// How fast it may come while garbage collection is behind.
     pub throttle: Arc<Throttle>,
+    pub retries: Arc<crate::kv::retries::RetrySchedule>,
 }
 
 /// The replicas that are here, and those that were.

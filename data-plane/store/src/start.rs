@@ -338,6 +338,7 @@ fn assemble(
             large: Large::default(),
             disk: disk.clone(),
             throttle: Arc::default(),
+            retries: Arc::default(),
         },
         home: Home {
             dir: directory.path.clone(),

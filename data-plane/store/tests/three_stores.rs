@@ -378,6 +378,27 @@ async fn a_message_with_more_requests_than_the_session_may_have_is_answered_whol
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_may_omit_the_cluster_only_after_one_of_the_same_message_has_named_it() {
+    let cluster = Cluster::start(1).await;
+    let (caller, node) = (cluster.caller(), &cluster.nodes[0]);
+    let request = |(id, cluster_id): (u64, &str)| {
+        let op = Op::Get(v1::GetRequest { keys: vec!["k".into()], ..Default::default() });
+        let header = v1::Header { cluster_id: cluster_id.into(), ..caller.header(node.store_id) };
+        v1::KvRequest { id, header: Some(header), op: Some(support::caller::encoded(op)) }
+    };
+    let messages = [vec![(1, ""), (2, "other"), (3, ""), (4, "test"), (5, ""), (6, "other")], vec![(7, "")]]
+        .map(|requests| v1::KvRequests { requests: requests.into_iter().map(request).collect() });
+    let mut client =
+        v1::kv_client::KvClient::new(undb_runtime::rpc::channel(&node.address).expect("an address"));
+    let session = client.session(futures::stream::iter(messages)).await.expect("a session");
+    assert!(session.metadata().contains_key(undb_proto::SHORT_HEADERS));
+    let responses = session.into_inner().map(|message| message.expect("answers").responses).concat().await;
+    let is_mismatch = |response: &&v1::KvResponse| matches!(&response.result, Some(v1::kv_response::Result::Error(e)) if e.code() == v1::ErrorCode::ClusterMismatch);
+    let refused: Vec<u64> = responses.iter().filter(is_mismatch).map(|response| response.id).collect();
+    assert_eq!((responses.len(), refused), (7, vec![1, 2, 3, 6, 7]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_clients_share_entries_and_every_write_is_there() {
     let cluster = Cluster::start(3).await;
     let caller = cluster.caller();

@@ -131,13 +131,13 @@ impl Store {
             Box::pin(self.set_outvoted_aside(replica, index)).await;
             return Next::default();
         }
-        let status = open.group.status();
-        if let Some(why) = &status.fatal {
+        if let Some(why) = &open.group.fatal() {
             Box::pin(self.restart(replica, why)).await;
             return UNFINISHED;
         }
         // Clients learn of a new leader from control.
-        if status.is_leader && replica.begins_to_lead(status.term) {
+        let leader_term = open.group.leader_term();
+        if leader_term.is_some_and(|term| replica.begins_to_lead(term)) {
             self.lifecycle.beat_now.notify_one();
         }
         let is_compared = open.machine.witness.expire(Instant::now());
@@ -156,7 +156,7 @@ impl Store {
         // A split leaves the expiries of the keys that went, until their time has come.
         let may_expire =
             open.machine.shard().stats().timed_keys > 0 || open.machine.shard().shape().is_some();
-        let sweeps = status.is_leader && !self.lifecycle.is_stopping() && may_expire;
+        let sweeps = leader_term.is_some() && !self.lifecycle.is_stopping() && may_expire;
         let swept = if sweeps { Box::pin(self.sweep(&open)).await } else { Next::default() };
         Next {
             is_unfinished: is_compared || !is_noted || has_purged || swept.is_unfinished,

@@ -12,7 +12,6 @@ pub(crate) mod workers;
 pub(crate) mod zone;
 
 use crate::control::reporter::{Reported, Reporter};
-use crate::control::stats;
 use crate::directory::{AuthoritySeen, Identity};
 use crate::error::StoreError;
 use crate::store::Store;

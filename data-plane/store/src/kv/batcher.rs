@@ -8,7 +8,8 @@
 //! - A command that touches a range is alone.
 //! - An entry stays within the bounds unless its only command is larger.
 
-use std::collections::{HashSet, VecDeque};
+use foldhash::HashSet;
+use std::collections::VecDeque;
 use undb_engine::command::{Action, Command, Op, encoded_len};
 
 /// Bounds of one entry.
@@ -85,7 +86,7 @@ fn weight(command: &Command) -> usize {
 impl<T> Batcher<T> {
     /// Nothing waits.
     pub fn new(bounds: Bounds) -> Self {
-        Self { bounds, queue: VecDeque::new(), requests: HashSet::new(), bytes: 0, has_other_half: false }
+        Self { bounds, queue: VecDeque::new(), requests: HashSet::default(), bytes: 0, has_other_half: false }
     }
 
     /// About the size of all that waits.

@@ -2,7 +2,7 @@
 //! dropped.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
@@ -21,6 +21,8 @@ struct Inner {
     limit: AtomicU64,
     used: AtomicU64,
     freed: Notify,
+    /// How many wait for `freed`. Notifying takes a lock, even if nobody waits.
+    waiting: AtomicUsize,
     /// Permits of so many bytes wake those who wait.
     wakes_bytes: u64,
     whole: Option<Budget>,
@@ -54,8 +56,8 @@ impl Budget {
     }
 
     fn within(limit: u64, wakes_bytes: u64, whole: Option<Budget>) -> Self {
-        let (used, freed) = (AtomicU64::new(0), Notify::new());
-        Self(Arc::new(Inner { limit: limit.into(), used, freed, wakes_bytes, whole }))
+        let (used, freed, waiting) = Default::default();
+        Self(Arc::new(Inner { limit: limit.into(), used, freed, waiting, wakes_bytes, whole }))
     }
 
     /// The most that may be in use.
@@ -82,6 +84,8 @@ impl Budget {
 
     /// The same, waiting a little for others to end. Cancel safe.
     pub async fn take_by(&self, bytes: u64, until: Instant) -> Option<Permit> {
+        self.0.waiting.fetch_add(1, Ordering::SeqCst);
+        let _waiting = Waiting(&self.0);
         loop {
             // IMPORTANT: listen first, or what is freed between the two is missed.
             let freed = self.0.freed.notified();
@@ -109,24 +113,34 @@ impl Budget {
 
     fn uncount(&self, bytes: u64) {
         for level in self.levels() {
-            level.used.fetch_sub(bytes, Ordering::Relaxed);
+            level.used.fetch_sub(bytes, Ordering::SeqCst);
         }
     }
 
     fn give_back(&self, bytes: u64) {
+        if bytes == 0 {
+            return;
+        }
         self.uncount(bytes);
-        for level in self.levels().filter(|level| bytes >= level.wakes_bytes) {
+        let wakes = |level: &&Inner| bytes >= level.wakes_bytes && level.waiting.load(Ordering::SeqCst) > 0;
+        for level in self.levels().filter(wakes) {
             level.freed.notify_waiters();
         }
     }
 }
 
 impl Permit {
+    /// Takes over the bytes of another permit of the same budget, so that both are given back in one step.
+    pub fn merge(&mut self, mut other: Permit) {
+        debug_assert!(Arc::ptr_eq(&self.budget.0, &other.budget.0));
+        self.bytes += std::mem::take(&mut other.bytes);
+    }
+
     /// Takes more, or nothing more when that is too much now.
     pub fn add(&mut self, bytes: u64) -> bool {
         let mut fits = true;
         for level in self.budget.levels() {
-            let before = level.used.fetch_add(bytes, Ordering::Relaxed);
+            let before = level.used.fetch_add(bytes, Ordering::SeqCst);
             // Only ours: whatever it needs, it runs alone.
             let alone = before <= self.bytes;
             fits &= alone || before.saturating_add(bytes) <= level.limit();
@@ -150,6 +164,15 @@ impl Permit {
             level.used.fetch_add(bytes, Ordering::Relaxed);
         }
         self.budget.give_back(std::mem::replace(&mut self.bytes, bytes));
+    }
+}
+
+/// Counts a caller of `take_by` until it is dropped.
+struct Waiting<'a>(&'a Inner);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.waiting.fetch_sub(1, Ordering::SeqCst);
     }
 }
 

@@ -5,7 +5,6 @@
 //! are does not matter to a reader of the right leader.
 
 use crate::kv::wire::intercepted;
-use bytes::Bytes;
 use undb_proto::v1::{ErrorCode, Header, Rule};
 use undb_proto::{v1, wire_error};
 use undb_types::{BATCH_LEN_MAX, KeyRange};
@@ -35,22 +34,16 @@ pub fn epoch_matches(header: &Header, table_id: u64, version: u64) -> bool {
     header.table_id == table_id && header.epoch.is_some_and(|e| e.version == version)
 }
 
-/// The keys that a request touches: what an epoch error must cover.
-pub fn touched(op: &v1::kv_request::Op) -> KeyRange {
+/// Returns true if all keys of a request lie in a shard's range.
+pub fn fits(op: &v1::kv_request::Op, range: &KeyRange) -> bool {
     match op {
-        v1::kv_request::Op::Get(get) => hull(get.keys.iter()),
-        v1::kv_request::Op::Scan(scan) => scan.range.clone().unwrap_or_default().into(),
-        v1::kv_request::Op::Write(write) => hull(write.mutations.iter().map(|m| &m.key)),
-        // Each of its parts is checked by itself.
-        v1::kv_request::Op::Query(_) => KeyRange::all(),
+        v1::kv_request::Op::Get(get) => get.keys.iter().all(|key| range.contains(key)),
+        v1::kv_request::Op::Scan(scan) => range.covers(&scan.range.clone().unwrap_or_default().into()),
+        v1::kv_request::Op::Write(write) => {
+            write.mutations.iter().all(|mutation| range.contains(&mutation.key))
+        }
+        v1::kv_request::Op::Query(_) => range.covers(&KeyRange::all()),
     }
-}
-
-fn hull<'a>(keys: impl Iterator<Item = &'a Bytes> + Clone) -> KeyRange {
-    let start = keys.clone().min().cloned().unwrap_or_default();
-    // The first key behind the largest.
-    let end = keys.max().map(|key| [&key[..], b"\0"].concat().into()).unwrap_or_default();
-    KeyRange { start, end }
 }
 
 /// Refuses reads of an unknown consistency, and requests without content.
@@ -88,6 +81,7 @@ pub fn check_op(op: &v1::kv_request::Op) -> Result<(), v1::Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::Bytes;
 
     fn header() -> Header {
         Header {
@@ -128,11 +122,13 @@ mod tests {
     }
 
     #[test]
-    fn the_touched_range_covers_every_key() {
+    fn a_request_fits_only_a_range_with_all_of_its_keys() {
         let keys: Vec<Bytes> = vec!["m".into(), "a".into(), "z".into()];
-        let range =
-            touched(&v1::kv_request::Op::Get(v1::GetRequest { keys: keys.clone(), ..Default::default() }));
-        assert!(keys.iter().all(|key| range.contains(key)));
-        assert!(!range.contains(b"z\0"));
+        let get = v1::kv_request::Op::Get(v1::GetRequest { keys, ..Default::default() });
+        let fits = |start: &'static str, end: &'static str| {
+            fits(&get, &KeyRange { start: start.into(), end: end.into() })
+        };
+        assert!(fits("a", "z\0") && fits("", ""));
+        assert!(!fits("a", "z") && !fits("b", ""));
     }
 }

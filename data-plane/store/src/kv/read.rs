@@ -6,6 +6,7 @@
 //!
 //! A read that allows staleness passes `stale.rs` instead, at any replica, and commits nothing.
 
+use super::message::Target;
 use super::reply::Reply;
 use super::session::GET_COST_BYTES;
 use crate::kv::budget::{Budget, Permit};
@@ -60,27 +61,29 @@ impl Reads {
     pub fn add(
         &mut self,
         store: &Store,
-        replica: Arc<Replica>,
+        target: &mut Target,
         open: Arc<Open>,
         get: v1::GetRequest,
         deadline: Instant,
         reply: Reply,
     ) {
-        let shape = replica.shape();
-        if let Some(error) = get.keys.iter().find_map(|key| check_key(key, &shape.range).err()) {
+        if let Some(error) = get.keys.iter().find_map(|key| check_key(key, &target.shape.range).err()) {
             return reply.send(Err(error));
         }
         let now_ms = *self.now_ms.get_or_insert_with(|| store.host.now_ms());
-        if is_passed(&open, Freshness::of_get(&get)) {
+        let freshness = Freshness::of_get(&get);
+        let is_fresh_enough =
+            freshness != Freshness::Now && open.stale.is_passed(&open.group, freshness, Instant::now());
+        if is_fresh_enough || target.has_lease(&open) {
             reply.span.phase("read");
-            if let Some(loaded) = get_at_once(&reply.answers, &open, &get, now_ms) {
+            if let Some(loaded) = get_at_once(&reply.outlet.answers, &open, &get, now_ms) {
                 self.answered += 1;
                 return loaded.answer(reply);
             }
         }
         reply.span.phase("barrier");
-        let found = self.by_shard.entry((replica.id, Freshness::of_get(&get))).or_insert_with(|| Gets {
-            replica,
+        let found = self.by_shard.entry((target.replica.id, freshness)).or_insert_with(|| Gets {
+            replica: target.replica.clone(),
             open,
             deadline,
             gets: Vec::new(),
@@ -129,10 +132,10 @@ async fn serve_gets(store: Arc<Store>, gets: Gets, freshness: Freshness) {
     for (get, reply) in gets {
         reply.span.phase("read");
         // Most came here only because the shard slept. Once one needs a thread, the others go along.
-        match requests.is_empty().then(|| get_at_once(&reply.answers, &open, &get, now_ms)).flatten() {
+        match requests.is_empty().then(|| get_at_once(&reply.outlet.answers, &open, &get, now_ms)).flatten() {
             Some(loaded) => loaded.answer(reply),
             None => {
-                requests.push((get, reply.answers.clone()));
+                requests.push((get, reply.outlet.answers.clone()));
                 replies.push(reply);
             }
         }
@@ -353,12 +356,6 @@ fn page_to_wire(page: Page) -> v1::ScanResponse {
         records: page.rows.into_iter().map(record).collect(),
         next: page.next.unwrap_or_default(),
     }
-}
-
-/// True when `pass` would have nothing to wait for.
-fn is_passed(open: &Open, freshness: Freshness) -> bool {
-    (freshness != Freshness::Now && open.stale.is_passed(&open.group, freshness, Instant::now()))
-        || open.barrier.is_passed()
 }
 
 pub(super) async fn pass(open: &Open, freshness: Freshness, deadline: Instant) -> Result<(), v1::Error> {

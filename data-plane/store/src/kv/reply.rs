@@ -24,14 +24,25 @@ pub struct Outgoing {
     /// What it holds, of the store's memory and of its connection's part; to be kept as long as it does.
     pub held: Permit,
     is_by_leader: bool,
-    _slot: OwnedSemaphorePermit,
+    slot: OwnedSemaphorePermit,
 }
 
-impl Outgoing {
-    /// As it is sent at this time, and what it holds.
-    pub fn at(self, now_ms: u64) -> (v1::KvResponse, Permit) {
-        (v1::KvResponse { now_ms: if self.is_by_leader { now_ms } else { 0 }, ..self.response }, self.held)
+/// Returns the responses of one message as they are sent at this time, and the memory that they hold. Their slots are
+/// released together.
+pub fn pack(answers: Vec<Outgoing>, now_ms: u64) -> (Vec<v1::KvResponse>, Option<Permit>) {
+    let mut responses = Vec::with_capacity(answers.len());
+    let mut all: Option<(Permit, OwnedSemaphorePermit)> = None;
+    for Outgoing { response, held, is_by_leader, slot } in answers {
+        responses.push(v1::KvResponse { now_ms: if is_by_leader { now_ms } else { 0 }, ..response });
+        match &mut all {
+            Some((all_held, slots)) => {
+                all_held.merge(held);
+                slots.merge(slot);
+            }
+            None => all = Some((held, slot)),
+        }
     }
+    (responses, all.map(|(held, _)| held))
 }
 
 /// Answers that share one message on the wire.
@@ -42,7 +53,6 @@ const SHARED_BYTES: usize = 1 << 20;
 const LARGE_BYTES: usize = 64 << 10;
 
 /// Where the answers of a session go in.
-#[derive(Clone)]
 pub struct Queue {
     small: mpsc::Sender<Outgoing>,
     large: mpsc::Sender<Outgoing>,
@@ -97,7 +107,8 @@ impl Answers {
         };
         self.large_is_next = true;
         let mut bytes = size_of_answer(&first.response);
-        let mut message = vec![first];
+        let mut message = Vec::with_capacity(SHARED_MAX.min(1 + self.small.len()));
+        message.push(first);
         while message.len() < SHARED_MAX && bytes < SHARED_BYTES {
             let Ok(next) = self.small.try_recv() else { break };
             bytes += size_of_answer(&next.response);
@@ -136,18 +147,23 @@ fn is_by_leader(response: &v1::KvResponse) -> bool {
     }
 }
 
+/// What all replies of a session share.
+pub struct Outlet {
+    pub queue: Queue,
+    /// The connection's part of the memory: answers that its client has not taken yet, and those to come.
+    pub answers: Budget,
+    pub flow: Weak<Flow>,
+    pub meters: Arc<Meters>,
+}
+
 /// Answers one request, once.
 pub struct Reply {
     pub(super) id: u64,
-    pub(super) queue: Queue,
+    pub(super) outlet: Arc<Outlet>,
     pub(super) slot: OwnedSemaphorePermit,
     pub(super) bytes: Permit,
-    /// The connection's part of the memory, for answers.
-    pub(super) answers: Budget,
-    pub(super) flow: Weak<Flow>,
     pub(super) kind: Kind,
     pub(super) began: Instant,
-    pub(super) meters: Arc<Meters>,
     /// From when its replica is known.
     pub(super) tally: Option<Tally>,
     pub(super) span: Span,
@@ -156,13 +172,14 @@ pub struct Reply {
 impl Reply {
     /// Sends the answer. The queue has a place for every slot, so this never waits.
     pub fn send(self, answer: Result<Answer, v1::Error>) {
+        let Outlet { queue, answers, flow, meters } = &*self.outlet;
         let answer = match answer {
             Ok(answer) => {
-                self.meters.served(self.kind, self.began.elapsed());
+                meters.served(self.kind, self.began.elapsed());
                 answer
             }
             Err(error) => {
-                self.meters.refused(self.kind, error.code());
+                meters.refused(self.kind, error.code());
                 self.span.fail(error.code().as_str_name());
                 Answer::Error(error)
             }
@@ -173,15 +190,15 @@ impl Reply {
             tally.answered(&answer);
         }
         let response = v1::KvResponse { id: self.id, result: Some(answer), now_ms: 0 };
-        let (mut held, bytes) = (self.answers.nothing(), size_of_answer(&response));
+        let (mut held, bytes) = (answers.nothing(), size_of_answer(&response));
         held.settle(bytes as u64);
         drop(self.bytes);
         // Before it is sent, or it might be taken before it is counted.
-        if let Some(flow) = self.flow.upgrade() {
+        if let Some(flow) = flow.upgrade() {
             flow.untaken.fetch_add(1, Ordering::Relaxed);
         }
         let is_by_leader = !is_by_follower && is_by_leader(&response);
-        self.queue.put(Outgoing { response, held, is_by_leader, _slot: self.slot }, bytes);
+        queue.put(Outgoing { response, held, is_by_leader, slot: self.slot }, bytes);
     }
 }
 
@@ -201,7 +218,7 @@ mod tests {
             let response = v1::KvResponse { id, result, now_ms: 0 };
             let bytes = size_of_answer(&response);
             let slot = slots.clone().try_acquire_owned().expect("a slot");
-            queue.put(Outgoing { response, held: budget.nothing(), is_by_leader: true, _slot: slot }, bytes);
+            queue.put(Outgoing { response, held: budget.nothing(), is_by_leader: true, slot }, bytes);
         };
         (1..=3).for_each(|id| put(id, 1 << 20));
         let mut next = async || {

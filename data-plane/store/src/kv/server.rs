@@ -58,7 +58,9 @@ impl Service<http::Request<Body>> for KvServer {
         let messages = framing::messages(request.into_body(), REQUESTS_BYTES_MAX);
         let answers =
             session::begin(&self.store, peer, caller, messages.map(|message| decode(message?)).boxed());
-        ready(Ok(answers.map_or_else(Status::into_http, framing::response)))
+        let mut response = answers.map_or_else(Status::into_http, framing::response);
+        response.headers_mut().insert(undb_proto::SHORT_HEADERS, http::HeaderValue::from_static("1"));
+        ready(Ok(response))
     }
 }
 

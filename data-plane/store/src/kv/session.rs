@@ -6,21 +6,22 @@
 //! wait (the connection of the oldest is ended).
 
 use super::connection::{Connection, Flow, SESSIONS_MAX, give_up, pushed_out, stalls};
+use super::message::Message;
 use super::query::{query_cost, serve_query};
 use super::read::{Reads, serve_scan};
-use super::reply::{Answers, Queue, Reply, queue};
+use super::reply::{Answers, Outlet, Reply, pack, queue};
 use super::write;
-use crate::kv::budget::{Budget, Permit};
-use crate::kv::check::{check_op, check_store, epoch_matches, touched};
+use crate::kv::budget::Permit;
+use crate::kv::check::{check_op, fits};
 use crate::kv::rights::Shown;
 use crate::kv::writer::busy;
 use crate::meters::Kind;
-use crate::replica::{Open, Replica};
+use crate::replica::Open;
 use crate::store::Store;
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt, TryStreamExt};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, MissedTickBehavior};
@@ -31,7 +32,7 @@ use undb_proto::v1::{ErrorCode, KvRequest, KvRequests, KvResponses};
 use undb_proto::{v1, wire_error};
 use undb_runtime::listen::Peer;
 use undb_runtime::trace::Span;
-use undb_types::{BATCH_LEN_MAX, KeyRange};
+use undb_types::BATCH_LEN_MAX;
 
 /// What a get is counted as before its answer is known, a key. Larger values are counted before they are read.
 pub(super) const GET_COST_BYTES: u64 = 4096;
@@ -40,13 +41,14 @@ const WAITS_BYTES: u64 = 256 << 10;
 const WAITS_FOR: Duration = Duration::from_millis(100);
 /// So many bytes refused a millisecond: the larger a write, the later it comes again.
 const RETRY_BYTES_PER_MS: u64 = 64 << 10;
-/// A store that starts may still open the replica that is asked for.
-const OPENS_AGAIN_MS: u32 = 100;
 /// A user's session ends when it has no ticket that counts at two looks in a row: in between its client can show a new one.
 const TICKETS_LOOK_EVERY: Duration = Duration::from_secs(5);
 /// Answers that are given on the spot leave only when the session lets go of its thread. After so many it does: else client and
 /// store would take turns at being idle, and one session would keep others waiting for a thousand gets.
 const ANSWERS_IN_A_ROW: usize = 64;
+
+/// Stands in for a missing header, which names no cluster.
+static NO_HEADER: LazyLock<v1::Header> = LazyLock::new(v1::Header::default);
 
 type Messages<T> = BoxStream<'static, Result<T, Status>>;
 
@@ -79,7 +81,9 @@ pub(super) fn begin(
             }
         });
     }
-    let session = Session { store: store.clone(), queue, slots, answers, flow: Arc::downgrade(&flow) };
+    let outlet =
+        Arc::new(Outlet { queue, answers, flow: Arc::downgrade(&flow), meters: store.meters.clone() });
+    let session = Session { store: store.clone(), outlet, slots };
     store.lifecycle.tasks.spawn("kv session", session.run(requests, shown));
     let taking = Taking { outgoing, flow, store: Arc::downgrade(store), _place: place };
     Ok(packed(taking).boxed())
@@ -98,14 +102,15 @@ struct Taking {
 ///
 /// IMPORTANT: not until hyper asks for the next message. It does that as soon as the client has room for one byte of this one.
 pub(super) struct Untaken {
-    held: Vec<Permit>,
+    _held: Option<Permit>,
+    len: usize,
     /// Kept alive, so that a client that has ended its requests and takes nothing is still found stalled.
     flow: Arc<Flow>,
 }
 
 impl Drop for Untaken {
     fn drop(&mut self) {
-        self.flow.untaken.fetch_sub(self.held.len(), Ordering::Relaxed);
+        self.flow.untaken.fetch_sub(self.len, Ordering::Relaxed);
         self.flow.moves.fetch_add(1, Ordering::Relaxed);
     }
 }
@@ -120,14 +125,13 @@ fn packed(taking: Taking) -> impl Stream<Item = Result<(KvResponses, Untaken), S
         // Once a message: it is agreed on anew each time.
         let store = taking.store.upgrade();
         let now_ms = store.as_ref().map_or(0, |store| store.host.now_ms());
-        let (responses, held): (Vec<v1::KvResponse>, Vec<_>) =
-            answers.into_iter().map(|answer| answer.at(now_ms)).unzip();
+        let (responses, held) = pack(answers, now_ms);
         for response in &responses {
             if let (Some(v1::kv_response::Result::Error(error)), Some(store)) = (&response.result, &store) {
                 store.note_stop(error);
             }
         }
-        let untaken = Untaken { held, flow: taking.flow.clone() };
+        let untaken = Untaken { _held: held, len: responses.len(), flow: taking.flow.clone() };
         Some((Ok((KvResponses { responses }, untaken)), taking))
     })
 }
@@ -148,11 +152,8 @@ impl Begun {
 
 struct Session {
     store: Arc<Store>,
-    queue: Queue,
+    outlet: Arc<Outlet>,
     slots: Arc<Semaphore>,
-    /// The connection's part of the memory: answers that its client has not taken yet, and those to come.
-    answers: Budget,
-    flow: Weak<Flow>,
 }
 
 impl Session {
@@ -166,11 +167,11 @@ impl Session {
                 _ = looks.tick(), if shown.is_of_user() => {
                     if shown.is_over() {
                         // The connection too: it has a seat of its tenant, and a client that was leaked never closes it.
-                        return give_up(&self.flow);
+                        return give_up(&self.outlet.flow);
                     }
                     continue;
                 }
-                () = self.queue.closed() => return,
+                () = self.outlet.queue.closed() => return,
                 () = self.store.lifecycle.closing.cancelled() => return,
             };
             match message {
@@ -178,13 +179,13 @@ impl Session {
                     // Mostly it does not wait, and then nothing is counted. Before it does, it starts all that it has queued.
                     biased;
                     () = self.take(requests, &mut shown, &mut begun) => {}
-                    () = pushed_out(&self.store.intake.held_up, &self.flow, bytes) => return give_up(&self.flow),
+                    () = pushed_out(&self.store.intake.held_up, &self.outlet.flow, bytes) => return give_up(&self.outlet.flow),
                 },
                 // The client ended it.
                 Ok(None) => return,
                 // Its connection broke, or it sent what nobody takes: then it learns why.
                 Err(status) => {
-                    if let Some(flow) = self.flow.upgrade() {
+                    if let Some(flow) = self.outlet.flow.upgrade() {
                         *flow.refusal.lock() = Some(status);
                     }
                     return;
@@ -194,13 +195,19 @@ impl Session {
     }
 
     async fn take(&self, requests: KvRequests, shown: &mut Shown, begun: &mut Begun) {
+        let mut message = Message::new();
+        // Usually there are slots for the whole message, and they are taken in one step.
+        let len = u32::try_from(requests.requests.len()).unwrap_or(u32::MAX);
+        let mut slots = self.slots.clone().try_acquire_many_owned(len).ok();
         for request in requests.requests {
-            let slot = match self.slots.clone().try_acquire_owned() {
-                Ok(slot) => slot,
-                Err(_) => {
+            let taken = slots.as_mut().and_then(|slots| slots.split(1));
+            let slot = match taken.or_else(|| self.slots.clone().try_acquire_owned().ok()) {
+                Some(slot) => slot,
+                None => {
                     // IMPORTANT: what this message has queued so far holds slots; it must run before we
                     // wait for one, or the session waits for itself.
                     begun.go(&self.store);
+                    message.forget_shards();
                     let Ok(slot) = self.slots.clone().acquire_owned().await else { return };
                     slot
                 }
@@ -209,15 +216,16 @@ impl Session {
             // Of a read the answer counts, and that from now on: thousands may be on their way.
             let (budget, answer) = match &request.op {
                 Some(Op::Write(_)) => (&self.store.intake.budget, 1),
-                _ => (&self.answers, cost),
+                _ => (&self.outlet.answers, cost),
             };
-            while !self.answers.has_room(answer) {
+            while !self.outlet.answers.has_room(answer) {
                 begun.go(&self.store);
-                if self.queue.is_closed() || self.store.lifecycle.closing.is_cancelled() {
+                message.forget_shards();
+                if self.outlet.queue.is_closed() || self.store.lifecycle.closing.is_cancelled() {
                     return;
                 }
                 // Whoever asks for much and reads nothing holds their part of the store's memory, and no more.
-                self.answers.take_by(answer, Instant::now() + WAITS_FOR).await;
+                self.outlet.answers.take_by(answer, Instant::now() + WAITS_FOR).await;
             }
             let mut permit = budget.take(cost);
             // A write is in memory while it waits, and each of many sessions may have one.
@@ -227,11 +235,11 @@ impl Session {
                 && let Some(_waiting) = self.store.intake.waiting.take(in_memory)
             {
                 begun.go(&self.store);
+                message.forget_shards();
                 permit = budget.take_by(cost, Instant::now() + WAITS_FOR).await;
             }
             let over = permit.is_none();
             let bytes = permit.unwrap_or_else(|| budget.nothing());
-            let (id, queue) = (request.id, self.queue.clone());
             let kind = match &request.op {
                 Some(Op::Write(_)) => Kind::Write,
                 Some(Op::Scan(_)) => Kind::Scan,
@@ -239,18 +247,17 @@ impl Session {
                 _ => Kind::Get,
             };
             let reply = Reply {
-                id,
-                queue,
+                id: request.id,
+                outlet: self.outlet.clone(),
                 slot,
                 bytes,
-                answers: self.answers.clone(),
-                flow: self.flow.clone(),
                 kind,
-                began: Instant::now(),
-                meters: self.store.meters.clone(),
+                began: message.received,
                 tally: None,
                 span: begin_span(kind, request.header.as_ref()),
             };
+            // Before any refusal, because later requests may rely on this one to name the cluster.
+            let address = message.check_store(&self.store, request.header.as_ref().unwrap_or(&NO_HEADER));
             // Also of a request that finds no room: its ticket is not sent again.
             let caller = match shown.caller(request.header.as_ref()) {
                 Ok(caller) => caller,
@@ -264,7 +271,10 @@ impl Session {
                 reply.send(Err(busy("the store's request memory is all in use", retry_ms)));
                 continue;
             }
-            self.dispatch(request, &caller, reply, begun);
+            match address {
+                Ok(()) => self.dispatch(request, &caller, reply, &mut message, begun),
+                Err(error) => reply.send(Err(error)),
+            }
             if begun.reads.answered >= ANSWERS_IN_A_ROW {
                 begun.reads.answered = 0;
                 begun.go(&self.store);
@@ -274,7 +284,14 @@ impl Session {
         begun.go(&self.store);
     }
 
-    fn dispatch(&self, request: KvRequest, caller: &Caller, mut reply: Reply, begun: &mut Begun) {
+    fn dispatch(
+        &self,
+        request: KvRequest,
+        caller: &Caller,
+        mut reply: Reply,
+        message: &mut Message,
+        begun: &mut Begun,
+    ) {
         let header = request.header.unwrap_or_default();
         let Some(mut op) = request.op else {
             return reply
@@ -285,11 +302,8 @@ impl Session {
             0 => self.store.config.limits.default_deadline_ms,
             ms => u64::from(ms),
         };
-        let deadline = Instant::now() + Duration::from_millis(wait_ms);
-        let names = &self.store.names;
-        if let Err(error) =
-            check_store(&header, &names.cluster_id, names.store_id).and_then(|()| check_op(&op))
-        {
+        let deadline = message.received + Duration::from_millis(wait_ms);
+        if let Err(error) = check_op(&op) {
             return reply.send(Err(error));
         }
         if let Op::Query(query) = op {
@@ -297,21 +311,25 @@ impl Session {
             self.store.lifecycle.tasks.spawn("kv query", serve);
             return;
         }
-        let replica = match self.store.replica_for(&header, caller, |range| range.covers(&touched(&op))) {
-            Ok(replica) => replica,
+        let target = match message.target(&self.store, header.shard_id) {
+            Ok(target) => target,
             Err(error) => return reply.send(Err(error)),
         };
-        let open = match self.store.allow_op(caller, &mut op).and_then(|()| replica.serving()) {
+        let checked = target.check(&self.store, &header, caller, |range| fits(&op, range));
+        let checked = checked.and_then(|()| self.store.allow_op(caller, &mut op));
+        let open = match checked.and_then(|()| target.replica.serving()) {
             Ok(open) => open,
             Err(error) => return reply.send(Err(error)),
         };
-        if let Err(error) = reply.tally.insert(self.store.tally(&replica, &open, &op)).admit(&open, &op) {
+        if let Err(error) =
+            reply.tally.insert(self.store.tally(&target.replica, &open, &op)).admit(&open, &op)
+        {
             return reply.send(Err(error));
         }
         match op {
-            Op::Get(get) => begun.reads.add(&self.store, replica, open, get, deadline, reply),
+            Op::Get(get) => begun.reads.add(&self.store, target, open, get, deadline, reply),
             Op::Scan(scan) => {
-                let store = self.store.clone();
+                let (store, replica) = (self.store.clone(), target.replica.clone());
                 self.store
                     .lifecycle
                     .tasks
@@ -322,45 +340,13 @@ impl Session {
                 "a query cannot be addressed to a single replica",
             ))),
             Op::Write(write) => {
-                write::submit(&self.store, &replica, &open, write, header.request_id, deadline, reply);
+                write::submit(&self.store, target, &open, write, header.request_id, deadline, reply);
                 // To pump a writer twice costs less than to look for it among a thousand.
                 if !begun.written.last().is_some_and(|last| Arc::ptr_eq(last, &open)) {
                     begun.written.push(open);
                 }
             }
         }
-    }
-}
-
-impl Store {
-    /// The replica that a request means, if the request fits it.
-    pub(super) fn replica_for(
-        &self,
-        header: &v1::Header,
-        caller: &Caller,
-        fits: impl FnOnce(&KeyRange) -> bool,
-    ) -> Result<Arc<Replica>, v1::Error> {
-        // IMPORTANT: read first. Who probes a route takes a refusal without a time to ask again for a denial.
-        let has_opened = self.lifecycle.has_opened.load(Ordering::Acquire);
-        let replica = self.replica(header.shard_id).ok_or_else(|| {
-            let message = format!("shard {} is not on this store", header.shard_id);
-            let retry_after_ms = if has_opened { 0 } else { OPENS_AGAIN_MS };
-            v1::Error { retry_after_ms, ..wire_error(ErrorCode::ShardNotFound, message) }
-        })?;
-        let (table_id, shape) = (replica.descriptor.lock().table_id, replica.shape());
-        self.allow_table(caller, table_id)?;
-        let is_right = epoch_matches(header, table_id, shape.version);
-        // Not NOT_LEADER, after which clients wait as for a failover.
-        if is_right && replica.elects_first_leader() {
-            return Err(crate::kv::wire::reshaping());
-        }
-        if is_right && shape.is_frozen {
-            return Err(self.frozen_error(&replica));
-        }
-        if !is_right || !fits(&shape.range) {
-            return Err(self.epoch_error(table_id, &shape.range));
-        }
-        Ok(replica)
     }
 }
 

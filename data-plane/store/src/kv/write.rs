@@ -1,9 +1,10 @@
 //! Writes: checked, then queued for an entry; a delete-range is a loop of entries.
 
+use super::message::Target;
 use super::reply::Reply;
 use crate::kv::wire::{Write, outcome_to_wire, write_from_wire};
 use crate::kv::writer::{Ticket, Writer, grows};
-use crate::replica::{Open, Replica};
+use crate::replica::Open;
 use crate::store::Store;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -16,14 +17,14 @@ use v1::kv_response::Result as Answer;
 /// Queues a write; the caller pumps the writer.
 pub fn submit(
     store: &Arc<Store>,
-    replica: &Arc<Replica>,
+    target: &Target,
     open: &Arc<Open>,
     request: v1::WriteRequest,
     id: Option<v1::RequestId>,
     deadline: Instant,
     reply: Reply,
 ) {
-    match write_from_wire(request, id, &replica.shape().range, replica.partitioning) {
+    match write_from_wire(request, id, &target.shape.range, target.replica.partitioning) {
         Err(error) => reply.send(Err(error)),
         Ok(Write::One(command)) => {
             let (grows, span) = (grows(&command), reply.span.clone());

@@ -14,12 +14,13 @@ use crate::disk::{Admission, DiskGate};
 use crate::kv::batcher::{Batch, Batcher, Bounds, Pushed, request_of};
 use crate::kv::budget::Budget;
 use crate::kv::large::{Large, Turn};
+use crate::kv::retries::RetrySchedule;
 use crate::kv::wire::raft_error;
 use crate::meters::Meters;
 use crate::replica::options::AppliedOptions;
 use bytes::Bytes;
+use foldhash::HashMap;
 use parking_lot::Mutex;
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -63,6 +64,7 @@ struct Inner {
     host: Host,
     disk: Arc<DiskGate>,
     throttle: Arc<Throttle>,
+    retries: Arc<RetrySchedule>,
     large: Large,
     budget: Budget,
     meters: Arc<Meters>,
@@ -98,6 +100,8 @@ pub struct WriterParts {
     pub disk: Arc<DiskGate>,
     /// How fast data may come.
     pub throttle: Arc<Throttle>,
+    /// When the writes that are refused for overload should come again.
+    pub retries: Arc<RetrySchedule>,
     /// Whose turn it is, of large entries of all shards.
     pub large: Large,
     /// What requests hold in memory.
@@ -153,7 +157,7 @@ impl Writer {
             is_scheduled: false,
             in_flight: 0,
             small_in_flight: 0,
-            joined: HashMap::new(),
+            joined: HashMap::default(),
         };
         Self {
             inner: Arc::new(Inner {
@@ -163,6 +167,7 @@ impl Writer {
                 host: parts.host,
                 disk: parts.disk,
                 throttle: parts.throttle,
+                retries: parts.retries,
                 large: parts.large,
                 budget: parts.budget,
                 meters: parts.meters,
@@ -296,7 +301,7 @@ impl Inner {
         }
         if self.group.is_overloaded() {
             let why = "the store has too little CPU for its writes; write less, or add CPU or stores";
-            return Some(busy(why, OVERLOAD_RETRY_MS));
+            return Some(busy(why, self.retries.next_delay_ms(Instant::now())));
         }
         if self.throttle.backlog(Instant::now().into_std()) > THROTTLED_MAX {
             self.meters.throttled.increment(1);
@@ -419,8 +424,6 @@ impl Inner {
 const SMALL_BYTES: usize = 32 << 10;
 /// A write waits so long for garbage collection at most. Beyond that new ones are refused, with the reason.
 const THROTTLED_MAX: Duration = Duration::from_secs(1);
-/// An overloaded store has at least a second of work waiting, and each early retry would add to it.
-const OVERLOAD_RETRY_MS: u32 = 500;
 /// After a refusal for want of time: about what a large entry takes.
 const LARGE_RETRY_MS: u32 = 500;
 

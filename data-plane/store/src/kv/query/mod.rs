@@ -144,7 +144,7 @@ impl Query {
         let paid_bytes = reply.bytes.bytes();
         for _ in 0..READINGS_MAX {
             // One permit for all that it holds: so a record that is larger than the budget is read when nobody else is there.
-            let held = std::mem::replace(&mut reply.bytes, reply.answers.nothing());
+            let held = std::mem::replace(&mut reply.bytes, reply.outlet.answers.nothing());
             let (reading, held) = self.read(now_ms, held, paid_bytes).await?;
             reply.bytes = held;
             if reading.parts.iter().all(Result::is_ok) {
