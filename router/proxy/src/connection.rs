@@ -18,7 +18,7 @@ use crate::seat::{Seat, rate_of};
 use crate::server::{Counted, Shared};
 use crate::session::{Found, Session, Step};
 use crate::writes::Write;
-use bytes::{Buf, BufMut, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::future::{BoxFuture, FutureExt, OptionFuture};
 use futures::stream::{FuturesOrdered, StreamExt};
 use std::io;
@@ -33,6 +33,8 @@ use undb_types::VALUE_BYTES_MAX;
 const IN_FLIGHT_MAX: usize = 256;
 /// Of writes that go together, so that log entries stay small.
 const WRITES_BYTES_MAX: usize = 1024 * 1024;
+/// The most GETs that go together. Their replies leave together, and count against the proxy's memory only then.
+const GETS_MAX: usize = 32;
 /// Read at a time, so that many who find room at the same moment do not take much more than there is.
 const READ_BYTES: usize = 16 * 1024;
 /// Bytes that wait for a client, and bytes of it that wait for a command's end.
@@ -66,6 +68,8 @@ struct Done {
     answers: Result<(Protocol, Vec<Reply>), Found>,
     /// What it answers has happened, so the answer cannot be refused any more.
     write: bool,
+    /// How many commands it counts as among those in flight.
+    count: usize,
     /// What its words took.
     bytes: usize,
     /// Of a large answer, which may have to wait for those before it.
@@ -88,10 +92,14 @@ pub struct Connection<S> {
     is_flushed: bool,
     running: FuturesOrdered<BoxFuture<'static, Done>>,
     running_bytes: usize,
+    /// The commands that run, and the GETs that were collected. Writes that go together count as one.
+    in_flight: usize,
     /// What runs writes.
     is_writing: bool,
     /// They start together, when something else comes or nothing more is here.
     writes: Vec<Write>,
+    /// The keys of GETs that start together, like `writes`, and what their words take.
+    gets: (Vec<Bytes>, usize),
     /// What must wait for what is in flight.
     next: Option<(Step, usize)>,
     /// What runs decides about what follows.
@@ -139,8 +147,10 @@ impl<S: Stream> Connection<S> {
             is_flushed: true,
             running: FuturesOrdered::new(),
             running_bytes: 0,
+            in_flight: 0,
             is_writing: false,
             writes: Vec::new(),
+            gets: Default::default(),
             next: None,
             is_alone: false,
             is_ending: false,
@@ -286,10 +296,10 @@ impl<S: Stream> Connection<S> {
 
     fn may_take(&self) -> bool {
         // A pipeline's own answers must not be why the next one is refused.
-        let answers_bytes = self.output.len() + (self.running.len() + 1) * self.answer_bytes;
-        let is_first = self.output.is_empty() && self.running.is_empty();
+        let answers_bytes = self.output.len() + (self.in_flight + 1) * self.answer_bytes;
+        let is_first = self.output.is_empty() && self.in_flight == 0;
         let fits = is_first || answers_bytes <= self.shared.room.answers_max().min(WAITING_BYTES_MAX);
-        let room = fits && self.running.len() < IN_FLIGHT_MAX && self.running_bytes < self.waiting_max();
+        let room = fits && self.in_flight < IN_FLIGHT_MAX && self.running_bytes < self.waiting_max();
         room && !self.is_ending
             && !self.is_alone
             && !self.seat.is_paused()
@@ -324,6 +334,7 @@ impl<S: Stream> Connection<S> {
     fn take_commands(&mut self) {
         self.start_next();
         self.take_turn();
+        self.start_gets();
         self.start_writes();
     }
 
@@ -338,6 +349,10 @@ impl<S: Stream> Connection<S> {
             match self.parser.next(&mut self.input, self.session.limits()) {
                 Ok(Some(args)) if args.is_empty() => {}
                 Ok(Some(args)) => {
+                    // IMPORTANT: before the session sees the command, which may change its user, protocol or consistency.
+                    if !args[0].eq_ignore_ascii_case(b"get") {
+                        self.start_gets();
+                    }
                     let bytes = bytes_of(&args);
                     if let Err(last) = self.follow_tenant() {
                         return self.end_with(last);
@@ -372,12 +387,15 @@ impl<S: Stream> Connection<S> {
         if !matches!(self.next, None | Some((Step::Write(_), _))) {
             self.start_writes();
         }
+        if !matches!(self.next, None | Some((Step::Get(_), _))) {
+            self.start_gets();
+        }
         let must_wait = match &self.next {
             None => return,
             // IMPORTANT: before a write is begun, all that runs has ended. Else a value could be gone before it was
             // read, or a SET be lost and the DEL behind it done. Writes that follow one another begin together.
             Some((Step::Alone(_) | Step::Write(_) | Step::Run { write: true, .. }, _)) => true,
-            Some((Step::Run { .. }, _)) => self.is_writing,
+            Some((Step::Run { .. } | Step::Get(_), _)) => self.is_writing,
             Some(_) => false,
         };
         if must_wait && !self.running.is_empty() {
@@ -399,29 +417,45 @@ impl<S: Stream> Connection<S> {
                 }
             }
             // Nobody reads what it would answer.
-            Step::Run { write: false, .. } if self.lost.is_some() => {}
+            Step::Run { write: false, .. } | Step::Get(_) if self.lost.is_some() => {}
+            Step::Get(key) => {
+                self.gets.0.push(key);
+                self.gets.1 += bytes;
+                self.in_flight += 1;
+                if self.gets.0.len() == GETS_MAX {
+                    self.start_gets();
+                }
+            }
             Step::Run { future, write } => {
-                self.start(write, bytes, async move { vec![future.await] });
+                self.start(write, bytes, 1, async move { vec![future.await] });
             }
             Step::Alone(future) => {
                 self.is_alone = true;
                 self.running_bytes += bytes;
+                self.in_flight += 1;
                 self.running.push_back(Box::pin(async move {
-                    Done { answers: Err(future.await), write: false, bytes, unwritten: None }
+                    Done { answers: Err(future.await), write: false, count: 1, bytes, unwritten: None }
                 }));
             }
         }
     }
 
-    fn start(&mut self, write: bool, bytes: usize, run: impl Future<Output = Vec<Reply>> + Send + 'static) {
+    fn start(
+        &mut self,
+        write: bool,
+        bytes: usize,
+        count: usize,
+        run: impl Future<Output = Vec<Reply>> + Send + 'static,
+    ) {
         let (protocol, shared) = (self.session.protocol, self.shared.clone());
         self.is_writing = write;
+        self.in_flight += count;
         self.running_bytes += bytes;
         self.running.push_back(Box::pin(async move {
             let replies = run.await;
             let size: usize = replies.iter().map(Reply::bytes).sum();
             let unwritten = (size > SMALL_BYTES_MAX).then(|| shared.room.unwritten(size));
-            Done { answers: Ok((protocol, replies)), write, bytes, unwritten }
+            Done { answers: Ok((protocol, replies)), write, count, bytes, unwritten }
         }));
     }
 
@@ -431,11 +465,22 @@ impl<S: Stream> Connection<S> {
             // They were collected while nothing else ran.
             let bytes = std::mem::take(&mut self.running_bytes);
             let writes = self.session.write_all(std::mem::take(&mut self.writes));
-            self.start(true, bytes, writes);
+            self.start(true, bytes, 1, writes);
+        }
+    }
+
+    /// Starts the GETs that were collected.
+    fn start_gets(&mut self) {
+        let (keys, bytes) = std::mem::take(&mut self.gets);
+        let count = keys.len();
+        if count > 0 {
+            self.in_flight -= count;
+            self.start(false, bytes, count, self.session.get_all(keys));
         }
     }
 
     fn end_with(&mut self, reply: Reply) {
+        self.start_gets();
         self.start_writes();
         self.answer(reply);
         self.is_ending = true;
@@ -447,7 +492,8 @@ impl<S: Stream> Connection<S> {
             self.send(protocol, &reply, false);
         } else {
             let answers = Ok((protocol, vec![reply]));
-            let done = Done { answers, write: false, bytes: 0, unwritten: None };
+            let done = Done { answers, write: false, count: 1, bytes: 0, unwritten: None };
+            self.in_flight += 1;
             self.running.push_back(Box::pin(std::future::ready(done)));
         }
     }
@@ -455,7 +501,8 @@ impl<S: Stream> Connection<S> {
     /// Writes an answer, and those behind it that are there too.
     fn finish(&mut self, first: Done) {
         let mut done = Some(first);
-        while let Some(Done { answers, write, bytes, unwritten }) = done {
+        while let Some(Done { answers, write, count, bytes, unwritten }) = done {
+            self.in_flight -= count;
             self.running_bytes -= bytes;
             // It is about to count as a part of the output.
             drop(unwritten);

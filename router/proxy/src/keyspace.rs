@@ -2,7 +2,7 @@
 
 use crate::Failure;
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use std::sync::Arc;
 use undb_sdk::{Batch, Consistency, Key, Mutation, Record, WriteOutcome};
 
@@ -73,7 +73,13 @@ pub trait Keyspace: Send + Sync + 'static {
     /// The records of `keys`, in their order.
     fn get(&self, keys: Vec<Key>, values: bool) -> Answer<'_, Vec<Option<Record>>>;
 
-    /// The same with their values, and true if they are as they were at one moment.
+    /// Reads each key with its value, independently of the others.
+    fn get_each(&self, keys: Vec<Key>) -> BoxFuture<'_, Vec<Result<Option<Record>, Failure>>> {
+        let get = |key| async move { Ok(self.get(vec![key], true).await?.pop().flatten()) };
+        Box::pin(join_all(keys.into_iter().map(get)))
+    }
+
+    /// Like `get` with values, and true if they are as they were at one moment.
     fn view(&self, keys: Vec<Key>) -> Answer<'_, (Vec<Option<Record>>, bool)>;
 
     /// All mutations or none; their keys share a shard.

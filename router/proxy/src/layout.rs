@@ -8,8 +8,10 @@
 //! commands keep under a key (see `command::model`): empty for a string, 01... for a field of a hash. Tables
 //! that were made before this have every key in the first form, and keep it.
 
+use crate::Failure;
 use crate::keyspace::{Answer, Fields, Found, Keyspace, Walk, Walked};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use undb_sdk::{Batch, Key, Mutation, Partitioning, Record, WriteOutcome};
 use undb_types::{decode_key, encode_key};
@@ -74,6 +76,10 @@ impl Keyspace for Tagged {
 
     fn get(&self, keys: Vec<Key>, values: bool) -> Answer<'_, Vec<Option<Record>>> {
         self.0.get(keys.into_iter().map(placed).collect(), values)
+    }
+
+    fn get_each(&self, keys: Vec<Key>) -> BoxFuture<'_, Vec<Result<Option<Record>, Failure>>> {
+        self.0.get_each(keys.into_iter().map(placed).collect())
     }
 
     fn view(&self, keys: Vec<Key>) -> Answer<'_, (Vec<Option<Record>>, bool)> {

@@ -3,6 +3,7 @@
 use crate::Failure;
 use crate::keyspace::{Answer, Fields, Found, Keyspace, Walk, Walked, behind};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use undb_sdk::{Batch, Consistency, Key, Mutation, Record, ScanOptions, Span, Table, WriteOutcome};
 
@@ -37,6 +38,12 @@ impl Keyspace for Table {
         Box::pin(
             async move { Ok(if values { self.get_many(keys).await? } else { self.meta_many(keys).await? }) },
         )
+    }
+
+    fn get_each(&self, keys: Vec<Key>) -> BoxFuture<'_, Vec<Result<Option<Record>, Failure>>> {
+        Box::pin(async move {
+            Table::get_each(self, keys).await.into_iter().map(|found| found.map_err(Failure::from)).collect()
+        })
     }
 
     fn view(&self, keys: Vec<Key>) -> Answer<'_, (Vec<Option<Record>>, bool)> {

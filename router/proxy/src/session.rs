@@ -6,7 +6,7 @@
 mod login;
 
 use crate::Failure;
-use crate::command::{Command, Context, Queued, Run, RunTable, command, commands, exec, watch};
+use crate::command::{Command, Context, Queued, Run, RunTable, command, commands, exec, get_each, watch};
 use crate::cursors::Cursors;
 use crate::keyspace::Keyspace;
 use crate::multi::Multi;
@@ -49,6 +49,8 @@ pub enum Step {
     Run { future: BoxFuture<'static, Reply>, write: bool },
     /// It may go together with its neighbours, by [`Session::write_all`].
     Write(Write),
+    /// A GET of this key. It may go together with its neighbours, by [`Session::get_all`].
+    Get(Bytes),
     /// It runs alone: what follows depends on it. What it found goes to [`Session::found`].
     Alone(BoxFuture<'static, Found>),
     /// The last answer.
@@ -175,6 +177,7 @@ impl Session {
         }
         match command.run {
             Run::Session => self.session_command(command.name, &args),
+            Run::Table(_) if command.name == "get" => Step::Get(args[1].clone()),
             Run::Table(run) => match Write::new(command, run, args) {
                 Ok(write) => Step::Write(write),
                 Err(args) => self.table_command(command, run, args),
@@ -222,13 +225,15 @@ impl Session {
         name: &'static str,
         run: impl FnOnce(Context) -> BoxFuture<'static, Result<T, Failure>> + Send + 'static,
     ) -> BoxFuture<'static, Result<T, Failure>> {
-        self.with_table_traced(name, |_: &T| false, run)
+        self.with_table_traced(name, 1, |_: &T| false, run)
     }
 
     /// Like `with_table`. The command's span is also marked as failed if `has_error` finds an error in the answer.
+    /// The duration is recorded for `count` commands.
     fn with_table_traced<T: Send + 'static>(
         &self,
         name: &'static str,
+        count: usize,
         has_error: impl FnOnce(&T) -> bool + Send + 'static,
         run: impl FnOnce(Context) -> BoxFuture<'static, Result<T, Failure>> + Send + 'static,
     ) -> BoxFuture<'static, Result<T, Failure>> {
@@ -249,7 +254,8 @@ impl Session {
                 Err(failure) => span.fail(failure.1.as_str_name()),
             }
             let took = shared.clock.now_ms().saturating_sub(started) as f64 / 1000.0;
-            metrics::histogram!("undb_proxy_command_duration_seconds", "command" => name).record(took);
+            metrics::histogram!("undb_proxy_command_duration_seconds", "command" => name)
+                .record_many(took, count);
             answer
         })
     }
@@ -269,8 +275,25 @@ impl Session {
         let len = writes.len();
         let name = if let [one] = &writes[..] { one.name() } else { "pipeline" };
         let run = |cx: Context| async move { Ok(write_all(cx, &writes).await) };
-        let has_error = |replies: &Vec<Reply>| replies.iter().any(|reply| matches!(reply, Reply::Error(_)));
-        let answers = self.with_table_traced(name, has_error, |cx| Box::pin(run(cx)));
+        let answers = self.with_table_traced(
+            name,
+            1,
+            |replies: &Vec<Reply>| has_error(replies),
+            |cx| Box::pin(run(cx)),
+        );
+        Box::pin(async move { answers.await.unwrap_or_else(|failure| vec![Reply::Error(failure.0); len]) })
+    }
+
+    /// Runs GETs that followed one another, with the session's current table, user and consistency.
+    pub fn get_all(&self, keys: Vec<Bytes>) -> BoxFuture<'static, Vec<Reply>> {
+        let (len, stale) = (keys.len(), self.stale);
+        let run = move |cx: Context| async move { Ok(get_each(cx.reading(stale), keys).await) };
+        let answers = self.with_table_traced(
+            "get",
+            len,
+            |replies: &Vec<Reply>| has_error(replies),
+            |cx| Box::pin(run(cx)),
+        );
         Box::pin(async move { answers.await.unwrap_or_else(|failure| vec![Reply::Error(failure.0); len]) })
     }
 
@@ -493,6 +516,10 @@ impl Session {
             self.shared.connections_max,
         )
     }
+}
+
+fn has_error(replies: &[Reply]) -> bool {
+    replies.iter().any(|reply| matches!(reply, Reply::Error(_)))
 }
 
 fn bytes_watched(watched: &Watched) -> usize {

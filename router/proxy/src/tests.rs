@@ -63,6 +63,7 @@ impl Client {
             Step::Answer(reply) | Step::Close(reply) => reply,
             Step::Run { future, .. } => future.await,
             Step::Write(write) => self.session.write_all(vec![write]).await.remove(0),
+            Step::Get(key) => self.session.get_all(vec![key]).await.remove(0),
             Step::Alone(future) => {
                 let found = future.await;
                 self.session.found(found)

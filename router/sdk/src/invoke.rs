@@ -25,6 +25,7 @@
 //!
 //! An id from a clock that is far ahead is refused in the same way. With the refusal comes the time, so the next id is right.
 
+mod each;
 mod query;
 mod user;
 
@@ -45,7 +46,7 @@ use crate::retry::{
     settles_doubt,
 };
 use crate::route::{LiveRoute, RouteTable, ShardRoute, pick};
-use crate::session::op_bytes;
+use crate::session::{Session, op_bytes};
 use crate::stale::pick_near;
 use crate::table::{ValueWanted, get_op};
 use crate::{Consistency, Error, Result};
@@ -123,6 +124,17 @@ struct Progress {
     consistency: Consistency,
 }
 
+/// An attempt that has not succeeded.
+struct Failed {
+    trouble: Trouble,
+    shard: Arc<ShardRoute>,
+    store: u64,
+    began: Instant,
+    issued: Option<Arc<Issued>>,
+    /// It only asked whether the store leads.
+    only_asks: bool,
+}
+
 impl Progress {
     fn last(&self) -> String {
         self.last.as_ref().map_or("no attempt".into(), Trouble::to_string)
@@ -139,8 +151,18 @@ impl Call<'_> {
         anchor: &'a Anchor,
         build: &'a BuildRequest<'a>,
     ) -> BoxFuture<'a, Result<(kv_response::Result, Arc<ShardRoute>), Unanswered>> {
+        self.run_after(None, anchor, build)
+    }
+
+    /// Like `run`, but continues a call whose first attempt may have been made already.
+    fn run_after<'a>(
+        &'a self,
+        first: Option<Box<Failed>>,
+        anchor: &'a Anchor,
+        build: &'a BuildRequest<'a>,
+    ) -> BoxFuture<'a, Result<(kv_response::Result, Arc<ShardRoute>), Unanswered>> {
         Box::pin(async move {
-            let result = self.attempts(anchor, build).await;
+            let result = self.attempts(first, anchor, build).await;
             let label = match &result {
                 Ok(_) | Err(Unanswered::Regroup) => "ok",
                 Err(Unanswered::Error(error) | Unanswered::WrongTime { error, .. }) => error.code_name(),
@@ -154,10 +176,14 @@ impl Call<'_> {
 
     async fn attempts(
         &self,
+        first: Option<Box<Failed>>,
         anchor: &Anchor,
         build: &BuildRequest<'_>,
     ) -> Result<(kv_response::Result, Arc<ShardRoute>), Unanswered> {
         let mut progress = Progress { consistency: self.consistency, ..Progress::default() };
+        if let Some(failed) = first {
+            Box::pin(self.recover(*failed, &mut progress)).await?;
+        }
         loop {
             let began = Instant::now();
             if began >= self.deadline {
@@ -209,20 +235,27 @@ impl Call<'_> {
                     }
                     Err(trouble) => trouble,
                 };
-            metrics::counter!("undb_sdk_retries_total", "reason" => trouble.label()).increment(1);
-            // TOO_OLD leaves doubt itself, but only earlier attempts decide whether a new id is safe.
-            progress.doubt_before = progress.doubt;
-            progress.doubt |= trouble.leaves_doubt() && !self.repeatable && !only_asks;
-            progress.timeouts += u32::from(matches!(trouble, Trouble::TimedOut));
-            progress.last = Some(trouble.clone());
-            if let Some((login, shown)) = self.core.login.as_ref().zip(issued)
-                && Box::pin(self.mend_ticket(login, shown, &trouble, &mut progress)).await?
-            {
-                continue;
-            }
             // Boxed: it has a whole call to a router in it, which every call would carry and copy.
-            Box::pin(self.react(&trouble, &shard, store, began, &mut progress)).await?;
+            Box::pin(self.recover(Failed { trouble, shard, store, began, issued, only_asks }, &mut progress))
+                .await?;
         }
+    }
+
+    /// Records a failed attempt and prepares the next one. An error ends the call.
+    async fn recover(&self, failed: Failed, progress: &mut Progress) -> Result<(), Unanswered> {
+        let Failed { trouble, shard, store, began, issued, only_asks } = failed;
+        metrics::counter!("undb_sdk_retries_total", "reason" => trouble.label()).increment(1);
+        // TOO_OLD leaves doubt itself, but only earlier attempts decide whether a new id is safe.
+        progress.doubt_before = progress.doubt;
+        progress.doubt |= trouble.leaves_doubt() && !self.repeatable && !only_asks;
+        progress.timeouts += u32::from(matches!(trouble, Trouble::TimedOut));
+        progress.last = Some(trouble.clone());
+        if let Some((login, shown)) = self.core.login.as_ref().zip(issued)
+            && self.mend_ticket(login, shown, &trouble, progress).await?
+        {
+            return Ok(());
+        }
+        self.react(&trouble, &shard, store, began, progress).await
     }
 
     /// Does what the retry rules say about `trouble`; an error ends the call.
@@ -326,6 +359,20 @@ impl Call<'_> {
         let turn = session.turn(bytes, left()).await?;
         let whole = attempt_timeout(self.core.options.timeouts.attempt, bytes, timeouts);
         let timeout = whole.min(left());
+        let (request, span) = self.request(routes, shard, store, op, issued);
+        let result = session.call(request, issued, turn.is_some(), timeout).await;
+        record(&session, &span, &result, timeout < whole);
+        result
+    }
+
+    fn request(
+        &self,
+        routes: &RouteTable,
+        shard: &ShardRoute,
+        store: u64,
+        op: kv_request::Op,
+        issued: Option<&Arc<Issued>>,
+    ) -> (v1::KvRequest, Span) {
         let discovery = self.core.discovery.load();
         let (span, traceparent) = Span::client("sdk", self.name);
         span.text("db.collection.name", &self.route.name);
@@ -339,18 +386,7 @@ impl Call<'_> {
             request_id: self.ticket.filter(|_| matches!(op, kv_request::Op::Write(_))).map(|t| t.id),
             ..discovery.header(routes.table_id, shard.id, shard.epoch.into(), store)
         };
-        let request = v1::KvRequest { id: 0, header: Some(header), op: Some(op) };
-        let result = session.call(request, issued, turn.is_some(), timeout).await;
-        if let Err(trouble) = &result {
-            span.fail(trouble.label());
-        }
-        // A refusal is an answer too: it shows that the store is alive.
-        match &result {
-            // The caller had no more time: that says nothing about the store.
-            Err(Trouble::TimedOut) if timeout < whole => {}
-            result => session.record(!matches!(result, Err(Trouble::TimedOut | Trouble::Lost { .. }))),
-        }
-        result
+        (v1::KvRequest { id: 0, header: Some(header), op: Some(op) }, span)
     }
 
     /// Nobody is left to ask, or a pause was asked for: wait, and begin anew with everybody.
@@ -389,6 +425,24 @@ impl Call<'_> {
             return Error::Ambiguous { reason: format!("an earlier attempt got no answer; then: {error}") };
         }
         error
+    }
+}
+
+/// Records the result of an attempt in its span and in its store's circuit breaker.
+fn record(
+    session: &Session,
+    span: &Span,
+    result: &Result<kv_response::Result, Trouble>,
+    was_cut_short: bool,
+) {
+    if let Err(trouble) = result {
+        span.fail(trouble.label());
+    }
+    // A refusal is an answer too: it shows that the store is alive.
+    match result {
+        // The caller had no more time: that says nothing about the store.
+        Err(Trouble::TimedOut) if was_cut_short => {}
+        result => session.record(!matches!(result, Err(Trouble::TimedOut | Trouble::Lost { .. }))),
     }
 }
 

@@ -28,7 +28,27 @@ impl Table {
         Ok(self.read_many(keys, ValueWanted::Yes).await?.0)
     }
 
-    /// The same without values.
+    /// Reads independent keys, with the same results as one [`Table::get`] for each, at a lower cost. Unlike in
+    /// [`Table::get_many`], a key that fails does not fail the others.
+    pub async fn get_each<K: Into<Key>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+    ) -> Vec<Result<Option<Record>>> {
+        let partitioning = self.partitioning();
+        let keys: Vec<Result<Bytes>> = keys.into_iter().map(|key| key.into().encode(partitioning)).collect();
+        let valid: Vec<Bytes> = keys.iter().flatten().cloned().collect();
+        let mut answers = self.read("get").get_each(&valid).await.into_iter();
+        let result = |key: Result<Bytes>| match key.map(|_| answers.next())? {
+            Some(Ok(kv_response::Result::Get(get))) => {
+                Ok(get.records.into_iter().next().and_then(|found| found.record).map(Into::into))
+            }
+            Some(Err(unanswered)) => Err(unanswered.into_error()),
+            _ => Err(unfit()),
+        };
+        keys.into_iter().map(result).collect()
+    }
+
+    /// Like [`Table::get_many`], without values.
     pub async fn meta_many<K: Into<Key>>(
         &self,
         keys: impl IntoIterator<Item = K>,

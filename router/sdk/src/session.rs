@@ -6,7 +6,7 @@
 //!              └── pause, doubling to 1 s ──┘   calls in the pause fail at once
 //! ```
 //! Whatever is queued when a stream is ready to take more goes out as one message; callers that are ready to run
-//! come first.
+//! come first. One timer for each connection enforces the deadlines of all its requests.
 //!
 //! Large requests have a connection of their own, made when it is first needed, and few are under way at a time. Else all
 //! that is small would wait until they are sent, and they would run out of time together.
@@ -17,9 +17,9 @@ use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
 use tokio::time::Instant;
 use undb_proto::v1::{self, kv_client::KvClient, kv_response};
 use undb_runtime::{Credentials, Waiters, backoff, rpc};
@@ -43,7 +43,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-type Answer = Result<kv_response::Result, String>;
+type Answer = Result<kv_response::Result, Trouble>;
 
 /// The way to one store at one address.
 #[derive(Debug)]
@@ -105,12 +105,67 @@ struct Connection {
     _client: KvClient<rpc::AuthChannel>,
 }
 
-/// Takes a caller that gave up off the list.
-struct Forget<'a>(&'a Waiters<Answer>, u64);
+/// A request that is queued or sent. Dropping it withdraws the request, if it has not left yet.
+pub(crate) struct Sent {
+    connection: Arc<Connection>,
+    id: u64,
+    answer: oneshot::Receiver<Answer>,
+}
 
-impl Drop for Forget<'_> {
+impl Sent {
+    /// Waits for the answer, at most until the request's deadline.
+    pub async fn answer(mut self, issued: Option<&Arc<Issued>>) -> Result<kv_response::Result, Trouble> {
+        match (&mut self.answer).await.unwrap_or_else(|_| Err(lost("stream ended")))? {
+            kv_response::Result::Error(error) => {
+                if let Some(issued) = issued.filter(|_| error.log_in_again) {
+                    // The store has not taken it, or has forgotten it.
+                    self.connection.tickets.lock().remove(&issued.says.table_id);
+                }
+                Err(Trouble::Wire(error))
+            }
+            result => Ok(result),
+        }
+    }
+}
+
+impl Drop for Sent {
     fn drop(&mut self) {
-        self.0.forget(self.1);
+        if !self.answer.is_terminated() {
+            self.connection.waiting.forget(self.id);
+        }
+    }
+}
+
+/// Fails the waiting requests when the task that reads their answers ends, also if its runtime drops it.
+struct Reader {
+    waiting: Arc<Waiters<Answer>>,
+    reason: String,
+}
+
+impl Reader {
+    async fn run(mut self, mut answers: tonic::Streaming<v1::KvResponses>, time: Arc<ClusterTime>) {
+        let reading = async {
+            while let Some(message) = answers.message().await? {
+                // First: whoever gets an answer may tell lifetimes by its time. All answers of a message say the same, or 0.
+                time.observe(message.responses.iter().map(|response| response.now_ms).max().unwrap_or(0));
+                message.responses.into_iter().for_each(|response| deliver(&self.waiting, response));
+            }
+            Ok::<_, tonic::Status>(())
+        };
+        // A stream that always has more answers must not keep the timer from running.
+        let ended = tokio::select! {
+            biased;
+            never = self.waiting.expire(|| Err(Trouble::TimedOut)) => match never {},
+            ended = reading => ended,
+        };
+        self.reason =
+            ended.map_or_else(|status| status.message().to_owned(), |()| "the store ended the stream".into());
+    }
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.waiting.end(|| Err(lost(&self.reason)));
     }
 }
 
@@ -167,45 +222,67 @@ impl Session {
     /// Sends one request and waits for its answer, at most `timeout`. `is_large`: it needed a turn.
     pub async fn call(
         self: &Arc<Self>,
-        mut request: v1::KvRequest,
+        request: v1::KvRequest,
         issued: Option<&Arc<Issued>>,
         is_large: bool,
         timeout: Duration,
     ) -> Result<kv_response::Result, Trouble> {
-        let deadline = Instant::now() + timeout;
+        let mut now = Instant::now();
+        let deadline = now + timeout;
         let slot = if is_large { &self.large } else { &self.small };
-        let connection = self.connection(slot, issued, deadline).await?;
+        let connection = match slot.live() {
+            Some(live) => live,
+            None => {
+                // Boxed, here and below, because few calls wait before they send.
+                let connection = Box::pin(self.connection(slot, issued, deadline)).await?;
+                now = Instant::now();
+                connection
+            }
+        };
+        // First the place: a send would copy the request through each of its futures.
+        let place = match connection.queue.try_reserve() {
+            Ok(place) => place,
+            Err(_) => {
+                let reserved = Box::pin(tokio::time::timeout_at(deadline, connection.queue.reserve())).await;
+                now = Instant::now();
+                let reserved =
+                    reserved.map_err(|_| unsent("too many requests are waiting for this store".into()))?;
+                reserved.map_err(|_| unsent("stream ended".into()))?
+            }
+        };
+        let sent = self.send(&connection, place, request, now, deadline);
+        sent.ok_or_else(|| unsent("stream ended".into()))?.answer(issued).await
+    }
+
+    /// Queues a small request if the store is connected and the queue has room.
+    pub fn try_send(&self, request: v1::KvRequest, now: Instant, deadline: Instant) -> Option<Sent> {
+        let connection =
+            self.small.live().filter(|_| request.op.as_ref().map_or(0, op_bytes) <= SMALL_BYTES_MAX)?;
+        let place = connection.queue.try_reserve().ok()?;
+        self.send(&connection, place, request, now, deadline)
+    }
+
+    /// Returns `None` if the stream has ended.
+    fn send(
+        &self,
+        connection: &Arc<Connection>,
+        place: mpsc::Permit<'_, v1::KvRequest>,
+        mut request: v1::KvRequest,
+        now: Instant,
+        deadline: Instant,
+    ) -> Option<Sent> {
         if let Some(header) = &mut request.header {
             // What is left by now: a store should not work for a caller who has given up. 0 would mean its default, 10 s.
-            let left = deadline.saturating_duration_since(Instant::now()).as_millis();
+            let left = deadline.saturating_duration_since(now).as_millis();
             header.deadline_ms = u32::try_from(left).unwrap_or(u32::MAX).max(1);
         }
-        request.id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let lost = |sent, reason: &str| Trouble::Lost { sent, reason: reason.to_owned() };
+        let (id, (waiter, answer)) = (self.next_id.fetch_add(1, Ordering::Relaxed), oneshot::channel());
+        request.id = id;
         // Before the request is sent, because its answer may come at once.
-        let Some(answer) = connection.waiting.wait(request.id) else {
-            return Err(lost(false, "stream ended"));
-        };
-        let _forget = Forget(&connection.waiting, request.id);
-        // First the place: a send would copy the request through each of its futures.
-        match tokio::time::timeout_at(deadline, connection.queue.reserve()).await {
-            Ok(Ok(place)) => place.send(request),
-            Ok(Err(_)) => return Err(lost(false, "stream ended")),
-            Err(_) => return Err(lost(false, "too many requests are waiting for this store")),
-        }
-        match tokio::time::timeout_at(deadline, answer).await {
-            Ok(Ok(Ok(kv_response::Result::Error(error)))) => {
-                if let Some(issued) = issued.filter(|_| error.log_in_again) {
-                    // The store has not taken it, or has forgotten it.
-                    connection.tickets.lock().remove(&issued.says.table_id);
-                }
-                Err(Trouble::Wire(error))
-            }
-            Ok(Ok(Ok(result))) => Ok(result),
-            Ok(Ok(Err(reason))) => Err(lost(true, &reason)),
-            Ok(Err(_)) => Err(lost(true, "stream ended")),
-            Err(_) => Err(Trouble::TimedOut),
-        }
+        connection.waiting.add_until(id, waiter, Some(deadline)).then(|| {
+            place.send(request);
+            Sent { connection: connection.clone(), id, answer }
+        })
     }
 
     async fn connection(
@@ -214,17 +291,13 @@ impl Session {
         issued: Option<&Arc<Issued>>,
         deadline: Instant,
     ) -> Result<Arc<Connection>, Trouble> {
-        if let Some(live) = slot.live() {
-            return Ok(live);
-        }
-        let lost = |reason: String| Trouble::Lost { sent: false, reason };
         let (session, slot, issued) = (self.clone(), slot.clone(), issued.cloned());
         // Detached: a caller in a hurry must not end the attempt for all others, or nobody might ever connect.
         let connecting = tokio::spawn(async move { session.connected(&slot, issued.as_deref()).await });
         match tokio::time::timeout_at(deadline, connecting).await {
             Ok(Ok(connected)) => connected,
-            Ok(Err(_)) => Err(lost("connecting was interrupted".into())),
-            Err(_) => Err(lost(format!("{} does not answer", self.address))),
+            Ok(Err(_)) => Err(unsent("connecting was interrupted".into())),
+            Err(_) => Err(unsent(format!("{} does not answer", self.address))),
         }
     }
 
@@ -274,39 +347,50 @@ impl Session {
         let first = issued.map(|issued| (issued.says.table_id, Shown(issued.signed.clone())));
         let tickets = Arc::new(Mutex::new(first.into_iter().collect::<HashMap<_, _>>()));
         let outgoing = with_tickets_once(messages(requests, waiting.clone()), tickets.clone());
+        let takes_short_headers = Arc::new(AtomicBool::new(false));
+        let outgoing = with_cluster_once(outgoing, takes_short_headers.clone());
         let opened = tokio::time::timeout(CONNECT_TIMEOUT, client.session(outgoing)).await;
-        let mut answers = match opened {
-            Ok(Ok(response)) => response.into_inner(),
+        let answers = match opened {
+            Ok(Ok(response)) => {
+                takes_short_headers
+                    .store(response.metadata().contains_key(undb_proto::SHORT_HEADERS), Ordering::Relaxed);
+                response.into_inner()
+            }
             Ok(Err(status)) if issued.is_some() && status.code() == tonic::Code::Unauthenticated => {
                 return Err(ticket_refused(status.message()));
             }
             Ok(Err(status)) => return Err(unsent(format!("{}: {}", self.address, status.message()))),
             Err(_) => return Err(unsent(format!("{} does not answer", self.address))),
         };
-        let (readers, time) = (waiting.clone(), self.time.clone());
+        let reader = Reader { waiting: waiting.clone(), reason: "the client's runtime has shut down".into() };
         // Detached: it ends with the stream, which ends when the connection is dropped: its queue closes then.
-        tokio::spawn(async move {
-            let reason = loop {
-                match answers.message().await {
-                    Ok(Some(message)) => {
-                        for response in message.responses {
-                            // First: whoever gets the answer may tell lifetimes by its time.
-                            time.observe(response.now_ms);
-                            deliver(&readers, response);
-                        }
-                    }
-                    Ok(None) => break "the store ended the stream".to_owned(),
-                    Err(status) => break status.message().to_owned(),
-                }
-            };
-            readers.end(|| Err(reason.clone()));
-        });
+        tokio::spawn(reader.run(answers, self.time.clone()));
         Ok(Connection { queue, waiting, tickets, _client: client })
     }
 }
 
 fn unsent(reason: String) -> Trouble {
     Trouble::Lost { sent: false, reason }
+}
+
+fn lost(reason: &str) -> Trouble {
+    Trouble::Lost { sent: true, reason: reason.to_owned() }
+}
+
+/// Leaves the cluster's name only in the first request of each message, once the store has said that this is enough.
+fn with_cluster_once(
+    messages: impl Stream<Item = v1::KvRequests> + Send + 'static,
+    is_enough: Arc<AtomicBool>,
+) -> impl Stream<Item = v1::KvRequests> + Send + 'static {
+    messages.map(move |mut message| {
+        let mut headers = message.requests.iter_mut().filter_map(|request| request.header.as_mut());
+        if let Some(first) = headers.next().filter(|_| is_enough.load(Ordering::Relaxed)) {
+            headers
+                .filter(|header| header.cluster_id == first.cluster_id)
+                .for_each(|header| header.cluster_id.clear());
+        }
+        message
+    })
 }
 
 fn ticket_refused(why: &str) -> Trouble {
@@ -365,7 +449,9 @@ fn messages(
             tokio::task::yield_now().await;
         }
         let mut size = request_bytes(&first);
-        let mut message = v1::KvRequests { requests: vec![first] };
+        let mut message =
+            v1::KvRequests { requests: Vec::with_capacity(MESSAGE_REQUESTS_MAX.min(1 + requests.len())) };
+        message.requests.push(first);
         // It never waits for more: while one message is being written, the next one fills by itself.
         while message.requests.len() < MESSAGE_REQUESTS_MAX && size < MESSAGE_BYTES_SOFT_MAX {
             let Ok(next) = requests.try_recv() else { break };

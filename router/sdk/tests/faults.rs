@@ -30,6 +30,35 @@ async fn what_is_written_is_read() {
 }
 
 #[tokio::test]
+async fn independent_gets_share_a_message_and_each_has_its_own_result() {
+    let cluster = Cluster::start(vec![shard(1, "", "m", 1), shard(2, "m", "", 1)]).await;
+    let table = cluster.client().await.table("default").await.expect("exists");
+    for key in ["a", "z"] {
+        table.put(key, key.to_uppercase()).await.expect("written");
+    }
+    let assert_results = async || {
+        let too_long = Key::new(vec![b'k'; 1 << 20], "");
+        let mut results = table.get_each(["z".into(), too_long, "absent".into(), "a".into()]).await;
+        assert!(results.remove(1).is_err());
+        let values: Vec<_> =
+            results.into_iter().map(|found| found.expect("read").map(|record| record.value)).collect();
+        assert_eq!(values, [Some(Bytes::from("Z")), None, Some(Bytes::from("A"))]);
+    };
+    let before = cluster.world.lock().messages;
+    assert_results().await;
+    assert_eq!(cluster.world.lock().messages, before + 1);
+
+    // The first attempts are refused, lost and unanswered.
+    cluster.elect(2);
+    assert_results().await;
+    cluster.fault(Fault::DropReply);
+    assert_results().await;
+    cluster.world.lock().silent.insert(2);
+    cluster.elect(3);
+    assert_results().await;
+}
+
+#[tokio::test]
 async fn a_reply_lost_after_apply_counts_once() {
     let cluster = one_shard().await;
     let table = cluster.client().await.table("default").await.expect("exists");

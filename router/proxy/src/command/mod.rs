@@ -22,6 +22,7 @@ mod transaction;
 
 pub use args::parse_integer;
 pub use model::{FIRST_TYPED_KIND, is_field, is_text, top, type_name};
+pub use string::get_each;
 pub use table::{Command, Mode, Run, command, commands};
 pub use transaction::{Queued, RunTable, exec, same_slot, watch};
 

@@ -193,7 +193,12 @@ impl Context {
     /// What lies under a key, with its value.
     pub async fn item(&self, key: &Bytes) -> Result<Item, Failure> {
         let mut found = self.keys.get(vec![top(key)], true).await?;
-        let item = Item::from_record(found.pop().flatten())?;
+        self.item_of(found.pop().flatten())
+    }
+
+    /// Interprets the top record of a key.
+    pub fn item_of(&self, record: Option<Record>) -> Result<Item, Failure> {
+        let item = Item::from_record(record)?;
         if matches!(item, Item::Hash(..)) {
             self.met_hashes.store(true, Ordering::Relaxed);
         }

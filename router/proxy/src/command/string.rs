@@ -16,6 +16,16 @@ pub async fn get(cx: Context, args: Vec<Bytes>) -> Outcome {
     Ok(Reply::maybe(cx.item(&args[1]).await?.text()?.map(|r| r.value)))
 }
 
+/// Runs the GETs that follow one another in a pipeline. Each has its own reply or error.
+pub async fn get_each(cx: Context, keys: Vec<Bytes>) -> Vec<Reply> {
+    let found = cx.keys.get_each(keys.iter().map(top).collect()).await;
+    let reply = |record| -> Outcome { Ok(Reply::maybe(cx.item_of(record)?.text()?.map(|r| r.value))) };
+    found
+        .into_iter()
+        .map(|found| found.and_then(reply).unwrap_or_else(|failure| Reply::Error(failure.0)))
+        .collect()
+}
+
 /// MGET key [key ...]
 pub async fn mget(cx: Context, args: Vec<Bytes>) -> Outcome {
     let keys = &args[1..];

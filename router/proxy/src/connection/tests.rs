@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::tests::Client;
-use bytes::Bytes;
 use std::sync::atomic::Ordering;
 use tokio::io::DuplexStream;
 use undb_types::BATCH_LEN_MAX;
@@ -40,6 +39,23 @@ async fn a_client_may_send_its_whole_pipeline_before_it_reads() {
     client.read_to_end(&mut answers).await.expect("answered");
     let want = format!("+OK\r\n$10000\r\n{value}\r\n").repeat(2000);
     assert!(answers == want.as_bytes(), "{} of {} bytes", answers.len(), want.len());
+}
+
+#[tokio::test]
+async fn gets_that_go_together_keep_their_order_their_own_errors_and_their_protocol() {
+    let mut client = connect(None);
+    // Enough replies for the connection to learn that they are small.
+    let mut pipeline = "SET a 1\r\nHSET h f v\r\n".to_owned() + &"GET a\r\n".repeat(3 * GETS_MAX);
+    pipeline += "GET h\r\nGET\r\nGET b\r\nSET b 2\r\nGET b\r\nGET c\r\nHELLO 3\r\nGET c\r\n";
+    client.write_all(pipeline.as_bytes()).await.expect("taken");
+    client.shutdown().await.expect("sent");
+    let mut answers = String::new();
+    client.read_to_string(&mut answers).await.expect("answered");
+    let expected = "+OK\r\n:1\r\n".to_owned()
+        + &"$1\r\n1\r\n".repeat(3 * GETS_MAX)
+        + "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n\
+           -ERR wrong number of arguments for 'get' command\r\n$-1\r\n+OK\r\n$1\r\n2\r\n$-1\r\n%";
+    assert!(answers.starts_with(&expected) && answers.ends_with("\r\n_\r\n"), "{answers}");
 }
 
 /// A connection that has come in with `input`, and what it talks to. Nobody reads its answers.

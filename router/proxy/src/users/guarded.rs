@@ -4,6 +4,7 @@ use super::User;
 use crate::Failure;
 use crate::keyspace::{Answer, Fields, Keyspace, Walk, Walked};
 use bytes::Bytes;
+use futures::future::{BoxFuture, join_all};
 use std::net::IpAddr;
 use std::sync::Arc;
 use undb_access::{Pass, Verb};
@@ -54,6 +55,18 @@ impl Keyspace for Guarded {
         Box::pin(async move {
             self.allow(Verb::Read, &keys, of_key).await?;
             self.keys.get(keys, values).await
+        })
+    }
+
+    fn get_each(&self, keys: Vec<Key>) -> BoxFuture<'_, Vec<Result<Option<Record>, Failure>>> {
+        Box::pin(async move {
+            let verdicts = join_all(keys.chunks(1).map(|key| self.allow(Verb::Read, key, of_key))).await;
+            let allowed = keys.into_iter().zip(&verdicts).filter(|(_, verdict)| verdict.is_ok());
+            let mut found = self.keys.get_each(allowed.map(|(key, _)| key).collect()).await.into_iter();
+            verdicts
+                .into_iter()
+                .map(|verdict| verdict.and_then(|()| found.next().unwrap_or(Ok(None))))
+                .collect()
         })
     }
 
