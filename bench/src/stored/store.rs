@@ -86,24 +86,21 @@ impl Store {
         }
     }
 
-    /// Purges the log, and ends its segment with a restart.
-    fn release_log(self) -> Result<Store> {
+    /// Purges the log, and ends its segment.
+    fn release_log(&self) -> Result<()> {
         self.purge()?;
-        let Store { shard, engine, log, setup } = self;
-        drop((shard, engine));
-        log.close();
-        setup.open()
+        Ok(self.log.end_segment()?)
     }
 
     /// Does the background work of a store that receives no writes.
-    pub fn idle(mut self, for_ms: u64) -> Result<Store> {
+    pub fn idle(self, for_ms: u64) -> Result<Store> {
         for now_ms in (0..=for_ms).step_by(MINUTE_MS as usize) {
             loop {
                 self.settle(now_ms)?;
                 match self.engine.compress_step(now_ms)? {
                     CompressStep::Nothing => break,
                     CompressStep::Worked => {}
-                    CompressStep::WantsLogRelease => self = self.release_log()?,
+                    CompressStep::WantsLogRelease => self.release_log()?,
                 }
             }
         }
@@ -112,12 +109,14 @@ impl Store {
 
     /// Does what `undb compact` makes a store do.
     pub fn compact(self) -> Result<Store> {
-        let store = if self.engine.wants_log_release() { self.release_log()? } else { self };
-        let mut progress = store.engine.begin_full_compaction()?;
+        if self.engine.wants_log_release() {
+            self.release_log()?;
+        }
+        let mut progress = self.engine.begin_full_compaction()?;
         loop {
             match progress {
-                FullCompaction::Merging { .. } => progress = store.engine.step_full_compaction(1)?,
-                FullCompaction::Done => return Ok(store),
+                FullCompaction::Merging { .. } => progress = self.engine.step_full_compaction(1)?,
+                FullCompaction::Done => return Ok(self),
                 FullCompaction::Stopped(why) => return Err(format!("the compaction stopped: {why}").into()),
             }
         }
