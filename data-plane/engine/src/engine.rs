@@ -345,7 +345,9 @@ impl Engine {
 
     /// Flushes if the log's tail is too long. It gets longer only when the log grows, or another tree begins to change.
     fn release_log(&self) -> Result<()> {
-        let now = (self.shared.log.payload_bytes(), self.shared.index.changed_len());
+        // A check visits every changed tree, so the log's growth counts in steps of a small part of the limit.
+        let step_bytes = (self.shared.options.log_tail_bytes_max / 64).max(1);
+        let now = (self.shared.log.payload_bytes() / step_bytes, self.shared.index.changed_len());
         if *self.tail_checked.lock() == now {
             return Ok(());
         }

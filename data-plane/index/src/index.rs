@@ -89,11 +89,6 @@ impl Index {
         contents.get(key, number, read)
     }
 
-    /// Makes lookups of these keys that follow immediately faster, if the keys were written recently. Never reads the disk.
-    pub fn warm(&self, keys: &[impl AsRef<[u8]>]) {
-        self.core.current.load().memtables().take(1).for_each(|memtable| memtable.warm(keys));
-    }
-
     /// The pairs of a range as of now.
     pub fn range(&self, low: Bound<&[u8]>, high: Bound<&[u8]>) -> Range {
         Range::new(self.view(), low, high)

@@ -16,10 +16,6 @@ use bytes::Bytes;
 use undb_log::LogOffset;
 use undb_types::{BATCH_LEN_MAX, KeyRange, VALUE_BYTES_MAX};
 
-/// Commands are decoded this many at a time, so that their keys can be looked up together.
-const WINDOW_COMMANDS: usize = 16;
-const WARM_KEYS_MIN: usize = 4;
-
 /// One entry being applied.
 pub(super) struct Run<'a> {
     pub tree: &'a dyn Tree,
@@ -73,40 +69,18 @@ impl Run<'_> {
         mut answer: Option<&mut Vec<u8>>,
     ) -> Result<()> {
         self.clients.expire(self.state, &mut self.system);
-        let (mut window, mut done) = (Vec::with_capacity(decoder.left.min(WINDOW_COMMANDS)), Vec::new());
-        loop {
-            while window.len() < WINDOW_COMMANDS
-                && let Some(command) = decoder.next_command(done.pop())?
-            {
-                window.push(command);
+        let mut done = None;
+        while let Some(command) = decoder.next_command(done)? {
+            let outcome = self.command(&command)?;
+            if let Some(answer) = &mut answer {
+                put_outcome(answer, &outcome);
             }
-            self.warm(&window);
-            for command in &window {
-                let outcome = self.command(command)?;
-                if let Some(answer) = &mut answer {
-                    put_outcome(answer, &outcome);
-                }
-                if let Outcome::Applied { results } = outcome {
-                    self.results = results;
-                }
+            if let Outcome::Applied { results } = outcome {
+                self.results = results;
             }
-            // The decoder has found the end of the payload.
-            if window.len() < WINDOW_COMMANDS {
-                return Ok(());
-            }
-            done.append(&mut window);
+            done = Some(command);
         }
-    }
-
-    /// Announces the keys of the next commands to the tree, unless there are too few to gain from it.
-    fn warm(&self, commands: &[DecodedCommand]) {
-        let mutations = commands.iter().flat_map(|decoded| match &decoded.command.action {
-            Action::Write(mutations) => &mutations[..],
-            Action::Tick | Action::Sweep { .. } => &[],
-        });
-        if mutations.clone().nth(WARM_KEYS_MIN - 1).is_some() {
-            self.tree.warm(&mutations.map(|mutation| &mutation.key[..]).collect::<Vec<_>>());
-        }
+        Ok(())
     }
 
     pub(super) fn into_batch(self) -> Result<TreeBatch, EngineError> {

@@ -279,9 +279,7 @@ pub trait Tree: std::any::Any + Send + Sync {
     fn get_all(&self, keys: &[Bytes], wants: &mut Wants<'_>) -> Result<Vec<Option<Row>>>;
     /// What is known of a key's value; never reads the value.
     fn meta(&self, key: &[u8]) -> Result<Option<RecordMeta>>;
-    /// Announces that these keys are about to be looked up, so that their cache misses can overlap. Never waits.
-    fn warm(&self, _keys: &[&[u8]]) {}
-    /// Like `meta`, for the writer, before it changes the key.
+    /// The same for the writer, before it changes the key.
     fn look(&self, key: &[u8]) -> Result<Old> {
         let entry = self.meta(key)?.map(|meta| Entry { meta, place: Place::Inline(Bytes::new()) });
         Ok(Old { entry, moves: 0 })

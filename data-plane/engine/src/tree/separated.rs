@@ -393,10 +393,6 @@ impl Tree for IndexTree {
         Ok(self.entry(key)?.map(|entry| entry.meta))
     }
 
-    fn warm(&self, keys: &[&[u8]]) {
-        self.content().warm_user(keys);
-    }
-
     fn look(&self, key: &[u8]) -> Result<Old> {
         self.check_readable()?;
         let moves = self.moves.load(Ordering::Acquire);

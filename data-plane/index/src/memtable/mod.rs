@@ -14,7 +14,6 @@ mod order;
 mod packed;
 
 use std::hash::{BuildHasher, RandomState};
-use std::hint::black_box;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
@@ -32,8 +31,6 @@ pub(crate) use packed::{Packed, len_of};
 const KEY_OVERHEAD_BYTES: usize = 88;
 /// A table that doubles holds up everybody, so each is small.
 const TABLES: usize = 32;
-/// About as many cache misses as a processor can have outstanding.
-const WARM_KEYS: usize = 16;
 /// What a range delete takes beside its two keys.
 const RANGE_OVERHEAD_BYTES: u64 = 104;
 
@@ -127,28 +124,6 @@ impl Memtable {
     /// When a key was deleted with its range, as a reader at `number` sees it; 0: it was not.
     pub(crate) fn deleted(&self, key: &[u8], number: u64) -> u64 {
         if self.has_deletes.load(Relaxed) { self.deletes.read().newest(key, number) } else { 0 }
-    }
-
-    /// Loads what `get` will read for these keys into the processor's cache. A lookup is a chain of three cache misses. Here
-    /// each step runs for all keys before the next step, so that the misses of different keys overlap.
-    pub(crate) fn warm(&self, wanted: &[impl AsRef<[u8]>]) {
-        let keys = self.keys.read();
-        for wanted in wanted.chunks(WARM_KEYS) {
-            let (mut hashes, mut places) = ([0; WARM_KEYS], [None; WARM_KEYS]);
-            for (hash, key) in hashes.iter_mut().zip(wanted) {
-                *hash = keys.hasher.hash_one(key.as_ref());
-            }
-            for (place, &hash) in places.iter_mut().zip(&hashes[..wanted.len()]) {
-                *place =
-                    keys.by_hash[table_of(hash)].find(hash, |(known, _)| *known == hash).map(|(_, at)| *at);
-            }
-            for at in places.iter().flatten() {
-                black_box(keys.arena.key(*at).last().copied());
-            }
-            for at in places.iter().flatten() {
-                black_box(keys.arena.version(*at, u64::MAX).is_some());
-            }
-        }
     }
 
     /// The newest version of a key that is not above `number`.

@@ -414,15 +414,6 @@ impl Content {
         self.store.index.get_with(&key, Entry::decode)?.transpose()
     }
 
-    /// Prepares `get_user` for these keys.
-    pub fn warm_user(&self, keys: &[&[u8]]) {
-        let share = self.share.read();
-        let keys: Vec<IndexKey> =
-            keys.iter().filter_map(|key| self.user_key(share.as_deref(), key)).collect();
-        drop(share);
-        self.store.index.warm(&keys);
-    }
-
     /// Where a user's key lies in the index; none: it is another content's.
     fn user_key(&self, share: Option<&Share>, key: &[u8]) -> Option<IndexKey> {
         let prefix = share
