@@ -38,7 +38,7 @@ pub struct Timing {
     pub transfer: Duration,
     /// How long `change_members` waits for new members to catch up; asked again, it goes on.
     pub catch_up: Duration,
-    /// Groups without work sleep, and a follower hears of a commit with the next write, or most of a lease later. Off for a
+    /// Groups without work sleep, and a follower hears of a commit with the next write, or later (`pulse/announcements.rs`). Off for a
     /// single group whose followers must know at once.
     pub sleeps: bool,
 }

@@ -8,7 +8,6 @@ use crate::{Barrier, Group, GroupStatus, RaftError};
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::time::Duration;
-use tokio::time::Instant;
 use undb_proto::v1::raft_message::Body;
 
 impl Group {
@@ -42,7 +41,7 @@ impl Group {
         // IMPORTANT: behind the barrier. Until then a new leader may not know all that is committed.
         let index = committed();
         if index > before {
-            self.inner.pulse.change(|memory| memory.want_quorum(Instant::now()));
+            self.announce_commit();
         }
         Ok(index)
     }

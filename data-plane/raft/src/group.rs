@@ -136,6 +136,11 @@ impl Group {
         }
     }
 
+    /// Tells the followers soon what is committed. Otherwise they hear of it with the next write, or some seconds later.
+    pub fn announce_commit(&self) {
+        self.inner.pulse.change(|memory| memory.want_quorum(Instant::now()));
+    }
+
     /// Asks another replica's machine, beside the log. What it answers is as of its own state.
     pub async fn ask(
         &self,
@@ -145,7 +150,7 @@ impl Group {
         within: Duration,
     ) -> Result<Bytes, RaftError> {
         // The question may be about what is committed, which followers otherwise hear of late.
-        self.inner.pulse.change(|memory| memory.want_quorum(Instant::now()));
+        self.announce_commit();
         let peers = &self.inner.peers;
         let header = peers.header(self.inner.id, replica, member.store);
         match peers.link(member, Traffic::Entries).ask(header, Body::Ask(question), within).await {

@@ -117,6 +117,7 @@ impl Group {
                     return Ok(());
                 }
                 self.take_step(step).await?;
+                self.announce_commit();
             }
         })
     }

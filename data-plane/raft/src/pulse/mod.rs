@@ -20,9 +20,10 @@
 //! - A peer that cannot be watched (an older build, a host that does not sleep) is never vouched for, and gets plain Raft.
 //!
 //! ## Cost
-//! A sleeping group: nothing. One that is awake: a look of a few microseconds, one to four times a heartbeat. A pair: one message each
+//! A sleeping group: nothing, apart from one timer after a write. One that is awake: a look of a few microseconds, one to four times a heartbeat. A pair: one message each
 //! way every other heartbeat, whatever the number of its groups.
 
+mod announcements;
 mod awake;
 mod election;
 mod lists;

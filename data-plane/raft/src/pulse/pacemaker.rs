@@ -1,5 +1,6 @@
 //! One task a host: looks at the groups that are awake, and does what the rules say.
 
+use super::announcements::Announcements;
 use super::election::Elections;
 use super::lists::Lists;
 use super::rules::{Following, Leading, Peer, Step};
@@ -47,8 +48,12 @@ async fn beat(host: Weak<Inner>, awake: Arc<Awake>, pause: Duration) {
     let (mut pacemaker, mut pauses) = (Pacemaker::default(), 1);
     loop {
         let pause = pause * pauses;
+        let announcement = pacemaker.announcements.first();
         let mut due = std::pin::pin!(async {
-            awake.any().await;
+            match announcement {
+                Some(at) => drop(tokio::time::timeout_at(at, awake.any()).await),
+                None => awake.any().await,
+            }
             tokio::time::sleep(pause).await;
         });
         loop {
@@ -59,6 +64,7 @@ async fn beat(host: Weak<Inner>, awake: Arc<Awake>, pause: Duration) {
             }
         }
         let Some(host) = host.upgrade() else { return };
+        pacemaker.announcements.wake_due(Instant::now());
         let mut pulses = awake.take();
         pauses = (pulses.len() / GROUPS_PER_PAUSE).clamp(1, LOOKS as usize) as u32;
         pulses.retain(|pulse| {
@@ -79,6 +85,7 @@ struct Pacemaker {
     errands: FuturesUnordered<BoxFuture<'static, ()>>,
     elections: Elections,
     lists: Lists,
+    announcements: Announcements,
     /// Each holds the waker of its group.
     sleepers: HashMap<GroupId, Receiver<Metrics>>,
 }
@@ -100,7 +107,11 @@ impl Pacemaker {
         let (now, chance) = (Instant::now(), rand::random());
         let step = match leading(&metrics, &pulse.pairs) {
             Some(view) => {
-                let step = pulse.memory().look_leading(&view, now, chance);
+                let mut memory = pulse.memory();
+                memory.announce_after = self.announcements.delay(host.options.timing);
+                let step = memory.look_leading(&view, now, chance);
+                self.announcements.set(pulse, memory.announce_at);
+                drop(memory);
                 let is_listed = step == Step::Heartbeat && self.lists.try_add(host, pulse, &view, &metrics);
                 if is_listed { Step::Wait } else { step }
             }

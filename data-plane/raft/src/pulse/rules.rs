@@ -129,6 +129,10 @@ pub(crate) struct Memory {
     acks: Vec<Ack>,
     pub stalls: Stalls,
     beat: Option<Instant>,
+    /// How long after its last message a leader announces a commit that no further write has announced.
+    pub announce_after: Duration,
+    /// When a sleeping leader must be woken for that.
+    pub announce_at: Option<Instant>,
     /// Those that have no outcome yet.
     pub writes: usize,
     /// Up to where its log is to be purged.
@@ -176,6 +180,8 @@ impl Memory {
             acks: Vec::new(),
             stalls: Stalls::default(),
             beat: None,
+            announce_after: Duration::ZERO,
+            announce_at: None,
             writes: 0,
             purge_index: None,
             given_up_index: None,
@@ -230,6 +236,7 @@ impl Memory {
     }
 
     fn begin_look(&mut self, vote: LeaderId, now: Instant, chance: f64) {
+        self.announce_at = None;
         let before =
             self.posture.map(|(Posture::Leads(id) | Posture::Falters(id) | Posture::VotedFor(id))| id);
         if before != Some(vote) {
@@ -414,10 +421,9 @@ impl Memory {
             let untold = counted().filter_map(ack).filter(|ack| ack.commit < view.commit);
             let Some(last_message) = untold.map(|ack| ack.sent).min() else { return Step::Sleep };
             // Only the commit is left to tell. The next write would, and a heartbeat costs half as much as one.
-            // The heartbeat still comes before openraft's lease ends, which spares the next write a renewal.
-            if now - last_message < self.timing.election_max * 3 / 4 {
-                self.woke = Some(now);
-                return Step::Wait;
+            if now < last_message + self.announce_after {
+                self.announce_at = Some(last_message + self.announce_after);
+                return Step::Sleep;
             }
         }
         // The answers to entries that are on their way say all that those to a heartbeat would. With a thousand shards that take
@@ -429,9 +435,11 @@ impl Memory {
         let is_older = |at: Option<Instant>, age| at.is_none_or(|at| now - at >= age);
         let is_missed = |peer: &Peer| is_older(ack(peer).map(|ack| ack.sent), patience(peer));
         let is_needed = is_wanted || counted().any(is_missed);
-        // If the stores answer and no follower has answered the last heartbeat, it is most likely waiting in a queue of an
-        // overloaded store. Another one would only add to that load.
-        let is_queued = are_vouched && counted().all(|peer| ack(peer).map(|ack| ack.sent) < self.beat);
+        // If the stores answer and a follower has not answered the last heartbeat, it is most likely waiting in a queue of an
+        // overloaded store. Another one would only add to that load, unless a quorum is needed and can be had without it.
+        let is_unanswered = |peer: &Peer| ack(peer).map(|ack| ack.sent) < self.beat;
+        let is_queued = are_vouched
+            && if is_wanted { counted().all(is_unanswered) } else { counted().any(is_unanswered) };
         let pause = if is_queued { self.timing.election_max / 3 } else { Duration::ZERO };
         if is_needed && is_older(self.beat, pause.max(self.timing.heartbeat)) {
             Step::Heartbeat

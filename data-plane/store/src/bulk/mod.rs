@@ -130,6 +130,7 @@ impl Store {
             ttl_ms.filter(|ttl_ms| *ttl_ms != NEVER).map_or(0, |ttl_ms| now_ms.saturating_add(ttl_ms));
         let entry = entry::encode(&v1::LoadEntry { load: Some(load), now_ms, expire_at_ms });
         let (_, answer) = open.group.propose(entry).await.map_err(raft_error)?;
+        open.group.announce_commit();
         if answer != entry::YES {
             return Err(busy("something else was written to the shard first", 200));
         }

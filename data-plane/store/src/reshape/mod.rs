@@ -231,6 +231,8 @@ impl Leading {
         };
         let (began, name) = (tokio::time::Instant::now(), entry::name(&change));
         self.open.group.propose(entry::encode(&self.entry(to, range, change))).await.map_err(raft_error)?;
+        // The right half of a split has no quorum until a follower has applied the entry.
+        self.open.group.announce_commit();
         let (shard, took_ms) = (self.replica.id.shard.0, began.elapsed().as_millis() as u64);
         tracing::info!(shard, change = name, version = to, took_ms, "change of shape applied");
         Ok(())

@@ -68,7 +68,9 @@ fn a_leader_sleeps_only_when_each_follower_has_all_knows_the_commit_and_is_vouch
 fn a_commit_waits_a_while_for_a_write_that_tells_of_it() {
     let (mut memory, view) =
         (sleeping_leader(), Leading { commit: Some(10), ..leading(answers(0, 0), answers(0, 0)) });
-    assert_eq!(memory.look_leading(&view, at(1_500), 0.0), Step::Wait);
+    memory.announce_after = Duration::from_millis(1_500);
+    assert_eq!(memory.look_leading(&view, at(1_500), 0.0), Step::Sleep);
+    assert_eq!(memory.announce_at, Some(at(1_600)));
     assert_eq!(memory.look_leading(&view, at(1_600), 0.0), Step::Heartbeat);
     assert_eq!(
         memory.look_leading(&view, at(2_900), 0.0),
