@@ -21,6 +21,7 @@ use proxies::Crowd;
 use roll::{Judged, Rolled};
 use scenes::{DOWN_S, Outcome, Scene, play};
 use std::path::Path;
+use undb_server::control::HealthSampler;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -29,6 +30,7 @@ Examples:
 
 Parts:
   quiet    a minute in which nothing happens, with a hundredth of the shards and tables and with all
+  sampling the cost of one sample of the cluster's health, for metrics and usage history
   zone     one zone of five is lost, until its replicas are rebuilt; with each number of workers
   stores   a third of the stores is lost, chosen at random; with the most workers
   workers  a zone is lost, and half of the workers are lost during the repair
@@ -42,7 +44,12 @@ docs/benchmarks/control-plane.md explains which parts are real and which are sim
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Parts of the benchmark to run
-    #[arg(long, value_delimiter = ',', value_enum, default_value = "quiet,zone,stores,workers,roll,proxies")]
+    #[arg(
+        long,
+        value_delimiter = ',',
+        value_enum,
+        default_value = "quiet,sampling,zone,stores,workers,roll,proxies"
+    )]
     only: Vec<Part>,
     #[command(flatten)]
     size: Size,
@@ -69,6 +76,7 @@ struct Size {
 #[derive(Clone, Copy, PartialEq, clap::ValueEnum)]
 enum Part {
     Quiet,
+    Sampling,
     Zone,
     Stores,
     Workers,
@@ -85,6 +93,9 @@ pub async fn run(args: Args, dir: &Path) -> Result<()> {
     let most = args.workers.iter().copied().max().unwrap_or(1);
     if args.only.contains(&Part::Quiet) {
         quiet(args.size).await?;
+    }
+    if args.only.contains(&Part::Sampling) {
+        sampling(args.size)?;
     }
     let zone = args.workers.iter().map(|workers| (Part::Zone, Scene::Zone, "a zone", *workers));
     let others = [
@@ -120,6 +131,18 @@ async fn quiet(size: Size) -> Result<()> {
             "| {} shards | {cpu_ms} | {} | {bytes} | {proposals} |",
             size.shards, spent.shards_looked_at
         );
+    }
+    println!();
+    Ok(())
+}
+
+fn sampling(size: Size) -> Result<()> {
+    println!("| a sample after | CPU ms | seconds to the next | % of a core |\n|---|--:|--:|--:|");
+    for (name, took) in
+        ["every table has changed", "no table has changed"].into_iter().zip(scenes::sampling(size)?)
+    {
+        let (took, interval) = (took.as_secs_f64(), HealthSampler::interval(took).as_secs_f64());
+        println!("| {name} | {:.1} | {interval:.1} | {:.2} |", took * 1e3, 100.0 * took / interval);
     }
     println!();
     Ok(())

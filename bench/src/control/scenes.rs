@@ -9,7 +9,9 @@ use crate::Result;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
+use std::time::Duration;
 use undb_meta::plan::Settings;
+use undb_server::control::HealthSampler;
 
 /// Not half an hour: the wait for it would be most of what is measured.
 pub const DOWN_S: u64 = 30;
@@ -66,6 +68,14 @@ pub fn play(scene: Scene, size: Size, workers: usize) -> Result<Outcome> {
     }
     let mut broken = cluster.world.violations.into_iter().chain(cluster.metadata.state.check());
     broken.next().map_or(Ok(outcome), |first| Err(first.into()))
+}
+
+/// Returns the CPU time of a sample that must count every table, and of the next sample if no table has changed.
+pub fn sampling(size: Size) -> Result<[Duration; 2]> {
+    let (mut cluster, mut sampler) = (Cluster::settled(size, 1)?, HealthSampler::default());
+    let first = cluster.workers[0].sample(&mut sampler, cluster.second * 1000);
+    (0..5).try_for_each(|_| cluster.tick().map(drop))?;
+    Ok([first, cluster.workers[0].sample(&mut sampler, cluster.second * 1000)])
 }
 
 impl Cluster {

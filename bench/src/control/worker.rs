@@ -8,9 +8,10 @@ use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use undb_meta::State;
-use undb_meta::plan::{Action, Agenda, Heard, Now, Observations, Settings, Task};
+use undb_meta::plan::{Action, Agenda, Heard, Now, Observations, Settings, Task, View};
 use undb_proto::v1::{self, meta_command::Op};
 use undb_runtime::thread_cpu_time;
+use undb_server::control::HealthSampler;
 
 /// As the driver has them.
 const CALLS_MAX: usize = 128;
@@ -209,6 +210,13 @@ impl Worker {
             }
             Ok(())
         })
+    }
+
+    /// Samples the cluster's health for the metrics, and returns the CPU time that this took.
+    pub fn sample(&self, sampler: &mut HealthSampler, now_ms: u64) -> Duration {
+        let (before, now) = (thread_cpu_time(), Now { monotonic_ms: now_ms, wall_ms: now_ms });
+        sampler.sample(&View::new(&self.mirror, &self.heard.observations, &self.settings, now));
+        thread_cpu_time().saturating_sub(before)
     }
 
     pub fn partitions(&self) -> u64 {

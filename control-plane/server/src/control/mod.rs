@@ -56,6 +56,7 @@ mod table_spec;
 pub(crate) mod usage;
 
 pub use config::{Config, Tuning};
+pub use monitoring::HealthSampler;
 
 use crate::access::{Callers, Guard};
 use crate::client::MetaClient;

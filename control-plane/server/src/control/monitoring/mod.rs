@@ -10,10 +10,12 @@
 mod gauges;
 mod sample;
 
+use super::census::Census;
 use super::shared::Control;
 use gauges::{Gauges, Sample};
 use std::time::Duration;
 use tokio::time::Instant;
+use undb_meta::plan::View;
 
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SAMPLE_INTERVAL_MIN: Duration = Duration::from_secs(5);
@@ -62,8 +64,27 @@ pub(super) async fn keep(control: Control) {
         // The term can end while the other workers are asked.
         if let Some(sample) = sample.filter(|_| term_of(&control) == term) {
             gauges.publish(sample);
-            due = began + (began.elapsed() * SAMPLING_SHARE).clamp(SAMPLE_INTERVAL_MIN, SAMPLE_INTERVAL_MAX);
+            due = began + HealthSampler::interval(began.elapsed());
         }
+    }
+}
+
+/// Takes the same samples as a control process, so that benchmarks can measure their cost without one.
+#[derive(Default)]
+pub struct HealthSampler {
+    census: Census,
+    gauges: Gauges,
+}
+
+impl HealthSampler {
+    /// Updates the census and publishes the gauges.
+    pub fn sample(&mut self, view: &View<'_>) {
+        self.gauges.publish(sample::take(view, &mut self.census));
+    }
+
+    /// Returns the time from the start of a sample that took this long to the start of the next.
+    pub fn interval(took: Duration) -> Duration {
+        (took * SAMPLING_SHARE).clamp(SAMPLE_INTERVAL_MIN, SAMPLE_INTERVAL_MAX)
     }
 }
 
