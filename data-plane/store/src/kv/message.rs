@@ -36,7 +36,8 @@ pub(super) struct Target {
     pub replica: Arc<Replica>,
     pub shape: Arc<Shape>,
     table_id: u64,
-    has_lease: bool,
+    /// The state whose lease held. A replica that is opened again has another state, which may be older.
+    leased: Option<Arc<Open>>,
 }
 
 impl Message {
@@ -76,7 +77,7 @@ impl Target {
             v1::Error { retry_after_ms, ..wire_error(ErrorCode::ShardNotFound, message) }
         })?;
         let table_id = replica.descriptor.lock().table_id;
-        Ok(Self { shape: replica.shape(), replica, table_id, has_lease: false })
+        Ok(Self { shape: replica.shape(), replica, table_id, leased: None })
     }
 
     /// Checks that the caller may use the table, and that the request's epoch and keys fit the shard.
@@ -104,9 +105,11 @@ impl Target {
     }
 
     /// Returns true if the shard's read barrier was open at some time since the message arrived.
-    pub fn has_lease(&mut self, open: &Open) -> bool {
-        self.has_lease = self.has_lease || open.barrier.is_passed();
-        self.has_lease
+    pub fn has_lease(&mut self, open: &Arc<Open>) -> bool {
+        if !self.leased.as_ref().is_some_and(|leased| Arc::ptr_eq(leased, open)) {
+            self.leased = open.barrier.is_passed().then(|| open.clone());
+        }
+        self.leased.is_some()
     }
 }
 

@@ -91,7 +91,7 @@ async fn reads_run_side_by_side_and_a_write_waits_for_them() {
     let mut in_flight = Vec::new();
     loop {
         connection.take_commands();
-        in_flight.push(connection.running.len());
+        in_flight.push(connection.in_flight);
         let Some(done) = connection.running.next().await else { break };
         connection.finish(done);
     }
