@@ -12,12 +12,16 @@ use futures::{StreamExt, TryStreamExt};
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use undb_load::{Load, Plan, Tally, Target, UndbTarget, Workload};
 use undb_sdk::Table;
 
 /// Reads count as reads from memory while the disk supplies at most this share of their bytes.
 const DISK_SHARE_MAX: f64 = 0.01;
+/// After writes to this many shards, stores are idle for ten seconds and then announce their last commits. That work must not
+/// fall into another system's turn.
+const LATE_COMMITS_SHARDS: u32 = 192;
+const LATE_COMMITS_AFTER: Duration = Duration::from_secs(11);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum System {
@@ -148,6 +152,8 @@ pub struct Track<'a> {
     /// All processes that must be idle before a turn.
     pids: Vec<u32>,
     pub findings: &'a mut Findings,
+    /// No turn begins before this time.
+    next_turn: Instant,
 }
 
 impl<'a> Track<'a> {
@@ -156,13 +162,20 @@ impl<'a> Track<'a> {
         let mut pids: Vec<u32> = runners.iter().flat_map(Runner::all_pids).collect();
         pids.sort_unstable();
         pids.dedup();
-        let track = Self { args, pids, findings };
+        let mut track = Self { args, pids, findings, next_turn: Instant::now() };
         for runner in runners {
             say(format_args!("{}: writing {} keys", runner.name, runner.keys));
             let tally = load(&runner.target, &track.plan(runner, Workload::Load, 0)).fill(None).await;
             track.findings.note_errors(&runner.name, &tally);
+            track.note_writes(runner);
         }
         track
+    }
+
+    fn note_writes(&mut self, runner: &Runner) {
+        if runner.shards >= Some(LATE_COMMITS_SHARDS) {
+            self.next_turn = Instant::now() + LATE_COMMITS_AFTER;
+        }
     }
 
     fn plan(&self, runner: &Runner, workload: Workload, round: u64) -> Plan {
@@ -174,6 +187,7 @@ impl<'a> Track<'a> {
         let (per_s, cost) = self.closed(runner, Workload::Load, round).await?;
         say(format_args!("{}: {per_s:.0} writes/s, {cost}", runner.name));
         runner.writes.push(per_s, cost);
+        self.note_writes(runner);
         Ok(per_s)
     }
 
@@ -224,11 +238,13 @@ impl<'a> Track<'a> {
             runner.name
         ));
         runner.p99_ms.push(p99);
+        self.note_writes(runner);
         Ok(())
     }
 
     /// Waits until all processes are idle, and returns a meter of the processes that must stay idle during the turn.
     async fn wait_idle(&self, runner: &Runner) -> Result<Meter> {
+        tokio::time::sleep_until(self.next_turn.into()).await;
         cpu::calm(&self.pids).await?;
         let own = runner.all_pids();
         Meter::start(&self.pids.iter().copied().filter(|pid| !own.contains(pid)).collect::<Vec<_>>())
