@@ -48,7 +48,7 @@ impl Group {
 
     /// True when it takes itself for the leader. Cheaper than `status`, and no ground for a read.
     pub fn leads(&self) -> bool {
-        self.inner.metrics.borrow_watched().state == ServerState::Leader
+        self.leader_term().is_some()
     }
 
     /// Returns the term in which this replica leads, if it does. It is cheaper than `status`.

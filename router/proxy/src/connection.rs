@@ -98,8 +98,10 @@ pub struct Connection<S> {
     is_writing: bool,
     /// They start together, when something else comes or nothing more is here.
     writes: Vec<Write>,
-    /// The keys of GETs that start together, like `writes`, and what their words take.
-    gets: (Vec<Bytes>, usize),
+    /// The keys of GETs that start together, like `writes`.
+    gets: Vec<Bytes>,
+    /// The size of those commands.
+    gets_bytes: usize,
     /// What must wait for what is in flight.
     next: Option<(Step, usize)>,
     /// What runs decides about what follows.
@@ -150,7 +152,8 @@ impl<S: Stream> Connection<S> {
             in_flight: 0,
             is_writing: false,
             writes: Vec::new(),
-            gets: Default::default(),
+            gets: Vec::new(),
+            gets_bytes: 0,
             next: None,
             is_alone: false,
             is_ending: false,
@@ -419,10 +422,10 @@ impl<S: Stream> Connection<S> {
             // Nobody reads what it would answer.
             Step::Run { write: false, .. } | Step::Get(_) if self.lost.is_some() => {}
             Step::Get(key) => {
-                self.gets.0.push(key);
-                self.gets.1 += bytes;
+                self.gets.push(key);
+                self.gets_bytes += bytes;
                 self.in_flight += 1;
-                if self.gets.0.len() == GETS_MAX {
+                if self.gets.len() == GETS_MAX {
                     self.start_gets();
                 }
             }
@@ -471,7 +474,7 @@ impl<S: Stream> Connection<S> {
 
     /// Starts the GETs that were collected.
     fn start_gets(&mut self) {
-        let (keys, bytes) = std::mem::take(&mut self.gets);
+        let (keys, bytes) = (std::mem::take(&mut self.gets), std::mem::take(&mut self.gets_bytes));
         let count = keys.len();
         if count > 0 {
             self.in_flight -= count;

@@ -274,26 +274,27 @@ impl Session {
     pub fn write_all(&self, writes: Vec<Write>) -> BoxFuture<'static, Vec<Reply>> {
         let len = writes.len();
         let name = if let [one] = &writes[..] { one.name() } else { "pipeline" };
-        let run = |cx: Context| async move { Ok(write_all(cx, &writes).await) };
-        let answers = self.with_table_traced(
-            name,
-            1,
-            |replies: &Vec<Reply>| has_error(replies),
-            |cx| Box::pin(run(cx)),
-        );
-        Box::pin(async move { answers.await.unwrap_or_else(|failure| vec![Reply::Error(failure.0); len]) })
+        self.run_together(name, 1, len, |cx| async move { write_all(cx, &writes).await })
     }
 
     /// Runs GETs that followed one another, with the session's current table, user and consistency.
     pub fn get_all(&self, keys: Vec<Bytes>) -> BoxFuture<'static, Vec<Reply>> {
         let (len, stale) = (keys.len(), self.stale);
-        let run = move |cx: Context| async move { Ok(get_each(cx.reading(stale), keys).await) };
-        let answers = self.with_table_traced(
-            "get",
-            len,
-            |replies: &Vec<Reply>| has_error(replies),
-            |cx| Box::pin(run(cx)),
-        );
+        self.run_together("get", len, len, move |cx| get_each(cx.reading(stale), keys))
+    }
+
+    /// Runs `len` commands as one call, whose duration is recorded `count` times. If the table cannot be opened, each
+    /// command gets that error.
+    fn run_together<F: Future<Output = Vec<Reply>> + Send + 'static>(
+        &self,
+        name: &'static str,
+        count: usize,
+        len: usize,
+        run: impl FnOnce(Context) -> F + Send + 'static,
+    ) -> BoxFuture<'static, Vec<Reply>> {
+        let has_error = |replies: &Vec<Reply>| replies.iter().any(|reply| matches!(reply, Reply::Error(_)));
+        let answers =
+            self.with_table_traced(name, count, has_error, |cx| Box::pin(async move { Ok(run(cx).await) }));
         Box::pin(async move { answers.await.unwrap_or_else(|failure| vec![Reply::Error(failure.0); len]) })
     }
 
@@ -516,10 +517,6 @@ impl Session {
             self.shared.connections_max,
         )
     }
-}
-
-fn has_error(replies: &[Reply]) -> bool {
-    replies.iter().any(|reply| matches!(reply, Reply::Error(_)))
 }
 
 fn bytes_watched(watched: &Watched) -> usize {

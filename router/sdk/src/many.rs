@@ -9,7 +9,7 @@ use undb_types::BATCH_LEN_MAX;
 
 use crate::invoke::{Anchor, Unanswered};
 use crate::op::{Change, mutation_bytes};
-use crate::table::{ValueWanted, get_op, unfit};
+use crate::table::{ValueWanted, get_op, single_record, unfit};
 use crate::{Batch, Error, Key, Mutation, PutOptions, Record, Result, Table, WriteOutcome};
 
 /// Most keys of one request for records. So many that lie in one shard are read at one moment, see
@@ -38,13 +38,7 @@ impl Table {
         let keys: Vec<Result<Bytes>> = keys.into_iter().map(|key| key.into().encode(partitioning)).collect();
         let valid: Vec<Bytes> = keys.iter().flatten().cloned().collect();
         let mut answers = self.read("get").get_each(&valid).await.into_iter();
-        let result = |key: Result<Bytes>| match key.map(|_| answers.next())? {
-            Some(Ok(kv_response::Result::Get(get))) => {
-                Ok(get.records.into_iter().next().and_then(|found| found.record).map(Into::into))
-            }
-            Some(Err(unanswered)) => Err(unanswered.into_error()),
-            _ => Err(unfit()),
-        };
+        let result = |key: Result<Bytes>| key.and_then(|_| single_record(answers.next().ok_or_else(unfit)?));
         keys.into_iter().map(result).collect()
     }
 

@@ -146,7 +146,8 @@ impl Reader {
     async fn run(mut self, mut answers: tonic::Streaming<v1::KvResponses>, time: Arc<ClusterTime>) {
         let reading = async {
             while let Some(message) = answers.message().await? {
-                // First: whoever gets an answer may tell lifetimes by its time. All answers of a message say the same, or 0.
+                // Callers compute lifetimes from this time, so it is recorded first. All responses of a message carry the
+                // same time, or 0.
                 time.observe(message.responses.iter().map(|response| response.now_ms).max().unwrap_or(0));
                 message.responses.into_iter().for_each(|response| deliver(&self.waiting, response));
             }

@@ -104,13 +104,7 @@ impl Table {
         let key = key.encode(self.partitioning())?;
         let anchor = Anchor::At(key.clone());
         let op = |_: &_| Some(get_op(vec![key.clone()], wanted));
-        match self.read("get").run(&anchor, &op).await {
-            Ok((kv_response::Result::Get(get), _)) => {
-                Ok(get.records.into_iter().next().and_then(|r| r.record).map(Into::into))
-            }
-            Ok(_) => Err(unfit()),
-            Err(unanswered) => Err(unanswered.into_error()),
-        }
+        single_record(self.read("get").run(&anchor, &op).await.map(|(answer, _)| answer))
     }
 
     /// Writes a value.
@@ -334,6 +328,16 @@ pub(crate) fn probe_op(key: Bytes) -> kv_request::Op {
 /// The end that comes first; empty means none.
 pub(crate) fn smaller_end(a: &Bytes, b: &Bytes) -> Bytes {
     if a.is_empty() || (!b.is_empty() && b < a) { b.clone() } else { a.clone() }
+}
+
+/// Returns the result of a get of one key.
+pub(crate) fn single_record(answer: Result<kv_response::Result, Unanswered>) -> Result<Option<Record>> {
+    match answer.map_err(Unanswered::into_error)? {
+        kv_response::Result::Get(get) => {
+            Ok(get.records.into_iter().next().and_then(|r| r.record).map(Into::into))
+        }
+        _ => Err(unfit()),
+    }
 }
 
 pub(crate) fn unfit() -> Error {

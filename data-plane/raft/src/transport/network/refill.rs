@@ -80,7 +80,7 @@ impl Client {
             }
             let request = AppendEntriesRequest { vote, prev_log_id: prev, entries, leader_commit: None };
             let body = Body::Append(codec::encode_append(&request));
-            let within = self.timing.election_max * 2;
+            let within = self.peers.append_timeout();
             let answer = self.ask(Traffic::Entries, RPCTypes::AppendEntries, body, within).await?;
             let Body::AppendReply(reply) = answer else {
                 return Err(unreachable("unexpected response type"));
