@@ -18,8 +18,8 @@ use undb_sdk::Table;
 
 /// Reads count as reads from memory while the disk supplies at most this share of their bytes.
 const DISK_SHARE_MAX: f64 = 0.01;
-/// After writes to this many shards, stores are idle for ten seconds and then announce their last commits. That work must not
-/// fall into another system's turn.
+/// After writes to this many shards, stores are idle for ten seconds and then announce their last commits. That work counts
+/// as part of the writes' CPU time, and must not fall into another system's turn.
 const LATE_COMMITS_SHARDS: u32 = 192;
 const LATE_COMMITS_AFTER: Duration = Duration::from_secs(11);
 
@@ -126,6 +126,12 @@ impl Runner {
         self.table.as_ref().map_or_else(|| self.pids.clone(), |(cluster, _)| cluster.pids())
     }
 
+    async fn wait_for_late_commits(&self) {
+        if self.system == System::Undb && self.shards >= Some(LATE_COMMITS_SHARDS) {
+            tokio::time::sleep(LATE_COMMITS_AFTER).await;
+        }
+    }
+
     /// Returns the position of the server that leads all shards, if there is one.
     async fn leader(&self) -> Result<Option<usize>> {
         let Some((cluster, table)) = &self.table else { return Ok(Some(0)) };
@@ -152,8 +158,6 @@ pub struct Track<'a> {
     /// All processes that must be idle before a turn.
     pids: Vec<u32>,
     pub findings: &'a mut Findings,
-    /// No turn begins before this time.
-    next_turn: Instant,
 }
 
 impl<'a> Track<'a> {
@@ -162,20 +166,14 @@ impl<'a> Track<'a> {
         let mut pids: Vec<u32> = runners.iter().flat_map(Runner::all_pids).collect();
         pids.sort_unstable();
         pids.dedup();
-        let mut track = Self { args, pids, findings, next_turn: Instant::now() };
+        let track = Self { args, pids, findings };
         for runner in runners {
             say(format_args!("{}: writing {} keys", runner.name, runner.keys));
             let tally = load(&runner.target, &track.plan(runner, Workload::Load, 0)).fill(None).await;
             track.findings.note_errors(&runner.name, &tally);
-            track.note_writes(runner);
+            runner.wait_for_late_commits().await;
         }
         track
-    }
-
-    fn note_writes(&mut self, runner: &Runner) {
-        if runner.shards >= Some(LATE_COMMITS_SHARDS) {
-            self.next_turn = Instant::now() + LATE_COMMITS_AFTER;
-        }
     }
 
     fn plan(&self, runner: &Runner, workload: Workload, round: u64) -> Plan {
@@ -187,7 +185,6 @@ impl<'a> Track<'a> {
         let (per_s, cost) = self.closed(runner, Workload::Load, round).await?;
         say(format_args!("{}: {per_s:.0} writes/s, {cost}", runner.name));
         runner.writes.push(per_s, cost);
-        self.note_writes(runner);
         Ok(per_s)
     }
 
@@ -216,8 +213,12 @@ impl<'a> Track<'a> {
         let started = Instant::now();
         let tally = load(&runner.target, &plan).closed(plan.duration).await;
         let per_s = tally.done() as f64 / started.elapsed().as_secs_f64();
-        let cost = Cost::of(tally.done(), client.seconds()?[0], &servers.seconds()?, leader);
+        let client_seconds = client.seconds()?[0];
         self.check(runner, &tally, &others)?;
+        if workload == Workload::Load {
+            runner.wait_for_late_commits().await;
+        }
+        let cost = Cost::of(tally.done(), client_seconds, &servers.seconds()?, leader);
         if let Some(before) = disk_before {
             self.findings.notes.extend(disk_note(&runner.name, before, &runner.pids, tally.done()));
         }
@@ -238,13 +239,12 @@ impl<'a> Track<'a> {
             runner.name
         ));
         runner.p99_ms.push(p99);
-        self.note_writes(runner);
+        runner.wait_for_late_commits().await;
         Ok(())
     }
 
     /// Waits until all processes are idle, and returns a meter of the processes that must stay idle during the turn.
     async fn wait_idle(&self, runner: &Runner) -> Result<Meter> {
-        tokio::time::sleep_until(self.next_turn.into()).await;
         cpu::calm(&self.pids).await?;
         let own = runner.all_pids();
         Meter::start(&self.pids.iter().copied().filter(|pid| !own.contains(pid)).collect::<Vec<_>>())
