@@ -24,7 +24,7 @@ Restarting the store cancels it.";
 
 const POLL: Duration = Duration::from_millis(250);
 
-/// Compact a store's index, to speed up reads after a large import or delete
+/// Compact a store's index and compress its values, for example after a large import or delete
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -91,7 +91,8 @@ async fn compact(admin: &Admin, id: u64) -> Outcome<()> {
     let after = answer.index.unwrap_or_default();
     let (runs, files, memory) = (after.runs, mib(after.bytes), mib(after.memtable_bytes));
     output::line(format!(
-        "store {id} is compacted: sorted runs {} -> {runs}, files {} -> {files}, in memory {} -> {memory}",
+        "store {id} is compacted. Its index: sorted runs {} -> {runs}, files {} -> {files}, in memory {} -> \
+         {memory}. `undb status` shows the size of all its data.",
         before.runs,
         mib(before.bytes),
         mib(before.memtable_bytes)
