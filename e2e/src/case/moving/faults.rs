@@ -2,7 +2,7 @@
 //! control or metadata's leader is hurt (`../hurt.rs`). The clients are those of `kill9`: nothing acknowledged is lost,
 //! the history is linearizable, and in the end the table is in one place. Shards are split on the way.
 
-use super::{NEW, OLD, PATIENCE, check_arrived, objects, start, status, table, wait_until_over};
+use super::{NEW, OLD, check_arrived, objects, start, status, table, wait_until_over};
 use crate::case::hurt::{Party, Turn, Victims, turns};
 use crate::case::kill9::Witnesses;
 use crate::case::{Failure, Run};
@@ -15,6 +15,8 @@ const SHAPE: Shape = Shape { members: 3, stores: 6, tokens: None, descriptors: N
 const TABLE: &str = "hurt";
 /// More than move at a time: one that waits is split before each fault, until they are twice as many.
 const SHARDS: u64 = 5;
+/// A leader's replica moves last, so on a busy machine its step can be minutes away once the table has grown.
+const STEP_PATIENCE: Duration = Duration::from_secs(600);
 const PARTIES: [Party; 4] = [
     Party::Store("Source", "/move/from"),
     Party::Store("Target", "/move/to"),
@@ -112,7 +114,7 @@ impl Stage<'_> {
     async fn keep_moving(&mut self, began: Instant, step: &str) -> Result<(), Failure> {
         // An edit that was dropped half way.
         apply(&self.options, &table(TABLE, self.class(), SHARDS)).await?;
-        while began.elapsed() < PATIENCE {
+        while began.elapsed() < STEP_PATIENCE {
             if status(&self.victims.admin, TABLE).await?["ready"] != false {
                 check_arrived(&self.victims.admin, TABLE, self.class()).await?;
                 self.moves += 1;
