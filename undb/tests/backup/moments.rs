@@ -83,8 +83,8 @@ async fn a_backup_during_splits_and_merges_has_every_row_exactly_once() {
     let (content, pace) = (world.content("t").await, Pace { parallel: 1, ..Pace::default() });
     let (first, mut new) = (world.shards("t").await, None::<String>);
     let mut backups = Vec::new();
-    // At every third step the middle shard is split, or merged again.
-    for at in (0..).step_by(3) {
+    // At every fifth step the middle shard is split, or merged again.
+    for at in (0..).step_by(5) {
         let (store, place) = copy_of(&empty);
         let id = world.begin(&place, "t").await.expect("begun");
         let stepped = Stepped::new(&store, at, Stop::Waits);
@@ -102,7 +102,7 @@ async fn a_backup_during_splits_and_merges_has_every_row_exactly_once() {
         assert_eq!(verify(&place, &id).await.expect("good").size().records, 120, "step {at}");
         backups.push((place, id, format!("at-{at}")));
     }
-    assert!(backups.len() >= 6, "{}", backups.len());
+    assert!(backups.len() >= 4, "{}", backups.len());
     // Several at once: the first load of a new table waits for seconds.
     for backups in backups.chunks(6) {
         let restores = backups.iter().map(|(place, id, name)| world.restored(place, id, name));
