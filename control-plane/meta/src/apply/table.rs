@@ -62,9 +62,11 @@ impl State {
     }
 
     fn check_first_shards(&self, table: &v1::TableRecord, shards: &[v1::ShardRecord]) -> Result<(), Reject> {
+        let mut ids = std::collections::BTreeSet::new();
         for record in shards {
             let shard = shard_of(record);
-            if self.shards.contains_key(&shard.shard_id) || self.is_purged(shard.shard_id) {
+            let is_repeated = !ids.insert(shard.shard_id);
+            if is_repeated || self.shards.contains_key(&shard.shard_id) || self.is_purged(shard.shard_id) {
                 return Err(Reject::conflict(format!("shard id {} is taken", shard.shard_id)));
             }
             if shard.table_id != table.table_id || !record.bootstrapping {
