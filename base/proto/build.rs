@@ -5,6 +5,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "common",
         "kv",
         "export",
+        "changes",
         "raft",
         "store",
         "migration",

@@ -63,5 +63,6 @@ spec:
   replication: {factor: 3, minAvailable: 2}
   partitioning: {type: range}              # splitKeys: [], or {type: hash, shards: 8}
   ttlSeconds: 0
+  changes: {retentionSeconds: 86400}
   quota: {bytes: 100Gi, softBytes: 80Gi, requestsPerSecond: 20000, bytesPerSecond: 200Mi}  # default: none
   deletionPolicy: Retain

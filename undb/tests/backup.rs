@@ -11,7 +11,7 @@ mod moments;
 #[path = "backup/stepped.rs"]
 mod stepped;
 #[path = "backup/world.rs"]
-mod world;
+pub mod world;
 
 use crate::harness::undb;
 use serde_json::{Value, json};

@@ -5,6 +5,7 @@ mod harness;
 mod backup;
 mod balance;
 mod bench;
+mod changes;
 mod cli;
 mod compat;
 mod completions;

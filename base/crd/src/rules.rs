@@ -218,6 +218,7 @@ pub(super) fn bounds() -> Vec<(&'static str, &'static str, Value)> {
         (TB, "spec.partitioning.splitKeys[]", json!({"minLength": 1, "maxLength": 1024})),
         (TB, "spec.partitioning.shards", json!({"minimum": 1, "maximum": 1024})),
         (TB, "spec.ttlSeconds", json!({"maximum": 3_155_760_000_u64})),
+        (TB, "spec.changes.retentionSeconds", json!({"minimum": 3600, "maximum": 31_536_000})),
         (TB, "spec.quota.requestsPerSecond", json!({"minimum": 1})),
     ];
     all.extend(bounds_of_access());

@@ -1,7 +1,7 @@
 //! Conversions between wire messages and the words.
 
 use crate::v1;
-use undb_types::{Epoch, KeyRange};
+use undb_types::{Epoch, KeyRange, Positions};
 
 impl From<Epoch> for v1::Epoch {
     fn from(e: Epoch) -> Self {
@@ -24,6 +24,22 @@ impl From<KeyRange> for v1::KeyRange {
 impl From<v1::KeyRange> for KeyRange {
     fn from(r: v1::KeyRange) -> Self {
         Self { start: r.start, end: r.end }
+    }
+}
+
+impl From<&Positions> for v1::ChangePositions {
+    fn from(positions: &Positions) -> Self {
+        let span =
+            |(range, position): (KeyRange, u64)| v1::change_positions::Span { start: range.start, position };
+        Self { spans: positions.spans().map(span).collect(), end: positions.range().end }
+    }
+}
+
+impl v1::ChangePositions {
+    /// Returns `None` unless there are spans, and they are in key order. The keys are copied out of their message.
+    pub fn to_positions(&self) -> Option<Positions> {
+        let starts = self.spans.iter().map(|span| (span.start.to_vec().into(), span.position));
+        Positions::from_starts(starts.collect(), self.end.to_vec().into())
     }
 }
 

@@ -145,6 +145,9 @@ fn table(diff: &mut Diff, old: &TableSpec, new: &TableSpec) {
         "a table's partitioning is fixed; create another table and import into it",
     );
     diff.allow("spec.ttlSeconds", old.ttl_seconds, new.ttl_seconds);
+    let retention =
+        |spec: &TableSpec| or_unset(spec.changes.as_ref().map(|changes| changes.retention_seconds));
+    diff.allow("spec.changes.retentionSeconds", retention(old), retention(new));
     let quota = |spec: &TableSpec| spec.quota.clone().unwrap_or_default();
     diff.allow("spec.quota.bytes", or_unset(quota(old).bytes), or_unset(quota(new).bytes));
     diff.allow(

@@ -18,6 +18,7 @@ const MEMORY_BYTES_MIN: u64 = 16 << 20;
 const STORAGE_BYTES_MIN: u64 = 256 << 20;
 // A hundred years: milliseconds of it and of any wall clock add up without overflow.
 const TTL_SECONDS_MAX: u64 = 3_155_760_000;
+const CHANGE_RETENTION_SECONDS: std::ops::RangeInclusive<u64> = 3600..=31_536_000;
 
 /// Collects what does not hold.
 #[derive(Default)]
@@ -134,6 +135,16 @@ fn table(rules: &mut Rules, spec: &TableSpec) {
     rules.require(spec.ttl_seconds <= TTL_SECONDS_MAX, "spec.ttlSeconds", || {
         format!("{} is more than a hundred years; use 0 for records that never expire", spec.ttl_seconds)
     });
+    if let Some(changes) = &spec.changes {
+        let seconds = changes.retention_seconds;
+        rules.require(CHANGE_RETENTION_SECONDS.contains(&seconds), "spec.changes.retentionSeconds", || {
+            format!(
+                "{seconds} is not between {} (one hour) and {} (one year); omit `changes` to record no changes",
+                CHANGE_RETENTION_SECONDS.start(),
+                CHANGE_RETENTION_SECONDS.end()
+            )
+        });
+    }
     if let Some(quota) = &spec.quota {
         rules.require(quota.bytes.is_none_or(|b| b.0 > 0), "spec.quota.bytes", || {
             "0 would reject every write; omit the field for no limit".into()

@@ -57,8 +57,8 @@ pub use store_cluster::{
     StoreCluster, StoreClusterSpec, TierSpec,
 };
 pub use table::{
-    DeletionPolicy, PartitioningSpec, PartitioningType, QuotaSpec, RESTORING, ReplicationSpec, SYSTEM_TABLE,
-    Table, TableSpec,
+    ChangesSpec, DeletionPolicy, PartitioningSpec, PartitioningType, QuotaSpec, RESTORING, ReplicationSpec,
+    SYSTEM_TABLE, Table, TableSpec,
 };
 pub use unavailable::MaxUnavailable;
 pub use wording::{paste_hint, toml_cause, yaml_cause};

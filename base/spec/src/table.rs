@@ -47,6 +47,9 @@ pub struct TableSpec {
     /// Lets capacity plans move the table. Default: plans never move it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub planning: Option<crate::TablePlanning>,
+    /// Records the table's changes, so that clients can read them as a stream. Default: changes are not recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changes: Option<ChangesSpec>,
 
     /// Kubernetes only. The ControlPlane to use. Default: the oldest in the namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -67,9 +70,31 @@ impl Default for TableSpec {
             quota: None,
             deletion_policy: DeletionPolicy::default(),
             planning: None,
+            changes: None,
             control_plane_ref: None,
         }
     }
+}
+
+impl TableSpec {
+    /// Returns how long changes are retained, or 0 if they are not recorded.
+    pub fn change_retention_ms(&self) -> u64 {
+        self.changes.as_ref().map_or(0, |changes| changes.retention_seconds.saturating_mul(1000))
+    }
+}
+
+/// Settings of a table's change stream.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ChangesSpec {
+    /// How long a reader can pause and still resume, from one hour to one year. A deleted record leaves a tombstone
+    /// for this long.
+    #[serde(default = "default_change_retention_seconds")]
+    pub retention_seconds: u64,
+}
+
+fn default_change_retention_seconds() -> u64 {
+    86_400
 }
 
 /// How many copies, and how many must stay while stores are taken away on purpose.

@@ -27,6 +27,8 @@ pub enum Feature {
     Plans,
     /// Compressed index blocks, and data files that are compressed with a dictionary.
     Compression,
+    /// Tracked tables: tombstones, and versions that are timestamps.
+    Changes,
 }
 
 impl Feature {
@@ -41,6 +43,7 @@ impl Feature {
             Self::ColdSegments => 2,
             Self::Plans => 3,
             Self::Compression => 3,
+            Self::Changes => 3,
         }
     }
 

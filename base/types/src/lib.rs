@@ -8,7 +8,9 @@ mod level;
 mod limit;
 mod log_id;
 mod partition;
+mod positions;
 mod rate_limit;
+mod stamp;
 mod text;
 
 pub use id::{ReplicaId, ShardId, StoreId, TableId};
@@ -22,5 +24,7 @@ pub use limit::{
 };
 pub use log_id::{Epoch, GroupId, LogId};
 pub use partition::{PARTITIONS, partition_of, partitions_in};
+pub use positions::{POSITION_SPANS_MAX, Positions};
 pub use rate_limit::RateLimit;
+pub use stamp::{first_stamp_at, next_stamp, stamp_time_ms};
 pub use text::counted;

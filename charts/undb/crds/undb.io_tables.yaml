@@ -61,6 +61,19 @@ spec:
           spec:
             description: Desired state of the Table.
             properties:
+              changes:
+                description: "Records the table's changes, so that clients can read them as a stream. Default: changes are not recorded."
+                properties:
+                  retentionSeconds:
+                    default: 86400
+                    description: |-
+                      How long a reader can pause and still resume, from one hour to one year. A deleted record leaves a tombstone
+                      for this long.
+                    format: int64
+                    maximum: 31536000
+                    minimum: 3600
+                    type: integer
+                type: object
               controlPlaneRef:
                 description: "Kubernetes only. The ControlPlane to use. Default: the oldest in the namespace."
                 properties:

@@ -63,6 +63,11 @@ pub(crate) fn window_minutes(pace: &v1::MigrationPace, clock_ms: u64) -> (u64, u
     }
 }
 
+/// Returns the options that can change while a shard exists: the default TTL and the retention of changes, in milliseconds.
+pub(crate) fn mutable_options(table: &v1::TableRecord) -> (u64, u64) {
+    table.options.as_ref().map_or((0, 0), |options| (options.ttl_ms, options.change_retention_ms))
+}
+
 impl State {
     /// What a store is told when it is to make its replica of a shard.
     pub fn replica_options(&self, shard_id: u64, store_id: u64) -> Option<v1::TableOptions> {

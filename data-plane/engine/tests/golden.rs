@@ -25,7 +25,7 @@ fn unhex(text: &str) -> Bytes {
     digits.chunks(2).map(byte).collect::<Vec<u8>>().into()
 }
 
-fn golden(name: &str, bytes: &Bytes) -> Bytes {
+pub fn golden(name: &str, bytes: &Bytes) -> Bytes {
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(file(name), hex(bytes)).expect("golden file is writable");
     }
@@ -64,7 +64,7 @@ fn every_command() -> Vec<Command> {
 }
 
 fn every_outcome() -> Outcomes {
-    let meta = RecordMeta { version: 1, expire_at_ms: 2, kind: 3, value_len: 5 };
+    let meta = RecordMeta { version: 1, expire_at_ms: 2, kind: 3, value_len: 5, ..RecordMeta::default() };
     let record = |value| Some(Record { meta, value });
     let rejected = |code| Outcome::Rejected { code, message: "why".into() };
     let results = vec![

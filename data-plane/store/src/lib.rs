@@ -24,6 +24,7 @@ extern crate self as undb_store;
 
 mod background;
 mod bulk;
+mod changes;
 mod compare;
 mod config;
 mod control;

@@ -51,6 +51,10 @@ pub struct Meters {
     pub quarantined: Counter,
     /// Writes refused because garbage collection was behind.
     pub throttled: Counter,
+    /// Changes sent to readers from memory.
+    pub followed_changes: Counter,
+    /// Changes sent to readers from scans.
+    pub scanned_changes: Counter,
 }
 
 impl Meters {
@@ -70,6 +74,8 @@ impl Meters {
             commit_seconds: histogram!("undb_store_commit_seconds", "store" => store()),
             quarantined: counter!("undb_store_quarantined_replicas_total", "store" => store()),
             throttled: counter!("undb_store_gc_refused_writes_total", "store" => store()),
+            followed_changes: counter!("undb_store_sent_changes_total", "store" => store(), "source" => "memory"),
+            scanned_changes: counter!("undb_store_sent_changes_total", "store" => store(), "source" => "scan"),
         }
     }
 

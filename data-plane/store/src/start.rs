@@ -6,6 +6,7 @@
 
 use crate::background::memory::{Budgets, beside_cache_tier};
 use crate::bulk;
+use crate::changes::{ChangesServer, Readers};
 use crate::config::{CacheMode, Config, EngineConfig};
 use crate::control::addresses::Addresses;
 use crate::control::admin::AdminService;
@@ -326,12 +327,14 @@ fn assemble(
     let Identity { cluster_id, uuid, store_id, .. } = directory.identity.clone();
     let label = if config.label.is_empty() { store_id.to_string() } else { config.label.clone() };
     let disk = Arc::new(crate::disk::DiskGate::default());
+    let budget = Budget::new(request_bytes);
     Ok(Store {
+        readers: Readers::new(&budget),
         meters: Arc::new(Meters::new(&label)),
         guard: Arc::new(crate::kv::rights::recall(&*directory.fs, &directory.path)),
         names: Names { cluster_id, store_id, uuid, address, label },
         intake: Intake {
-            budget: Budget::new(request_bytes),
+            budget,
             waiting: Budget::new(request_bytes / 2),
             held_up: crate::kv::room_for_held_up(request_bytes),
             scans: Semaphore::new(SCANS_MAX),
@@ -377,6 +380,7 @@ fn serve(store: &Arc<Store>, listener: TcpListener, tls: Option<Tls>, checks: Ch
     let internal = undb_guard::noting(checks.internal, move |refusal| guard.note(refusal));
     let routes = Routes::new(InterceptedService::new(kv, entrance.clone()))
         .add_service(InterceptedService::new(ExportServer::new(store.clone()), entrance.clone()))
+        .add_service(InterceptedService::new(ChangesServer { store: store.clone() }, entrance.clone()))
         .add_service(InterceptedService::new(bulk, entrance))
         .add_service(InterceptedService::new(admin, internal.clone()))
         .add_service(InterceptedService::new(inventory, internal.clone()))

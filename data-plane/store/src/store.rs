@@ -46,6 +46,7 @@ pub struct Store {
     pub clock: Clock,
     pub meters: Arc<Meters>,
     pub intake: Intake,
+    pub readers: crate::changes::Readers,
     pub shards: Shards,
     pub lifecycle: Lifecycle,
 }
@@ -181,7 +182,7 @@ impl Store {
         let threshold = descriptor.threshold();
         let options = ShardOptions { version_base: descriptor.version_base };
         let (user_bytes, care) = (self.meters.user_bytes.clone(), self.care(id));
-        let is_heir = descriptor.parent.is_some();
+        let (is_heir, history) = (descriptor.parent.is_some(), self.readers.history.clone());
         let notes = self.shards.notes.clone();
         let asked = Box::new(move || notes.note(id.shard.0));
         let witness = Witness::new(self.shards.slices.clone(), &self.config.compare, asked);
@@ -191,7 +192,7 @@ impl Store {
             if is_heir && tree.durable().is_none() {
                 tree.flush().map_err(|e| e.to_string())?;
             }
-            let shard = Shard::open(tree, options).map_err(|e| e.to_string())?;
+            let shard = Shard::open_with_history(tree, options, history).map_err(|e| e.to_string())?;
             ShardMachine::open(shard, user_bytes, care, witness).map_err(|e| e.to_string())
         });
         let machine = Arc::new(machine.await.map_err(|e| e.to_string())??);

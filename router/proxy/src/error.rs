@@ -63,6 +63,11 @@ impl Failure {
         Self(text.into(), INVALID)
     }
 
+    /// Returns the text without the code word that Redis wants first.
+    pub fn message(&self) -> &str {
+        self.0.split_once(' ').map_or(&self.0[..], |(_, message)| message)
+    }
+
     /// After how long a quota lets it pass. Redis has only the text to say that in, so it is read from there.
     pub fn retry_after_ms(&self) -> Option<u64> {
         let (_, end) = self.0.rsplit_once("try again in ").filter(|_| self.1 == ErrorCode::QuotaExceeded)?;

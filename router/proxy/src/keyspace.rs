@@ -67,6 +67,11 @@ pub trait Keyspace: Send + Sync + 'static {
         None
     }
 
+    /// The table of the cluster behind it, without any check of a user's rights.
+    fn table(&self) -> Option<undb_sdk::Table> {
+        None
+    }
+
     /// A number for the shard of each key, as they lie now.
     fn shards(&self, keys: &[Key]) -> Vec<usize>;
 

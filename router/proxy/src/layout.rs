@@ -70,6 +70,10 @@ impl Keyspace for Tagged {
         Some(self.0.clone())
     }
 
+    fn table(&self) -> Option<undb_sdk::Table> {
+        self.0.table()
+    }
+
     fn shards(&self, keys: &[Key]) -> Vec<usize> {
         self.0.shards(&keys.iter().cloned().map(placed).collect::<Vec<_>>())
     }

@@ -20,6 +20,10 @@ impl Keyspace for Table {
         Some(Arc::new(Table::reading(self, consistency)))
     }
 
+    fn table(&self) -> Option<Table> {
+        Some(self.clone())
+    }
+
     fn shards(&self, keys: &[Key]) -> Vec<usize> {
         // Shards are ranges: in the table's order, the keys of one are neighbours.
         let encoded = |key: &Key| key.encode(self.partitioning()).unwrap_or_default();

@@ -47,6 +47,8 @@ pub struct Shared {
     pub room: Arc<Room>,
     /// Which tenants are served, and how much of all this each may take.
     pub door: Arc<Door>,
+    /// The places for change streams over HTTP.
+    pub change_streams: Arc<tokio::sync::Semaphore>,
     open: Opener,
     connections: AtomicUsize,
     next_id: AtomicU64,
@@ -69,6 +71,7 @@ impl Shared {
             connections_max,
             room: Arc::new(room),
             door: Door::new(Host::Proxy(DEFAULT_GROUP.into())),
+            change_streams: Arc::new(tokio::sync::Semaphore::new(crate::http::STREAMS_MAX)),
             open,
             connections: AtomicUsize::new(0),
             next_id: AtomicU64::new(1),

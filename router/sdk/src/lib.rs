@@ -65,8 +65,13 @@
 #[doc = include_str!("../../../docs/develop/rust-sdk.md")]
 struct Manual;
 
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/develop/change-streams.md")]
+struct ChangeStreamsManual;
+
 mod admin;
 mod bulk;
+mod changes;
 mod client;
 mod error;
 mod export;
@@ -93,6 +98,7 @@ mod time;
 
 pub use admin::{Admin, ApplyOutcome};
 pub use bulk::{BulkRecord, Loader};
+pub use changes::{ChangeBatch, ChangeCursor, ChangeEvent, ChangeKind, ChangeStream, ChangesFrom};
 pub use client::Client;
 pub use error::{Error, Kind};
 pub use export::Export;

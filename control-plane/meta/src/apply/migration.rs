@@ -45,8 +45,8 @@ impl State {
             first_class: Some(known.first_class.clone().unwrap_or_else(|| class_now(&known))),
             ..known.clone()
         };
-        let ttl_ms = |table: &v1::TableRecord| table.options.as_ref().map(|options| options.ttl_ms);
-        if ttl_ms(&table) != ttl_ms(&known) {
+        self.allow_tracking(&table)?;
+        if crate::migration::mutable_options(&table) != crate::migration::mutable_options(&known) {
             table.options_revision = self.next_revision();
         }
         if op.begins || !is_same_place(&place_of(&known), &place_of(&table)) {

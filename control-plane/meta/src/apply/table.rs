@@ -42,7 +42,12 @@ impl State {
         }
         let mut shards = op.shards;
         self.check_first_shards(&table, &shards)?;
+        let is_tracked = self.allow_tracking(&table)?;
         let revision = self.next_revision();
+        if is_tracked {
+            // Shards begin to record changes when they are sent their options.
+            table.options_revision = revision;
+        }
         table.revision = revision;
         table.created_at_ms = self.now_ms;
         (table.deleted_at_ms, table.purge_after_ms, table.deleted_clock_ms) = (0, 0, 0);
@@ -59,6 +64,15 @@ impl State {
         }
         change.shards = shards;
         Ok((table_result(table), change))
+    }
+
+    /// Returns true if the table records its changes, and refuses that while older builds take part.
+    pub(super) fn allow_tracking(&self, table: &v1::TableRecord) -> Result<bool, Reject> {
+        let is_tracked = table.options.as_ref().is_some_and(|options| options.change_retention_ms > 0);
+        if is_tracked {
+            self.require(crate::Feature::Changes, "spec.changes")?;
+        }
+        Ok(is_tracked)
     }
 
     fn check_first_shards(&self, table: &v1::TableRecord, shards: &[v1::ShardRecord]) -> Result<(), Reject> {

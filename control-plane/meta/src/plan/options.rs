@@ -4,6 +4,7 @@
 //! comparison for each shard that is due.
 
 use super::{Action, Planner, View};
+use crate::migration::mutable_options;
 use crate::state::shard_of;
 use undb_proto::v1;
 
@@ -21,9 +22,9 @@ impl Planner<'_> {
             let table = view.state.table(shard.table_id).filter(|t| !t.purging && t.options_revision > 0);
             let Some(table) = table.filter(|table| view.lacks_options(table, shard_id)) else { continue };
             let Some(leader) = view.serving_leader(shard_id) else { continue };
-            let ttl_ms = table.options.as_ref().map_or(0, |options| options.ttl_ms);
+            let (revision, (ttl_ms, change_retention_ms)) = (table.options_revision, mutable_options(table));
             let request =
-                v1::SetOptionsRequest { authority: None, shard_id, revision: table.options_revision, ttl_ms };
+                v1::SetOptionsRequest { authority: None, shard_id, revision, ttl_ms, change_retention_ms };
             let reason = format!("the options of table {} have changed", table.name);
             self.push(Action::SetOptions { store_id: leader.store_id, request }, reason);
         }

@@ -191,9 +191,16 @@ impl<'a> Known<'a> {
         let newer =
             self.newest.get(&table.table_id).filter(|(revision, ..)| *revision > table.options_revision);
         if let Some((revision, _, options)) = newer {
-            (table.options_revision, table.options.get_or_insert_default().ttl_ms) =
-                (*revision, options.ttl_ms);
-            draft.reviews.push(format!("stores have a newer TTL, of {} s", options.ttl_ms / 1000));
+            table.options_revision = *revision;
+            let known = table.options.get_or_insert_default();
+            if known.change_retention_ms != options.change_retention_ms {
+                let seconds = options.change_retention_ms / 1000;
+                draft.reviews.push(format!("stores have a newer retention of changes, of {seconds} s"));
+            }
+            if known.ttl_ms != options.ttl_ms || known.change_retention_ms == options.change_retention_ms {
+                draft.reviews.push(format!("stores have a newer TTL, of {} s", options.ttl_ms / 1000));
+            }
+            (known.ttl_ms, known.change_retention_ms) = (options.ttl_ms, options.change_retention_ms);
         }
         let held = claims.iter().filter(|claim| claim.weight == Weight::Sure && !claim.holders.is_empty());
         // The most that any has: a factor that is too low takes copies away, also in a frozen cluster. An even number is
@@ -300,7 +307,10 @@ impl Draft {
             (spec.replication.factor, spec.replication.min_available) = (record.replication, None);
         }
         spec.store_cluster = record.store_cluster.clone();
-        spec.ttl_seconds = record.options.as_ref().map_or(0, |options| options.ttl_ms / 1000);
+        let (ttl_ms, retention_ms) = crate::migration::mutable_options(&record);
+        spec.ttl_seconds = ttl_ms / 1000;
+        spec.changes =
+            (retention_ms > 0).then_some(undb_spec::ChangesSpec { retention_seconds: retention_ms / 1000 });
         table.metadata.name = record.name.clone();
         table.metadata.annotations.insert(REVIEW.into(), why.clone());
         record.spec_json = Object::Table(table).to_json();

@@ -124,6 +124,9 @@ impl Control {
         {
             state.require(undb_meta::Feature::Motion, "spec.quota.softBytes or bytesPerSecond")?;
         }
+        if object.spec.changes.is_some() {
+            state.require(undb_meta::Feature::Changes, "spec.changes")?;
+        }
         let Some(known) = state.live_table(object.name()) else {
             let object = &self.place_if_system(object)?;
             // Also for a dry run: it must be refused for the same reasons as the real call.

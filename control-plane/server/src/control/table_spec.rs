@@ -60,6 +60,7 @@ impl Control {
                 engine: engine.kind.as_str().into(),
                 threshold_bytes: engine.separation.threshold.0,
                 partitioning,
+                change_retention_ms: spec.change_retention_ms(),
             }),
             ..Default::default()
         })
@@ -111,11 +112,16 @@ impl Control {
 /// The record with all of a Table but its StoreCluster.
 pub(super) fn with_spec(known: &v1::TableRecord, table: &Table) -> v1::TableRecord {
     let (replication, ttl_ms) = (&table.spec.replication, table.spec.ttl_seconds.saturating_mul(1000));
+    let change_retention_ms = table.spec.change_retention_ms();
     v1::TableRecord {
         spec_json: Object::Table(table.clone()).to_json(),
         replication: replication.factor,
         min_available: replication.min_available(),
-        options: known.options.clone().map(|options| v1::TableOptions { ttl_ms, ..options }),
+        options: known.options.clone().map(|options| v1::TableOptions {
+            ttl_ms,
+            change_retention_ms,
+            ..options
+        }),
         ..known.clone()
     }
 }

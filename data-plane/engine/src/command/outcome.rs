@@ -255,6 +255,7 @@ fn read_record(reader: &mut Reader<'_>) -> Result<Record, FormatError> {
         expire_at_ms: reader.u64()?,
         kind: reader.u32()?,
         value_len: reader.u32()?,
+        ..RecordMeta::default()
     };
     let value = if reader.flag("value flag")? { Some(reader.bytes()?) } else { None };
     Ok(Record { meta, value })

@@ -201,7 +201,7 @@ mod tests {
                 Candidate { segment, bytes: 9, record_bytes: 9, live_bytes: 1, age_ms, class }
             });
         let row = |Candidate { segment, .. }| {
-            let meta = RecordMeta { version: 1, expire_at_ms: 0, kind: 0, value_len: 1 };
+            let meta = RecordMeta { version: 1, value_len: 1, ..RecordMeta::default() };
             (Bytes::new(), Entry { meta, place: Place::At(Pointer { segment, offset: 0, record_len: 1 }) })
         };
         let group = GroupId { shard: ShardId(1), replica: ReplicaId(1) };

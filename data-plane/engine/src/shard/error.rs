@@ -28,6 +28,15 @@ pub enum ShardError {
     /// Of a read: the shard does not serve these keys, or its shape has changed meanwhile. No fault of the replica.
     #[error("the shard is being split or merged, or already has been")]
     Reshaped,
+    /// Of a reader of changes: the shard does not record them.
+    #[error("the shard does not record its changes")]
+    NotTracked,
+    /// Of a reader of changes: the shard cannot tell what has changed since its position.
+    #[error("the changes after the reader's position are no longer known")]
+    CursorExpired {
+        /// The lowest position from which a reader can resume.
+        floor: u64,
+    },
     /// An earlier apply failed half way in memory. Open the shard again.
     #[error("shard stopped after an earlier failure: {0}")]
     Poisoned(String),

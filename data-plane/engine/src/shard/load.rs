@@ -37,9 +37,14 @@ impl Shard {
             return Ok(false);
         };
         let Load { keys, bytes, timed_keys, now_ms } = load;
-        let state = State { now_ms: inner.state.now_ms.max(now_ms), keys, bytes, timed_keys, ..inner.state };
+        let mut state =
+            State { now_ms: inner.state.now_ms.max(now_ms), keys, bytes, timed_keys, ..inner.state };
+        let version = state.next_version(self.version_base(&inner) + id.index);
+        if let Some(tracking) = &mut state.tracking {
+            tracking.changed = version;
+        }
         let applied = Applied { log_id: Some(id), state: state.encode(inner.shape.as_deref()), ..applied };
-        let (tree, version) = (self.tree.as_ref(), self.version_base(&inner) + id.index);
+        let tree = self.tree.as_ref();
         // The request ids stay.
         let system =
             system_records(tree, b"").map(|record| record.map(|(key, value)| Item::System(key, value)));
@@ -55,6 +60,7 @@ impl Shard {
         installed?;
         inner.state = state;
         self.publish(&inner);
+        self.history.reset(state.tracking);
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(true)
     }

@@ -9,6 +9,7 @@
 //! rows from beside the log -> an empty shard                                          load.rs
 //! slice -> checksum                                                                   sum.rs
 //! view -> pages, for a backup                                                         view.rs
+//! feed -> the changes after a position                                                changes/
 //! ```
 //! ## Invariants
 //! - Every replica that applied the same entries holds the same records, request ids, expiry index and
@@ -17,15 +18,17 @@
 //! - A sweep removes what has expired by the time that its own entry says, not by the replicated time.
 //! - The replicated time is the latest that an entry has said, so it never goes back. A record with an expiry
 //!   is in the expiry index under it.
-//! - `ShardStats::{keys, bytes}` equal what the tree counts, expired but unswept records included.
-//! - All writes of one entry share its version, version_base + raft index. Two commands on one key in it
-//!   would get the right values, but nobody could tell their versions apart: the store never puts them there.
+//! - `ShardStats::{keys, bytes}` equal what the tree counts, tombstones and expired but unswept records included.
+//! - All writes of one entry share its version, version_base + raft index, or its stamp if the shard is tracked.
+//!   Two commands on one key in it would get the right values, but nobody could tell their versions apart: the store
+//!   never puts them there.
 //! - What a replica is told by others about its entry (`verdicts.rs`) is what they found when they applied the same one.
 //! - An entry that fails, or that was only tried and would have had to wait, has changed nothing.
 //! - An entry that was applied changes nothing, a gap is an error, and one that does not decode is fatal to
 //!   the replica, never skipped.
 
 mod batch;
+mod changes;
 mod clients;
 mod error;
 mod expiry;
@@ -44,6 +47,7 @@ mod view;
 use crate::command::{self, Action, Decoder, begin_outcomes};
 use crate::tree::{Applied, Tree, TreeBatch, TreeOp};
 use bytes::Bytes;
+use changes::History;
 use clients::Clients;
 use expiry::FirstExpiry;
 use parking_lot::Mutex;
@@ -55,6 +59,7 @@ use undb_log::LogOffset;
 use undb_types::LogId;
 use verdicts::Verdicts;
 
+pub use changes::{Feed, Followed, HistoryBudget, Tracking, TrackingOrder};
 pub use clients::{CLIENT_IDLE_MS_MAX, CLIENTS_AHEAD_MAX, CLIENTS_MAX, CLOCK_AHEAD_MS_MAX, WINDOW_LEN};
 pub use error::ShardError;
 pub use load::Load;
@@ -98,6 +103,8 @@ pub enum Payload {
     Blank,
     /// The members from here on; opaque.
     Membership(Bytes),
+    /// The same, together with a new setting for the change stream.
+    Options(Bytes, TrackingOrder),
     /// A payload of `command::encode`.
     Commands(Bytes),
 }
@@ -152,6 +159,7 @@ pub struct Shard {
     shape: shape::Shown,
     first_expiry: FirstExpiry,
     verdicts: Verdicts,
+    history: History,
     /// As of the last apply or install. Leaf lock, held for a copy.
     stats: Mutex<ShardStats>,
 }
@@ -167,6 +175,15 @@ struct Inner {
 impl Shard {
     /// The state machine over what the tree holds.
     pub fn open(tree: Arc<dyn Tree>, options: ShardOptions) -> Result<Shard> {
+        Self::open_with_history(tree, options, Arc::default())
+    }
+
+    /// Opens a shard that keeps its latest changes in memory, within a budget, whenever it is tracked.
+    pub fn open_with_history(
+        tree: Arc<dyn Tree>,
+        options: ShardOptions,
+        budget: Arc<HistoryBudget>,
+    ) -> Result<Shard> {
         let inner = Inner::load(tree.as_ref())?;
         let now_ms = AtomicU64::new(inner.state.now_ms);
         let stats = Mutex::new(inner.stats());
@@ -176,6 +193,7 @@ impl Shard {
             now_ms,
             written_bytes: AtomicU64::new(0),
             shape: shape::Shown::new(inner.shape.clone()),
+            history: History::new(inner.state.tracking, budget),
             inner: Mutex::new(inner),
             first_expiry: FirstExpiry::default(),
             verdicts: Verdicts::default(),
@@ -278,11 +296,17 @@ impl Shard {
         match &entry.body {
             Payload::Blank => {}
             Payload::Membership(members) => membership = members.clone(),
+            Payload::Options(members, order) => {
+                membership = members.clone();
+                let top = self.version_base(inner) + entry.id.index;
+                inner.state.tracking = Tracking::after(inner.state.tracking, *order, top);
+            }
             Payload::Commands(payload) => {
                 let decoder = Decoder::new(payload)?;
                 inner.state.now_ms = inner.state.now_ms.max(decoder.header.now_ms);
                 outcomes = answer.begin(inner.state.now_ms, decoder.left);
-                let version = self.version_base(inner) + entry.id.index;
+                let unstamped = self.version_base(inner) + entry.id.index;
+                let version = inner.state.next_version(unstamped);
                 let mut run = Run {
                     tree: self.tree.as_ref(),
                     state: &mut inner.state,
@@ -307,11 +331,15 @@ impl Shard {
                 batch = run.into_batch()?;
             }
         }
+        let recorded = History::prepare(&mut inner.state.tracking, &batch.ops);
         let state = inner.state.encode(inner.shape.as_deref());
         batch.applied = Applied { log_id: Some(entry.id), membership, state };
         let bytes: usize = batch.ops.iter().map(TreeOp::user_bytes).sum();
         let added_ms = expiry::first_added(&batch.system)?;
         self.tree.write(batch)?;
+        if let Some(tracking) = inner.state.tracking {
+            self.history.applied(tracking, recorded);
+        }
         self.verdicts.applied(entry.id.index, found);
         self.first_expiry.written(first_expiry_ms, added_ms);
         self.written_bytes.fetch_add(bytes as u64, Ordering::Relaxed);

@@ -10,6 +10,8 @@ use undb_log::LogOffset;
 
 /// So many keys are found without a map: most entries have one.
 const SEARCHED_LEN_MAX: usize = 8;
+/// One delete-range steps over this many tombstones, so that no entry takes long to apply.
+const SKIPPED_TOMBSTONES_MAX: usize = 64_000;
 
 /// A key that the entry has looked at.
 #[derive(Debug)]
@@ -79,7 +81,8 @@ impl Overlay {
 
     /// The record as the command that runs sees it, unless it has expired.
     pub(super) fn live(&self, id: SlotId, now_ms: u64) -> Option<Current> {
-        self.slot(id).current.clone().filter(|current| !expired(current.meta.expire_at_ms, now_ms))
+        let is_live = |meta: &RecordMeta| !meta.is_tombstone() && !expired(meta.expire_at_ms, now_ms);
+        self.slot(id).current.clone().filter(|current| is_live(&current.meta))
     }
 
     pub(super) fn set(&mut self, id: SlotId, current: Option<Current>) {
@@ -108,29 +111,41 @@ impl Overlay {
         value.ok_or_else(|| EngineError::corrupt("tree", "a key has a record but no value"))
     }
 
-    /// The first `limit` keys from `start` to `end` (empty: no bound) that hold a record, expired or not.
+    /// The first `limit` keys from `start` to `end` (empty: no bound) that hold a record, expired or not, and the key
+    /// at which to continue if there may be more.
     pub(super) fn keys(
         &self,
         tree: &dyn Tree,
         range: &undb_types::KeyRange,
         limit: usize,
-    ) -> Result<Vec<Bytes>, EngineError> {
+    ) -> Result<(Vec<Bytes>, Option<Bytes>), EngineError> {
         let inside = self.slots.iter().filter(|slot| range.contains(&slot.key));
         let touched: BTreeMap<&Bytes, &Slot> = inside.map(|slot| (&slot.key, slot)).collect();
-        let mut keys: Vec<Bytes> = Vec::new();
+        let (mut keys, mut tombstones, mut unseen) = (Vec::new(), 0, None);
         for row in tree.scan(range, false, true)? {
             let row = row?;
-            if !touched.contains_key(&row.key) {
+            if tombstones == SKIPPED_TOMBSTONES_MAX {
+                unseen = Some(row.key);
+                break;
+            }
+            if row.meta.is_tombstone() {
+                tombstones += 1;
+            } else if !touched.contains_key(&row.key) {
                 keys.push(row.key);
             }
-            if keys.len() == limit {
+            if keys.len() > limit {
                 break;
             }
         }
-        keys.extend(touched.iter().filter(|(_, slot)| slot.current.is_some()).map(|(key, _)| (*key).clone()));
+        let has_record =
+            |slot: &Slot| slot.current.as_ref().is_some_and(|current| !current.meta.is_tombstone());
+        let is_seen = |key: &Bytes| unseen.as_ref().is_none_or(|unseen| key < unseen);
+        let changed = touched.values().filter(|slot| has_record(slot) && is_seen(&slot.key));
+        keys.extend(changed.map(|slot| slot.key.clone()));
         keys.sort_unstable();
+        let next = keys.get(limit).cloned().or(unseen);
         keys.truncate(limit);
-        Ok(keys)
+        Ok((keys, next))
     }
 
     /// Every key that the entry looked at, once.

@@ -213,8 +213,11 @@ impl Sight {
         Sight { replicated_ms, now_ms: now_ms.max(replicated_ms), needs_tick: false }
     }
 
-    /// False: it has expired.
+    /// False: it has expired, or is a tombstone.
     pub fn sees(&mut self, meta: &RecordMeta) -> bool {
+        if meta.is_tombstone() {
+            return false;
+        }
         let gone = expired(meta.expire_at_ms, self.now_ms);
         self.needs_tick |= gone && !expired(meta.expire_at_ms, self.replicated_ms);
         !gone

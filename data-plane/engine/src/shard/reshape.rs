@@ -6,6 +6,7 @@
 //! settle   a higher version, and not frozen: what was meant for the version before does nothing any more
 //!
 //! export   version u8 = 1 | now_ms u64 | forgotten_ms u64 | top u64 | rows (`transfer.rs`) | crc32c u32
+//!          version u8 = 2, of a tracked shard: with its tracking after `top`, and with extended rows
 //! ```
 //! ## Invariants
 //! - Each says which version it is meant for, and is a blank entry to any other. So it may be proposed again and again.
@@ -19,7 +20,7 @@
 use super::expiry::{self, index_key};
 use super::state::State;
 use super::transfer::{put_rows, read_rows};
-use super::{Inner, Result, Shape, Shard, ShardError, clients};
+use super::{Inner, Result, Shape, Shard, ShardError, Tracking, clients};
 use crate::command::Reader;
 use crate::error::EngineError;
 use crate::tree::{Applied, Item, Row, Split, TREE_KEY_BYTES_MAX, Tree, TreeBatch, system_records};
@@ -29,6 +30,7 @@ use std::sync::Arc;
 use undb_types::{KeyRange, LogId, VALUE_BYTES_MAX, merge_bytes};
 
 const EXPORT_FORMAT_VERSION: u8 = 1;
+const TRACKED_EXPORT_FORMAT_VERSION: u8 = 2;
 /// Of an export. Behind it there must be versions left for all entries to come.
 const TOP_MAX: u64 = u64::MAX / 2;
 /// A pass over the index takes about as long for an entry as for so many bytes of values in it.
@@ -77,6 +79,7 @@ struct Export {
     forgotten_ms: u64,
     /// It has given out no higher version.
     top: u64,
+    tracking: Option<Tracking>,
     rows: Vec<Row>,
 }
 
@@ -94,8 +97,16 @@ impl Shard {
     }
 
     /// Completes a forced recovery in one write: the shard continues at a later log position with new members, and goes
-    /// from its shape `own` to `shape`. Records outside the new range are deleted. Blocks.
-    pub fn recover(&self, id: LogId, membership: Bytes, own: &Shape, shape: &Shape) -> Result<()> {
+    /// from its shape `own` to `shape`. Records outside the new range are deleted. The cursors of readers expire,
+    /// because they may have seen changes that are now lost. Blocks.
+    pub fn recover(
+        &self,
+        id: LogId,
+        membership: Bytes,
+        own: &Shape,
+        shape: &Shape,
+        now_ms: u64,
+    ) -> Result<()> {
         let mut inner = self.inner.lock();
         if let Some(why) = &inner.poisoned {
             return Err(ShardError::Poisoned(why.clone()));
@@ -108,7 +119,13 @@ impl Shard {
             Change::Settle
         };
         let reshape = Reshape { from: own.version, to: shape.version, range: shape.range.clone(), change };
-        self.reshape_at(&mut inner, Applied { log_id: Some(id), membership, ..self.tree.applied() }, &reshape)
+        if let Some(tracking) = &mut inner.state.tracking {
+            tracking.restart(now_ms);
+        }
+        let applied = Applied { log_id: Some(id), membership, ..self.tree.applied() };
+        let done = self.reshape_at(&mut inner, applied, &reshape);
+        self.history.reset(inner.state.tracking);
+        done
     }
 
     fn reshape_at(&self, inner: &mut Inner, applied: Applied, reshape: &Reshape) -> Result<()> {
@@ -121,6 +138,7 @@ impl Shard {
             version_base: self.version_base(inner),
             is_frozen: matches!(reshape.change, Change::Freeze),
         };
+        let mut gap = None;
         let done = match &reshape.change {
             Change::Split { end, membership, heir } => {
                 let range = KeyRange { start: shape.range.end.clone(), end: end.clone() };
@@ -131,7 +149,9 @@ impl Shard {
                 let first = Applied { log_id, membership: membership.clone(), state: Bytes::new() };
                 self.split(inner.state, (applied, &shape), (first, &heirs), heir.as_deref())
             }
-            Change::Merge { export } => self.merge(inner.state, applied, shape, export),
+            Change::Merge { export } => {
+                self.merge(inner.state, applied, shape, export).map(|found| gap = found)
+            }
             Change::Freeze | Change::Settle => {
                 self.tree.expect_split(None)?;
                 let applied = Applied { state: inner.state.encode(Some(&shape)), ..applied };
@@ -146,6 +166,7 @@ impl Shard {
         });
         self.publish(inner);
         self.shape.end_change(inner.shape.clone());
+        self.history.reshaped(inner.state.tracking, gap);
         done
     }
 
@@ -180,13 +201,31 @@ impl Shard {
         Ok(tree.split(Split { at: &leaving.start, heir, system, applied: &applied })?)
     }
 
-    /// Writes the tree anew, so it is for small shards.
-    fn merge(&self, mut state: State, applied: Applied, mut shape: Shape, export: &Bytes) -> Result<()> {
+    /// Writes the tree anew, so it is for small shards. Returns the keys whose changes the history lacks, and up to where.
+    fn merge(
+        &self,
+        mut state: State,
+        applied: Applied,
+        mut shape: Shape,
+        export: &Bytes,
+    ) -> Result<Option<(KeyRange, u64)>> {
         let right = Export::decode(export)?;
         state.now_ms = state.now_ms.max(right.now_ms);
         state.forgotten_ms = state.forgotten_ms.max(right.forgotten_ms);
         let index = applied.log_id.map_or(0, |id| id.index);
-        shape.version_base = shape.version_base.max(right.top.saturating_sub(index));
+        let top = right.top.max(shape.version_base + index);
+        state.tracking = Tracking::merged(state.tracking, right.tracking, top, state.now_ms);
+        if state.tracking.is_none() {
+            shape.version_base = top - index;
+        }
+        // Before its first change of shape, a shard does not know where its own keys end.
+        let own_end = self.shape().map(|own| own.range.end.clone());
+        let gap = state.tracking.map(|merged| match right.tracking.filter(Tracking::is_on) {
+            Some(right) => {
+                (KeyRange { start: own_end.unwrap_or_default(), end: Bytes::new() }, right.changed)
+            }
+            None => (KeyRange::all(), merged.changed),
+        });
         let expiries: Vec<_> = right.rows.iter().filter_map(expiry_of).collect();
         state.keys += right.rows.len() as u64;
         state.bytes +=
@@ -197,7 +236,8 @@ impl Shard {
         let system = system.map(|record| record.map(|(key, value)| Item::System(key, value)));
         let rows = tree.scan(&KeyRange::all(), false, false)?.chain(right.rows.into_iter().map(Ok));
         let applied = Applied { state: state.encode(Some(&shape)), ..applied };
-        Ok(tree.install(applied, &mut system.chain(rows.map(|row| row.map(Item::Row))))?)
+        tree.install(applied, &mut system.chain(rows.map(|row| row.map(Item::Row))))?;
+        Ok(gap)
     }
 
     /// All of a shard that is frozen at this version, for its left neighbour's log; none: it is not, or has more than
@@ -208,10 +248,12 @@ impl Shard {
         if !is_frozen || merge_bytes(inner.state.keys, inner.state.bytes) > bytes_max {
             return Ok(None);
         }
+        let unstamped = self.version_base(&inner) + self.tree.applied().log_id.map_or(0, |id| id.index);
         let export = Export {
             now_ms: inner.state.now_ms,
             forgotten_ms: inner.state.forgotten_ms.max(inner.clients.latest_ms()),
-            top: self.version_base(&inner) + self.tree.applied().log_id.map_or(0, |id| id.index),
+            top: inner.state.tracking.map_or(unstamped, |tracking| tracking.clock),
+            tracking: inner.state.tracking,
             rows: self.tree.scan(&KeyRange::all(), false, false)?.collect::<Result<_, EngineError>>()?,
         };
         Ok(Some(export.encode()))
@@ -276,9 +318,10 @@ fn expiry_of(row: &Row) -> Option<(Bytes, Bytes)> {
 
 impl Export {
     fn encode(&self) -> Bytes {
-        let mut out = vec![EXPORT_FORMAT_VERSION];
+        let mut out = vec![self.tracking.map_or(EXPORT_FORMAT_VERSION, |_| TRACKED_EXPORT_FORMAT_VERSION)];
         [self.now_ms, self.forgotten_ms, self.top].into_iter().for_each(|number| out.put_u64_le(number));
-        put_rows(&mut out, &self.rows);
+        self.tracking.iter().for_each(|tracking| tracking.put(&mut out));
+        put_rows(&mut out, &self.rows, self.tracking.is_some());
         out.put_u32_le(crc32c::crc32c(&out));
         out.into()
     }
@@ -289,24 +332,27 @@ impl Export {
         let (body, _) = whole.ok_or_else(|| ShardError::Snapshot("an export's checksum differs".into()))?;
         let body = bytes.slice_ref(body);
         let mut reader = Reader::new("export of a shard", &body);
-        reader.version(EXPORT_FORMAT_VERSION)?;
+        reader.version(TRACKED_EXPORT_FORMAT_VERSION)?;
         let (now_ms, forgotten_ms, top) = (reader.u64()?, reader.u64()?, reader.u64()?);
+        let is_tracked = body[0] == TRACKED_EXPORT_FORMAT_VERSION;
+        let tracking = is_tracked.then(|| Tracking::read(&mut reader)).transpose()?;
         let row = |item| if let Item::Row(row) = item { Some(row) } else { None };
-        let rows = read_rows(&reader.rest())?.into_iter().filter_map(row).collect();
-        Ok(Export { now_ms, forgotten_ms, top, rows })
+        let rows = read_rows(&reader.rest(), is_tracked)?.into_iter().filter_map(row).collect();
+        Ok(Export { now_ms, forgotten_ms, top, tracking, rows })
     }
 }
 
 /// Refuses an export that no replica could apply, or whose keys are not in this range and in order. For whoever is about to
 /// put it into a log. Gives the latest time that it brings along.
 pub fn check_export(export: &Bytes, range: &KeyRange) -> Result<u64> {
-    let Export { rows, now_ms, forgotten_ms, top } = Export::decode(export)?;
+    let Export { rows, now_ms, forgotten_ms, top, tracking } = Export::decode(export)?;
     let can_be_held = |row: &Row| {
         (1..=TREE_KEY_BYTES_MAX).contains(&row.key.len())
             && row.meta.value_len as usize <= VALUE_BYTES_MAX
-            && row.meta.version <= top
+            && row.meta.position() <= top
     };
-    if top > TOP_MAX || !rows.iter().all(can_be_held) {
+    let has_later_stamp = tracking.is_some_and(|t| t.clock.max(t.floor).max(t.changed) > top);
+    if top > TOP_MAX || has_later_stamp || !rows.iter().all(can_be_held) {
         return Err(ShardError::Snapshot(
             "an export has a key, a value or a version that no shard can hold".into(),
         ));
@@ -324,9 +370,13 @@ mod tests {
     #[test]
     fn an_export_that_would_stop_every_replica_or_bring_versions_back_gets_into_no_log() {
         let is_taken = |key_len: usize, version: u64, top: u64| {
-            let meta = RecordMeta { version, expire_at_ms: 0, kind: 0, value_len: 0 };
+            let meta = RecordMeta { version, expire_at_ms: 0, kind: 0, value_len: 0, ..Default::default() };
             let rows = vec![Row { key: vec![b'k'; key_len].into(), meta, value: None }];
-            check_export(&Export { now_ms: 0, forgotten_ms: 0, top, rows }.encode(), &KeyRange::all()).is_ok()
+            check_export(
+                &Export { tracking: None, now_ms: 0, forgotten_ms: 0, top, rows }.encode(),
+                &KeyRange::all(),
+            )
+            .is_ok()
         };
         assert!(is_taken(TREE_KEY_BYTES_MAX, 7, 7));
         let wrong = [(TREE_KEY_BYTES_MAX + 1, 7, 7), (0, 7, 7), (1, 8, 7), (1, 7, u64::MAX)];

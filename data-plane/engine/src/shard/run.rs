@@ -5,7 +5,7 @@ use super::clients::{CLOCK_AHEAD_MS_MAX, Clients, Seen, remembered_outcome};
 use super::expiry;
 use super::overlay::{Current, Overlay, SlotId, Value};
 use super::state::State;
-use super::{Result, Shape, ShardError};
+use super::{Result, Shape, ShardError, Tracking};
 use crate::command::{
     Action, Condition, DecodedCommand, Decoder, Expiry, Mutation, MutationResult, NewExpiry, Op, Outcome,
     REMOVE_LEN_MAX, Record, RejectCode, RequestId, put_outcome,
@@ -246,8 +246,29 @@ impl Run<'_> {
         // An expiry that has passed already: there is no record.
         let next = next.filter(|current| !expiry::expired(current.meta.expire_at_ms, self.state.now_ms));
         result.version = next.as_ref().map_or(0, |current| current.meta.version);
-        self.overlay.set(slot, next);
+        match next {
+            Some(next) => self.overlay.set(slot, Some(next)),
+            None => self.remove(slot),
+        }
         Ok(result)
+    }
+
+    /// Removes the record of a slot. In a tracked shard it leaves a tombstone, and an earlier tombstone stays.
+    fn remove(&mut self, slot: SlotId) {
+        let record = self.overlay.slot(slot).current.as_ref().map(|current| current.meta);
+        let Some(record) = record.filter(|record| !record.is_tombstone()) else { return };
+        let (now_ms, tracking) = (self.state.now_ms, self.state.tracking.filter(Tracking::is_on));
+        let has_expired = expiry::expired(record.expire_at_ms, now_ms);
+        let tombstone = tracking.map(|tracking| tracking.tombstone(&record, has_expired, now_ms));
+        self.overlay.set(slot, tombstone.map(|meta| Current { meta, value: Value::New(Bytes::new(), None) }));
+    }
+
+    /// Removes a tombstone whose retention has ended. Readers can no longer resume from before it.
+    fn discard(&mut self, slot: SlotId, tombstone: &RecordMeta) {
+        if let Some(tracking) = &mut self.state.tracking {
+            tracking.floor = tracking.floor.max(tombstone.position());
+        }
+        self.overlay.set(slot, None);
     }
 
     fn put(
@@ -265,7 +286,13 @@ impl Run<'_> {
             (Expiry::Keep, Some(current)) => current.meta.expire_at_ms,
             (Expiry::Keep | Expiry::Default, _) => self.default_expiry(),
         };
-        let meta = RecordMeta { version: self.version, expire_at_ms, kind, value_len: value.len() as u32 };
+        let meta = RecordMeta {
+            version: self.version,
+            expire_at_ms,
+            kind,
+            value_len: value.len() as u32,
+            ..RecordMeta::default()
+        };
         Some(Current { meta, value: Value::New(value.clone(), at) })
     }
 
@@ -297,7 +324,12 @@ impl Run<'_> {
             return reject(RejectCode::Overflow, "the sum does not fit an integer of 64 bits");
         };
         let text = Bytes::from(number.to_string());
-        let meta = RecordMeta { version: self.version, expire_at_ms, kind: 0, value_len: text.len() as u32 };
+        let meta = RecordMeta {
+            version: self.version,
+            expire_at_ms,
+            value_len: text.len() as u32,
+            ..RecordMeta::default()
+        };
         Ok((number, Current { meta, value: Value::New(text, None) }))
     }
 
@@ -315,7 +347,10 @@ impl Run<'_> {
             NewExpiry::TtlMs(ttl_ms) => self.after(ttl_ms),
             NewExpiry::AtMs(at_ms) => at_ms.max(1),
         };
-        Current { meta: RecordMeta { version: self.version, expire_at_ms, ..current.meta }, ..current }
+        Current {
+            meta: RecordMeta { version: self.version, expire_at_ms, later_position: 0, ..current.meta },
+            ..current
+        }
     }
 
     fn after(&self, ttl_ms: u64) -> u64 {
@@ -331,14 +366,12 @@ impl Run<'_> {
         if range.is_empty() {
             return Ok(MutationResult::default());
         }
-        let mut keys = self.overlay.keys(self.tree, &range, REMOVE_LEN_MAX + 1)?;
-        let next = keys.get(REMOVE_LEN_MAX).cloned();
-        keys.truncate(REMOVE_LEN_MAX);
+        let (keys, next) = self.overlay.keys(self.tree, &range, REMOVE_LEN_MAX)?;
         let mut result = MutationResult { next, ..Default::default() };
         for key in keys {
             let slot = self.overlay.load(self.tree, &key)?;
             result.number += i64::from(self.overlay.live(slot, self.state.now_ms).is_some());
-            self.overlay.set(slot, None);
+            self.remove(slot);
         }
         result.existed = result.number > 0;
         Ok(result)
@@ -361,9 +394,14 @@ impl Run<'_> {
             }
             let id = self.overlay.load(self.tree, &key)?;
             let slot = self.overlay.slot(id);
-            if slot.current.as_ref().is_some_and(|current| current.meta.expire_at_ms == expire_at_ms) {
-                self.overlay.set(id, None);
-                removed += 1;
+            let current = slot.current.as_ref().map(|current| current.meta);
+            if let Some(due) = current.filter(|meta| meta.expire_at_ms == expire_at_ms) {
+                if due.is_tombstone() {
+                    self.discard(id, &due);
+                } else {
+                    self.remove(id);
+                    removed += 1;
+                }
             } else if slot.stored.meta().is_none_or(|meta| meta.expire_at_ms != expire_at_ms) {
                 // It points at nothing; the record it was made for is gone.
                 self.system.remove(&index_key);

@@ -3,9 +3,10 @@
 //! ```text
 //! version u8 = 1 | now_ms u64 | forgotten_ms u64 | keys u64 | bytes u64 | timed_keys u64
 //! version u8 = 2 | the same | shape (`shape.rs`)
+//! version u8 = 3 | the same | tracking (`changes/tracking.rs`) | has_shape u8 | [shape]
 //! ```
 
-use super::Shape;
+use super::{Shape, Tracking};
 use crate::command::{FormatError, Reader};
 use bytes::{BufMut, Bytes};
 use std::sync::Arc;
@@ -13,6 +14,8 @@ use std::sync::Arc;
 const STATE_FORMAT_VERSION: u8 = 1;
 /// Only of shards whose shape has changed, so that older builds read all others.
 const SHAPED_FORMAT_VERSION: u8 = 2;
+/// Only of shards that record their changes, or once did.
+const TRACKED_FORMAT_VERSION: u8 = 3;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct State {
@@ -26,15 +29,30 @@ pub(super) struct State {
     pub bytes: u64,
     /// Of them, records with an expiry.
     pub timed_keys: u64,
+    /// The state of the change stream.
+    pub tracking: Option<Tracking>,
 }
 
 impl State {
+    /// Returns the version of the entry that is being applied: its stamp, or `unstamped` if the shard was never tracked.
+    pub(super) fn next_version(&mut self, unstamped: u64) -> u64 {
+        self.tracking.as_mut().map_or(unstamped, |tracking| tracking.stamp(self.now_ms))
+    }
+
     pub(super) fn encode(&self, shape: Option<&Shape>) -> Bytes {
-        let mut out =
-            Vec::with_capacity(41 + shape.map_or(0, |s| 25 + s.range.start.len() + s.range.end.len()));
-        out.put_u8(if shape.is_some() { SHAPED_FORMAT_VERSION } else { STATE_FORMAT_VERSION });
+        let shape_len = shape.map_or(0, |s| 25 + s.range.start.len() + s.range.end.len());
+        let mut out = Vec::with_capacity(41 + self.tracking.map_or(0, |_| 33) + shape_len);
+        out.put_u8(match (self.tracking, shape) {
+            (Some(_), _) => TRACKED_FORMAT_VERSION,
+            (None, Some(_)) => SHAPED_FORMAT_VERSION,
+            (None, None) => STATE_FORMAT_VERSION,
+        });
         for field in [self.now_ms, self.forgotten_ms, self.keys, self.bytes, self.timed_keys] {
             out.put_u64_le(field);
+        }
+        if let Some(tracking) = &self.tracking {
+            tracking.put(&mut out);
+            out.put_u8(shape.is_some().into());
         }
         shape.into_iter().for_each(|shape| shape.put(&mut out));
         out.into()
@@ -46,15 +64,18 @@ impl State {
             return Ok((State::default(), None));
         }
         let mut reader = Reader::new("shard state", bytes);
-        let has_shape = bytes[0] >= SHAPED_FORMAT_VERSION;
-        reader.version(if has_shape { SHAPED_FORMAT_VERSION } else { STATE_FORMAT_VERSION })?;
+        reader.version(TRACKED_FORMAT_VERSION)?;
+        let is_tracked = bytes[0] == TRACKED_FORMAT_VERSION;
         let state = State {
             now_ms: reader.u64()?,
             forgotten_ms: reader.u64()?,
             keys: reader.u64()?,
             bytes: reader.u64()?,
             timed_keys: reader.u64()?,
+            tracking: is_tracked.then(|| Tracking::read(&mut reader)).transpose()?,
         };
+        let has_shape =
+            if is_tracked { reader.flag("shape flag")? } else { bytes[0] == SHAPED_FORMAT_VERSION };
         let shape = has_shape.then(|| Shape::read(&mut reader)).transpose()?;
         reader.end()?;
         Ok((state, shape.map(Arc::new)))

@@ -65,8 +65,8 @@ impl Slice {
         let (mut sum, mut hasher, mut bytes) = (Sum::default(), Xxh3::new(), 0);
         for row in self.rows {
             let row = row?;
-            let RecordMeta { version, expire_at_ms, kind, value_len } = row.meta;
-            if expired(expire_at_ms, self.now_ms) {
+            let RecordMeta { version, expire_at_ms, kind, value_len, .. } = row.meta;
+            if row.meta.is_tombstone() || expired(expire_at_ms, self.now_ms) {
                 continue;
             }
             if bytes > bytes_max {
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     fn row(key: &'static str, expire_at_ms: u64) -> Row {
-        let meta = RecordMeta { version: 7, expire_at_ms, kind: 1, value_len: 5 };
+        let meta = RecordMeta { version: 7, expire_at_ms, kind: 1, value_len: 5, ..Default::default() };
         Row { key: key.into(), meta, value: Some("value".into()) }
     }
 

@@ -6,6 +6,7 @@
 //! 2 system count u32, (key, value)...        in key order, before the rows
 //! 3 rows   count u32, (key, version u64, expire_at_ms u64, kind u32, value)...   in key order
 //! 4 end    system records u64 | rows u64
+//! 5 rows of a tracked shard: as 3, with presence u8 and position u64 after each value
 //! ```
 //! The end chunk makes a stream that was cut off a different one. A receiver switches to the new content
 //! only when all of it has arrived.
@@ -16,7 +17,7 @@ use super::state::State;
 use super::{Inner, Result, Shard, ShardError};
 use crate::command::{FormatError, Reader, put_bytes};
 use crate::error::EngineError;
-use crate::tree::{Applied, Item, RecordMeta, Row, TreeSnapshot};
+use crate::tree::{Applied, Item, Presence, RecordMeta, Row, TreeSnapshot};
 use bytes::{BufMut, Bytes};
 use std::collections::VecDeque;
 use std::io;
@@ -31,6 +32,7 @@ const HEAD: u8 = 1;
 const SYSTEM: u8 = 2;
 const ROWS: u8 = 3;
 const END: u8 = 4;
+const EXTENDED_ROWS: u8 = 5;
 /// System records in a chunk; the largest have 17 KB, or two long keys.
 const SYSTEM_PAGE: usize = 128;
 
@@ -90,7 +92,9 @@ impl ShardSnapshot {
                     };
                     self.row_count += rows.len() as u64;
                     self.step = Step::Rows(Some(last.key.clone()));
-                    return Ok(Some(seal(ROWS, |out| put_rows(out, &rows))));
+                    let is_extended = rows.iter().any(|row| row.meta.is_extended());
+                    let kind = if is_extended { EXTENDED_ROWS } else { ROWS };
+                    return Ok(Some(seal(kind, |out| put_rows(out, &rows, is_extended))));
                 }
                 Step::End => {
                     let (system, rows) = (self.system_count, self.row_count);
@@ -159,6 +163,7 @@ impl Shard {
         }
         self.publish(&inner);
         self.shape.end_change(inner.shape.clone());
+        self.history.reset(inner.state.tracking);
         Ok(())
     }
 }
@@ -194,7 +199,9 @@ impl Stream<'_> {
         let format = |e: FormatError| broken(e.to_string());
         match self.chunk()? {
             (SYSTEM, body) => self.items = read_system(&body).map_err(format)?,
-            (ROWS, body) => self.items = read_rows(&body).map_err(format)?,
+            (kind @ (ROWS | EXTENDED_ROWS), body) => {
+                self.items = read_rows(&body, kind == EXTENDED_ROWS).map_err(format)?
+            }
             (END, body) => {
                 let mut reader = Reader::new(WHAT, &body);
                 let announced = (reader.u64().map_err(format)?, reader.u64().map_err(format)?);
@@ -295,7 +302,7 @@ fn read_system(body: &Bytes) -> Result<VecDeque<Item>, FormatError> {
     Ok(items)
 }
 
-pub(super) fn put_rows(out: &mut Vec<u8>, rows: &[Row]) {
+pub(super) fn put_rows(out: &mut Vec<u8>, rows: &[Row], is_extended: bool) {
     out.put_u32_le(rows.len() as u32);
     for row in rows {
         put_bytes(out, &row.key);
@@ -303,10 +310,14 @@ pub(super) fn put_rows(out: &mut Vec<u8>, rows: &[Row]) {
         out.put_u64_le(row.meta.expire_at_ms);
         out.put_u32_le(row.meta.kind);
         put_bytes(out, row.value.as_deref().unwrap_or_default());
+        if is_extended {
+            out.put_u8(row.meta.presence as u8);
+            out.put_u64_le(row.meta.later_position);
+        }
     }
 }
 
-pub(super) fn read_rows(body: &Bytes) -> Result<VecDeque<Item>, FormatError> {
+pub(super) fn read_rows(body: &Bytes, is_extended: bool) -> Result<VecDeque<Item>, FormatError> {
     let mut reader = Reader::new(WHAT, body);
     let count = reader.count("row count", 28)?;
     let mut items = VecDeque::with_capacity(count);
@@ -314,7 +325,16 @@ pub(super) fn read_rows(body: &Bytes) -> Result<VecDeque<Item>, FormatError> {
         let key = reader.bytes()?;
         let (version, expire_at_ms, kind) = (reader.u64()?, reader.u64()?, reader.u32()?);
         let value = reader.bytes()?;
-        let meta = RecordMeta { version, expire_at_ms, kind, value_len: value.len() as u32 };
+        let (code, later_position) = if is_extended { (reader.u8()?, reader.u64()?) } else { (0, 0) };
+        let presence = Presence::from_code(code).ok_or_else(|| reader.bad("presence", code.into(), 9))?;
+        let meta = RecordMeta {
+            version,
+            expire_at_ms,
+            kind,
+            value_len: value.len() as u32,
+            presence,
+            later_position,
+        };
         items.push_back(Item::Row(Row { key, meta, value: Some(value) }));
     }
     reader.end()?;

@@ -34,7 +34,7 @@ impl View {
         while bytes < bytes_max {
             let Some(row) = self.rows.next().transpose()? else { break };
             bytes += ROW_BYTES + row.key.len() + row.meta.value_len as usize;
-            if !expired(row.meta.expire_at_ms, self.moment_ms) {
+            if !row.meta.is_tombstone() && !expired(row.meta.expire_at_ms, self.moment_ms) {
                 page.push(row);
             }
         }

@@ -2,8 +2,9 @@
 //!
 //! ```text
 //! index key:   00 ..  the engine's records      01 ..  system records of the state machine      02 key
-//! entry:       kind u8 (1 inline, 2 pointer into the log, 3 pointer into a data file)
-//!              version, expire_at_ms, kind of value, value_len     varints (LEB128)
+//! entry:       kind u8 (1 inline, 2 pointer into the log, 3 pointer into a data file;
+//!                       in tracked shards plus 0x10 deleted or 0x20 expired, and 0x40 has a position)
+//!              version, expire_at_ms, kind of value, value_len, [position]     varints (LEB128)
 //!              inline: the value          pointer: segment, offset, record_len varints
 //! 00 'A':      format u8 = 1 | has_log_id u8 [term, leader, index varints]
 //!              | membership, state: varint length, bytes | keys, live_bytes varints
@@ -15,7 +16,7 @@
 //!
 //! An encoded user key has at most 65,534 bytes ([`TREE_KEY_BYTES_MAX`](super::TREE_KEY_BYTES_MAX)).
 
-use super::{Applied, Origin, RecordMeta, SegmentRef};
+use super::{Applied, Origin, Presence, RecordMeta, SegmentRef};
 use crate::error::{EngineError, Result};
 use bytes::Bytes;
 use undb_types::LogId;
@@ -27,6 +28,9 @@ const USER: u8 = 2;
 const INLINE: u8 = 1;
 const IN_LOG: u8 = 2;
 const IN_DATA: u8 = 3;
+const PRESENCE_SHIFT: u8 = 4;
+const PRESENCE_BITS: u8 = 3 << PRESENCE_SHIFT;
+const HAS_POSITION: u8 = 0x40;
 
 const APPLIED_FORMAT: u8 = 1;
 
@@ -142,14 +146,19 @@ impl Entry {
 
     /// Appends all of the entry but a value that is in it. Returns that, which belongs behind.
     pub fn encode_head(&self, out: &mut Vec<u8>) -> &[u8] {
-        out.push(match &self.place {
+        let place = match &self.place {
             Place::Inline(_) => INLINE,
             Place::At(pointer) => origin_byte(pointer.segment.origin),
-        });
+        };
+        let position = if self.meta.later_position == 0 { 0 } else { HAS_POSITION };
+        out.push(place | ((self.meta.presence as u8) << PRESENCE_SHIFT) | position);
         put_varint(out, self.meta.version);
         put_varint(out, self.meta.expire_at_ms);
         put_varint(out, self.meta.kind.into());
         put_varint(out, self.meta.value_len.into());
+        if position != 0 {
+            put_varint(out, self.meta.later_position);
+        }
         match &self.place {
             Place::Inline(value) => value,
             Place::At(pointer) => {
@@ -165,13 +174,16 @@ impl Entry {
     pub fn decode(bytes: &[u8]) -> Result<Entry> {
         let mut input = Input(bytes);
         let kind = input.byte()?;
+        let unknown = || EngineError::corrupt("index entry", format!("unknown kind {kind}"));
         let meta = RecordMeta {
             version: input.varint()?,
             expire_at_ms: input.varint()?,
             kind: input.varint_u32()?,
             value_len: input.varint_u32()?,
+            presence: Presence::from_code((kind & PRESENCE_BITS) >> PRESENCE_SHIFT).ok_or_else(unknown)?,
+            later_position: if kind & HAS_POSITION == 0 { 0 } else { input.varint()? },
         };
-        let origin = match kind {
+        let origin = match kind & !(PRESENCE_BITS | HAS_POSITION) {
             INLINE => {
                 if input.0.len() != meta.value_len as usize {
                     return Err(EngineError::corrupt("index entry", "inline value of another length"));
@@ -180,7 +192,7 @@ impl Entry {
             }
             IN_LOG => Origin::Log,
             IN_DATA => Origin::Data,
-            other => return Err(EngineError::corrupt("index entry", format!("unknown kind {other}"))),
+            _ => return Err(unknown()),
         };
         let segment = SegmentRef { origin, id: input.varint()? };
         let pointer = Pointer { segment, offset: input.varint()?, record_len: input.varint_u32()? };
@@ -316,7 +328,13 @@ mod tests {
     use super::*;
 
     fn entries() -> Vec<Entry> {
-        let meta = |value_len| RecordMeta { version: u64::MAX, expire_at_ms: 1, kind: 300, value_len };
+        let meta = |value_len| RecordMeta {
+            version: u64::MAX,
+            expire_at_ms: 1,
+            kind: 300,
+            value_len,
+            ..RecordMeta::default()
+        };
         let at = |origin, id, offset, record_len| {
             Place::At(Pointer { segment: SegmentRef { origin, id }, offset, record_len })
         };

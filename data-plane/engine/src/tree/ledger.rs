@@ -240,7 +240,7 @@ mod tests {
 
     #[test]
     fn the_last_operation_on_a_key_wins_and_set_meta_keeps_the_value() {
-        let meta = RecordMeta { version: 10, expire_at_ms: 5, kind: 0, value_len: 999 };
+        let meta = RecordMeta { version: 10, expire_at_ms: 5, value_len: 999, ..RecordMeta::default() };
         let ops = vec![
             put(b"a", b"first", None),
             put(b"a", b"last", None),

@@ -103,6 +103,45 @@ pub struct RecordMeta {
     pub kind: u32,
     /// Its length in bytes.
     pub value_len: u32,
+    /// Whether it is a record or a tombstone.
+    pub presence: Presence,
+    /// Its position in the change stream if that is later than its version, and otherwise 0.
+    pub later_position: u64,
+}
+
+impl RecordMeta {
+    /// Returns the stamp of the entry that last changed this key.
+    pub fn position(&self) -> u64 {
+        self.version.max(self.later_position)
+    }
+
+    /// Returns true for what a removed record leaves in a tracked shard. Its expiry is the end of its retention.
+    pub fn is_tombstone(&self) -> bool {
+        self.presence != Presence::Live
+    }
+
+    /// Returns true if it needs the formats that only tracked shards write.
+    pub(crate) fn is_extended(&self) -> bool {
+        self.is_tombstone() || self.later_position != 0
+    }
+}
+
+/// Whether a key holds a record, or why it holds a tombstone.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Presence {
+    /// A record.
+    #[default]
+    Live = 0,
+    /// A client has deleted the record.
+    Deleted = 1,
+    /// The record's time to live has ended.
+    Expired = 2,
+}
+
+impl Presence {
+    pub(crate) fn from_code(code: u8) -> Option<Self> {
+        [Self::Live, Self::Deleted, Self::Expired].get(usize::from(code)).copied()
+    }
 }
 
 /// A key with its value.

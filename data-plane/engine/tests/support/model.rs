@@ -28,6 +28,7 @@ impl ModelRow {
             expire_at_ms: self.expire_at_ms,
             kind: self.kind,
             value_len: self.value.len() as u32,
+            ..RecordMeta::default()
         };
         Record { meta, value: with_value.then(|| self.value.clone()) }
     }

@@ -79,7 +79,7 @@ impl World {
         let id = LogId { term: 1, leader: 1, index: self.next_index() };
         let at = match &body {
             Payload::Commands(payload) => self.home.append(id, payload),
-            Payload::Membership(payload) => self.home.append(id, payload),
+            Payload::Membership(payload) | Payload::Options(payload, _) => self.home.append(id, payload),
             Payload::Blank => self.home.append(id, &Bytes::new()),
         };
         let entry = AppliedEntry { id, body, at };

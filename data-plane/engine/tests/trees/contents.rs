@@ -91,7 +91,13 @@ fn set_meta_keeps_the_value_and_ignores_absent_keys() {
         for len in [10, 1000] {
             let key = format!("k{len}");
             world.put(1, &*tree, &[change(&key, noise(1, len))]);
-            let meta = RecordMeta { version: 99, expire_at_ms: 12_345, kind: 7, value_len: 1 };
+            let meta = RecordMeta {
+                version: 99,
+                expire_at_ms: 12_345,
+                kind: 7,
+                value_len: 1,
+                ..RecordMeta::default()
+            };
             let applied = tree.applied();
             let ops = vec![
                 TreeOp::SetMeta { key: key.clone().into(), meta },

@@ -48,7 +48,13 @@ fn value_record_is_as_it_was() {
 }
 
 fn entries() -> Vec<Entry> {
-    let meta = RecordMeta { version: 70_000, expire_at_ms: 1_700_000_000_000, kind: 3, value_len: 5 };
+    let meta = RecordMeta {
+        version: 70_000,
+        expire_at_ms: 1_700_000_000_000,
+        kind: 3,
+        value_len: 5,
+        ..RecordMeta::default()
+    };
     let at =
         |origin| Place::At(Pointer { segment: SegmentRef { origin, id: 77 }, offset: 4096, record_len: 20 });
     [Place::Inline(Bytes::from_static(b"value")), at(Origin::Log), at(Origin::Data)]

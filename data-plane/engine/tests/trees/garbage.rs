@@ -119,6 +119,7 @@ fn every_field_of_a_record_survives_relocation_badger_1619() {
             expire_at_ms: n << 40,
             kind: u32::MAX - n as u32,
             value_len: 1000,
+            ..RecordMeta::default()
         })
         .collect();
     let key = |n: usize| format!("k{n:05}");

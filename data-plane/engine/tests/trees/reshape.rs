@@ -19,17 +19,17 @@ use undb_vfs::{OpKind, SimFs};
 
 const NOW_MS: u64 = 1_000_000;
 
-struct Replica<'a> {
-    world: &'a World,
-    id: u64,
-    shard: Shard,
+pub struct Replica<'a> {
+    pub world: &'a World,
+    pub id: u64,
+    pub shard: Shard,
 }
 
-fn range(start: &'static str, end: &'static str) -> KeyRange {
+pub fn range(start: &'static str, end: &'static str) -> KeyRange {
     KeyRange { start: start.into(), end: end.into() }
 }
 
-fn key(n: u64) -> String {
+pub fn key(n: u64) -> String {
     format!("k{n:02}")
 }
 
@@ -52,11 +52,11 @@ impl<'a> Replica<'a> {
         Ok(Replica { world, id, shard: Shard::open(tree, ShardOptions::default())? })
     }
 
-    fn index(&self) -> u64 {
+    pub fn index(&self) -> u64 {
         self.shard.applied().log_id.map_or(0, |id| id.index)
     }
 
-    fn append(&self, payload: Bytes) -> Result<u64, Failed> {
+    pub fn append(&self, payload: Bytes) -> Result<u64, Failed> {
         let (index, (sender, done)) = (self.index() + 1, mpsc::channel());
         if index > 1 && self.world.log.state(group(self.id)).last.is_none() {
             self.world.purge(self.id, index - 1)?;
@@ -67,7 +67,7 @@ impl<'a> Replica<'a> {
         Ok(index)
     }
 
-    fn run_at(&self, now_ms: u64, commands: &[Command]) -> Result<Vec<Outcome>, Failed> {
+    pub fn run_at(&self, now_ms: u64, commands: &[Command]) -> Result<Vec<Outcome>, Failed> {
         let payload = encode(EntryHeader { now_ms, default_ttl_ms: 0 }, commands);
         let index = self.append(payload.clone())?;
         let at = self.world.log.locate(group(self.id), index);
@@ -86,7 +86,7 @@ impl<'a> Replica<'a> {
         self.run_at(NOW_MS, &keys.map(put).collect::<Vec<_>>()).map(drop)
     }
 
-    fn reshape(&self, from: u64, range: KeyRange, change: Change) -> Result<(), Failed> {
+    pub fn reshape(&self, from: u64, range: KeyRange, change: Change) -> Result<(), Failed> {
         let index = self.append(Bytes::from_static(b"reshape"))?;
         Ok(self.shard.reshape(log_id(index), &Reshape { from, to: from + 1, range, change })?)
     }
@@ -96,7 +96,7 @@ impl<'a> Replica<'a> {
         self.reshape(1, range("", "k20"), split_to(self.world, heir)?)
     }
 
-    fn install(&self, snapshot: &mut ShardSnapshot) -> Result<(), Failed> {
+    pub fn install(&self, snapshot: &mut ShardSnapshot) -> Result<(), Failed> {
         let log_id = snapshot.log_id();
         let mut chunks = std::iter::from_fn(|| snapshot.next_chunk(999).expect("read").map(Ok));
         Ok(self.shard.install(log_id, Bytes::new(), &mut chunks)?)

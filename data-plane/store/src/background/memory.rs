@@ -69,8 +69,9 @@ impl Store {
         let limit_bytes = beside_cache_tier(self.home.cache.as_deref(), undb_runtime::memory_bytes());
         let mut before = None;
         loop {
+            let history_bytes = self.on_thread(|store| store.trim_histories()).await;
             let replicas = self.shards.replicas.read().len();
-            let budgets = Budgets::fit(&self.config, limit_bytes, replicas);
+            let budgets = Budgets::fit(&self.config, limit_bytes.saturating_sub(history_bytes), replicas);
             if before.replace(budgets) != Some(budgets) {
                 // A cache that shrinks may free a million values.
                 self.on_thread(move |store| store.set_budgets(budgets, replicas)).await;

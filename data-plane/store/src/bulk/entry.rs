@@ -73,8 +73,12 @@ pub(crate) fn apply(
 
 fn row(record: v1::Record, entry: &v1::LoadEntry) -> Row {
     let expire_at_ms = if record.expire_at_ms == 0 { entry.expire_at_ms } else { record.expire_at_ms };
-    let meta =
-        RecordMeta { version: 0, expire_at_ms, kind: record.kind, value_len: record.value.len() as u32 };
+    let meta = RecordMeta {
+        expire_at_ms,
+        kind: record.kind,
+        value_len: record.value.len() as u32,
+        ..RecordMeta::default()
+    };
     Row { key: record.key, meta, value: Some(record.value) }
 }
 

@@ -113,7 +113,10 @@ impl Store {
         let index = applied.ok_or_else(|| busy("the shard is being written", 200))? + 1;
         self.to_load(&header, caller)?;
         if open.machine.shard().stats().keys > 0 {
-            return Err(wire_error(ErrorCode::AlreadyExists, format!("shard {} has records", name.shard)));
+            let is_tracked = open.machine.shard().tracking().is_some();
+            let or_tombstones = if is_tracked { ", or tombstones of deleted records" } else { "" };
+            let message = format!("shard {} has records{or_tombstones}", name.shard);
+            return Err(wire_error(ErrorCode::AlreadyExists, message));
         }
         let range = replica.shape().range.clone();
         let load = self.in_turn(move |store| store.home.staging.whole(name, request.parts, &range)).await?;

@@ -57,6 +57,7 @@ fn stocked(replica: &Replica) -> v1::StockedReplica {
     report.is_unborn |= replica.unborn().is_some();
     let applied = replica.serving().map(|open| *open.machine.options.lock()).unwrap_or_default();
     report.options_revision = applied.revision;
+    let tracking = replica.serving().ok().and_then(|open| open.machine.shard().tracking());
     let made = replica.descriptor.lock().clone();
     let partitioning = if made.hash { v1::Partitioning::Hash } else { v1::Partitioning::Range };
     let options = v1::TableOptions {
@@ -65,6 +66,7 @@ fn stocked(replica: &Replica) -> v1::StockedReplica {
         engine: made.engine,
         threshold_bytes: made.threshold_bytes,
         partitioning: partitioning as i32,
+        change_retention_ms: tracking.map_or(0, |tracking| tracking.retention_ms),
     };
     v1::StockedReplica { report: Some(report), options: Some(options) }
 }

@@ -137,7 +137,7 @@ impl Call {
         let late = |_| wire_error(ErrorCode::Unavailable, "the export did not begin in time");
         let request = timeout(BEGINS_WITHIN, read_request(body)).await.map_err(late)??;
         let range = KeyRange::from(request.range.unwrap_or_default());
-        let replica = self.store.to_export(&request.header.unwrap_or_default(), &self.caller, &range)?;
+        let replica = self.store.to_stream(&request.header.unwrap_or_default(), &self.caller, &range)?;
         let open = replica.serving()?;
         let _place =
             places.try_acquire().map_err(|_| busy("the store has too many exports in progress", 1000))?;
@@ -156,7 +156,8 @@ impl Call {
     ) -> Outcome<v1::ExportEnded> {
         let (store, machine) = (&self.store, open.machine.clone());
         let (since, first_room, now_ms) = (Instant::now(), store.intake.disk.room(), store.host.now_ms());
-        let mut view = self.read(replica, open, move || machine.shard().view(&range, now_ms)).await?;
+        let mut view =
+            store.read_on_thread(replica, open, move || machine.shard().view(&range, now_ms)).await?;
         // Whoever wonders why no space is freed finds here who holds it.
         let client = self.peer.as_ref().map(|peer| peer.address);
         tracing::info!(group = %replica.id, ?client, "an export begins; no file is deleted before it ends");
@@ -181,7 +182,7 @@ impl Call {
             }
             let memory = store.intake.budget.take_by(PAGE_BYTES as u64, Instant::now() + WAITS_FOR).await;
             let mut memory = memory.ok_or_else(|| busy("the store's request memory is all in use", 1000))?;
-            let (rest, page) = self.read(replica, open, move || next_page(view)).await?;
+            let (rest, page) = store.read_on_thread(replica, open, move || next_page(view)).await?;
             let Some(page) = page else { return Ok(v1::ExportEnded { records }) };
             let bytes = page.encoded_len() as u64;
             memory.settle(bytes);
@@ -189,25 +190,6 @@ impl Call {
             records += page.records.len() as u64;
             self.send(Step::Page(page), Some((turn, memory)));
             view = rest;
-        }
-    }
-
-    /// On a thread that may block.
-    async fn read<T: Send + 'static>(
-        &self,
-        replica: &Arc<Replica>,
-        open: &Arc<Open>,
-        read: impl FnOnce() -> Result<T, ShardError> + Send + 'static,
-    ) -> Outcome<T> {
-        match tokio::task::spawn_blocking(read).await {
-            Ok(Ok(found)) => Ok(found),
-            // The view points at the bad copy for ever. The next one finds what the other replicas gave.
-            Ok(Err(error)) if is_unreadable(&error) => {
-                self.store.scrub(replica, open).await;
-                Err(wire_error(ErrorCode::Unavailable, error.to_string()))
-            }
-            Ok(Err(error)) => Err(self.store.read_failed(replica, Failure::Shard(error))),
-            Err(_panicked) => Err(wire_error(ErrorCode::Internal, "read failed")),
         }
     }
 
@@ -230,8 +212,37 @@ impl Call {
 }
 
 impl Store {
+    /// Runs a long read on a thread that may block.
+    pub(crate) async fn read_on_thread<T: Send + 'static>(
+        self: &Arc<Self>,
+        replica: &Arc<Replica>,
+        open: &Arc<Open>,
+        read: impl FnOnce() -> Result<T, ShardError> + Send + 'static,
+    ) -> Outcome<T> {
+        match tokio::task::spawn_blocking(read).await {
+            Ok(Ok(found)) => Ok(found),
+            // The view points at the bad copy for ever. The next one finds what the other replicas gave.
+            Ok(Err(error)) if is_unreadable(&error) => {
+                self.scrub(replica, open).await;
+                Err(wire_error(ErrorCode::Unavailable, error.to_string()))
+            }
+            Ok(Err(error)) => Err(self.shard_failed(replica, error)),
+            Err(_panicked) => Err(wire_error(ErrorCode::Internal, "read failed")),
+        }
+    }
+
+    /// Returns the answer to a read that the shard has refused.
+    pub(crate) fn shard_failed(self: &Arc<Self>, replica: &Arc<Replica>, error: ShardError) -> v1::Error {
+        self.read_failed(replica, Failure::Shard(error))
+    }
+
     /// The replica that a call means, if the call fits it.
-    fn to_export(&self, header: &v1::Header, caller: &Caller, range: &KeyRange) -> Outcome<Arc<Replica>> {
+    pub(crate) fn to_stream(
+        &self,
+        header: &v1::Header,
+        caller: &Caller,
+        range: &KeyRange,
+    ) -> Outcome<Arc<Replica>> {
         check_store(header, &self.names.cluster_id, self.names.store_id)?;
         if range.is_empty() {
             return Err(wire_error(

@@ -400,6 +400,11 @@ impl Store {
                 return wire_error(ErrorCode::RecoveryInProgress, "the replica was replaced by a snapshot");
             }
             ShardError::Reshaped => return crate::kv::wire::reshaping(),
+            ShardError::NotTracked => return wire_error(ErrorCode::Unavailable, why),
+            ShardError::CursorExpired { floor } => {
+                let watermark_ms = undb_types::stamp_time_ms(floor);
+                return v1::Error { watermark_ms, ..wire_error(ErrorCode::CursorExpired, why) };
+            }
             error if is_unreadable(&error) => {
                 tracing::error!(group = %replica.id, why, "a value cannot be read from this replica or \
                                                            any other");

@@ -74,8 +74,9 @@ impl Store {
                 return Ok(());
             }
             Op::Get(get) => (Verb::Read, get.keys.iter().all(|key| pass.allows(Verb::Read, key))),
-            Op::Scan(scan) => {
-                let range = KeyRange::from(scan.range.clone().unwrap_or_default());
+            Op::Scan(v1::ScanRequest { range, .. })
+            | Op::ChangeBounds(v1::ChangeBoundsRequest { range, .. }) => {
+                let range = KeyRange::from(range.clone().unwrap_or_default());
                 return self.allow_range(caller, Verb::Read, &range);
             }
             Op::Query(query) => {

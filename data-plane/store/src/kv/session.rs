@@ -335,6 +335,13 @@ impl Session {
                     .tasks
                     .spawn("kv scan", serve_scan(store, replica, open, scan, deadline, reply));
             }
+            Op::ChangeBounds(asked) => {
+                let store = self.store.clone();
+                self.store.lifecycle.tasks.spawn("kv change bounds", async move {
+                    let bounds = store.change_bounds(&open, asked.is_opening, deadline).await;
+                    reply.send(bounds.map(v1::kv_response::Result::ChangeBounds));
+                });
+            }
             Op::Query(_) => reply.send(Err(wire_error(
                 ErrorCode::NotSupported,
                 "a query cannot be addressed to a single replica",
@@ -367,7 +374,7 @@ fn cost(request: &KvRequest) -> u64 {
         Some(Op::Scan(scan)) => u64::from(scan.max_bytes.min(8 << 20)),
         Some(Op::Write(write)) => write.mutations.iter().map(mutation_bytes).sum(),
         Some(Op::Query(query)) => query_cost(query),
-        None => 0,
+        Some(Op::ChangeBounds(_)) | None => 0,
     };
     256 + bytes
 }

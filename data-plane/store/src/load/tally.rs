@@ -158,6 +158,7 @@ fn each_key(op: &Op, mut visit: impl FnMut(&[u8], usize)) {
         Op::Query(query) => {
             query.parts.iter().flat_map(|part| &part.ranges).for_each(|range| visit(&range.start, 0));
         }
+        Op::ChangeBounds(asked) => asked.range.iter().for_each(|range| visit(&range.start, 0)),
         Op::Write(write) => write.mutations.iter().for_each(|m| visit(&m.key, value_len(m))),
     }
 }

@@ -11,7 +11,7 @@ use crate::bulk::{self, Staging, is_bulk};
 use crate::compare::{Question, Witness};
 use crate::replica::chunk::{Envelope, decode_prologue, encode_prologue};
 use crate::replica::mend::is_unreadable;
-use crate::replica::options::{AppliedOptions, Options};
+use crate::replica::options::{AppliedOptions, Options, tracking_of_entry};
 use crate::reshape::{self, is_reshape};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -142,10 +142,11 @@ impl ShardMachine {
         conf: u64,
         own: &Shape,
         shape: &Shape,
+        now_ms: u64,
     ) -> io::Result<()> {
         let envelope =
             Envelope { conf, membership: point.membership, options: *self.options.lock() }.encode();
-        self.upkeep(|shard| shard.recover(point.log_id, envelope, own, shape)).map_err(to_io)?;
+        self.upkeep(|shard| shard.recover(point.log_id, envelope, own, shape, now_ms)).map_err(to_io)?;
         self.flush()
     }
 
@@ -154,9 +155,16 @@ impl ShardMachine {
         let body = match entry.payload {
             undb_raft::Payload::Blank => Payload::Blank,
             undb_raft::Payload::Command(payload) if Options::of_entry(&payload).is_some() => {
+                let before = options;
                 options = Options::of_entry(&payload).into_iter().fold(options, Options::newest);
                 let envelope = Envelope::decode(self.shard.applied().membership).map_err(io::Error::other)?;
-                Payload::Membership(Envelope { options, ..envelope }.encode())
+                match options == before {
+                    true => Payload::Blank,
+                    false => Payload::Options(
+                        Envelope { options, ..envelope }.encode(),
+                        tracking_of_entry(&payload),
+                    ),
+                }
             }
             undb_raft::Payload::Command(payload) if is_reshape(&payload) => {
                 if self.reshape(entry.id, &payload, step_aside)? {

@@ -3,20 +3,24 @@
 //! ```text
 //! control --SetOptions--> leader --one entry--> each replica, in its envelope (`chunk.rs`): flushed with P, sent in snapshots
 //! entry     0x81 | revision u64 LE | ttl_ms u64 LE           lists of commands begin with their version, which is lower
+//!           of a tracked table also: | change_retention_ms u64 LE | now_ms u64 LE
 //! ```
 //! So a replica that was away has them before it can lead. Until the first such entry, those in its descriptor hold.
 //!
 //! IMPORTANT: nothing that is *applied* depends on them. The leader writes the default TTL into each entry, so replicas
-//! cannot differ by when they heard of a change.
+//! cannot differ by when they heard of a change. The retention of changes does affect what is applied, so the entry hands it
+//! to the engine, which keeps it in the shard's state.
 
 use crate::kv::wire::raft_error;
 use crate::store::Store;
 use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
 use std::sync::Arc;
+use undb_engine::shard::TrackingOrder;
 use undb_proto::v1;
 
 const MARK: u8 = 0x81;
+const OPTIONS_ENTRY_BYTES: usize = 17;
 
 /// As of one change of the table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -62,6 +66,21 @@ impl Options {
     }
 }
 
+/// Appends the order to record changes to an entry of options. Other tables keep the shorter entry.
+fn with_tracking(entry: Bytes, order: TrackingOrder) -> Bytes {
+    match order.retention_ms {
+        0 => entry,
+        _ => [&entry[..], &order.retention_ms.to_le_bytes(), &order.now_ms.to_le_bytes()].concat().into(),
+    }
+}
+
+/// Returns what an entry of options says about recording changes.
+pub fn tracking_of_entry(payload: &Bytes) -> TrackingOrder {
+    let mut rest = payload.get(OPTIONS_ENTRY_BYTES..).unwrap_or_default();
+    let mut number = || rest.try_get_u64_le().unwrap_or(0);
+    TrackingOrder { retention_ms: number(), now_ms: number() }
+}
+
 impl Store {
     /// Returns when the leader has applied them.
     pub(crate) async fn set_options(&self, request: v1::SetOptionsRequest) -> Result<(), v1::Error> {
@@ -70,7 +89,9 @@ impl Store {
         if open.machine.options.lock().revision >= options.revision {
             return Ok(());
         }
-        open.group.propose(options.entry()).await.map(drop).map_err(raft_error)
+        let tracking =
+            TrackingOrder { retention_ms: request.change_retention_ms, now_ms: self.host.now_ms() };
+        open.group.propose(with_tracking(options.entry(), tracking)).await.map(drop).map_err(raft_error)
     }
 }
 

@@ -79,8 +79,10 @@ impl Store {
             let own = replica.shape();
             let shape = shape_after(&own, &listed, order.widest.as_ref());
             let conf = machine.conf().max(listed.epoch.unwrap_or_default().conf).saturating_add(CONF_GAP);
-            let finished =
-                tokio::task::spawn_blocking(move || machine.finish_recovery(point, conf, &own, &shape));
+            let now_ms = self.host.now_ms();
+            let finished = tokio::task::spawn_blocking(move || {
+                machine.finish_recovery(point, conf, &own, &shape, now_ms)
+            });
             let refused = |error: &dyn std::fmt::Display| RaftError::Refused(error.to_string());
             finished.await.map_err(|e| refused(&e))?.map_err(|e| refused(&e))
         };

@@ -92,7 +92,7 @@ impl Cluster {
             engine: "separated".into(),
             threshold_bytes: 256,
             partitioning: v1::Partitioning::Range as i32,
-            ttl_ms: 0,
+            ..Default::default()
         };
         let shard = v1::Shard {
             shard_id: 11,

@@ -6,6 +6,7 @@
 //! PUT    /v1/tables/{table}/kv/{key}?ttl=1h     the body is the value
 //! DELETE /v1/tables/{table}/kv/{key}
 //! GET    /v1/tables/{table}/scan?prefix=P&limit=N&values=true&encoding=text&cursor=C
+//! GET    /v1/tables/{table}/changes?prefix=P&from=now&cursor=C&follow=false
 //! ```
 //! Both kinds of reads take `stale_ms=N` or `stale_ms=any`: then any replica may answer.
 //!
@@ -14,14 +15,18 @@
 //! never gets here: the listener refuses it, in JSON too.
 
 mod body;
+mod changes;
 mod content_type;
 mod scan;
 mod tenant;
 mod traced;
 mod wanted;
 
+pub(crate) use changes::STREAMS_MAX;
+
 use crate::Failure;
 use crate::command::{Context, top};
+use crate::keyspace::Keyspace;
 use crate::room::Incoming;
 use crate::server::Shared;
 use crate::users::Who;
@@ -52,7 +57,8 @@ const OPENAPI: &str = include_str!("openapi.json");
 
 /// What an address that is not served is told.
 const SERVED: &str = "this proxy serves GET, PUT and DELETE on /v1/tables/TABLE/kv/KEY, and GET on \
-                      /v1/tables/TABLE/scan, /v1/tables, /v1/openapi.json, /healthz, /readyz and /metrics";
+                      /v1/tables/TABLE/scan, /v1/tables/TABLE/changes, /v1/tables, /v1/openapi.json, /healthz, \
+                      /readyz and /metrics";
 
 /// The routes beside those of `pages`, which need no token.
 pub fn router(shared: Arc<Shared>, pages: Router) -> Router {
@@ -60,6 +66,7 @@ pub fn router(shared: Arc<Shared>, pages: Router) -> Router {
         .route("/v1/tables", get(tables))
         .route("/v1/tables/{table}/kv/{*key}", get(read).put(write).delete(remove))
         .route("/v1/tables/{table}/scan", get(scan))
+        .route("/v1/tables/{table}/changes", get(changes::changes).post(changes::changes))
         .with_state(shared.clone())
         .layer(from_fn_with_state(shared.clone(), tenant::admit))
         .layer(from_fn_with_state(shared.clone(), authorize));
@@ -153,7 +160,7 @@ impl From<Failure> for Refused {
     fn from(failure: Failure) -> Self {
         let retry_after =
             failure.retry_after_ms().map(|ms| [(header::RETRY_AFTER, ms.div_ceil(1000).to_string())]);
-        let Failure(text, code) = failure;
+        let code = failure.1;
         let status = match (code, code.kind()) {
             (ErrorCode::TableNotFound | ErrorCode::NotFound, _) => StatusCode::NOT_FOUND,
             (ErrorCode::TooLarge, _) => StatusCode::PAYLOAD_TOO_LARGE,
@@ -162,15 +169,14 @@ impl From<Failure> for Refused {
             (ErrorCode::PermissionDenied, _) => StatusCode::FORBIDDEN,
             (ErrorCode::NotSupported, _) => StatusCode::NOT_IMPLEMENTED,
             (ErrorCode::DiskFull | ErrorCode::TableFull, _) => StatusCode::INSUFFICIENT_STORAGE,
+            (ErrorCode::CursorExpired, _) => StatusCode::GONE,
             (ErrorCode::WrongKind, _) => StatusCode::CONFLICT,
             (_, Kind::Reject) => StatusCode::BAD_REQUEST,
             (_, Kind::Unknown) => StatusCode::GATEWAY_TIMEOUT,
             (_, Kind::Fatal) => StatusCode::INTERNAL_SERVER_ERROR,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
-        // Redis wants a code word first; here it has a field of its own.
-        let message = text.split_once(' ').map_or(&text[..], |(_, message)| message);
-        Self(Box::new((retry_after, problem(status, code.as_str_name(), message)).into_response()))
+        Self(Box::new((retry_after, problem(status, code.as_str_name(), failure.message())).into_response()))
     }
 }
 
@@ -212,13 +218,17 @@ type Client = Asked<Extension<Who>>;
 type KeyPath = Asked<Path<(String, String)>>;
 
 async fn open(shared: &Arc<Shared>, who: &Who, table: &str) -> Result<Context, Refused> {
+    Ok(Context::new(shared, who.confine(table, open_whole(shared, who, table).await?)))
+}
+
+/// The caller must check the user's rights on the keys.
+async fn open_whole(shared: &Shared, who: &Who, table: &str) -> Result<Arc<dyn Keyspace>, Refused> {
     if !shared.tables.serves(table) {
         let message =
             format!("this proxy does not serve the table {table:?}; it is not in its setting `tables`");
         return Err(Refused(Box::new(problem(StatusCode::FORBIDDEN, "PERMISSION_DENIED", &message))));
     }
-    let keys = shared.open_for(who, table).await?;
-    Ok(Context::new(shared, keys))
+    Ok(shared.open_whole(who, table).await?)
 }
 
 /// For a read; `stale_ms` is its parameter.
@@ -493,7 +503,8 @@ mod tests {
         for code in (1..100).filter_map(|number| ErrorCode::try_from(number).ok()) {
             let Refused(answer) = Failure("ERR x".into(), code).into();
             let of = |method| is_documented(method, K, answer.status());
-            assert!(of("GET") || of("PUT"), "{code:?}: {}", answer.status());
+            let of_changes = is_documented("GET", "/v1/tables/{table}/changes", answer.status());
+            assert!(of("GET") || of("PUT") || of_changes, "{code:?}: {}", answer.status());
         }
     }
 
@@ -742,7 +753,7 @@ mod tests {
         let api = Api::new();
         let file = api.ask("GET /v1/openapi.json", &[], "").await.json();
         let paths = file["paths"].as_object().expect("paths");
-        assert_eq!(paths.len(), 4);
+        assert_eq!(paths.len(), 5);
         for (path, item) in paths {
             let path = path.replace("{table}", "default").replace("{key}", "k");
             let documented: Vec<&str> = ["get", "put", "post", "delete", "patch"]

@@ -79,6 +79,14 @@ fn in_base64(Found { key, record }: &Found) -> Value {
     })
 }
 
+/// Adds bytes as text, or in base64 under `NAME_base64` if they are not UTF-8.
+pub(super) fn put_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => object.insert(name.to_owned(), text.into()),
+        Err(_) => object.insert(format!("{name}_base64"), STANDARD.encode(bytes).into()),
+    };
+}
+
 /// A record for people: bytes that are no text are in base64 under another name. A hash of the Redis protocol
 /// is named, without its fields.
 fn in_text(Found { key, record }: &Found) -> Option<Value> {
@@ -86,10 +94,7 @@ fn in_text(Found { key, record }: &Found) -> Option<Value> {
         return None;
     }
     let mut shown = Map::new();
-    let mut add = |name: &str, bytes: &[u8]| match std::str::from_utf8(bytes) {
-        Ok(text) => shown.insert(name.to_owned(), text.into()),
-        Err(_) => shown.insert(format!("{name}_base64"), STANDARD.encode(bytes).into()),
-    };
+    let mut add = |name: &str, bytes: &[u8]| put_bytes(&mut shown, name, bytes);
     add("key", &key.hash);
     if !key.sort.is_empty() {
         add("sort_key", &key.sort);

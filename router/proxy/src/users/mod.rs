@@ -1,6 +1,7 @@
 //! The users among the clients (docs/operate/access-control.md); who they are, `undb-front` finds out.
 //!
-//! **Invariant.** A user reaches a table only through [`Guarded`], which asks its ticket at every call.
+//! **Invariant.** A user reaches a table only through [`Guarded`], which asks its ticket at every call. A change stream
+//! asks [`Who::may_read_all`] before each message instead.
 
 mod guarded;
 

@@ -64,6 +64,8 @@ pub(crate) struct RouteTable {
     pub name: String,
     pub partitioning: Partitioning,
     pub hash_tags: bool,
+    /// The table records its changes.
+    pub is_tracked: bool,
     pub version: Version,
     pub digest: u64,
     shards: Vec<Arc<ShardRoute>>,
@@ -111,6 +113,7 @@ impl RouteTable {
             name: route.name,
             partitioning,
             hash_tags: route.hash_tags,
+            is_tracked: route.is_tracked,
             version: version_of(&route.version),
             digest: route.digest,
             shards: ordered(shards)?,
@@ -330,6 +333,7 @@ impl RouteTable {
             digest: self.digest,
             stale: true,
             hash_tags: self.hash_tags,
+            is_tracked: self.is_tracked,
         }
     }
 }

@@ -37,6 +37,7 @@ fn route(version: (u32, u64), shards: Vec<v1::Shard>) -> v1::TableRoute {
         digest: 0,
         stale: false,
         hash_tags: false,
+        is_tracked: false,
     }
 }
 

@@ -308,7 +308,9 @@ impl World {
                 kv_response::Result::Get(v1::GetResponse { records })
             }
             // As a store of an older build.
-            kv_request::Op::Query(_) => kv_response::Result::Error(wire_error(ErrorCode::NotSupported, "")),
+            kv_request::Op::Query(_) | kv_request::Op::ChangeBounds(_) => {
+                kv_response::Result::Error(wire_error(ErrorCode::NotSupported, ""))
+            }
             kv_request::Op::Scan(scan) => kv_response::Result::Scan(self.scan(scan)),
             kv_request::Op::Write(write) => {
                 let id = header.request_id.map(|r| (r.client, r.seq));
@@ -427,6 +429,7 @@ impl World {
             digest: 0,
             stale: false,
             hash_tags: false,
+            is_tracked: false,
         }
     }
 }

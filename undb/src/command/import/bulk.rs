@@ -172,6 +172,7 @@ impl Bulk {
         if loader.found().next().await?.is_some() {
             return self.compare(table, &loader, sorted, last_key).await;
         }
+        let (first_offset, first_key) = (sorted.offset(), last_key.clone());
         while let Some(record) = self.next_of(&loader, sorted)? {
             if !has_expired(table, &record) {
                 last_key = record.key.clone();
@@ -179,7 +180,20 @@ impl Bulk {
             loader.add(record).await?;
             rows += 1;
         }
-        loader.commit(self.ttl).await?;
+        if let Err(error) = loader.commit(self.ttl).await {
+            // A shard with tombstones or expired records looks empty, but refuses a load.
+            if error.code() == ErrorCode::AlreadyExists {
+                let loader = table.loader(key).await?;
+                if loader.found().next().await?.is_none() {
+                    sorted.go_to(first_offset).map_err(|e| Stop::Final(self.failed(&e)))?;
+                    let written = self.write_rest(table, &loader, sorted, first_key).await?;
+                    let words =
+                        format!("shard {shard} has traces of removed records: written through its log");
+                    return Ok(Loaded { words, ..written });
+                }
+            }
+            return Err(error.into());
+        }
         Ok(Loaded { words: format!("shard {shard}: {} loaded", counted(rows, "record")), last_key })
     }
 

@@ -8,6 +8,7 @@ pub mod io;
 mod put;
 mod scan;
 mod ttl;
+mod watch;
 
 use crate::exit::Outcome;
 
@@ -21,6 +22,7 @@ Examples:
   undb kv scan --prefix user: --json      print JSON lines that `undb import` accepts
   undb kv cas greeting 'hi' --expect 'hello'
   undb kv incr visits
+  undb kv watch --prefix user:            print changes as they happen
 
 Keys and values are arbitrary bytes. --base64 reads and prints them as base64; --json prints JSON.
 Exit codes: 0 success, 1 key not found, 7 condition not met. `undb help exit-codes` lists all.";
@@ -43,6 +45,7 @@ enum Command {
     Cas(cas::Args),
     Incr(incr::Args),
     Ttl(ttl::Args),
+    Watch(watch::Args),
 }
 
 /// Runs one of them.
@@ -55,5 +58,6 @@ pub async fn run(args: Args) -> Outcome {
         Command::Cas(args) => cas::run(args).await,
         Command::Incr(args) => incr::run(args).await,
         Command::Ttl(args) => ttl::run(args).await,
+        Command::Watch(args) => watch::run(args).await,
     }
 }

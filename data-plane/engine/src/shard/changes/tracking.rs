@@ -1,0 +1,107 @@
+//! The replicated state of a shard that records its changes, or once did.
+//!
+//! ```text
+//! retention_ms u64 | clock u64 | floor u64 | changed u64
+//! ```
+
+use crate::command::{FormatError, Reader};
+use crate::tree::{Presence, RecordMeta};
+use bytes::BufMut;
+use undb_types::next_stamp;
+
+/// A shard keeps this state for good, so that its versions never return to lower numbers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Tracking {
+    /// How long tombstones are kept. 0 means that changes are no longer recorded.
+    pub retention_ms: u64,
+    /// The stamp of the latest entry.
+    pub clock: u64,
+    /// Deletes before this position may have left no trace, so a reader cannot resume from there.
+    pub floor: u64,
+    /// No record has changed after this position.
+    pub changed: u64,
+}
+
+/// A log entry's order to record changes, or to stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TrackingOrder {
+    /// How long tombstones are kept. 0 stops the recording.
+    pub retention_ms: u64,
+    /// The leader's time.
+    pub now_ms: u64,
+}
+
+impl Tracking {
+    /// Returns true if changes are recorded.
+    pub fn is_on(&self) -> bool {
+        self.retention_ms > 0
+    }
+
+    /// Returns the state after an order. `top` is the highest version that the shard may have given out without stamps.
+    pub(crate) fn after(before: Option<Self>, order: TrackingOrder, top: u64) -> Option<Self> {
+        if before.is_none() && order.retention_ms == 0 {
+            return None;
+        }
+        let before = before.unwrap_or(Self { clock: top, ..Self::default() });
+        let mut tracking = Self { retention_ms: order.retention_ms, ..before };
+        if tracking.is_on() && !before.is_on() {
+            tracking.restart(order.now_ms);
+        }
+        Some(tracking)
+    }
+
+    /// Returns the state after a merge. The retention is the left shard's, because control compares only its options.
+    pub(crate) fn merged(left: Option<Self>, right: Option<Self>, top: u64, now_ms: u64) -> Option<Self> {
+        left.or(right)?;
+        let (left, right) = (left.unwrap_or_default(), right.unwrap_or_default());
+        let mut merged = Self {
+            retention_ms: left.retention_ms,
+            clock: left.clock.max(right.clock).max(top),
+            floor: left.floor.max(right.floor),
+            changed: left.changed.max(right.changed),
+        };
+        if !right.is_on() {
+            merged.restart(now_ms);
+        }
+        Some(merged)
+    }
+
+    /// Advances the clock, and returns the stamp of the entry that is being applied.
+    pub(crate) fn stamp(&mut self, now_ms: u64) -> u64 {
+        self.clock = next_stamp(self.clock, now_ms);
+        self.clock
+    }
+
+    /// Invalidates all earlier positions, because changes before this moment may be missing.
+    pub(crate) fn restart(&mut self, now_ms: u64) {
+        self.floor = self.stamp(now_ms);
+        self.changed = self.floor;
+    }
+
+    /// Returns the tombstone that the current entry leaves in place of a record.
+    ///
+    /// An expired record keeps its version, because its expiry is not a new write.
+    pub(crate) fn tombstone(&self, record: &RecordMeta, has_expired: bool, now_ms: u64) -> RecordMeta {
+        let expire_at_ms = now_ms.saturating_add(self.retention_ms);
+        let (presence, version, later_position) = match has_expired {
+            true => (Presence::Expired, record.version, self.clock),
+            false => (Presence::Deleted, self.clock, 0),
+        };
+        RecordMeta { version, expire_at_ms, kind: record.kind, value_len: 0, presence, later_position }
+    }
+
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
+        for field in [self.retention_ms, self.clock, self.floor, self.changed] {
+            out.put_u64_le(field);
+        }
+    }
+
+    pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, FormatError> {
+        Ok(Self {
+            retention_ms: reader.u64()?,
+            clock: reader.u64()?,
+            floor: reader.u64()?,
+            changed: reader.u64()?,
+        })
+    }
+}

@@ -1,0 +1,103 @@
+//! Serves the change streams of tracked tables (docs/internals/change-streams.md).
+//!
+//! ```text
+//! mod.rs           what all readers of a store share, and the bounds of a shard's stream
+//! server.rs        the service `Changes`: one call for each reader
+//! subscription.rs  one reader's subscription to one shard
+//! ```
+//! ## Invariants
+//! - Readers together hold at most a quarter of the memory for requests, so they cannot block writes.
+//! - A reader that does not take its messages holds no view of the data, and soon loses its connection.
+
+mod server;
+mod subscription;
+
+pub use server::ChangesServer;
+
+use crate::kv::budget::Budget;
+use crate::kv::wire::raft_error;
+use crate::replica::Open;
+use crate::store::Store;
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout_at};
+use undb_engine::command::Command;
+use undb_engine::shard::HistoryBudget;
+use undb_proto::v1::{self, ErrorCode};
+use undb_proto::wire_error;
+
+const READERS_MAX: usize = 128;
+const SCANS_MAX: usize = 2;
+/// The histories get this fraction of the memory limit, up to `HISTORY_BYTES_MAX`.
+const HISTORY_SHARE: u64 = 16;
+const HISTORY_BYTES_MAX: u64 = 256 << 20;
+
+type Outcome<T = ()> = Result<T, v1::Error>;
+
+/// What all readers of changes share.
+pub struct Readers {
+    /// The memory for the latest changes of all tracked replicas.
+    pub history: Arc<HistoryBudget>,
+    places: Semaphore,
+    scans: Semaphore,
+    /// The memory for subscriptions and their messages.
+    memory: Budget,
+}
+
+impl Readers {
+    /// Creates the limits within the store's memory for requests.
+    pub fn new(requests: &Budget) -> Self {
+        let history = Arc::<HistoryBudget>::default();
+        history.set_limit(history_bytes(undb_runtime::memory_bytes()));
+        let (places, scans) = (Semaphore::new(READERS_MAX), Semaphore::new(SCANS_MAX));
+        Self { history, places, scans, memory: requests.part(0) }
+    }
+}
+
+fn history_bytes(limit_bytes: u64) -> u64 {
+    (limit_bytes / HISTORY_SHARE).min(HISTORY_BYTES_MAX)
+}
+
+impl Store {
+    /// Answers which positions a shard's stream has. Only a leader succeeds.
+    pub(crate) async fn change_bounds(
+        &self,
+        open: &Open,
+        is_opening: bool,
+        deadline: Instant,
+    ) -> Outcome<v1::ChangeBounds> {
+        if is_opening && open.machine.shard().tracking().is_some() {
+            open.writer.write(Command::tick(), deadline).await?;
+        } else {
+            pass_barrier(open, deadline).await?;
+        }
+        let tracking = open.machine.shard().tracking().unwrap_or_default();
+        Ok(v1::ChangeBounds {
+            is_tracked: tracking.is_on(),
+            floor: tracking.floor,
+            clock: tracking.clock,
+            is_full: self.readers.places.available_permits() == 0,
+        })
+    }
+
+    /// Drops old changes from memory, and returns the bytes to reserve for the histories. It blocks.
+    pub(crate) fn trim_histories(&self) -> u64 {
+        let (now_ms, mut has_tracked) = (self.host.now_ms(), false);
+        for open in self.all().iter().filter_map(|replica| replica.serving().ok()) {
+            if open.machine.shard().tracking().is_some() {
+                has_tracked = true;
+                open.machine.shard().trim_history(now_ms);
+            }
+        }
+        let (labels, readers) = ([("store", self.names.label.clone())], &self.readers);
+        metrics::gauge!("undb_store_change_history_bytes", &labels).set(readers.history.used() as f64);
+        metrics::gauge!("undb_store_change_readers", &labels)
+            .set((READERS_MAX - readers.places.available_permits()) as f64);
+        if has_tracked { readers.history.limit() } else { 0 }
+    }
+}
+
+async fn pass_barrier(open: &Open, deadline: Instant) -> Outcome {
+    let late = |_| wire_error(ErrorCode::Unavailable, "the shard's leader cannot reach a quorum");
+    timeout_at(deadline, open.barrier.pass()).await.map_err(late)?.map_err(raft_error)
+}

@@ -1,0 +1,164 @@
+//! One reader's subscription to the keys of one shard.
+//!
+//! A watermark is taken in three steps: read the time, pass the read barrier, and read the shard's clock. It is sent once the
+//! reader has reached that clock on all its keys, unless the shard has been reshaped in the meantime.
+
+use super::server::{Call, PAGE_BYTES, Turn};
+use super::{Outcome, pass_barrier};
+use crate::kv::wire::{reshaping, row_to_wire};
+use crate::replica::{Open, Replica};
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+use undb_engine::command::Command;
+use undb_engine::shard::{Feed, Shard, ShardError};
+use undb_engine::tree::{Presence, Row};
+use undb_proto::v1::change_event::Kind;
+use undb_proto::v1::{self, ErrorCode};
+use undb_proto::wire_error;
+use undb_types::{POSITION_SPANS_MAX, stamp_time_ms};
+
+const WATERMARK_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval for a shard that has had no write for this long. Its barrier may have to wake the Raft group.
+const IDLE_WATERMARK_INTERVAL: Duration = Duration::from_secs(4);
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The clock of an idle shard is advanced this often, because a cursor expires by its position and not by its watermark.
+const TICK_INTERVAL_MS: u64 = 10 * 60 * 1000;
+
+/// A watermark that waits for the reader to reach `clock`.
+#[derive(Clone, Copy)]
+struct Watermark {
+    time_ms: u64,
+    clock: u64,
+}
+
+pub(super) struct Subscription<'a> {
+    call: &'a Call,
+    id: u64,
+    replica: Arc<Replica>,
+    open: Arc<Open>,
+    watermark: Option<Watermark>,
+    watermark_taken: Instant,
+}
+
+impl<'a> Subscription<'a> {
+    /// Sends changes until something ends the subscription, and returns the reason.
+    pub async fn serve(call: &'a Call, request: v1::ChangesRequest) -> Outcome<Infallible> {
+        let positions = request.positions.filter(|positions| positions.spans.len() <= POSITION_SPANS_MAX);
+        let positions = positions.and_then(|positions| positions.to_positions()).ok_or_else(|| {
+            let why = format!("a request for changes needs 1 to {POSITION_SPANS_MAX} spans in key order");
+            wire_error(ErrorCode::InvalidArgument, why)
+        })?;
+        let (header, range) = (request.header.unwrap_or_default(), positions.range());
+        let replica = call.store.to_stream(&header, &call.caller, &range)?;
+        let open = replica.serving()?;
+        pass_barrier(&open, Instant::now() + BARRIER_TIMEOUT).await?;
+        let feed =
+            open.machine.shard().feed(positions).map_err(|error| call.store.shard_failed(&replica, error))?;
+        let mut subscription =
+            Self { call, id: request.id, replica, open, watermark: None, watermark_taken: Instant::now() };
+        subscription.take_watermark().await?;
+        subscription.send_changes(feed).await
+    }
+
+    fn shard(&self) -> &Shard {
+        self.open.machine.shard()
+    }
+
+    async fn send_changes(&mut self, mut feed: Feed) -> Outcome<Infallible> {
+        loop {
+            if let Some(pass) = &self.call.caller.pass {
+                self.call.store.guard.check(pass)?;
+            }
+            let is_due = self.watermark.is_none() && Instant::now() >= self.next_watermark();
+            // A replica that no longer leads still sends what it has applied, which a new leader may not have in memory.
+            let refusal = if is_due { self.take_watermark().await.err() } else { None };
+            let turn = self.call.turn().await;
+            let followed = self.shard().follow(&mut feed, PAGE_BYTES as u64);
+            let is_reached = |watermark: &mut Watermark| {
+                !followed.has_ended && feed.positions().lowest() >= watermark.clock
+            };
+            let resolved_ms = self.watermark.take_if(is_reached).map_or(0, |watermark| watermark.time_ms);
+            if followed.rows.is_empty() && resolved_ms == 0 && !followed.has_ended {
+                drop(turn);
+            } else {
+                self.send(v1::ChangesResponse { resolved_ms, ..self.response(&feed, followed.rows) }, turn);
+            }
+            if let Some(refusal) = refusal {
+                return Err(refusal);
+            } else if followed.has_more {
+                tokio::task::coop::consume_budget().await;
+            } else if followed.has_ended {
+                return Err(reshaping());
+            } else if followed.is_behind {
+                feed = self.catch_up(feed).await?;
+            } else {
+                let news = poll_fn(|context| self.shard().poll_feed(&feed, context));
+                let _is_due = timeout_at(self.next_watermark(), news).await;
+            }
+        }
+    }
+
+    async fn catch_up(&self, mut feed: Feed) -> Outcome<Feed> {
+        let store = &self.call.store;
+        let _own_scan = self.call.scanning.lock().await;
+        let turn = self.call.turn().await;
+        let _store_scan = store.readers.scans.acquire().await;
+        let (machine, partitioning) = (self.open.machine.clone(), self.replica.partitioning);
+        let scan = move || -> Result<_, ShardError> {
+            let rows = machine.shard().catch_up(&mut feed, partitioning, PAGE_BYTES)?;
+            Ok((feed, rows))
+        };
+        let (feed, rows) = store.read_on_thread(&self.replica, &self.open, scan).await?;
+        self.send(v1::ChangesResponse { coalesced: !rows.is_empty(), ..self.response(&feed, rows) }, turn);
+        Ok(feed)
+    }
+
+    fn next_watermark(&self) -> Instant {
+        let tracking = self.shard().tracking().unwrap_or_default();
+        let idle_ms = self.call.store.clock.now_ms().saturating_sub(stamp_time_ms(tracking.changed));
+        let is_idle = Duration::from_millis(idle_ms) > IDLE_WATERMARK_INTERVAL;
+        self.watermark_taken + if is_idle { IDLE_WATERMARK_INTERVAL } else { WATERMARK_INTERVAL }
+    }
+
+    async fn take_watermark(&mut self) -> Outcome {
+        self.watermark_taken = Instant::now();
+        let (time_ms, deadline) = (self.call.store.host.now_ms(), self.watermark_taken + BARRIER_TIMEOUT);
+        pass_barrier(&self.open, deadline).await?;
+        let Some(tracking) = self.shard().tracking() else { return Ok(()) };
+        self.watermark = Some(Watermark { time_ms, clock: tracking.clock });
+        if time_ms.saturating_sub(stamp_time_ms(tracking.clock)) > TICK_INTERVAL_MS {
+            self.open.writer.write(Command::tick(), deadline).await?;
+        }
+        Ok(())
+    }
+
+    fn response(&self, feed: &Feed, rows: Vec<Row>) -> v1::ChangesResponse {
+        let (events, positions) = (rows.into_iter().map(event).collect(), Some(feed.positions().into()));
+        v1::ChangesResponse { id: self.id, events, positions, ..Default::default() }
+    }
+
+    fn send(&self, response: v1::ChangesResponse, turn: Turn) {
+        let meters = &self.call.store.meters;
+        let sent = if response.coalesced { &meters.scanned_changes } else { &meters.followed_changes };
+        sent.increment(response.events.len() as u64);
+        self.call.send(response, turn);
+    }
+}
+
+fn event(mut row: Row) -> v1::ChangeEvent {
+    let kind = match (row.meta.presence, &row.value) {
+        (Presence::Live, Some(_)) => Kind::Put,
+        (Presence::Live, None) => Kind::SetExpiry,
+        (Presence::Deleted, _) => Kind::Delete,
+        (Presence::Expired, _) => Kind::Expire,
+    };
+    if row.meta.is_tombstone() {
+        // The end of a tombstone's retention is of no use to a reader.
+        row.meta.expire_at_ms = 0;
+    }
+    let (position, key) = (row.meta.position(), row.key.clone());
+    v1::ChangeEvent { kind: kind as i32, position, record: Some(row_to_wire(row, key)) }
+}

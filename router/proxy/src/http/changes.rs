@@ -1,0 +1,179 @@
+//! The change stream of a table, as one JSON object per line (docs/develop/change-streams.md).
+
+use super::scan::put_bytes;
+use super::{Asked, Client, Refused, bad, open_whole};
+use crate::Failure;
+use crate::layout::named;
+use crate::server::Shared;
+use crate::users::Who;
+use axum::body::{Body, to_bytes};
+use axum::extract::{Extension, Path, Query, State};
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::time::{MissedTickBehavior, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use undb_sdk::{ChangeBatch, ChangeEvent, ChangeKind, ChangeStream, ChangesFrom, ErrorCode, Span};
+
+/// The most change streams that one proxy serves at a time.
+pub const STREAMS_MAX: usize = 32;
+/// Enough for the cursor of 100,000 shards.
+const CURSOR_BYTES_MAX: usize = 4 << 20;
+const CURSOR_TIMEOUT: Duration = Duration::from_secs(30);
+/// A progress line also shows clients and load balancers that the stream is alive.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// A client that takes nothing for this long loses its stream.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The parameters of a request.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ChangesQuery {
+    #[serde(default)]
+    prefix: String,
+    from: Option<String>,
+    cursor: Option<String>,
+    follow: Option<bool>,
+}
+
+/// Streams changes. A cursor that is too long for a URL can be the body of a POST request.
+pub async fn changes(
+    State(shared): State<Arc<Shared>>,
+    Asked(Extension(who)): Client,
+    Asked(Path(name)): Asked<Path<String>>,
+    Asked(Query(query)): Asked<Query<ChangesQuery>>,
+    body: Body,
+) -> Result<Response, Refused> {
+    let keys = open_whole(&shared, &who, &name).await?;
+    who.may_read_all(&name, query.prefix.as_bytes()).await?;
+    let place = shared.change_streams.clone().try_acquire_owned().map_err(|_| {
+        let message =
+            format!("BUSY this proxy already serves {STREAMS_MAX} change streams; close one, or add proxies");
+        Failure(message.into(), ErrorCode::ServerBusy)
+    })?;
+    let from = start(&query, body).await?;
+    let unsupported = || Failure("ERR this table has no change stream".into(), ErrorCode::NotSupported);
+    let table = keys.table().ok_or_else(unsupported)?;
+    let stream =
+        table.changes(Span::Prefix(query.prefix.clone().into()), from).await.map_err(Failure::from)?;
+    let (lines, body) = mpsc::channel(1);
+    let sender = Sender { shared, who, name, query, has_tags: table.hash_tags(), lines, _place: place };
+    // Detached: the server does not poll the body of a stalled client, so only a task can free its stream. It ends with the body.
+    tokio::spawn(sender.run(stream));
+    let described =
+        [(header::CONTENT_TYPE, "application/x-ndjson"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
+    Ok((described, Body::from_stream(ReceiverStream::new(body))).into_response())
+}
+
+async fn start(query: &ChangesQuery, body: Body) -> Result<ChangesFrom, Refused> {
+    let Ok(Ok(body)) = timeout(CURSOR_TIMEOUT, to_bytes(body, CURSOR_BYTES_MAX)).await else {
+        return Err(bad("the body must be a cursor of at most 4 MiB, and must arrive within 30 s"));
+    };
+    let body = Some(String::from_utf8_lossy(&body)).filter(|body| !body.is_empty());
+    match (query.from.as_deref(), query.cursor.as_deref(), body.as_deref()) {
+        (from, None, None) => from.unwrap_or("now").parse().map_err(|why| bad(&format!("from: {why}"))),
+        (None, Some(cursor), None) | (None, None, Some(cursor)) => {
+            cursor.parse().map(ChangesFrom::Cursor).map_err(|why| bad(&why.to_string()))
+        }
+        _ => Err(bad("give only one of from, cursor, and a cursor in the body")),
+    }
+}
+
+struct Sender {
+    shared: Arc<Shared>,
+    who: Who,
+    name: String,
+    query: ChangesQuery,
+    has_tags: bool,
+    lines: mpsc::Sender<Result<Bytes, Infallible>>,
+    _place: OwnedSemaphorePermit,
+}
+
+impl Sender {
+    async fn run(self, stream: ChangeStream) {
+        let ended = tokio::select! {
+            ended = self.send_all(stream) => ended,
+            () = self.lines.closed() => return,
+        };
+        if let Err(failure) = ended {
+            let line =
+                json!({"type": "error", "code": failure.1.as_str_name(), "message": failure.message()});
+            let _gone = timeout(STALL_TIMEOUT, self.lines.send(Ok(format!("{line}\n").into()))).await;
+        }
+    }
+
+    async fn send_all(&self, mut stream: ChangeStream) -> Result<(), Failure> {
+        let mut progress = tokio::time::interval(PROGRESS_INTERVAL);
+        progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        self.send(progress_line(&stream)).await?;
+        progress.reset();
+        while self.query.follow != Some(false) || stream.watermark_ms().is_none() {
+            let lines = tokio::select! {
+                _ = progress.tick() => progress_line(&stream),
+                batch = stream.next() => self.batch_lines(batch?),
+            };
+            if !lines.is_empty() {
+                self.send(lines).await?;
+            }
+        }
+        self.send(progress_line(&stream)).await
+    }
+
+    async fn send(&self, lines: String) -> Result<(), Failure> {
+        // The user's rights can be revoked while the stream runs.
+        self.who.may_read_all(&self.name, self.query.prefix.as_bytes()).await?;
+        let lines = super::body::sent(lines.into(), &Arc::new(self.shared.room.unwritten(0)))?;
+        let stalled = || {
+            Failure(
+                "ERR the client has stopped reading; resume from the last cursor".into(),
+                ErrorCode::DeadlineExceeded,
+            )
+        };
+        self.lines.send_timeout(Ok(lines), STALL_TIMEOUT).await.map_err(|_| stalled())
+    }
+
+    fn batch_lines(&self, batch: ChangeBatch) -> String {
+        batch
+            .events
+            .into_iter()
+            .map(|event| self.event_json(event, batch.coalesced).to_string() + "\n")
+            .collect()
+    }
+
+    fn event_json(&self, event: ChangeEvent, coalesced: bool) -> Value {
+        let mut line = Map::new();
+        line.insert("type".into(), event.kind.name().into());
+        line.insert("time_ms".into(), event.time_ms().into());
+        let (key, record) = (if self.has_tags { named(event.key) } else { event.key }, event.record);
+        put_bytes(&mut line, "key", &key.hash);
+        if !key.sort.is_empty() {
+            put_bytes(&mut line, "sort_key", &key.sort);
+        }
+        if event.kind == ChangeKind::Put {
+            put_bytes(&mut line, "value", &record.value);
+        }
+        let numbers = [
+            ("version", record.version),
+            ("expire_at_ms", record.expire_at_ms),
+            ("kind", record.kind.into()),
+        ];
+        line.extend(
+            numbers.into_iter().filter(|(_, number)| *number != 0).map(|(name, n)| (name.into(), n.into())),
+        );
+        if coalesced {
+            line.insert("coalesced".into(), true.into());
+        }
+        Value::Object(line)
+    }
+}
+
+fn progress_line(stream: &ChangeStream) -> String {
+    let line = json!({"type": "progress", "cursor": stream.cursor().to_string(), "watermark_ms": stream.watermark_ms()});
+    format!("{line}\n")
+}

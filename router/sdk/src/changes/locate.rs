@@ -1,0 +1,90 @@
+//! Finds the leader that serves the changes of a key, by the same rules as any other call.
+
+use crate::invoke::{Anchor, Unanswered};
+use crate::route::ShardRoute;
+use crate::table::unfit;
+use crate::{Consistency, Error, ErrorCode, Result, Table};
+use std::time::Duration;
+use tokio::time::Instant;
+use undb_proto::v1::{self, kv_request, kv_response};
+use undb_types::KeyRange;
+
+/// The most shards that one stream looks for at a time.
+pub(super) const LOCATING_MAX: usize = 64;
+/// Shards begin to record changes a moment after their table has been told to.
+const UNTRACKED_RETRY: Duration = Duration::from_millis(100);
+
+/// The first shard of some keys.
+pub(super) struct Located {
+    /// The wanted keys that this shard has.
+    pub range: KeyRange,
+    pub header: v1::Header,
+    pub address: String,
+    pub bounds: v1::ChangeBounds,
+}
+
+impl Located {
+    /// Returns the wanted keys that belong to later shards.
+    pub fn rest_of(&self, wanted: &KeyRange) -> Option<KeyRange> {
+        (self.range.end != wanted.end)
+            .then(|| KeyRange { start: self.range.end.clone(), end: wanted.end.clone() })
+    }
+}
+
+impl Table {
+    /// Finds the shard of `wanted.start`, and waits until `deadline` for it to record changes.
+    pub(super) async fn locate_changes(
+        &self,
+        wanted: &KeyRange,
+        is_opening: bool,
+        deadline: Instant,
+    ) -> Result<Located> {
+        loop {
+            let began = Instant::now();
+            let located = self.ask_for_bounds(wanted, is_opening).await?;
+            if located.bounds.is_tracked {
+                return Ok(located);
+            }
+            if !self.route.current().is_tracked {
+                self.route.refresh(&self.core, began).await?;
+            }
+            if !self.route.current().is_tracked {
+                return Err(Error::invalid(format!(
+                    "table {:?} does not record its changes; set `spec.changes: {{}}` in its Table and apply that",
+                    self.name()
+                )));
+            }
+            if began >= deadline {
+                return Err(unavailable(format!(
+                    "shard {} does not record changes yet",
+                    located.header.shard_id
+                )));
+            }
+            self.route.refresh_soon(&self.core);
+            tokio::time::sleep(UNTRACKED_RETRY).await;
+        }
+    }
+
+    async fn ask_for_bounds(&self, wanted: &KeyRange, is_opening: bool) -> Result<Located> {
+        let op = |shard: &ShardRoute| {
+            let range = Some(wanted.intersect(&shard.range).into());
+            Some(kv_request::Op::ChangeBounds(v1::ChangeBoundsRequest { range, is_opening }))
+        };
+        let (table, anchor) = (self.reading(Consistency::Linearizable), Anchor::At(wanted.start.clone()));
+        let answer = table.read("changes").run(&anchor, &op).await.map_err(Unanswered::into_error)?;
+        let (kv_response::Result::ChangeBounds(bounds), shard) = answer else { return Err(unfit()) };
+        // The call has recorded the leader in the newest route. If that is wrong by now, the subscription is refused.
+        let routes = self.route.current();
+        let store = routes.locate(&wanted.start).leader_store().unwrap_or_default();
+        let header = v1::Header {
+            tenant: self.core.options.tenant.clone(),
+            ..self.core.discovery.load().header(routes.table_id, shard.id, shard.epoch.into(), store)
+        };
+        let address = routes.address(store).unwrap_or_default().to_owned();
+        Ok(Located { range: wanted.intersect(&shard.range), header, address, bounds })
+    }
+}
+
+pub(super) fn unavailable(message: String) -> Error {
+    Error::Unavailable { code: ErrorCode::Unavailable, message }
+}

@@ -1,0 +1,194 @@
+//! Change streams: the puts, deletes and expiries of a tracked table, in order for each key.
+//!
+//! ```text
+//! mod.rs      the public types, and opening a stream
+//! cursor.rs   the cursor, its text form, and where a stream starts
+//! locate.rs   finds a shard's leader and the bounds of its stream
+//! reader.rs   keeps one subscription for each part of the key range
+//! ```
+
+mod cursor;
+mod locate;
+mod reader;
+
+pub use cursor::{ChangeCursor, ChangesFrom};
+
+use crate::{Error, ErrorCode, Key, Record, Result, Span, Table};
+use futures::{StreamExt, TryStreamExt};
+use locate::{LOCATING_MAX, Located};
+use reader::Reader;
+use tokio::time::Instant;
+use undb_types::{KeyRange, Positions, first_stamp_at, stamp_time_ms};
+
+/// A start time may be this far ahead of the stores' clocks. It then means the present.
+const CLOCK_SKEW_MS: u64 = 60_000;
+
+/// What happened to a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ChangeKind {
+    /// It was written. An increment is reported as a put of the sum.
+    Put,
+    /// It was deleted.
+    Delete,
+    /// Its time to live ended.
+    Expire,
+    /// It has a new expiry and version. Its value is unchanged, and is not part of the event.
+    SetExpiry,
+}
+
+impl ChangeKind {
+    /// Returns the name that the command line and HTTP use.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Put => "put",
+            Self::Delete => "delete",
+            Self::Expire => "expire",
+            Self::SetExpiry => "set_expiry",
+        }
+    }
+}
+
+/// One change of one record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ChangeEvent {
+    /// What happened.
+    pub kind: ChangeKind,
+    /// The record's key.
+    pub key: Key,
+    /// The record after the change. Only a put has a value. An expired record keeps its last version.
+    pub record: Record,
+    /// Grows with every change of this key. The changes of one atomic write share it.
+    pub position: u64,
+}
+
+impl ChangeEvent {
+    /// Returns when the change was made, in milliseconds since 1970. A record that was written before its table recorded
+    /// changes has a time near 0.
+    pub fn time_ms(&self) -> u64 {
+        stamp_time_ms(self.position)
+    }
+}
+
+/// Changes that belong to one step of the cursor.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ChangeBatch {
+    /// The changes. There are none if only the cursor or the watermark has advanced.
+    pub events: Vec<ChangeEvent>,
+    /// The reader was behind: each event is the latest state of its key, and earlier changes of that key may be missing.
+    pub coalesced: bool,
+}
+
+/// An open change stream. It follows splits, merges, moves and failovers, and retries until the cluster is available.
+///
+/// A stream that is not read costs the stores no disk space. Dropping it closes it.
+pub struct ChangeStream {
+    reader: Reader,
+}
+
+impl ChangeStream {
+    /// Waits for the next batch. Dropping the future loses nothing.
+    ///
+    /// An error is final, for example [`ErrorCode::CursorExpired`] or a deleted table. Later calls return it again.
+    pub async fn next(&mut self) -> Result<ChangeBatch> {
+        self.reader.next().await
+    }
+
+    /// Returns the cursor after all batches that have been returned. Save it once their events are processed.
+    pub fn cursor(&self) -> &ChangeCursor {
+        self.reader.cursor()
+    }
+
+    /// Returns a time, in milliseconds since 1970, such that every write acknowledged before it has been returned or
+    /// superseded by a returned one. It is `None` until the stream has caught up once, and it never goes back.
+    pub fn watermark_ms(&self) -> Option<u64> {
+        self.reader.watermark_ms()
+    }
+}
+
+impl std::fmt::Debug for ChangeStream {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ChangeStream").field("watermark_ms", &self.watermark_ms()).finish_non_exhaustive()
+    }
+}
+
+impl Table {
+    /// Opens a stream of the changes of a span. The table needs `spec.changes`, and all shards of the span must be available.
+    pub async fn changes(&self, span: Span, from: ChangesFrom) -> Result<ChangeStream> {
+        let range = span.encode(self.partitioning()).map_err(|error| match error.code() {
+            code @ ErrorCode::NotSupported => {
+                let message = "a prefix or key range needs a table with range partitioning; read all changes, or those of one key";
+                Error::Rejected { code, message: message.into() }
+            }
+            _ => error,
+        })?;
+        if range.is_empty() {
+            return Err(Error::invalid("the span of a change stream has no keys"));
+        }
+        let cluster_id = self.core.discovery.load().cluster_id.clone();
+        let mut cursor =
+            ChangeCursor { cluster_id, table_id: self.id(), positions: Positions::new(range.clone(), 0) };
+        if let ChangesFrom::Cursor(saved) = &from {
+            saved.check_matches(&cursor)?;
+            cursor = saved.clone();
+        }
+        let parts: Vec<_> = self.known_parts(&range).into_iter().map(|part| self.open_part(part)).collect();
+        let shards: Vec<_> =
+            futures::stream::iter(parts).buffer_unordered(LOCATING_MAX).try_collect().await?;
+        for shard in shards.iter().flatten() {
+            start(&mut cursor.positions, shard, &from)?;
+        }
+        Ok(ChangeStream { reader: Reader::new(self.clone(), cursor) })
+    }
+
+    /// Divides a range at the boundaries of the shards that this client knows.
+    fn known_parts(&self, range: &KeyRange) -> Vec<KeyRange> {
+        self.shard_ranges()
+            .iter()
+            .map(|shard| shard.intersect(range))
+            .filter(|part| !part.is_empty())
+            .collect()
+    }
+
+    async fn open_part(&self, part: KeyRange) -> Result<Vec<Located>> {
+        let deadline = Instant::now() + self.core.options.timeouts.read;
+        let (mut rest, mut shards) = (Some(part), Vec::new());
+        while let Some(wanted) = rest {
+            let shard = self.locate_changes(&wanted, true, deadline).await?;
+            rest = shard.rest_of(&wanted);
+            shards.push(shard);
+        }
+        Ok(shards)
+    }
+}
+
+/// Sets the first positions of one shard's keys, and checks that the shard can serve them.
+fn start(positions: &mut Positions, shard: &Located, from: &ChangesFrom) -> Result<()> {
+    let bounds = &shard.bounds;
+    if bounds.is_full {
+        let message = format!("store {} has too many readers of changes; close some", shard.header.store_id);
+        return Err(Error::Unavailable { code: ErrorCode::ServerBusy, message });
+    }
+    match from {
+        ChangesFrom::Now => positions.set(&shard.range, bounds.clock),
+        ChangesFrom::TimeMs(time_ms) if *time_ms > stamp_time_ms(bounds.clock) + CLOCK_SKEW_MS => {
+            return Err(Error::invalid("the start time of a change stream is in the future"));
+        }
+        ChangesFrom::TimeMs(time_ms) => {
+            positions
+                .set(&shard.range, first_stamp_at(*time_ms).saturating_sub(1).clamp(1, bounds.clock.max(1)));
+        }
+        ChangesFrom::Start | ChangesFrom::Cursor(_) => {}
+    }
+    let is_served =
+        |(_, position): (KeyRange, u64)| position == 0 || (bounds.floor..=bounds.clock).contains(&position);
+    match positions.within(&shard.range).is_none_or(|own| own.spans().all(is_served)) {
+        true => Ok(()),
+        false => {
+            let start_ms = if let ChangesFrom::TimeMs(time_ms) = from { Some(*time_ms) } else { None };
+            Err(cursor::expired(start_ms, stamp_time_ms(bounds.floor)))
+        }
+    }
+}
