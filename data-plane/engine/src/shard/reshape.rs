@@ -201,7 +201,8 @@ impl Shard {
         Ok(tree.split(Split { at: &leaving.start, heir, system, applied: &applied })?)
     }
 
-    /// Writes the tree anew, so it is for small shards. Returns the keys whose changes the history lacks, and up to where.
+    /// Rewrites the whole tree, so it is only for small shards. Returns the keys whose earlier changes are missing from the
+    /// history, with the position of the last such change.
     fn merge(
         &self,
         mut state: State,
