@@ -10,6 +10,8 @@ mod job;
 mod moments;
 #[path = "backup/stepped.rs"]
 mod stepped;
+#[path = "backup/times.rs"]
+mod times;
 #[path = "backup/world.rs"]
 pub mod world;
 

@@ -64,6 +64,9 @@ pub struct Target {
     pub replication: Option<u32>,
     /// The value of [`RESTORED_BY`].
     pub mark: String,
+    /// The time to restore, in milliseconds since 1970. The order's id is then empty, which an older version refuses.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time_ms: Option<u64>,
 }
 
 /// Which backups stay: those that any rule keeps, and always the newest.

@@ -206,6 +206,11 @@ spec:
                 - fieldPath: .bytesPerSecond
                   message: 0 would copy nothing; omit the field for no limit
                   rule: "!has(self.bytesPerSecond) || quantity(string(self.bytesPerSecond)).compareTo(quantity('1')) >= 0"
+              continuous:
+                description: |-
+                  Also saves the changes of the tables that have `spec.changes`, so that a Restore can name a time. This
+                  continues while the schedule is suspended.
+                type: boolean
               keep:
                 description: >-
                   Retention policy. After each backup, the data and objects of backups that no
@@ -272,9 +277,9 @@ spec:
                 description: The Backup in progress.
                 type: string
               conditions:
-                description: >-
-                  Ready (the last Backup is complete and retention was applied), Reconciling,
-                  Stalled.
+                description: |-
+                  Ready (the last Backup is complete and retention was applied), Reconciling, Stalled, and Continuous (the Pod
+                  that saves changes is running).
                 items:
                   description: One aspect of the object's state.
                   properties:

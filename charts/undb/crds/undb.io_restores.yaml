@@ -157,10 +157,23 @@ spec:
                         a backup location is a volume or an object store; set exactly one of claimName
                         and url
                       rule: has(self.claimName) != has(self.url)
+                  schedule:
+                    description: "A BackupSchedule in this namespace that has `continuous: true`. Requires `time`."
+                    maxLength: 40
+                    minLength: 1
+                    type: string
+                  time:
+                    description: |-
+                      Restores the state at this time, such as 2027-01-31T12:00:00Z, from the backups and saved changes of `schedule`
+                      or `place`.
+                    format: date-time
+                    type: string
                 type: object
                 x-kubernetes-validations:
-                - message: set either backup (the name of a Backup), or both place and id
-                  rule: has(self.backup) != has(self.place) && has(self.place) == has(self.id)
+                - message: >-
+                    set either backup (the name of a Backup), or both place and id, or time with
+                    schedule or place
+                  rule: "has(self.time) ? !has(self.backup) && !has(self.id) && has(self.schedule) != has(self.place) : !has(self.schedule) && has(self.backup) != has(self.place) && has(self.place) == has(self.id)"
               newName:
                 description: Restores a single table under this name.
                 maxLength: 63

@@ -17,13 +17,15 @@ use crate::workload::{
     kubelet_trouble, merge, names,
 };
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::{ContainerStateTerminated, Pod, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{
+    ContainerStateTerminated, Pod, PodSpec, PodTemplateSpec, Volume, VolumeMount,
+};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, ListParams, Preconditions};
 use kube::runtime::watcher;
 use serde_json::{Value, json};
 use undb_crd::{ControlPlane, PlaceSpec};
-use undb_spec::job::{Order, Report};
+use undb_spec::job::{Order, Report, Target, Work};
 use undb_spec::{ByteSize, PodTemplate, ResourcesSpec};
 
 const COMPONENT: &str = "backup";
@@ -99,6 +101,11 @@ const INHERITED_FIELDS: [&str; 2] = ["imagePullSecrets", "tolerations"];
 pub(super) struct Wanted<'a> {
     pub name: String,
     pub order: Order,
+    pub pod: WantedPod<'a>,
+}
+
+/// What the user chooses for a Pod that works on a backup location.
+pub(super) struct WantedPod<'a> {
     pub place: &'a PlaceSpec,
     pub is_read_only: bool,
     pub bytes_per_second: Option<ByteSize>,
@@ -159,8 +166,52 @@ pub(super) fn build<K: Object>(
     wanted: &Wanted<'_>,
     settings: &Settings,
 ) -> Result<Job> {
+    let mut args = ["backup", "job", "--report", REPORT_FILE, "--timeout", "60"].map(String::from).to_vec();
+    args.extend(wanted.pod.bytes_per_second.map(|rate| format!("--rate={}", rate.bytes())));
+    args.push(json!(wanted.order).to_string());
+    let mut template = template(subject, &wanted.pod, &args, settings)?;
+    if let (Work::Fill(Target { time_ms: Some(_), .. }), Some(pod)) = (&wanted.order.work, &mut template.spec)
+    {
+        add_temporary_directory(pod);
+    }
+    let job = json!({
+        "metadata": {
+            "name": wanted.name, "namespace": subject.namespace, "labels": labels(),
+            "ownerReferences": [owner_reference(&subject.object)?],
+        },
+        "spec": {
+            "template": template,
+            "backoffLimit": RETRIES,
+            // The next begins when the last has ended, not when it is told to.
+            "podReplacementPolicy": "Failed",
+            "podFailurePolicy": {"rules": [
+                {"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]},
+                {"action": "FailJob", "onExitCodes": {"containerName": CONTAINER, "operator": "In", "values": FINAL_EXITS}},
+            ]},
+        },
+    });
+    Ok(serde_json::from_value(job).map_err(kube::Error::SerdeError)?)
+}
+
+/// A restore to a time sorts the changes in a file.
+fn add_temporary_directory(pod: &mut PodSpec) {
+    let volume = Volume { name: "tmp".into(), empty_dir: Some(Default::default()), ..Volume::default() };
+    pod.volumes.get_or_insert_default().push(volume);
+    for container in &mut pod.containers {
+        let mount = VolumeMount { name: "tmp".into(), mount_path: "/tmp".into(), ..VolumeMount::default() };
+        container.volume_mounts.get_or_insert_default().push(mount);
+    }
+}
+
+/// Returns the template of a Pod that runs `undb` with these arguments, and has access to the cluster and the location.
+pub(super) fn template<K>(
+    subject: &Subject<K>,
+    wanted: &WantedPod<'_>,
+    args: &[String],
+    settings: &Settings,
+) -> Result<PodTemplateSpec> {
     let control_plane = subject.control_plane()?;
-    let own = pod(wanted, control_plane, &image(None, control_plane, &settings.image)?);
+    let own = pod(wanted, args, control_plane, &image(None, control_plane, &settings.image)?);
     let own: PodTemplateSpec = serde_json::from_value(own).map_err(kube::Error::SerdeError)?;
     wanted.pod_template.map_or(Ok(()), check_template)?;
     let mut theirs = wanted.pod_template.map(|template| json!(template));
@@ -180,23 +231,7 @@ pub(super) fn build<K: Object>(
     if let (Some(encryption), Some(pod)) = (&wanted.place.encryption, &mut template.spec) {
         keys::add_to_job(pod, encryption);
     }
-    let job = json!({
-        "metadata": {
-            "name": wanted.name, "namespace": subject.namespace, "labels": labels(),
-            "ownerReferences": [owner_reference(&subject.object)?],
-        },
-        "spec": {
-            "template": template,
-            "backoffLimit": RETRIES,
-            // The next begins when the last has ended, not when it is told to.
-            "podReplacementPolicy": "Failed",
-            "podFailurePolicy": {"rules": [
-                {"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]},
-                {"action": "FailJob", "onExitCodes": {"containerName": CONTAINER, "operator": "In", "values": FINAL_EXITS}},
-            ]},
-        },
-    });
-    Ok(serde_json::from_value(job).map_err(kube::Error::SerdeError)?)
+    Ok(template)
 }
 
 /// Annotations too are refused: they make webhooks add containers and volumes.
@@ -218,16 +253,14 @@ fn check_template(template: &PodTemplate) -> Result<()> {
 }
 
 /// Not that of the ControlPlane: its Pods are the cluster's own, and this is a client.
-fn labels() -> Value {
+pub(super) fn labels() -> Value {
     json!({"app.kubernetes.io/name": "undb", LABEL_COMPONENT: COMPONENT, LABEL_MANAGED_BY: FIELD_MANAGER})
 }
 
-fn pod(wanted: &Wanted<'_>, control_plane: &ControlPlane, image: &str) -> Value {
+fn pod(wanted: &WantedPod<'_>, args: &[String], control_plane: &ControlPlane, image: &str) -> Value {
     let admin = names::admin_secret(&control_plane.name_any());
-    let mut args = ["backup", "job", "--report", REPORT_FILE, "--timeout", "60"].map(String::from).to_vec();
-    args.extend(wanted.bytes_per_second.map(|rate| format!("--rate={}", rate.bytes())));
     // Else the kubelet would put the environment in for `$(NAME)`, and an error would show it.
-    args.push(json!(wanted.order).to_string().replace('$', "$$"));
+    let args: Vec<String> = args.iter().map(|arg| arg.replace('$', "$$")).collect();
     let mut env = vec![
         json!({"name": "UNDB_ENDPOINT", "valueFrom": {"secretKeyRef": {"name": admin, "key": "endpoint"}}}),
         json!({"name": "UNDB_TOKEN_FILE", "value": format!("{FILES_DIR}/token")}),
@@ -277,10 +310,16 @@ fn pod(wanted: &Wanted<'_>, control_plane: &ControlPlane, image: &str) -> Value 
 }
 
 pub(super) async fn create<K>(ctx: &Ctx, subject: &Subject<K>, job: &Job) -> Result<()> {
+    check_admin_secret(ctx, subject).await?;
+    apply::create(ctx, job).await
+}
+
+/// Fails unless the Secret that a Pod will mount belongs to the ControlPlane.
+pub(super) async fn check_admin_secret<K>(ctx: &Ctx, subject: &Subject<K>) -> Result<()> {
     let control_plane = subject.control_plane()?.name_any();
     let mounted = names::admin_secret(&control_plane);
     crate::certs::read_ours(&ctx.client, &subject.namespace, &control_plane, &mounted).await?;
-    apply::create(ctx, job).await
+    Ok(())
 }
 
 /// A Job that has the given name and the labels of ours.

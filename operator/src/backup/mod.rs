@@ -10,9 +10,11 @@
 //!
 //! Never: deletes data because an object was deleted. None of the three has a finalizer.
 //!
-//! Where to look: the Job and what it says -> `job`; the kinds -> `take`, `schedule`, `restore`; the condition -> `copies`.
+//! Where to look: the Job and what it says -> `job`; the kinds -> `take`, `schedule`, `restore`; the condition -> `copies`;
+//! the Pod that saves a schedule's changes -> `follower`.
 
 pub mod copies;
+mod follower;
 mod freshness;
 mod job;
 mod restore;

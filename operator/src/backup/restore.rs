@@ -4,8 +4,9 @@
 //! that has only lost some since the backup. So a first Job finds the tables empty, and the status remembers that.
 
 use super::job::{self, Found, Progress};
-use super::{Restores, status, take};
+use super::{Restores, schedule, status, take};
 use crate::apply::api;
+use crate::conditions::time_ms;
 use crate::ctx::{Ctx, Settings};
 use crate::driver::{Acted, Event, Reconcile, Reported, Seen, Subject, Watched};
 use crate::error::{Error, Result};
@@ -15,7 +16,7 @@ use kube::api::{ApiResource, DynamicObject, ListParams, PostParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 use std::time::Duration;
-use undb_crd::{Backup, PlaceSpec, Restore, RestoreStatus, RunStatus, Table};
+use undb_crd::{Backup, BackupSchedule, PlaceSpec, Restore, RestoreStatus, RunStatus, Table};
 use undb_spec::ControlPlaneRef;
 use undb_spec::job::{Order, RESTORED_BY, Target, Work};
 
@@ -34,6 +35,8 @@ pub struct Observed {
     job: Found,
     /// The one that it names; looked for only where a Job is to be made.
     backup: Option<Backup>,
+    /// The location of the schedule that it names, under the same condition.
+    scheduled: Option<PlaceSpec>,
 }
 
 /// What is next.
@@ -84,7 +87,11 @@ impl Reconcile for Restores {
             (Progress::Absent, Some(name)) => api::<Backup>(ctx, &subject.namespace).get_opt(name).await?,
             _ => None,
         };
-        Ok(Observed { job, backup })
+        let scheduled = match &job.progress {
+            Progress::Absent => place_of_schedule(ctx, &subject.namespace, &subject.object).await?,
+            _ => None,
+        };
+        Ok(Observed { job, backup, scheduled })
     }
 
     fn plan(seen: &Seen<'_, Self>) -> Result<Step> {
@@ -106,7 +113,7 @@ impl Reconcile for Restores {
 
     fn first(seen: &Seen<'_, Self>, status: &mut RestoreStatus) {
         if let Ok(Step::Create(_, id)) = Self::plan(seen) {
-            status.run.backup_id = Some(id);
+            status.run.backup_id = Some(id).filter(|id| !id.is_empty());
         }
     }
 
@@ -176,10 +183,10 @@ pub(super) async fn is_any_reading(ctx: &Ctx, subject: &Subject<Backup>) -> Resu
     let Subject { object: own, name: own_name, namespace, .. } = subject;
     let restores = api::<Restore>(ctx, namespace).list(&ListParams::default()).await?.items;
     for restore in restores.into_iter().filter(|restore| !has_ended(restore)) {
-        let from = restore.spec.from;
+        let (scheduled, from) = (place_of_schedule(ctx, namespace, &restore).await?, restore.spec.from);
         let place = match from.backup.filter(|name| name != own_name) {
             Some(name) => api::<Backup>(ctx, namespace).get_opt(&name).await?.map(|backup| backup.spec.to),
-            None => from.place,
+            None => from.place.or(scheduled),
         };
         if place.is_some_and(|place| job::is_same_place(&place, &own.spec.to)) {
             return Ok(true);
@@ -188,9 +195,28 @@ pub(super) async fn is_any_reading(ctx: &Ctx, subject: &Subject<Backup>) -> Resu
     Ok(false)
 }
 
+async fn place_of_schedule(ctx: &Ctx, namespace: &str, restore: &Restore) -> Result<Option<PlaceSpec>> {
+    let Some(name) = &restore.spec.from.schedule else { return Ok(None) };
+    Ok(api::<BackupSchedule>(ctx, namespace).get_opt(name).await?.as_ref().map(schedule::place))
+}
+
 /// The step where there is no Job.
 fn begin(seen: &Seen<'_, Restores>) -> Result<Step> {
     let (restore, from) = (&seen.subject.object, &seen.subject.object.spec.from);
+    if from.time.is_some() {
+        let remedy =
+            "list them with `kubectl get backupschedules`; if it is gone, restore by spec.from.place".into();
+        let missing = Error::Missing {
+            what: "BackupSchedule",
+            name: from.schedule.clone().unwrap_or_default(),
+            remedy,
+        };
+        return create(
+            seen,
+            from.place.as_ref().or(seen.observed.scheduled.as_ref()).ok_or(missing)?,
+            String::new(),
+        );
+    }
     let Some(name) = &from.backup else {
         return match (&from.place, &from.id) {
             (Some(place), Some(id)) => create(seen, place, id.clone()),
@@ -224,16 +250,19 @@ fn create(seen: &Seen<'_, Restores>, place: &PlaceSpec, id: String) -> Result<St
         store_cluster: spec.store_cluster.clone(),
         replication: spec.replication_factor,
         mark: restore.uid().unwrap_or_default(),
+        time_ms: spec.from.time.as_ref().map(time_ms),
     };
     let work = if is_checked(restore) { Work::Fill(target) } else { Work::Check(target) };
     let wanted = job::Wanted {
         name: seen.desired.clone(),
         order: Order { place: job::place_name(place), id: id.clone(), tables: spec.tables.clone(), work },
-        place,
-        is_read_only: true,
-        bytes_per_second: spec.bytes_per_second,
-        resources: spec.resources.as_ref(),
-        pod_template: spec.pod_template.as_ref(),
+        pod: job::WantedPod {
+            place,
+            is_read_only: true,
+            bytes_per_second: spec.bytes_per_second,
+            resources: spec.resources.as_ref(),
+            pod_template: spec.pod_template.as_ref(),
+        },
     };
     Ok(Step::Create(Box::new(job::build(seen.subject, &wanted, seen.settings)?), id))
 }

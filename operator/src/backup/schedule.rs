@@ -3,7 +3,7 @@
 //! Only the last of its times counts: of those that were missed, however many and why, one Backup is made. That is named after
 //! the time, so a pass that is cut off makes no second one.
 
-use super::{LABEL_SCHEDULE, Schedules, freshness, status, take};
+use super::{LABEL_SCHEDULE, Schedules, follower, freshness, status, take};
 use crate::apply::{self, api};
 use crate::conditions::{self, Condition, time, time_ms};
 use crate::ctx::{Ctx, Settings};
@@ -14,6 +14,7 @@ use crate::scope::Scope;
 use chrono::{DateTime, Utc};
 use croner::Cron;
 use croner::parser::CronParser;
+use k8s_openapi::api::apps::v1::Deployment;
 use kube::ResourceExt;
 use kube::api::{DeleteParams, ListParams, Preconditions};
 use kube::runtime::reflector::ObjectRef;
@@ -22,9 +23,17 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use undb_crd::{Backup, BackupSchedule, BackupScheduleStatus, BackupSpec, PlaceSpec};
 use undb_runtime::Clock;
+use undb_spec::ControlPlaneRef;
 
 /// Objects of failures that stay, until a backup succeeds.
 const FAILED_KEPT: usize = 3;
+
+/// What there is.
+pub struct Observed {
+    /// Oldest first.
+    backups: Vec<Backup>,
+    follower: Option<Deployment>,
+}
 
 /// What is next.
 pub struct Plan {
@@ -39,8 +48,7 @@ impl Reconcile for Schedules {
     type Kind = BackupSchedule;
     type Status = BackupScheduleStatus;
     type Desired = Cron;
-    /// Its Backups, oldest first.
-    type Observed = Vec<Backup>;
+    type Observed = Observed;
     type Plan = Plan;
     type Done = ();
 
@@ -60,6 +68,10 @@ impl Reconcile for Schedules {
         )
     }
 
+    fn control_plane_ref(schedule: &BackupSchedule) -> Option<Option<&ControlPlaneRef>> {
+        schedule.spec.continuous.then_some(schedule.spec.backup.control_plane_ref.as_ref())
+    }
+
     fn resolve(subject: &Subject<BackupSchedule>, _: &Settings) -> Result<Cron> {
         // `measure` would be too late: a schedule whose reconciliations fail is the one whose backups become stale.
         freshness::publish(&subject.object, Clock::real().now_ms());
@@ -74,12 +86,13 @@ impl Reconcile for Schedules {
         Ok(cron)
     }
 
-    async fn observe(ctx: &Ctx, subject: &Subject<BackupSchedule>, _: &Cron) -> Result<Vec<Backup>> {
-        backups(ctx, &subject.namespace, &subject.name).await
+    async fn observe(ctx: &Ctx, subject: &Subject<BackupSchedule>, _: &Cron) -> Result<Observed> {
+        let backups = backups(ctx, &subject.namespace, &subject.name).await?;
+        Ok(Observed { backups, follower: follower::find(ctx, subject).await? })
     }
 
     fn plan(seen: &Seen<'_, Self>) -> Result<Plan> {
-        let (schedule, backups) = (&seen.subject.object, seen.observed);
+        let (schedule, backups) = (&seen.subject.object, &seen.observed.backups);
         let last = schedule.status.as_ref().and_then(|status| status.last_schedule_time.as_ref());
         let mut plan = Plan { served_ms: last.map(time_ms), create: None, delete: without_data(backups) };
         let previous = seen.desired.find_previous_occurrence(&utc(seen.now_ms), true).ok();
@@ -112,14 +125,15 @@ impl Reconcile for Schedules {
                 _ => {}
             }
         }
-        Ok(Acted::new(()))
+        let failure = follower::keep(ctx, seen.subject, seen.observed.follower.as_ref()).await.err();
+        Ok(Acted { failure, ..Acted::new(()) })
     }
 
     fn status(seen: &Seen<'_, Self>, plan: &Plan, _: &Acted<()>, status: &mut BackupScheduleStatus) {
         let schedule = &seen.subject.object;
         let stays = |backup: &&Backup| plan.delete.iter().all(|(name, _)| *name != backup.name_any());
         let backups: Vec<&Backup> =
-            seen.observed.iter().filter(stays).chain(plan.create.as_deref()).collect();
+            seen.observed.backups.iter().filter(stays).chain(plan.create.as_deref()).collect();
         let next = seen.desired.find_next_occurrence(&utc(seen.now_ms), false).ok();
         status.last_schedule_time = plan.served_ms.map(time);
         status.next_schedule_time = next.filter(|_| !schedule.spec.suspend).map(|next| time(millis(next)));
@@ -131,6 +145,12 @@ impl Reconcile for Schedules {
         status.last_successful = whole.map(|backup| backup.name_any());
         status.last_successful_time = whole.and_then(|backup| take::run(backup)?.started_at.clone());
         status.set_conditions(conditions_of(schedule, &backups), schedule.metadata.generation, seen.now_ms);
+        if schedule.spec.continuous || seen.observed.follower.is_some() {
+            let continuous = follower::condition(seen.subject, seen.observed.follower.as_ref());
+            status.set_conditions([continuous], schedule.metadata.generation, seen.now_ms);
+        } else {
+            status.conditions.retain(|condition| condition.type_ != follower::CONTINUOUS);
+        }
     }
 
     /// Its Backups wake it.

@@ -171,11 +171,13 @@ fn job_of(seen: &Seen<'_, Backups>) -> Result<Job> {
     let wanted = job::Wanted {
         name: seen.desired.clone(),
         order: Order { place: job::place_name(&spec.to), id: id(backup), tables: spec.tables.clone(), work },
-        place: &spec.to,
-        is_read_only: false,
-        bytes_per_second: spec.bytes_per_second,
-        resources: spec.resources.as_ref(),
-        pod_template: spec.pod_template.as_ref(),
+        pod: job::WantedPod {
+            place: &spec.to,
+            is_read_only: false,
+            bytes_per_second: spec.bytes_per_second,
+            resources: spec.resources.as_ref(),
+            pod_template: spec.pod_template.as_ref(),
+        },
     };
     job::build(seen.subject, &wanted, seen.settings)
 }

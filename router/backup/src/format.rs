@@ -132,6 +132,12 @@ pub struct TableDone {
     /// How proxies had laid out the keys of Redis; no spec says that.
     #[prost(bool, tag = "4")]
     pub hash_tags: bool,
+    /// A restore to a later time needs the changes from this time on. It is 0 if the table did not record its changes.
+    #[prost(uint64, tag = "5")]
+    pub changes_from_ms: u64,
+    /// The moment of the part that was read last. It is set only together with `changes_from_ms`.
+    #[prost(uint64, tag = "6")]
+    pub last_moment_ms: u64,
 }
 
 /// How much something holds.
@@ -177,6 +183,9 @@ pub struct Part {
     /// Its [`List`].
     #[prost(message, required, tag = "6")]
     pub list: Link,
+    /// The records include every change up to this position. It is 0 if the shard did not record its changes.
+    #[prost(uint64, tag = "7")]
+    pub position: u64,
 }
 
 /// The chunks of a part.

@@ -1,6 +1,7 @@
 //! Backups of tables, in a directory or an object store.
 //!
 //! - **What**: [`begin`] and [`finish`] one, [`list`] and [`verify()`] them, [`prune()`] and [`delete`], [`restore()`].
+//!   [`follow`] saves the changes between backups, so that a restore can go to any time (`changes/mod.rs`).
 //! - **What not**: it keeps nothing in the cluster, and knows no more of it than any client.
 //! - **Picture**:
 //! ```text
@@ -23,6 +24,7 @@
 //! - **Start** at [`mod@format`], then `take/mod.rs`.
 
 mod catalog;
+mod changes;
 mod prune;
 mod restore;
 mod take;
@@ -42,6 +44,7 @@ mod place;
 mod read;
 
 pub use catalog::{Backup, State, find_whole, list};
+pub use changes::{Restorable, backup_for_time, follow, restorable, time_text, verify_changes};
 pub use error::Error;
 pub use pace::{Event, Pace};
 pub use place::Place;

@@ -160,6 +160,26 @@ impl Place {
         Ok(Some(head))
     }
 
+    /// Writes a file that belongs to no backup, encrypted with the first key if there is one.
+    pub(crate) async fn write_alone(&self, path: &Path, body: Body) -> Result<()> {
+        let key_id = self.key_id().unwrap_or_default();
+        let file = seal(path, body, self.key_of_head(path.as_ref(), &key_id)?, &key_id).await?;
+        self.put(path, file.into(), PutMode::Overwrite).await.map_err(|error| self.failed(&error))
+    }
+
+    /// Reads a file of [`Place::write_alone`]. With keys, an unencrypted file is refused, because anybody could have written it.
+    pub(crate) async fn read_alone<M: Message + Default>(&self, path: &Path) -> Result<M> {
+        let file = self.bytes(path).await?.ok_or_else(|| Error::Damaged(format!("{path} is missing")))?;
+        let key_id = cipher::key_id(path.as_ref(), &file)?.unwrap_or_default();
+        if key_id.is_empty() && self.keys.is_some() {
+            return Err(Error::Invalid(format!(
+                "{path} is not encrypted, so the key cannot authenticate it; omit the key file, or use another \
+                 location for encrypted backups"
+            )));
+        }
+        unseal(path, file, self.key_of_head(path.as_ref(), &key_id)?).await?.decode(path.as_ref())
+    }
+
     /// None: it names no key.
     fn key_of_head(&self, id: &str, key_id: &str) -> Result<Option<DataKey>> {
         if key_id.is_empty() {

@@ -125,6 +125,7 @@ async fn remove(place: &Place, ids: Vec<String>) -> Result<Freed> {
     for id in &ids {
         place.mark(&deleted_path(id)).await?;
     }
+    let began_ms = Clock::real().now_ms();
     // IMPORTANT: after the marks.
     let backups = catalog::list(place).await?;
     let needed = needed(place, &backups).await?;
@@ -133,6 +134,10 @@ async fn remove(place: &Place, ids: Vec<String>) -> Result<Freed> {
         let files = sweep(place, backup, &needed).await?;
         freed.files += files.len() as u64;
         freed.bytes += files.iter().map(|file| file.size).sum::<u64>();
+    }
+    for bytes in crate::changes::prune(place, &backups, began_ms).await? {
+        freed.files += 1;
+        freed.bytes += bytes;
     }
     Ok(freed)
 }

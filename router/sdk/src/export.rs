@@ -30,6 +30,8 @@ pub struct Export {
     pub moment_ms: u64,
     /// The store encrypts its files. The records are plain all the same.
     pub is_encrypted: bool,
+    /// The records include every change up to this position of the change stream. It is 0 if the shard records no changes.
+    pub position: u64,
     partitioning: Partitioning,
     store: u64,
     /// None: it has ended well.
@@ -95,6 +97,7 @@ impl Table {
             shard_id: shard.id,
             moment_ms: begun.moment_ms,
             is_encrypted: begun.is_encrypted,
+            position: begun.position,
             partitioning: routes.partitioning,
             store,
             steps: Some(steps),

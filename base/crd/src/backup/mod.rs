@@ -136,6 +136,10 @@ pub struct BackupScheduleSpec {
     /// Stops new Backups from starting. A running Backup continues.
     #[serde(default, skip_serializing_if = "is_default")]
     pub suspend: bool,
+    /// Also saves the changes of the tables that have `spec.changes`, so that a Restore can name a time. This
+    /// continues while the schedule is suspended.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub continuous: bool,
     /// Retention policy. After each backup, the data and objects of backups that no rule keeps are deleted.
     pub keep: KeepSpec,
     /// The spec of each Backup. Backups are stored in the directory NAMESPACE/NAME of the location, which only this
@@ -167,7 +171,8 @@ pub struct BackupScheduleStatus {
     pub last_successful_time: Option<Time>,
     /// Number of restorable Backups.
     pub kept: u32,
-    /// Ready (the last Backup is complete and retention was applied), Reconciling, Stalled.
+    /// Ready (the last Backup is complete and retention was applied), Reconciling, Stalled, and Continuous (the Pod
+    /// that saves changes is running).
     pub conditions: Vec<Condition>,
 }
 
@@ -217,7 +222,7 @@ pub struct RestoreSpec {
     pub pod_template: Option<PodTemplate>,
 }
 
-/// A backup: by its object, or by its place and id.
+/// A backup, by its object or by its place and id; or a time, with a schedule or a place.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SourceSpec {
@@ -231,6 +236,13 @@ pub struct SourceSpec {
     /// The backup's id in that location. If it is not found, the error lists the newest ids.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
+    /// A BackupSchedule in this namespace that has `continuous: true`. Requires `time`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<String>,
+    /// Restores the state at this time, such as 2027-01-31T12:00:00Z, from the backups and saved changes of `schedule`
+    /// or `place`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time: Option<Time>,
 }
 
 /// Observed state of the Restore.

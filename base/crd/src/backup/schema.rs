@@ -71,8 +71,8 @@ pub(crate) const RULES: &[Rule] = &[
     rule(
         RS,
         "spec.from",
-        "has(self.backup) != has(self.place) && has(self.place) == has(self.id)",
-        "set either backup (the name of a Backup), or both place and id",
+        "has(self.time) ? !has(self.backup) && !has(self.id) && has(self.schedule) != has(self.place) : !has(self.schedule) && has(self.backup) != has(self.place) && has(self.place) == has(self.id)",
+        "set either backup (the name of a Backup), or both place and id, or time with schedule or place",
     ),
     rule(
         RS,
@@ -121,6 +121,7 @@ pub(crate) fn bounds() -> Vec<(&'static str, &'static str, Value)> {
         (RS, "spec.storeCluster", text(40)),
         (RS, "spec.from.backup", text(63)),
         (RS, "spec.from.id", text(64)),
+        (RS, "spec.from.schedule", text(40)),
         (RS, "spec.from.place.claimName", text(253)),
         (RS, "spec.from.place.secretName", text(253)),
         (RS, "spec.from.place.encryption.secretName", text(253)),

@@ -1,6 +1,5 @@
 //! What an entry has changed so far, over the tree. The tree is asked once for each key.
 
-use super::expiry::expired;
 use crate::error::EngineError;
 use crate::tree::{Old, RecordMeta, Tree};
 use bytes::Bytes;
@@ -81,8 +80,7 @@ impl Overlay {
 
     /// The record as the command that runs sees it, unless it has expired.
     pub(super) fn live(&self, id: SlotId, now_ms: u64) -> Option<Current> {
-        let is_live = |meta: &RecordMeta| !meta.is_tombstone() && !expired(meta.expire_at_ms, now_ms);
-        self.slot(id).current.clone().filter(|current| is_live(&current.meta))
+        self.slot(id).current.clone().filter(|current| current.meta.is_live(now_ms))
     }
 
     pub(super) fn set(&mut self, id: SlotId, current: Option<Current>) {

@@ -3,7 +3,6 @@
 //! Nothing else counts: not the engine, not where or how a value is kept, not whether what has expired was swept. Nor do
 //! remembered request ids, which two builds may keep differently without any harm.
 
-use super::expiry::expired;
 use super::{Result, Shard};
 use crate::tree::{RecordMeta, Row, Rows};
 use bytes::Bytes;
@@ -66,7 +65,7 @@ impl Slice {
         for row in self.rows {
             let row = row?;
             let RecordMeta { version, expire_at_ms, kind, value_len, .. } = row.meta;
-            if row.meta.is_tombstone() || expired(expire_at_ms, self.now_ms) {
+            if !row.meta.is_live(self.now_ms) {
                 continue;
             }
             if bytes > bytes_max {

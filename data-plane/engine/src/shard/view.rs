@@ -3,7 +3,6 @@
 //! It copies nothing. The index keeps the versions of that moment, and garbage collection deletes no file of the whole store that
 //! was alive then: whoever holds a view bounds its age.
 
-use super::expiry::expired;
 use super::{Result, Shard};
 use crate::tree::{Row, Rows};
 use undb_types::KeyRange;
@@ -34,7 +33,7 @@ impl View {
         while bytes < bytes_max {
             let Some(row) = self.rows.next().transpose()? else { break };
             bytes += ROW_BYTES + row.key.len() + row.meta.value_len as usize;
-            if !row.meta.is_tombstone() && !expired(row.meta.expire_at_ms, self.moment_ms) {
+            if row.meta.is_live(self.moment_ms) {
                 page.push(row);
             }
         }

@@ -120,6 +120,11 @@ impl RecordMeta {
         self.presence != Presence::Live
     }
 
+    /// Returns true for a record that has neither been removed nor expired by `now_ms`.
+    pub fn is_live(&self, now_ms: u64) -> bool {
+        !self.is_tombstone() && !(1..=now_ms).contains(&self.expire_at_ms)
+    }
+
     /// Returns true if it needs the formats that only tracked shards write.
     pub(crate) fn is_extended(&self) -> bool {
         self.is_tombstone() || self.later_position != 0

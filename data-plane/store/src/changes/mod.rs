@@ -14,7 +14,7 @@ mod subscription;
 
 pub use server::ChangesServer;
 
-use crate::kv::budget::Budget;
+use crate::kv::budget::{Budget, Permit};
 use crate::kv::wire::raft_error;
 use crate::replica::Open;
 use crate::store::Store;
@@ -42,6 +42,8 @@ pub struct Readers {
     scans: Semaphore,
     /// The memory for subscriptions and their messages.
     memory: Budget,
+    /// The part of `memory` that subscriptions hold.
+    subscribed: Budget,
 }
 
 impl Readers {
@@ -50,7 +52,13 @@ impl Readers {
         let history = Arc::<HistoryBudget>::default();
         history.set_limit(history_bytes(undb_runtime::memory_bytes()));
         let (places, scans) = (Semaphore::new(READERS_MAX), Semaphore::new(SCANS_MAX));
-        Self { history, places, scans, memory: requests.part(0) }
+        Self { history, places, scans, memory: requests.part(0), subscribed: Budget::new(0) }
+    }
+
+    /// Takes the memory of a subscription. Subscriptions get only half of it, because they wait for the memory of messages.
+    fn admit(&self, bytes: u64) -> Option<[Permit; 2]> {
+        self.subscribed.set_limit(self.memory.limit() / 2);
+        Some([self.subscribed.take(bytes)?, self.memory.take(bytes)?])
     }
 }
 
@@ -66,8 +74,8 @@ impl Store {
         is_opening: bool,
         deadline: Instant,
     ) -> Outcome<v1::ChangeBounds> {
-        if is_opening && open.machine.shard().tracking().is_some() {
-            open.writer.write(Command::tick(), deadline).await?;
+        if is_opening {
+            advance_clock(open, deadline).await?;
         } else {
             pass_barrier(open, deadline).await?;
         }
@@ -82,10 +90,9 @@ impl Store {
 
     /// Drops old changes from memory, and returns the bytes to reserve for the histories. It blocks.
     pub(crate) fn trim_histories(&self) -> u64 {
-        let (now_ms, mut has_tracked) = (self.host.now_ms(), false);
-        for open in self.all().iter().filter_map(|replica| replica.serving().ok()) {
-            if open.machine.shard().tracking().is_some() {
-                has_tracked = true;
+        let (now_ms, has_history) = (self.host.now_ms(), self.readers.history.used() > 0);
+        if has_history {
+            for open in self.all().iter().filter_map(|replica| replica.serving().ok()) {
                 open.machine.shard().trim_history(now_ms);
             }
         }
@@ -93,11 +100,32 @@ impl Store {
         metrics::gauge!("undb_store_change_history_bytes", &labels).set(readers.history.used() as f64);
         metrics::gauge!("undb_store_change_readers", &labels)
             .set((READERS_MAX - readers.places.available_permits()) as f64);
-        if has_tracked { readers.history.limit() } else { 0 }
+        if has_history { readers.history.limit() } else { 0 }
+    }
+}
+
+/// Works as a read barrier, and also moves the clock of a tracked shard to the present.
+pub(crate) async fn advance_clock(open: &Open, deadline: Instant) -> Outcome {
+    match open.machine.shard().tracking() {
+        Some(_) => open.writer.write(Command::tick(), deadline).await.map(drop),
+        None => pass_barrier(open, deadline).await,
     }
 }
 
 async fn pass_barrier(open: &Open, deadline: Instant) -> Outcome {
     let late = |_| wire_error(ErrorCode::Unavailable, "the shard's leader cannot reach a quorum");
     timeout_at(deadline, open.barrier.pass()).await.map_err(late)?.map_err(raft_error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn subscriptions_leave_memory_for_messages() {
+        let readers = Readers::new(&Budget::new(16 << 20));
+        let admitted: Vec<_> = std::iter::from_fn(|| readers.admit(2048)).collect();
+        assert_eq!(admitted.len(), 1024);
+        assert!(readers.memory.take(server::PAGE_BYTES as u64).is_some());
+    }
 }

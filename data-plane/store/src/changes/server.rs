@@ -151,15 +151,15 @@ impl Call {
         }
     }
 
-    fn admit(&self, message: Option<Bytes>) -> Result<(Bytes, Permit), Status> {
+    fn admit(&self, message: Option<Bytes>) -> Result<(Bytes, [Permit; 2]), Status> {
         let message = message.ok_or_else(|| Status::ok(""))?;
-        let memory = self.store.readers.memory.take(SUBSCRIPTION_BYTES + message.len() as u64);
+        let memory = self.store.readers.admit(SUBSCRIPTION_BYTES + message.len() as u64);
         let lacking =
             || Status::resource_exhausted("the store's memory for readers of changes is all in use");
         Ok((message, memory.ok_or_else(lacking)?))
     }
 
-    async fn subscribe(&self, message: Bytes, _memory: Permit) {
+    async fn subscribe(&self, message: Bytes, _memory: [Permit; 2]) {
         let request = match v1::ChangesRequest::decode(message) {
             Ok(request) => request,
             Err(error) => {

@@ -54,12 +54,12 @@ impl<'a> Subscription<'a> {
         let (header, range) = (request.header.unwrap_or_default(), positions.range());
         let replica = call.store.to_stream(&header, &call.caller, &range)?;
         let open = replica.serving()?;
-        pass_barrier(&open, Instant::now() + BARRIER_TIMEOUT).await?;
-        let feed =
-            open.machine.shard().feed(positions).map_err(|error| call.store.shard_failed(&replica, error))?;
         let mut subscription =
             Self { call, id: request.id, replica, open, watermark: None, watermark_taken: Instant::now() };
+        // This also passes the read barrier, which a feed requires.
         subscription.take_watermark().await?;
+        let feed = subscription.shard().feed(positions);
+        let feed = feed.map_err(|error| call.store.shard_failed(&subscription.replica, error))?;
         subscription.send_changes(feed).await
     }
 

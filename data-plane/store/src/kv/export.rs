@@ -12,9 +12,10 @@
 //!   one, which cannot tell. A client that takes nothing loses its connection.
 
 use super::read::Failure;
+use crate::changes::advance_clock;
 use crate::kv::budget::Permit;
 use crate::kv::check::{check_store, epoch_matches};
-use crate::kv::wire::{raft_error, row_to_wire};
+use crate::kv::wire::row_to_wire;
 use crate::kv::writer::busy;
 use crate::replica::mend::is_unreadable;
 use crate::replica::{Open, Replica};
@@ -141,7 +142,7 @@ impl Call {
         let open = replica.serving()?;
         let _place =
             places.try_acquire().map_err(|_| busy("the store has too many exports in progress", 1000))?;
-        timeout(BEGINS_WITHIN, open.barrier.pass()).await.map_err(late)?.map_err(raft_error)?;
+        advance_clock(&open, Instant::now() + BEGINS_WITHIN).await?;
         let ended = self.send_all(&replica, &open, range).await;
         // IMPORTANT: before the place is free. Else a client that takes nothing could leave pages here without end.
         drop(self.await_taken(UNTAKEN_MAX).await?);
@@ -156,13 +157,14 @@ impl Call {
     ) -> Outcome<v1::ExportEnded> {
         let (store, machine) = (&self.store, open.machine.clone());
         let (since, first_room, now_ms) = (Instant::now(), store.intake.disk.room(), store.host.now_ms());
+        let position = machine.shard().tracking().map_or(0, |tracking| tracking.clock);
         let mut view =
             store.read_on_thread(replica, open, move || machine.shard().view(&range, now_ms)).await?;
         // Whoever wonders why no space is freed finds here who holds it.
         let client = self.peer.as_ref().map(|peer| peer.address);
         tracing::info!(group = %replica.id, ?client, "an export begins; no file is deleted before it ends");
         let is_encrypted = store.config.encryption_key_file.is_some();
-        self.send(Step::Begun(v1::ExportBegun { moment_ms: view.moment_ms, is_encrypted }), None);
+        self.send(Step::Begun(v1::ExportBegun { moment_ms: view.moment_ms, is_encrypted, position }), None);
         let exported =
             metrics::counter!("undb_store_exported_bytes_total", "store" => store.names.label.clone());
         let mut records = 0;

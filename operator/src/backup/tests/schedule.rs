@@ -208,3 +208,37 @@ async fn the_metrics_follow_the_newest_complete_backup_even_while_the_schedule_i
     assert!(condition(&status, "Stalled").starts_with("True"), "{status}");
     assert_eq!(times(), [3600.0, 4200.0]);
 }
+
+#[tokio::test]
+async fn a_continuous_schedule_keeps_a_follower_and_a_restore_can_name_a_time() {
+    const DEPLOYMENTS: &str = "deployments.apps";
+    let world = hourly();
+    let set = |is_on: bool| {
+        world.server.change(&resource::<Schedules>(), NS, "s", |s| s["spec"]["continuous"] = json!(is_on))
+    };
+    set(true);
+    assert_eq!(condition(&world.pass::<Schedules>("s").await, "Continuous"), "False NotRunning");
+    let follower = world.server.get(DEPLOYMENTS, NS, "s-changes").expect("created");
+    let args = &follower["spec"]["template"]["spec"]["containers"][0]["args"];
+    assert_eq!(*args, json!(["backup", "follow", "/backups/ns/s", "--timeout", "60", "--all"]));
+    world.server.change(DEPLOYMENTS, NS, "s-changes", |follower| {
+        follower["status"] = json!({
+            "observedGeneration": 9, "replicas": 1, "updatedReplicas": 1, "readyReplicas": 1, "availableReplicas": 1,
+        });
+    });
+    assert_eq!(condition(&world.pass::<Schedules>("s").await, "Continuous"), "True Following");
+
+    world.put::<Restores>("r", json!({"from": {"schedule": "s", "time": "2026-01-01T00:00:05Z"}}));
+    world.pass::<Restores>("r").await;
+    let order = world.order("r-check");
+    assert!(
+        matches!(&order.work, Work::Check(target) if target.time_ms == Some(MADE_MS + 5000)),
+        "{order:?}"
+    );
+    assert_eq!((order.place.as_str(), order.id.as_str()), ("/backups/ns/s", ""));
+
+    set(false);
+    world.pass::<Schedules>("s").await;
+    assert_eq!(condition(&world.pass::<Schedules>("s").await, "Continuous"), "");
+    assert!(world.server.names(DEPLOYMENTS, NS).is_empty());
+}

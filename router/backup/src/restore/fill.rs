@@ -4,6 +4,7 @@
 //! that had been loaded) is compared, and gets what it lacks through its log, each record only if it is absent. A record that is not
 //! the backup's ends everything.
 
+use crate::changes::Sorted;
 use crate::chunk::bytes_of;
 use crate::format::Part;
 use crate::pace::Pacer;
@@ -78,6 +79,8 @@ pub(super) struct Filling<'a> {
     pub pacer: &'a Pacer<'a>,
     pub table: &'a Table,
     pub parts: &'a [Part],
+    /// The changes that lead from the backup to the wanted time.
+    pub changes: Option<&'a Sorted>,
 }
 
 impl Filling<'_> {
@@ -220,10 +223,15 @@ impl Filling<'_> {
     /// The records that the backup has in a range, a chunk at a time.
     async fn wanted(&self, range: &KeyRange) -> Result<impl Stream<Item = Result<Vec<BulkRecord>>>> {
         let (chunks, range) = (read::chunks_in(self.place, self.parts, range).await?, range.clone());
-        Ok(read::records_of(self.place, chunks).map_ok(move |mut records| {
-            records.retain(|record| range.contains(&record.key));
+        let inside = range.clone();
+        let records = read::records_of(self.place, chunks).map_ok(move |mut records| {
+            records.retain(|record| inside.contains(&record.key));
             records
-        }))
+        });
+        Ok(match self.changes {
+            Some(changes) => changes.apply(range, records)?.left_stream(),
+            None => records.right_stream(),
+        })
     }
 
     async fn is_empty(&self, range: KeyRange) -> Result<bool> {

@@ -14,6 +14,7 @@ mod target;
 pub use fill::Tally;
 
 use crate::catalog::find_whole;
+use crate::changes::{Sorted, replay};
 use crate::format::{Done, Head, Lacking, TableDone};
 use crate::pace::Pacer;
 use crate::verify::verify_tables;
@@ -45,6 +46,8 @@ pub struct Restore {
     pub skips_verify: bool,
     /// Also into a table in which proxies look for keys with a hash tag elsewhere.
     pub ignores_hash_tags: bool,
+    /// Also applies the saved changes that were made before this time, in milliseconds since 1970.
+    pub time_ms: Option<u64>,
 }
 
 /// A table that has all records of its backup now.
@@ -129,6 +132,7 @@ struct Plan<'a> {
     object: TableObject,
     /// None: it does not exist.
     found: Option<Found>,
+    changes: Option<Sorted>,
 }
 
 /// A table that can take the records.
@@ -150,21 +154,31 @@ impl Restoring<'_> {
         };
         let mut object = target::adapted(stored, self.wanted);
         object.metadata.annotations.insert(RESTORING.into(), head.id.clone());
+        let changes = match self.wanted.time_ms {
+            Some(time_ms) => Some(replay(self.place, head, done, time_ms, &self.pacer).await?),
+            None => None,
+        };
         let Some(table) = self.pacer.patiently(|| target::open(self.client, object.name())).await? else {
             target::check_quota(&object, done.size)?;
             let parts = read::parts(self.place, done).await?;
             target::partition(self.place, &parts, self.wanted.shards, &mut object.spec.partitioning).await?;
             // What the cluster will refuse, it says now and not after hours of reading.
             self.pacer.patiently(|| target::try_out(self.client, &object)).await?;
-            return Ok(Plan { done, object, found: None });
+            return Ok(Plan { done, object, found: None, changes });
         };
         self.pacer.say(format!("table {} already exists; its spec stays unchanged", table.name()));
-        let found = self.look_at(table, &object, done).await?;
-        Ok(Plan { done, object, found: Some(found) })
+        let found = self.look_at(table, &object, done, changes.as_ref()).await?;
+        Ok(Plan { done, object, found: Some(found), changes })
     }
 
     /// Refuses a table that cannot take these records.
-    async fn look_at(&self, table: Table, object: &TableObject, done: &TableDone) -> Result<Found> {
+    async fn look_at(
+        &self,
+        table: Table,
+        object: &TableObject,
+        done: &TableDone,
+        changes: Option<&Sorted>,
+    ) -> Result<Found> {
         let table_id = table.id();
         target::check_keys(&table, object)?;
         if table.hash_tags() != done.hash_tags && !self.wanted.ignores_hash_tags {
@@ -175,17 +189,19 @@ impl Restoring<'_> {
             )));
         }
         let parts = read::parts(self.place, done).await?;
-        let filling = Filling { place: self.place, pacer: &self.pacer, table: &table, parts: &parts };
+        let filling =
+            Filling { place: self.place, pacer: &self.pacer, table: &table, parts: &parts, changes };
         let left = if self.wanted.resumes { filling.compare().await? } else { filling.check_empty().await? };
         Ok(Found { table, table_id, left })
     }
 
-    async fn carry_out(&self, Plan { done, object, found }: Plan<'_>) -> Result<Restored> {
+    async fn carry_out(&self, Plan { done, object, found, changes }: Plan<'_>) -> Result<Restored> {
+        let changes = changes.as_ref();
         let Found { table, table_id, left } = match found {
             Some(found) => found,
             None => {
                 let table = self.pacer.patiently(|| target::create(self.client, &object)).await?;
-                let found = self.look_at(table, &object, done).await?;
+                let found = self.look_at(table, &object, done, changes).await?;
                 // Its owner may have made it while the backup was read, and so without the mark.
                 let (table_id, id) = (found.table_id, object.metadata.annotations[RESTORING].as_str());
                 self.pacer.patiently(|| target::mark(self.client, object.name(), table_id, id)).await?;
@@ -193,14 +209,18 @@ impl Restoring<'_> {
             }
         };
         let parts = read::parts(self.place, done).await?;
-        let tally = Filling { place: self.place, pacer: &self.pacer, table: &table, parts: &parts }
+        let tally = Filling { place: self.place, pacer: &self.pacer, table: &table, parts: &parts, changes }
             .fill(left)
             .await?;
         // A handle follows the name: the first shards may have gone into a table that was deleted since.
         if table.id() != table_id {
             return Err(undb_sdk::Error::TableNotFound { table: table.name().into() }.into());
         }
-        assert_eq!(tally.records(), done.size.records, "table {}: {tally:?}", table.name());
+        assert!(
+            changes.is_some() || tally.records() == done.size.records,
+            "table {}: {tally:?}",
+            table.name()
+        );
         self.pacer.patiently(|| target::mark(self.client, table.name(), table_id, "")).await?;
         Ok(Restored { name: table.name().into(), shards: table.shard_count(), tally })
     }

@@ -19,6 +19,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use undb_runtime::Clock;
 use undb_sdk::{Client, ErrorCode, Table};
+use undb_types::stamp_time_ms;
 
 /// What is to be backed up.
 #[derive(Clone, Debug)]
@@ -282,9 +283,13 @@ impl Taking<'_> {
         parts.sort_by(|a, b| a.start.cmp(&b.start));
         assert!(cover::is_exact(&parts), "the parts of table {}: {parts:?}", wanted.name);
         let size: Size = parts.iter().map(|part| part.size).sum();
+        let changes_from_ms = stamp_time_ms(parts.iter().map(|part| part.position).min().unwrap_or(0));
+        let last_moment_ms =
+            parts.iter().map(|part| part.moment_ms).max().filter(|_| changes_from_ms > 0).unwrap_or(0);
         let (index, bytes) = self.place.add(self.head, Body::of(&Index { parts })).await?;
         let size = Size { written_bytes: size.written_bytes.saturating_add(bytes), ..size };
-        Ok(TableDone { name: wanted.name.clone(), index, size, hash_tags: table.hash_tags() })
+        let (name, hash_tags) = (wanted.name.clone(), table.hash_tags());
+        Ok(TableDone { name, index, size, hash_tags, changes_from_ms, last_moment_ms })
     }
 
     /// By earlier calls. The keys of one that does not read back are taken again.

@@ -66,6 +66,7 @@ impl<'a> Reading<'a> {
             });
         }
         let (range, shard_id, moment_ms) = (export.range.clone(), export.shard_id, export.moment_ms);
+        let position = export.position;
         let source =
             Source { export, pacer, cutter: Cutter::new(head.chunk_bytes), page: Vec::new().into_iter() };
         let written = stream::try_unfold(source, Source::next_cut).map_ok(|cut| self.write(cut, &earlier));
@@ -73,7 +74,7 @@ impl<'a> Reading<'a> {
         let size: Size = chunks.iter().map(|chunk| chunk.size).sum();
         let (list, bytes) = place.add(head, Body::of(&List { chunks })).await?;
         let size = Size { written_bytes: size.written_bytes + bytes, ..size };
-        let part = Part { start: range.start, end: range.end, shard_id, moment_ms, size, list };
+        let part = Part { start: range.start, end: range.end, shard_id, moment_ms, size, list, position };
         let body = Body::of(&part);
         place.write(head, &parts_path(&head.id, self.wanted.table_id).join(hex(&body.sum)), body).await?;
         Ok(part)

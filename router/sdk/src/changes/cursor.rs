@@ -29,6 +29,9 @@ pub enum ChangesFrom {
     TimeMs(u64),
     /// Where an earlier stream over the same span was.
     Cursor(ChangeCursor),
+    /// Like `TimeMs`, but a shard that no longer knows all changes since then starts with the oldest that it does know.
+    #[doc(hidden)]
+    KnownSinceMs(u64),
 }
 
 /// Accepts `now`, `start`, an RFC 3339 time, or milliseconds since 1970.
@@ -57,6 +60,12 @@ pub struct ChangeCursor {
 }
 
 impl ChangeCursor {
+    /// Returns the position of each encoded key.
+    #[doc(hidden)]
+    pub fn positions(&self) -> &Positions {
+        &self.positions
+    }
+
     /// Refuses a cursor that was made for another stream than `wanted`.
     pub(super) fn check_matches(&self, wanted: &Self) -> Result<()> {
         let why = if self.cluster_id != wanted.cluster_id {

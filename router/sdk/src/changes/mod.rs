@@ -180,6 +180,9 @@ fn start(positions: &mut Positions, shard: &Located, from: &ChangesFrom) -> Resu
             positions
                 .set(&shard.range, first_stamp_at(*time_ms).saturating_sub(1).clamp(1, bounds.clock.max(1)));
         }
+        ChangesFrom::KnownSinceMs(time_ms) => {
+            positions.set(&shard.range, first_stamp_at(*time_ms).min(bounds.clock).max(bounds.floor));
+        }
         ChangesFrom::Start | ChangesFrom::Cursor(_) => {}
     }
     let is_served =

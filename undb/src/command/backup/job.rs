@@ -117,14 +117,14 @@ async fn prune(place: &Place, own: &Head, keep: KeepSpec) -> undb_backup::Result
 
 /// A fill adds to a table what the backup has and the table lacks. In one that is in use, that is what was deleted since.
 async fn check(client: &Client, place: Place, order: &Order, target: &Target) -> Outcome<Report> {
-    let done = find(&place, &order.id).await?;
+    let done = find_for(&place, order, target).await?;
     let mut names = order.tables.clone();
     if names.is_empty() {
         names.extend(done.tables.iter().map(|table| table.name.clone()));
     }
     if let Some(name) = &target.name {
         if names.len() != 1 {
-            let (id, count) = (&order.id, names.len());
+            let (id, count) = (&done.id, names.len());
             return Err(Failure::invalid(format!(
                 "backup {id} has {count} tables, but spec.newName applies to only one; select it in \
                  spec.tables"
@@ -163,6 +163,15 @@ async fn has_records(client: &Client, name: &str) -> Result<bool, undb_sdk::Erro
     Ok(scan.next().await?.is_some())
 }
 
+async fn find_for(place: &Place, order: &Order, target: &Target) -> Outcome<Done> {
+    match target.time_ms {
+        Some(time_ms) => {
+            find(place, &undb_backup::backup_for_time(place, &order.tables, time_ms).await?).await
+        }
+        None => find(place, &order.id).await,
+    }
+}
+
 /// Who has lost a cluster has no Backup objects, and perhaps no way to the place but this.
 async fn find(place: &Place, id: &str) -> Outcome<Done> {
     match undb_backup::find_whole(place, id).await {
@@ -189,7 +198,7 @@ async fn find(place: &Place, id: &str) -> Outcome<Done> {
 
 async fn fill(client: &Client, place: Place, order: &Order, target: &Target, pace: &Pace) -> Outcome<Report> {
     let begun_ms = Clock::real().now_ms();
-    let done = find(&place, &order.id).await?;
+    let done = find_for(&place, order, target).await?;
     let wanted = Restore {
         tables: order.tables.clone(),
         name: target.name.clone(),
@@ -198,9 +207,10 @@ async fn fill(client: &Client, place: Place, order: &Order, target: &Target, pac
         replication: target.replication,
         labels: vec![(RESTORED_BY.into(), target.mark.clone())],
         resumes: true,
+        time_ms: target.time_ms,
         ..Restore::default()
     };
-    let restored = undb_backup::restore(client, &place, &order.id, &wanted, pace).await?;
+    let restored = undb_backup::restore(client, &place, &done.id, &wanted, pace).await?;
     let is_all = order.tables.is_empty();
     let chosen = done.tables.iter().filter(|table| is_all || order.tables.contains(&table.name));
     Ok(Report {

@@ -8,7 +8,7 @@ use crate::output;
 use serde_json::{Value, json};
 use std::time::Instant;
 use undb_backup::format::Head;
-use undb_backup::{Backup, Error, State};
+use undb_backup::{Backup, Error, Restorable, State, time_text};
 
 /// More are counted, in a column.
 const NAMED_MAX: usize = 4;
@@ -22,6 +22,9 @@ pub struct ListArgs {
     /// Print one JSON object per line, with all table names
     #[arg(long)]
     json: bool,
+    /// List the times to which `undb restore --at` can restore each table, instead of the backups
+    #[arg(long)]
+    times: bool,
     #[command(flatten)]
     keys: Keys,
 }
@@ -32,7 +35,7 @@ pub struct VerifyArgs {
     /// Backup location: a directory or an object store URL
     #[arg(value_name = "LOCATION")]
     place: String,
-    /// Backups to verify [default: all finished backups]
+    /// Backups to verify [default: all finished backups, and the saved changes]
     #[arg(value_name = "ID")]
     ids: Vec<String>,
     #[command(flatten)]
@@ -43,7 +46,11 @@ pub struct VerifyArgs {
 
 /// Lists.
 pub async fn list(args: ListArgs) -> Outcome {
-    let backups = undb_backup::list(&args.keys.open(&args.place)?).await?;
+    let place = args.keys.open(&args.place)?;
+    let backups = undb_backup::list(&place).await?;
+    if args.times {
+        return list_times(&undb_backup::restorable(&place, &backups).await?, args.json);
+    }
     let shown: Vec<Value> = backups.iter().filter_map(describe).collect();
     if shown.is_empty() {
         output::note(format_args!(
@@ -59,6 +66,31 @@ pub async fn list(args: ListArgs) -> Outcome {
         vec![Vec::from(["ID", "STATE", "RECORDS", "SIZE", "WRITTEN", "KEY", "TABLES"].map(String::from))];
     rows.extend(shown.iter().map(row));
     output::bytes(output::aligned(&rows).as_bytes())?;
+    if !undb_backup::restorable(&place, &backups).await?.is_empty() {
+        output::note("changes are saved here too; add --times to list the times that can be restored");
+    }
+    Ok(Exit::Ok)
+}
+
+fn list_times(spans: &[Restorable], is_json: bool) -> Outcome {
+    if spans.is_empty() {
+        output::note(
+            "no time can be restored yet; that needs a backup, and later changes from `undb backup follow`",
+        );
+    }
+    let mut rows = vec![Vec::from(["TABLE", "FROM", "TO", "CLUSTER"].map(String::from))];
+    for Restorable { table, cluster_id, times } in spans {
+        let (from_ms, to_ms) = (*times.start(), *times.end());
+        if is_json {
+            output::line(
+                json!({"table": table, "cluster": cluster_id, "fromMs": from_ms, "toMs": to_ms}).to_string(),
+            )?;
+        }
+        rows.push(vec![table.clone(), time_text(from_ms), time_text(to_ms), cluster_id.clone()]);
+    }
+    if !is_json {
+        output::bytes(output::aligned(&rows).as_bytes())?;
+    }
     Ok(Exit::Ok)
 }
 
@@ -111,7 +143,8 @@ fn row(backup: &Value) -> Vec<String> {
 /// Verifies.
 pub async fn verify(args: VerifyArgs) -> Outcome {
     let (place, mut ids) = (args.keys.open(&args.place)?, args.ids);
-    if ids.is_empty() {
+    let is_all = ids.is_empty();
+    if is_all {
         let has_ended = |backup: &Backup| matches!(backup.state, State::Whole(..) | State::Unreadable(_));
         ids.extend(undb_backup::list(&place).await?.into_iter().filter(has_ended).map(|backup| backup.id));
     }
@@ -138,6 +171,10 @@ pub async fn verify(args: VerifyArgs) -> Outcome {
                 exit = if exit == Exit::Corrupt { exit } else { failure.exit };
             }
         }
+    }
+    match if is_all { undb_backup::verify_changes(&place).await? } else { 0 } {
+        0 => {}
+        files => output::line(format!("the saved changes are good: {}", counted(files, "file")))?,
     }
     Ok(exit)
 }

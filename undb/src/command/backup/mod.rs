@@ -1,8 +1,9 @@
-//! `undb backup create, list, verify, prune, delete` and `undb restore`. The work is that of `undb_backup`.
+//! `undb backup create, follow, list, verify, prune, delete` and `undb restore`. The work is that of `undb_backup`.
 
 pub mod restore;
 
 mod create;
+mod follow;
 mod job;
 mod keep;
 mod look;
@@ -19,6 +20,7 @@ const EXAMPLES: &str = "\
 Examples:
   undb backup create /mnt/backups --all             incremental backup of every table
   undb backup create s3://bucket/undb --table orders --rate 50Mi
+  undb backup follow /mnt/backups --all             save changes, for point-in-time restore
   undb backup list /mnt/backups
   undb backup verify /mnt/backups ID                read and check every record
   undb backup prune /mnt/backups --keep-last 3 --keep-daily 14
@@ -45,6 +47,7 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Verb {
     Create(Box<create::Args>),
+    Follow(Box<follow::Args>),
     List(look::ListArgs),
     Verify(look::VerifyArgs),
     Prune(keep::PruneArgs),
@@ -57,6 +60,7 @@ enum Verb {
 pub async fn run(args: Args) -> Outcome {
     match args.verb {
         Verb::Create(args) => create::run(*args).await,
+        Verb::Follow(args) => follow::run(*args).await,
         Verb::List(args) => look::list(args).await,
         Verb::Verify(args) => look::verify(args).await,
         Verb::Prune(args) => keep::prune(args).await,

@@ -14,6 +14,7 @@ Examples:
   undb backup list /mnt/backups                     list the backup IDs
   undb restore /mnt/backups latest                  restore all tables of the newest backup
   undb restore /mnt/backups ID --table orders --as orders-before
+  undb restore /mnt/backups --at 2027-01-31T12:00:00Z --table orders --as orders-before
   undb restore s3://bucket/undb ID --shards 64 --endpoint other:7380
 
 A restore never overwrites data: each table is created, or must be empty. Do not use a table before
@@ -29,8 +30,11 @@ pub struct Args {
     #[arg(value_name = "LOCATION")]
     place: String,
     /// Backup ID, or `latest` for the newest finished backup
-    #[arg(value_name = "ID|latest")]
-    id: String,
+    #[arg(value_name = "ID|latest", required_unless_present = "at")]
+    id: Option<String>,
+    /// Restore the state at this time (RFC 3339, or milliseconds since 1970); needs `undb backup follow`
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    at: Option<u64>,
     /// Restore only this table; may be repeated
     #[arg(long, value_name = "NAME")]
     table: Vec<String>,
@@ -66,7 +70,11 @@ pub struct Args {
 /// Restores.
 pub async fn run(args: Args) -> Outcome {
     let (place, started) = (args.keys.open(&args.place)?, Instant::now());
-    let id = if args.id == "latest" { latest(&place).await? } else { args.id };
+    let id = match (args.id.filter(|id| id != "latest"), args.at) {
+        (Some(id), _) => id,
+        (None, Some(time_ms)) => undb_backup::backup_for_time(&place, &args.table, time_ms).await?,
+        (None, None) => latest(&place).await?,
+    };
     let (_, done) = undb_backup::find_whole(&place, &id).await?;
     let client = args.connect.client().await?;
     let wanted = Restore {
@@ -79,6 +87,7 @@ pub async fn run(args: Args) -> Outcome {
         resumes: args.resume,
         skips_verify: args.no_verify,
         ignores_hash_tags: args.ignore_hash_tags,
+        time_ms: args.at,
     };
     let how = format!("the restore of backup {id} is NOT complete; run it again with this ID and --resume");
     let restored = undb_backup::restore(&client, &place, &id, &wanted, &args.pace.pace()).await;
@@ -93,8 +102,21 @@ pub async fn run(args: Args) -> Outcome {
         ))?;
     }
     let bytes = restored.iter().map(|table| table.tally.written_bytes).sum();
-    output::line(format!("backup {id} is restored: {}", pace::speed(bytes, started)))?;
+    let changes =
+        args.at.map(|time_ms| format!(" with the changes before {}", undb_backup::time_text(time_ms)));
+    output::line(format!(
+        "backup {id} is restored{}: {}",
+        changes.unwrap_or_default(),
+        pace::speed(bytes, started)
+    ))?;
     if wanted.tables.is_empty() { report_lacking(&done) } else { Ok(Exit::Ok) }
+}
+
+fn parse_time(text: &str) -> Result<u64, &'static str> {
+    match text.parse() {
+        Ok(undb_sdk::ChangesFrom::TimeMs(time_ms)) => Ok(time_ms),
+        _ => Err("expected a time with its zone, such as 2027-01-31T12:00:00Z, or milliseconds since 1970"),
+    }
 }
 
 /// The ID of the newest finished backup. An unreadable backup counts too, so that a missing key or

@@ -1,0 +1,61 @@
+//! Continuous backup: the change stream of a table as files, from which a restore reaches any time after a backup.
+//!
+//! ```text
+//! follow.rs    writes the stream, one segment at a time
+//! segment.rs   the name and the content of a segment
+//! times.rs     which times can be restored, judged by the names of the segments
+//! replay.rs    reads the changes between a backup and a time
+//! sorted.rs    sorts these changes by key, and merges them with the records of the backup
+//! ```
+//! ## Invariants
+//! - A segment holds the cursors before and after its changes. A restore checks that they connect, so a missing file is found.
+//! - Two followers of one table do no harm, because the change with the highest position wins. They need no lock.
+
+mod follow;
+mod replay;
+mod segment;
+mod sorted;
+mod times;
+
+pub use follow::follow;
+pub(crate) use replay::replay;
+pub(crate) use sorted::Sorted;
+pub use times::{Restorable, backup_for_time, restorable, time_text};
+
+use crate::catalog::{Backup, State};
+use crate::read::CHUNKS_MAX;
+use crate::{Place, Result};
+use futures::{StreamExt, TryStreamExt, stream};
+use segment::Source;
+
+/// The clock of a machine that takes or prunes backups may differ by this much from the stores' clocks.
+const CLOCK_ERROR_MS: u64 = 10 * 60 * 1000;
+
+/// Reads every saved change, and returns the number of files.
+pub async fn verify_changes(place: &Place) -> Result<usize> {
+    let files = segment::list_all(place).await?.into_values().flatten();
+    let read = stream::iter(files).map(|file| async move { file.read(place).await.map(drop) });
+    Ok(read.buffered(CHUNKS_MAX).try_collect::<Vec<()>>().await?.len())
+}
+
+/// Removes the segments that neither these backups nor any that begins after `now_ms` can need. Returns their sizes.
+pub(crate) async fn prune(place: &Place, backups: &[Backup], now_ms: u64) -> Result<Vec<u64>> {
+    let mut removed = Vec::new();
+    for (source, files) in segment::list_all(place).await? {
+        let needed = backups.iter().filter_map(|backup| needed_from_ms(backup, &source));
+        let needed_ms = needed.fold(now_ms.saturating_sub(CLOCK_ERROR_MS), u64::min);
+        let old: Vec<_> = files.iter().take_while(|file| file.name.last_ms < needed_ms).collect();
+        removed.extend(old.iter().map(|file| file.bytes));
+        place.remove(old.iter().map(|file| file.path.clone()).collect()).await?;
+    }
+    Ok(removed)
+}
+
+/// Returns the time from which a backup needs the changes of a table, if it does.
+fn needed_from_ms(backup: &Backup, source: &Source) -> Option<u64> {
+    match &backup.state {
+        State::Whole(head, done) => source.in_backup(head, done).map(|table| table.changes_from_ms),
+        State::Unfinished(head) => source.name_in(head).map(|_| head.begun_ms.saturating_sub(CLOCK_ERROR_MS)),
+        State::Deleted | State::Unreadable(_) => None,
+    }
+}
