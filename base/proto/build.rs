@@ -20,6 +20,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "bulk",
         "rights",
         "plan",
+        "link",
     ];
     let files: Vec<String> = names.iter().map(|n| format!("proto/undb/v1/{n}.proto")).collect();
     for file in &files {

@@ -26,6 +26,7 @@ fn every_released_setting_exists() {
         Role::Proxy => settings::list::<undb_proxy::Config>("proxy"),
         Role::Graph => settings::list::<undb_graph_proxy::Config>("graph"),
         Role::Planner => settings::list::<undb_console::Config>("planner"),
+        Role::Link => settings::list::<undb_link::Config>("link"),
     });
     lists::check("settings.txt", &entries.collect());
 }

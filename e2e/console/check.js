@@ -33,6 +33,7 @@ async function pages() {
     ["heatmap", "/heatmap?table=shop-orders&range=15m", /Hottest ranges[^]*order\/1/, /by key range/],
     ["shards", "/shards", /Healthy\s+shop-carts/, /Unavailable\s+shop-carts/],
     ["shard", `/shards/${shard}`, /Leader[^]*is healthy/, /is not healthy/],
+    ["links", "/links", /undb link add/, /undb link add/],
     ["forecasts", "/forecasts", /shop-orders[^]*too little history/, /shop-orders/],
     ["plans", "/plans", /scale default from 3 to/, /scale default from 3 to/],
     ["plan", `/plans/${plan}`, /Step 1: scale default[^]*Peak CPU/, /Step 1: scale default/],

@@ -81,6 +81,19 @@ fn a_store_reads_what_the_operator_writes() {
 }
 
 #[test]
+fn a_link_process_and_proxies_with_other_sites_read_what_the_operator_writes() {
+    let sites = json!([{"endpoint": "a:1", "secretName": "a"}, {"endpoint": "b:1", "secretName": "b", "plaintext": true}]);
+    let sites = config::other_sites(&serde_json::from_value::<Vec<_>>(sites).expect("OtherSiteSpecs"));
+    for place in places() {
+        let link: undb_link::Config = read("link", &config::link(&place, &Default::default()));
+        assert_eq!(link.advertise.as_deref(), Some("undb-link.ns.svc:7385"));
+        let proxy: undb_proxy::Config =
+            read("proxy", &(sites.clone() + &config::proxy(&place, &["a".into()], ClientTls::Plain, None)));
+        assert_eq!(proxy.sites.iter().map(|site| site.ca_file.is_some()).collect::<Vec<_>>(), [true, false]);
+    }
+}
+
+#[test]
 fn a_proxy_reads_what_the_operator_writes() {
     for place in places() {
         for (client_tls, group) in [(ClientTls::Plain, None), (ClientTls::Required, Some("shop"))] {

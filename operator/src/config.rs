@@ -9,6 +9,7 @@
 
 use crate::store_cluster::build::{POD_DIR, ZONE_FILE};
 use crate::store_cluster::{keys, volumes};
+use crate::workload::SITE_SECRETS_DIR;
 use crate::workload::names::{
     self, HTTP_PORT, Instance, Role, access_endpoint, meta_addresses, store_address,
 };
@@ -191,6 +192,32 @@ pub fn planner(place: &Place<'_>, spec: &undb_crd::PlannerSpec) -> String {
     set(&mut fields, "sample_seconds", spec.plan_seconds.filter(|seconds| *seconds < 60));
     set(&mut fields, "tls", tls(place));
     to_toml(&fields)
+}
+
+/// The link processes.
+pub fn link(place: &Place<'_>, spec: &undb_crd::LinkProcessSpec) -> String {
+    let (service, port) =
+        (crate::workload::names::service_name(place.control_plane, Role::Link), Role::Link.port());
+    let mut fields = json!({
+        "listen": format!("0.0.0.0:{port}"),
+        "advertise": spec.endpoint.clone().unwrap_or_else(|| format!("{service}.{}.svc:{port}", place.namespace)),
+        "endpoints": [access_endpoint(place.control_plane, place.namespace)],
+        "admin_token_file": format!("{FILES_DIR}/admin-token"),
+        "secrets_dir": SITE_SECRETS_DIR,
+    });
+    set(&mut fields, "tls", tls(place));
+    to_toml(&fields)
+}
+
+/// Returns the line that tells a proxy of other sites, or nothing if there are none. It must precede the tables of the file.
+pub fn other_sites(sites: &[undb_crd::OtherSiteSpec]) -> String {
+    let site = |site: &undb_crd::OtherSiteSpec| {
+        let file = |name: &str| json!(format!("{SITE_SECRETS_DIR}/{}/{name}", site.secret_name));
+        let ca_file = if site.plaintext { String::new() } else { format!(", ca_file = {}", file("ca.crt")) };
+        format!("{{endpoints = [{}], token_file = {}{ca_file}}}", json!(site.endpoint), file("token"))
+    };
+    let sites: Vec<String> = sites.iter().map(site).collect();
+    if sites.is_empty() { String::new() } else { format!("sites = [{}]\n", sites.join(", ")) }
 }
 
 /// How clients of a proxy connect.

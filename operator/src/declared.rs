@@ -13,6 +13,7 @@ use undb_sdk::ErrorCode;
 /// Kinds, as the control plane is asked for them.
 pub const TENANTS: &str = "tenants";
 pub const POLICIES: &str = "accesspolicies";
+pub const LINKS: &str = "links";
 pub const USERS: &str = "users";
 pub const ROUTER_GROUPS: &str = "routergroups";
 

@@ -246,6 +246,7 @@ reported!(
     undb_crd::PlanStatus,
     undb_crd::RouterStatus,
     undb_crd::StoreClusterStatus,
+    undb_crd::TableLinkStatus,
     undb_crd::TableMigrationStatus,
     undb_crd::TableStatus
 );

@@ -47,6 +47,7 @@ pub mod error;
 pub mod fence;
 pub mod finalizer;
 pub mod gate;
+pub mod link;
 pub mod migration;
 pub mod permit;
 pub mod plan;

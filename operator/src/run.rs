@@ -15,6 +15,7 @@ use crate::control_plane::ControlPlanes;
 use crate::ctx::Ctx;
 use crate::elector::{self, Elector, Leadership};
 use crate::error::{Error, Result};
+use crate::link::Links;
 use crate::migration::Migrations;
 use crate::plan::{self, Plans};
 use crate::router::Routers;
@@ -74,6 +75,7 @@ fn controllers(ctx: &Arc<Ctx>, shutdown: &Shutdown) -> Vec<Controller> {
         ("BackupSchedule", Box::pin(driver::run::<Schedules>(ctx.clone(), shutdown.clone()))),
         ("Restore", Box::pin(driver::run::<Restores>(ctx.clone(), shutdown.clone()))),
         ("TableMigration", Box::pin(driver::run::<Migrations>(ctx.clone(), shutdown.clone()))),
+        ("TableLink", Box::pin(driver::run::<Links>(ctx.clone(), shutdown.clone()))),
         ("Plan", Box::pin(driver::run::<Plans>(ctx.clone(), shutdown.clone()))),
         ("Plan mirror", Box::pin(plan::mirror::run(ctx.clone(), shutdown.clone()))),
     ]
@@ -132,6 +134,7 @@ async fn release(ctx: &Ctx) -> Result<()> {
     finalizer::release::<undb_crd::AccessPolicy>(ctx).await?;
     finalizer::release::<undb_crd::Tenant>(ctx).await?;
     finalizer::release::<undb_crd::Router>(ctx).await?;
+    finalizer::release::<undb_crd::TableLink>(ctx).await?;
     finalizer::release::<undb_crd::Table>(ctx).await?;
     Ok(())
 }

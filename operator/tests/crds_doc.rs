@@ -9,12 +9,13 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-const KINDS: [&str; 12] = [
+const KINDS: [&str; 13] = [
     "ControlPlane",
     "StoreCluster",
     "Router",
     "Table",
     "TableMigration",
+    "TableLink",
     "Plan",
     "Tenant",
     "AccessPolicy",

@@ -65,6 +65,7 @@ pub enum Command {
     Import(Box<import::Args>),
     Backup(crate::command::backup::Args),
     Restore(Box<crate::command::backup::restore::Args>),
+    Link(crate::command::link::Args),
     Bench(bench::Args),
     Inspect(inspect::Args),
     Key(key::Args),

@@ -16,6 +16,7 @@ mod gate;
 mod graph;
 mod import;
 mod limits;
+mod links;
 mod lost_quorum;
 mod lost_store;
 mod moving;

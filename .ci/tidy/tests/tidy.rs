@@ -74,7 +74,7 @@ fn libraries_stay_where_the_architecture_puts_them() {
         ("tokio-rustls", &["undb-runtime", "undb-e2e"]),
         ("rcgen", &["undb-operator", "undb-e2e"]),
         ("aes", &["undb-vfs"]),
-        ("ring", &["undb-vfs", "undb-backup", "undb-access", "undb-keys"]),
+        ("ring", &["undb-vfs", "undb-backup", "undb-access", "undb-keys", "undb-link"]),
         // The bench stops and continues the processes of engines.
         ("rustix", &["undb-vfs", "undb-raft", "undb-runtime", "undb-bench"]),
     ];

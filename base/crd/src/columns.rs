@@ -106,6 +106,19 @@ pub(super) fn face(kind: &str) -> Face {
             &[".spec.controlPlaneRef.name"],
             false,
         ),
+        "TableLink" => (
+            vec![
+                column("Table", "string", ".spec.table"),
+                column("Role", "string", ".status.progress.role"),
+                column("Phase", "string", ".status.progress.phase"),
+                column("Primary", "string", ".status.progress.primary"),
+                integer("Epoch", ".status.progress.epoch"),
+                integer("Lag-Ms", ".status.progress.lagMs"),
+            ],
+            vec![wide("Conflicts", "integer", ".status.progress.conflicts")],
+            &[".spec.table"],
+            false,
+        ),
         "TableMigration" => (
             vec![
                 column("Table", "string", ".spec.table"),

@@ -64,6 +64,9 @@ pub struct ControlPlaneSpec {
     /// deploys it. Default: not deployed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub planner: Option<PlannerSpec>,
+    /// The link processes, which replicate the tables of TableLinks from and to other sites. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link: Option<crate::LinkProcessSpec>,
     /// Lets Pods log in with ServiceAccount tokens for the audience `NAME-access.NAMESPACE.svc`. Default: disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token_review: Option<TokenReviewSpec>,

@@ -4,7 +4,9 @@
 use super::backup::{self, Backup, BackupSchedule, Restore};
 use super::columns::face;
 use super::rules::{RULES, bounds};
-use super::{AccessPolicy, ControlPlane, Plan, Router, Store, StoreCluster, Table, TableMigration, Tenant};
+use super::{
+    AccessPolicy, ControlPlane, Plan, Router, Store, StoreCluster, Table, TableLink, TableMigration, Tenant,
+};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt;
 use serde_json::{Map, Value, json};
@@ -23,6 +25,7 @@ pub fn all() -> Vec<CustomResourceDefinition> {
         Store::crd(),
         StoreCluster::crd(),
         Table::crd(),
+        TableLink::crd(),
         TableMigration::crd(),
         Tenant::crd(),
         AccessPolicy::crd(),
@@ -103,6 +106,7 @@ fn about(kind: &str) -> &'static str {
         }
         "Store" => "One store of a StoreCluster, created by the operator. Only spec.offline may be changed.",
         "StoreCluster" => "A group of stores that have the same storage engine and volumes.",
+        "TableLink" => "Replicates a Table between sites, and names its primary site.",
         "TableMigration" => {
             "Moves a Table to another StoreCluster: it updates the Table, limits the pace of the \
              move, and reports progress."

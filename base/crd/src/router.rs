@@ -50,6 +50,11 @@ pub struct RouterSpec {
     /// The graph proxies, which serve openCypher over Bolt, and HTTP. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub graph: Option<ProxySpec>,
+    /// The other sites of linked tables, to which the proxies follow a switchover. Their routing services and stores
+    /// must be reachable. Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 6))]
+    pub sites: Vec<crate::OtherSiteSpec>,
     /// Restricts who may connect, instead of the ControlPlane's `networkPolicy`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub network_policy: RouterNetworkPolicySpec,

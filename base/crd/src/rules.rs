@@ -45,6 +45,7 @@ const RT: &str = "Router";
 const SC: &str = "StoreCluster";
 const ST: &str = "Store";
 const TB: &str = "Table";
+const TL: &str = "TableLink";
 const TM: &str = "TableMigration";
 const TN: &str = "Tenant";
 
@@ -152,6 +153,11 @@ pub(super) const RULES: &[Rule] = &[
     rule(TB, "spec.quota", "!has(self.bytesPerSecond) || quantity(string(self.bytesPerSecond)).compareTo(quantity('1')) >= 0", "0 would reject every request; omit the field for no limit").field(".bytesPerSecond"),
     rule(TB, "spec.quota", "!has(self.softBytes) || !has(self.bytes) || quantity(string(self.softBytes)).compareTo(quantity(string(self.bytes))) <= 0", "softBytes must not exceed bytes, or the warning would come after writes are rejected").field(".softBytes"),
     //
+    rule(TL, "", "self.metadata.name.size() <= 63 && self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')", "metadata.name must be 1 to 63 characters from a-z, 0-9 and -, with a letter or digit at both ends"),
+    rule(TL, "spec", "self.table == oldSelf.table && self.site == oldSelf.site && self.mode == oldSelf.mode", "table, site and mode cannot be changed; delete the TableLink and apply a new one"),
+    rule(TL, "spec", "self.sites.exists(s, s.name == self.site) && self.sites.exists(s, s.name == self.primary.site)", "site and primary.site must be names in sites"),
+    rule(TL, "spec.sites", "self.all(a, self.exists_one(b, b.id == a.id) && self.exists_one(b, b.name == a.name))", "each site needs a name and an id of its own"),
+    //
     rule(TM, "", "self.metadata.name.size() <= 63 && self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')", "metadata.name must be 1 to 63 characters from a-z, 0-9 and -, with a letter or digit at both ends"),
     rule(TM, "spec", "self.table == oldSelf.table && self.to == oldSelf.to && (has(self.replicationFactor) ? self.replicationFactor : 0) == (has(oldSelf.replicationFactor) ? oldSelf.replicationFactor : 0)", "table, to and replicationFactor cannot be changed; apply a new TableMigration with a different name"),
     rule(TM, "spec", "!has(oldSelf.cancel) || !oldSelf.cancel || (has(self.cancel) && self.cancel)", "a cancellation cannot be undone; apply a new TableMigration with a different name").field(".cancel"),
@@ -205,6 +211,13 @@ pub(super) fn bounds() -> Vec<(&'static str, &'static str, Value)> {
         (SC, "status.activeLeases", json!({"maxItems": 16})),
         (ST, "spec.storeCluster", name.clone()),
         (ST, "spec.templateHash", texts),
+        (TL, "spec.table", json!({"minLength": 1, "maxLength": 63})),
+        (TL, "spec.site", json!({"minLength": 1, "maxLength": 63})),
+        (TL, "spec.primary.site", json!({"minLength": 1, "maxLength": 63})),
+        (TL, "spec.primary.epoch", json!({"minimum": 1, "maximum": 1_000_000_000})),
+        (TL, "spec.sites", json!({"minItems": 1, "maxItems": 7})),
+        (TL, "spec.sites[].name", json!({"minLength": 1, "maxLength": 63})),
+        (TL, "spec.sites[].id", json!({"minimum": 1, "maximum": 7})),
         (TM, "spec.table", json!({"minLength": 1, "maxLength": 63})),
         (TM, "spec.to", name.clone()),
         (TM, "spec.window", json!({"maxLength": 32})),

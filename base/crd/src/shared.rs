@@ -17,9 +17,9 @@ use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;
 use std::borrow::Cow;
 use undb_planner::PlanSpec;
-use undb_spec::{StoreClusterSpec, TableMigrationSpec, TableSpec};
+use undb_spec::{StoreClusterSpec, TableLinkSpec, TableMigrationSpec, TableSpec};
 
-use crate::{PlanStatus, StoreClusterStatus, TableMigrationStatus, TableStatus};
+use crate::{PlanStatus, StoreClusterStatus, TableLinkStatus, TableMigrationStatus, TableStatus};
 
 macro_rules! resource {
     ($kind:ident, $spec:ty, $status:ty, title: $title:literal, plural: $plural:literal, short: $short:literal) => {
@@ -134,6 +134,7 @@ macro_rules! resource {
 }
 
 resource!(Plan, PlanSpec, PlanStatus, title: "PlanResource", plural: "plans", short: "upl");
+resource!(TableLink, TableLinkSpec, TableLinkStatus, title: "TableLinkResource", plural: "tablelinks", short: "utl");
 resource!(Table, TableSpec, TableStatus, title: "TableResource", plural: "tables", short: "utb");
 resource!(
     StoreCluster, StoreClusterSpec, StoreClusterStatus,

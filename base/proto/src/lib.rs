@@ -10,6 +10,7 @@ pub mod v1 {
 }
 
 mod convert;
+mod link;
 mod secret;
 
 /// The metadata key with which a store says that only the first request of a `KvRequests` message must name the cluster.

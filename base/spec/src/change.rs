@@ -27,6 +27,11 @@ pub fn changes(old: &Object, new: &Object) -> Result<Vec<Change>, Vec<Violation>
         }
         (Object::Table(a), Object::Table(b)) => table(&mut diff, &a.spec, &b.spec),
         (Object::TableMigration(a), Object::TableMigration(b)) => migration(&mut diff, &a.spec, &b.spec),
+        (Object::TableLink(a), Object::TableLink(b)) => {
+            let instead = "remove the link and add it again";
+            diff.fixed("spec.table", &a.spec.table, &b.spec.table, instead);
+            diff.allow("spec", serde_json::json!(a.spec), serde_json::json!(b.spec));
+        }
         (Object::Tenant(a), Object::Tenant(b)) => {
             diff.allow("spec.tables", json(&a.spec.tables), json(&b.spec.tables));
         }

@@ -48,6 +48,10 @@ pub(crate) fn violations(object: &Object) -> Vec<Violation> {
             envelope(&mut rules, &o.api_version, &o.metadata);
             table(&mut rules, &o.spec);
         }
+        Object::TableLink(o) => {
+            envelope(&mut rules, &o.api_version, &o.metadata);
+            o.spec.check(&mut rules);
+        }
         Object::TableMigration(o) => {
             envelope(&mut rules, &o.api_version, &o.metadata);
             migration(&mut rules, &o.spec);
@@ -273,6 +277,10 @@ pub(crate) fn warnings(object: &Object) -> Vec<String> {
             if o.spec.replication.factor == 1 {
                 out.push("spec.replication.factor: 1 keeps one copy; a lost disk loses data".into());
             }
+        }
+        Object::TableLink(o) => {
+            ignored(&mut out, kubernetes_metadata(&o.metadata).into_iter());
+            server_side(&mut out, o.status.is_some());
         }
         Object::TableMigration(o) => {
             ignored(&mut out, kubernetes_metadata(&o.metadata).into_iter());

@@ -20,6 +20,7 @@ mod check;
 mod error;
 pub mod job;
 mod kubernetes;
+mod link;
 mod manifest;
 mod migration;
 mod normalize;
@@ -45,6 +46,7 @@ pub use kubernetes::{
     ReplacementMode, ReplacementPolicySpec, ResourcesSpec, TopologySpec, UpdateStrategySpec,
     UpdateStrategyType, VolumeRetention, VolumeRetentionSpec, is_default,
 };
+pub use link::{LinkMode, LinkPrimary, LinkProgress, LinkSite, PeerProgress, TableLink, TableLinkSpec};
 pub use manifest::{API_VERSION, Manifest, Metadata, Object, Parsed};
 pub use migration::{MigrationPhase, MigrationProgress, TableMigration, TableMigrationSpec, Window};
 pub use normalize::normalize_yaml;

@@ -100,6 +100,8 @@ pub enum Object {
     Table(Table),
     /// A move of a table.
     TableMigration(TableMigration),
+    /// The replication of a table between sites.
+    TableLink(crate::TableLink),
     /// A team with tables of its own.
     Tenant(Tenant),
     /// Who may do what.
@@ -125,6 +127,7 @@ impl Object {
             Self::RouterGroup(_) => crate::RouterGroup::KIND,
             Self::Table(_) => Table::KIND,
             Self::TableMigration(_) => TableMigration::KIND,
+            Self::TableLink(_) => crate::TableLink::KIND,
             Self::Tenant(_) => Tenant::KIND,
             Self::AccessPolicy(_) => AccessPolicy::KIND,
         }
@@ -137,6 +140,7 @@ impl Object {
             Self::RouterGroup(object) => object.name(),
             Self::Table(object) => object.name(),
             Self::TableMigration(object) => object.name(),
+            Self::TableLink(object) => object.name(),
             Self::Tenant(object) => object.name(),
             Self::AccessPolicy(object) => object.name(),
         }
@@ -159,6 +163,7 @@ impl Object {
             Self::RouterGroup(object) => &object.newer,
             Self::Table(object) => &object.newer,
             Self::TableMigration(object) => &object.newer,
+            Self::TableLink(object) => &object.newer,
             Self::Tenant(object) => &object.newer,
             Self::AccessPolicy(object) => &object.newer,
         }

@@ -5,14 +5,14 @@ use crate::advice::missing;
 use crate::tree::{Tree, field_of};
 use crate::unknown::{self, Unknown};
 use crate::wording::{excerpt, library_message, paste_hint, yaml_cause};
-use crate::{AccessPolicy, Tenant};
+use crate::{AccessPolicy, TableLink, Tenant};
 use crate::{Manifest, Object, Parsed, Problem, SpecError, StoreCluster, Table, TableMigration, Violation};
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
 use std::sync::LazyLock;
 
-const KINDS: &str = "Table, StoreCluster, TableMigration, Tenant, AccessPolicy or RouterGroup";
+const KINDS: &str = "Table, StoreCluster, TableMigration, TableLink, Tenant, AccessPolicy or RouterGroup";
 
 /// Every object of a YAML text (JSON is YAML too), or everything that is wrong with it. A document is one object, or a
 /// `List` with objects in `items`. `file` only names the text in errors.
@@ -82,6 +82,9 @@ fn read_json(json: &str) -> Result<Object, SpecError> {
             Object::RouterGroup(Manifest { newer, ..serde_json::from_str(json).map_err(refuse)? })
         }
         Kind::Table => Object::Table(Manifest { newer, ..serde_json::from_str(json).map_err(refuse)? }),
+        Kind::TableLink => {
+            Object::TableLink(Manifest { newer, ..serde_json::from_str(json).map_err(refuse)? })
+        }
         Kind::TableMigration => {
             Object::TableMigration(Manifest { newer, ..serde_json::from_str(json).map_err(refuse)? })
         }
@@ -98,6 +101,7 @@ enum Kind {
     RouterGroup,
     Table,
     TableMigration,
+    TableLink,
     Tenant,
     AccessPolicy,
 }
@@ -109,6 +113,7 @@ impl Kind {
         static GROUP: LazyLock<Value> = LazyLock::new(unknown::schema_of::<crate::RouterGroup>);
         static TABLE: LazyLock<Value> = LazyLock::new(unknown::schema_of::<Table>);
         static MIGRATION: LazyLock<Value> = LazyLock::new(unknown::schema_of::<TableMigration>);
+        static LINK: LazyLock<Value> = LazyLock::new(unknown::schema_of::<TableLink>);
         static TENANT: LazyLock<Value> = LazyLock::new(unknown::schema_of::<Tenant>);
         static POLICY: LazyLock<Value> = LazyLock::new(unknown::schema_of::<AccessPolicy>);
         match self {
@@ -116,6 +121,7 @@ impl Kind {
             Self::RouterGroup => &GROUP,
             Self::Table => &TABLE,
             Self::TableMigration => &MIGRATION,
+            Self::TableLink => &LINK,
             Self::Tenant => &TENANT,
             Self::AccessPolicy => &POLICY,
         }
@@ -135,6 +141,7 @@ fn kind_of(head: &Head) -> Result<Kind, Problem> {
         Some(crate::RouterGroup::KIND) => Ok(Kind::RouterGroup),
         Some(Table::KIND) => Ok(Kind::Table),
         Some(TableMigration::KIND) => Ok(Kind::TableMigration),
+        Some(TableLink::KIND) => Ok(Kind::TableLink),
         Some(Tenant::KIND) => Ok(Kind::Tenant),
         Some(AccessPolicy::KIND) => Ok(Kind::AccessPolicy),
         Some(known @ ("ControlPlane" | "Router" | "Store" | "Backup" | "Restore")) => {
@@ -248,6 +255,7 @@ impl<'de> DeserializeSeed<'de> for Kind {
             Self::RouterGroup => Manifest::deserialize(from).map(Object::RouterGroup),
             Self::Table => Manifest::deserialize(from).map(Object::Table),
             Self::TableMigration => Manifest::deserialize(from).map(Object::TableMigration),
+            Self::TableLink => Manifest::deserialize(from).map(Object::TableLink),
             Self::Tenant => Manifest::deserialize(from).map(Object::Tenant),
             Self::AccessPolicy => Manifest::deserialize(from).map(Object::AccessPolicy),
         }

@@ -27,7 +27,7 @@ pub enum Feature {
     Plans,
     /// Compressed index blocks, and data files that are compressed with a dictionary.
     Compression,
-    /// Tracked tables: tombstones, and versions that are timestamps.
+    /// Tracked tables: tombstones, versions that are timestamps, and links between sites.
     Changes,
 }
 

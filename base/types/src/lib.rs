@@ -6,6 +6,7 @@ mod id;
 mod key;
 mod level;
 mod limit;
+mod link;
 mod log_id;
 mod partition;
 mod positions;
@@ -22,9 +23,13 @@ pub use level::{Feature, LEVEL};
 pub use limit::{
     BATCH_BYTES_MAX, BATCH_LEN_MAX, KEY_BYTES_MAX, MERGE_BYTES_MAX, VALUE_BYTES_MAX, merge_bytes,
 };
+pub use link::{
+    ERASED_VERSION, LinkRole, Replicated, Replication, SITE_ID_MAX, SiteAccess, link_term, site_of,
+    term_epoch,
+};
 pub use log_id::{Epoch, GroupId, LogId};
 pub use partition::{PARTITIONS, partition_of, partitions_in};
 pub use positions::{POSITION_SPANS_MAX, Positions};
 pub use rate_limit::RateLimit;
-pub use stamp::{first_stamp_at, next_stamp, stamp_time_ms};
+pub use stamp::{STAMP_MAX, first_stamp_at, next_stamp, stamp_time_ms};
 pub use text::counted;

@@ -1,13 +1,16 @@
 //! Stamps: the hybrid logical clock that gives the records of a tracked table their versions.
 //!
 //! ```text
-//! 42 bits of milliseconds since 1970 | 8 bits of counter | 3 bits that are reserved for the site
+//! 42 bits of milliseconds since 1970 | 8 bits of counter | 3 bits for the id of the site, or 0
 //! ```
 //! A stamp is below 2^53, so JSON and JavaScript represent it exactly. A counter that overflows borrows the next millisecond.
 
 const SITE_BITS: u32 = 3;
 const TIME_SHIFT: u32 = 8 + SITE_BITS;
 const TIME_MS_MAX: u64 = (1 << 42) - 1;
+
+/// The highest stamp.
+pub const STAMP_MAX: u64 = (1 << 53) - 1;
 
 /// Returns the lowest stamp of a millisecond.
 pub fn first_stamp_at(time_ms: u64) -> u64 {

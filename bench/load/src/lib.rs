@@ -13,6 +13,7 @@
 //! **Where to start**: [`run()`], then `plan.rs`.
 
 pub mod control_group;
+pub mod delay;
 pub mod graph;
 mod keys;
 mod measure;

@@ -509,6 +509,30 @@ spec:
                         request
                       rule: "!has(self.requests) || !has(self.limits) || self.requests.all(k, !(k in self.limits) || quantity(string(self.requests[k])).compareTo(quantity(string(self.limits[k]))) <= 0)"
                 type: object
+              sites:
+                description: |-
+                  The other sites of linked tables, to which the proxies follow a switchover. Their routing services and stores
+                  must be reachable. Default: none.
+                items:
+                  description: Another site of linked tables, as the proxies of a Router reach it.
+                  properties:
+                    endpoint:
+                      description: HOST:PORT of that cluster's access service.
+                      pattern: ^[-A-Za-z0-9._:\[\]]{1,253}:[0-9]{1,5}$
+                      type: string
+                    plaintext:
+                      description: "That cluster does not use TLS. Default: false."
+                      type: boolean
+                    secretName:
+                      description: A copy of that cluster's client Secret, with `token` and `ca.crt`.
+                      pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$
+                      type: string
+                  required:
+                  - endpoint
+                  - secretName
+                  type: object
+                maxItems: 6
+                type: array
               tenants:
                 description: |-
                   Tenants that only this Router serves. The list may change, but the field cannot be added or removed later.

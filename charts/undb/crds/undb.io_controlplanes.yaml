@@ -152,6 +152,61 @@ spec:
                 minLength: 1
                 pattern: ^[^\s]+$
                 type: string
+              link:
+                description: "The link processes, which replicate the tables of TableLinks from and to other sites. Default: none."
+                properties:
+                  endpoint:
+                    description: "HOST:PORT at which other sites reach the Service, for `undb link add` and the certificate. Default: its name inside Kubernetes."
+                    pattern: ^[-A-Za-z0-9._:\[\]]{1,253}:[0-9]{1,5}$
+                    type: string
+                  replicas:
+                    description: "Number of Pods. Default: 2."
+                    format: int64
+                    maximum: 64
+                    minimum: 1
+                    type: integer
+                  resources:
+                    description: CPU and memory of each Pod.
+                    properties:
+                      limits:
+                        additionalProperties:
+                          description: An amount, for example 500m or 4Gi.
+                          maxLength: 32
+                          pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
+                          x-kubernetes-int-or-string: true
+                        description: Resource limits.
+                        type: object
+                      requests:
+                        additionalProperties:
+                          description: An amount, for example 500m or 4Gi.
+                          maxLength: 32
+                          pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi)?$
+                          x-kubernetes-int-or-string: true
+                        description: "Resource requests, for example `{cpu: \"1\", memory: 2Gi}`."
+                        type: object
+                    type: object
+                  secretNames:
+                    description: >-
+                      The Secrets that TableLinks may name. Each has `token`, and `ca.crt` of its
+                      site.
+                    items:
+                      pattern: ^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$
+                      type: string
+                    maxItems: 64
+                    type: array
+                  serviceAnnotations:
+                    additionalProperties:
+                      type: string
+                    description: Annotations of that Service.
+                    type: object
+                  serviceType:
+                    description: The type of the Service `NAME-link`, through which other sites connect.
+                    enum:
+                    - ClusterIP
+                    - NodePort
+                    - LoadBalancer
+                    type: string
+                type: object
               metadata:
                 default:
                   replicas: 3

@@ -152,6 +152,25 @@ groups:
           summary: "{{ $labels.namespace }}/{{ $labels.control_plane }}: the SQL copy of the metadata is {{ $value | humanizeDuration }} behind."
           runbook_url: docs/operate/alerts.md#undbcoldbackuplagging
 
+      - alert: UndbLinkStopped
+        expr: |
+          max by (namespace, control_plane, table, site) (undb_link_stopped{job="undb"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.control_plane }}: table {{ $labels.table }} receives no changes from site {{ $labels.site }}."
+          runbook_url: docs/operate/alerts.md#undblinkstopped
+
+      - alert: UndbLinkLagging
+        expr: |
+          max by (namespace, control_plane, table, site) (undb_link_lag_seconds{job="undb"}) > 60
+            unless max by (namespace, control_plane, table, site) (undb_link_stopped{job="undb"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.control_plane }}: table {{ $labels.table }} is {{ $value | humanizeDuration }} behind site {{ $labels.site }}."
+          runbook_url: docs/operate/alerts.md#undblinklagging
+
       # The operator keeps the gauges of a deleted schedule until it restarts. `unless` leaves them out.
       - alert: UndbBackupStale
         expr: |

@@ -158,10 +158,10 @@ namespaceSelector:
   resources: [tablemigrations]
   verbs: [create]
 - apiGroups: [undb.io]     # their finalizers
-  resources: [accesspolicies, tenants, routers]
+  resources: [accesspolicies, tenants, routers, tablelinks]
   verbs: [get, list, watch, patch]
 - apiGroups: [undb.io]
-  resources: [accesspolicies/status, tenants/status]
+  resources: [accesspolicies/status, tenants/status, tablelinks/status]
   verbs: [get, patch]
 - apiGroups: [undb.io]     # a policy owns its Secret
   resources: [accesspolicies/finalizers]

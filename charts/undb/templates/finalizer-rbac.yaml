@@ -13,7 +13,7 @@ metadata:
   labels: {{- include "undb.labels" . | nindent 4 }}
 rules:
   - apiGroups: [undb.io]
-    resources: [tables, tenants, accesspolicies, routers]
+    resources: [tables, tablelinks, tenants, accesspolicies, routers]
     verbs: [get, list, watch, patch]
   - apiGroups: [undb.io]
     resources: [controlplanes]
@@ -40,7 +40,7 @@ spec:
       - apiGroups: [undb.io]
         apiVersions: ["*"]
         operations: [CREATE, UPDATE]
-        resources: [tables, tenants, accesspolicies, routers]
+        resources: [tables, tablelinks, tenants, accesspolicies, routers]
   matchConditions:
     - name: this-operator
       expression: request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:undb-operator'

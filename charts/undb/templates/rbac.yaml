@@ -39,6 +39,7 @@ rules:
       - routers.undb.io
       - storeclusters.undb.io
       - stores.undb.io
+      - tablelinks.undb.io
       - tablemigrations.undb.io
       - tables.undb.io
       - tenants.undb.io
@@ -128,7 +129,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
   - apiGroups: [undb.io]
-    resources: [controlplanes, storeclusters, stores, routers, tables, tablemigrations, backups, backupschedules, restores]
+    resources: [controlplanes, storeclusters, stores, routers, tables, tablelinks, tablemigrations, backups, backupschedules, restores]
     verbs: [get, list, watch]
   - apiGroups: [undb.io]
     resources: [accesspolicies, tenants, plans]
@@ -144,7 +145,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
 rules:
   - apiGroups: [undb.io]
-    resources: [controlplanes, storeclusters, routers, tables, tablemigrations, backups, backupschedules, restores]
+    resources: [controlplanes, storeclusters, routers, tables, tablelinks, tablemigrations, backups, backupschedules, restores]
     verbs: [create, patch, update, delete]
   - apiGroups: [undb.io]
     resources: [stores, plans]

@@ -212,8 +212,15 @@ fn any_mutation() -> impl Strategy<Value = Mutation> {
         any::<u64>().prop_map(Condition::Version),
         any_bytes().prop_map(Condition::Value),
     ];
-    (any_bytes(), prop::option::of(condition), any::<bool>(), op)
-        .prop_map(|(key, condition, return_previous, op)| Mutation { key, condition, return_previous, op })
+    (any_bytes(), prop::option::of(condition), any::<bool>(), op).prop_map(
+        |(key, condition, return_previous, op)| Mutation {
+            key,
+            condition,
+            return_previous,
+            is_local: false,
+            op,
+        },
+    )
 }
 
 fn any_command() -> impl Strategy<Value = Command> {

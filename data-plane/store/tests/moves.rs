@@ -271,7 +271,7 @@ async fn garbage_collection_moves_the_values_of_a_copy_in_the_trash_and_loses_no
 async fn set_ttl(cluster: &Cluster, revision: u64, ttl_ms: u64) {
     let leader = cluster.leader().await;
     let (authority, shard_id) = (cluster.authority(cluster.nodes[leader].store_id), cluster.shard.shard_id);
-    let request = v1::SetOptionsRequest { authority, shard_id, revision, ttl_ms, change_retention_ms: 0 };
+    let request = v1::SetOptionsRequest { authority, shard_id, revision, ttl_ms, ..Default::default() };
     assert_eq!(cluster.admin(leader).set_options(request).await.expect("an answer").into_inner().error, None);
 }
 

@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod backup;
+pub mod changes;
 pub mod clocks;
 pub mod cold_clients;
 pub mod frozen;
@@ -23,6 +24,7 @@ pub mod moving;
 pub mod recover;
 pub mod redis_diff;
 pub mod redis_suite;
+pub mod sites;
 pub mod tenants;
 pub mod upgrade;
 
@@ -75,6 +77,10 @@ pub enum Case {
     Backup,
     /// Wipes the disk of each store in turn. Checks that the cluster repairs itself and no acknowledged write is lost
     LostDisk,
+    /// Reads change streams while leaders with different clocks hand over, and catches up with 1,000 shards although the stream breaks every 2 s
+    Changes,
+    /// Links three clusters in network namespaces, 50 ms apart: switchovers with each role killed at each step (a few if --seconds is below 60), partitions, a forced failover, and active-active with skewed clocks. Needs root
+    Sites,
     /// Wipes all metadata members and one store under load (50 tables, 500 shards; 12 if --seconds is below 60), and recovers from PostgreSQL and the stores. Checks that no acknowledged write is lost
     Recover,
     /// Exercises the safety checks: an automatic freeze, an override, a full restart without the control plane, and a table missing from metadata. Checks that no acknowledged write is lost
@@ -143,6 +149,10 @@ pub enum Case {
     K8sPlan,
     /// Kubernetes: kills the Pods of a Backup and a Restore, and compares every key. Also checks a BackupSchedule's increments and retention, and ThreeTwoOne
     K8sBackup,
+    /// Kubernetes: a BackupSchedule saves changes continuously, and a Restore goes back to a time
+    K8sBackupTimes,
+    /// Kubernetes: two installations are linked with kubectl, and switch over and back under a Redis client
+    K8sSites,
     /// Kubernetes: checks that a Pod can read only its own table, by ServiceAccount and by Secret, that revoking a policy takes effect within 10 s, and that a tenant gets its own Router
     K8sAccess,
     /// Kubernetes: checks that graph proxies follow `spec.graph` of a Router, and serve Bolt to clients that have the token
@@ -176,6 +186,8 @@ impl Case {
             Case::GraphNeo4j => graph_neo4j::run(run).await,
             Case::Backup => backup::run(run).await,
             Case::LostDisk => lost_disk::run(run).await,
+            Case::Changes => changes::run(run).await,
+            Case::Sites => sites::run(run).await,
             Case::Recover => recover::run(run).await,
             Case::Intercept => intercept::run(run).await,
             Case::ColdClients => cold_clients::run(run).await,
@@ -212,6 +224,8 @@ impl Case {
             Case::K8sMove => k8s::moves::run(run).await,
             Case::K8sPlan => k8s::plan::run(run).await,
             Case::K8sBackup => k8s::backup::run(run).await,
+            Case::K8sBackupTimes => k8s::backup_times::run(run).await,
+            Case::K8sSites => k8s::sites::run(run).await,
             Case::K8sLifecycle => k8s::lifecycle::run(run).await,
             Case::K8sChanges => k8s::changes::run(run).await,
             Case::K8sShort => k8s::short::run(run).await,

@@ -18,12 +18,17 @@ pub struct Certificates {
 impl Certificates {
     /// New ones, so that no key lies in the repository.
     pub fn issue() -> Result<Self> {
+        Self::issue_for(vec!["127.0.0.1".to_owned()])
+    }
+
+    /// New ones for servers with these names or addresses.
+    pub fn issue_for(hosts: Vec<String>) -> Result<Self> {
         let issue = || {
             let mut ca = CertificateParams::new(Vec::new())?;
             ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
             ca.distinguished_name.push(DnType::CommonName, "undb e2e");
             let (ca, key) = (CertifiedIssuer::self_signed(ca, KeyPair::generate()?)?, KeyPair::generate()?);
-            let cert = CertificateParams::new(["127.0.0.1".to_owned()])?.signed_by(&key, &ca)?;
+            let cert = CertificateParams::new(hosts)?.signed_by(&key, &ca)?;
             let (mut client, client_key) = (CertificateParams::new(Vec::new())?, KeyPair::generate()?);
             client.distinguished_name.push(DnType::CommonName, "till");
             let client = (client.signed_by(&client_key, &ca)?.pem(), client_key.serialize_pem());

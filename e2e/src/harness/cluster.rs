@@ -70,6 +70,32 @@ impl Cluster {
         Self::launch(shape, Some(certificates), &[], |_| Ok(Env::new())).await
     }
 
+    /// Starts a cluster with TLS and a link process, all at the address `ip` of a network namespace. Returns the link's address too.
+    pub async fn start_site(
+        shape: Shape,
+        certificates: &Certificates,
+        (namespace, ip): (&str, &str),
+        secrets_dir: &Path,
+        env: &Env,
+    ) -> Result<(Cluster, String)> {
+        let moved = |text: &String| text.replace("127.0.0.1", ip);
+        let into_namespace = |role: &mut Role| {
+            (role.config, role.listen, role.admin) =
+                (moved(&role.config), moved(&role.listen), moved(&role.admin));
+            role.flags = role.flags.iter().map(moved).collect();
+            role.limits.push(format!("exec ip netns exec {namespace} \"$0\" \"$@\""));
+            Ok(env.clone())
+        };
+        let mut cluster = Self::launch(shape, Some(certificates), &[], into_namespace).await?;
+        let mut role = roles::link(&cluster.addresses, cluster.dir.path(), secrets_dir)?;
+        certificates.add_to(std::slice::from_mut(&mut role), cluster.dir.path())?;
+        let env = into_namespace(&mut role)?;
+        cluster.processes.push(process(&binary()?, cluster.dir.path(), &role)?.env(env));
+        cluster.addresses.access = moved(&cluster.addresses.access);
+        cluster.wait_ready().await?;
+        Ok((cluster, role.listen))
+    }
+
     async fn launch(
         shape: Shape,
         tls: Option<&Certificates>,

@@ -199,6 +199,16 @@ pub fn graph(to: &Addresses, name: &str) -> Result<Role> {
     Ok(Role { admin: http, flags: Vec::new(), ..role("graph", name.into(), &bolt, own)? })
 }
 
+/// For a cluster with tokens.
+pub fn link(to: &Addresses, dir: &Path, secrets_dir: &Path) -> Result<Role> {
+    let (listen, token) = (unused_address()?, dir.join("admin-token"));
+    let own = format!(
+        "listen = {listen:?}\nendpoints = [{:?}]\nadmin_token_file = {token:?}\nsecrets_dir = {secrets_dir:?}\n",
+        to.access
+    );
+    role("link", "link".into(), &listen, own)
+}
+
 /// Both of its ports speak TLS, so it is asked whether it is ready at a third.
 pub fn proxy_with_tls(to: &Addresses) -> Result<Role> {
     let plain = proxy(to)?;

@@ -269,8 +269,20 @@ impl Stage {
         Ok(())
     }
 
+    /// Returns the same cluster with another namespace, for a second installation.
+    pub fn beside(&self, suffix: &str) -> Stage {
+        let kube = Kube { namespace: format!("{}-{suffix}", self.kube.namespace), ..self.kube.clone() };
+        Stage {
+            kube,
+            machines: self.machines,
+            steps: Steps::new(self.case),
+            images: Images::new(),
+            case: self.case,
+        }
+    }
+
     /// Removes release, objects and namespace, whatever state they are in.
-    pub async fn clear(&self) -> Result<()> {
+    pub async fn clear_namespace(&self) -> Result<()> {
         if self.kube.find(&["namespace", &self.kube.namespace]).await?.is_some() {
             if self.is_installed().await? {
                 self.kube.helm(&["uninstall", RELEASE, "--wait", "--timeout", "100s"]).await?;
@@ -280,6 +292,12 @@ impl Stage {
             let ended = self.kube.try_kubectl_for(&args, Duration::from_secs(200)).await?;
             super::kube::must("kubectl", &args, ended)?;
         }
+        Ok(())
+    }
+
+    /// The same, and the definitions and all that belongs to no namespace.
+    pub async fn clear(&self) -> Result<()> {
+        self.clear_namespace().await?;
         self.refuse_others().await?;
         let kinds = "clusterroles,clusterrolebindings,validatingwebhookconfigurations,priorityclasses";
         let label = "app.kubernetes.io/name=undb-operator";

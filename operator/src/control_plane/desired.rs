@@ -42,9 +42,11 @@ pub struct Desired {
     pub cold_backup_url: Option<String>,
     /// Where the keys of metadata are, if it is encrypted.
     pub planner: undb_crd::PlannerSpec,
+    /// The settings of the link processes, if there are any.
+    pub link: undb_crd::LinkProcessSpec,
     pub encryption: Option<EncryptionSpec>,
     /// By role.
-    resources: [Option<Value>; 4],
+    resources: [Option<Value>; 5],
 }
 
 #[derive(Serialize)]
@@ -104,11 +106,13 @@ pub fn resolve(parent: &ControlPlane, default_image: &str, is_gate_off: GateOff)
         cold_backup_url: None,
         encryption: spec.metadata.encryption.clone(),
         planner: spec.planner.clone().unwrap_or_default(),
+        link: spec.link.clone().unwrap_or_default(),
         resources: [
             json(&spec.metadata.resources),
             json(&spec.control.resources),
             json(&spec.access.resources),
             spec.planner.as_ref().and_then(|planner| json(&planner.resources)),
+            spec.link.as_ref().and_then(|link| json(&link.resources)),
         ],
     })
 }
@@ -160,6 +164,7 @@ impl Desired {
             }
             Role::Control => config::control(&self.place(), &self.tuning),
             Role::Planner => config::planner(&self.place(), &self.planner),
+            Role::Link => config::link(&self.place(), &self.link),
             _ if self.token_reviewer.is_some() => config::access_with_token_review(&self.place()),
             _ => config::access(&self.place()),
         }
@@ -171,6 +176,7 @@ impl Desired {
             Role::Meta => 0,
             Role::Control => 1,
             Role::Planner => 3,
+            Role::Link => 4,
             _ => 2,
         };
         self.resources.get(index)?.as_ref()

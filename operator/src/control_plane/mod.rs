@@ -14,7 +14,7 @@
 //! Where to look: what is wanted -> `desired`; the objects -> `build`; what there is -> `observe`; which member
 //! next -> `roll`; one that lost its disk -> `replace`; doing so -> `act`; the order -> `reconcile`; conditions -> `status`;
 //! the cold backup -> `cold`; all disks lost -> `recover`, and its words -> `loss`;
-//! volumes -> `claims`; dry runs of Pods -> `admit`; the optional planner -> `planner`.
+//! volumes -> `claims`; dry runs of Pods -> `admit`; the planner and the link processes -> `optional`.
 
 mod act;
 mod admit;
@@ -26,7 +26,7 @@ mod cold;
 mod desired;
 mod loss;
 mod observe;
-mod planner;
+mod optional;
 mod reconcile;
 mod recover;
 mod replace;

@@ -9,7 +9,7 @@ use super::recover::{self, Survey};
 use super::replace::{self, Replace};
 use super::roll::{self, Member, Step};
 use super::status::{self, Pass};
-use super::{ControlPlanes, admit, build, claims, classes, loss, planner};
+use super::{ControlPlanes, admit, build, claims, classes, loss, optional};
 use crate::apply::{self, Object, api, apply_if_changed, keep, owner_reference};
 use crate::certs;
 use crate::conditions;
@@ -272,7 +272,7 @@ impl Reconcile for ControlPlanes {
             }
             Next::Recover(request) => Box::pin(observed.survey.rebuild(ctx, seen, request)).await?,
         };
-        Box::pin(planner::reconcile(ctx, parent, desired, plan.is_access_due && plan.of_access.is_done))
+        Box::pin(optional::reconcile(ctx, parent, desired, plan.is_access_due && plan.of_access.is_done))
             .await;
         Ok(Acted { done: step, failure: blocked.0, is_gone: false })
     }
@@ -417,12 +417,13 @@ async fn secrets(
     let tls = &parent.spec.tls;
     let mut server_names = certs::server_names(namespace, &desired.instance.name, &routers, &stores);
     server_names.extend(tls.extra_dns_names.iter().chain(&tls.extra_ip_addresses).cloned());
-    if parent.spec.planner.is_some() {
-        server_names.extend(certs::of_service(
-            &names::service_name(&desired.instance.name, Role::Planner),
-            namespace,
-        ));
+    let optional =
+        [parent.spec.planner.as_ref().map(|_| Role::Planner), parent.spec.link.as_ref().map(|_| Role::Link)];
+    for role in optional.into_iter().flatten() {
+        server_names.extend(certs::of_service(&names::service_name(&desired.instance.name, role), namespace));
     }
+    let endpoint = parent.spec.link.as_ref().and_then(|link| link.endpoint.as_ref()?.rsplit_once(':'));
+    server_names.extend(endpoint.map(|(host, _port)| host.trim_matches(['[', ']']).to_owned()));
     server_names.sort();
     server_names.dedup();
     let source = match (&tls.secret_name, &tls.issuer_ref) {

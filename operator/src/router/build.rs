@@ -34,6 +34,7 @@ pub struct Desired {
     pub members: u32,
     proxy: Proxies,
     graph: Option<Proxies>,
+    sites: Vec<undb_crd::OtherSiteSpec>,
     /// With tenants, one that the Service of everybody else leaves out.
     pub routing: Role,
     pub(super) pod_template: Option<Value>,
@@ -89,6 +90,7 @@ pub fn resolve(parent: &Router, control_plane: &ControlPlane, default_image: &st
         members: control_plane.spec.metadata.replicas,
         proxy,
         graph: graph.transpose()?,
+        sites: spec.sites.clone(),
         routing: if spec.tenants.is_empty() { Role::Routing } else { Role::GroupRouting },
         pod_template: spec.pod_template.as_ref().and_then(|template| serde_json::to_value(template).ok()),
         platform: Platform::default(),
@@ -130,8 +132,14 @@ impl Desired {
         };
         let group = self.has_tenants().then_some(self.instance.name.as_str());
         match (role, self.proxies(role)) {
-            (Role::Graph, Some(graph)) => config::graph(&place, &graph.tables, graph.client_tls, group),
-            (_, Some(proxy)) => config::proxy(&place, &proxy.tables, proxy.client_tls, group),
+            (Role::Graph, Some(graph)) => {
+                config::other_sites(&self.sites)
+                    + &config::graph(&place, &graph.tables, graph.client_tls, group)
+            }
+            (_, Some(proxy)) => {
+                config::other_sites(&self.sites)
+                    + &config::proxy(&place, &proxy.tables, proxy.client_tls, group)
+            }
             (_, None) => config::routing(&place, group),
         }
     }
@@ -194,7 +202,13 @@ pub fn pods(parent: &Router, desired: &Desired, role: Role, config_map: &str) ->
         template_hash: &desired.template_hash(role),
         store: None,
     };
-    let template = template.template().map_err(|error| Error::invalid(error.path, error.problem))?;
+    let mut template = template.template().map_err(|error| Error::invalid(error.path, error.problem))?;
+    if role.is_proxy() {
+        crate::workload::mount_site_secrets(
+            &mut template,
+            desired.sites.iter().map(|site| &site.secret_name),
+        );
+    }
     let replicas = desired.proxies(role).map_or(parent.spec.routing.replicas, |proxies| proxies.replicas);
     let mut object = deployment(&desired.instance, role, template, Replicas(replicas));
     object.metadata.owner_references = Some(vec![owner_reference(parent)?]);

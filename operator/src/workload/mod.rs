@@ -19,6 +19,7 @@ mod platform;
 mod pod;
 mod pull_secrets;
 mod quantity;
+mod secrets;
 mod service;
 
 pub use deployment::{Progress, Replicas, deployment, progress, refusal};
@@ -29,6 +30,7 @@ pub use platform::{Platform, parse_labels};
 pub use pod::{BEGUN, CONTAINER, DATA_DIR, DATA_VOLUME, Data, FILES_DIR, RolePod};
 pub use pull_secrets::default_pull_secrets;
 pub use quantity::{amount, bytes, memory_limit_bytes};
+pub use secrets::{SITE_SECRETS_DIR, mount_site_secrets};
 pub use service::{budget, headless_service, narrow, network_policy, service};
 
 use k8s_openapi::api::core::v1::Pod;

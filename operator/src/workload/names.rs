@@ -33,6 +33,8 @@ pub enum Role {
     Store,
     /// Records usage history and serves the web console.
     Planner,
+    /// The link processes, which replicate tables between sites.
+    Link,
 }
 
 impl Role {
@@ -64,6 +66,7 @@ impl Role {
             Self::Graph => "graph",
             Self::Store => "store",
             Self::Planner => "planner",
+            Self::Link => "link",
         }
     }
 
@@ -86,6 +89,7 @@ impl Role {
             Self::Graph => 7687,
             Self::Store => 7400,
             Self::Planner => 7383,
+            Self::Link => 7385,
         }
     }
 

@@ -91,7 +91,7 @@ pub fn network_policy(instance: &Instance, role: Role) -> NetworkPolicy {
     let main = match role {
         Role::Meta | Role::Control => rule(vec![port(role.port())], Some(vec![roles_of(instance)])),
         Role::Proxy | Role::Graph => rule(vec![port(role.port()), port(super::names::HTTP_PORT)], None),
-        Role::Access | Role::Routing | Role::GroupRouting | Role::Store | Role::Planner => {
+        Role::Access | Role::Routing | Role::GroupRouting | Role::Store | Role::Planner | Role::Link => {
             rule(vec![port(role.port())], None)
         }
     };
@@ -119,7 +119,7 @@ pub fn narrow(
     operator: &str,
 ) -> crate::error::Result<()> {
     let clients = match role {
-        Role::Meta | Role::Control => None,
+        Role::Meta | Role::Control | Role::Link => None,
         Role::Access => allowed.access.as_ref(),
         Role::Routing | Role::GroupRouting => allowed.routing.as_ref(),
         Role::Proxy | Role::Graph => allowed.proxies.as_ref(),

@@ -4,9 +4,11 @@
 //! **What it never does.** Speaks a client's protocol; reads or writes a table.
 
 mod error;
+mod sites;
 mod users;
 
 pub use error::{Refusal, StartError};
+pub use sites::OtherSite;
 pub use users::{User, Users, is_of_user};
 
 use std::time::Duration;

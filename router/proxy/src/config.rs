@@ -33,6 +33,8 @@ pub struct Config {
     pub cache_dir: Option<PathBuf>,
     /// Where it runs, as stores name their zones: reads that allow staleness go to a replica there. Empty: to any.
     pub zone: String,
+    /// The other sites of linked tables.
+    pub sites: Vec<undb_front::OtherSite>,
 }
 
 impl Default for Config {
@@ -49,6 +51,7 @@ impl Default for Config {
             connections_max: 10_000,
             cache_dir: None,
             zone: String::new(),
+            sites: Vec::new(),
         }
     }
 }

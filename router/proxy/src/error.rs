@@ -100,6 +100,8 @@ impl From<undb_sdk::Error> for Failure {
             ErrorCode::Overflow => return Failure::OVERFLOW,
             ErrorCode::Unauthenticated | ErrorCode::PermissionDenied => format!("NOPERM {error}"),
             ErrorCode::InvalidArgument | ErrorCode::TooLarge => format!("ERR {error}"),
+            // Redis clients know this code from replicas.
+            ErrorCode::NotPrimary => format!("READONLY {error}"),
             // The code first, so that a client can act on it: AMBIGUOUS, UNAVAILABLE, DISK_FULL ...
             _ => format!("{} {error}", error.code_name()),
         };

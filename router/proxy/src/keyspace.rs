@@ -57,6 +57,11 @@ pub trait Keyspace: Send + Sync + 'static {
     /// What time it is for the stores, in ms since 1970: records expire by it. None: they have not said it, or never do.
     fn now_ms(&self) -> Option<u64>;
 
+    /// Returns the same table with all calls at its primary site, or `None` unless several sites take writes.
+    fn at_primary(&self) -> Option<Arc<dyn Keyspace>> {
+        None
+    }
+
     /// The same table, but that its reads may be stale; none: it has no other replicas to ask.
     fn reading(&self, _consistency: Consistency) -> Option<Arc<dyn Keyspace>> {
         None

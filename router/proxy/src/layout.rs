@@ -62,6 +62,10 @@ impl Keyspace for Tagged {
         self.0.now_ms()
     }
 
+    fn at_primary(&self) -> Option<Arc<dyn Keyspace>> {
+        Some(Arc::new(Tagged(self.0.at_primary()?)))
+    }
+
     fn reading(&self, consistency: undb_sdk::Consistency) -> Option<Arc<dyn Keyspace>> {
         Some(Arc::new(Tagged(self.0.reading(consistency)?)))
     }

@@ -53,7 +53,7 @@ use error::Failure;
 use futures::future::BoxFuture;
 pub use layout::placed as stored_key;
 pub use tables::ALL as ALL_TABLES;
-pub use undb_front::StartError;
+pub use undb_front::{OtherSite, StartError};
 
 use std::sync::Arc;
 use tokio::net::TcpListener;
@@ -105,6 +105,7 @@ pub fn start(
         options.tls = config.tls.clone().map(TlsOptions::Files);
         options.cache_dir = config.cache_dir.clone();
         options.zone = config.zone.clone();
+        options.sites = config.sites.iter().map(OtherSite::options).collect();
         let door = Door::new(Host::Proxy(config.group.clone()));
         options.door = Some(door.clone());
         let client = undb_front::connect(options, &shutdown).await?;

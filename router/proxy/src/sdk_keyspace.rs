@@ -16,6 +16,10 @@ impl Keyspace for Table {
         Table::now_ms(self)
     }
 
+    fn at_primary(&self) -> Option<Arc<dyn Keyspace>> {
+        self.is_active_active().then(|| Arc::new(Table::at_primary(self)) as Arc<dyn Keyspace>)
+    }
+
     fn reading(&self, consistency: Consistency) -> Option<Arc<dyn Keyspace>> {
         Some(Arc::new(Table::reading(self, consistency)))
     }

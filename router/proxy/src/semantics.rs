@@ -53,7 +53,7 @@ pub fn changed(
             let sum = number.checked_add(increment.by).ok_or(Failure::OVERFLOW)?;
             (Some(fresh(sum.to_string().into(), 0, old.map_or(0, |r| r.expire_at_ms))), sum)
         }
-        Op::DeleteRange(_) => return Err(Failure::SYNTAX),
+        Op::DeleteRange(_) | Op::Replicate(_) => return Err(Failure::SYNTAX),
     };
     // An expiry that has passed already: there is no record.
     Ok((record.filter(|r| r.expire_at_ms == 0 || r.expire_at_ms > now_ms), number))

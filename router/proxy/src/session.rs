@@ -262,7 +262,9 @@ impl Session {
 
     fn table_command(&mut self, command: &'static Command, run: RunTable, args: Args) -> Step {
         let stale = self.stale.filter(|_| STALE_READS.contains(&command.name));
-        let answer = self.with_table(command.name, move |cx| run(cx.reading(stale), args));
+        let answer = self.with_table(command.name, move |cx| {
+            run(cx.reading(stale).at_primary_if(command.depends_on_reads()), args)
+        });
         let future = async move { answer.await.unwrap_or_else(|failure| Reply::Error(failure.0)) };
         if command.is_whole_table() {
             return Step::Alone(Box::pin(async move { Found::Answer(future.await) }));
@@ -398,8 +400,9 @@ impl Session {
                     Err(reply) => reply,
                     Ok(queued) => {
                         let (queued, shared) = (Arc::new(queued), self.shared.clone());
-                        let answer =
-                            self.with_table("exec", move |cx| Box::pin(exec(cx, queued, watched, shared)));
+                        let answer = self.with_table("exec", move |cx| {
+                            Box::pin(exec(cx.at_primary_if(true), queued, watched, shared))
+                        });
                         let future =
                             async move { answer.await.unwrap_or_else(|failure| Reply::Error(failure.0)) };
                         return Step::Run { future: Box::pin(future), write: true };
@@ -408,7 +411,7 @@ impl Session {
             }
             ("watch", None) => {
                 let keys = args[1..].to_vec();
-                let found = self.with_table("watch", move |cx| Box::pin(watch(cx, keys)));
+                let found = self.with_table("watch", move |cx| Box::pin(watch(cx.at_primary_if(true), keys)));
                 return Step::Alone(Box::pin(async move { Found::Watched(found.await) }));
             }
             ("multi", multi) => {

@@ -156,8 +156,9 @@ async fn stage(cx: &Context, writes: &[&Write]) -> Result<Option<Vec<Reply>>, Fa
     if writes.iter().flat_map(|write| write.keys()).count() > BATCH_LEN_MAX {
         return Ok(None);
     }
+    let cx = cx.clone().at_primary_if(writes.iter().any(|write| write.command.depends_on_reads()));
     let staged = Arc::new(Staged::new(cx.keys.clone(), cx.own_ms, Arc::default()));
-    let cx = Context { keys: staged.clone(), attempts: 1, ..cx.clone() };
+    let cx = Context { keys: staged.clone(), attempts: 1, ..cx };
     for (mode, values) in [(Mode::Sets, false), (Mode::Changes, true)] {
         // Together, or each command would read for itself.
         let reads = writes.iter().filter(|write| write.command.mode == mode);

@@ -105,6 +105,21 @@ impl Admin {
         call!(self, read_usage, v1::ReadUsageRequest { heat_tables })
     }
 
+    /// Delivers the reports of a link process, and returns all links.
+    #[doc(hidden)]
+    pub async fn exchange_links(
+        &self,
+        request: v1::ExchangeLinksRequest,
+    ) -> Result<v1::ExchangeLinksResponse> {
+        call!(self, exchange_links, request)
+    }
+
+    /// Records a step of a link.
+    #[doc(hidden)]
+    pub async fn change_link(&self, request: v1::ChangeLinkRequest) -> Result<v1::ChangeLinkResponse> {
+        call!(self, change_link, request)
+    }
+
     /// Proposes, approves or cancels a capacity plan, or records its progress. Returns false if that had already been done.
     pub async fn change_plan(&self, name: &str, change: v1::change_plan_request::Change) -> Result<bool> {
         Ok(call!(self, change_plan, v1::ChangePlanRequest { name: name.into(), change: Some(change) })?

@@ -40,6 +40,8 @@ pub(crate) struct Core {
     pub discovery: ArcSwap<Discovery>,
     pub tables_changed: Arc<Notify>,
     pub intercepts: Arc<Intercepts>,
+    /// A client for each of `options.sites`, once it has connected.
+    pub sites: Arc<[tokio::sync::OnceCell<Client>]>,
     // All leaf locks, none held with another.
     pub budget: Mutex<Budget>,
     sessions: Mutex<HashMap<u64, Arc<Session>>>,
@@ -91,7 +93,9 @@ impl Client {
             let access = Arc::new(Access::new(options.endpoints.clone(), credentials.clone(), cache.clone()));
             let log_in = |user| Login::new(access.clone(), Default::default(), user);
             let login = options.user(&response)?.map(log_in);
+            options.sites.iter().try_for_each(|site| site.credentials().map(drop))?;
             let core = Arc::new(Core {
+                sites: options.sites.iter().map(|_| Default::default()).collect(),
                 options,
                 credentials: match login {
                     Some(_) => Credentials::new(Default::default(), credentials.tls),

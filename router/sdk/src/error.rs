@@ -145,6 +145,9 @@ impl Error {
                 retry_after: Duration::from_millis(error.retry_after_ms.into()),
                 message,
             },
+            _ if code == ErrorCode::NotPrimary && error.retry_after_ms > 0 => {
+                Error::Unavailable { code, message }
+            }
             Kind::Redirect | Kind::Retry => Error::Unavailable { code, message },
             Kind::Unknown => Error::Ambiguous { reason: message },
             Kind::Reject => Error::Rejected { code, message },

@@ -68,7 +68,8 @@ impl Table {
                 ..Default::default()
             }))
         };
-        let (table, anchor) = (self.reading(Consistency::Linearizable), Anchor::At(wanted.start.clone()));
+        let (table, anchor) =
+            (self.at_this_site().reading(Consistency::Linearizable), Anchor::At(wanted.start.clone()));
         table.read("scan").run(&anchor, &probe).await.map_err(Unanswered::into_error)?;
         let (routes, discovery) = (self.route.current(), self.core.discovery.load_full());
         let shard = routes.locate(&wanted.start);

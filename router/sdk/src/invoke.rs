@@ -49,7 +49,7 @@ use crate::route::{LiveRoute, RouteTable, ShardRoute, pick};
 use crate::session::{Session, op_bytes};
 use crate::stale::pick_near;
 use crate::table::{ValueWanted, get_op};
-use crate::{Consistency, Error, Result};
+use crate::{Consistency, Error, Result, Table};
 
 /// From here on a value that is sent in vain costs more than one more question.
 const LARGE_BYTES: usize = 256 << 10;
@@ -96,7 +96,11 @@ impl From<Error> for Unanswered {
 type BuildRequest<'a> = dyn Fn(&ShardRoute) -> Option<kv_request::Op> + Sync + 'a;
 
 /// One call with all its attempts.
+#[derive(Clone, Copy)]
 pub(crate) struct Call<'a> {
+    /// The handle on which it was made. `core` and `route` are those of the site that serves it.
+    pub table: &'a Table,
+    pub sites: v1::SiteRule,
     pub core: &'a Arc<Core>,
     pub route: &'a Arc<LiveRoute>,
     /// For metrics: get, scan, write.
@@ -162,7 +166,7 @@ impl Call<'_> {
         build: &'a BuildRequest<'a>,
     ) -> BoxFuture<'a, Result<(kv_response::Result, Arc<ShardRoute>), Unanswered>> {
         Box::pin(async move {
-            let result = self.attempts(first, anchor, build).await;
+            let result = self.at_serving_site(first, anchor, build).await;
             let label = match &result {
                 Ok(_) | Err(Unanswered::Regroup) => "ok",
                 Err(Unanswered::Error(error) | Unanswered::WrongTime { error, .. }) => error.code_name(),
@@ -172,6 +176,30 @@ impl Call<'_> {
             seconds.record(self.started.elapsed().as_secs_f64());
             result
         })
+    }
+
+    async fn at_serving_site(
+        &self,
+        mut first: Option<Box<Failed>>,
+        anchor: &Anchor,
+        build: &BuildRequest<'_>,
+    ) -> Result<(kv_response::Result, Arc<ShardRoute>), Unanswered> {
+        let mut sites = self.sites;
+        loop {
+            let other = self.table.other_site(sites, self.consistency).filter(|_| first.is_none());
+            match self.at(other.as_deref(), sites).attempts(first.take(), anchor, build).await {
+                Err(Unanswered::Error(error)) => {
+                    Box::pin(self.table.await_primary(error, &mut sites, self.deadline)).await?;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Returns the same call at another site, if one is given.
+    fn at<'b>(&'b self, other: Option<&'b Table>, sites: v1::SiteRule) -> Call<'b> {
+        let table = other.unwrap_or(self.table);
+        Call { core: &table.core, route: &table.route, sites, ..*self }
     }
 
     async fn attempts(
@@ -208,6 +236,7 @@ impl Call<'_> {
                 return Err(if progress.doubt { self.late(&progress).into() } else { Unanswered::Regroup });
             };
             progress.consistency.stamp(&mut op);
+            crate::sites::stamp(self.sites, &mut op);
             let is_stale = progress.consistency != Consistency::Linearizable;
             // Only at first: a replica that is not new enough names the leader.
             let near =
@@ -464,7 +493,11 @@ fn meters(name: &'static str, result: &'static str) -> (metrics::Counter, metric
 /// What a store is asked instead of `op`, to see whether it leads; none: `op` is small enough to try.
 fn question(anchor: &Anchor, op: &kv_request::Op) -> Option<kv_request::Op> {
     match anchor {
-        Anchor::At(key) if op_bytes(op) > LARGE_BYTES => Some(get_op(vec![key.clone()], ValueWanted::No)),
+        Anchor::At(key) if op_bytes(op) > LARGE_BYTES => {
+            let mut question = get_op(vec![key.clone()], ValueWanted::No);
+            crate::sites::stamp(v1::SiteRule::Any, &mut question);
+            Some(question)
+        }
         _ => None,
     }
 }

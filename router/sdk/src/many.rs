@@ -121,7 +121,7 @@ impl Table {
 
     /// Indexes of `left`, grouped by the shard of their key, at most `len_max` in a group.
     fn by_shard(&self, keys: &[Bytes], left: &[usize], len_max: usize) -> Vec<Vec<usize>> {
-        let routes = self.route.current();
+        let routes = self.serving_routes();
         let mut shards: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
         for &index in left {
             shards.entry(routes.locate(&keys[index]).id).or_default().push(index);
@@ -163,7 +163,7 @@ impl Table {
         while !waiting.is_empty() {
             let (wave, later) = first_of_each_key(waiting);
             waiting = later;
-            let groups = self.write_groups(wave);
+            let groups = self.write_groups(wave, regroups >= SPLIT_ROUNDS_MAX / 2);
             let mut calls: FuturesUnordered<_> =
                 groups.into_iter().map(|group| self.write_group(group)).collect();
             let mut regrouped = false;
@@ -202,14 +202,22 @@ impl Table {
     }
 
     /// Groups for one request each: by shard and size; what has a condition goes alone, lest it stop others.
-    fn write_groups(&self, wave: Vec<(usize, v1::Mutation)>) -> Vec<Vec<(usize, v1::Mutation)>> {
-        let routes = self.route.current();
+    /// `goes_alone` is the last resort, for a write that another site with other shards must serve.
+    fn write_groups(
+        &self,
+        wave: Vec<(usize, v1::Mutation)>,
+        goes_alone: bool,
+    ) -> Vec<Vec<(usize, v1::Mutation)>> {
+        let routes = self.serving_routes();
         let mut done = Vec::new();
         let mut open: BTreeMap<u64, (usize, Vec<(usize, v1::Mutation)>)> = BTreeMap::new();
         for (index, mutation) in wave {
             // An increment can be refused for the value that is there, and that refuses its whole request.
             // Alone it is also never regrouped, which would give it a new id.
-            if mutation.condition.is_some() || !matches!(mutation.op, Some(v1::mutation::Op::Put(_))) {
+            if goes_alone
+                || mutation.condition.is_some()
+                || !matches!(mutation.op, Some(v1::mutation::Op::Put(_)))
+            {
                 done.push(vec![(index, mutation)]);
                 continue;
             }

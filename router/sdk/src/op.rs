@@ -197,12 +197,13 @@ pub struct Mutation {
     pub(crate) key: Key,
     pub(crate) expect: Option<Expect>,
     pub(crate) return_previous: bool,
+    is_local: bool,
     pub(crate) op: v1::mutation::Op,
 }
 
 impl Mutation {
     fn new(key: impl Into<Key>, op: v1::mutation::Op) -> Self {
-        Self { key: key.into(), expect: None, return_previous: false, op }
+        Self { key: key.into(), expect: None, return_previous: false, is_local: false, op }
     }
 
     /// Write a value.
@@ -270,6 +271,13 @@ impl Mutation {
         self
     }
 
+    /// In an active-active table, runs at the client's site even if it has a condition or depends on the current record.
+    /// It then competes with other sites as a plain put does. All mutations of a batch run at one site.
+    pub fn locally(mut self) -> Self {
+        self.is_local = true;
+        self
+    }
+
     /// For a put that is needed to remove more than it adds, such as the note of a transaction that deletes: a table at its
     /// quota of bytes takes it, up to 4 MiB more in each shard. All puts of a batch must say so.
     pub fn overdrawing(mut self) -> Self {
@@ -304,6 +312,7 @@ impl Mutation {
             key: self.key.encode(partitioning)?,
             condition: self.expect.map(Into::into),
             return_previous: self.return_previous,
+            is_local: self.is_local,
             op: Some(self.op),
         })
     }
@@ -380,6 +389,9 @@ impl FromIterator<Mutation> for Batch {
 pub(crate) fn mutation_bytes(mutation: &v1::Mutation) -> usize {
     let value = match &mutation.op {
         Some(v1::mutation::Op::Put(put)) => put.value.len(),
+        Some(v1::mutation::Op::Replicate(replicate)) => {
+            replicate.record.as_ref().map_or(0, |record| record.value.len())
+        }
         _ => 0,
     };
     mutation.key.len() + value

@@ -31,6 +31,9 @@ pub struct Options {
     pub cache_dir: Option<PathBuf>,
     /// Where this client runs, as stores name their zones: reads that allow staleness go to a replica there. Empty: to any.
     pub zone: String,
+    /// How to reach the other sites of linked tables. Calls that this site must not serve then go to the primary, also after
+    /// a switchover. Without it they fail with `NOT_PRIMARY`.
+    pub sites: Vec<Options>,
     /// For proxies: the client takes routes from the group of this door, and keeps it told of all groups.
     #[doc(hidden)]
     pub door: Option<std::sync::Arc<crate::groups::Door>>,
@@ -50,6 +53,7 @@ impl Options {
             connections_per_store: 1,
             cache_dir: None,
             zone: String::new(),
+            sites: Vec::new(),
             door: None,
         }
     }
@@ -57,6 +61,12 @@ impl Options {
     /// With this token, if there is one.
     pub fn token(mut self, token: Option<String>) -> Self {
         self.token = token;
+        self
+    }
+
+    /// Adds another site of linked tables; see [`Options::sites`].
+    pub fn site(mut self, site: Options) -> Self {
+        self.sites.push(site);
         self
     }
 

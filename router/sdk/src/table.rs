@@ -23,7 +23,8 @@ use crate::{
 pub struct Table {
     pub(crate) core: Arc<Core>,
     pub(crate) route: Arc<LiveRoute>,
-    consistency: Consistency,
+    pub(crate) consistency: Consistency,
+    pub(crate) sites: v1::SiteRule,
 }
 
 /// How long a record still lives.
@@ -48,7 +49,7 @@ pub struct IncrementOptions {
 
 impl Table {
     pub(crate) fn new(core: Arc<Core>, route: Arc<LiveRoute>) -> Self {
-        Self { core, route, consistency: Consistency::default() }
+        Self { core, route, consistency: Consistency::default(), sites: v1::SiteRule::Writable }
     }
 
     /// The same table with reads of this consistency; writes and their conditions are as ever. Stale reads go to any replica, to
@@ -85,7 +86,7 @@ impl Table {
 
     /// True when both keys lie in one shard now, so that a batch on them is atomic.
     pub fn same_shard(&self, a: &Key, b: &Key) -> bool {
-        let routes = self.route.current();
+        let routes = self.serving_routes();
         let shard = |key: &Key| key.encode(routes.partitioning).map(|k| routes.locate(&k).id).ok();
         shard(a).is_some_and(|id| shard(b) == Some(id))
     }
@@ -208,13 +209,16 @@ impl Table {
         };
         let unfit =
             || Unanswered::Error(Error::Ambiguous { reason: "a store sent an invalid response".into() });
-        let mut ids = 1;
+        let (mut ids, mut sites, mut deadline) = (1, self.sites, None);
         loop {
+            let other = self.other_site(sites, Consistency::Linearizable);
+            let table = other.as_deref().unwrap_or(self);
             // The refusal of one id says what time the next ones need.
-            let shard = ShardId(anchor.locate(&self.route.current()).id);
-            let ticket = self.route.request_ids.take(shard, self.core.time.stamp_ms());
-            let mut call = self.call("write", self.core.options.timeouts.write);
-            (call.ticket, call.repeatable) = (Some(&ticket), false);
+            let shard = ShardId(anchor.locate(&table.route.current()).id);
+            let ticket = table.route.request_ids.take(shard, table.core.time.stamp_ms());
+            let mut call = table.call("write", self.core.options.timeouts.write);
+            call.deadline = *deadline.get_or_insert(call.deadline);
+            (call.ticket, call.repeatable, call.sites) = (Some(&ticket), false, v1::SiteRule::Any);
             return match call.run(&anchor, &op).await {
                 Ok((kv_response::Result::Write(write), _)) => {
                     WriteOutcome::from_wire(write, mutations.len()).ok_or_else(unfit)
@@ -222,7 +226,7 @@ impl Table {
                 Ok(_) => Err(unfit()),
                 Err(Unanswered::WrongTime { forgotten_ms, .. }) if ids < REQUEST_IDS_MAX => {
                     ids += 1;
-                    self.route.request_ids.learn_young(shard, forgotten_ms.saturating_add(FORGETS_MS));
+                    table.route.request_ids.learn_young(shard, forgotten_ms.saturating_add(FORGETS_MS));
                     continue;
                 }
                 Err(Unanswered::WrongTime { error, .. }) => Err(Error::Rejected {
@@ -230,6 +234,11 @@ impl Table {
                     message: format!("this machine's clock and the cluster's differ: {error}"),
                 }
                 .into()),
+                // A shard remembers its refusal, so the next attempt needs a new id.
+                Err(Unanswered::Error(error)) => {
+                    Box::pin(self.await_primary(error, &mut sites, call.deadline)).await?;
+                    continue;
+                }
                 Err(unanswered) => Err(unanswered),
             };
         }
@@ -282,9 +291,11 @@ impl Table {
         Call { consistency: self.consistency, ..self.call(name, self.core.options.timeouts.read) }
     }
 
-    fn call(&self, name: &'static str, timeout: Duration) -> Call<'_> {
+    pub(crate) fn call(&self, name: &'static str, timeout: Duration) -> Call<'_> {
         let started = Instant::now();
         Call {
+            table: self,
+            sites: self.sites,
             core: &self.core,
             route: &self.route,
             name,

@@ -65,7 +65,7 @@ pub async fn run(args: Args) -> Outcome {
     objects.sort_by_key(|(_, parsed)| match parsed.object {
         Object::StoreCluster(_) | Object::Tenant(_) | Object::RouterGroup(_) => 0,
         Object::Table(_) | Object::AccessPolicy(_) => 1,
-        Object::TableMigration(_) => 2,
+        Object::TableMigration(_) | Object::TableLink(_) => 2,
     });
     let admin = args.connect.admin()?;
     let mut failed: Vec<Failure> = Vec::new();
@@ -134,6 +134,7 @@ fn references(object: &Object) -> Vec<String> {
     match object {
         Object::Table(table) => vec![format!("storecluster/{}", table.spec.store_cluster)],
         Object::AccessPolicy(policy) => vec![format!("tenant/{}", policy.spec.tenant)],
+        Object::TableLink(link) => vec![format!("table/{}", link.spec.table)],
         Object::TableMigration(migration) => {
             vec![format!("table/{}", migration.spec.table), format!("storecluster/{}", migration.spec.to)]
         }

@@ -38,7 +38,7 @@ pub async fn run(args: Args) -> Outcome {
     let kind = Kind::parse(&args.kind)?;
     if matches!(kind, Kind::Stores | Kind::Shards | Kind::Leases | Kind::Migrations) {
         return Err(Failure::usage(format!(
-            "{} cannot be deleted with this command; it deletes a table, storecluster, routergroup, \
+            "{} cannot be deleted with this command; it deletes a table, link, storecluster, routergroup, \
              tenant, accesspolicy or user",
             kind.as_str()
         )));

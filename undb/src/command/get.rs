@@ -25,7 +25,7 @@ hash space, such as hash:0%..25%. Use -o json for the exact bounds.";
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// One or more of tables, stores, shards, storeclusters, leases, migrations, plans, routergroups,
+    /// One or more of tables, stores, shards, storeclusters, leases, migrations, links, plans, routergroups,
     /// tenants, accesspolicies and users, separated by commas
     #[arg(value_name = "KIND")]
     kinds: String,
@@ -55,6 +55,7 @@ pub enum Kind {
     Leases,
     Migrations,
     Plans,
+    Links,
 }
 
 impl Kind {
@@ -72,6 +73,7 @@ impl Kind {
             "lease" | "leases" => Ok(Self::Leases),
             "migration" | "migrations" | "tablemigration" | "tablemigrations" => Ok(Self::Migrations),
             "plan" | "plans" | "upl" => Ok(Self::Plans),
+            "link" | "links" | "tablelink" | "tablelinks" | "utl" => Ok(Self::Links),
             _ => Err(Failure::usage(format!(
                 "`{text}` is not a kind of object; use tables, stores, shards or another kind listed by \
                  `undb help get`. To read a record, use `undb kv get KEY`"
@@ -93,6 +95,7 @@ impl Kind {
             Self::Leases => "leases",
             Self::Migrations => "migrations",
             Self::Plans => "plans",
+            Self::Links => "links",
         }
     }
 
@@ -109,6 +112,7 @@ impl Kind {
             Self::Leases => LEASES,
             Self::Migrations => MIGRATIONS,
             Self::Plans => PLANS,
+            Self::Links => LINKS,
         }
     }
 }
@@ -363,6 +367,23 @@ const PLANS: &[Column] = &[
     column("STARTED", |o| format!("{}/{}", field(o, "/status/stepsStarted"), count(o, "/spec/steps"))),
     column("STEPS", |o| field(o, "/status/summary")),
     wide("REASON", |o| field(o, "/status/reason")),
+];
+
+const LINKS: &[Column] = &[
+    NAME,
+    wide("TABLE", |o| field(o, "/spec/table")),
+    column("SITE", |o| field(o, "/spec/site")),
+    column("ROLE", |o| field(o, "/status/role")),
+    column("PHASE", |o| field(o, "/status/phase")),
+    column("PRIMARY", |o| field(o, "/status/primary")),
+    column("EPOCH", |o| field(o, "/status/epoch")),
+    column("LAG", |o| o["status"]["lagMs"].as_f64().map_or("-".into(), |ms| bytes_text::span(ms / 1000.0))),
+    wide("WATERMARK", |o| {
+        let peers = o["status"]["peers"].as_array().into_iter().flatten();
+        peers.filter_map(|peer| peer["watermarkMs"].as_u64()).min().map_or("-".into(), undb_backup::time_text)
+    }),
+    column("CONFLICTS", |o| field(o, "/status/conflicts")),
+    REASON,
 ];
 
 const MIGRATIONS: &[Column] = &[

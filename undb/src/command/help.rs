@@ -45,7 +45,7 @@ fn command_help(words: &[&str]) -> Outcome<()> {
 const CONFIG: &str = "\
 Each role runs as a separate process and reads one TOML file:
 
-  undb run ROLE --config FILE      ROLE: meta, control, router, access, store, proxy, graph, planner
+  undb run ROLE --config FILE      ROLE: meta, control, router, access, store, proxy, graph, planner, link
   undb run ROLE --print-config     print every setting with its unit and default
 
 Unknown settings are rejected, with file, line and column. `undb dev` runs all roles in one process.

@@ -20,6 +20,7 @@ pub mod inspect;
 pub mod intercept;
 pub mod key;
 pub mod kv;
+pub mod link;
 pub mod meta;
 pub mod move_replica;
 pub mod move_table;
@@ -74,6 +75,7 @@ pub async fn run(command: Command) -> Outcome {
         Command::Kv(args) => kv::run(args).await,
         Command::Resp(args) => resp::run(args).await,
         Command::Import(args) => import::run(*args).await,
+        Command::Link(args) => link::run(args).await,
         Command::Backup(args) => backup::run(args).await,
         Command::Restore(args) => backup::restore::run(*args).await,
         Command::Bench(args) => bench::run(args).await,

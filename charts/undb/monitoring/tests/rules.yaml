@@ -320,6 +320,39 @@ tests:
               summary: "a/undb: the SQL copy of the metadata is 10m 0s behind."
               runbook_url: docs/operate/alerts.md#undbcoldbackuplagging
 
+  - name: An idle link and a short interruption are quiet, and a stopped link does not also warn of its lag
+    interval: 1m
+    input_series:
+      - series: 'undb_link_lag_seconds{job="undb", namespace="a", control_plane="undb", site="west", table="idle"}'
+        values: 4x20
+      - series: 'undb_link_stopped{job="undb", namespace="a", control_plane="undb", site="west", table="idle"}'
+        values: 0x16 1 1 0 0
+      - series: 'undb_link_lag_seconds{job="undb", namespace="a", control_plane="undb", site="west", table="slow"}'
+        values: 0+30x20
+      - series: 'undb_link_stopped{job="undb", namespace="a", control_plane="undb", site="west", table="slow"}'
+        values: 0x20
+      - series: 'undb_link_lag_seconds{job="undb", namespace="a", control_plane="undb", site="west", table="cut"}'
+        values: 0+60x20
+      - series: 'undb_link_stopped{job="undb", namespace="a", control_plane="undb", site="west", table="cut"}'
+        values: 0 1x19
+    alert_rule_test:
+      - {alertname: UndbLinkStopped, eval_time: 4m, exp_alerts: []}
+      - {alertname: UndbLinkLagging, eval_time: 4m, exp_alerts: []}
+      - alertname: UndbLinkStopped
+        eval_time: 18m
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: a, control_plane: undb, table: cut, site: west}
+            exp_annotations:
+              summary: "a/undb: table cut receives no changes from site west."
+              runbook_url: docs/operate/alerts.md#undblinkstopped
+      - alertname: UndbLinkLagging
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: a, control_plane: undb, table: slow, site: west}
+            exp_annotations:
+              summary: "a/undb: table slow is 10m 0s behind site west."
+              runbook_url: docs/operate/alerts.md#undblinklagging
+
   - name: A stale schedule warns under its own namespace, and a deleted one does not
     interval: 1m
     input_series:

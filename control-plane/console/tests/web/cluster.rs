@@ -151,6 +151,10 @@ impl Cluster {
                 vec![object("plan-1".into(), spec, json!({"phase": phase, "reason": text}))]
             }
             _ if kind == "plans" || table.table_id > 100 => Vec::new(),
+            "links" => {
+                let status = json!({"phase": "NeedsRepair", "reason": text, "role": text, "primary": text, "lagMs": 1500});
+                vec![object(text.clone(), json!({"table": table.name, "site": text}), status)]
+            }
             "migrations" => {
                 vec![object(text.clone(), json!({"table": table.name, "to": text}), json!({"reason": text}))]
             }

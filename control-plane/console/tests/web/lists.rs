@@ -81,3 +81,9 @@ async fn the_limit_that_is_reached_first_leads_the_overview() {
         console.get(path, "").await.assert_has(200, &["in 10 days", "+1 GiB/day", &method, "Backtest error"]);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_link_shows_its_phase_and_lag() {
+    let console = Console::new(Cluster::new(vec![table(1, "orders", 1)], 3), false).await;
+    console.get("/links", "").await.assert_has(200, &["/tables/orders", "Needs repair", "1.5 s"]);
+}

@@ -46,6 +46,7 @@ impl State {
             ..known.clone()
         };
         self.allow_tracking(&table)?;
+        super::link::check_tracked(&table)?;
         if crate::migration::mutable_options(&table) != crate::migration::mutable_options(&known) {
             table.options_revision = self.next_revision();
         }

@@ -9,6 +9,7 @@ mod disruption;
 mod groups;
 mod intercept;
 mod level;
+pub(crate) mod link;
 mod migration;
 mod moves;
 mod plans;
@@ -79,6 +80,7 @@ impl State {
             Op::MoveTable(op) => self.move_table(op),
             Op::StepMigration(op) => self.step_migration(op),
             Op::ChangePlan(op) => self.change_plan(op),
+            Op::ChangeLink(op) => self.change_link(op),
         }
     }
 

@@ -4,6 +4,7 @@
 //! comparison for each shard that is due.
 
 use super::{Action, Planner, View};
+use crate::apply::link::role_of;
 use crate::migration::mutable_options;
 use crate::state::shard_of;
 use undb_proto::v1;
@@ -23,8 +24,14 @@ impl Planner<'_> {
             let Some(table) = table.filter(|table| view.lacks_options(table, shard_id)) else { continue };
             let Some(leader) = view.serving_leader(shard_id) else { continue };
             let (revision, (ttl_ms, change_retention_ms)) = (table.options_revision, mutable_options(table));
-            let request =
-                v1::SetOptionsRequest { authority: None, shard_id, revision, ttl_ms, change_retention_ms };
+            let request = v1::SetOptionsRequest {
+                authority: None,
+                shard_id,
+                revision,
+                ttl_ms,
+                change_retention_ms,
+                link: role_of(table),
+            };
             let reason = format!("the options of table {} have changed", table.name);
             self.push(Action::SetOptions { store_id: leader.store_id, request }, reason);
         }

@@ -238,6 +238,31 @@ impl Answer for v1::ChangePlanResponse {
     }
 }
 
+impl Asked for v1::ExchangeLinksRequest {}
+
+impl Answer for v1::ExchangeLinksResponse {}
+
+impl Asked for v1::ChangeLinkRequest {
+    fn act(&self) -> Option<String> {
+        use v1::change_link_request::Change;
+        let verb = match &self.change {
+            Some(Change::Open(open)) if open.is_forced => "force a failover of",
+            Some(Change::Open(_)) => "become the primary of",
+            Some(Change::Enter(stage)) if *stage == v1::LinkStage::Repairing as i32 => "repair",
+            Some(Change::Release(_)) => "end the standby role of",
+            Some(Change::Remove(_)) => "unlink",
+            _ => return None,
+        };
+        Some(format!("{verb} the table with id {}", self.table_id))
+    }
+}
+
+impl Answer for v1::ChangeLinkResponse {
+    fn result(&self) -> Option<String> {
+        self.changed.then(|| "done".into())
+    }
+}
+
 impl Asked for v1::AcquireDisruptionRequest {
     fn act(&self) -> Option<String> {
         (!self.dry_run).then(|| {

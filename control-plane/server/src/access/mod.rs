@@ -16,6 +16,8 @@ macro_rules! admin_calls {
             status: Empty -> StatusResponse;
             read_usage: ReadUsageRequest -> ReadUsageResponse;
             change_plan: ChangePlanRequest -> ChangePlanResponse;
+            exchange_links: ExchangeLinksRequest -> ExchangeLinksResponse;
+            change_link: ChangeLinkRequest -> ChangeLinkResponse;
             acquire_disruption: AcquireDisruptionRequest -> DisruptionResponse;
             disruption_status: DisruptionStatusRequest -> DisruptionResponse;
             release_disruption: ReleaseDisruptionRequest -> DisruptionResponse;

@@ -55,6 +55,9 @@ impl Control {
                 Object::Table(object) => self.apply_table(epoch, object, dry_run).await.map(Applied::word),
                 Object::Tenant(object) => break self.apply_tenant(object, dry_run).await?,
                 Object::AccessPolicy(object) => break self.apply_policy(object, dry_run).await?,
+                Object::TableLink(object) => {
+                    break self.apply_link(epoch, object, dry_run, &mut warnings).await?;
+                }
                 Object::TableMigration(object) => self.apply_migration(epoch, object, dry_run).await,
             };
             let was_overtaken = result.as_ref().is_err_and(|error| error.code() == ErrorCode::Conflict)
@@ -181,6 +184,7 @@ impl Control {
                 self.0.meta.propose(epoch, op).await.map_err(v1::Error::from)?;
                 Ok(format!("storecluster {name} deleted"))
             }
+            Kind::Links => self.delete_link(epoch, &name).await,
             Kind::RouterGroups => self.delete_router_group(epoch, &name).await,
             kind @ (Kind::Tenants | Kind::AccessPolicies | Kind::Users) => {
                 self.delete_of_access(kind, name).await
@@ -267,7 +271,8 @@ impl Control {
         self.owned().map_err(|(error, _)| error)?;
         let kind = Kind::parse(&request.kind)?;
         let (name, table) = (&request.name, &request.table);
-        let mut found = self.view(&self.0.meta.state(), |view| describe::objects(view, kind, name, table))?;
+        let mut found = self
+            .view(&self.0.meta.state(), |view| describe::objects(view, &self.0.links, kind, name, table))?;
         if matches!(kind, Kind::RouterGroups) {
             self.probe_router_groups(&mut found).await;
         }
@@ -356,6 +361,7 @@ impl v1::admin_server::Admin for Control {
         let mut status =
             self.view(&state, |view| status::answer(view, &mut self.0.census.lock(), meta, &members));
         status.problems.splice(..0, self.0.gather.problems(&state));
+        status.problems.extend(super::links::problems(&state, &self.0.links.lock()));
         self.tell_interception(&state, &mut status);
         if !self.0.asks_for_token && !state.tenants().is_empty() {
             status.notes.push(status::TENANTS_WITHOUT_TOKEN.into());
@@ -380,6 +386,22 @@ impl v1::admin_server::Admin for Control {
             Ok(changed) => v1::ChangePlanResponse { changed, error: None },
             Err(error) => v1::ChangePlanResponse { error: Some(error), changed: false },
         }))
+    }
+
+    async fn exchange_links(
+        &self,
+        request: Request<v1::ExchangeLinksRequest>,
+    ) -> Result<Response<v1::ExchangeLinksResponse>, Status> {
+        let refused = |error| v1::ExchangeLinksResponse { error: Some(error), ..Default::default() };
+        Ok(Response::new(self.exchange(request.into_inner()).await.unwrap_or_else(refused)))
+    }
+
+    async fn change_link(
+        &self,
+        request: Request<v1::ChangeLinkRequest>,
+    ) -> Result<Response<v1::ChangeLinkResponse>, Status> {
+        let refused = |error| v1::ChangeLinkResponse { error: Some(error), ..Default::default() };
+        Ok(Response::new(self.record_link_change(request.into_inner()).await.unwrap_or_else(refused)))
     }
 
     async fn acquire_disruption(

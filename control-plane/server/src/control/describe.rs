@@ -14,7 +14,13 @@ use undb_spec::API_VERSION;
 use undb_types::counted;
 
 /// The objects of a kind, or the one of a name; `table` narrows shards down.
-pub(super) fn objects(view: &View<'_>, kind: Kind, name: &str, table: &str) -> Result<Vec<Value>, v1::Error> {
+pub(super) fn objects(
+    view: &View<'_>,
+    links: &parking_lot::Mutex<super::links::LinkReports>,
+    kind: Kind,
+    name: &str,
+    table: &str,
+) -> Result<Vec<Value>, v1::Error> {
     match kind {
         Kind::Tables => tables(view, name),
         Kind::Stores => stores(view, name),
@@ -29,6 +35,9 @@ pub(super) fn objects(view: &View<'_>, kind: Kind, name: &str, table: &str) -> R
         Kind::Users => super::rights::users(view.state, name),
         Kind::Leases => leases(view, name),
         Kind::Plans => named(super::plans::objects(view, name)?, ErrorCode::NotFound, "plan", name),
+        Kind::Links => {
+            named(super::links::objects(view, &links.lock(), name), ErrorCode::NotFound, "link", name)
+        }
         Kind::Migrations => {
             named(migrations::objects(view, name, table), ErrorCode::NotFound, "migration", name)
         }

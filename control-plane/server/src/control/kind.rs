@@ -17,6 +17,7 @@ pub(super) enum Kind {
     Leases,
     Migrations,
     Plans,
+    Links,
 }
 
 impl Kind {
@@ -34,10 +35,11 @@ impl Kind {
             "lease" | "leases" | "disruptionlease" | "disruptionleases" => Ok(Self::Leases),
             "migration" | "migrations" | "tablemigration" | "tablemigrations" => Ok(Self::Migrations),
             "plan" | "plans" | "upl" => Ok(Self::Plans),
+            "link" | "links" | "tablelink" | "tablelinks" | "utl" => Ok(Self::Links),
             _ => {
                 let message = format!(
                     "unknown kind `{text}`; ask for tables, stores, shards, storeclusters, leases, \
-                     migrations, plans, routergroups, tenants, accesspolicies or users"
+                     migrations, links, plans, routergroups, tenants, accesspolicies or users"
                 );
                 Err(wire_error(ErrorCode::InvalidArgument, message))
             }

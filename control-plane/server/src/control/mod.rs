@@ -32,6 +32,7 @@ mod intercept;
 mod kind;
 mod lease;
 mod level;
+mod links;
 mod migrations;
 mod mirror;
 mod monitoring;
@@ -116,6 +117,7 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
             blocked_since: parking_lot::Mutex::default(),
             census: parking_lot::Mutex::default(),
             recovering: Default::default(),
+            links: parking_lot::Mutex::default(),
             stopped: parking_lot::Mutex::default(),
             callers: Callers::start("control", meta.clone(), &shell.tasks),
             asks_for_token: shell.check.asks_for_token(),

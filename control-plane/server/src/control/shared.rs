@@ -27,6 +27,8 @@ pub(super) struct Inner {
     pub census: parking_lot::Mutex<super::census::Census>,
     // Leaf lock.
     pub stopped: parking_lot::Mutex<super::stopped::Stopped>,
+    // Leaf lock.
+    pub links: parking_lot::Mutex<super::links::LinkReports>,
     /// Held during a forced recovery.
     pub recovering: tokio::sync::Mutex<()>,
     /// What is true.

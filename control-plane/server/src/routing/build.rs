@@ -46,6 +46,7 @@ pub(super) fn table_route(
         stale: false,
         hash_tags: table.hash_tags,
         is_tracked: table.options.as_ref().is_some_and(|options| options.change_retention_ms > 0),
+        link: table.link.as_ref().and_then(|link| link.role).map(|role| v1::LinkRole { fence: 0, ..role }),
     };
     route.digest = digest(&route);
     route
@@ -109,7 +110,7 @@ pub(super) fn is_whole(route: &v1::TableRoute) -> bool {
 
 /// What changed between two routes of one table; `None` when a snapshot is the shorter way.
 pub(super) fn delta(old: &v1::TableRoute, new: &v1::TableRoute) -> Option<v1::RouteDelta> {
-    let same = |r: &v1::TableRoute| (r.table_id, r.version.map(|v| v.incarnation), r.is_tracked);
+    let same = |r: &v1::TableRoute| (r.table_id, r.version.map(|v| v.incarnation), r.is_tracked, r.link);
     if same(old) != same(new) {
         return None;
     }

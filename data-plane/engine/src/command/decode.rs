@@ -1,10 +1,12 @@
 //! Bytes to commands, and where in the bytes each value record lies. The layout is in `encode.rs`.
 
-use super::encode::{FORMAT_VERSION, HAS_CONDITION, HAS_REQUEST, RETURN_PREVIOUS};
+use super::encode::{FORMAT_VERSION, HAS_CONDITION, HAS_REQUEST, IS_LOCAL, RETURN_PREVIOUS};
 use super::wire::{FormatError, Reader};
-use super::{Action, Command, Condition, EntryHeader, Expiry, Mutation, NewExpiry, Op, RequestId};
+use super::{Action, Command, Condition, EntryHeader, Expiry, Foreign, Mutation, NewExpiry, Op, RequestId};
 use crate::record::{Record, decode_record, split_record};
+use crate::tree::Presence;
 use bytes::Bytes;
+use undb_types::Replication;
 
 const WHAT: &str = "command entry";
 const COMMAND_BYTES_MIN: usize = 2;
@@ -36,7 +38,7 @@ pub(crate) fn puts(payload: &Bytes, mut visit: impl FnMut(&[u8], usize)) {
     while let Ok(Some(next)) = decoder.next_command(done.take()) {
         let Action::Write(mutations) = &done.insert(next).command.action else { continue };
         for Mutation { key, op, .. } in mutations {
-            if let Op::Put { value, .. } = op {
+            if let Some(value) = op.value() {
                 visit(key, value.len());
             }
         }
@@ -128,7 +130,7 @@ fn read_command(
 fn read_mutation(reader: &mut Reader<'_>, read: ReadRecord) -> Result<(Mutation, Option<u32>), FormatError> {
     let op = reader.u8()?;
     let flags = reader.u8()?;
-    if flags & !(RETURN_PREVIOUS | HAS_CONDITION) != 0 {
+    if flags & !(RETURN_PREVIOUS | HAS_CONDITION | IS_LOCAL) != 0 {
         return Err(reader.bad("mutation flags", flags.into(), 1));
     }
     let condition = if flags & HAS_CONDITION != 0 { Some(read_condition(reader)?) } else { None };
@@ -164,9 +166,29 @@ fn read_mutation(reader: &mut Reader<'_>, read: ReadRecord) -> Result<(Mutation,
             (key, Op::DeleteRange { end: reader.bytes()? })
         }
         6 => (reader.bytes()?, Op::Check),
+        7 => {
+            let mut foreign = read_foreign(reader)?;
+            let key;
+            if foreign.presence == Presence::Live {
+                place = Some(reader.at() as u32);
+                (key, foreign.value) = read_record(reader, read)?;
+            } else {
+                key = reader.bytes()?;
+            }
+            (key, Op::Replicate(Box::new(foreign)))
+        }
         other => return Err(reader.bad("operation", other.into(), 1)),
     };
-    Ok((Mutation { key, condition, return_previous, op }, place))
+    Ok((Mutation { key, condition, return_previous, is_local: flags & IS_LOCAL != 0, op }, place))
+}
+
+fn read_foreign(reader: &mut Reader<'_>) -> Result<Foreign, FormatError> {
+    let code = reader.u8()?;
+    let rule = Replication::from_code(code).ok_or_else(|| reader.bad("replication rule", code.into(), 1))?;
+    let code = reader.u8()?;
+    let presence = Presence::from_code(code).ok_or_else(|| reader.bad("presence", code.into(), 1))?;
+    let (fence, version, expire_at_ms, kind) = (reader.u64()?, reader.u64()?, reader.u64()?, reader.u32()?);
+    Ok(Foreign { value: Bytes::new(), version, expire_at_ms, kind, presence, rule, fence })
 }
 
 fn read_condition(reader: &mut Reader<'_>) -> Result<Condition, FormatError> {

@@ -4,16 +4,17 @@
 //! payload   version u8 = 1 | now_ms u64 | default_ttl_ms u64 | command count u32 | commands
 //! command   flags u8 (1: has request id) | [client u64 | seq u64 | first_attempt_ms u64]
 //!           | action u8 | 1 write: mutation count u32, mutations | 2 tick | 3 sweep: limit u32
-//! mutation  op u8 | flags u8 (1: return previous, 2: has condition)
+//! mutation  op u8 | flags u8 (1: return previous, 2: has condition, 4: is local)
 //!           | [condition u8: 1 absent | 2 present | 3 version u64 | 4 value bytes]
 //!           | 1 put: expiry u8 [u64] | kind u32 | value record
 //!           | 2 delete: key | 3 increment: key, by i64, initial i64, ttl_ms u64
 //!           | 4 set expiry: key, expiry u8 [u64] | 5 delete range: key, end | 6 check: key
+//!           | 7 replicate: rule u8, presence u8, fence u64, version u64, expire_at_ms u64, kind u32, value record or key
 //! expiry    0 default (of set expiry: never) | 1 ttl_ms u64 | 2 keep | 3 at_ms u64 | 4 never
 //! key, bytes  length u32 | bytes
 //! ```
 //! Little-endian. The value record is `record.rs`'s, so that an index pointer into the log verifies
-//! by itself.
+//! by itself. Only linked shards write the operation 7 and the flag 4.
 
 use super::wire::put_bytes;
 use super::{Action, Command, Condition, EntryHeader, Expiry, Mutation, NewExpiry, Op};
@@ -26,6 +27,7 @@ pub const FORMAT_VERSION: u8 = 1;
 pub(super) const HAS_REQUEST: u8 = 1;
 pub(super) const RETURN_PREVIOUS: u8 = 1;
 pub(super) const HAS_CONDITION: u8 = 2;
+pub(super) const IS_LOCAL: u8 = 4;
 
 /// The payload of a log entry that carries these commands.
 pub fn encode(header: EntryHeader, commands: &[Command]) -> Bytes {
@@ -45,6 +47,7 @@ pub fn encode(header: EntryHeader, commands: &[Command]) -> Bytes {
 pub fn encoded_len(command: &Command) -> usize {
     const COMMAND: usize = 34;
     const MUTATION: usize = 48;
+    const FOREIGN: usize = 24;
     let Action::Write(mutations) = &command.action else { return COMMAND };
     let bytes = mutations.iter().map(|m| {
         let condition = match &m.condition {
@@ -54,6 +57,7 @@ pub fn encoded_len(command: &Command) -> usize {
         let body = match &m.op {
             Op::Put { value, .. } => value.len(),
             Op::DeleteRange { end } => end.len(),
+            Op::Replicate(foreign) => foreign.value.len() + FOREIGN,
             _ => 0,
         };
         MUTATION + m.key.len() + condition + body
@@ -92,10 +96,11 @@ fn put_mutation(out: &mut Vec<u8>, header: EntryHeader, mutation: &Mutation) {
         Op::SetExpiry(_) => 4,
         Op::DeleteRange { .. } => 5,
         Op::Check => 6,
+        Op::Replicate(_) => 7,
     });
     let previous = if mutation.return_previous { RETURN_PREVIOUS } else { 0 };
     let condition = if mutation.condition.is_some() { HAS_CONDITION } else { 0 };
-    out.put_u8(previous | condition);
+    out.put_u8(previous | condition | if mutation.is_local { IS_LOCAL } else { 0 });
     if let Some(condition) = &mutation.condition {
         put_condition(out, condition);
     }
@@ -129,6 +134,18 @@ fn put_mutation(out: &mut Vec<u8>, header: EntryHeader, mutation: &Mutation) {
         Op::DeleteRange { end } => {
             put_bytes(out, key);
             put_bytes(out, end);
+        }
+        Op::Replicate(foreign) => {
+            out.put_slice(&[foreign.rule as u8, foreign.presence as u8]);
+            [foreign.fence, foreign.version, foreign.expire_at_ms]
+                .into_iter()
+                .for_each(|field| out.put_u64_le(field));
+            out.put_u32_le(foreign.kind);
+            if let Some(value) = mutation.op.value() {
+                encode_record(out, key, value);
+            } else {
+                put_bytes(out, key);
+            }
         }
     }
 }

@@ -15,7 +15,9 @@ mod encode;
 mod outcome;
 mod wire;
 
+use crate::tree::Presence;
 use bytes::Bytes;
+use undb_types::Replication;
 
 pub(crate) use decode::Decoder;
 pub(crate) use decode::puts;
@@ -89,6 +91,8 @@ pub struct Mutation {
     pub condition: Option<Condition>,
     /// The answer carries the record that was there before.
     pub return_previous: bool,
+    /// In an active-active table, it runs at any site even if it depends on the current record.
+    pub is_local: bool,
     /// The change.
     pub op: Op,
 }
@@ -164,6 +168,38 @@ pub enum Op {
     },
     /// Nothing: only the condition.
     Check,
+    /// Writes a record or a tombstone from another site, with its version.
+    Replicate(Box<Foreign>),
+}
+
+/// A record or a tombstone from another site.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Foreign {
+    /// The value of a record. A tombstone has none.
+    pub value: Bytes,
+    /// The version, which is the same at all sites.
+    pub version: u64,
+    /// When a record expires, or 0.
+    pub expire_at_ms: u64,
+    /// The record's kind.
+    pub kind: u32,
+    /// Whether it is a record or a tombstone.
+    pub presence: Presence,
+    /// When it replaces what is there.
+    pub rule: Replication,
+    /// The command is refused unless the shard's link has this fence.
+    pub fence: u64,
+}
+
+impl Op {
+    /// Returns the value that the log holds for this change, if it has one.
+    pub fn value(&self) -> Option<&Bytes> {
+        match self {
+            Op::Put { value, .. } => Some(value),
+            Op::Replicate(foreign) if foreign.presence == Presence::Live => Some(&foreign.value),
+            _ => None,
+        }
+    }
 }
 
 impl Command {
@@ -186,7 +222,7 @@ impl Command {
 impl Mutation {
     /// An unconditional change.
     pub fn new(key: impl Into<Bytes>, op: Op) -> Self {
-        Self { key: key.into(), condition: None, return_previous: false, op }
+        Self { key: key.into(), condition: None, return_previous: false, is_local: false, op }
     }
 
     /// A plain put.

@@ -89,14 +89,31 @@ pub enum RejectCode {
     ClockAhead = 6,
     /// The shard does not serve these keys any more, or not now. Another one may take it.
     Reshaped = 7,
+    /// The table is linked, and the command must run at another site.
+    NotPrimary = 8,
+    /// This site is about to become the table's primary.
+    NotPrimaryYet = 9,
+    /// A replicated write belongs to an earlier state of the link, or the shard has not reached its state yet.
+    Fenced = 10,
 }
 
 impl RejectCode {
     fn from_u16(code: u16) -> Option<Self> {
         use RejectCode::*;
-        [NotAnInteger, Overflow, WrongKind, TooLarge, Invalid, ClockAhead, Reshaped]
-            .into_iter()
-            .find(|c| *c as u16 == code)
+        [
+            NotAnInteger,
+            Overflow,
+            WrongKind,
+            TooLarge,
+            Invalid,
+            ClockAhead,
+            Reshaped,
+            NotPrimary,
+            NotPrimaryYet,
+            Fenced,
+        ]
+        .into_iter()
+        .find(|c| *c as u16 == code)
     }
 }
 
@@ -109,7 +126,7 @@ pub struct MutationResult {
     pub existed: bool,
     /// That record, when it was asked for.
     pub previous: Option<Record>,
-    /// Increment: the new number. Delete-range: live records removed.
+    /// Increment: the new number. Delete-range: live records removed. Replicate: a `Replicated`.
     pub number: i64,
     /// Delete-range: where to go on; none: the range is empty now.
     pub next: Option<Bytes>,

@@ -4,7 +4,7 @@
 //! down. The idea of parting by the last life span is SepBIT's (FAST 2022). A wrong guess costs a copy, nothing else; so nothing of this is
 //! on the disk, and replicas may disagree.
 
-use crate::command::{self, Action, Command, Op};
+use crate::command::{self, Action, Command};
 use crate::engine::Engine;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -80,8 +80,7 @@ impl Engine {
     pub fn is_cold(&self, group: GroupId, command: &Command) -> Option<bool> {
         let Action::Write(mutations) = &command.action else { return None };
         let threshold = self.threshold(group)?;
-        let put =
-            mutations.iter().find(|m| matches!(&m.op, Op::Put { value, .. } if value.len() >= threshold))?;
+        let put = mutations.iter().find(|m| m.op.value().is_some_and(|value| value.len() >= threshold))?;
         let heat = self.heat.lock();
         (!heat.slots.is_empty()).then(|| !heat.is_hot(group, &put.key))
     }

@@ -25,7 +25,7 @@ pub struct Load {
 
 impl Shard {
     /// Applies such an entry, under the rules of [`Shard::apply`]. Rows come in key order, and get the entry's version. False:
-    /// nothing has changed, since the entry was applied before or the shard has records. Blocks.
+    /// nothing has changed, since the entry was applied before, the shard has records, or another site is its primary. Blocks.
     pub fn load(
         &self,
         id: LogId,
@@ -33,7 +33,8 @@ impl Shard {
         rows: &mut dyn Iterator<Item = Result<Row, EngineError>>,
     ) -> Result<bool> {
         let mut inner = self.inner.lock();
-        let Some(applied) = self.position_before(&inner, id)?.filter(|_| inner.state.keys == 0) else {
+        let may_load = inner.state.keys == 0 && self.link().access.is_primary();
+        let Some(applied) = self.position_before(&inner, id)?.filter(|_| may_load) else {
             return Ok(false);
         };
         let Load { keys, bytes, timed_keys, now_ms } = load;

@@ -10,6 +10,7 @@
 //! slice -> checksum                                                                   sum.rs
 //! view -> pages, for a backup                                                         view.rs
 //! feed -> the changes after a position                                                changes/
+//! writes from other sites, and what a site refuses                                    link.rs
 //! ```
 //! ## Invariants
 //! - Every replica that applied the same entries holds the same records, request ids, expiry index and
@@ -20,6 +21,7 @@
 //!   is in the expiry index under it.
 //! - `ShardStats::{keys, bytes}` equal what the tree counts, tombstones and expired but unswept records included.
 //! - All writes of one entry share its version, version_base + raft index, or its stamp if the shard is tracked.
+//!   Records from other sites keep their own.
 //!   Two commands on one key in it would get the right values, but nobody could tell their versions apart: the store
 //!   never puts them there.
 //! - What a replica is told by others about its entry (`verdicts.rs`) is what they found when they applied the same one.
@@ -32,6 +34,7 @@ mod changes;
 mod clients;
 mod error;
 mod expiry;
+mod link;
 mod load;
 mod overlay;
 mod read;

@@ -46,7 +46,7 @@ pub(super) struct Run<'a> {
 }
 
 /// Why a mutation stops its command.
-enum Stop {
+pub(super) enum Stop {
     Reject(RejectCode, String),
     Fail(ShardError),
 }
@@ -57,7 +57,7 @@ impl<E: Into<ShardError>> From<E> for Stop {
     }
 }
 
-fn reject<T>(code: RejectCode, message: impl Into<String>) -> Result<T, Stop> {
+pub(super) fn reject<T>(code: RejectCode, message: impl Into<String>) -> Result<T, Stop> {
     Err(Stop::Reject(code, message.into()))
 }
 
@@ -160,6 +160,7 @@ impl Run<'_> {
 
     fn try_write(&mut self, mutations: &[Mutation], records: &[Option<u32>]) -> Result<Outcome, Stop> {
         check_shape(mutations)?;
+        self.check_site(mutations)?;
         // All conditions speak of the state before the command.
         for (i, mutation) in mutations.iter().enumerate() {
             let Some(condition) = &mutation.condition else { continue };
@@ -234,6 +235,10 @@ impl Run<'_> {
                 return Ok(result);
             }
             Op::DeleteRange { end } => return self.delete_range(key, end),
+            Op::Replicate(foreign) => {
+                result.number = self.replicate(slot, foreign, at) as i64;
+                return Ok(result);
+            }
             Op::Delete => None,
             Op::Put { value, kind, expiry } => self.put(value, *kind, *expiry, live.as_ref(), at),
             Op::Increment { by, initial, ttl_ms } => {
@@ -248,18 +253,20 @@ impl Run<'_> {
         result.version = next.as_ref().map_or(0, |current| current.meta.version);
         match next {
             Some(next) => self.overlay.set(slot, Some(next)),
+            None if result.existed || !matches!(mutation.op, Op::SetExpiry(_)) => self.delete(slot),
             None => self.remove(slot),
         }
         Ok(result)
     }
 
     /// Removes the record of a slot. In a tracked shard it leaves a tombstone, and an earlier tombstone stays.
-    fn remove(&mut self, slot: SlotId) {
+    pub(super) fn remove(&mut self, slot: SlotId) {
         let record = self.overlay.slot(slot).current.as_ref().map(|current| current.meta);
         let Some(record) = record.filter(|record| !record.is_tombstone()) else { return };
         let (now_ms, tracking) = (self.state.now_ms, self.state.tracking.filter(Tracking::is_on));
         let has_expired = expiry::expired(record.expire_at_ms, now_ms);
-        let tombstone = tracking.map(|tracking| tracking.tombstone(&record, has_expired, now_ms));
+        let tombstone =
+            tracking.map(|tracking| tracking.tombstone(&record, has_expired, self.version, now_ms));
         self.overlay.set(slot, tombstone.map(|meta| Current { meta, value: Value::New(Bytes::new(), None) }));
     }
 
@@ -267,6 +274,7 @@ impl Run<'_> {
     fn discard(&mut self, slot: SlotId, tombstone: &RecordMeta) {
         if let Some(tracking) = &mut self.state.tracking {
             tracking.floor = tracking.floor.max(tombstone.position());
+            tracking.discarded = tracking.discarded.max(tombstone.version);
         }
         self.overlay.set(slot, None);
     }
@@ -439,7 +447,7 @@ fn check_shape(mutations: &[Mutation]) -> Result<(), Stop> {
         if len == 0 && !range {
             return reject(RejectCode::Invalid, "the encoded key is empty");
         }
-        if let Op::Put { value, .. } = &mutation.op
+        if let Some(value) = mutation.op.value()
             && value.len() > VALUE_BYTES_MAX
         {
             let message = format!("value of {} bytes; at most {VALUE_BYTES_MAX}", value.len());

@@ -40,7 +40,7 @@ fn open<'a>(
 
 fn track(replica: &Replica, retention_ms: u64, now_ms: u64) -> Result<(), Failed> {
     let id = log_id(replica.append(Bytes::from_static(b"options"))?);
-    let body = Payload::Options(Bytes::new(), TrackingOrder { retention_ms, now_ms });
+    let body = Payload::Options(Bytes::new(), TrackingOrder { retention_ms, now_ms, ..Default::default() });
     Ok(replica.shard.apply_unanswered(AppliedEntry { id, body, at: None })?)
 }
 

@@ -12,6 +12,8 @@ mod garbage;
 mod install;
 mod jobs;
 mod limits;
+mod link_model;
+mod links;
 mod many;
 mod model;
 mod no_wait;

@@ -24,6 +24,7 @@ pub use staged::Staging;
 
 use crate::disk::Admission;
 use crate::kv::check::{check_store, epoch_matches};
+use crate::kv::site::check_read;
 use crate::kv::wire::raft_error;
 use crate::kv::writer::busy;
 use crate::replica::{Open, Replica};
@@ -112,6 +113,7 @@ impl Store {
         let applied = status.applied.map(|id| id.index).filter(|index| Some(*index) == status.last_index);
         let index = applied.ok_or_else(|| busy("the shard is being written", 200))? + 1;
         self.to_load(&header, caller)?;
+        check_read(&open, v1::Consistency::Linearizable, v1::SiteRule::Primary)?;
         if open.machine.shard().stats().keys > 0 {
             let is_tracked = open.machine.shard().tracking().is_some();
             let or_tombstones = if is_tracked { ", or tombstones of deleted records" } else { "" };

@@ -25,6 +25,7 @@ use undb_engine::command::Command;
 use undb_engine::shard::HistoryBudget;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
+use undb_types::LinkRole;
 
 const READERS_MAX: usize = 128;
 const SCANS_MAX: usize = 2;
@@ -85,6 +86,9 @@ impl Store {
             floor: tracking.floor,
             clock: tracking.clock,
             is_full: self.readers.places.available_permits() == 0,
+            link: Some(LinkRole { fence: 0, ..tracking.link }.into()),
+            changed: tracking.changed,
+            keys: open.machine.shard().stats().keys,
         })
     }
 

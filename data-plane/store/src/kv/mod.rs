@@ -16,6 +16,7 @@ pub(crate) mod rights;
 pub(crate) mod seats;
 mod server;
 mod session;
+pub mod site;
 pub(crate) mod stale;
 pub(crate) mod wire;
 mod write;

@@ -9,6 +9,7 @@
 use super::message::Target;
 use super::reply::Reply;
 use super::session::GET_COST_BYTES;
+use super::site::{check_get, check_read};
 use crate::kv::budget::{Budget, Permit};
 use crate::kv::check::GET_BYTES_MAX;
 use crate::kv::stale::Freshness;
@@ -75,6 +76,9 @@ impl Reads {
         let is_fresh_enough =
             freshness != Freshness::Now && open.stale.is_passed(&open.group, freshness, Instant::now());
         if is_fresh_enough || target.has_lease(&open) {
+            if let Err(error) = check_get(&open, &get) {
+                return reply.send(Err(error));
+            }
             reply.span.phase("read");
             if let Some(loaded) = get_at_once(&reply.outlet.answers, &open, &get, now_ms) {
                 self.answered += 1;
@@ -130,6 +134,10 @@ async fn serve_gets(store: Arc<Store>, gets: Gets, freshness: Freshness) {
     let now_ms = store.host.now_ms();
     let (mut requests, mut replies) = (Vec::new(), Vec::new());
     for (get, reply) in gets {
+        if let Err(error) = check_get(&open, &get) {
+            reply.send(Err(error));
+            continue;
+        }
         reply.span.phase("read");
         // Most came here only because the shard slept. Once one needs a thread, the others go along.
         match requests.is_empty().then(|| get_at_once(&reply.outlet.answers, &open, &get, now_ms)).flatten() {
@@ -287,7 +295,7 @@ async fn scan_page(
     paid: &mut Permit,
     span: &Span,
 ) -> Result<Page, Failure> {
-    let freshness = Freshness::of_scan(&scan);
+    let (freshness, consistency, sites) = (Freshness::of_scan(&scan), scan.consistency(), scan.sites());
     let request = ScanRequest {
         range: KeyRange::from(scan.range.unwrap_or_default()),
         reverse: scan.reverse,
@@ -297,6 +305,7 @@ async fn scan_page(
     };
     span.phase("barrier");
     pass(open, freshness, deadline).await.map_err(Failure::Wire)?;
+    check_read(open, consistency, sites).map_err(Failure::Wire)?;
     span.phase("read");
     let now_ms = store.host.now_ms();
     // Where memory may run short, pay first. Pages that are read and then refused take the time of those that are not, until

@@ -132,6 +132,7 @@ fn may_mutate(pass: &Pass, mutation: &v1::Mutation) -> bool {
         Some(v1::mutation::Op::DeleteRange(delete)) => {
             pass.allows_range(Verb::Write, &KeyRange { start: mutation.key.clone(), end: delete.end.clone() })
         }
+        Some(v1::mutation::Op::Replicate(_)) => false,
         // Also a mere condition: it costs an entry of the log.
         _ => pass.allows(Verb::Write, &mutation.key),
     }

@@ -159,6 +159,7 @@ mod tests {
             no_value: true,
             staleness_ms: 9,
             is_probe: false,
+            sites: 0,
         });
         let write = Op::Write(WriteRequest { mutations: vec![Mutation::default(); 5] });
         let requests = vec![request(get), KvRequest::default(), request(write)];

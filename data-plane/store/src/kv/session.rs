@@ -336,9 +336,13 @@ impl Session {
                     .spawn("kv scan", serve_scan(store, replica, open, scan, deadline, reply));
             }
             Op::ChangeBounds(asked) => {
-                let store = self.store.clone();
+                let (store, is_user) = (self.store.clone(), caller.pass.is_some());
                 self.store.lifecycle.tasks.spawn("kv change bounds", async move {
                     let bounds = store.change_bounds(&open, asked.is_opening, deadline).await;
+                    let bounds = bounds.map(|bounds| v1::ChangeBounds {
+                        keys: if is_user { 0 } else { bounds.keys },
+                        ..bounds
+                    });
                     reply.send(bounds.map(v1::kv_response::Result::ChangeBounds));
                 });
             }
@@ -382,6 +386,9 @@ fn cost(request: &KvRequest) -> u64 {
 fn mutation_bytes(mutation: &v1::Mutation) -> u64 {
     let value = match &mutation.op {
         Some(v1::mutation::Op::Put(put)) => put.value.len(),
+        Some(v1::mutation::Op::Replicate(replicate)) => {
+            replicate.record.as_ref().map_or(0, |record| record.value.len())
+        }
         _ => 0,
     };
     let wanted = match mutation.condition.as_ref().and_then(|condition| condition.want.as_ref()) {

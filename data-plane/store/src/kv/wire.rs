@@ -1,6 +1,7 @@
 //! Wire messages to the engine's words and back. Pure; whatever a client sends, the answer is a
 //! command or a typed refusal.
 
+use super::site::{not_primary, replicate_from_wire};
 use bytes::Bytes;
 use undb_engine::command::{
     Action, Command, Condition, Expiry, Mutation, MutationResult, NewExpiry, Op, Outcome, Record, RejectCode,
@@ -119,8 +120,12 @@ fn mutation_from_wire(m: v1::Mutation, range: &KeyRange) -> Result<Mutation, v1:
             Op::DeleteRange { end: d.end }
         }
         v1::mutation::Op::Check(_) => Op::Check,
+        v1::mutation::Op::Replicate(replicate) => {
+            replicate.record.iter().try_for_each(|record| check_value_len(&record.value))?;
+            replicate_from_wire(replicate)?
+        }
     };
-    Ok(Mutation { key: m.key, condition, return_previous: m.return_previous, op })
+    Ok(Mutation { key: m.key, condition, return_previous: m.return_previous, is_local: m.is_local, op })
 }
 
 fn condition_from_wire(condition: v1::Condition) -> Result<Condition, v1::Error> {
@@ -230,6 +235,7 @@ pub fn outcome_to_wire(outcome: Outcome) -> Result<v1::WriteResponse, v1::Error>
             };
             Ok(v1::WriteResponse { applied: false, failed, results: vec![result] })
         }
+        Outcome::Rejected { code: RejectCode::NotPrimaryYet, message } => Err(not_primary(message, true)),
         Outcome::Rejected { code, message } => Err(wire_error(reject_code(code), message)),
         Outcome::TooOld { watermark_ms } => Err(too_old(watermark_ms)),
         Outcome::Forgotten => Err(wire_error(
@@ -263,6 +269,8 @@ fn reject_code(code: RejectCode) -> ErrorCode {
         RejectCode::WrongKind => ErrorCode::WrongKind,
         RejectCode::TooLarge => ErrorCode::TooLarge,
         RejectCode::Reshaped => ErrorCode::Splitting,
+        RejectCode::NotPrimary | RejectCode::NotPrimaryYet => ErrorCode::NotPrimary,
+        RejectCode::Fenced => ErrorCode::Conflict,
         RejectCode::Invalid => ErrorCode::InvalidArgument,
         // The same call under an id with the right time succeeds, and only a leader says what time it is.
         RejectCode::ClockAhead => ErrorCode::TooOld,
@@ -332,7 +340,7 @@ mod tests {
     fn mutation(key: &'static [u8], op: v1::mutation::Op) -> v1::Mutation {
         let is_range = matches!(op, v1::mutation::Op::DeleteRange(_));
         let key = if is_range { key.into() } else { encode_key(Partitioning::Range, key, b"") };
-        v1::Mutation { key, condition: None, return_previous: false, op: Some(op) }
+        v1::Mutation { key, condition: None, return_previous: false, is_local: false, op: Some(op) }
     }
 
     fn code(result: Result<Write, v1::Error>) -> ErrorCode {

@@ -2,6 +2,7 @@
 
 use super::message::Target;
 use super::reply::Reply;
+use super::site::confine_to_links;
 use crate::kv::wire::{Write, outcome_to_wire, write_from_wire};
 use crate::kv::writer::{Ticket, Writer, grows};
 use crate::replica::Open;
@@ -19,12 +20,15 @@ pub fn submit(
     store: &Arc<Store>,
     target: &Target,
     open: &Arc<Open>,
-    request: v1::WriteRequest,
+    mut request: v1::WriteRequest,
     id: Option<v1::RequestId>,
     deadline: Instant,
     reply: Reply,
 ) {
-    match write_from_wire(request, id, &target.shape.range, target.replica.partitioning) {
+    let confined = confine_to_links(open, &mut request);
+    match confined
+        .and_then(|()| write_from_wire(request, id, &target.shape.range, target.replica.partitioning))
+    {
         Err(error) => reply.send(Err(error)),
         Ok(Write::One(command)) => {
             let (grows, span) = (grows(&command), reply.span.clone());

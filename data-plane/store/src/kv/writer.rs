@@ -434,7 +434,7 @@ fn late(why: &str) -> v1::Error {
 /// True when a command can make the data larger; others pass when the disk is full.
 pub fn grows(command: &Command) -> bool {
     let Action::Write(mutations) = &command.action else { return false };
-    mutations.iter().any(|m| matches!(m.op, Op::Put { .. } | Op::Increment { .. }))
+    mutations.iter().any(|m| m.op.value().is_some() || matches!(m.op, Op::Increment { .. }))
 }
 
 /// A refusal that names the time after which another attempt makes sense.

@@ -1,6 +1,7 @@
 //! One request from its coming to its answer: sampled, let pass or not, counted.
 
 use super::Load;
+use crate::kv::site::is_replicated;
 use crate::kv::stale::Freshness;
 use crate::kv::wire::raft_error;
 use crate::quota::{Ask, Role};
@@ -53,6 +54,10 @@ impl Tally {
         self.ask.grows_from = grows(op).then(|| open.machine.shard().stats().bytes);
         self.ask.overdraws = overdraws(op);
         let admitted = self.load.limits.lock().as_mut().map_or(Ok(()), |limits| {
+            if matches!(op, Op::Write(write) if write.mutations.iter().all(is_replicated)) {
+                // The site at which these writes were made has applied the rate quotas.
+                return limits.admit(Ask { keys: 0, bytes: 0, ..self.ask }, Instant::now());
+            }
             each_key(op, |key, _| self.ask.is_hot |= limits.is_hot(key));
             limits.admit(self.ask, Instant::now())
         });
@@ -123,15 +128,21 @@ impl Tally {
 
 /// True when it may make the shard larger. Others pass a quota of bytes, as they pass a full disk.
 fn grows(op: &Op) -> bool {
-    use v1::mutation::Op::{Increment, Put};
-    matches!(op, Op::Write(write) if write.mutations.iter().any(|m| matches!(m.op, Some(Put(_) | Increment(_)))))
+    use v1::mutation::Op::{Increment, Put, Replicate};
+    let is_live = |record: &v1::SiteRecord| record.presence() == v1::site_record::Presence::Live;
+    let grows = |mutation: &v1::Mutation| match &mutation.op {
+        Some(Replicate(replicate)) => replicate.record.as_ref().is_some_and(is_live),
+        op => matches!(op, Some(Put(_) | Increment(_))),
+    };
+    matches!(op, Op::Write(write) if write.mutations.iter().any(grows))
 }
 
 /// True when all in it that may make the shard larger says that it is needed to remove more.
 fn overdraws(op: &Op) -> bool {
     use v1::mutation::Op::{Increment, Put};
-    let is_plain =
-        |m: &v1::Mutation| matches!(m.op, Some(Put(v1::Put { overdraws: false, .. }) | Increment(_)));
+    let is_plain = |m: &v1::Mutation| {
+        matches!(m.op, Some(Put(v1::Put { overdraws: false, .. }) | Increment(_))) || is_replicated(m)
+    };
     matches!(op, Op::Write(write) if !write.mutations.iter().any(is_plain))
 }
 
@@ -150,6 +161,9 @@ fn bytes_read(answer: &Answer) -> u64 {
 fn each_key(op: &Op, mut visit: impl FnMut(&[u8], usize)) {
     let value_len = |mutation: &v1::Mutation| match &mutation.op {
         Some(v1::mutation::Op::Put(put)) => put.value.len(),
+        Some(v1::mutation::Op::Replicate(replicate)) => {
+            replicate.record.as_ref().map_or(0, |record| record.value.len())
+        }
         _ => 0,
     };
     match op {

@@ -3,13 +3,13 @@
 //! ```text
 //! control --SetOptions--> leader --one entry--> each replica, in its envelope (`chunk.rs`): flushed with P, sent in snapshots
 //! entry     0x81 | revision u64 LE | ttl_ms u64 LE           lists of commands begin with their version, which is lower
-//!           of a tracked table also: | change_retention_ms u64 LE | now_ms u64 LE
+//!           of a tracked table also: | change_retention_ms u64 LE | now_ms u64 LE | the role of its link (`LinkRole`)
 //! ```
 //! So a replica that was away has them before it can lead. Until the first such entry, those in its descriptor hold.
 //!
 //! IMPORTANT: nothing that is *applied* depends on them. The leader writes the default TTL into each entry, so replicas
-//! cannot differ by when they heard of a change. The retention of changes does affect what is applied, so the entry hands it
-//! to the engine, which keeps it in the shard's state.
+//! cannot differ by when they heard of a change. The retention of changes and the role in a link do affect what is applied, so
+//! the entry hands them to the engine, which keeps them in the shard's state.
 
 use crate::kv::wire::raft_error;
 use crate::store::Store;
@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use undb_engine::shard::TrackingOrder;
 use undb_proto::v1;
+use undb_types::LinkRole;
 
 const MARK: u8 = 0x81;
 const OPTIONS_ENTRY_BYTES: usize = 17;
@@ -70,7 +71,11 @@ impl Options {
 fn with_tracking(entry: Bytes, order: TrackingOrder) -> Bytes {
     match order.retention_ms {
         0 => entry,
-        _ => [&entry[..], &order.retention_ms.to_le_bytes(), &order.now_ms.to_le_bytes()].concat().into(),
+        retention_ms => {
+            [&entry[..], &retention_ms.to_le_bytes(), &order.now_ms.to_le_bytes(), &order.link.to_bytes()]
+                .concat()
+                .into()
+        }
     }
 }
 
@@ -78,7 +83,9 @@ fn with_tracking(entry: Bytes, order: TrackingOrder) -> Bytes {
 pub fn tracking_of_entry(payload: &Bytes) -> TrackingOrder {
     let mut rest = payload.get(OPTIONS_ENTRY_BYTES..).unwrap_or_default();
     let mut number = || rest.try_get_u64_le().unwrap_or(0);
-    TrackingOrder { retention_ms: number(), now_ms: number() }
+    let (retention_ms, now_ms) = (number(), number());
+    let revision = Options::of_entry(payload).unwrap_or_default().revision;
+    TrackingOrder { retention_ms, now_ms, revision, link: LinkRole::from_bytes(rest).unwrap_or_default() }
 }
 
 impl Store {
@@ -89,8 +96,12 @@ impl Store {
         if open.machine.options.lock().revision >= options.revision {
             return Ok(());
         }
-        let tracking =
-            TrackingOrder { retention_ms: request.change_retention_ms, now_ms: self.host.now_ms() };
+        let tracking = TrackingOrder {
+            retention_ms: request.change_retention_ms,
+            now_ms: self.host.now_ms(),
+            revision: request.revision,
+            link: request.link.unwrap_or_default().into(),
+        };
         open.group.propose(with_tracking(options.entry(), tracking)).await.map(drop).map_err(raft_error)
     }
 }

@@ -257,6 +257,7 @@ pub fn put(key: &str, value: impl Into<Bytes>) -> v1::Mutation {
 
 pub fn mutation(key: &str, op: v1::mutation::Op) -> v1::Mutation {
     v1::Mutation {
+        is_local: false,
         key: Bytes::copy_from_slice(key.as_bytes()),
         condition: None,
         return_previous: false,

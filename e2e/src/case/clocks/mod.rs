@@ -5,7 +5,7 @@
 //! record and no table may go early, and in the end what has a short life is over in time: time goes on.
 //! A metadata member is also started anew while its clock is wrong, for another one to lead.
 
-mod wrong;
+pub(super) mod wrong;
 
 use super::{Failure, Run, say};
 use crate::harness::{Cluster, HarnessError, Shape, apply, wait_for_table};

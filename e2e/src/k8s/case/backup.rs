@@ -183,7 +183,7 @@ async fn without_objects(stage: &Stage, pruned: &Value, kept: &Value) -> Result<
     Ok(stage.object_settled("table", LATER, WAIT).await?)
 }
 
-async fn apply(stage: &Stage, kind: &str, name: &str, spec: Value) -> Result<()> {
+pub(super) async fn apply(stage: &Stage, kind: &str, name: &str, spec: Value) -> Result<()> {
     stage.kube.apply(&json!({"apiVersion": "undb.io/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec})).await
 }
 
@@ -202,7 +202,7 @@ async fn kill_half_way(stage: &Stage, prefix: &str) -> Result<()> {
 }
 
 /// The object, if it ends in this phase.
-async fn ended(stage: &Stage, kind: &str, name: &str, phase: &str) -> Result<Value, Failure> {
+pub(super) async fn ended(stage: &Stage, kind: &str, name: &str, phase: &str) -> Result<Value, Failure> {
     let has_ended = || async {
         let object = stage.kube.get(&[kind, name]).await?;
         Ok(if object["status"]["completedAt"].is_string() { Ok(object) } else { Err(state::shown(&object)) })

@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod backup;
+pub mod backup_times;
 pub mod changes;
 pub mod control;
 pub mod data;
@@ -17,6 +18,7 @@ pub mod operator;
 pub mod plan;
 pub mod recover;
 pub mod short;
+pub mod sites;
 pub mod tiers;
 
 use super::{LoadPod, LoadShape, Stage, objects, state};

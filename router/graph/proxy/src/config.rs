@@ -28,6 +28,7 @@ pub struct Config {
     pub cache_dir: Option<PathBuf>,
     pub memory_bytes: Option<u64>,
     pub cache_bytes: u64,
+    pub sites: Vec<undb_front::OtherSite>,
     pub budget: BudgetConfig,
 }
 
@@ -55,6 +56,7 @@ impl Default for Config {
             cache_dir: None,
             memory_bytes: None,
             cache_bytes: SharedOptions::default().cache_bytes,
+            sites: Vec::new(),
             budget: BudgetConfig::default(),
         }
     }

@@ -79,6 +79,7 @@ pub fn start(
         options.token_file = config.token_file.clone();
         options.tls = config.tls.clone().map(TlsOptions::Files);
         options.cache_dir = config.cache_dir.clone();
+        options.sites = config.sites.iter().map(undb_front::OtherSite::options).collect();
         options.door = Some(door.clone());
         let client = undb_front::connect(options, &shutdown).await?;
 

@@ -175,7 +175,8 @@ impl Service {
         if let Some(graph) = known {
             return Ok(graph);
         }
-        let table = self.client.table(name).await?;
+        // A commit changes several records, and must read what the last one wrote.
+        let table = self.client.table(name).await?.at_primary();
         let graph = GraphTable::open(table, Settings::default()).await?.sharing(&self.shared);
         Ok(self.graphs.lock().entry(name.to_owned()).or_insert(graph).clone())
     }

@@ -19,7 +19,7 @@ pub(crate) fn from_sdk(error: undb_sdk::Error) -> Error {
             Error::Busy(text)
         }
         (ErrorCode::Corruption, _) => Error::Damaged(text),
-        (ErrorCode::DiskFull | ErrorCode::TooOld, _) => Error::Unavailable(text),
+        (ErrorCode::DiskFull | ErrorCode::TooOld | ErrorCode::NotPrimary, _) => Error::Unavailable(text),
         (_, Kind::Reject) => Error::Invalid(text),
         _ => Error::Unavailable(text),
     }

@@ -69,6 +69,14 @@ impl Context {
         }
     }
 
+    /// In an active-active table, moves a command that writes what it has read to the primary site.
+    pub fn at_primary_if(self, depends_on_reads: bool) -> Self {
+        match depends_on_reads.then(|| self.keys.at_primary()).flatten() {
+            Some(keys) => Self { keys, ..self },
+            None => self,
+        }
+    }
+
     /// For one command on a table.
     pub fn new(shared: &Shared, keys: Arc<dyn Keyspace>) -> Self {
         let (cursors, turns) = (shared.cursors.clone(), shared.turns.clone());

@@ -49,6 +49,11 @@ impl Command {
         if self.arity < 0 { words >= -self.arity } else { words == self.arity }
     }
 
+    /// Returns true if what it writes depends on what it reads.
+    pub fn depends_on_reads(&self) -> bool {
+        matches!(self.mode, Mode::Writes | Mode::Changes) && self.name != "mset"
+    }
+
     /// True when it concerns a table as a whole.
     pub fn is_whole_table(&self) -> bool {
         // TIME asks the stores, but for no record.

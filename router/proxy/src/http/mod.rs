@@ -169,6 +169,7 @@ impl From<Failure> for Refused {
             (ErrorCode::PermissionDenied, _) => StatusCode::FORBIDDEN,
             (ErrorCode::NotSupported, _) => StatusCode::NOT_IMPLEMENTED,
             (ErrorCode::DiskFull | ErrorCode::TableFull, _) => StatusCode::INSUFFICIENT_STORAGE,
+            (ErrorCode::NotPrimary, _) => StatusCode::MISDIRECTED_REQUEST,
             (ErrorCode::CursorExpired, _) => StatusCode::GONE,
             (ErrorCode::WrongKind, _) => StatusCode::CONFLICT,
             (_, Kind::Reject) => StatusCode::BAD_REQUEST,

@@ -43,6 +43,10 @@ impl Keyspace for Guarded {
         self.keys.now_ms()
     }
 
+    fn at_primary(&self) -> Option<Arc<dyn Keyspace>> {
+        Some(Arc::new(Self { keys: self.keys.at_primary()?, ..self.clone() }))
+    }
+
     fn reading(&self, consistency: Consistency) -> Option<Arc<dyn Keyspace>> {
         Some(Arc::new(Self { keys: self.keys.reading(consistency)?, ..self.clone() }))
     }

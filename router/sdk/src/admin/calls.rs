@@ -31,6 +31,8 @@ calls! {
     status(Empty) -> StatusResponse;
     read_usage(ReadUsageRequest) -> ReadUsageResponse;
     change_plan(ChangePlanRequest) -> ChangePlanResponse;
+    exchange_links(ExchangeLinksRequest) -> ExchangeLinksResponse;
+    change_link(ChangeLinkRequest) -> ChangeLinkResponse;
     acquire_disruption(AcquireDisruptionRequest) -> DisruptionResponse;
     disruption_status(DisruptionStatusRequest) -> DisruptionResponse;
     release_disruption(ReleaseDisruptionRequest) -> DisruptionResponse;

@@ -70,7 +70,8 @@ impl Table {
             let range = Some(wanted.intersect(&shard.range).into());
             Some(kv_request::Op::ChangeBounds(v1::ChangeBoundsRequest { range, is_opening }))
         };
-        let (table, anchor) = (self.reading(Consistency::Linearizable), Anchor::At(wanted.start.clone()));
+        let (table, anchor) =
+            (self.at_this_site().reading(Consistency::Linearizable), Anchor::At(wanted.start.clone()));
         let answer = table.read("changes").run(&anchor, &op).await.map_err(Unanswered::into_error)?;
         let (kv_response::Result::ChangeBounds(bounds), shard) = answer else { return Err(unfit()) };
         // The call has recorded the leader in the newest route. If that is wrong by now, the subscription is refused.

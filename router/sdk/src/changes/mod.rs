@@ -18,6 +18,7 @@ use futures::{StreamExt, TryStreamExt};
 use locate::{LOCATING_MAX, Located};
 use reader::Reader;
 use tokio::time::Instant;
+use undb_proto::v1;
 use undb_types::{KeyRange, Positions, first_stamp_at, stamp_time_ms};
 
 /// A start time may be this far ahead of the stores' clocks. It then means the present.
@@ -134,13 +135,31 @@ impl Table {
             saved.check_matches(&cursor)?;
             cursor = saved.clone();
         }
-        let parts: Vec<_> = self.known_parts(&range).into_iter().map(|part| self.open_part(part)).collect();
-        let shards: Vec<_> =
-            futures::stream::iter(parts).buffer_unordered(LOCATING_MAX).try_collect().await?;
-        for shard in shards.iter().flatten() {
-            start(&mut cursor.positions, shard, &from)?;
+        for shard in self.locate_all(&range, true).await? {
+            start(&mut cursor.positions, &shard, &from)?;
         }
         Ok(ChangeStream { reader: Reader::new(self.clone(), cursor) })
+    }
+
+    /// Returns the state of the change stream of each shard of a range. `advances` first moves their clocks to the present.
+    #[doc(hidden)]
+    pub async fn change_bounds(
+        &self,
+        range: &KeyRange,
+        advances: bool,
+    ) -> Result<Vec<(KeyRange, v1::ChangeBounds)>> {
+        Ok(self
+            .locate_all(range, advances)
+            .await?
+            .into_iter()
+            .map(|shard| (shard.range, shard.bounds))
+            .collect())
+    }
+
+    async fn locate_all(&self, range: &KeyRange, is_opening: bool) -> Result<Vec<Located>> {
+        let parts: Vec<_> =
+            self.known_parts(range).into_iter().map(|part| self.locate_part(part, is_opening)).collect();
+        futures::stream::iter(parts).buffer_unordered(LOCATING_MAX).try_concat().await
     }
 
     /// Divides a range at the boundaries of the shards that this client knows.
@@ -152,11 +171,11 @@ impl Table {
             .collect()
     }
 
-    async fn open_part(&self, part: KeyRange) -> Result<Vec<Located>> {
+    async fn locate_part(&self, part: KeyRange, is_opening: bool) -> Result<Vec<Located>> {
         let deadline = Instant::now() + self.core.options.timeouts.read;
         let (mut rest, mut shards) = (Some(part), Vec::new());
         while let Some(wanted) = rest {
-            let shard = self.locate_changes(&wanted, true, deadline).await?;
+            let shard = self.locate_changes(&wanted, is_opening, deadline).await?;
             rest = shard.rest_of(&wanted);
             shards.push(shard);
         }

@@ -11,8 +11,9 @@ use crate::table::{ValueWanted, get_op};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use std::sync::Arc;
-use undb_proto::v1::kv_response;
+use undb_proto::v1::{SiteRule, kv_response};
 use undb_runtime::trace::Span;
+use undb_types::SiteAccess;
 
 /// A first attempt that is under way.
 struct First<'a> {
@@ -36,6 +37,9 @@ impl Call<'_> {
             let issued = held.filter(|held| held.says.table_id == routes.table_id);
             let is_plain = self.consistency == Consistency::Linearizable
                 && issued.is_some() == self.core.login.is_some()
+                && (routes.link.site == 0
+                    || (self.sites == SiteRule::Writable && routes.link.access != SiteAccess::Standby))
+                && self.table.other_site(self.sites, self.consistency).is_none()
                 && !self.route.is_gone();
             let send = |key| is_plain.then(|| self.send_first(&routes, key, issued.as_ref())).flatten();
             let firsts: Vec<Option<First>> = keys.iter().map(send).collect();

@@ -41,12 +41,18 @@ impl Table {
     fn rounds<'a>(&'a self, work: &'a mut Work<'_>) -> BoxFuture<'a, Result<Option<Cut>>> {
         Box::pin(async move {
             let (mut call, mut tries) = (self.read("query"), Tries::default());
+            let (mut sites, mut other) = (self.sites, self.other_site(self.sites, self.consistency));
             while !work.is_done() {
                 if let Some(cut) = work.cut() {
                     return Ok(Some(cut));
                 }
-                if call.round(work, &mut tries).await? {
-                    call = self.read("query");
+                match call.at(other.as_deref(), sites).round(work, &mut tries).await {
+                    Ok(true) => call = self.read("query"),
+                    Ok(false) => {}
+                    Err(error) => {
+                        self.await_primary(error, &mut sites, call.deadline).await?;
+                        (other, tries) = (self.other_site(sites, self.consistency), Tries::default());
+                    }
                 }
             }
             Ok(None)
@@ -127,6 +133,7 @@ impl Call<'_> {
         for (store, batch) in batches {
             let mut op = kv_request::Op::Query(work.request(&batch, count));
             self.consistency.stamp(&mut op);
+            crate::sites::stamp(self.sites, &mut op);
             let timeouts = batch.parts.keys().filter_map(|id| Some(tries.by_shard.get(id)?.timeouts)).max();
             calls.push(async move {
                 let (first, _) = batch.parts.values().next().expect("a batch has a range");

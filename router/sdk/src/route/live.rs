@@ -52,6 +52,8 @@ pub(crate) struct LiveRoute {
     gone: AtomicBool,
     /// Here, so that they go with the table.
     pub request_ids: Arc<RequestIds>,
+    /// The same table at the other sites of the client.
+    pub elsewhere: crate::sites::Elsewhere,
 }
 
 impl LiveRoute {
@@ -65,6 +67,7 @@ impl LiveRoute {
             held: Mutex::default(),
             gone: AtomicBool::new(false),
             request_ids: RequestIds::new(rand::random::<u64>),
+            elsewhere: Default::default(),
         }
     }
 

@@ -66,6 +66,8 @@ pub(crate) struct RouteTable {
     pub hash_tags: bool,
     /// The table records its changes.
     pub is_tracked: bool,
+    /// The part that this site has in the table's link, without the fence.
+    pub link: undb_types::LinkRole,
     pub version: Version,
     pub digest: u64,
     shards: Vec<Arc<ShardRoute>>,
@@ -114,6 +116,7 @@ impl RouteTable {
             partitioning,
             hash_tags: route.hash_tags,
             is_tracked: route.is_tracked,
+            link: route.link.unwrap_or_default().into(),
             version: version_of(&route.version),
             digest: route.digest,
             shards: ordered(shards)?,
@@ -334,6 +337,7 @@ impl RouteTable {
             stale: true,
             hash_tags: self.hash_tags,
             is_tracked: self.is_tracked,
+            link: (self.link.site != 0).then(|| self.link.into()),
         }
     }
 }

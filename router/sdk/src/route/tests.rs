@@ -38,6 +38,7 @@ fn route(version: (u32, u64), shards: Vec<v1::Shard>) -> v1::TableRoute {
         stale: false,
         hash_tags: false,
         is_tracked: false,
+        link: None,
     }
 }
 

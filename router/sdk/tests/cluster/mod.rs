@@ -389,6 +389,7 @@ impl World {
             self.records.insert(m.key.clone(), record);
         };
         match m.op.expect("op") {
+            mutation::Op::Replicate(_) => unreachable!("links are tested with real stores"),
             mutation::Op::Put(p) => put(p.value, p.kind),
             mutation::Op::Increment(i) => {
                 let old = previous.map_or(i.initial, |r| {
@@ -430,6 +431,7 @@ impl World {
             stale: false,
             hash_tags: false,
             is_tracked: false,
+            link: None,
         }
     }
 }

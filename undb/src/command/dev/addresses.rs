@@ -41,7 +41,7 @@ impl Addresses {
             ("--console", &console),
         ];
         let mut bound = Vec::new();
-        for (flag, address) in named {
+        for (flag, address) in named.into_iter().chain(args.link.iter().map(|link| ("--link", link))) {
             let resolved = resolve(flag, address).await?;
             if args.token_file.is_none() && resolved.iter().any(|a| !a.ip().is_loopback()) {
                 return Err(Failure::usage(format!(

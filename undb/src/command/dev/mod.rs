@@ -17,6 +17,7 @@
 
 mod addresses;
 mod directory;
+mod link;
 mod lost;
 mod start;
 mod storage;
@@ -78,6 +79,13 @@ pub struct Args {
     /// 7380]
     #[arg(long, value_name = "HOST:PORT")]
     pub console: Option<String>,
+    /// Listen address for the link processes of other sites [default: as before; at first 127.0.0.1:7385, or a
+    /// free port if the --api port is not 7380]
+    #[arg(long, value_name = "HOST:PORT")]
+    pub link: Option<String>,
+    /// API address of another site of linked tables, to which the proxies follow a switchover; may be repeated
+    #[arg(long, value_name = "HOST:PORT")]
+    pub other_site: Vec<String>,
     /// Number of stores; can be increased later but not reduced [default: 3, or the previous number]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=16))]
     pub stores: Option<u32>,

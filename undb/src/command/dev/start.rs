@@ -36,6 +36,7 @@ pub struct Cluster {
     proxy: Part,
     graph: Part,
     planner: Part,
+    link: Part,
     stores: Vec<Part>,
     control: Part,
 }
@@ -90,7 +91,12 @@ pub async fn start(args: &Args, addresses: &Addresses, directory: &Directory) ->
         start_graph(args, addresses, directory, &api, admin, &readiness).await?;
     let (planner, console) = start_planner(args, addresses, &api, &readiness).await?;
     let shutdown = Shutdown::new(GRACE);
+    let running = super::link::start(args, directory, &api, shutdown.clone()).await?;
+    let link =
+        Part::new("link".into(), shutdown, async move { running.join().await.map_err(Failure::local) });
+    let shutdown = Shutdown::new(GRACE);
     let config = undb_proxy::Config {
+        sites: other_sites(args),
         resp: addresses.resp.clone(),
         http: addresses.http.clone(),
         endpoints: vec![api.clone()],
@@ -104,7 +110,16 @@ pub async fn start(args: &Args, addresses: &Addresses, directory: &Directory) ->
     let (resp, http) = (proxy.resp.clone(), proxy.http.clone());
     let proxy =
         Part::new("proxy".into(), shutdown, async move { proxy.join().await.map_err(Failure::local) });
-    Ok(Cluster { api, resp, http, bolt, graph_http, console, proxy, graph, planner, stores, control })
+    Ok(Cluster { api, resp, http, bolt, graph_http, console, proxy, graph, planner, link, stores, control })
+}
+
+fn other_sites(args: &Args) -> Vec<undb_proxy::OtherSite> {
+    let site = |api: &String| undb_proxy::OtherSite {
+        endpoints: vec![api.clone()],
+        token_file: args.token_file.clone(),
+        ca_file: None,
+    };
+    args.other_site.iter().map(site).collect()
 }
 
 async fn start_planner(
@@ -145,6 +160,7 @@ async fn start_graph(
 ) -> Outcome<(Part, [String; 2])> {
     let mut config = undb_graph_proxy::Config {
         bolt: addresses.bolt.clone(),
+        sites: other_sites(args),
         http: addresses.graph_http.clone(),
         endpoints: vec![api.to_owned()],
         token_file: args.token_file.clone(),
@@ -401,7 +417,7 @@ impl Cluster {
 
     /// Completes when a part ends that nobody ended.
     pub async fn failed(&self) -> Failure {
-        let parts = self.stores.iter().chain([&self.proxy, &self.graph, &self.control]);
+        let parts = self.stores.iter().chain([&self.proxy, &self.graph, &self.link, &self.control]);
         let ends = parts.map(|part| Box::pin(async move { (part.name.clone(), part.ended().await) }));
         let ((name, result), _, _) = select_all(ends).await;
         let reason = result.err().unwrap_or_else(|| "no reason given".into());
@@ -410,7 +426,8 @@ impl Cluster {
 
     /// Ends what clients use first and what stores need last.
     pub async fn stop(self) -> Outcome<()> {
-        let mut failures = join_all([self.proxy.stop(), self.graph.stop(), self.planner.stop()]).await;
+        let mut failures =
+            join_all([self.proxy.stop(), self.graph.stop(), self.planner.stop(), self.link.stop()]).await;
         failures.extend(join_all(self.stores.iter().map(Part::stop)).await);
         failures.push(self.control.stop().await);
         let failures: Vec<String> = failures.into_iter().filter_map(Result::err).collect();

@@ -24,7 +24,7 @@ reloaded within 10 seconds of a change, without a restart.
 SIGTERM shuts a role down gracefully: a store first transfers its leaders and flushes. A second
 SIGTERM exits immediately.";
 
-/// Run one role: meta, control, router, access, store, proxy, graph or planner
+/// Run one role: meta, control, router, access, store, proxy, graph, planner or link
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {

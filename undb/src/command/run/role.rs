@@ -26,6 +26,8 @@ pub enum Role {
     Graph,
     /// Planner, which records usage history and serves the web console
     Planner,
+    /// Link process, which replicates tables between sites
+    Link,
 }
 
 impl Role {
@@ -40,6 +42,7 @@ impl Role {
             Self::Proxy => include_str!("config/proxy.toml"),
             Self::Graph => include_str!("config/graph.toml"),
             Self::Planner => include_str!("config/planner.toml"),
+            Self::Link => include_str!("config/link.toml"),
         }
     }
 
@@ -64,6 +67,7 @@ impl Role {
             Self::Proxy => return proxy(config::load(path)?, readiness, shutdown).await,
             Self::Graph => return graph(config::load(path)?, readiness, shutdown).await,
             Self::Planner => return planner(config::load(path)?, readiness, shutdown).await,
+            Self::Link => return link(config::load(path)?, readiness, shutdown).await,
         };
         let running = server.map_err(server_failed)?;
         tracing::info!(role = self.name(), address = %running.address, "role serves");
@@ -92,6 +96,7 @@ impl Role {
             Self::Proxy => "proxy",
             Self::Graph => "graph",
             Self::Planner => "planner",
+            Self::Link => "link",
         }
     }
 }
@@ -145,6 +150,13 @@ async fn planner(config: undb_console::Config, readiness: &Readiness, shutdown: 
     let running =
         undb_console::start(config, readiness.clone(), shutdown.clone()).await.map_err(planner_failed)?;
     tracing::info!(role = "planner", console = %running.address, "role serves");
+    started(readiness);
+    running.join().await.map_err(Failure::local)
+}
+
+async fn link(config: undb_link::Config, readiness: &Readiness, shutdown: &Shutdown) -> Outcome<()> {
+    let running = undb_link::start(config, readiness.clone(), shutdown.clone()).await?;
+    tracing::info!(role = "link", address = %running.address, "role serves");
     started(readiness);
     running.join().await.map_err(Failure::local)
 }
@@ -237,7 +249,7 @@ mod tests {
         };
         let all: Vec<String> = lines.filter_map(address).collect();
         let different: std::collections::BTreeSet<&String> = all.iter().collect();
-        assert_eq!((all.len(), different.len()), (10, 10), "{all:?}");
+        assert_eq!((all.len(), different.len()), (11, 11), "{all:?}");
     }
 
     fn fields(value: &serde_json::Value) -> Vec<String> {
@@ -284,6 +296,7 @@ mod tests {
             &undb_graph_proxy::Config::default(),
             &["token_file", "cache_dir", "memory_bytes"],
         );
+        documents(Role::Link, &undb_link::Config::default(), &["advertise", "admin_token_file"]);
         documents(Role::Planner, &undb_console::Config::default(), &["admin_token_file"]);
         let store = undb_store::Config::new("undb-store", vec!["127.0.0.1:7391".into()]);
         documents(Role::Store, &store, &[]);

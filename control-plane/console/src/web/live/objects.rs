@@ -13,6 +13,7 @@ pub(in crate::web) struct Object<Spec: Default, Status: Default> {
 pub(in crate::web) type Table = Object<TableSpec, TableStatus>;
 pub(in crate::web) type Shard = Object<ShardSpec, ShardStatus>;
 pub(in crate::web) type Migration = Object<MigrationSpec, MigrationStatus>;
+pub(in crate::web) type Link = Object<LinkSpec, LinkStatus>;
 pub(in crate::web) type Lease = Object<LeaseSpec, LeaseStatus>;
 
 impl<Spec: Default, Status: Default> Object<Spec, Status> {
@@ -96,6 +97,19 @@ records! {
         percent: u32,
         left_bytes: u64,
         seconds_left: Option<u64>,
+    }
+    LinkSpec {
+        table: String,
+        site: String,
+    }
+    LinkStatus {
+        phase: String,
+        reason: String,
+        role: String,
+        primary: String,
+        epoch: u32,
+        lag_ms: Option<u64>,
+        conflicts: u64,
     }
     LeaseSpec {
         kind: String,

@@ -1,7 +1,7 @@
 //! A viewer: one token, its rights, and the calls that are made with it.
 
 use super::cache::{Cache, DEADLINE, Panel, RIGHTS, Timing};
-use super::objects::{Lease, Migration, Shard, Table};
+use super::objects::{Lease, Link, Migration, Shard, Table};
 use super::{AdminCalls, Connect};
 use crate::web::problem::Problem;
 use serde::de::DeserializeOwned;
@@ -153,6 +153,10 @@ impl Viewer {
 
     pub async fn migrations(&self) -> Panel<Vec<Migration>> {
         self.objects("migrations", "", "", self.expensive()).await
+    }
+
+    pub async fn links(&self) -> Panel<Vec<Link>> {
+        self.objects("links", "", "", self.expensive()).await
     }
 
     pub async fn leases(&self) -> Panel<Vec<Lease>> {

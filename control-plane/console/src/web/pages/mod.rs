@@ -4,6 +4,7 @@ mod activity;
 mod forecasts;
 mod health;
 mod heat_map;
+mod links;
 mod overview;
 mod plan;
 mod plans;
@@ -107,6 +108,7 @@ async fn route(context: &Context, section: &str, name: &str) -> Result<Page, Pro
         ("heatmap", "") => heat_map::page(context).await,
         ("shards", "") => shards::page(context).await,
         ("shards", _) => shard::page(context, id()?).await,
+        ("links", "") => links::page(context).await,
         ("forecasts", "") => forecasts::page(context),
         ("plans", "") => plans::page(context).await,
         ("plans", name) => plan::page(context, name).await,

@@ -4,7 +4,7 @@ use crate::web::assets::address;
 use maud::{DOCTYPE, Markup, html};
 
 /// The first path segment, title and icon of each section, and whether only administrators may open it.
-const SECTIONS: [(&str, &str, &str, bool); 9] = [
+const SECTIONS: [(&str, &str, &str, bool); 10] = [
     ("", "Overview", "M2 2h5v7H2zM9 2h5v4H9zM2 11h5v3H2zM9 8h5v6H9z", false),
     ("storeclusters", "StoreClusters", "M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3", true),
     ("stores", "Stores", "M2 2.5h12v4.5H2zM2 9h12v4.5H2zM4.5 4.75h1M4.5 11.25h1", true),
@@ -16,6 +16,7 @@ const SECTIONS: [(&str, &str, &str, bool); 9] = [
         false,
     ),
     ("shards", "Shards", "M2 3h3v10H2zM6.5 3h3v10h-3zM11 3h3v10h-3z", false),
+    ("links", "Links", "M2 5h11M10.5 2.5L13 5l-2.5 2.5M14 11H3M5.5 8.5L3 11l2.5 2.5", true),
     ("forecasts", "Forecasts", "M1.5 12.5L6 8l2.5 2.5L14 4M10.5 4H14v3.5", false),
     ("plans", "Plans", "M2 4l1.5 1.5L6 3M8.5 4.5H14M2 11l1.5 1.5L6 10M8.5 11.5H14", true),
     ("activity", "Activity", "M1.5 8h3l2-5 3 10 2-5h3", true),

@@ -9,7 +9,7 @@ use crate::shard::{Result, Shard, ShardError};
 use crate::tree::{Caching, Entries, Found, Row};
 use bytes::Bytes;
 use std::task::{Context, Poll};
-use undb_types::{KeyRange, Partitioning, Positions, hash_key_start};
+use undb_types::{KeyRange, LinkRole, Partitioning, Positions, hash_key_start};
 
 /// A slice ends after this many keys, even if few of them have changed.
 const SLICE_KEYS: usize = 64_000;
@@ -72,6 +72,14 @@ impl Shard {
     /// Returns the state of the change stream, or `None` if the shard does not record its changes.
     pub fn tracking(&self) -> Option<Tracking> {
         self.history.lock().tracking.filter(Tracking::is_on)
+    }
+
+    /// Returns this site's part in the table's link. Every read asks for it, so an unlinked shard takes no lock.
+    pub fn link(&self) -> LinkRole {
+        if !self.history.may_be_linked() {
+            return LinkRole::default();
+        }
+        self.history.lock().tracking.unwrap_or_default().link
     }
 
     /// Frees the part of the history that is too old, or that other shards need room for.

@@ -8,8 +8,8 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::task::Waker;
 use undb_types::{KeyRange, first_stamp_at};
 
@@ -85,7 +85,10 @@ impl Recorded {
 
 /// The history of one replica. Its lock is a leaf lock.
 #[derive(Debug, Default)]
-pub(crate) struct History(Mutex<Ring>);
+pub(crate) struct History {
+    ring: Mutex<Ring>,
+    has_link: AtomicBool,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Ring {
@@ -109,11 +112,15 @@ impl History {
     pub fn new(tracking: Option<Tracking>, budget: Arc<HistoryBudget>) -> Self {
         let mut ring = Ring::default();
         (ring.tracking, ring.start, ring.budget) = (tracking, tracking.map_or(0, |t| t.changed), budget);
-        Self(Mutex::new(ring))
+        Self { ring: Mutex::new(ring), has_link: has_link(tracking).into() }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Ring> {
-        self.0.lock()
+        self.ring.lock()
+    }
+
+    pub(super) fn may_be_linked(&self) -> bool {
+        self.has_link.load(Acquire)
     }
 
     /// Copies the changes of a batch if the shard records them, and notes them in its state.
@@ -167,10 +174,15 @@ impl History {
         let mut ring = self.lock();
         change(&mut ring);
         ring.tracking = tracking;
+        self.has_link.store(has_link(tracking), Release);
         let wakers = std::mem::take(&mut ring.wakers);
         drop(ring);
         wakers.into_iter().for_each(Waker::wake);
     }
+}
+
+fn has_link(tracking: Option<Tracking>) -> bool {
+    tracking.is_some_and(|tracking| tracking.link.site != 0)
 }
 
 impl Ring {

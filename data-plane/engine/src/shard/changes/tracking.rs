@@ -1,13 +1,13 @@
 //! The replicated state of a shard that records its changes, or once did.
 //!
 //! ```text
-//! retention_ms u64 | clock u64 | floor u64 | changed u64
+//! retention_ms u64 | clock u64 | floor u64 | changed u64 | discarded u64 | revision u64 | link (`LinkRole`)
 //! ```
 
 use crate::command::{FormatError, Reader};
 use crate::tree::{Presence, RecordMeta};
 use bytes::BufMut;
-use undb_types::next_stamp;
+use undb_types::{LinkRole, next_stamp};
 
 /// A shard keeps this state for good, so that its versions never return to lower numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -20,15 +20,25 @@ pub struct Tracking {
     pub floor: u64,
     /// No record has changed after this position.
     pub changed: u64,
+    /// The highest version of any tombstone that has been removed.
+    pub discarded: u64,
+    /// The revision of the order that set the retention and the link.
+    pub revision: u64,
+    /// This site's part in the table's link.
+    pub link: LinkRole,
 }
 
 /// A log entry's order to record changes, or to stop.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TrackingOrder {
     /// How long tombstones are kept. 0 stops the recording.
     pub retention_ms: u64,
     /// The leader's time.
     pub now_ms: u64,
+    /// An order below the shard's revision changes nothing. A merge can bring a newer one than the shard was sent.
+    pub revision: u64,
+    /// This site's part in the table's link.
+    pub link: LinkRole,
 }
 
 impl Tracking {
@@ -43,24 +53,29 @@ impl Tracking {
             return None;
         }
         let before = before.unwrap_or(Self { clock: top, ..Self::default() });
-        let mut tracking = Self { retention_ms: order.retention_ms, ..before };
+        if order.revision < before.revision {
+            return Some(before);
+        }
+        let TrackingOrder { retention_ms, revision, link, .. } = order;
+        let mut tracking = Self { retention_ms, revision, link, ..before };
         if tracking.is_on() && !before.is_on() {
             tracking.restart(order.now_ms);
         }
         Some(tracking)
     }
 
-    /// Returns the state after a merge. The retention is the left shard's, because control compares only its options.
+    /// Returns the state after a merge. The newer order wins, so that keys which were sealed never take writes again.
     pub(crate) fn merged(left: Option<Self>, right: Option<Self>, top: u64, now_ms: u64) -> Option<Self> {
         left.or(right)?;
         let (left, right) = (left.unwrap_or_default(), right.unwrap_or_default());
         let mut merged = Self {
-            retention_ms: left.retention_ms,
             clock: left.clock.max(right.clock).max(top),
             floor: left.floor.max(right.floor),
             changed: left.changed.max(right.changed),
+            discarded: left.discarded.max(right.discarded),
+            ..if right.revision > left.revision { right } else { left }
         };
-        if !right.is_on() {
+        if !right.is_on() || (merged.is_on() && !left.is_on()) {
             merged.restart(now_ms);
         }
         Some(merged)
@@ -68,7 +83,7 @@ impl Tracking {
 
     /// Advances the clock, and returns the stamp of the entry that is being applied.
     pub(crate) fn stamp(&mut self, now_ms: u64) -> u64 {
-        self.clock = next_stamp(self.clock, now_ms);
+        self.clock = next_stamp(self.clock, now_ms) | u64::from(self.link.site);
         self.clock
     }
 
@@ -78,22 +93,30 @@ impl Tracking {
         self.changed = self.floor;
     }
 
-    /// Returns the tombstone that the current entry leaves in place of a record.
+    /// Returns the tombstone that the entry with this stamp leaves in place of a record.
     ///
     /// An expired record keeps its version, because its expiry is not a new write.
-    pub(crate) fn tombstone(&self, record: &RecordMeta, has_expired: bool, now_ms: u64) -> RecordMeta {
+    pub(crate) fn tombstone(
+        &self,
+        record: &RecordMeta,
+        has_expired: bool,
+        stamp: u64,
+        now_ms: u64,
+    ) -> RecordMeta {
         let expire_at_ms = now_ms.saturating_add(self.retention_ms);
         let (presence, version, later_position) = match has_expired {
-            true => (Presence::Expired, record.version, self.clock),
-            false => (Presence::Deleted, self.clock, 0),
+            true => (Presence::Expired, record.version, stamp),
+            false => (Presence::Deleted, stamp, 0),
         };
         RecordMeta { version, expire_at_ms, kind: record.kind, value_len: 0, presence, later_position }
     }
 
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
-        for field in [self.retention_ms, self.clock, self.floor, self.changed] {
+        for field in [self.retention_ms, self.clock, self.floor, self.changed, self.discarded, self.revision]
+        {
             out.put_u64_le(field);
         }
+        out.put_slice(&self.link.to_bytes());
     }
 
     pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, FormatError> {
@@ -102,6 +125,10 @@ impl Tracking {
             clock: reader.u64()?,
             floor: reader.u64()?,
             changed: reader.u64()?,
+            discarded: reader.u64()?,
+            revision: reader.u64()?,
+            link: LinkRole::from_bytes(&reader.take(LinkRole::BYTES)?)
+                .ok_or_else(|| reader.bad("link role", 0, LinkRole::BYTES))?,
         })
     }
 }

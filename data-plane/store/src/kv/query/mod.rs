@@ -13,6 +13,7 @@ mod shard;
 
 use super::read::{Failure, pass, tick};
 use super::reply::Reply;
+use super::site::check_read;
 use crate::kv::budget::Permit;
 use crate::kv::stale::Freshness;
 use crate::kv::writer::busy;
@@ -58,6 +59,7 @@ struct Query {
     plans: Arc<[Plan]>,
     bounds: Bounds,
     freshness: Freshness,
+    sites: (v1::Consistency, v1::SiteRule),
     deadline: Instant,
     parts: Vec<Part>,
     answers: Vec<v1::QueryPartAnswer>,
@@ -103,9 +105,11 @@ impl Query {
             ..BOUNDS
         };
         let answers = vec![v1::QueryPartAnswer::default(); request.parts.len()];
+        let sites = (request.consistency(), request.sites());
         let mut op = Op::Query(request);
         store.allow_op(caller, &mut op)?;
-        let mut query = Query { store, plans, bounds, freshness, deadline, parts: Vec::new(), answers };
+        let mut query =
+            Query { store, plans, bounds, freshness, sites, deadline, parts: Vec::new(), answers };
         let Op::Query(v1::QueryRequest { parts, consistency, staleness_ms, .. }) = op else {
             return Ok(query);
         };
@@ -139,6 +143,9 @@ impl Query {
         let until = halfway(self.deadline);
         let passed = join_all(self.parts.iter().map(|part| pass(&part.open, self.freshness, until))).await;
         self.keep_parts(passed);
+        let served =
+            self.parts.iter().map(|part| check_read(&part.open, self.sites.0, self.sites.1)).collect();
+        self.keep_parts(served);
         // All readings are as of the same time: what a tick covers is all that the one before has met.
         let now_ms = self.store.host.now_ms();
         let paid_bytes = reply.bytes.bytes();

@@ -1,0 +1,19 @@
+//! Conversions of the messages of links.
+
+use crate::v1;
+use undb_types::{LinkRole, SITE_ID_MAX, SiteAccess};
+
+impl From<LinkRole> for v1::LinkRole {
+    fn from(role: LinkRole) -> Self {
+        Self { site: role.site.into(), access: role.access as u32, term: role.term, fence: role.fence }
+    }
+}
+
+/// An access that only a newer version knows allows the least.
+impl From<v1::LinkRole> for LinkRole {
+    fn from(role: v1::LinkRole) -> Self {
+        let access =
+            u8::try_from(role.access).ok().and_then(SiteAccess::from_code).unwrap_or(SiteAccess::Standby);
+        Self { site: role.site as u8 & SITE_ID_MAX, access, term: role.term, fence: role.fence }
+    }
+}

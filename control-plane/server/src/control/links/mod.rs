@@ -1,0 +1,218 @@
+//! The admin calls for links. Cluster control stores a link and tells the shards its role; link processes do the rest.
+
+mod status;
+
+pub(super) use status::{objects, problems};
+
+use super::shared::Control;
+use super::table_spec::parse_stored;
+use std::collections::HashMap;
+use std::time::Duration;
+use tokio::time::Instant;
+use undb_meta::{Feature, State};
+use undb_proto::v1::change_link_request::Change;
+use undb_proto::v1::{self, ErrorCode, LinkRecord, LinkStage, TableState, meta_command::Op};
+use undb_proto::wire_error;
+use undb_spec::{LinkMode, Object, TableLink};
+use undb_types::{link_term, site_of, term_epoch};
+
+/// A link process reports every second, and a report waits for unreachable sites.
+const REPORT_LIFETIME: Duration = Duration::from_secs(10);
+const EXCHANGE_WAIT: Duration = Duration::from_secs(1);
+const EXCHANGE_POLL: Duration = Duration::from_millis(25);
+
+/// What link processes have said lately.
+#[derive(Default)]
+pub(super) struct LinkReports {
+    by_table: HashMap<u64, (Instant, v1::LinkReport)>,
+    endpoint: Option<(Instant, String)>,
+}
+
+impl LinkReports {
+    fn of(&self, table_id: u64) -> Option<&v1::LinkReport> {
+        self.by_table
+            .get(&table_id)
+            .filter(|(at, _)| at.elapsed() < REPORT_LIFETIME)
+            .map(|(_, report)| report)
+    }
+}
+
+/// Returns the tables that have a link, including removed ones.
+fn linked(state: &State) -> impl Iterator<Item = (&v1::TableRecord, &LinkRecord)> {
+    let live = state.tables().filter(|table| table.state() != TableState::TableDeleted);
+    live.filter_map(|table| Some((table, table.link.as_ref()?)))
+}
+
+/// Returns a number that changes with any link.
+fn version(state: &State) -> u64 {
+    linked(state).map(|(table, _)| table.revision).fold(0, u64::wrapping_add)
+}
+
+fn named<'a>(state: &'a State, name: &str) -> Option<(&'a v1::TableRecord, &'a LinkRecord)> {
+    linked(state).find(|(_, link)| link.name == name && link.stage() != LinkStage::Removed)
+}
+
+impl Control {
+    pub(super) async fn apply_link(
+        &self,
+        epoch: u64,
+        object: &TableLink,
+        dry_run: bool,
+        warnings: &mut Vec<String>,
+    ) -> Result<&'static str, v1::Error> {
+        let (state, spec) = (self.0.meta.state(), &object.spec);
+        state.require(Feature::Changes, "a TableLink")?;
+        let missing =
+            || wire_error(ErrorCode::TableNotFound, format!("spec.table: there is no table {}", spec.table));
+        let table = state.live_table(&spec.table).ok_or_else(missing)?;
+        let known = table.link.as_ref().filter(|link| link.stage() != LinkStage::Removed);
+        if let Some(link) = known.filter(|link| link.name != object.name()) {
+            let message = format!(
+                "spec.table: table {} already has the link {}; add sites to that one",
+                table.name, link.name
+            );
+            return Err(wire_error(ErrorCode::AlreadyExists, message));
+        }
+        let wanted = Object::TableLink(object.clone());
+        let is_changed = match named(&state, object.name()) {
+            Some((_, link)) => match undb_spec::changes(&parse_stored(&link.spec_json)?, &wanted) {
+                Ok(changes) => !changes.is_empty(),
+                Err(refused) => {
+                    let lines: Vec<String> = refused.iter().map(ToString::to_string).collect();
+                    return Err(wire_error(ErrorCode::InvalidArgument, lines.join("\n")));
+                }
+            },
+            None => true,
+        };
+        let id_of = |name: &str| spec.site_named(name).map_or(0, |site| site.id);
+        let term = link_term(spec.primary.epoch, id_of(&spec.primary.site));
+        if let Some(link) =
+            known.filter(|link| link.stage() != LinkStage::Pending && site_of(link.term) != site_of(term))
+        {
+            let (epoch, primary) = (term_epoch(link.term), spec.site_name(site_of(link.term)));
+            if epoch == spec.primary.epoch && is_changed && term > link.term {
+                let message = format!(
+                    "spec.primary.epoch: site {primary} is the primary of epoch {epoch}; use {}",
+                    epoch + 1
+                );
+                return Err(wire_error(ErrorCode::InvalidArgument, message));
+            }
+            if term < link.term {
+                warnings.push(format!(
+                    "spec.primary: it has no effect, because site {primary} is the primary of epoch {epoch}"
+                ));
+            }
+        }
+        if !is_changed {
+            return Ok("unchanged");
+        }
+        let put = LinkRecord {
+            name: object.name().into(),
+            spec_json: wanted.to_json(),
+            site: id_of(&spec.site).into(),
+            is_active: spec.mode == LinkMode::Active,
+            term,
+            ..Default::default()
+        };
+        let request =
+            v1::ChangeLinkRequest { table_id: table.table_id, fence: 0, change: Some(Change::Put(put)) };
+        if dry_run {
+            State::clone(&state)
+                .apply(v1::MetaCommand { op: Some(Op::ChangeLink(request)), ..Default::default() })?;
+        } else {
+            self.propose_link(epoch, request).await?;
+        }
+        Ok(if known.is_some() { "configured" } else { "created" })
+    }
+
+    pub(super) async fn delete_link(&self, epoch: u64, name: &str) -> Result<String, v1::Error> {
+        let missing = || wire_error(ErrorCode::NotFound, format!("there is no link {name}"));
+        let table_id = named(&self.0.meta.state(), name).ok_or_else(missing)?.0.table_id;
+        let request =
+            v1::ChangeLinkRequest { table_id, fence: 0, change: Some(Change::Remove(v1::Empty {})) };
+        let table = self.propose_link(epoch, request).await?;
+        let role = undb_types::LinkRole::from(table.link.and_then(|link| link.role).unwrap_or_default());
+        Ok(match role.access.is_primary() {
+            true => format!("link {name} deleted; table {} stays writable", table.name),
+            false => format!(
+                "link {name} deleted; table {0} stays read-only, until you delete it or run `undb link remove {0} --writable`",
+                table.name
+            ),
+        })
+    }
+
+    pub(super) async fn record_link_change(
+        &self,
+        request: v1::ChangeLinkRequest,
+    ) -> Result<v1::ChangeLinkResponse, v1::Error> {
+        let epoch = self.owned().map_err(|(error, _)| error)?;
+        let state = self.0.meta.state();
+        // A metadata member of an older version could not read the command.
+        state.require(Feature::Changes, "a TableLink")?;
+        if matches!(request.change, Some(Change::Put(_))) {
+            return Err(wire_error(ErrorCode::InvalidArgument, "a link's spec is changed with Apply"));
+        }
+        let before = state.table(request.table_id).and_then(|table| table.link.clone());
+        let table = self.propose_link(epoch, request).await?;
+        Ok(v1::ChangeLinkResponse {
+            error: None,
+            changed: table.link != before,
+            link: table.link,
+            revision: table.revision,
+        })
+    }
+
+    async fn propose_link(
+        &self,
+        epoch: u64,
+        request: v1::ChangeLinkRequest,
+    ) -> Result<v1::TableRecord, v1::Error> {
+        let result = self.0.meta.propose(epoch, Op::ChangeLink(request)).await?;
+        self.0.reports.stirred.notify_one();
+        Ok(result.table.unwrap_or_default())
+    }
+
+    pub(super) async fn exchange(
+        &self,
+        request: v1::ExchangeLinksRequest,
+    ) -> Result<v1::ExchangeLinksResponse, v1::Error> {
+        self.owned().map_err(|(error, _)| error)?;
+        let began = Instant::now();
+        {
+            let mut reports = self.0.links.lock();
+            reports.by_table.retain(|_, (at, _)| at.elapsed() < REPORT_LIFETIME);
+            reports
+                .by_table
+                .extend(request.reports.into_iter().map(|report| (report.table_id, (began, report))));
+            if !request.endpoint.is_empty() {
+                reports.endpoint = Some((began, request.endpoint));
+            }
+        }
+        let mut state = self.0.meta.state();
+        let mut current = version(&state);
+        while request.known == Some(current) && began.elapsed() < EXCHANGE_WAIT {
+            // Without links, nothing is urgent.
+            tokio::time::sleep(if current == 0 { EXCHANGE_WAIT } else { EXCHANGE_POLL }).await;
+            let before = std::mem::replace(&mut state, self.0.meta.state());
+            if before.revision() != state.revision() {
+                current = version(&state);
+            }
+        }
+        let reports = self.0.links.lock();
+        let table = |(table, link): (&v1::TableRecord, &LinkRecord)| v1::LinkedTable {
+            name: table.name.clone(),
+            table_id: table.table_id,
+            revision: table.revision,
+            link: Some(link.clone()),
+            report: reports.of(table.table_id).cloned(),
+        };
+        let endpoint = reports.endpoint.as_ref().filter(|(at, _)| at.elapsed() < REPORT_LIFETIME);
+        let endpoint = endpoint.map(|(_, endpoint)| endpoint.clone()).unwrap_or_default();
+        Ok(v1::ExchangeLinksResponse {
+            error: None,
+            version: current,
+            endpoint,
+            tables: linked(&state).map(table).collect(),
+        })
+    }
+}

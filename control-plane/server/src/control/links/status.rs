@@ -1,0 +1,150 @@
+//! How a link stands, from its record and the latest report of a link process.
+
+use super::{LinkReports, linked};
+use serde_json::{Value, json};
+use undb_meta::State;
+use undb_meta::plan::View;
+use undb_proto::v1::peer_report::State as PeerState;
+use undb_proto::v1::{self, LinkRecord, LinkStage};
+use undb_spec::{LinkProgress, Object, PeerProgress, TableLink};
+use undb_types::{LinkRole, SiteAccess, site_of, term_epoch};
+
+/// `undb status` reports a link that is further behind.
+const LAG_PROBLEM_MS: u64 = 60_000;
+const NO_PROCESS: &str =
+    "no link process has reported; start one with `undb run link`, or set spec.link in the ControlPlane";
+
+/// Returns the link with this name, or all links. A removed link is listed for as long as it keeps its table read-only.
+pub(in crate::control) fn objects(view: &View<'_>, reports: &LinkReports, name: &str) -> Vec<Value> {
+    let wanted = listed(view.state).filter(|(_, link, _)| name.is_empty() || link.name == name);
+    let object = |(table, link, object): (&v1::TableRecord, &LinkRecord, TableLink)| {
+        let mut status = progress(link, &object, reports.of(table.table_id));
+        let lacks_role = |shard: &&v1::ShardRecord| {
+            shard.shard.as_ref().is_some_and(|shard| view.lacks_options(table, shard.shard_id))
+        };
+        if status.ready && view.state.table_shards(table.table_id).iter().any(lacks_role) {
+            (status.phase, status.ready) = ("Switching".into(), false);
+            status.reason = "not every shard has confirmed its role yet".into();
+        }
+        json!(TableLink { status: Some(json!(status)), ..object })
+    };
+    wanted.map(object).collect()
+}
+
+/// Returns a line for each link that needs attention.
+pub(in crate::control) fn problems(state: &State, reports: &LinkReports) -> Vec<String> {
+    let problem = |(table, link, object): (&v1::TableRecord, &LinkRecord, TableLink)| {
+        let status = progress(link, &object, reports.of(table.table_id));
+        match (status.phase.as_str(), status.lag_ms) {
+            ("Replicating", Some(lag_ms)) if lag_ms > LAG_PROBLEM_MS => {
+                Some(format!("link {} is {} s behind", link.name, lag_ms / 1000))
+            }
+            ("Replicating" | "Copying" | "Paused" | "Removed", _) => None,
+            (phase, _) => Some(format!("link {} is in the phase {phase}: {}", link.name, status.reason)),
+        }
+    };
+    listed(state).filter_map(problem).collect()
+}
+
+fn listed(state: &State) -> impl Iterator<Item = (&v1::TableRecord, &LinkRecord, TableLink)> {
+    let is_listed = |link: &LinkRecord| link.stage() != LinkStage::Removed || !role(link).access.is_primary();
+    linked(state).filter(move |(_, link)| is_listed(link)).filter_map(|(table, link)| {
+        match undb_spec::parse_stored(&link.spec_json) {
+            Ok(Object::TableLink(object)) => Some((table, link, object)),
+            _ => None,
+        }
+    })
+}
+
+fn role(link: &LinkRecord) -> LinkRole {
+    link.role.unwrap_or_default().into()
+}
+
+fn progress(link: &LinkRecord, object: &TableLink, report: Option<&v1::LinkReport>) -> LinkProgress {
+    let peers = report.map_or(&[][..], |report| &report.peers);
+    let (phase, reason) = phase(link, object, report);
+    let peer = |peer: &v1::PeerReport| PeerProgress {
+        site: peer.site.clone(),
+        state: state_name(peer.state()).into(),
+        reason: peer.reason.clone(),
+        watermark_ms: Some(peer.watermark_ms).filter(|ms| *ms > 0),
+        lag_ms: peer.lag_ms,
+        peer_lag_ms: peer.peer_lag_ms,
+        records: peer.records,
+    };
+    let role = match role(link).access {
+        _ if link.role.is_none() => "",
+        SiteAccess::Primary | SiteAccess::ActivePrimary => "Primary",
+        SiteAccess::Standby => "Standby",
+        SiteAccess::ActiveSecondary => "Secondary",
+    };
+    LinkProgress {
+        phase: phase.into(),
+        ready: phase == "Replicating",
+        reason,
+        role: role.into(),
+        primary: object.spec.site_name(site_of(link.term)),
+        epoch: term_epoch(link.term),
+        lag_ms: peers.iter().filter_map(|peer| peer.lag_ms).max(),
+        conflicts: peers.iter().map(|peer| peer.conflicts).sum(),
+        failover_watermark_ms: Some(link.failover_watermark_ms).filter(|ms| *ms > 0),
+        peers: peers.iter().map(peer).collect(),
+    }
+}
+
+fn phase(link: &LinkRecord, object: &TableLink, report: Option<&v1::LinkReport>) -> (&'static str, String) {
+    let table = &object.spec.table;
+    let repair = format!("run `undb link repair {table} --from SITE --save FILE` at this site");
+    let report = match (link.stage(), report) {
+        (LinkStage::Removed, _) => {
+            return (
+                "Removed",
+                format!("the table stays read-only until `undb link remove {table} --writable`"),
+            );
+        }
+        (LinkStage::NeedsRepair, _) if link.data_term < link.forced_term => {
+            let site = object.spec.site_name(site_of(link.forced_term));
+            let why = format!(
+                "there was a forced failover to site {site}, which may lack writes that this site has"
+            );
+            return ("NeedsRepair", format!("{why}; {}", repair.replace("SITE", &site)));
+        }
+        (LinkStage::NeedsRepair, _) => return ("NeedsRepair", format!("the table was not empty; {repair}")),
+        (LinkStage::Repairing, _) => {
+            return ("Repairing", format!("if the repair was interrupted, {repair}"));
+        }
+        (LinkStage::Pending, None) => return ("Pending", NO_PROCESS.into()),
+        (_, None) => return ("Interrupted", NO_PROCESS.into()),
+        (LinkStage::Pending, Some(report)) => return ("Pending", report.waits_for.clone()),
+        (_, Some(report)) => report,
+    };
+    let worst = report.peers.iter().max_by_key(|peer| (peer.state() != PeerState::Replicating, peer.state));
+    let (state, reason) = match worst {
+        Some(peer) if peer.reason.is_empty() => (peer.state(), report.waits_for.clone()),
+        Some(peer) => (peer.state(), format!("site {}: {}", peer.site, peer.reason)),
+        None => (PeerState::Replicating, String::new()),
+    };
+    let is_switching =
+        link.former_primaries != 0 || (role(link).is_named_primary() && link.opened_term != link.term);
+    match state {
+        PeerState::NeedsRepair => ("NeedsRepair", reason),
+        _ if link.stage() == LinkStage::Ready && is_switching => {
+            ("Switching", if report.waits_for.is_empty() { reason } else { report.waits_for.clone() })
+        }
+        PeerState::Waiting => ("Copying", reason),
+        PeerState::Replicating if link.stage() != LinkStage::Ready => ("Copying", reason),
+        state => (state_name(state), reason),
+    }
+}
+
+fn state_name(state: PeerState) -> &'static str {
+    match state {
+        PeerState::Waiting => "Waiting",
+        PeerState::Copying => "Copying",
+        PeerState::Replicating => "Replicating",
+        PeerState::Paused => "Paused",
+        PeerState::Interrupted => "Interrupted",
+        PeerState::ClockAhead => "ClockAhead",
+        PeerState::NeedsRepair => "NeedsRepair",
+    }
+}

@@ -1,0 +1,111 @@
+//! The connection to the link processes of another site.
+
+use crate::site::{Linked, wire_site};
+use crate::{Error, Result};
+use std::path::Path;
+use std::time::Duration;
+use tonic::{Code, Response, Status};
+use undb_proto::v1::link_client::LinkClient;
+use undb_proto::v1::{self, LinkRecord, SiteState};
+use undb_runtime::{Bearer, Credentials, Tls, TlsFiles, Tokens, rpc};
+use undb_sdk::Table;
+use undb_spec::LinkSite;
+
+/// Another site of one link.
+#[derive(Clone)]
+pub(crate) struct Peer {
+    pub site: LinkSite,
+    pub call: v1::LinkCall,
+    pub client: LinkClient<rpc::AuthChannel>,
+}
+
+/// Opens the token of a Secret.
+pub(crate) fn tokens_of(secrets_dir: &Path, secret: &str) -> Result<Tokens> {
+    Tokens::open(secrets_dir.join(secret).join("token"))
+        .map_err(|error| Error::Invalid(format!("the Secret {secret} needs a `token`: {error}")))
+}
+
+impl Peer {
+    pub fn new(linked: &Linked, site: &LinkSite, secrets_dir: &Path) -> Result<Self> {
+        let mut credentials = Credentials::default();
+        if let Some(secret) = &site.secret_name {
+            credentials.bearer = Bearer::from(Some(tokens_of(secrets_dir, secret)?));
+            let ca_file = Some(secrets_dir.join(secret).join("ca.crt")).filter(|file| file.exists());
+            let open = |ca_file| Tls::open(TlsFiles { ca_file, cert_file: None, key_file: None });
+            credentials.tls = ca_file.map(open).transpose()?;
+        }
+        let client = LinkClient::new(rpc::auth_channel(&site.endpoint, credentials)?);
+        let from = linked.spec.site_named(&linked.spec.site).map(wire_site);
+        let call = v1::LinkCall { table: linked.spec.table.clone(), from, to: Some(wire_site(site)) };
+        Ok(Self {
+            site: site.clone(),
+            call,
+            client: client.max_decoding_message_size(rpc::MESSAGE_BYTES_MAX),
+        })
+    }
+
+    /// Waits for the answer to a call.
+    pub async fn answer<T>(
+        &self,
+        within: Duration,
+        call: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Result<T> {
+        let answer = tokio::time::timeout(within, call)
+            .await
+            .unwrap_or_else(|_| Err(Status::unavailable("it timed out")));
+        answer.map(Response::into_inner).map_err(|status| self.failed(&status))
+    }
+
+    pub fn failed(&self, status: &Status) -> Error {
+        let endpoint = &self.site.endpoint;
+        // The text is another site's, and ends up in terminals.
+        let said: String =
+            status.message().chars().take(500).map(|c| if c.is_control() { ' ' } else { c }).collect();
+        match status.code() {
+            Code::OutOfRange => {
+                Error::Broken("it no longer has all changes that this site has missed".into())
+            }
+            Code::FailedPrecondition | Code::NotFound | Code::Unauthenticated => Error::Invalid(said),
+            Code::Unimplemented => Error::Invalid(format!("{endpoint} is not the address of a link process")),
+            Code::Aborted => Error::Unreachable(format!("its cluster has a problem: {said}")),
+            _ => Error::Unreachable(format!(
+                "no answer from {endpoint} ({said}); check the endpoint, and that its Secret has `ca.crt` exactly if it uses TLS"
+            )),
+        }
+    }
+
+    /// Exchanges states, and refuses a site whose table cannot be linked with this one.
+    pub async fn greet(
+        &self,
+        linked: &Linked,
+        table: &Table,
+        request: v1::GreetRequest,
+        within: Duration,
+    ) -> Result<Greeting> {
+        let own = linked.state(table);
+        let request = v1::GreetRequest { call: Some(self.call.clone()), state: Some(own.clone()), ..request };
+        let mut state = self.answer(within, self.client.clone().greet(request)).await?;
+        let (record, ours) = (state.link.take().unwrap_or_default(), &linked.record);
+        let why = if state.partitioning != own.partitioning {
+            "its table has another type of partitioning; create it anew with the same `spec.partitioning.type`"
+        } else if state.hash_tags != own.hash_tags && !linked.spec.ignore_hash_tags {
+            "its table places Redis keys with a {tag} differently, so proxies would not find them; if there are no such \
+             keys, set spec.ignoreHashTags"
+        } else if record.is_active != ours.is_active {
+            "its link has another spec.mode"
+        } else if record.origin != ours.origin && record.origin != 0 && ours.origin != 0 {
+            "its table began as another primary's; remove the link at one site, and link an empty table there"
+        } else {
+            return Ok(Greeting { has_same_sites: state.sites == own.sites, record, state });
+        };
+        Err(Error::Invalid(why.into()))
+    }
+}
+
+/// What another site has said.
+#[derive(Clone, Debug)]
+pub(crate) struct Greeting {
+    pub record: LinkRecord,
+    pub has_same_sites: bool,
+    pub state: SiteState,
+}

@@ -1,0 +1,137 @@
+//! Turns the change stream of a table into the responses of one `Pull`.
+
+use crate::records::{bytes_of, pack, read_some, site_record};
+use crate::{Error, Result};
+use futures::FutureExt;
+use std::collections::VecDeque;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+use undb_proto::v1::site_record::Presence;
+use undb_proto::v1::{self, SiteRecord, pull_request};
+use undb_sdk::{ChangeBatch, ChangeKind, ChangeStream, ChangesFrom, Span, Table};
+use undb_types::{ERASED_VERSION, RateLimit, encode_key, site_of, stamp_time_ms};
+
+const RESPONSE_BYTES: usize = 1 << 20;
+const CURSOR_INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// The cursor of a table with many shards is sent less often, so that it takes no more than this.
+const CURSOR_BYTES_PER_MS: usize = 256;
+
+pub(crate) struct Sender {
+    table: Table,
+    stream: ChangeStream,
+    /// The id of the caller, and the time from which its own writes are left out.
+    caller: (u8, u64),
+    rate: RateLimit,
+    /// Records whose expiry has changed. The stream lacks their values, so they are read.
+    unread: VecDeque<SiteRecord>,
+    cursor_due: Instant,
+    has_moved: bool,
+}
+
+impl Sender {
+    pub async fn open(table: Table, caller: u8, request: v1::PullRequest) -> Result<Self> {
+        let from = match request.from {
+            Some(pull_request::From::Start(_)) => ChangesFrom::Start,
+            Some(pull_request::From::Cursor(cursor)) => ChangesFrom::Cursor(cursor.parse()?),
+            Some(pull_request::From::TimeMs(time_ms)) => ChangesFrom::TimeMs(time_ms),
+            Some(pull_request::From::Oldest(_)) => ChangesFrom::KnownSinceMs(0),
+            None => return Err(Error::Invalid("the request does not say where to begin".into())),
+        };
+        Ok(Self {
+            stream: table.changes(Span::All, from).await?,
+            table,
+            caller: (caller, request.own_from_ms),
+            rate: RateLimit::new(request.bytes_per_second),
+            unread: VecDeque::new(),
+            cursor_due: Instant::now(),
+            has_moved: true,
+        })
+    }
+
+    /// Waits for records, or for a cursor that is due.
+    pub async fn next(&mut self) -> Result<v1::PullResponse> {
+        loop {
+            let records =
+                if self.unread.is_empty() { self.collect().await? } else { self.read_values().await? };
+            let mut response = pack(records)?;
+            if self.has_moved && self.unread.is_empty() && Instant::now() >= self.cursor_due {
+                (response.cursor, response.watermark_ms) =
+                    (self.stream.cursor().to_string(), self.stream.watermark_ms().unwrap_or(0));
+                let interval = Duration::from_millis((response.cursor.len() / CURSOR_BYTES_PER_MS) as u64);
+                (self.cursor_due, self.has_moved) =
+                    (Instant::now() + interval.max(CURSOR_INTERVAL_MIN), false);
+            }
+            let bytes = response.records.len() + response.cursor.len();
+            if bytes > 0 {
+                let wait = self.rate.reserve(bytes as u64, std::time::Instant::now());
+                if !wait.is_zero() {
+                    tokio::time::sleep(wait).await;
+                }
+                return Ok(response);
+            }
+        }
+    }
+
+    /// Takes the next batch, and all that are ready behind it.
+    async fn collect(&mut self) -> Result<Vec<SiteRecord>> {
+        let mut next = match self.has_moved {
+            true => timeout_at(self.cursor_due, self.stream.next()).await.ok(),
+            false => Some(self.stream.next().await),
+        };
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        while let Some(batch) = next.take() {
+            bytes += self.add(batch?, &mut records)?;
+            if bytes < RESPONSE_BYTES {
+                next = self.stream.next().now_or_never();
+            }
+        }
+        Ok(records)
+    }
+
+    /// Returns the bytes that the batch had.
+    fn add(&mut self, batch: ChangeBatch, records: &mut Vec<SiteRecord>) -> Result<usize> {
+        let ((caller, own_from_ms), mut bytes) = (self.caller, size_of::<ChangeBatch>());
+        self.has_moved = true;
+        for event in batch.events {
+            let mut record = site_record(
+                encode_key(self.table.partitioning(), &event.key.hash, &event.key.sort),
+                event.record,
+            );
+            bytes += bytes_of(&record);
+            let is_callers = site_of(record.version) == caller
+                && own_from_ms > 0
+                && stamp_time_ms(record.version) >= own_from_ms;
+            match event.kind {
+                _ if is_callers => continue,
+                ChangeKind::Delete if record.version == ERASED_VERSION => continue,
+                ChangeKind::Put => {}
+                ChangeKind::Delete => record.set_presence(Presence::Deleted),
+                ChangeKind::Expire => record.set_presence(Presence::Expired),
+                ChangeKind::SetExpiry => {
+                    self.unread.push_back(record);
+                    continue;
+                }
+                other => {
+                    return Err(Error::Invalid(format!(
+                        "a link cannot send a change of type {}",
+                        other.name()
+                    )));
+                }
+            }
+            records.push(record);
+        }
+        Ok(bytes)
+    }
+
+    /// A record that is gone by now has expired, or a later change follows in the stream. Either way it may count as expired.
+    async fn read_values(&mut self) -> Result<Vec<SiteRecord>> {
+        let keys: Vec<_> = self.unread.iter().take(64).map(|record| record.key.clone()).collect();
+        let found = read_some(&self.table, &keys, false).await?;
+        let changed = self.unread.drain(..found.len());
+        let current = |(changed, found): (SiteRecord, SiteRecord)| match found.version {
+            0 => SiteRecord { presence: Presence::Expired.into(), ..changed },
+            _ => found,
+        };
+        Ok(changed.zip(found).map(current).collect())
+    }
+}

@@ -1,0 +1,140 @@
+//! Tables that are linked between sites: which site serves a call, and waiting through a switchover.
+//!
+//! The client reads the primary from the routes of the sites that it was given. It never follows an address from an error. A
+//! route may be out of date, but the shards refuse what their site must not serve.
+
+use crate::route::RouteTable;
+use crate::{Client, Consistency, Error, ErrorCode, Kind, Options, Result, Table};
+use arc_swap::ArcSwapOption;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::sync::OnceCell;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use undb_proto::v1::{SiteRule, kv_request};
+use undb_types::SiteAccess;
+
+const REFUSAL_PAUSE: Duration = Duration::from_millis(50);
+const OPEN_INTERVAL: Duration = Duration::from_secs(1);
+
+type Slot = Arc<ArcSwapOption<Table>>;
+
+/// A table at each other site, and the tasks that open them. They start with the first call after the table was linked.
+#[derive(Debug, Default)]
+pub(crate) struct Elsewhere(OnceLock<(Vec<Slot>, JoinSet<()>)>);
+
+impl Elsewhere {
+    fn tables<'a>(&'a self, home: &Table) -> impl Iterator<Item = Arc<Table>> + 'a {
+        let (slots, _) = self.0.get_or_init(|| {
+            let (mut slots, mut tasks) = (Vec::new(), JoinSet::new());
+            for (nth, options) in home.core.options.sites.iter().enumerate() {
+                let (slot, clients, name) =
+                    (Slot::default(), home.core.sites.clone(), home.name().to_owned());
+                let options =
+                    Options { timeouts: home.core.options.timeouts, sites: Vec::new(), ..options.clone() };
+                slots.push(slot.clone());
+                tasks.spawn(async move { keep_open(&clients[nth], options, &name, &slot).await });
+            }
+            (slots, tasks)
+        });
+        slots.iter().filter_map(|slot| slot.load_full()).filter(|table| !table.route.is_gone())
+    }
+}
+
+async fn keep_open(client: &OnceCell<Client>, options: Options, name: &str, slot: &Slot) {
+    let mut has_warned = false;
+    loop {
+        if slot.load().as_ref().is_none_or(|table| table.route.is_gone()) {
+            let open = async {
+                client.get_or_try_init(|| Client::connect(options.clone())).await?.table(name).await
+            };
+            match open.await {
+                Ok(table) => slot.store(Some(Arc::new(table))),
+                Err(error) if !std::mem::replace(&mut has_warned, true) => {
+                    tracing::warn!(table = name, site = ?options.endpoints, %error, "cannot open the table at another site");
+                }
+                Err(_) => {}
+            }
+        }
+        tokio::time::sleep(OPEN_INTERVAL).await;
+    }
+}
+
+/// Says in a read which sites may answer it.
+pub(crate) fn stamp(rule: SiteRule, op: &mut kv_request::Op) {
+    match op {
+        kv_request::Op::Get(get) => get.set_sites(rule),
+        kv_request::Op::Scan(scan) => scan.set_sites(rule),
+        kv_request::Op::Query(query) => query.set_sites(rule),
+        kv_request::Op::Write(_) | kv_request::Op::ChangeBounds(_) => {}
+    }
+}
+
+impl Table {
+    /// Returns the same table, with all calls served by its primary site. In an active-active table, reads then see every
+    /// compare-and-set and increment. It makes no difference to other tables.
+    pub fn at_primary(&self) -> Self {
+        Self { sites: SiteRule::Primary, ..self.clone() }
+    }
+
+    /// Returns the same table, with all calls served by the site to which the client is connected. A standby then answers
+    /// reads too, with what has reached it.
+    pub fn at_this_site(&self) -> Self {
+        Self { sites: SiteRule::Any, ..self.clone() }
+    }
+
+    /// Returns true if the table is linked to other sites that take writes too.
+    pub fn is_active_active(&self) -> bool {
+        self.route.current().link.access.is_active()
+    }
+
+    /// Returns the table at the primary site, if a call must go there and not to this site.
+    pub(crate) fn other_site(&self, rule: SiteRule, consistency: Consistency) -> Option<Arc<Table>> {
+        if self.core.sites.is_empty() || rule == SiteRule::Any {
+            return None;
+        }
+        let own = self.route.current().link;
+        let others = (own.site != 0).then(|| self.route.elsewhere.tables(self))?;
+        if rule == SiteRule::Writable && (own.access.is_active() || consistency == Consistency::Any) {
+            return None;
+        }
+        let claims = others.map(|table| (table.route.current().link, table));
+        let primaries = claims
+            .filter(|(link, _)| link.is_named_primary() && link.site != own.site && link.term >= own.term);
+        primaries.max_by_key(|(link, _)| link.term).map(|(_, table)| table)
+    }
+
+    /// Returns the routes of the site that serves writes.
+    pub(crate) fn serving_routes(&self) -> Arc<RouteTable> {
+        self.other_site(self.sites, self.consistency)
+            .map_or_else(|| self.route.current(), |table| table.route.current())
+    }
+
+    /// Prepares the next attempt of a call that has failed, or returns the error if there is to be none.
+    pub(crate) async fn await_primary(
+        &self,
+        error: Error,
+        rule: &mut SiteRule,
+        deadline: Instant,
+    ) -> Result<()> {
+        let may_follow = !self.core.sites.is_empty() || error.kind() == Kind::Retry;
+        if error.code() != ErrorCode::NotPrimary || *rule == SiteRule::Any || !may_follow {
+            return Err(error);
+        }
+        let own = self.route.current().link;
+        if own.access == SiteAccess::ActiveSecondary
+            && std::mem::replace(rule, SiteRule::Primary) == SiteRule::Writable
+        {
+            return Ok(());
+        }
+        self.route.refresh_soon(&self.core);
+        self.route.elsewhere.tables(self).for_each(|table| table.route.refresh_soon(&table.core));
+        let next = Instant::now() + REFUSAL_PAUSE.mul_f64(0.5 + rand::random::<f64>());
+        // An attempt that has too little time would end in doubt.
+        if next + 4 * REFUSAL_PAUSE >= deadline {
+            return Err(Error::Unavailable { code: ErrorCode::NotPrimary, message: error.to_string() });
+        }
+        tokio::time::sleep_until(next).await;
+        Ok(())
+    }
+}

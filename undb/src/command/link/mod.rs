@@ -1,0 +1,222 @@
+//! `undb link`: replicates tables between sites. The commands edit TableLinks, and wait for the link processes.
+
+mod add;
+mod repair;
+mod switch;
+
+use super::get::{Kind, fetch};
+use crate::connect::Connect;
+use crate::exit::{Exit, Failure, Outcome};
+use crate::output;
+use std::time::{Duration, Instant};
+use undb_proto::v1::{self, change_link_request::Change};
+use undb_sdk::Admin;
+use undb_spec::{LinkProgress, Object, TableLink};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const NOTE_INTERVAL: Duration = Duration::from_secs(5);
+
+const EXAMPLES: &str = "\
+Examples:
+  undb link add orders --to 127.0.0.1:8380          copy a table to another cluster, and keep it there
+  undb get links                                    phase, primary and lag
+  undb link switch orders --to west                 planned switchover; loses nothing
+  undb link failover orders --endpoint WEST --yes   when the primary site is lost
+  undb link repair orders --from west --save lost.jsonl
+
+A site is a cluster with its own control plane. Each needs a link process (`undb run link`), which
+`undb dev` includes. To move a data centre, run add, switch and remove with --all.";
+
+/// Replicate tables between sites, and switch their primary
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    Add(Box<add::Args>),
+    /// Stop this site from receiving changes
+    Pause(Selection),
+    /// Let this site receive changes again
+    Resume(Selection),
+    Switch(switch::SwitchArgs),
+    Failover(switch::FailoverArgs),
+    Verify(repair::VerifyArgs),
+    Repair(repair::RepairArgs),
+    Remove(RemoveArgs),
+}
+
+/// The tables that a command is about.
+#[derive(Debug, clap::Args)]
+struct Selection {
+    /// Name of the table
+    #[arg(value_name = "TABLE", required_unless_present = "all", conflicts_with = "all")]
+    table: Option<String>,
+    /// All tables, one after the other
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+/// How long a command waits for its effect.
+#[derive(Debug, clap::Args)]
+struct Patience {
+    /// Stop waiting after this long; the change itself stays in force
+    #[arg(long, default_value_t = 60, value_name = "SECONDS")]
+    wait: u32,
+}
+
+/// Remove a link at this site; the table keeps its records
+#[derive(Debug, clap::Args)]
+struct RemoveArgs {
+    #[command(flatten)]
+    selection: Selection,
+    /// Make a standby writable, as an independent table; otherwise it stays read-only
+    #[arg(long)]
+    writable: bool,
+}
+
+/// Runs what was typed.
+pub async fn run(args: Args) -> Outcome {
+    match args.verb {
+        Verb::Add(args) => add::run(*args).await,
+        Verb::Pause(selection) => pause(selection, true).await,
+        Verb::Resume(selection) => pause(selection, false).await,
+        Verb::Switch(args) => switch::switch(args).await,
+        Verb::Failover(args) => switch::failover(args).await,
+        Verb::Verify(args) => repair::verify(args).await,
+        Verb::Repair(args) => repair::repair(args).await,
+        Verb::Remove(args) => remove(args).await,
+    }
+}
+
+impl From<undb_link::Error> for Failure {
+    fn from(error: undb_link::Error) -> Self {
+        match error {
+            undb_link::Error::Cluster(error) => error.into(),
+            undb_link::Error::Runtime(error) => error.into(),
+            undb_link::Error::Unreachable(_) => Failure::new(Exit::Unavailable, error),
+            undb_link::Error::Invalid(_) | undb_link::Error::Broken(_) => Failure::invalid(error),
+            undb_link::Error::Save(_) => Failure::local(error),
+        }
+    }
+}
+
+/// A link with its status.
+struct Link {
+    object: TableLink,
+    status: LinkProgress,
+}
+
+impl Link {
+    async fn apply(&self, admin: &Admin) -> Outcome<()> {
+        admin.apply(Object::TableLink(self.object.clone()).to_json(), false).await?;
+        Ok(())
+    }
+
+    fn is_removed(&self) -> bool {
+        self.status.phase == "Removed"
+    }
+}
+
+async fn links(admin: &Admin, name: &str) -> Outcome<Vec<Link>> {
+    let read = |value: serde_json::Value| {
+        let unreadable = |error| Failure::internal(format!("this version cannot read a link: {error}"));
+        let mut object: TableLink = serde_json::from_value(value).map_err(unreadable)?;
+        let status = serde_json::from_value(object.status.take().unwrap_or_default()).map_err(unreadable)?;
+        Ok(Link { object, status })
+    };
+    fetch(admin, Kind::Links, name, "").await?.into_iter().map(read).collect()
+}
+
+impl Selection {
+    /// Returns the selected links, at least one.
+    async fn links(&self, with_removed: bool) -> Outcome<(Admin, Vec<Link>)> {
+        let admin = self.connect.admin()?;
+        let mut found = links(&admin, "").await?;
+        found.retain(|link| self.table.as_ref().is_none_or(|table| link.object.spec.table == *table));
+        found.retain(|link| with_removed || !link.is_removed());
+        if found.is_empty() {
+            let which = self
+                .table
+                .as_ref()
+                .map_or("no table has a link".into(), |table| format!("table {table} has no link"));
+            return Err(Failure::new(Exit::NotFound, format!("{which} at this site; see `undb get links`")));
+        }
+        Ok((admin, found))
+    }
+}
+
+impl Patience {
+    /// Waits until the status of a link is as wanted.
+    async fn until(
+        &self,
+        admin: &Admin,
+        name: &str,
+        mut holds: impl FnMut(&LinkProgress) -> bool,
+    ) -> Outcome<LinkProgress> {
+        let (began, mut noted) = (Instant::now(), Instant::now());
+        loop {
+            let said = match links(admin, name).await {
+                Ok(found) => match found.into_iter().next().map(|link| link.status).unwrap_or_default() {
+                    status if holds(&status) => return Ok(status),
+                    LinkProgress { phase, reason, lag_ms: Some(lag_ms), .. } if reason.is_empty() => {
+                        format!("link {name} is in the phase {phase}, with a lag of {lag_ms} ms")
+                    }
+                    LinkProgress { phase, reason, .. } => {
+                        format!("link {name} is in the phase {phase}: {reason}")
+                    }
+                },
+                Err(failure) if failure.exit == Exit::Unavailable => failure.message,
+                Err(failure) => return Err(failure),
+            };
+            if began.elapsed().as_secs() >= self.wait.into() {
+                return Err(Failure::new(Exit::Unhealthy, format!("after {} s, {said}", self.wait)));
+            }
+            if noted.elapsed() >= NOTE_INTERVAL {
+                output::note(format_args!("waiting: {said}"));
+                noted = Instant::now();
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+async fn pause(selection: Selection, paused: bool) -> Outcome {
+    let (admin, found) = selection.links(false).await?;
+    for mut link in found {
+        link.object.spec.paused = paused;
+        link.apply(&admin).await?;
+        let spec = &link.object.spec;
+        let verb = if paused { "no longer receives" } else { "receives" };
+        output::line(format!("site {} {verb} the changes of table {}", spec.site, spec.table))?;
+    }
+    Ok(Exit::Ok)
+}
+
+async fn remove(args: RemoveArgs) -> Outcome {
+    let (admin, found) = args.selection.links(args.writable).await?;
+    for link in found {
+        let table = &link.object.spec.table;
+        let message = if link.is_removed() {
+            String::new()
+        } else {
+            admin.delete("links", link.object.name(), false).await?
+        };
+        if !args.writable || link.status.role == "Primary" {
+            output::line(message)?;
+            continue;
+        }
+        let tables = admin.exchange_links(Default::default()).await?.tables;
+        for linked in tables.iter().filter(|linked| linked.name == *table) {
+            let change = Some(Change::Release(v1::Empty {}));
+            admin.change_link(v1::ChangeLinkRequest { table_id: linked.table_id, fence: 0, change }).await?;
+        }
+        output::line(format!("table {table} is no longer linked, and becomes writable"))?;
+    }
+    Ok(Exit::Ok)
+}

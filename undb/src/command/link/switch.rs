@@ -1,0 +1,170 @@
+//! `undb link switch` and `undb link failover`.
+
+use super::{Link, POLL_INTERVAL, Patience, Selection};
+use crate::exit::{Exit, Failure, Outcome};
+use crate::output;
+use std::time::{Duration, Instant};
+use undb_backup::time_text;
+use undb_sdk::Admin;
+use undb_spec::{LinkMode, LinkPrimary, LinkProgress};
+use undb_types::{KeyRange, LinkRole};
+
+/// Writes pause for about as long as the new primary is behind.
+const LAG_MS_MAX: u64 = 2000;
+/// The lag of an idle table reaches this without any write being late, so it is accepted if it lasts.
+const IDLE_LAG: Duration = Duration::from_secs(6);
+
+/// Make another site the primary, without losing a write
+#[derive(Debug, clap::Args)]
+pub struct SwitchArgs {
+    #[command(flatten)]
+    selection: Selection,
+    /// The site that becomes the primary
+    #[arg(long, value_name = "SITE")]
+    to: String,
+    #[command(flatten)]
+    patience: Patience,
+}
+
+/// Make this site the primary without the other sites; the latest writes may be lost
+#[derive(Debug, clap::Args)]
+pub struct FailoverArgs {
+    #[command(flatten)]
+    selection: Selection,
+    /// Fail over; without it, the command only says what may be lost
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    patience: Patience,
+}
+
+/// Switches table by table. Each waits until every site is replicating and the new primary has caught up.
+pub async fn switch(args: SwitchArgs) -> Outcome {
+    let (admin, found) = args.selection.links(false).await?;
+    if let Some(link) = found.iter().find(|link| link.object.spec.site_named(&args.to).is_none()) {
+        let names: Vec<&str> = link.object.spec.sites.iter().map(|site| site.name.as_str()).collect();
+        return Err(Failure::invalid(format!(
+            "--to: link {} has the sites {}",
+            link.object.name(),
+            names.join(", ")
+        )));
+    }
+    for mut link in found {
+        let (name, table) = (link.object.name().to_owned(), link.object.spec.table.clone());
+        if link.status.primary != args.to {
+            // A switchover that is stuck is undone by another one, which must not wait for it.
+            if link.status.phase != "Switching" {
+                let began = Instant::now();
+                let is_close = |status: &LinkProgress| {
+                    let limit_ms =
+                        if began.elapsed() < IDLE_LAG { LAG_MS_MAX } else { IDLE_LAG.as_millis() as u64 };
+                    let peer = status.peers.iter().find(|peer| peer.site == args.to);
+                    status.ready
+                        && peer
+                            .map_or(status.lag_ms, |peer| peer.peer_lag_ms)
+                            .is_some_and(|lag_ms| lag_ms <= limit_ms)
+                };
+                let not_begun = |failure: Failure| Failure {
+                    message: format!("{}; nothing was switched", failure.message),
+                    ..failure
+                };
+                link.status = args.patience.until(&admin, &name, is_close).await.map_err(not_begun)?;
+            }
+            name_primary(&admin, &mut link, &args.to, false).await?;
+        }
+        let has_ended =
+            |status: &LinkProgress| status.primary == args.to && (status.ready || status.role == "Primary");
+        let status = args.patience.until(&admin, &name, has_ended).await?;
+        output::line(format!("site {} is the primary of table {table}, in epoch {}", args.to, status.epoch))?;
+    }
+    Ok(Exit::Ok)
+}
+
+async fn name_primary(admin: &Admin, link: &mut Link, site: &str, force: bool) -> Outcome<()> {
+    let epoch = link.status.epoch + u32::from(link.status.primary != site);
+    link.object.spec.primary = LinkPrimary { site: site.into(), epoch, force };
+    link.apply(admin).await
+}
+
+/// Starts the failover of all tables at once, and then waits for each.
+pub async fn failover(args: FailoverArgs) -> Outcome {
+    let (admin, mut found) = args.selection.links(false).await?;
+    for Link { object, status } in found.iter().filter(|link| link.status.role == "Primary") {
+        output::line(format!(
+            "site {} is the primary of table {} already",
+            status.primary, object.spec.table
+        ))?;
+    }
+    found.retain(|link| link.status.role != "Primary");
+    let records = admin.exchange_links(Default::default()).await?.tables;
+    for Link { object, status } in &found {
+        let record = records
+            .iter()
+            .find(|linked| linked.name == object.spec.table)
+            .and_then(|linked| linked.link.as_ref());
+        if record.is_none_or(|record| record.stage() != undb_proto::v1::LinkStage::Ready) {
+            return Err(Failure::invalid(format!(
+                "this site has no complete copy of table {0} (phase {1}); to use it as it is, run `undb link remove {0} --writable`",
+                object.spec.table, status.phase
+            )));
+        }
+    }
+    if !args.yes && !found.is_empty() {
+        for link in &found {
+            let primary = link.status.peers.iter().find(|peer| peer.site == link.status.primary);
+            output::line(loss(link, primary.and_then(|peer| peer.watermark_ms)))?;
+        }
+        return Err(Failure::usage(
+            "nothing was changed; stop the old primary's clients if you can, and add --yes",
+        ));
+    }
+    for link in &mut found {
+        let site = link.object.spec.site.clone();
+        name_primary(&admin, link, &site, true).await?;
+    }
+    let client = args.selection.connect.client().await?;
+    for link in &found {
+        let spec = &link.object.spec;
+        let status =
+            args.patience.until(&admin, link.object.name(), |status| status.role == "Primary").await?;
+        let (table, began) = (client.table(&spec.table).await?, Instant::now());
+        let is_open = |(_, shard): &(KeyRange, undb_proto::v1::ChangeBounds)| {
+            LinkRole::from(shard.link.unwrap_or_default()).access.is_primary()
+        };
+        while !table.change_bounds(&KeyRange::all(), false).await?.iter().all(is_open)
+            && began.elapsed().as_secs() < args.patience.wait.into()
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        output::line(format!(
+            "site {} is the primary of table {}, in epoch {}",
+            spec.site, spec.table, status.epoch
+        ))?;
+        output::line(match status.failover_watermark_ms {
+            Some(watermark_ms) => loss(link, Some(watermark_ms).filter(|ms| *ms > 1)),
+            None => "every site took part, so no write was lost".into(),
+        })?;
+    }
+    Ok(Exit::Ok)
+}
+
+fn loss(link: &Link, watermark_ms: Option<u64>) -> String {
+    let spec = &link.object.spec;
+    let known = match watermark_ms {
+        Some(watermark_ms) => format!(
+            "every write acknowledged before {} is here, and later ones may be missing",
+            time_text(watermark_ms)
+        ),
+        None => "it is unknown which writes are missing".into(),
+    };
+    let next = match spec.mode {
+        LinkMode::Active => {
+            "they arrive if the other site returns within the table's retention of changes".into()
+        }
+        LinkMode::Standby => format!(
+            "when the other site returns, save them there with `undb link repair {} --from {} --save FILE`",
+            spec.table, spec.site
+        ),
+    };
+    format!("table {}: {known}; {next}", spec.table)
+}
