@@ -3,7 +3,7 @@
 
 use super::clocks::wrong::Clocks;
 use super::{Failure, Run, say};
-use crate::harness::{Cluster, HarnessError, Shape, apply, wait_for_table};
+use crate::harness::{Cluster, HarnessError, Shape, apply, hash_table};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,12 +38,12 @@ pub async fn run(run: Run) -> Result<String, Failure> {
 }
 
 async fn tracked_table(options: &Options, name: &str, shards: u32) -> Result<Table, HarnessError> {
-    wait_for_table(options, "default").await?;
+    let table = hash_table(options, name, shards).await?;
     let spec = json!({"changes": {}, "partitioning": {"type": "hash", "shards": shards}});
-    let table =
+    let object =
         json!({"apiVersion": "undb.io/v1alpha1", "kind": "Table", "metadata": {"name": name}, "spec": spec});
-    apply(options, &table.to_string()).await?;
-    wait_for_table(options, name).await
+    apply(options, &object.to_string()).await?;
+    Ok(table)
 }
 
 async fn open(table: &Table, from: ChangesFrom) -> Result<ChangeStream, HarnessError> {

@@ -2,7 +2,7 @@
 
 use super::{NAMES, World};
 use crate::case::Failure;
-use crate::harness::HarnessError;
+use crate::harness::{HarnessError, Process};
 use futures::future::join_all;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -33,7 +33,7 @@ async fn write(table: Table, is_over: &AtomicBool, mut rng: StdRng) -> Result<[i
     Ok(counts)
 }
 
-pub(super) async fn run(world: &World, is_short: bool, rng: &mut StdRng) -> Result<String, Failure> {
+pub(super) async fn run(world: &mut World, is_short: bool, rng: &mut StdRng) -> Result<String, Failure> {
     world.link(TABLE, "Active").await?;
     let is_over = AtomicBool::new(false);
     let mut writers = Vec::new();
@@ -71,6 +71,14 @@ pub(super) async fn run(world: &World, is_short: bool, rng: &mut StdRng) -> Resu
 
     // A clock that is far ahead stops the link, until a person accepts it.
     world.clocks.set(NAMES[2], 600)?;
+    // A store does not trust its own clock against the time that it has last heard from another.
+    let cluster = &mut world.sites[2].cluster;
+    cluster
+        .processes()
+        .iter_mut()
+        .filter(|process| process.name.starts_with("store"))
+        .for_each(Process::kill);
+    cluster.wait_ready().await?;
     let ahead = world.open(world.sites[2].options.clone(), TABLE).await?;
     crate::case::ask_until("a write with the new time", super::PATIENCE, super::POLL, async || {
         let version = ahead.put("ahead", "v").await.map_err(|error| error.to_string())?.version;

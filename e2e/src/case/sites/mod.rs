@@ -59,7 +59,7 @@ pub async fn run(run: Run) -> Result<String, Failure> {
         && let Ok(Some(line)) = reader.next_line().await
     {
         println!("{line}");
-        last = line.trim_start_matches("sites: ").to_owned();
+        last = line.trim_start_matches("sites: ").trim_start_matches("FAILED: ").to_owned();
     }
     let status = inner.wait().await.map_err(HarnessError::io("waiting for the case"))?;
     if status.success() { Ok(last) } else { Err(Failure::Found(last)) }
@@ -71,7 +71,7 @@ async fn run_in_hub(hub: &str, run: Run) -> Result<String, Failure> {
     let found = async {
         let switched = Box::pin(switchover::run(&mut world, is_short, &mut rng)).await?;
         let failed_over = Box::pin(failover::run(&world)).await?;
-        let converged = Box::pin(active::run(&world, is_short, &mut rng)).await?;
+        let converged = Box::pin(active::run(&mut world, is_short, &mut rng)).await?;
         Ok(format!("{switched}; {failed_over}; {converged}"))
     };
     let found = found.await;
