@@ -167,6 +167,14 @@ async fn a_standby_is_filled_switched_to_failed_over_to_and_repaired() {
     await_phase(&west, "t", "Paused", "");
     table.put("lost", "never replicated").await.expect("written");
     table.delete(key(5)).await.expect("deleted");
+    until("the pause is known at the primary", || {
+        link(&east, "t")["status"]["peers"][0]["peerLagMs"].is_null()
+    });
+    refused(
+        east.dev.run(&["link", "switch", "t", "--to", "west", "--wait", "0"]),
+        13,
+        "nothing was switched",
+    );
     let addresses = [east.dev.api.clone(), east.dev.resp.clone(), east.dev.http.clone()];
     drop(east.dev);
     refused(west.dev.run(&["link", "failover", "t"]), 2, "every write acknowledged before");
@@ -309,7 +317,7 @@ async fn a_wrong_endpoint_token_site_id_or_table_is_named_and_changes_nothing() 
         ("/spec/sites/0/secretName", json!("wrong"), "refused the token"),
         ("/spec/sites/0/secretName", json!("absent"), "the Secret absent needs a `token`"),
         ("/spec/sites/0/id", json!(3), "belongs to site east with id 1"),
-        ("/spec/sites/1/id", json!(3), "does not list this site"),
+        ("/spec/sites/1/id", json!(3), "does not list site west with id 3"),
         ("/spec/site", json!("west"), "has records or tombstones"),
     ] {
         assert_eq!(wrong(pointer, value).code, 0);
@@ -335,4 +343,25 @@ async fn a_site_that_falls_far_behind_does_not_fill_the_disks_of_its_primary() {
     assert!(link(&west, "t")["status"]["peers"][0]["records"].as_u64() < Some(220), "it is behind");
     add("1Gi");
     await_equal(&[&east, &west], "t").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repair_saves_what_a_site_had_before_it_joined_as_its_own_writes() {
+    let [east, west] = sites().await;
+    east.dev.good(&["link", "add", "default", "--to", &west.dev.api]);
+    let manifest = link(&west, "default").to_string();
+    assert!(
+        west.dev
+            .good(&["link", "remove", "default", "--writable"])
+            .contains("every write acknowledged before")
+    );
+    until("the table is writable", || west.dev.run(&["kv", "put", "k", "only here"]).code == 0);
+    west.client.admin().apply(manifest, false).await.expect("applied");
+    await_phase(&west, "default", "Pending", "has records or tombstones");
+    let saved = west.dir.path().join("lost.jsonl").display().to_string();
+    west.dev.good(&["link", "repair", "default", "--from", "east", "--save", &saved]);
+    let lost: Value =
+        serde_json::from_str(&std::fs::read_to_string(&saved).expect("saved")).expect("one line");
+    assert_eq!((&lost["value"], &lost["written_here"]), (&json!("only here"), &json!(true)));
+    await_equal(&[&east, &west], "default").await;
 }

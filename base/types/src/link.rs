@@ -105,12 +105,13 @@ impl LinkRole {
             }
             SiteAccess::ActiveSecondary => {
                 format!(
-                    "this operation runs only at the table's primary, which is site {primary} in epoch {epoch}"
+                    "this operation runs only at the table's primary, which is another site (id {primary}, epoch {epoch}); \
+                     `undb get links` shows its name"
                 )
             }
             _ => format!(
-                "the table is a standby at this site; its primary is site {primary} in epoch {epoch} (see `undb get \
-                 links`)"
+                "the table is a standby at this site, which serves only reads with the staleness `any`; `undb get links` \
+                 names the primary site (id {primary}, epoch {epoch})"
             ),
         }
     }

@@ -29,6 +29,7 @@ mod worker;
 pub use config::Config;
 pub use error::Error;
 pub use repair::{Comparison, Difference, Lost, Tally};
+pub use serve::UNLISTED;
 
 use futures::future::BoxFuture;
 use site::Site;

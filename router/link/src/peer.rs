@@ -69,7 +69,7 @@ impl Peer {
             Code::Unimplemented => Error::Invalid(format!("{endpoint} is not the address of a link process")),
             Code::Aborted => Error::Unreachable(format!("its cluster has a problem: {said}")),
             _ => Error::Unreachable(format!(
-                "no answer from {endpoint} ({said}); check the endpoint, and that its Secret has `ca.crt` exactly if it uses TLS"
+                "no answer from {endpoint} ({said}); check the site and its endpoint; its Secret needs `ca.crt` if it uses TLS, and none otherwise"
             )),
         }
     }

@@ -266,8 +266,10 @@ impl Comparison {
             lost.push(Lost { key: self.key(record)?, record: None, is_own: true });
         }
         for (own, _) in pairs.iter().filter(|(own, _)| own.version != 0) {
-            let is_own =
+            let has_own_stamp =
                 u32::from(site_of(own.version)) == self.linked.record.site && stamp_time_ms(own.version) > 0;
+            // What a site had before it first joined has no site in its versions.
+            let is_own = has_own_stamp || self.linked.record.joined_ms == 0;
             lost.push(Lost { key: self.key(own)?, record: Some(own.clone()), is_own });
         }
         save(&lost).map_err(Error::Save)?;

@@ -18,6 +18,9 @@ use undb_runtime::listen::{Peer, Standing};
 use undb_sdk::Table;
 use undb_types::{KeyRange, LinkRole, Positions};
 
+/// Begins the refusal of a site that does not know its caller.
+pub const UNLISTED: &str = "its spec.sites does not list site";
+
 const SEAL_WAIT: Duration = Duration::from_secs(1);
 const SEAL_POLL: Duration = Duration::from_millis(20);
 /// A stream checks this often that its link and its token still hold.
@@ -86,8 +89,11 @@ impl Service {
     }
 
     fn check(&self, call: &v1::LinkCall, token: &str) -> Result<Arc<Linked>, Status> {
-        let missing =
-            || Status::not_found("it has no link for this table yet; apply the TableLink there too");
+        let missing = || {
+            Status::not_found(
+                "it has no link for this table; apply the TableLink there, or remove the link here",
+            )
+        };
         let linked = self.site.link_of(&call.table).ok_or_else(missing)?;
         let own = linked.spec.site_named(&linked.spec.site).ok_or_else(missing)?;
         match &own.secret_name {
@@ -110,9 +116,8 @@ impl Service {
             return Err(Status::failed_precondition(why));
         }
         if !linked.spec.peers().any(|site| call.from == Some(wire_site(site))) {
-            return Err(Status::failed_precondition(
-                "its spec.sites does not list this site with this name and id",
-            ));
+            let v1::LinkSite { name, id } = call.from.clone().unwrap_or_default();
+            return Err(Status::failed_precondition(format!("{UNLISTED} {name:.63} with id {id}")));
         }
         Ok(linked)
     }

@@ -67,7 +67,8 @@ impl Linked {
             partitioning: partitioning.into(),
             hash_tags: table.hash_tags(),
             now_ms: now_ms(),
-            lag_ms: self.lag_ms,
+            // A paused site must not look ready for a switchover.
+            lag_ms: self.lag_ms.filter(|_| !self.spec.paused),
             seal: None,
         }
     }

@@ -141,7 +141,10 @@ fn unsealed(linked: &Linked, remote: &Remote) -> Option<String> {
         _ if !other.has_same_sites => "its spec.sites lists other sites",
         None => "it has not stopped taking writes yet",
         Some((_, seal)) if linked.can_read(&other.record) && !has_read(remote, seal) => {
-            "its last writes have not arrived yet"
+            match linked.spec.paused {
+                true => "its last writes cannot arrive while this site is paused; run `undb link resume`",
+                false => "its last writes have not arrived yet",
+            }
         }
         Some(_) => return None,
     };

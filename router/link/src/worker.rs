@@ -279,18 +279,25 @@ impl Remote {
         );
         let (state, reason) = match &self.greeting {
             _ if matches!(linked.record.stage(), LinkStage::NeedsRepair | LinkStage::Repairing) => {
-                (State::NeedsRepair, "this site is out of step".into())
+                (State::NeedsRepair, "this site needs a repair".into())
             }
             Err(why) => (State::Interrupted, why.clone()),
             Ok(other)
                 if other.record.stage() == LinkStage::NeedsRepair
                     || other.record.data_term < linked.record.data_term =>
             {
-                (State::NeedsRepair, format!("it is out of step; {repair}"))
+                let (table, own) = (&linked.spec.table, &linked.spec.site);
+                (
+                    State::NeedsRepair,
+                    format!(
+                        "it may have writes that this site lacks; run `undb link repair {table} --from {own} --save FILE` there"
+                    ),
+                )
             }
-            Ok(other) if !linked.can_read(&other.record) => {
-                (State::Waiting, "it has no complete copy of the table yet".into())
-            }
+            Ok(other) if !linked.can_read(&other.record) => (
+                State::Waiting,
+                "it has no complete copy of the table yet; `undb get links` there says why".into(),
+            ),
             Ok(_) if !bookmark.broken.is_empty() => {
                 (State::NeedsRepair, format!("{}; {repair}", bookmark.broken))
             }

@@ -135,8 +135,8 @@ pub(super) fn unreachable_time(table: &str, time_ms: u64, times: &[Times]) -> Er
         (Some(earlier), None) => format!("the latest time that can be restored is {earlier}"),
         (None, Some(later)) => format!("the earliest time that can be restored is {later}"),
         (None, None) => {
-            "it needs `spec.changes`, a backup taken with that setting, and `undb backup follow`; to \
-                         restore other tables only, name them with --table (spec.tables in a Restore)"
+            "it needs `spec.changes`, a backup taken with that setting, and `undb backup follow`, which saves \
+             its first changes after 10 seconds; to restore other tables only, name them with --table (spec.tables in a Restore)"
                 .into()
         }
     };

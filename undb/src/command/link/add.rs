@@ -9,7 +9,9 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use undb_sdk::Admin;
-use undb_spec::{ByteSize, LinkMode, LinkPrimary, LinkProgress, LinkSite, Object, TableLink, TableLinkSpec};
+use undb_spec::{
+    ByteSize, LinkMode, LinkPrimary, LinkProgress, LinkSite, Object, PeerProgress, TableLink, TableLinkSpec,
+};
 use undb_types::SITE_ID_MAX;
 
 /// A link process that has just started reports within this time.
@@ -103,19 +105,32 @@ pub async fn run(args: Args) -> Outcome {
             side.admin.apply(table.to_string(), false).await?;
             link.apply(&side.admin).await?;
         }
-        let (name, spec) = (links[0].object.name(), &links[0].object.spec);
-        for site in spec.peers().filter(|site| site.name != args.to_site) {
-            output::note(format_args!(
-                "add site {} to the TableLink {name} at site {} too",
-                args.to_site, site.name
-            ));
-        }
     }
     for Plan { links: [link, _], .. } in &plans {
         let (name, spec) = (link.object.name(), &link.object.spec);
-        for side in sides.iter().rev() {
-            args.patience.until(&side.admin, name, |status| status.ready || status.phase == "Paused").await?;
+        let has_ended = |status: &LinkProgress| status.ready || status.phase == "Paused";
+        let unaware = |status: &LinkProgress| {
+            let refuses =
+                |peer: &&PeerProgress| peer.site != spec.site && peer.reason.starts_with(undb_link::UNLISTED);
+            status.peers.iter().find(refuses).map(|peer| peer.site.clone())
+        };
+        // A refusal from before this command may still be in the status.
+        let began = Instant::now();
+        let is_blocked =
+            |status: &LinkProgress| began.elapsed() > REPORTS_WITHIN && unaware(status).is_some();
+        let status = args
+            .patience
+            .until(&sides[1].admin, name, |status| has_ended(status) || is_blocked(status))
+            .await
+            .map_err(at_other_site)?;
+        if let Some(site) = unaware(&status) {
+            output::line(format!(
+                "table {}: site {} joins when site {site} lists it too; run the same command against site {site}",
+                spec.table, args.to_site
+            ))?;
+            continue;
         }
+        args.patience.until(&sides[0].admin, name, has_ended).await?;
         let role = if spec.mode == LinkMode::Active { "takes writes too" } else { "is a standby" };
         output::line(format!(
             "table {} is linked: site {} has a complete copy, and {role}",
@@ -126,7 +141,9 @@ pub async fn run(args: Args) -> Outcome {
 }
 
 fn at_other_site(mut failure: Failure) -> Failure {
-    failure.message = format!("at the other site: {}", failure.message.replace("--endpoint", "--to"));
+    let message = failure.message.replace("--endpoint", "--to").replace(" or set UNDB_TOKEN", "");
+    let message = message.replace("--token-file", "--to-token-file").replace("--ca-file", "--to-ca-file");
+    failure.message = format!("at the other site: {message}");
     failure
 }
 
@@ -233,7 +250,7 @@ impl Args {
             Some(listed) if listed.name != spec.site && listed.endpoint == sides[1].endpoint => {}
             Some(_) => {
                 let why = format!(
-                    "the link of table {table} already has a site {}; choose another name with --to-site",
+                    "--to-site: {} is the name of another site of table {table}; choose a different one",
                     self.to_site
                 );
                 return Err(Failure::invalid(why));

@@ -75,7 +75,7 @@ struct Patience {
 struct RemoveArgs {
     #[command(flatten)]
     selection: Selection,
-    /// Make a standby writable, as an independent table; otherwise it stays read-only
+    /// Make a standby writable, as an independent table that may lack the latest writes; otherwise it stays read-only
     #[arg(long)]
     writable: bool,
 }
@@ -116,6 +116,13 @@ impl Link {
     async fn apply(&self, admin: &Admin) -> Outcome<()> {
         admin.apply(Object::TableLink(self.object.clone()).to_json(), false).await?;
         Ok(())
+    }
+
+    /// Returns the watermark of the primary. During a switchover to this site, it returns the lowest of all sites.
+    fn watermark_ms(&self) -> Option<u64> {
+        let LinkProgress { peers, primary, .. } = &self.status;
+        let writers = peers.iter().filter(|peer| peer.site == *primary || *primary == self.object.spec.site);
+        writers.map(|peer| peer.watermark_ms).min().flatten()
     }
 
     fn is_removed(&self) -> bool {
@@ -216,7 +223,8 @@ async fn remove(args: RemoveArgs) -> Outcome {
             let change = Some(Change::Release(v1::Empty {}));
             admin.change_link(v1::ChangeLinkRequest { table_id: linked.table_id, fence: 0, change }).await?;
         }
-        output::line(format!("table {table} is no longer linked, and becomes writable"))?;
+        let arrived = switch::arrived(link.watermark_ms());
+        output::line(format!("table {table} is no longer linked, and becomes writable; {arrived}"))?;
     }
     Ok(Exit::Ok)
 }

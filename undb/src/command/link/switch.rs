@@ -44,8 +44,9 @@ pub async fn switch(args: SwitchArgs) -> Outcome {
     if let Some(link) = found.iter().find(|link| link.object.spec.site_named(&args.to).is_none()) {
         let names: Vec<&str> = link.object.spec.sites.iter().map(|site| site.name.as_str()).collect();
         return Err(Failure::invalid(format!(
-            "--to: link {} has the sites {}",
+            "--to: link {} has no site {:?}; use one of {}",
             link.object.name(),
+            args.to,
             names.join(", ")
         )));
     }
@@ -65,7 +66,10 @@ pub async fn switch(args: SwitchArgs) -> Outcome {
                             .is_some_and(|lag_ms| lag_ms <= limit_ms)
                 };
                 let not_begun = |failure: Failure| Failure {
-                    message: format!("{}; nothing was switched", failure.message),
+                    message: format!(
+                        "{}; nothing was switched, because site {} is not known to be replicating with a lag of {LAG_MS_MAX} ms or less",
+                        failure.message, args.to
+                    ),
                     ..failure
                 };
                 link.status = args.patience.until(&admin, &name, is_close).await.map_err(not_begun)?;
@@ -74,7 +78,14 @@ pub async fn switch(args: SwitchArgs) -> Outcome {
         }
         let has_ended =
             |status: &LinkProgress| status.primary == args.to && (status.ready || status.role == "Primary");
-        let status = args.patience.until(&admin, &name, has_ended).await?;
+        let not_ended = |failure: Failure| Failure {
+            message: format!(
+                "{}. Writes are refused until the switchover ends; to undo it, switch to the previous primary",
+                failure.message
+            ),
+            ..failure
+        };
+        let status = args.patience.until(&admin, &name, has_ended).await.map_err(not_ended)?;
         output::line(format!("site {} is the primary of table {table}, in epoch {}", args.to, status.epoch))?;
     }
     Ok(Exit::Ok)
@@ -111,8 +122,7 @@ pub async fn failover(args: FailoverArgs) -> Outcome {
     }
     if !args.yes && !found.is_empty() {
         for link in &found {
-            let primary = link.status.peers.iter().find(|peer| peer.site == link.status.primary);
-            output::line(loss(link, primary.and_then(|peer| peer.watermark_ms)))?;
+            output::line(loss(link, link.watermark_ms()))?;
         }
         return Err(Failure::usage(
             "nothing was changed; stop the old primary's clients if you can, and add --yes",
@@ -148,15 +158,19 @@ pub async fn failover(args: FailoverArgs) -> Outcome {
     Ok(Exit::Ok)
 }
 
-fn loss(link: &Link, watermark_ms: Option<u64>) -> String {
-    let spec = &link.object.spec;
-    let known = match watermark_ms {
+/// Says which writes of other sites have arrived.
+pub(super) fn arrived(watermark_ms: Option<u64>) -> String {
+    match watermark_ms {
         Some(watermark_ms) => format!(
             "every write acknowledged before {} is here, and later ones may be missing",
             time_text(watermark_ms)
         ),
         None => "it is unknown which writes are missing".into(),
-    };
+    }
+}
+
+fn loss(link: &Link, watermark_ms: Option<u64>) -> String {
+    let (spec, known) = (&link.object.spec, arrived(watermark_ms));
     let next = match spec.mode {
         LinkMode::Active => {
             "they arrive if the other site returns within the table's retention of changes".into()

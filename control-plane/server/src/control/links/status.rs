@@ -129,7 +129,15 @@ fn phase(link: &LinkRecord, object: &TableLink, report: Option<&v1::LinkReport>)
     match state {
         PeerState::NeedsRepair => ("NeedsRepair", reason),
         _ if link.stage() == LinkStage::Ready && is_switching => {
-            ("Switching", if report.waits_for.is_empty() { reason } else { report.waits_for.clone() })
+            let primary = object.spec.site_name(site_of(link.term));
+            let elsewhere = format!("site {primary} has not taken over yet; `undb get links` there says why");
+            (
+                "Switching",
+                [report.waits_for.clone(), reason]
+                    .into_iter()
+                    .find(|why| !why.is_empty())
+                    .unwrap_or(elsewhere),
+            )
         }
         PeerState::Waiting => ("Copying", reason),
         PeerState::Replicating if link.stage() != LinkStage::Ready => ("Copying", reason),
