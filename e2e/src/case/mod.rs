@@ -150,7 +150,7 @@ pub enum Case {
     /// Kubernetes: kills the Pods of a Backup and a Restore, and compares every key. Also checks a BackupSchedule's increments and retention, and ThreeTwoOne
     K8sBackup,
     /// Kubernetes: a BackupSchedule saves changes continuously, and a Restore goes back to a time
-    K8sBackupTimes,
+    K8sRestoreAt,
     /// Kubernetes: two installations are linked with kubectl, and switch over and back under a Redis client
     K8sSites,
     /// Kubernetes: checks that a Pod can read only its own table, by ServiceAccount and by Secret, that revoking a policy takes effect within 10 s, and that a tenant gets its own Router
@@ -224,7 +224,7 @@ impl Case {
             Case::K8sMove => k8s::moves::run(run).await,
             Case::K8sPlan => k8s::plan::run(run).await,
             Case::K8sBackup => k8s::backup::run(run).await,
-            Case::K8sBackupTimes => k8s::backup_times::run(run).await,
+            Case::K8sRestoreAt => k8s::restore_at::run(run).await,
             Case::K8sSites => k8s::sites::run(run).await,
             Case::K8sLifecycle => k8s::lifecycle::run(run).await,
             Case::K8sChanges => k8s::changes::run(run).await,

@@ -2,7 +2,6 @@
 
 pub mod access;
 pub mod backup;
-pub mod backup_times;
 pub mod changes;
 pub mod control;
 pub mod data;
@@ -17,6 +16,7 @@ pub mod moves;
 pub mod operator;
 pub mod plan;
 pub mod recover;
+pub mod restore_at;
 pub mod short;
 pub mod sites;
 pub mod tiers;

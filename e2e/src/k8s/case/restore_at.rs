@@ -18,7 +18,7 @@ const SAVED_WITHIN: Duration = Duration::from_secs(25);
 
 /// Runs the case.
 pub async fn run(run: Run) -> Result<String, Failure> {
-    super::played("k8s-backup-times", run, async |stage, _| play(stage).await).await
+    super::played("k8s-restore-at", run, async |stage, _| play(stage).await).await
 }
 
 async fn play(stage: &Stage) -> Result<String, Failure> {
@@ -54,7 +54,7 @@ async fn schedule(stage: &Stage) -> Result<()> {
         stage,
         "BackupSchedule",
         NAME,
-        json!({"schedule": "0 0 1 1 *", "continuous": true, "backup": backup}),
+        json!({"schedule": "0 0 1 1 *", "keep": {"last": 1}, "continuous": true, "backup": backup}),
     )
     .await?;
     let is_running = || async {
