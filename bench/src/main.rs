@@ -7,6 +7,7 @@ mod forecast;
 mod planner;
 mod servers;
 mod shards;
+mod sites;
 mod size;
 mod stored;
 
@@ -35,6 +36,7 @@ enum Command {
     Planner(planner::Args),
     Servers(servers::Args),
     Shards(shards::Args),
+    Sites(sites::Args),
     Stored(stored::Args),
     #[command(hide = true)]
     Floor(shards::floor::Args),
@@ -55,6 +57,7 @@ fn main() -> ExitCode {
         Command::Planner(args) => planner::run(&args),
         Command::Servers(args) => in_directory(async |dir| servers::run(args, dir).await),
         Command::Shards(args) => in_directory(async |dir| shards::run(args, dir).await),
+        Command::Sites(args) => in_directory(async |dir| sites::run(args, dir).await),
         Command::Floor(args) => shards::floor::serve(&args),
         Command::Stored(args) => stored::run(&args),
         Command::Measure { job } => engines::measure(&job),

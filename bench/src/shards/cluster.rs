@@ -180,6 +180,20 @@ impl Cluster {
         Ok(Client::connect(Options::new([&self.access])).await?)
     }
 
+    /// Returns the address of its access server.
+    pub fn endpoint(&self) -> &str {
+        &self.access
+    }
+
+    /// Starts a link process in `dir`, and returns its address.
+    pub async fn start_link(&mut self, dir: &Path) -> Result<String> {
+        let (listen, config) = (address()?, format!("endpoints = [{:?}]\n", self.access));
+        let mut link = Role::start(&self.stores[0].program, "link", dir.into(), &listen, &config)?;
+        link.wait_ready().await?;
+        self.control_plane.push(link);
+        Ok(listen)
+    }
+
     /// Starts a proxy in `dir` that serves `table` as Redis database 0.
     pub async fn start_proxy(&self, table: &Table, dir: &Path) -> Result<Redis> {
         let (resp, http) = (undb_runtime::listen::unused_address()?, address()?);

@@ -12,8 +12,8 @@
 
 mod attempts;
 mod busy;
-mod cluster;
-mod cpu;
+pub mod cluster;
+pub mod cpu;
 pub mod floor;
 mod many;
 mod proxy;
@@ -240,7 +240,7 @@ async fn measure(args: &Args, programs: &Programs, dir: &Path, findings: &mut Fi
 }
 
 /// A line of progress.
-fn say(text: impl std::fmt::Display) {
+pub fn say(text: impl std::fmt::Display) {
     static STARTED: std::sync::LazyLock<std::time::Instant> =
         std::sync::LazyLock::new(std::time::Instant::now);
     eprintln!("[{:4}s] {text}", STARTED.elapsed().as_secs());
