@@ -130,6 +130,10 @@ async fn a_standby_is_filled_switched_to_failed_over_to_and_repaired() {
     await_equal(&[&east, &west], "t").await;
     assert!(west.dev.good(&["link", "verify", "t"]).contains("equal to site east: 400 records"));
 
+    assert!(
+        west.dev.run(&["status"]).text().contains("linked to other sites: 1; this site is the primary of 0")
+    );
+
     let standby = west.client.table("t").await.expect("a table");
     assert_eq!(standby.put("k", "v").await.expect_err("a standby").code(), ErrorCode::NotPrimary);
     assert_eq!(standby.get("x1").await.expect_err("a standby").code(), ErrorCode::NotPrimary);

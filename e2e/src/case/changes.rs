@@ -2,7 +2,7 @@
 //! interrupted again and again while it catches up.
 
 use super::clocks::wrong::Clocks;
-use super::{Failure, Run, say};
+use super::{Failure, Run, ask_until, say};
 use crate::harness::{Cluster, HarnessError, Shape, apply, hash_table};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,12 +37,15 @@ pub async fn run(run: Run) -> Result<String, Failure> {
     cluster.end(CASE, found)
 }
 
-async fn tracked_table(options: &Options, name: &str, shards: u32) -> Result<Table, HarnessError> {
+async fn tracked_table(options: &Options, name: &str, shards: u32) -> Result<Table, Failure> {
     let table = hash_table(options, name, shards).await?;
     let spec = json!({"changes": {}, "partitioning": {"type": "hash", "shards": shards}});
     let object =
         json!({"apiVersion": "undb.io/v1alpha1", "kind": "Table", "metadata": {"name": name}, "spec": spec});
     apply(options, &object.to_string()).await?;
+    let is_tracked =
+        async || open(&table, ChangesFrom::Now).await.map(drop).map_err(|error| error.to_string());
+    ask_until("a tracked table", PATIENCE, Duration::from_millis(100), is_tracked).await?;
     Ok(table)
 }
 

@@ -54,7 +54,7 @@ async fn play(stage: &Stage, run: Run) -> Result<String, Failure> {
     if runs(stage, STORES).await? != before {
         return Err(found("helm uninstall restarted or removed stores"));
     }
-    stage.steps.step("delete the namespace", stage.clear()).await?;
+    // Deleting the namespace takes most of a minute. The next case does that, if there is one.
     Ok(format!("{figure}; gate: {gate}; {}", stage.steps.summary()))
 }
 

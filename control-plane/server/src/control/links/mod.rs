@@ -2,7 +2,7 @@
 
 mod status;
 
-pub(super) use status::{objects, problems};
+pub(super) use status::{objects, problems, summary};
 
 use super::shared::Control;
 use super::table_spec::parse_stored;

@@ -46,6 +46,19 @@ pub(in crate::control) fn problems(state: &State, reports: &LinkReports) -> Vec<
     listed(state).filter_map(problem).collect()
 }
 
+/// Returns the line of `undb status` that counts the links, if there are any.
+pub(in crate::control) fn summary(state: &State) -> Option<String> {
+    let links: Vec<_> = linked(state).filter(|(_, link)| link.stage() != LinkStage::Removed).collect();
+    let primaries =
+        links.iter().filter(|(_, link)| link.role.is_some() && role(link).access.is_primary()).count();
+    (!links.is_empty()).then(|| {
+        format!(
+            "tables linked to other sites: {}; this site is the primary of {primaries}; see `undb get links`",
+            links.len()
+        )
+    })
+}
+
 fn listed(state: &State) -> impl Iterator<Item = (&v1::TableRecord, &LinkRecord, TableLink)> {
     let is_listed = |link: &LinkRecord| link.stage() != LinkStage::Removed || !role(link).access.is_primary();
     linked(state).filter(move |(_, link)| is_listed(link)).filter_map(|(table, link)| {
