@@ -359,7 +359,12 @@ async fn a_repair_saves_what_a_site_had_before_it_joined_as_its_own_writes() {
             .good(&["link", "remove", "default", "--writable"])
             .contains("every write acknowledged before")
     );
-    until("the table is writable", || west.dev.run(&["kv", "put", "k", "only here"]).code == 0);
+    // The write comes at once, while the other site is still reading this one.
+    let (table, began) = (west.client.table("default").await.expect("a table"), std::time::Instant::now());
+    while table.put("k", "only here").await.is_err() {
+        assert!(began.elapsed() < PATIENCE, "the table does not become writable");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
     west.client.admin().apply(manifest, false).await.expect("applied");
     await_phase(&west, "default", "Pending", "has records or tombstones");
     let saved = west.dir.path().join("lost.jsonl").display().to_string();
@@ -367,5 +372,6 @@ async fn a_repair_saves_what_a_site_had_before_it_joined_as_its_own_writes() {
     let lost: Value =
         serde_json::from_str(&std::fs::read_to_string(&saved).expect("saved")).expect("one line");
     assert_eq!((&lost["value"], &lost["written_here"]), (&json!("only here"), &json!(true)));
+    assert_eq!(east.dev.run(&["kv", "get", "k"]).code, 1, "the write has reached the primary");
     await_equal(&[&east, &west], "default").await;
 }

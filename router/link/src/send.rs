@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout_at};
 use undb_proto::v1::site_record::Presence;
 use undb_proto::v1::{self, SiteRecord, pull_request};
 use undb_sdk::{ChangeBatch, ChangeKind, ChangeStream, ChangesFrom, Span, Table};
-use undb_types::{ERASED_VERSION, RateLimit, encode_key, site_of, stamp_time_ms};
+use undb_types::{ERASED_VERSION, KeyRange, RateLimit, encode_key, site_of, stamp_time_ms};
 
 const RESPONSE_BYTES: usize = 1 << 20;
 const CURSOR_INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -21,6 +21,8 @@ pub(crate) struct Sender {
     stream: ChangeStream,
     /// The id of the caller, and the time from which its own writes are left out.
     caller: (u8, u64),
+    /// When this site joined the link.
+    joined_ms: u64,
     rate: RateLimit,
     /// Records whose expiry has changed. The stream lacks their values, so they are read.
     unread: VecDeque<SiteRecord>,
@@ -41,6 +43,7 @@ impl Sender {
             stream: table.changes(Span::All, from).await?,
             table,
             caller: (caller, request.own_from_ms),
+            joined_ms: request.joined_ms,
             rate: RateLimit::new(request.bytes_per_second),
             unread: VecDeque::new(),
             cursor_due: Instant::now(),
@@ -53,6 +56,7 @@ impl Sender {
         loop {
             let records =
                 if self.unread.is_empty() { self.collect().await? } else { self.read_values().await? };
+            self.check_linked(&records).await?;
             let mut response = pack(records)?;
             if self.has_moved && self.unread.is_empty() && Instant::now() >= self.cursor_due {
                 (response.cursor, response.watermark_ms) =
@@ -70,6 +74,21 @@ impl Sender {
                 return Ok(response);
             }
         }
+    }
+
+    /// Refuses to send what was written after the table had left its link, which this process may not know yet. Such a
+    /// version names no site, and neither does that of a write just before a shard heard of a new link.
+    async fn check_linked(&self, records: &[SiteRecord]) -> Result<()> {
+        let is_suspect = |record: &SiteRecord| {
+            site_of(record.version) == 0 && stamp_time_ms(record.version) >= self.joined_ms
+        };
+        if records.iter().any(is_suspect) {
+            let shards = self.table.change_bounds(&KeyRange::all(), false).await?;
+            if shards.iter().any(|(_, bounds)| bounds.link.unwrap_or_default().site == 0) {
+                return Err(Error::Invalid("not all shards of its table belong to the link".into()));
+            }
+        }
+        Ok(())
     }
 
     /// Takes the next batch, and all that are ready behind it.
