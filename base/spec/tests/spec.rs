@@ -238,7 +238,7 @@ fn the_line_of_a_later_document_counts_from_the_file() {
     let text = refused(&format!("# comment\n{ISSUE}---\n\nkind: Tabel\n"));
     assert_eq!(
         text,
-        "t.yaml:22:1: kind: `Tabel` is not known; write Table, StoreCluster, TableMigration, Tenant, AccessPolicy or RouterGroup"
+        "t.yaml:22:1: kind: `Tabel` is not known; write Table, StoreCluster, TableMigration, TableLink, Tenant, AccessPolicy or RouterGroup"
     );
 }
 

@@ -391,7 +391,8 @@ mod tests {
     use super::*;
 
     /// Whoever adds a call gives it an `act`, or names it here.
-    const ONLY_LOOK: [&str; 9] = [
+    const ONLY_LOOK: [&str; 10] = [
+        "exchange_links",
         "status",
         "read_usage",
         "disruption_status",
@@ -409,6 +410,14 @@ mod tests {
             ("get", v1::GetObjectsRequest { backup_place: "/b".into(), ..Default::default() }.act()),
             ("recover_shards", v1::RecoverShardsRequest { confirmed: true, ..Default::default() }.act()),
             ("compact_store", v1::CompactStoreRequest { begin: true, ..Default::default() }.act()),
+            (
+                "change_link",
+                v1::ChangeLinkRequest {
+                    change: Some(v1::change_link_request::Change::Remove(v1::Empty {})),
+                    ..Default::default()
+                }
+                .act(),
+            ),
         ];
         // These are all: `Guard` would not be an `Admin` without one.
         macro_rules! classified {

@@ -18,7 +18,7 @@ const NOTE_INTERVAL: Duration = Duration::from_secs(5);
 
 const EXAMPLES: &str = "\
 Examples:
-  undb link add orders --to 127.0.0.1:8380          copy a table to another cluster, and keep it there
+  undb link add orders --to 127.0.0.1:8380          replicate a table to another cluster
   undb get links                                    phase, primary and lag
   undb link switch orders --to west                 planned switchover; loses nothing
   undb link failover orders --endpoint WEST --yes   when the primary site is lost

@@ -294,8 +294,12 @@ async fn an_import_resumes_at_any_batch_unless_an_earlier_row_has_changed() {
     let open = || Source::open(plan_for(&csv, "--key id")).expect("opens");
     let (all, mut batches) = (rest(open()).expect("reads"), open().batches());
     let (mut checkpoint, mut sizes) = (Checkpoint::default(), Vec::new());
+    // `plan_for` writes the files again, so this source must have finished reading them.
+    let mut read = Vec::new();
     while let Some(batch) = batches.recv().await {
-        let batch = batch.expect("reads");
+        read.push(batch.expect("reads"));
+    }
+    for batch in read {
         sizes.push((batch.file, batch.row_count));
         (checkpoint.rows, checkpoint.digest) = (checkpoint.rows + batch.row_count, batch.end.digest);
         let (source, start) = resume(plan_for(&csv, "--key id"), Some(checkpoint.clone())).expect("opens");
