@@ -12,6 +12,8 @@ pub struct Config {
     pub resp: String,
     /// Where HTTP clients connect, HOST:PORT; /metrics, /healthz and /readyz are here too.
     pub http: String,
+    /// Where gRPC clients connect, HOST:PORT. Without it, the gateway is off.
+    pub grpc: Option<String>,
     /// Access addresses of the cluster, HOST:PORT each.
     pub endpoints: Vec<String>,
     /// The RouterGroup whose tenants it serves; `default`: those that no group names.
@@ -22,7 +24,7 @@ pub struct Config {
     /// Certificates for what it dials; absent: it speaks plain to the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsFiles>,
-    /// Redis and HTTP clients speak TLS too, with the certificate of `tls`.
+    /// Redis, HTTP and gRPC clients speak TLS too, with the certificate of `tls`.
     pub resp_tls: bool,
     /// The tables that are served, by their SELECT number: the first is database 0. A name works with SELECT
     /// too. "*" adds every other table, by its name only.
@@ -42,6 +44,7 @@ impl Default for Config {
         Self {
             resp: "127.0.0.1:7379".into(),
             http: "127.0.0.1:7381".into(),
+            grpc: None,
             endpoints: vec!["127.0.0.1:7380".into()],
             group: "default".into(),
             token_file: None,

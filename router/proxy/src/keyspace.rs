@@ -77,6 +77,14 @@ pub trait Keyspace: Send + Sync + 'static {
         None
     }
 
+    /// Like `table`, for calls that only a cluster can serve.
+    fn sdk_table(&self) -> Result<undb_sdk::Table, Failure> {
+        let unsupported = || {
+            Failure("ERR this table does not support the request".into(), undb_sdk::ErrorCode::NotSupported)
+        };
+        self.table().ok_or_else(unsupported)
+    }
+
     /// A number for the shard of each key, as they lie now.
     fn shards(&self, keys: &[Key]) -> Vec<usize>;
 

@@ -1,4 +1,4 @@
-//! The Redis protocol and HTTP in front of the SDK.
+//! The Redis protocol, HTTP and a gRPC gateway in front of the SDK.
 //!
 //! **What it does.** Lets Redis clients use tables (strings, hashes, expiry, SCAN; `command` has the
 //! list), and HTTP clients read and write keys. It keeps no data: any number of proxies can stand
@@ -11,6 +11,7 @@
 //! Redis ─> server ─> connection ─ resp ─> session ─> command ─┬──────────> keyspace ─> SDK
 //!                                            multi ─> staged ─┘ (layout: where keys lie)
 //! HTTP ──> http ──────────────────────────────────> command ──────────────> keyspace ─> SDK
+//! gRPC ──> gateway ───────────────────────────────────────────────────────────────────> SDK
 //! ```
 //! **Invariants.** Answers of a connection are in the order of its commands; writes wait for the reads before them,
 //! reads for the writes, and writes of one shard for one another. A hash's meta record and its fields change
@@ -25,7 +26,9 @@ mod config;
 mod connection;
 mod cursors;
 mod error;
+mod gateway;
 mod http;
+mod idempotent;
 mod keyspace;
 mod layout;
 mod logins;
@@ -73,6 +76,8 @@ pub struct ProxyRole {
     pub resp: String,
     /// Where HTTP clients connect.
     pub http: String,
+    /// Where gRPC clients connect, if the gateway is on.
+    pub grpc: Option<String>,
 }
 
 impl Role for ProxyRole {
@@ -83,7 +88,7 @@ impl Role for ProxyRole {
     }
 }
 
-/// Binds both ports, finds the cluster (for as long as that takes) and serves.
+/// Binds its ports, finds the cluster (for as long as that takes) and serves.
 pub fn start(
     config: Config,
     readiness: Readiness,
@@ -92,13 +97,18 @@ pub fn start(
     Box::pin(async move {
         let resp = rpc::bind(&config.resp, "the Redis protocol").await?;
         let http = rpc::bind(&config.http, "HTTP").await?;
+        let grpc = match &config.grpc {
+            Some(address) => Some(rpc::bind(address, "the gRPC gateway").await?),
+            None => None,
+        };
         let tokens = config.token_file.as_ref().map(Tokens::open).transpose()?;
         let address =
             |listener: &TcpListener| listener.local_addr().map(|a| a.to_string()).unwrap_or_default();
         let (resp_address, http_address) = (address(&resp), address(&http));
         let tls = serving_tls(&config)?;
         let check = TokenCheck::any(tokens);
-        undb_front::refuse_open(&check, &[&resp, &http])?;
+        undb_front::refuse_open(&check, &[&resp, &http].into_iter().chain(&grpc).collect::<Vec<_>>())?;
+        let grpc_address = grpc.as_ref().map(address);
 
         let mut options = Options::new(config.endpoints.clone());
         options.token_file = config.token_file.clone();
@@ -109,7 +119,7 @@ pub fn start(
         let door = Door::new(Host::Proxy(config.group.clone()));
         options.door = Some(door.clone());
         let client = undb_front::connect(options, &shutdown).await?;
-        let deputy = client.deputy();
+        let (deputy, cluster_id) = (client.deputy(), client.cluster_id());
         let tables = tables::Tables::new(&config.tables);
         let room = room::Room::new(undb_runtime::memory_bytes());
         let shared = Arc::new(
@@ -119,11 +129,21 @@ pub fn start(
         let tasks = Tasks::new(shutdown.clone());
         shared.users.get_or_init(|| users::Users::start(deputy, &tasks));
         let router = http::router(shared.clone(), admin::router(readiness.clone()));
+        if let Some(grpc) = grpc {
+            tasks.spawn_critical(
+                "proxy grpc",
+                gateway::serve(grpc, tls.clone(), shared.clone(), cluster_id, shutdown.clone()),
+            );
+        }
         let resp = Listener::new(resp, tls.clone(), Speaks::Resp);
         let http = Listener::new(http, tls, Speaks::Http);
         tasks.spawn_lasting("proxy resp", server::serve(resp, shared, tasks.clone()));
         tasks.spawn_critical("proxy http", listen::http::serve(http, router, shutdown));
-        Ok(Running::new(ProxyRole { resp: resp_address, http: http_address }, tasks, readiness))
+        Ok(Running::new(
+            ProxyRole { resp: resp_address, http: http_address, grpc: grpc_address },
+            tasks,
+            readiness,
+        ))
     })
 }
 

@@ -16,7 +16,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use undb_runtime::listen::{self, Listener};
 use undb_runtime::{Clock, Shutdown, Tasks, TokenCheck};
+use undb_sdk::ErrorCode;
 use undb_sdk::groups::{DEFAULT_GROUP, Door, Host};
+
+/// The most change streams that one proxy serves at a time.
+const CHANGE_STREAMS_MAX: usize = 32;
 
 /// Finds a table by its name.
 pub type Opener = Box<dyn Fn(String) -> BoxFuture<'static, Result<Arc<dyn Keyspace>, Failure>> + Send + Sync>;
@@ -47,8 +51,8 @@ pub struct Shared {
     pub room: Arc<Room>,
     /// Which tenants are served, and how much of all this each may take.
     pub door: Arc<Door>,
-    /// The places for change streams over HTTP.
-    pub change_streams: Arc<tokio::sync::Semaphore>,
+    /// The places for change streams over HTTP and gRPC.
+    change_streams: Arc<tokio::sync::Semaphore>,
     open: Opener,
     connections: AtomicUsize,
     next_id: AtomicU64,
@@ -71,7 +75,7 @@ impl Shared {
             connections_max,
             room: Arc::new(room),
             door: Door::new(Host::Proxy(DEFAULT_GROUP.into())),
-            change_streams: Arc::new(tokio::sync::Semaphore::new(crate::http::STREAMS_MAX)),
+            change_streams: Arc::new(tokio::sync::Semaphore::new(CHANGE_STREAMS_MAX)),
             open,
             connections: AtomicUsize::new(0),
             next_id: AtomicU64::new(1),
@@ -98,6 +102,30 @@ impl Shared {
         // First: whether there is such a table is no business of others.
         who.may_open(name).await?;
         (self.open)(name.to_owned()).await
+    }
+
+    /// Like `open_whole`, but refuses a table that this proxy does not serve.
+    pub async fn open_served(&self, who: &Who, name: &str) -> Result<Arc<dyn Keyspace>, Failure> {
+        if !self.tables.serves(name) {
+            let message = format!(
+                "NOPERM this proxy does not serve the table {name:?}; it is not in its setting `tables`"
+            );
+            return Err(Failure(message.into(), ErrorCode::PermissionDenied));
+        }
+        self.open_whole(who, name).await
+    }
+
+    /// Takes a place for a change stream, until the result is dropped.
+    pub fn change_stream_place(&self) -> Result<tokio::sync::OwnedSemaphorePermit, Failure> {
+        self.change_streams.clone().try_acquire_owned().map_err(|_| {
+            let message = format!("BUSY this proxy already serves {CHANGE_STREAMS_MAX} change streams; close one, or add proxies");
+            Failure(message.into(), ErrorCode::ServerBusy)
+        })
+    }
+
+    /// Returns the stores' time in milliseconds since 1970, or this machine's until a store has answered.
+    pub fn now_ms(&self, table: &undb_sdk::Table) -> u64 {
+        table.now_ms().unwrap_or_else(|| self.clock.now_ms())
     }
 
     /// Who must be asked about this secret; none: `token` judges it.

@@ -51,6 +51,7 @@ pub struct Loader {
 impl Table {
     /// Begins to load the shard that has this encoded key now. It must be empty, and all its replicas must answer.
     pub async fn loader(&self, key: &[u8]) -> Result<Loader> {
+        self.core.require_direct_routing()?;
         // The known route will do while no router answers: stores refuse one that is wrong.
         let refresh = self.route.refresh(&self.core, Instant::now());
         let _known = tokio::time::timeout(self.core.options.timeouts.attempt, refresh).await;

@@ -12,6 +12,7 @@ use undb_proto::v1::Rule;
 use undb_runtime::{Clock, Credentials, rpc};
 
 use crate::admin::Admin;
+use crate::gateway::Gateway;
 use crate::intercept::Intercepts;
 use crate::login::{Access, Deputy, Issued, Login};
 use crate::retry::{Breaker, Budget};
@@ -35,6 +36,8 @@ pub(crate) struct Core {
     pub access: Arc<Access>,
     /// None: it is no user.
     pub login: Option<Arc<Login>>,
+    /// Set if all calls go through a gateway.
+    pub gateway: Option<Gateway>,
     pub time: Arc<ClusterTime>,
     pub cache: Cache,
     pub discovery: ArcSwap<Discovery>,
@@ -68,6 +71,9 @@ impl Client {
     fn start(options: Options) -> BoxFuture<'static, Result<Client>> {
         Box::pin(async move {
             let credentials = options.credentials()?;
+            if options.use_gateway {
+                return Self::start_with_gateway(options, credentials).await;
+            }
             let cache = Cache::open(options.cache_dir.as_deref()).await;
             let found = discover(&options, &credentials, Instant::now() + options.timeouts.connect).await;
             let response = match (found, cache.discovery()) {
@@ -94,28 +100,7 @@ impl Client {
             let log_in = |user| Login::new(access.clone(), Default::default(), user);
             let login = options.user(&response)?.map(log_in);
             options.sites.iter().try_for_each(|site| site.credentials().map(drop))?;
-            let core = Arc::new(Core {
-                sites: options.sites.iter().map(|_| Default::default()).collect(),
-                options,
-                credentials: match login {
-                    Some(_) => Credentials::new(Default::default(), credentials.tls),
-                    None => credentials,
-                },
-                access,
-                login,
-                time: Arc::new(ClusterTime::new(Clock::real())),
-                cache,
-                discovery: ArcSwap::from_pointee(Discovery::from(&response)),
-                tables_changed: Arc::new(Notify::new()),
-                budget: Mutex::new(Budget::new(std::time::Instant::now())),
-                sessions: Mutex::default(),
-                tables: Mutex::default(),
-                routers: Mutex::default(),
-                breakers: Mutex::default(),
-                intercepts: Arc::default(),
-                tasks: Mutex::default(),
-                rediscovering: tokio::sync::Mutex::default(),
-            });
+            let core = Arc::new(Core::new(options, access, login, Discovery::from(&response)));
             core.turn_to_own_group();
             // Detached: the core aborts it when the last client is dropped.
             let task = tokio::spawn(subscribe(Arc::downgrade(&core)));
@@ -129,6 +114,16 @@ impl Client {
         })
     }
 
+    async fn start_with_gateway(options: Options, credentials: Credentials) -> Result<Client> {
+        let (gateway, cluster) = Gateway::connect(&options, &credentials).await?;
+        let access = Arc::new(Access::new(Vec::new(), credentials, Cache::open(None).await));
+        let discovery = Discovery { cluster_id: cluster.cluster_id, incarnation: 0, routers: Vec::new() };
+        let mut core = Core::new(options, access, None, discovery);
+        core.time = gateway.time.clone();
+        core.gateway = Some(gateway);
+        Ok(Client { core: Arc::new(core) })
+    }
+
     /// The cluster's id.
     pub fn cluster_id(&self) -> String {
         self.core.discovery.load().cluster_id.clone()
@@ -136,7 +131,7 @@ impl Client {
 
     /// True when it is a user, who sees only what its policies allow; false with a token of the cluster.
     pub fn is_user(&self) -> bool {
-        self.core.login.is_some()
+        self.core.gateway.as_ref().map_or(self.core.login.is_some(), |gateway| gateway.is_user)
     }
 
     /// A table by name. Fails with `TableNotFound` when there is none.
@@ -145,7 +140,10 @@ impl Client {
         if let Some(route) = self.core.open_table(name).filter(|route| !route.is_gone()) {
             return Ok(Table::new(self.core.clone(), route));
         }
-        let route = self.core.open(name).await?;
+        let route = match &self.core.gateway {
+            Some(gateway) => self.core.share(gateway.open(name, self.core.options.timeouts.connect).await?),
+            None => self.core.open(name).await?,
+        };
         Ok(Table::new(self.core.clone(), route))
     }
 
@@ -162,6 +160,51 @@ impl Client {
 }
 
 impl Core {
+    fn new(options: Options, access: Arc<Access>, login: Option<Arc<Login>>, discovery: Discovery) -> Self {
+        Self {
+            sites: options.sites.iter().map(|_| Default::default()).collect(),
+            options,
+            credentials: match login {
+                Some(_) => Credentials::new(Default::default(), access.secret.tls.clone()),
+                None => access.secret.clone(),
+            },
+            cache: access.cache.clone(),
+            access,
+            login,
+            gateway: None,
+            time: Arc::new(ClusterTime::new(Clock::real())),
+            discovery: ArcSwap::from_pointee(discovery),
+            tables_changed: Arc::new(Notify::new()),
+            budget: Mutex::new(Budget::new(std::time::Instant::now())),
+            sessions: Mutex::default(),
+            tables: Mutex::default(),
+            routers: Mutex::default(),
+            breakers: Mutex::default(),
+            intercepts: Arc::default(),
+            tasks: Mutex::default(),
+            rediscovering: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Refuses a call that a gateway does not offer.
+    pub fn require_direct_routing(&self) -> Result<()> {
+        let message = "a gateway does not offer this call; connect to the access service with `Options::new`";
+        match self.gateway {
+            Some(_) => Err(Error::Rejected { code: crate::ErrorCode::NotSupported, message: message.into() }),
+            None => Ok(()),
+        }
+    }
+
+    /// Two calls may open a table at once. All its handles share the first route, and what it learns.
+    fn share(&self, route: LiveRoute) -> Arc<LiveRoute> {
+        let (route, mut tables) = (Arc::new(route), self.tables.lock());
+        let slot = tables.entry(route.name.clone()).or_insert_with(|| route.clone());
+        if slot.is_gone() {
+            *slot = route;
+        }
+        slot.clone()
+    }
+
     /// The ticket for a table; none: it is no user.
     pub async fn ticket(&self, table: &str) -> Result<Option<Arc<Issued>>> {
         match &self.login {
@@ -222,16 +265,7 @@ impl Core {
             let table = RouteTable::from_snapshot(route)
                 .map_err(|refused| Error::invalid(format!("the route of table {name:?}: {refused}")))?;
             self.cache.save_route(|| table.to_snapshot());
-            let route = Arc::new(LiveRoute::new(table));
-            let route = {
-                // Two calls may open a table at once. All its handles share the first route, and what it learns.
-                let mut tables = self.tables.lock();
-                let slot = tables.entry(name.to_owned()).or_insert_with(|| route.clone());
-                if slot.is_gone() {
-                    *slot = route;
-                }
-                slot.clone()
-            };
+            let route = self.share(LiveRoute::new(table));
             self.tables_changed.notify_one();
             Ok(route)
         })

@@ -25,8 +25,11 @@ impl Counter {
         Key::new(self.hash.clone(), format!("site{site}"))
     }
 
-    /// Adds to the counter, exactly once.
+    /// Adds to the counter, exactly once. Through a gateway, this runs at the primary site.
     pub async fn add(&self, by: i64) -> Result<()> {
+        if self.table.through_gateway().is_some() {
+            return self.table.increment(self.key(0), by).await.map(drop);
+        }
         let (deadline, mut rule) =
             (Instant::now() + self.table.core.options.timeouts.write, self.table.sites);
         loop {

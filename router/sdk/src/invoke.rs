@@ -40,7 +40,6 @@ use undb_runtime::trace::Span;
 
 use crate::client::Core;
 use crate::login::Issued;
-use crate::request_id::Ticket;
 use crate::retry::{
     SOON_FOR, SOON_PAUSE_MAX, Step, Trouble, attempt_timeout, backoff, leaderless_pause_max, next_step,
     settles_doubt,
@@ -108,7 +107,7 @@ pub(crate) struct Call<'a> {
     pub started: Instant,
     pub deadline: Instant,
     /// Of a write that is deduplicated.
-    pub ticket: Option<&'a Ticket>,
+    pub request_id: Option<v1::RequestId>,
     /// A read, or a write that may be repeated without harm, leaves no doubt.
     pub repeatable: bool,
     /// Of a read.
@@ -184,6 +183,7 @@ impl Call<'_> {
         anchor: &Anchor,
         build: &BuildRequest<'_>,
     ) -> Result<(kv_response::Result, Arc<ShardRoute>), Unanswered> {
+        self.core.require_direct_routing()?;
         let mut sites = self.sites;
         loop {
             let other = self.table.other_site(sites, self.consistency).filter(|_| first.is_none());
@@ -412,7 +412,7 @@ impl Call<'_> {
             traceparent,
             tenant: self.core.options.tenant.clone(),
             ticket: issued.map(|issued| issued.signed.clone()).unwrap_or_default(),
-            request_id: self.ticket.filter(|_| matches!(op, kv_request::Op::Write(_))).map(|t| t.id),
+            request_id: self.request_id.filter(|_| matches!(op, kv_request::Op::Write(_))),
             ..discovery.header(routes.table_id, shard.id, shard.epoch.into(), store)
         };
         (v1::KvRequest { id: 0, header: Some(header), op: Some(op) }, span)

@@ -76,6 +76,7 @@ mod client;
 mod counter;
 mod error;
 mod export;
+mod gateway;
 #[doc(hidden)] // For routers, access and proxies.
 pub mod groups;
 mod intercept;
@@ -83,6 +84,7 @@ mod invoke;
 #[doc(hidden)] // For proxies.
 pub mod login;
 mod many;
+mod once;
 mod op;
 mod options;
 #[doc(hidden)] // For the routing service.
@@ -106,7 +108,11 @@ pub use client::Client;
 pub use counter::Counter;
 pub use error::{Error, Kind};
 pub use export::Export;
+#[doc(hidden)] // For proxies.
+pub use gateway::wire as gateway_wire;
 pub use many::VIEW_KEYS_MAX;
+#[doc(hidden)] // For proxies.
+pub use once::OnceError;
 pub use op::{Batch, Change, Expect, Expiry, Key, Mutation, PutOptions, Record, WriteOutcome};
 pub use options::{Options, Timeouts};
 pub use query::{Answer, Cut, Keys, Query, QueryRange, Row, Rows};

@@ -34,6 +34,10 @@ impl Table {
         &self,
         keys: impl IntoIterator<Item = K>,
     ) -> Vec<Result<Option<Record>>> {
+        if self.through_gateway().is_some() {
+            let keys: Vec<Key> = keys.into_iter().map(Into::into).collect();
+            return futures::future::join_all(keys.into_iter().map(|key| self.get(key))).await;
+        }
         let partitioning = self.partitioning();
         let keys: Vec<Result<Bytes>> = keys.into_iter().map(|key| key.into().encode(partitioning)).collect();
         let valid: Vec<Bytes> = keys.iter().flatten().cloned().collect();
@@ -64,6 +68,9 @@ impl Table {
         keys: impl IntoIterator<Item = K>,
         wanted: ValueWanted,
     ) -> Result<(Vec<Option<Record>>, bool)> {
+        if let Some(gateway) = self.through_gateway() {
+            return gateway.multi_get(keys.into_iter().map(Into::into).collect(), wanted).await;
+        }
         let partitioning = self.partitioning();
         let keys: Vec<Bytes> =
             keys.into_iter().map(|k| k.into().encode(partitioning)).collect::<Result<_>>()?;
@@ -147,6 +154,9 @@ impl Table {
         &self,
         mutations: impl IntoIterator<Item = Mutation>,
     ) -> Vec<Result<WriteOutcome>> {
+        if let Some(gateway) = self.through_gateway() {
+            return gateway.mutate_many(mutations.into_iter().collect()).await;
+        }
         let partitioning = self.partitioning();
         let mut results: Vec<Option<Result<WriteOutcome>>> = Vec::new();
         let mut waiting: Vec<(usize, v1::Mutation)> = Vec::new();

@@ -197,7 +197,7 @@ pub struct Mutation {
     pub(crate) key: Key,
     pub(crate) expect: Option<Expect>,
     pub(crate) return_previous: bool,
-    is_local: bool,
+    pub(crate) is_local: bool,
     pub(crate) op: v1::mutation::Op,
 }
 

@@ -11,6 +11,8 @@ use crate::{Error, Result};
 pub struct Options {
     /// Access addresses, `HOST:PORT`; any one that answers is enough.
     pub endpoints: Vec<String>,
+    /// The endpoints are the gRPC gateways of proxies, and all calls go through one of them; see [`Options::gateway`].
+    pub use_gateway: bool,
     /// A token of the cluster, sent as `authorization: Bearer TOKEN` with every call; or that of a user or a ServiceAccount,
     /// with which the client logs in by itself. None on an open cluster, and for a user whose certificate says who it is.
     pub token: Option<String>,
@@ -45,6 +47,7 @@ impl Options {
     pub fn new<E: Into<String>>(endpoints: impl IntoIterator<Item = E>) -> Self {
         Self {
             endpoints: endpoints.into_iter().map(Into::into).collect(),
+            use_gateway: false,
             token: None,
             token_file: None,
             tls: None,
@@ -56,6 +59,12 @@ impl Options {
             sites: Vec::new(),
             door: None,
         }
+    }
+
+    /// Returns the defaults for a client that sends all calls through the gRPC gateway of a proxy, and so needs to reach no
+    /// store. It fails over between the endpoints. Pushdown queries, bulk loads, exports and [`crate::Admin`] are not available.
+    pub fn gateway<E: Into<String>>(endpoints: impl IntoIterator<Item = E>) -> Self {
+        Self { use_gateway: true, ..Self::new(endpoints) }
     }
 
     /// With this token, if there is one.

@@ -63,11 +63,11 @@ impl Span {
 /// What to scan and how.
 #[derive(Clone, Debug)]
 pub struct ScanOptions {
-    span: Span,
-    reverse: bool,
-    keys_only: bool,
-    page_len: u32,
-    page_bytes: u32,
+    pub(crate) span: Span,
+    pub(crate) reverse: bool,
+    pub(crate) keys_only: bool,
+    pub(crate) page_len: u32,
+    pub(crate) page_bytes: u32,
     resume: Option<Bytes>,
 }
 
@@ -125,6 +125,8 @@ pub struct Scan {
     options: ScanOptions,
     /// What is left; `None`: nothing.
     left: Option<KeyRange>,
+    /// The range comes from the span of `options`, so that a gateway can serve it.
+    is_of_span: bool,
     buffer: VecDeque<(Key, Record)>,
 }
 
@@ -135,13 +137,13 @@ impl Scan {
             let bound = if options.reverse { &mut range.end } else { &mut range.start };
             *bound = cursor;
         }
-        Ok(Self::within(table, options, range))
+        Ok(Self { is_of_span: true, ..Self::within(table, options, range) })
     }
 
     /// Over these encoded keys, whatever the span of `options`.
     pub(crate) fn within(table: Table, options: ScanOptions, range: KeyRange) -> Self {
         let left = (!range.is_empty()).then_some(range);
-        Self { table, options, left, buffer: VecDeque::new() }
+        Self { table, options, left, is_of_span: false, buffer: VecDeque::new() }
     }
 
     /// Where the next page begins, for [`ScanOptions::resume`]; `None`: there is none.
@@ -153,6 +155,11 @@ impl Scan {
     /// The next page, which may be empty in the middle of a scan; `None`: the span is exhausted.
     pub async fn next_page(&mut self) -> Result<Option<Vec<(Key, Record)>>> {
         let Some(left) = self.left.clone() else { return Ok(None) };
+        if let Some(gateway) = self.table.through_gateway().filter(|_| self.is_of_span) {
+            let (records, next) = gateway.scan_page(&self.options, self.cursor().unwrap_or_default()).await?;
+            self.left = after(&left, &KeyRange::all(), &next, self.options.reverse);
+            return Ok(Some(records));
+        }
         let anchor = match self.options.reverse {
             false => Anchor::At(left.start.clone()),
             true => Anchor::Before(left.end.clone()),

@@ -73,9 +73,9 @@ impl Table {
         self.route.current().hash_tags
     }
 
-    /// How many shards it has now.
+    /// How many shards it has now; through a gateway, how many it had when it was opened.
     pub fn shard_count(&self) -> usize {
-        self.route.current().shard_count()
+        self.route.described.as_ref().map_or_else(|| self.route.current().shard_count(), |table| table.shards)
     }
 
     /// What time it is for the stores, in ms since 1970: records expire by it, whatever the clock of this machine says.
@@ -84,8 +84,12 @@ impl Table {
         self.core.time.now_ms()
     }
 
-    /// True when both keys lie in one shard now, so that a batch on them is atomic.
+    /// True when both keys lie in one shard now, so that a batch on them is atomic. Through a gateway, this is known only of
+    /// keys with the same hash key.
     pub fn same_shard(&self, a: &Key, b: &Key) -> bool {
+        if self.through_gateway().is_some() {
+            return a.hash == b.hash;
+        }
         let routes = self.serving_routes();
         let shard = |key: &Key| key.encode(routes.partitioning).map(|k| routes.locate(&k).id).ok();
         shard(a).is_some_and(|id| shard(b) == Some(id))
@@ -102,7 +106,11 @@ impl Table {
     }
 
     async fn get_one(&self, key: Key, wanted: ValueWanted) -> Result<Option<Record>> {
-        let key = key.encode(self.partitioning())?;
+        let encoded = key.encode(self.partitioning())?;
+        if let Some(gateway) = self.through_gateway() {
+            return gateway.get(key, wanted).await;
+        }
+        let key = encoded;
         let anchor = Anchor::At(key.clone());
         let op = |_: &_| Some(get_op(vec![key.clone()], wanted));
         single_record(self.read("get").run(&anchor, &op).await.map(|(answer, _)| answer))
@@ -188,11 +196,12 @@ impl Table {
     ///
     /// All its keys must lie in one shard; keys with one hash key always do.
     pub async fn write(&self, batch: Batch) -> Result<WriteOutcome> {
+        if let Some(gateway) = self.through_gateway() {
+            return gateway.write(batch).await;
+        }
         let mutations = batch.encode(self.partitioning())?;
         self.write_encoded(mutations).await.map_err(|unanswered| match unanswered {
-            Unanswered::Regroup => Error::invalid(
-                "the keys of a batch must be in one shard; keys with the same hash key always are",
-            ),
+            Unanswered::Regroup => spans_shards(),
             other => other.into_error(),
         })
     }
@@ -203,27 +212,16 @@ impl Table {
     ) -> Result<WriteOutcome, Unanswered> {
         let Some(first) = mutations.first() else { return Ok(WriteOutcome::Applied(Vec::new())) };
         let anchor = Anchor::At(first.key.clone());
-        let op = |shard: &crate::route::ShardRoute| {
-            let fits = mutations.iter().all(|m| shard.range.contains(&m.key));
-            fits.then(|| kv_request::Op::Write(v1::WriteRequest { mutations: mutations.clone() }))
-        };
-        let unfit =
-            || Unanswered::Error(Error::Ambiguous { reason: "a store sent an invalid response".into() });
-        let (mut ids, mut sites, mut deadline) = (1, self.sites, None);
+        let (mut ids, mut sites) = (1, self.sites);
+        let deadline = Instant::now() + self.core.options.timeouts.write;
         loop {
             let other = self.other_site(sites, Consistency::Linearizable);
             let table = other.as_deref().unwrap_or(self);
             // The refusal of one id says what time the next ones need.
             let shard = ShardId(anchor.locate(&table.route.current()).id);
             let ticket = table.route.request_ids.take(shard, table.core.time.stamp_ms());
-            let mut call = table.call("write", self.core.options.timeouts.write);
-            call.deadline = *deadline.get_or_insert(call.deadline);
-            (call.ticket, call.repeatable, call.sites) = (Some(&ticket), false, v1::SiteRule::Any);
-            return match call.run(&anchor, &op).await {
-                Ok((kv_response::Result::Write(write), _)) => {
-                    WriteOutcome::from_wire(write, mutations.len()).ok_or_else(unfit)
-                }
-                Ok(_) => Err(unfit()),
+            return match table.write_with_id(&mutations, ticket.id, deadline).await {
+                Ok(outcome) => Ok(outcome),
                 Err(Unanswered::WrongTime { forgotten_ms, .. }) if ids < REQUEST_IDS_MAX => {
                     ids += 1;
                     table.route.request_ids.learn_young(shard, forgotten_ms.saturating_add(FORGETS_MS));
@@ -236,7 +234,7 @@ impl Table {
                 .into()),
                 // A shard remembers its refusal, so the next attempt needs a new id.
                 Err(Unanswered::Error(error)) => {
-                    Box::pin(self.await_primary(error, &mut sites, call.deadline)).await?;
+                    Box::pin(self.await_primary(error, &mut sites, deadline)).await?;
                     continue;
                 }
                 Err(unanswered) => Err(unanswered),
@@ -244,10 +242,35 @@ impl Table {
         }
     }
 
+    /// Sends a write to this handle's own site, with the same request id in every attempt.
+    pub(crate) async fn write_with_id(
+        &self,
+        mutations: &[v1::Mutation],
+        id: v1::RequestId,
+        deadline: Instant,
+    ) -> Result<WriteOutcome, Unanswered> {
+        let Some(first) = mutations.first() else { return Ok(WriteOutcome::Applied(Vec::new())) };
+        let op = |shard: &crate::route::ShardRoute| {
+            let fits = mutations.iter().all(|m| shard.range.contains(&m.key));
+            fits.then(|| kv_request::Op::Write(v1::WriteRequest { mutations: mutations.to_vec() }))
+        };
+        let mut call = self.call("write", Duration::ZERO);
+        (call.deadline, call.request_id, call.repeatable, call.sites) =
+            (deadline, Some(id), false, v1::SiteRule::Any);
+        let outcome = match call.run(&Anchor::At(first.key.clone()), &op).await? {
+            (kv_response::Result::Write(write), _) => WriteOutcome::from_wire(write, mutations.len()),
+            _ => None,
+        };
+        Ok(outcome.ok_or_else(|| Error::Ambiguous { reason: "a store sent an invalid response".into() })?)
+    }
+
     /// Removes all records of a span, shard by shard and in steps of at most 1,000: not atomic as a whole.
     /// Returns how many were removed; after an error some may be.
     pub async fn delete_range(&self, span: Span) -> Result<u64> {
         let range = span.encode(self.partitioning())?;
+        if let Some(gateway) = self.through_gateway() {
+            return gateway.delete_range(&span).await;
+        }
         // No encoded key is empty, and none is below a zero byte.
         let mut start = if range.start.is_empty() { Bytes::from_static(&[0]) } else { range.start };
         let mut removed = 0;
@@ -301,7 +324,7 @@ impl Table {
             name,
             started,
             deadline: started + timeout,
-            ticket: None,
+            request_id: None,
             repeatable: true,
             consistency: Consistency::Linearizable,
         }
@@ -311,9 +334,9 @@ impl Table {
 /// New ids for a write whose first attempt is refused as too old, before giving up.
 const REQUEST_IDS_MAX: u32 = 3;
 /// While a refusal comes back and a new id goes out, the shard forgets more.
-const FORGETS_MS: u64 = 100;
+pub(crate) const FORGETS_MS: u64 = 100;
 /// A range can be long; a shard of it may take a while.
-const DELETE_RANGE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const DELETE_RANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy)]
 pub(crate) enum ValueWanted {
@@ -349,6 +372,10 @@ pub(crate) fn single_record(answer: Result<kv_response::Result, Unanswered>) -> 
         }
         _ => Err(unfit()),
     }
+}
+
+pub(crate) fn spans_shards() -> Error {
+    Error::invalid("the keys of a batch must be in one shard; keys with the same hash key always are")
 }
 
 pub(crate) fn unfit() -> Error {

@@ -26,9 +26,13 @@ fn describe_field(field: &FieldDescriptor) -> String {
 
 #[test]
 fn every_released_protobuf_definition_exists() {
-    let mut compiler = protox::Compiler::new([root().join("base/proto/proto")]).expect("an include path");
-    let pool =
-        compiler.open_files(files_in("base/proto/proto", "proto")).expect("valid files").descriptor_pool();
+    let folders = ["base/proto/proto", "base/gateway/proto"];
+    let mut compiler =
+        protox::Compiler::new(folders.map(|folder| root().join(folder))).expect("include paths");
+    let pool = compiler
+        .open_files(folders.into_iter().flat_map(|folder| files_in(folder, "proto")))
+        .expect("valid files")
+        .descriptor_pool();
     let mut entries = BTreeSet::new();
     for message in pool.all_messages() {
         entries.insert(format!("message {}", message.full_name()));

@@ -21,6 +21,7 @@ mod table;
 mod transaction;
 
 pub use args::parse_integer;
+pub use key::{persist, pexpire};
 pub use model::{FIRST_TYPED_KIND, is_field, is_text, top, type_name};
 pub use string::get_each;
 pub use table::{Command, Mode, Run, command, commands};

@@ -1,7 +1,7 @@
 //! The change stream of a table, as one JSON object per line (docs/develop/change-streams.md).
 
 use super::scan::put_bytes;
-use super::{Asked, Client, Refused, bad, open_whole};
+use super::{Asked, Client, Refused, bad};
 use crate::Failure;
 use crate::layout::named;
 use crate::server::Shared;
@@ -21,8 +21,6 @@ use tokio::time::{MissedTickBehavior, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use undb_sdk::{ChangeBatch, ChangeEvent, ChangeKind, ChangeStream, ChangesFrom, ErrorCode, Span};
 
-/// The most change streams that one proxy serves at a time.
-pub const STREAMS_MAX: usize = 32;
 /// Enough for the cursor of 100,000 shards.
 const CURSOR_BYTES_MAX: usize = 4 << 20;
 const CURSOR_TIMEOUT: Duration = Duration::from_secs(30);
@@ -50,16 +48,11 @@ pub async fn changes(
     Asked(Query(query)): Asked<Query<ChangesQuery>>,
     body: Body,
 ) -> Result<Response, Refused> {
-    let keys = open_whole(&shared, &who, &name).await?;
+    let keys = shared.open_served(&who, &name).await?;
     who.may_read_all(&name, query.prefix.as_bytes()).await?;
-    let place = shared.change_streams.clone().try_acquire_owned().map_err(|_| {
-        let message =
-            format!("BUSY this proxy already serves {STREAMS_MAX} change streams; close one, or add proxies");
-        Failure(message.into(), ErrorCode::ServerBusy)
-    })?;
+    let place = shared.change_stream_place()?;
     let from = start(&query, body).await?;
-    let unsupported = || Failure("ERR this table has no change stream".into(), ErrorCode::NotSupported);
-    let table = keys.table().ok_or_else(unsupported)?;
+    let table = keys.sdk_table()?;
     let stream =
         table.changes(Span::Prefix(query.prefix.clone().into()), from).await.map_err(Failure::from)?;
     let (lines, body) = mpsc::channel(1);

@@ -5,6 +5,9 @@
 //! GET    /v1/tables/{table}/kv/{key}            the value's bytes, with etag and x-undb-expire-at-ms
 //! PUT    /v1/tables/{table}/kv/{key}?ttl=1h     the body is the value
 //! DELETE /v1/tables/{table}/kv/{key}
+//! POST   /v1/tables/{table}/increment/{key}?by=1
+//! PUT    /v1/tables/{table}/ttl/{key}?ttl=1h    DELETE removes the expiry
+//! POST   /v1/tables/{table}/batch               the body is JSON
 //! GET    /v1/tables/{table}/scan?prefix=P&limit=N&values=true&encoding=text&cursor=C
 //! GET    /v1/tables/{table}/changes?prefix=P&from=now&cursor=C&follow=false
 //! ```
@@ -14,32 +17,34 @@
 //! three methods. Errors are JSON: {"code": "...", "message": "..."}. A request whose head cannot be read
 //! never gets here: the listener refuses it, in JSON too.
 
+mod batch;
 mod body;
 mod changes;
 mod content_type;
+mod key;
 mod scan;
 mod tenant;
+#[cfg(test)]
+mod tests;
 mod traced;
+mod update;
 mod wanted;
-
-pub(crate) use changes::STREAMS_MAX;
 
 use crate::Failure;
 use crate::command::{Context, top};
-use crate::keyspace::Keyspace;
 use crate::room::Incoming;
 use crate::server::Shared;
 use crate::users::Who;
 use axum::Router;
 use axum::body::{Body, HttpBody};
-use axum::extract::{Extension, FromRequestParts, Path, Query, Request, State};
+use axum::extract::{Extension, FromRequestParts, Query, Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{get, post, put};
 use body::{discard, received, sent, too_large};
-use bytes::Bytes;
+use key::{KeyEncoding, KeyPath, KeyQuery};
 use scan::scan;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -51,12 +56,12 @@ use undb_sdk::{Batch, Change, ErrorCode, Expect, Kind, Mutation, PutOptions, Wri
 use undb_types::VALUE_BYTES_MAX;
 use wanted::Wanted;
 
-/// How long a wrong token is thought about.
-const REFUSED_WAIT: Duration = Duration::from_millis(100);
 const OPENAPI: &str = include_str!("openapi.json");
 
 /// What an address that is not served is told.
-const SERVED: &str = "this proxy serves GET, PUT and DELETE on /v1/tables/TABLE/kv/KEY, and GET on \
+const SERVED: &str = "this proxy serves GET, PUT and DELETE on /v1/tables/TABLE/kv/KEY, POST on \
+                      /v1/tables/TABLE/increment/KEY and /v1/tables/TABLE/batch, PUT and DELETE on \
+                      /v1/tables/TABLE/ttl/KEY, and GET on \
                       /v1/tables/TABLE/scan, /v1/tables/TABLE/changes, /v1/tables, /v1/openapi.json, /healthz, \
                       /readyz and /metrics";
 
@@ -65,6 +70,9 @@ pub fn router(shared: Arc<Shared>, pages: Router) -> Router {
     let keys = Router::new()
         .route("/v1/tables", get(tables))
         .route("/v1/tables/{table}/kv/{*key}", get(read).put(write).delete(remove))
+        .route("/v1/tables/{table}/increment/{*key}", post(update::increment))
+        .route("/v1/tables/{table}/ttl/{*key}", put(update::set_ttl).delete(update::remove_ttl))
+        .route("/v1/tables/{table}/batch", post(batch::batch))
         .route("/v1/tables/{table}/scan", get(scan))
         .route("/v1/tables/{table}/changes", get(changes::changes).post(changes::changes))
         .with_state(shared.clone())
@@ -99,39 +107,18 @@ async fn refuse_other_hosts(State(shared): State<Arc<Shared>>, request: Request,
 }
 
 async fn authorize(State(shared): State<Arc<Shared>>, mut request: Request, next: Next) -> Response {
-    let from = request.extensions().get::<Peer>().map(|peer| peer.address.ip());
-    let sent = request.headers().get(header::AUTHORIZATION).and_then(|v| v.to_str().ok());
-    let sent = sent.and_then(|v| v.strip_prefix("Bearer ")).unwrap_or_default().to_owned();
-    let user = match shared.users_for(&sent) {
-        Some(users) => users.log_in(&sent, from).await.map(Some).map_err(Failure::from),
-        None if shared.token.matches(&sent) => Ok(None),
-        None => {
-            if !sent.is_empty() {
-                shared.note_wrong_token(from);
-            }
-            Err(Failure::LOGGED_OUT)
-        }
-    };
-    match user {
-        Ok(user) => {
-            request.extensions_mut().insert(Who { user, from });
+    let peer = request.extensions().get::<Peer>().cloned();
+    let headers = request.headers();
+    match shared.authenticate(headers, peer.as_ref(), "http").await {
+        Ok(who) => {
+            request.extensions_mut().insert(who);
             let_in(request, next).await
         }
-        Err(Failure(_, ErrorCode::Unauthenticated)) => unauthorized(&shared, &sent).await,
+        Err(failure @ Failure(_, ErrorCode::Unauthenticated)) => {
+            ([(header::WWW_AUTHENTICATE, "Bearer")], Refused::from(failure)).into_response()
+        }
         Err(failure) => Refused::from(failure).into_response(),
     }
-}
-
-async fn unauthorized(shared: &Shared, sent: &str) -> Response {
-    let mut message = "send the token as 'authorization: Bearer TOKEN'";
-    if !sent.is_empty() {
-        shared.logins.refused("http");
-        tokio::time::sleep(REFUSED_WAIT).await;
-        message =
-            "the token is wrong, revoked or expired; send a valid token as 'authorization: Bearer TOKEN'";
-    }
-    let refused = problem(StatusCode::UNAUTHORIZED, "UNAUTHENTICATED", message);
-    ([(header::WWW_AUTHENTICATE, "Bearer")], refused).into_response()
 }
 
 async fn let_in(request: Request, next: Next) -> Response {
@@ -171,7 +158,7 @@ impl From<Failure> for Refused {
             (ErrorCode::DiskFull | ErrorCode::TableFull, _) => StatusCode::INSUFFICIENT_STORAGE,
             (ErrorCode::NotPrimary, _) => StatusCode::MISDIRECTED_REQUEST,
             (ErrorCode::CursorExpired, _) => StatusCode::GONE,
-            (ErrorCode::WrongKind, _) => StatusCode::CONFLICT,
+            (ErrorCode::WrongKind | ErrorCode::NotAnInteger | ErrorCode::Overflow, _) => StatusCode::CONFLICT,
             (_, Kind::Reject) => StatusCode::BAD_REQUEST,
             (_, Kind::Unknown) => StatusCode::GATEWAY_TIMEOUT,
             (_, Kind::Fatal) => StatusCode::INTERNAL_SERVER_ERROR,
@@ -216,20 +203,9 @@ where
 struct NoQuery {}
 
 type Client = Asked<Extension<Who>>;
-type KeyPath = Asked<Path<(String, String)>>;
 
 async fn open(shared: &Arc<Shared>, who: &Who, table: &str) -> Result<Context, Refused> {
-    Ok(Context::new(shared, who.confine(table, open_whole(shared, who, table).await?)))
-}
-
-/// The caller must check the user's rights on the keys.
-async fn open_whole(shared: &Shared, who: &Who, table: &str) -> Result<Arc<dyn Keyspace>, Refused> {
-    if !shared.tables.serves(table) {
-        let message =
-            format!("this proxy does not serve the table {table:?}; it is not in its setting `tables`");
-        return Err(Refused(Box::new(problem(StatusCode::FORBIDDEN, "PERMISSION_DENIED", &message))));
-    }
-    Ok(shared.open_whole(who, table).await?)
+    Ok(Context::new(shared, who.confine(table, shared.open_served(who, table).await?)))
 }
 
 /// For a read; `stale_ms` is its parameter.
@@ -263,18 +239,20 @@ fn etag(version: u64) -> String {
 #[derive(Deserialize)]
 struct ReadQuery {
     stale_ms: Option<String>,
+    key_encoding: Option<KeyEncoding>,
 }
 
 async fn read(
     State(shared): State<Arc<Shared>>,
     Asked(Extension(who)): Client,
-    Asked(Path((table, key))): KeyPath,
+    path: KeyPath,
     Asked(Query(query)): Asked<Query<ReadQuery>>,
     headers: HeaderMap,
 ) -> Result<Response, Refused> {
+    let (table, key) = path.decode(query.key_encoding)?;
     let wanted = Wanted::from(&headers)?;
     let cx = open_reading(&shared, &who, &table, query.stale_ms).await?;
-    let record = cx.item(&key.into()).await?.text()?;
+    let record = cx.item(&key).await?.text()?;
     let version = record.as_ref().map(|record| record.version);
     if !wanted.has_match(version) {
         return Ok(not_as_wanted());
@@ -333,6 +311,7 @@ async fn change(cx: &Context, mutation: Mutation, wanted: &Wanted) -> Result<Opt
 struct WriteQuery {
     ttl: Option<String>,
     ttl_ms: Option<u64>,
+    key_encoding: Option<KeyEncoding>,
 }
 
 impl WriteQuery {
@@ -370,11 +349,12 @@ fn parse_ttl(text: &str) -> Option<Duration> {
 async fn write(
     State(shared): State<Arc<Shared>>,
     Asked(Extension(who)): Client,
-    Asked(Path((table, key))): KeyPath,
+    path: KeyPath,
     Asked(Query(query)): Asked<Query<WriteQuery>>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Refused> {
+    let (table, key) = path.decode(query.key_encoding)?;
     if headers.contains_key(header::CONTENT_RANGE) {
         return Err(bad(
             "content-range: partial writes are not supported; send the whole value without this header",
@@ -404,7 +384,6 @@ async fn write(
     // It counts until the value is written.
     let mut incoming = Incoming::new(&shared.room);
     let value = received(body, &mut incoming).await?;
-    let key = Bytes::from(key);
     let put = Mutation::put_with(top(&key), value, options);
     // A Redis hash may have been there.
     let written = cx.overwrite(std::slice::from_ref(&key), change(&cx, put, &wanted)).await?;
@@ -416,13 +395,13 @@ async fn write(
 async fn remove(
     State(shared): State<Arc<Shared>>,
     Asked(Extension(who)): Client,
-    Asked(Path((table, key))): KeyPath,
-    Asked(Query(NoQuery {})): Asked<Query<NoQuery>>,
+    path: KeyPath,
+    Asked(Query(query)): Asked<Query<KeyQuery>>,
     headers: HeaderMap,
 ) -> Result<Response, Refused> {
+    let (table, key) = path.decode(query.key_encoding)?;
     let wanted = Wanted::from(&headers)?;
     let cx = open(&shared, &who, &table).await?;
-    let key = key.into();
     let hash = cx.hash_at(&key).await?;
     let Some(change) = change(&cx, Mutation::delete(top(&key)), &wanted).await? else {
         return Ok(not_as_wanted());
@@ -431,357 +410,4 @@ async fn remove(
         cx.drop_generation(&key, hash).await;
     }
     Ok(if change.existed { StatusCode::NO_CONTENT.into_response() } else { absent() })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use axum::body::to_bytes;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tower::ServiceExt;
-    use undb_runtime::Shutdown;
-    use undb_runtime::listen::http::serve_connection;
-
-    struct Answer {
-        status: u16,
-        headers: HeaderMap,
-        body: Vec<u8>,
-    }
-
-    impl Answer {
-        fn json(&self) -> Value {
-            serde_json::from_slice(&self.body).expect("JSON")
-        }
-
-        fn header(&self, name: &str) -> &str {
-            self.headers.get(name).map_or("", |value| value.to_str().expect("text"))
-        }
-    }
-
-    struct Api(Router);
-
-    impl Api {
-        fn new() -> Self {
-            Self(router(crate::tests::Client::new(None).shared, Router::new()))
-        }
-
-        /// A call like `PUT /path`, with headers, and a body.
-        async fn ask(&self, line: &str, headers: &[(&str, &str)], body: &str) -> Answer {
-            let (method, path) = line.split_once(' ').expect("a method and a path");
-            let mut request = Request::builder().method(method).uri(path);
-            for (name, value) in headers {
-                request = request.header(*name, *value);
-            }
-            let request = request.body(Body::from(body.to_owned())).expect("valid");
-            let (head, body) = self.0.clone().oneshot(request).await.expect("it always answers").into_parts();
-            let body = to_bytes(body, 1 << 20).await.expect("short").to_vec();
-            assert!(
-                is_documented(method, path, head.status),
-                "openapi.json has no {} of {line}",
-                head.status
-            );
-            Answer { status: head.status.as_u16(), headers: head.headers, body }
-        }
-    }
-
-    const K: &str = "/v1/tables/default/kv/k";
-
-    /// True when `openapi.json` has the answer, or not the call.
-    fn is_documented(method: &str, path: &str, status: StatusCode) -> bool {
-        let file: Value = serde_json::from_str(OPENAPI).expect("JSON");
-        let path = match path.split('?').next().unwrap_or_default() {
-            path if path.contains("/kv/") => "/v1/tables/{table}/kv/{key}",
-            path if path.ends_with("/scan") => "/v1/tables/{table}/scan",
-            path => path,
-        };
-        let method = method.to_lowercase().replace("head", "get");
-        let call = &file["paths"][path][method];
-        call.is_null() || !call["responses"][status.as_str()].is_null()
-    }
-
-    #[test]
-    fn the_openapi_file_has_every_answer_that_a_cluster_can_cause() {
-        for code in (1..100).filter_map(|number| ErrorCode::try_from(number).ok()) {
-            let Refused(answer) = Failure("ERR x".into(), code).into();
-            let of = |method| is_documented(method, K, answer.status());
-            let of_changes = is_documented("GET", "/v1/tables/{table}/changes", answer.status());
-            assert!(of("GET") || of("PUT") || of_changes, "{code:?}: {}", answer.status());
-        }
-    }
-
-    #[test]
-    fn a_quota_says_when_to_come_again() {
-        let message = "the table is at its quota".into();
-        let error = undb_sdk::Error::QuotaExceeded { retry_after: Duration::from_millis(2100), message };
-        let failure = Failure::from(error);
-        assert_eq!(failure.0, "QUOTA_EXCEEDED the table is at its quota; try again in 2100 ms");
-        let Refused(answer) = failure.into();
-        assert_eq!(
-            (answer.status().as_u16(), &answer.headers()["retry-after"]),
-            (429, &HeaderValue::from(3))
-        );
-    }
-
-    #[tokio::test]
-    async fn every_change_honours_if_match_and_if_none_match() {
-        let api = Api::new();
-        let put = api.ask(&format!("PUT {K}"), &[("if-none-match", "*")], "1").await;
-        let first = put.header("etag").to_owned();
-        assert_eq!(put.status, 204);
-        assert_eq!(api.ask(&format!("PUT {K}"), &[("if-none-match", "*")], "2").await.status, 412);
-        let second = api.ask(&format!("PUT {K}"), &[("if-match", &first)], "2").await;
-        assert_eq!(second.status, 204);
-        for line in [format!("PUT {K}"), format!("DELETE {K}"), format!("GET {K}")] {
-            let refused = api.ask(&line, &[("if-match", &first)], "3").await;
-            assert_eq!((refused.status, refused.json()["code"].as_str()), (412, Some("CONFLICT")), "{line}");
-        }
-        let read = api.ask(&format!("GET {K}"), &[], "").await;
-        assert_eq!(
-            (read.status, &read.body[..], read.header("etag")),
-            (200, &b"2"[..], second.header("etag"))
-        );
-        let again = api.ask(&format!("GET {K}"), &[("if-none-match", read.header("etag"))], "").await;
-        assert_eq!((again.status, again.body.len()), (304, 0));
-        assert_eq!(
-            api.ask(&format!("DELETE {K}"), &[("if-match", read.header("etag"))], "").await.status,
-            204
-        );
-        assert_eq!(api.ask(&format!("DELETE {K}"), &[("if-match", "*")], "").await.status, 412);
-        assert_eq!(api.ask(&format!("DELETE {K}"), &[], "").await.status, 404);
-    }
-
-    #[tokio::test]
-    async fn a_change_takes_every_valid_condition() {
-        let api = Api::new();
-        let put = format!("PUT {K}");
-        // No record has version 0, and the store takes that number for "there is none".
-        assert_eq!(api.ask(&put, &[("if-match", "\"0\"")], "a").await.status, 412);
-        assert_eq!(api.ask(&put, &[("if-none-match", "\"x\"")], "a").await.status, 204);
-        let tag = api.ask(&put, &[("if-none-match", "\"x\"")], "b").await.header("etag").to_owned();
-        for refused in [("if-none-match", format!("W/{tag}")), ("if-match", format!("W/{tag}, \"x\""))] {
-            assert_eq!(api.ask(&put, &[(refused.0, &refused.1)], "c").await.status, 412, "{refused:?}");
-        }
-        assert_eq!(api.ask(&put, &[("if-match", &tag), ("if-none-match", "*")], "c").await.status, 412);
-        assert_eq!(api.ask(&put, &[("if-match", &format!("\"99\", {tag}"))], "d").await.status, 204);
-        assert_eq!(api.ask(&format!("GET {K}"), &[("if-none-match", &tag)], "").await.body, b"d");
-        assert_eq!(api.ask(&format!("DELETE {K}"), &[("if-none-match", &tag)], "").await.status, 204);
-    }
-
-    #[tokio::test]
-    async fn a_part_of_a_value_never_replaces_it() {
-        let api = Api::new();
-        api.ask(&format!("PUT {K}"), &[], "0123456789").await;
-        let refused = api.ask(&format!("PUT {K}"), &[("content-range", "bytes 5-9/10")], "56789").await;
-        assert_eq!((refused.status, refused.json()["code"].as_str()), (400, Some("INVALID_ARGUMENT")));
-        assert_eq!(api.ask(&format!("GET {K}"), &[], "").await.body, b"0123456789");
-    }
-
-    #[tokio::test]
-    async fn a_packed_value_comes_back_with_its_encoding_or_is_refused() {
-        let api = Api::new();
-        let json = ("content-type", "application/json");
-        for (sent, want) in [("gzip", "gzip"), ("X-GZIP", "gzip"), ("br", "br"), ("identity", "")] {
-            api.ask(&format!("PUT {K}"), &[json, ("content-encoding", sent)], "packed").await;
-            let read = api.ask(&format!("GET {K}"), &[], "").await;
-            assert_eq!(
-                (read.header("content-type"), read.header("content-encoding")),
-                (json.1, want),
-                "{sent}"
-            );
-        }
-        for sent in [&["aws-chunked"][..], &["gzip, br"], &["gzip", "br"]] {
-            let headers: Vec<_> = sent.iter().map(|name| ("content-encoding", *name)).collect();
-            let refused = api.ask(&format!("PUT {K}"), &headers, "never").await;
-            assert_eq!((refused.status, refused.json()["code"].as_str()), (415, Some("NOT_SUPPORTED")));
-        }
-        assert_eq!(api.ask(&format!("GET {K}"), &[], "").await.body, b"packed");
-    }
-
-    #[tokio::test]
-    async fn a_cache_asks_each_time_whether_its_copy_still_holds() {
-        let api = Api::new();
-        let missing = api.ask(&format!("GET {K}"), &[], "").await;
-        assert_eq!((missing.status, missing.header("cache-control")), (404, "no-cache"));
-        let tag = api.ask(&format!("PUT {K}"), &[], "v").await.header("etag").to_owned();
-        for method in ["GET", "HEAD"] {
-            let held = api.ask(&format!("{method} {K}"), &[("if-none-match", &format!("W/{tag}"))], "").await;
-            assert_eq!(
-                (held.status, held.header("cache-control"), held.header("etag")),
-                (304, "no-cache", &*tag)
-            );
-        }
-    }
-
-    #[tokio::test]
-    async fn a_body_that_is_too_large_is_refused_before_it_is_sent() {
-        let (mut client, server) = tokio::io::duplex(1 << 16);
-        let serving = serve_connection(server, Api::new().0, Shutdown::new(Duration::from_secs(5)));
-        let asking = async move {
-            let head = "host: localhost\r\nexpect: 100-continue\r\ncontent-length: 16777217";
-            client.write_all(format!("PUT {K} HTTP/1.1\r\n{head}\r\n\r\n").as_bytes()).await.expect("sent");
-            let mut answer = [0; 12];
-            client.read_exact(&mut answer).await.expect("an answer");
-            answer
-        };
-        let ((), answer) = tokio::join!(serving, asking);
-        assert_eq!(&answer, b"HTTP/1.1 413");
-    }
-
-    #[tokio::test]
-    async fn who_has_sent_too_large_a_value_is_told_so_and_may_go_on() {
-        let (client, server) = tokio::io::duplex(1 << 16);
-        let serving = serve_connection(server, Api::new().0, Shutdown::new(Duration::from_secs(5)));
-        let (mut answers, mut requests) = tokio::io::split(client);
-        let sending = async {
-            let value = vec![0; VALUE_BYTES_MAX + 1];
-            let head =
-                format!("PUT {K} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n", value.len());
-            let next = format!("GET {K} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");
-            for part in [head.as_bytes(), &value, next.as_bytes()] {
-                requests.write_all(part).await.expect("sent");
-            }
-        };
-        let mut received = String::new();
-        let ((), (), read) = tokio::join!(serving, sending, answers.read_to_string(&mut received));
-        read.expect("answers, and the end");
-        assert!(received.starts_with("HTTP/1.1 413") && received.contains("HTTP/1.1 404"), "{received}");
-    }
-
-    #[tokio::test]
-    async fn a_body_that_breaks_off_is_not_taken_for_a_value_nor_for_a_large_one() {
-        let api = Api::new();
-        let parts = [Ok("half"), Err(std::io::Error::other("reset by the client"))];
-        let body = Body::from_stream(futures::stream::iter(parts));
-        let request = Request::builder().method("PUT").uri(K).body(body).expect("valid");
-        let refused = api.0.clone().oneshot(request).await.expect("it always answers");
-        assert_eq!(refused.status(), 400);
-        assert_eq!(api.ask(&format!("GET {K}"), &[], "").await.status, 404);
-    }
-
-    #[tokio::test]
-    async fn a_parameter_that_means_nothing_is_refused_and_changes_nothing() {
-        let api = Api::new();
-        for query in ["ttl_s=10", "ttl=0", "ttl_ms=0", "ttl=1&ttl_ms=1", "ttl=x", "ttl=1&ttl=2"] {
-            let refused = api.ask(&format!("PUT {K}?{query}"), &[], "v").await;
-            assert_eq!(
-                (refused.status, refused.json()["code"].as_str()),
-                (400, Some("INVALID_ARGUMENT")),
-                "{query}"
-            );
-        }
-        assert_eq!(api.ask(&format!("GET {K}"), &[], "").await.status, 404);
-        assert_eq!(api.ask(&format!("PUT {K}?ttl=10"), &[], "v").await.status, 204);
-        let expires: u64 = api
-            .ask(&format!("GET {K}"), &[], "")
-            .await
-            .header("x-undb-expire-at-ms")
-            .parse()
-            .expect("a time");
-        assert!(expires > 0);
-        for line in [format!("DELETE {K}?x=1"), "GET /v1/tables?x=1".into()] {
-            assert_eq!(api.ask(&line, &[], "").await.status, 400, "{line}");
-        }
-        assert_eq!(api.ask("GET /v1/tables/default/scan?reverse=true", &[], "").await.status, 400);
-    }
-
-    #[test]
-    fn a_ttl_is_a_number_with_an_optional_unit() {
-        for (text, seconds) in
-            [("90", 90), ("90s", 90), ("2000ms", 2), ("5m", 300), ("1h", 3600), ("2d", 172_800)]
-        {
-            assert_eq!(parse_ttl(text), Some(Duration::from_secs(seconds)), "{text}");
-        }
-        for text in ["", "h", "-1s", "1.5h", "1 h", "1H", "1w", "1h30m", "1µs"] {
-            assert_eq!(parse_ttl(text), None, "{text}");
-        }
-    }
-
-    #[tokio::test]
-    async fn a_value_comes_back_with_its_type_and_a_scan_shows_it_as_it_is() {
-        let api = Api::new();
-        api.ask(&format!("PUT {K}"), &[("content-type", "application/json")], "{\"a\": 1}").await;
-        api.ask("PUT /v1/tables/default/kv/%7Bt%7D/x", &[], "plain").await;
-        assert_eq!(api.ask(&format!("GET {K}"), &[], "").await.header("content-type"), "application/json");
-        let page = api.ask("GET /v1/tables/default/scan?encoding=text", &[], "").await.json();
-        let shown: Vec<_> = page["records"].as_array().expect("records").iter().collect();
-        let pairs: Vec<_> = shown.iter().map(|r| (r["key"].as_str(), r["value"].as_str())).collect();
-        assert_eq!(pairs, vec![(Some("k"), Some("{\"a\": 1}")), (Some("{t}/x"), Some("plain"))]);
-        assert_eq!(page["cursor"], Value::Null);
-    }
-
-    #[tokio::test]
-    async fn only_tables_of_the_setting_are_served_and_only_under_our_own_name() {
-        let api = Api::new();
-        assert_eq!(api.ask("GET /v1/tables/payroll/kv/k", &[], "").await.status, 403);
-        assert_eq!(api.ask("GET /v1/tables/payroll/scan", &[], "").await.status, 403);
-        let tables = api.ask("GET /v1/tables", &[], "").await.json();
-        assert_eq!(tables["tables"][0], json!({"name": "default", "database": 0}));
-        for (host, status) in
-            [("localhost:7381", 200), ("127.0.0.1:7381", 200), ("[::1]:7381", 200), ("rebound.example", 421)]
-        {
-            assert_eq!(api.ask("GET /v1/tables", &[("host", host)], "").await.status, status, "{host}");
-        }
-        let page = api.ask("GET /v1/openapi.json", &[("host", "rebound.example")], "").await;
-        assert_eq!((page.status, page.json()["code"].as_str()), (421, Some("PERMISSION_DENIED")));
-    }
-
-    #[tokio::test]
-    async fn who_has_no_token_is_told_how_to_send_one() {
-        let api = Api(router(crate::tests::Client::new(Some("correct-horse")).shared, Router::new()));
-        let refused = api.ask(&format!("GET {K}"), &[], "").await;
-        assert_eq!((refused.status, refused.header("www-authenticate")), (401, "Bearer"));
-    }
-
-    #[tokio::test]
-    async fn what_is_not_served_is_told_in_json() {
-        let api = Api::new();
-        let answer = api.ask("GET /v1/tables/default/kv", &[], "").await;
-        assert_eq!((answer.status, answer.json()["code"].as_str()), (404, Some("INVALID_ARGUMENT")));
-        let message = answer.json()["message"].as_str().expect("text").to_owned();
-        assert!(message.contains("nothing at this path") && message.contains(SERVED), "{message}");
-        let answer = api.ask(&format!("POST {K}"), &[], "").await;
-        assert_eq!((answer.status, answer.json()["code"].as_str()), (405, Some("NOT_SUPPORTED")));
-        assert_eq!(answer.header("allow"), "GET,HEAD,PUT,DELETE");
-        // Bytes that are no UTF-8 are no key here.
-        assert_eq!(
-            api.ask("GET /v1/tables/default/kv/%FF", &[], "").await.json()["code"],
-            "INVALID_ARGUMENT"
-        );
-    }
-
-    #[tokio::test]
-    async fn the_openapi_file_says_what_is_served() {
-        let api = Api::new();
-        let file = api.ask("GET /v1/openapi.json", &[], "").await.json();
-        let paths = file["paths"].as_object().expect("paths");
-        assert_eq!(paths.len(), 5);
-        for (path, item) in paths {
-            let path = path.replace("{table}", "default").replace("{key}", "k");
-            let documented: Vec<&str> = ["get", "put", "post", "delete", "patch"]
-                .into_iter()
-                .filter(|method| !item[*method].is_null())
-                .collect();
-            // An unknown method is told which there are.
-            let allowed = api.ask(&format!("OPTIONS {path}"), &[], "").await;
-            let served = allowed.header("allow").to_lowercase();
-            assert_eq!(
-                served.split(',').filter(|method| *method != "head").collect::<Vec<_>>(),
-                documented,
-                "{path}"
-            );
-            for method in documented {
-                let parameters = item[method]["parameters"].as_array().into_iter().flatten();
-                let names = parameters.filter(|p| p["in"] == "query").filter_map(|p| p["name"].as_str());
-                let named: Vec<&str> = names.collect();
-                // The refusal of an unknown one names those that there are.
-                let refused = api.ask(&format!("{} {path}?nosuch=1", method.to_uppercase()), &[], "").await;
-                if path == "/v1/openapi.json" || (method, path.as_str()) == ("get", K) {
-                    continue;
-                }
-                let message = refused.json()["message"].as_str().expect("text").to_owned();
-                let served: Vec<&str> = message.split('`').skip(3).step_by(2).collect();
-                assert_eq!((refused.status, served), (400, named), "{method} {path}: {message}");
-            }
-        }
-    }
 }

@@ -30,8 +30,8 @@ enum Encoding {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ScanQuery {
-    #[serde(default)]
-    prefix: String,
+    prefix: Option<String>,
+    prefix_base64: Option<String>,
     limit: Option<usize>,
     values: Option<bool>,
     #[serde(default)]
@@ -50,19 +50,25 @@ pub async fn scan(
     let cx = open_reading(&shared, &who, &table, query.stale_ms).await?;
     let cursor = query.cursor.map(|cursor| URL_SAFE_NO_PAD.decode(cursor)).transpose();
     let from: Option<Bytes> = cursor.map_err(|_| bad(NOT_OURS))?.map(Into::into);
+    let prefix = super::key::text_or_base64("prefix", query.prefix, query.prefix_base64)
+        .map_err(|why| bad(&why))?
+        .unwrap_or_default();
     // A cursor is a key. So a user's scan stays where all keys are its own.
-    who.may_read_all(&table, query.prefix.as_bytes()).await?;
-    let begins = undb_types::key_prefix(query.prefix.as_bytes());
+    who.may_read_all(&table, &prefix).await?;
+    let begins = undb_types::key_prefix(&prefix);
     if who.user.is_some() && from.as_ref().is_some_and(|from| !from.starts_with(&begins)) {
         return Err(bad(NOT_OURS));
     }
-    let walk = Walk { from, prefix: query.prefix.into(), values: query.values != Some(false) };
+    let walk = Walk { from, prefix, values: query.values != Some(false) };
     let limit = query.limit.unwrap_or(SCAN_LIMIT).clamp(1, SCAN_LIMIT_MAX);
     let (page, next) = cx.keys.walk(walk, limit).await?;
-    let records: Vec<Value> = match query.encoding {
+    let mut records: Vec<Value> = match query.encoding {
         Encoding::Base64 => page.iter().map(in_base64).collect(),
         Encoding::Text => page.iter().filter_map(in_text).collect(),
     };
+    if query.values == Some(false) {
+        records.iter_mut().filter_map(Value::as_object_mut).for_each(|record| drop(record.remove("value")));
+    }
     let cursor = next.map(|cursor| URL_SAFE_NO_PAD.encode(cursor));
     let encoding = if query.encoding == Encoding::Text { "text" } else { "base64" };
     let page = json!({"encoding": encoding, "records": records, "cursor": cursor}).to_string();

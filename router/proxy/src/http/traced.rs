@@ -6,7 +6,8 @@ use undb_runtime::trace::{Span, TraceContext};
 
 /// Begins the span, as a child of the request's `traceparent` if that is well formed.
 pub(super) fn begin(request: &Request) -> Span {
-    let method = ["GET", "HEAD", "PUT", "DELETE"].into_iter().find(|name| *name == request.method().as_str());
+    let method =
+        ["GET", "HEAD", "PUT", "POST", "DELETE"].into_iter().find(|name| *name == request.method().as_str());
     let traceparent = request.headers().get("traceparent").and_then(|value| value.to_str().ok());
     Span::request("http", method.unwrap_or("OTHER"), traceparent.and_then(TraceContext::parse))
 }

@@ -1,8 +1,9 @@
 //! The users among the clients (docs/operate/access-control.md); who they are, `undb-front` finds out.
 //!
-//! **Invariant.** A user reaches a table only through [`Guarded`], which asks its ticket at every call. A change stream
-//! asks [`Who::may_read_all`] before each message instead.
+//! **Invariant.** A user reaches a table only through [`Guarded`], which asks its ticket at every call. Code that needs the
+//! SDK's own table, such as change streams and the gateway, asks [`Who::allow`] before each read or write instead.
 
+mod bearer;
 mod guarded;
 
 use crate::Failure;
@@ -11,7 +12,7 @@ use crate::layout::Tagged;
 use guarded::Guarded;
 use std::net::IpAddr;
 use std::sync::Arc;
-use undb_access::Verb;
+use undb_access::{Pass, Verb};
 pub use undb_front::{User, Users};
 
 /// Who a client is.
@@ -40,8 +41,13 @@ impl Who {
 
     /// Refuses a user who may not read every hash key that begins so.
     pub async fn may_read_all(&self, table: &str, prefix: &[u8]) -> Result<(), Failure> {
+        self.allow(table, Verb::Read, |pass| pass.allows_hash_key(Verb::Read, prefix)).await
+    }
+
+    /// Refuses a user unless `opens` accepts its current rights on the table.
+    pub async fn allow(&self, table: &str, verb: Verb, opens: impl Fn(&Pass) -> bool) -> Result<(), Failure> {
         let Some(user) = &self.user else { return Ok(()) };
-        Ok(user.allow(table, self.from, Verb::Read, |pass| pass.allows_hash_key(Verb::Read, prefix)).await?)
+        Ok(user.allow(table, self.from, verb, opens).await?)
     }
 
     /// The table as far as it is this client's.

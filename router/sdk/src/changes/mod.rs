@@ -86,7 +86,12 @@ pub struct ChangeBatch {
 ///
 /// A stream that is not read costs the stores no disk space. Dropping it closes it.
 pub struct ChangeStream {
-    reader: Reader,
+    source: Source,
+}
+
+enum Source {
+    Stores(Box<Reader>),
+    Gateway(Box<crate::gateway::Watch>),
 }
 
 impl ChangeStream {
@@ -94,18 +99,27 @@ impl ChangeStream {
     ///
     /// An error is final, for example [`ErrorCode::CursorExpired`] or a deleted table. Later calls return it again.
     pub async fn next(&mut self) -> Result<ChangeBatch> {
-        self.reader.next().await
+        match &mut self.source {
+            Source::Stores(reader) => reader.next().await,
+            Source::Gateway(watch) => watch.next().await,
+        }
     }
 
     /// Returns the cursor after all batches that have been returned. Save it once their events are processed.
     pub fn cursor(&self) -> &ChangeCursor {
-        self.reader.cursor()
+        match &self.source {
+            Source::Stores(reader) => reader.cursor(),
+            Source::Gateway(watch) => &watch.cursor,
+        }
     }
 
     /// Returns a time, in milliseconds since 1970, such that every write acknowledged before it has been returned or
     /// superseded by a returned one. It is `None` until the stream has caught up once, and it never goes back.
     pub fn watermark_ms(&self) -> Option<u64> {
-        self.reader.watermark_ms()
+        match &self.source {
+            Source::Stores(reader) => reader.watermark_ms(),
+            Source::Gateway(watch) => watch.watermark_ms,
+        }
     }
 }
 
@@ -128,6 +142,10 @@ impl Table {
         if range.is_empty() {
             return Err(Error::invalid("the span of a change stream has no keys"));
         }
+        if self.through_gateway().is_some() {
+            let watch = crate::gateway::Watch::open(self.clone(), &span, from).await?;
+            return Ok(ChangeStream { source: Source::Gateway(Box::new(watch)) });
+        }
         let cluster_id = self.core.discovery.load().cluster_id.clone();
         let mut cursor =
             ChangeCursor { cluster_id, table_id: self.id(), positions: Positions::new(range.clone(), 0) };
@@ -138,7 +156,7 @@ impl Table {
         for shard in self.locate_all(&range, true).await? {
             start(&mut cursor.positions, &shard, &from)?;
         }
-        Ok(ChangeStream { reader: Reader::new(self.clone(), cursor) })
+        Ok(ChangeStream { source: Source::Stores(Box::new(Reader::new(self.clone(), cursor))) })
     }
 
     /// Returns the state of the change stream of each shard of a range. `advances` first moves their clocks to the present.

@@ -25,6 +25,7 @@ impl Table {
     ///
     /// It fails when no store has got on for [`crate::Timeouts::read`]; [`Query::until`] bounds the whole.
     pub async fn query(&self, query: &Query) -> Result<Answer> {
+        self.core.require_direct_routing()?;
         let (started, mut work) = (Instant::now(), Work::new(query, self.partitioning())?);
         let cut = match query.until.map(Instant::from_std) {
             Some(until) if until <= started => Ok(Some(Cut::Time)),

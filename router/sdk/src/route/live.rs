@@ -54,6 +54,8 @@ pub(crate) struct LiveRoute {
     pub request_ids: Arc<RequestIds>,
     /// The same table at the other sites of the client.
     pub elsewhere: crate::sites::Elsewhere,
+    /// Set if a gateway serves the table. The route then has one shard without replicas.
+    pub described: Option<crate::gateway::Described>,
 }
 
 impl LiveRoute {
@@ -68,7 +70,13 @@ impl LiveRoute {
             gone: AtomicBool::new(false),
             request_ids: RequestIds::new(rand::random::<u64>),
             elsewhere: Default::default(),
+            described: None,
         }
+    }
+
+    /// Returns the route of a table that a gateway serves.
+    pub fn described(table: RouteTable, described: crate::gateway::Described) -> Self {
+        Self { described: Some(described), ..Self::new(table) }
     }
 
     pub fn current(&self) -> Arc<RouteTable> {

@@ -5,12 +5,15 @@ use crate::exit::{Failure, Outcome};
 use std::net::SocketAddr;
 use undb_runtime::rpc;
 
+const GRPC: &str = "127.0.0.1:7384";
+
 /// Checked addresses, as they were given.
 #[derive(Clone, Debug)]
 pub struct Addresses {
     pub api: String,
     pub resp: String,
     pub http: String,
+    pub grpc: String,
     pub bolt: String,
     pub graph_http: String,
     pub console: String,
@@ -30,12 +33,13 @@ impl Addresses {
         let usual = undb_graph_proxy::Config::default();
         let (bolt, graph_http) = (choose(&args.bolt, usual.bolt), choose(&args.graph_http, usual.http));
         let console =
-            console_address(args.console.clone(), choose(&None, undb_console::Config::default().listen))
-                .await;
+            given_or_free(args.console.clone(), choose(&None, undb_console::Config::default().listen)).await;
+        let grpc = given_or_free(args.grpc.clone(), choose(&None, GRPC.into())).await;
         let named = [
             ("--api", &args.api),
             ("--resp", &args.resp),
             ("--http", &args.http),
+            ("--grpc", &grpc),
             ("--bolt", &bolt),
             ("--graph-http", &graph_http),
             ("--console", &console),
@@ -67,6 +71,7 @@ impl Addresses {
             api: args.api.clone(),
             resp: args.resp.clone(),
             http: args.http.clone(),
+            grpc,
             bolt,
             graph_http,
             console,
@@ -75,11 +80,11 @@ impl Addresses {
     }
 }
 
-/// Earlier releases had no console, and started even if its default port was taken.
-async fn console_address(given: Option<String>, default: String) -> String {
+/// Earlier releases had no console or gateway, and started even if their default ports were taken.
+async fn given_or_free(given: Option<String>, default: String) -> String {
     match given {
         Some(given) => given,
-        None if rpc::bind(&default, "--console").await.is_ok() => default,
+        None if rpc::bind(&default, "a default port").await.is_ok() => default,
         None => "127.0.0.1:0".into(),
     }
 }
@@ -100,9 +105,9 @@ mod tests {
     #[tokio::test]
     async fn the_console_gives_way_unless_its_port_was_asked_for() {
         let address = undb_runtime::listen::unused_address().expect("a free port").to_string();
-        assert_eq!(console_address(None, address.clone()).await, address);
+        assert_eq!(given_or_free(None, address.clone()).await, address);
         let _taken = rpc::bind(&address, "a test").await.expect("bound");
-        assert_eq!(console_address(None, address.clone()).await, "127.0.0.1:0");
-        assert_eq!(console_address(Some(address.clone()), address.clone()).await, address);
+        assert_eq!(given_or_free(None, address.clone()).await, "127.0.0.1:0");
+        assert_eq!(given_or_free(Some(address.clone()), address.clone()).await, address);
     }
 }

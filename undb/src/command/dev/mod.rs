@@ -67,6 +67,10 @@ pub struct Args {
     /// Listen address for the HTTP API, /metrics, /healthz and /readyz
     #[arg(long, default_value = "127.0.0.1:7381", value_name = "HOST:PORT")]
     pub http: String,
+    /// Listen address of the gRPC gateway [default: 127.0.0.1:7384, or a free port if the --api port is not
+    /// 7380]
+    #[arg(long, value_name = "HOST:PORT")]
+    pub grpc: Option<String>,
     /// Listen address for Bolt (Neo4j drivers) [default: 127.0.0.1:7687, or a free port if the --api port is
     /// not 7380]
     #[arg(long, value_name = "HOST:PORT")]
@@ -95,7 +99,7 @@ pub struct Args {
     /// File with the token that clients must present; required for non-loopback addresses
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// File with the administrator token, not valid for Redis or HTTP [default: the client token]
+    /// File with the administrator token, not valid at the proxy [default: the client token]
     #[arg(long, value_name = "FILE", requires = "token_file")]
     pub admin_token_file: Option<PathBuf>,
     /// Key file from `undb key new` that encrypts the stores and metadata; set it from the first start
@@ -190,6 +194,7 @@ fn announce(cluster: &Cluster, args: &Args) -> Outcome<()> {
         "graphs: neo4j://{}, http://{}/v1/graphs/graph/cypher",
         cluster.bolt, cluster.graph_http
     ))?;
+    output::line(format!("grpc: {}", cluster.grpc))?;
     output::line(format!("console: http://{}", cluster.console))?;
     output::line(format!(
         "ready: api {}, redis {}, http http://{}; next: `{program} kv put hello world{client}`, `redis-cli -p {port} get hello`, `{program} status{admin}`",

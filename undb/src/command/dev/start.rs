@@ -30,6 +30,7 @@ pub struct Cluster {
     pub api: String,
     pub resp: String,
     pub http: String,
+    pub grpc: String,
     pub bolt: String,
     pub graph_http: String,
     pub console: String,
@@ -99,6 +100,7 @@ pub async fn start(args: &Args, addresses: &Addresses, directory: &Directory) ->
         sites: other_sites(args),
         resp: addresses.resp.clone(),
         http: addresses.http.clone(),
+        grpc: Some(addresses.grpc.clone()),
         endpoints: vec![api.clone()],
         token_file: args.token_file.clone(),
         cache_dir: Some(directory.path.join("proxy")),
@@ -107,10 +109,24 @@ pub async fn start(args: &Args, addresses: &Addresses, directory: &Directory) ->
         ..undb_proxy::Config::default()
     };
     let proxy = undb_proxy::start(config, readiness, shutdown.clone()).await.map_err(proxy_failed)?;
-    let (resp, http) = (proxy.resp.clone(), proxy.http.clone());
+    let (resp, http, grpc) = (proxy.resp.clone(), proxy.http.clone(), proxy.grpc.clone().unwrap_or_default());
     let proxy =
         Part::new("proxy".into(), shutdown, async move { proxy.join().await.map_err(Failure::local) });
-    Ok(Cluster { api, resp, http, bolt, graph_http, console, proxy, graph, planner, link, stores, control })
+    Ok(Cluster {
+        api,
+        resp,
+        http,
+        grpc,
+        bolt,
+        graph_http,
+        console,
+        proxy,
+        graph,
+        planner,
+        link,
+        stores,
+        control,
+    })
 }
 
 fn other_sites(args: &Args) -> Vec<undb_proxy::OtherSite> {

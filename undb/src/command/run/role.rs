@@ -20,7 +20,7 @@ pub enum Role {
     Access,
     /// Storage node, which holds shard replicas
     Store,
-    /// Proxy for Redis and HTTP clients
+    /// Proxy for Redis, HTTP and gRPC clients
     Proxy,
     /// Graph proxy, which serves openCypher over Bolt and HTTP
     Graph,
@@ -132,7 +132,13 @@ async fn store(
 async fn proxy(config: undb_proxy::Config, readiness: &Readiness, shutdown: &Shutdown) -> Outcome<()> {
     let running =
         undb_proxy::start(config, readiness.clone(), shutdown.clone()).await.map_err(proxy_failed)?;
-    tracing::info!(role = "proxy", resp = running.resp, http = running.http, "role serves");
+    tracing::info!(
+        role = "proxy",
+        resp = running.resp,
+        http = running.http,
+        grpc = running.grpc,
+        "role serves"
+    );
     started(readiness);
     running.join().await.map_err(Failure::local)
 }
@@ -290,7 +296,7 @@ mod tests {
             &["advertise", "token_file", "admin_token_file", "last_good_file"],
         );
         documents(Role::Access, &access::Config::default(), &["token_file", "admin_token_file"]);
-        documents(Role::Proxy, &undb_proxy::Config::default(), &["token_file", "cache_dir"]);
+        documents(Role::Proxy, &undb_proxy::Config::default(), &["grpc", "token_file", "cache_dir"]);
         documents(
             Role::Graph,
             &undb_graph_proxy::Config::default(),

@@ -1,0 +1,179 @@
+//! Gets and scans.
+
+use super::{Caller, Responses, Result, invalid, wire};
+use crate::command::ANSWER_BYTES_MAX;
+use futures::{StreamExt, TryStreamExt};
+use prost::Message;
+use std::sync::Arc;
+use undb_access::Verb;
+use undb_gateway::{MULTI_GET_KEYS_MAX, v1 as gw};
+use undb_sdk::{Error, ErrorCode, Key, Partitioning, Record, ScanOptions, Span, Table};
+use undb_types::KeyRange;
+
+/// The most keys of a multi-get that are read before the size of their values is known.
+const KEYS_AT_ONCE: usize = 256;
+const PAGE_SIZE: u32 = 1000;
+const PAGE_BYTES: u32 = 1 << 20;
+
+pub(super) async fn describe(caller: &Caller, name: &str) -> Result<gw::DescribeResponse> {
+    let user = caller.who.user.as_ref().map(|user| user.name.clone()).unwrap_or_default();
+    let cluster = gw::DescribeResponse { user, now_ms: caller.shared.clock.now_ms(), ..Default::default() };
+    if name.is_empty() {
+        return Ok(cluster);
+    }
+    let table = caller.open(name).await?;
+    Ok(gw::DescribeResponse {
+        now_ms: caller.shared.now_ms(&table),
+        table_id: table.id(),
+        ordered: table.partitioning() == Partitioning::Range,
+        shards: table.shard_count() as u32,
+        hash_tags: table.hash_tags(),
+        active_active: table.is_active_active(),
+        link_term: table.link_term(),
+        ..cluster
+    })
+}
+
+/// Reads one record, if the caller may.
+pub(super) async fn record(
+    caller: &Caller,
+    table: &Table,
+    key: Key,
+    no_value: bool,
+) -> Result<Option<Record>> {
+    caller.who.allow(table.name(), Verb::Read, |pass| pass.allows_hash_key(Verb::Read, &key.hash)).await?;
+    Ok(if no_value { table.meta(key).await? } else { table.get(key).await? })
+}
+
+pub(super) async fn get(caller: &Caller, request: gw::GetRequest) -> Result<gw::GetResponse> {
+    let options = request.options.unwrap_or_default();
+    let table = wire::reading(caller.open(&request.table).await?, options)?;
+    let record = record(caller, &table, Key::new(request.key, request.sort_key), options.no_value).await?;
+    caller.may_send(record.as_ref().map_or(0, |record| record.value.len()))?;
+    Ok(gw::GetResponse { record: record.map(wire::record_to_wire) })
+}
+
+pub(super) async fn multi_get(caller: &Caller, request: gw::MultiGetRequest) -> Result<gw::MultiGetResponse> {
+    let size = request.keys.len();
+    if size > MULTI_GET_KEYS_MAX {
+        return Err(Error::TooLarge { what: "keys of a multi-get", size, max: MULTI_GET_KEYS_MAX }.into());
+    }
+    let options = request.options.unwrap_or_default();
+    let table = wire::reading(caller.open(&request.table).await?, options)?;
+    let keys: Vec<Key> = request.keys.into_iter().map(wire::key_from_wire).collect();
+    caller
+        .who
+        .allow(table.name(), Verb::Read, |pass| {
+            keys.iter().all(|key| pass.allows_hash_key(Verb::Read, &key.hash))
+        })
+        .await?;
+    let (mut results, mut snapshot) = (Vec::with_capacity(size), true);
+    let (counted, mut bytes, mut at_once) = (caller.shared.room.unwritten(0), 0, KEYS_AT_ONCE);
+    while results.len() < size {
+        let part = keys[results.len()..].iter().take(at_once);
+        let read = match options.no_value {
+            true => table.meta_many(part).await.map(|records| (records, false)),
+            false => table.view_many(part).await,
+        };
+        let (records, is_view) = match read {
+            // A store limits the bytes that one request reads.
+            Err(error) if error.code() == ErrorCode::TooLarge && at_once > 1 => {
+                at_once /= 4;
+                continue;
+            }
+            read => read?,
+        };
+        snapshot = is_view && results.is_empty();
+        bytes += records.iter().flatten().map(|record| record.value.len()).sum::<usize>();
+        if bytes > ANSWER_BYTES_MAX {
+            return Err(Error::TooLarge {
+                what: "bytes in the values of a multi-get",
+                size: bytes,
+                max: ANSWER_BYTES_MAX,
+            }
+            .into());
+        }
+        counted.grow_to(bytes)?;
+        caller.hold(bytes)?;
+        results.extend(
+            records.into_iter().map(|record| gw::GetResponse { record: record.map(wire::record_to_wire) }),
+        );
+    }
+    Ok(gw::MultiGetResponse { results, snapshot })
+}
+
+/// A scan between two of its pages. It reads a page only when the client has room for one.
+struct Pages {
+    caller: Arc<Caller>,
+    table: Table,
+    span: Span,
+    range: KeyRange,
+    /// Its cursor and limit advance with each page.
+    request: gw::ScanRequest,
+}
+
+pub(super) async fn scan(
+    caller: Arc<Caller>,
+    mut request: gw::ScanRequest,
+) -> Result<Responses<gw::ScanResponse>> {
+    let table = wire::reading(caller.open(&request.table).await?, request.options.unwrap_or_default())?;
+    let span = wire::span_from_wire(request.span.take());
+    let range = span.encode(table.partitioning())?;
+    // A cursor replaces one end of the range, so one outside the span would widen what the caller may read.
+    if !request.cursor.is_empty() && !range.contains(&request.cursor) && request.cursor != range.end {
+        return Err(invalid("cursor: it belongs to a scan of other keys; give the same span as before"));
+    }
+    if request.limit == 0 {
+        request.limit = u64::MAX;
+    }
+    let (first, rest) = Pages { caller, table, span, range, request }.next().await?;
+    let rest = futures::stream::try_unfold(rest, |pages| async move {
+        let Some(pages) = pages else { return Ok(None) };
+        pages.caller.charge(1).await?;
+        pages.next().await.map(Some)
+    });
+    Ok(futures::stream::iter([Ok(first)]).chain(rest).err_into().boxed())
+}
+
+impl Pages {
+    async fn next(mut self) -> Result<(gw::ScanResponse, Option<Self>)> {
+        self.caller.allow_range(self.table.name(), Verb::Read, &self.range).await?;
+        let mut scan = self.table.scan(self.options())?;
+        let mut records = Vec::new();
+        while records.is_empty()
+            && let Some(page) = scan.next_page().await?
+        {
+            records = page;
+        }
+        let entry = |(key, record): (Key, Record)| gw::scan_response::Entry {
+            key: key.hash,
+            sort_key: key.sort,
+            record: Some(wire::record_to_wire(record)),
+        };
+        self.request.limit = self.request.limit.saturating_sub(records.len() as u64);
+        self.request.cursor = scan.cursor().unwrap_or_default();
+        let page = gw::ScanResponse {
+            entries: records.into_iter().map(entry).collect(),
+            cursor: self.request.cursor.clone(),
+        };
+        self.caller.may_send(page.encoded_len())?;
+        let has_more = self.request.limit > 0 && !page.cursor.is_empty();
+        Ok((page, has_more.then_some(self)))
+    }
+
+    fn options(&self) -> ScanOptions {
+        let request = &self.request;
+        let or = |given: u32, default: u32| if given == 0 { default } else { given };
+        let page_len = or(request.page_size, PAGE_SIZE).min(request.limit.try_into().unwrap_or(u32::MAX));
+        let mut options = ScanOptions::over(self.span.clone())
+            .page_len(page_len)
+            .page_bytes(or(request.page_bytes, PAGE_BYTES));
+        if request.reverse {
+            options = options.reverse();
+        }
+        if request.options.is_some_and(|options| options.no_value) {
+            options = options.keys_only();
+        }
+        if request.cursor.is_empty() { options } else { options.resume(request.cursor.clone()) }
+    }
+}

@@ -1,0 +1,61 @@
+//! The gateway's writes.
+
+use super::{CallError, Caller, Result, invalid, wire};
+use crate::idempotent;
+use crate::room::Incoming;
+use prost::Message;
+use undb_access::Verb;
+use undb_gateway::v1 as gw;
+use undb_sdk::{Batch, Error};
+use undb_types::BATCH_LEN_MAX;
+
+pub(super) async fn single(
+    caller: &Caller,
+    table: String,
+    mutation: gw::Mutation,
+    idempotency_key: Option<gw::IdempotencyKey>,
+) -> Result<gw::WriteResponse> {
+    let request =
+        gw::BatchRequest { table, mutations: vec![mutation], idempotency_key, ..Default::default() };
+    let gw::BatchResponse { applied, mut results, current, .. } = batch(caller, request).await?;
+    Ok(gw::WriteResponse { applied, result: results.pop(), current })
+}
+
+pub(super) async fn batch(caller: &Caller, request: gw::BatchRequest) -> Result<gw::BatchResponse> {
+    let (size, bytes) = (request.mutations.len(), request.encoded_len());
+    if size > BATCH_LEN_MAX {
+        return Err(Error::TooLarge { what: "mutations of a batch", size, max: BATCH_LEN_MAX }.into());
+    }
+    let convert = |(index, mutation)| {
+        wire::mutation_from_wire(mutation).map_err(|error| {
+            if size > 1 { invalid(format!("mutations[{index}]: {error}")) } else { error.into() }
+        })
+    };
+    let batch = request.mutations.into_iter().enumerate().map(convert).collect::<Result<Batch>>()?;
+    let table = wire::at_site(caller.open(&request.table).await?, request.site)?;
+    caller.hold(bytes)?;
+    let mut incoming = Incoming::new(&caller.shared.room);
+    incoming.grow_to(bytes).await;
+    let written =
+        idempotent::write(&caller.shared, &caller.who, &table, batch, request.idempotency_key).await;
+    let outcome = written.map_err(|failure| match failure {
+        idempotent::WriteError::Denied(failure) => failure.into(),
+        idempotent::WriteError::Failed(error, next_key) => {
+            CallError(Box::new(gw::Error { next_key, ..*wire::error_to_wire(&error) }))
+        }
+    })?;
+    Ok(gw::BatchResponse { now_ms: caller.shared.now_ms(&table), ..wire::outcome_to_wire(outcome) })
+}
+
+pub(super) async fn delete_range(
+    caller: &Caller,
+    request: gw::DeleteRangeRequest,
+) -> Result<gw::DeleteRangeResponse> {
+    if request.span.as_ref().is_none_or(|span| span.span.is_none()) {
+        return Err(invalid("span: it is required; to delete all records, give an empty prefix"));
+    }
+    let table = wire::at_site(caller.open(&request.table).await?, request.site)?;
+    let span = wire::span_from_wire(request.span);
+    caller.allow_range(table.name(), Verb::Write, &span.encode(table.partitioning())?).await?;
+    Ok(gw::DeleteRangeResponse { deleted: table.delete_range(span).await? })
+}

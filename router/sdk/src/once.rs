@@ -1,0 +1,97 @@
+//! Writes whose request id comes from a proxy's client, so that a retry through another proxy is recognized.
+//!
+//! The id can never be replaced here, because other proxies may have sent it too. Sites do not share the ids that they
+//! remember, so an id is bound to one term of the table's link, and goes only to the primary of that term.
+
+use crate::invoke::Unanswered;
+use crate::table::{FORGETS_MS, spans_shards};
+use crate::{Batch, Consistency, Error, ErrorCode, Kind, Table, WriteOutcome};
+use tokio::time::Instant;
+use undb_proto::v1::{RequestId, SiteRule};
+
+/// Why a write with a given request id failed.
+#[derive(Debug)]
+pub struct OnceError {
+    /// The cause.
+    pub error: Error,
+    /// Set if this call changed nothing and its id cannot be used again: the earliest time for a new id.
+    pub next_id_ms: Option<u64>,
+}
+
+impl From<Error> for OnceError {
+    fn from(error: Error) -> Self {
+        Self { error, next_id_ms: None }
+    }
+}
+
+fn needs_new_id(error: Error) -> OnceError {
+    OnceError { error, next_id_ms: Some(0) }
+}
+
+impl Table {
+    /// Returns the term of the table's link, or 0 if it has none.
+    #[doc(hidden)]
+    pub fn link_term(&self) -> u64 {
+        self.serving_routes().link.term
+    }
+
+    /// Like [`Table::write`], under the given request id. `link_term` binds the id to a term.
+    #[doc(hidden)]
+    pub async fn write_once(
+        &self,
+        batch: Batch,
+        id: RequestId,
+        link_term: Option<u64>,
+    ) -> Result<WriteOutcome, OnceError> {
+        let mutations = batch.encode(self.partitioning())?;
+        let (deadline, mut sites) = (Instant::now() + self.core.options.timeouts.write, self.sites);
+        loop {
+            let other = self.other_site(sites, Consistency::Linearizable);
+            let table = other.as_deref().unwrap_or(self);
+            let link = table.route.current().link;
+            if link_term.is_some_and(|term| term != link.term) {
+                let message =
+                    "the table's primary site has changed since this idempotency key was created".into();
+                return Err(needs_new_id(Error::Rejected { code: ErrorCode::TooOld, message }));
+            }
+            let is_local = sites == SiteRule::Any || (sites == SiteRule::Writable && link.access.is_active());
+            let is_served =
+                link.site == 0 || is_local || (link.is_named_primary() && link.access.is_primary());
+            let code = ErrorCode::NotPrimary;
+            let refusal = match is_served {
+                false if link.is_named_primary() => Error::Unavailable { code, message: link.refusal() },
+                false => Error::Rejected { code, message: link.refusal() },
+                true => match table.write_with_id(&mutations, id, deadline).await {
+                    Ok(outcome) => return Ok(outcome),
+                    Err(Unanswered::Regroup) => return Err(spans_shards().into()),
+                    Err(Unanswered::WrongTime { error, forgotten_ms }) => {
+                        let error = Error::Rejected { code: ErrorCode::TooOld, message: cause(error) };
+                        return Err(OnceError {
+                            error,
+                            next_id_ms: Some(forgotten_ms.saturating_add(FORGETS_MS)),
+                        });
+                    }
+                    // The shard remembers its refusal, and would repeat it after it has become the primary.
+                    Err(Unanswered::Error(error)) if error.code() == code && error.kind() == Kind::Retry => {
+                        return Err(needs_new_id(error));
+                    }
+                    Err(Unanswered::Error(error)) => error,
+                },
+            };
+            match self.await_primary(refusal, &mut sites, deadline).await {
+                Ok(()) => {}
+                Err(error) if error.code() == code && error.kind() == Kind::Retry => {
+                    return Err(needs_new_id(error));
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+}
+
+fn cause(error: Error) -> String {
+    match error {
+        Error::Ambiguous { reason } => reason,
+        other => other.to_string(),
+    }
+}
