@@ -50,8 +50,8 @@ spec:
     schema:
       openAPIV3Schema:
         description: >-
-          Routing processes that serve shard routes, and proxies for Redis, HTTP and
-          graph clients.
+          Routing processes that serve shard routes, and proxies for Redis, HTTP, gRPC
+          and graph clients.
         properties:
           spec:
             description: Desired state of the Router.
@@ -394,8 +394,8 @@ spec:
                 default:
                   replicas: 2
                 description: >-
-                  The Redis and HTTP proxies. `kubectl scale` and a HorizontalPodAutoscaler set
-                  their `replicas`.
+                  The Redis, HTTP and gRPC proxies. `kubectl scale` and a HorizontalPodAutoscaler
+                  set their `replicas`.
                 properties:
                   replicas:
                     default: 2

@@ -155,6 +155,7 @@ pub fn proxy(place: &Place<'_>, tables: &[String], client_tls: ClientTls, group:
     let tables = if tables.is_empty() { vec!["default".to_string()] } else { tables.to_vec() };
     let mut fields = json!({
         "resp": format!("0.0.0.0:{}", Role::Proxy.port()),
+        "grpc": format!("0.0.0.0:{}", names::GATEWAY_PORT),
         "http": format!("0.0.0.0:{HTTP_PORT}"),
         "endpoints": [access_endpoint(place.control_plane, place.namespace)],
         "tables": tables,

@@ -98,7 +98,7 @@ fn about(kind: &str) -> &'static str {
              application."
         }
         "Router" => {
-            "Routing processes that serve shard routes, and proxies for Redis, HTTP and graph clients."
+            "Routing processes that serve shard routes, and proxies for Redis, HTTP, gRPC and graph clients."
         }
         "Plan" => {
             "Steps that add or remove stores and move tables, as proposed by the planner. The operator \

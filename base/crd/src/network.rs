@@ -17,7 +17,7 @@ pub struct NetworkPolicySpec {
     /// Who may connect to the stores, as SDK clients do. Default: everybody.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stores: Option<Vec<NetworkPeer>>,
-    /// Who may connect to the Redis, HTTP and graph proxies. Default: everybody.
+    /// Who may connect to the Redis, HTTP, gRPC and graph proxies. Default: everybody.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxies: Option<Vec<NetworkPeer>>,
     /// Who may connect to the web console. Default: everybody.

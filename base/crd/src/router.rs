@@ -44,7 +44,7 @@ pub struct RouterSpec {
     /// The processes that serve routes to SDKs and proxies.
     #[serde(default)]
     pub routing: RoutingSpec,
-    /// The Redis and HTTP proxies. `kubectl scale` and a HorizontalPodAutoscaler set their `replicas`.
+    /// The Redis, HTTP and gRPC proxies. `kubectl scale` and a HorizontalPodAutoscaler set their `replicas`.
     #[serde(default)]
     pub proxy: ProxySpec,
     /// The graph proxies, which serve openCypher over Bolt, and HTTP. Default: none.

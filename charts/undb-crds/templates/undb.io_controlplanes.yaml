@@ -581,7 +581,7 @@ spec:
                       type: object
                     type: array
                   proxies:
-                    description: "Who may connect to the Redis, HTTP and graph proxies. Default: everybody."
+                    description: "Who may connect to the Redis, HTTP, gRPC and graph proxies. Default: everybody."
                     items:
                       description: "A source of connections: Pods, or a range of addresses."
                       properties:

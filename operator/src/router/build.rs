@@ -228,6 +228,14 @@ fn service(parent: &Router, desired: &Desired, role: Role, proxies: &Proxies) ->
         target_port: Some(IntOrString::String(name.into())),
         ..ServicePort::default()
     };
+    let mut ports = vec![port(role.port_name(), service_port(role)), port("http", HTTP_SERVICE_PORT)];
+    if role == Role::Proxy {
+        // The target is a number, because naming the port in the Pods would restart them when the operator is upgraded.
+        ports.push(ServicePort {
+            target_port: Some(IntOrString::Int(names::GATEWAY_PORT)),
+            ..port("grpc", names::GATEWAY_PORT)
+        });
+    }
     let annotations = proxies.service_annotations.clone();
     Ok(Service {
         metadata: ObjectMeta {
@@ -241,7 +249,7 @@ fn service(parent: &Router, desired: &Desired, role: Role, proxies: &Proxies) ->
         spec: Some(ServiceSpec {
             type_: Some(proxies.service_type.as_str().into()),
             selector: Some(selector(&desired.instance, role)),
-            ports: Some(vec![port(role.port_name(), service_port(role)), port("http", HTTP_SERVICE_PORT)]),
+            ports: Some(ports),
             ..ServiceSpec::default()
         }),
         status: None,

@@ -13,6 +13,8 @@ pub const RESP_SERVICE_PORT: i32 = 6379;
 pub const HTTP_SERVICE_PORT: i32 = 80;
 /// HTTP of a proxy's container.
 pub const HTTP_PORT: i32 = 7381;
+/// The gRPC gateway of a proxy, in its Pod and in its Service.
+pub const GATEWAY_PORT: i32 = 7384;
 
 /// A role of the platform: what `undb run` is told.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -90,7 +90,10 @@ pub fn network_policy(instance: &Instance, role: Role) -> NetworkPolicy {
     // Stores are open to everybody too: the SDK reads and writes there, and not through a proxy.
     let main = match role {
         Role::Meta | Role::Control => rule(vec![port(role.port())], Some(vec![roles_of(instance)])),
-        Role::Proxy | Role::Graph => rule(vec![port(role.port()), port(super::names::HTTP_PORT)], None),
+        Role::Proxy => {
+            rule([role.port(), super::names::HTTP_PORT, super::names::GATEWAY_PORT].map(port).to_vec(), None)
+        }
+        Role::Graph => rule(vec![port(role.port()), port(super::names::HTTP_PORT)], None),
         Role::Access | Role::Routing | Role::GroupRouting | Role::Store | Role::Planner | Role::Link => {
             rule(vec![port(role.port())], None)
         }
